@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// How long a node of the map may take to answer, including its own call to the meta leader.
-pub(crate) const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const ADMIN_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a seed may take to answer a query, including an election.
 pub(crate) const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -109,7 +109,8 @@ impl Client {
             let answer = self.stub_of(&current(maps), node).map(&call);
             async move { answer?.await }
         };
-        let answer = leader::call(Policy { timeout: Some(RPC_TIMEOUT), ..policy }, candidates, attempt).await;
+        let answer =
+            leader::call(Policy { timeout: Some(ADMIN_CALL_TIMEOUT), ..policy }, candidates, attempt).await;
         answer.map(|(_, answer)| answer.into_inner()).map_err(|status| Error::from_cluster(&status))
     }
 
@@ -125,8 +126,10 @@ pub(crate) fn current(maps: &watch::Receiver<Arc<ClusterMap>>) -> Arc<ClusterMap
 
 /// The first seed that reaches the meta leader, and the leader's map.
 pub(crate) async fn locate(seeds: &[NodeClient]) -> Result<(NodeClient, ClusterMap), Error> {
-    first_seed(seeds, |seed| async move { seed.survey(SEED_TIMEOUT).await.map(|survey| (seed, survey.map)) })
-        .await
+    first_seed(seeds, |seed| async move {
+        seed.leader_view(SEED_TIMEOUT).await.map(|leader_view| (seed, leader_view.map))
+    })
+    .await
 }
 
 /// Makes a query on one seed after the other, until one answers or refuses.

@@ -6,10 +6,10 @@ use meridian_proto::admin::{Blocker, Review, blocker::Subject};
 use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::{ClusterMap, Database, NodeState, ShardId};
 
-use crate::{Error, NodeClient, Reviewer, Survey, node_client::ELECTION_BACKOFF, status};
+use crate::{Error, LeaderView, NodeClient, Reviewer, node_client::ELECTION_BACKOFF, status};
 
-/// How long a node may take to answer a survey.
-const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node may take to return the meta leader's view.
+const LEADER_VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delays between two surveys.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(200));
 /// How long a blocker must last to end the wait. A node that restarts is back sooner.
@@ -69,7 +69,7 @@ pub fn describe_blocker(blocker: &Blocker) -> String {
     format!("{}. {}", blocker.text, blocker.remedy)
 }
 
-/// Surveys the cluster until a change is complete. For each survey, `check` returns the scope of the change and
+/// Polls the meta leader until a change is complete. For each view, `check` returns the scope of the change and
 /// whether it is complete.
 ///
 /// # Errors
@@ -80,16 +80,17 @@ pub async fn wait<E>(
     timeout: Option<Duration>,
     mut check: impl FnMut(&ClusterMap, &Review) -> Result<(ChangeScope, bool), E>,
 ) -> Result<Convergence, E> {
-    let mut surveyor = Surveyor { node: seed.clone(), fallbacks: Vec::new() };
+    let mut poller = LeaderViewPoller { node: seed.clone(), fallbacks: Vec::new() };
     let (begun, mut backoff, mut blocked_since) = (Instant::now(), POLL_BACKOFF, None);
     loop {
-        let survey = match surveyor.survey().await {
-            Ok(survey) => survey,
-            Err(error) => return Ok(Convergence::Unavailable(surveyor.explain(&error, reviewer).await)),
+        let leader_view = match poller.leader_view().await {
+            Ok(leader_view) => leader_view,
+            Err(error) => return Ok(Convergence::Unavailable(poller.explain(&error, reviewer).await)),
         };
         // A leader that is new, or of an earlier version, sends no review.
-        let review = survey.review.clone().unwrap_or_else(|| reviewer(&survey.map, &survey.present()));
-        let (scope, is_done) = check(&survey.map, &review)?;
+        let review =
+            leader_view.review.clone().unwrap_or_else(|| reviewer(&leader_view.map, &leader_view.present()));
+        let (scope, is_done) = check(&leader_view.map, &review)?;
         if is_done {
             return Ok(Convergence::Done { warnings: scope.blockers(&review).cloned().collect() });
         }
@@ -109,22 +110,23 @@ pub async fn wait<E>(
 }
 
 /// Fails over to other nodes, because the seed may be among the nodes that are being removed.
-struct Surveyor {
+struct LeaderViewPoller {
     node: NodeClient,
-    /// The addresses of the active nodes in the last survey.
+    /// The addresses of the active nodes in the last view.
     fallbacks: Vec<String>,
 }
 
-impl Surveyor {
-    async fn survey(&mut self) -> Result<Survey, Error> {
+impl LeaderViewPoller {
+    async fn leader_view(&mut self) -> Result<LeaderView, Error> {
         let deadline = Instant::now() + NO_LEADER_TIMEOUT;
         let mut backoff = Backoff::new(ELECTION_BACKOFF, ELECTION_BACKOFF);
         loop {
-            match self.node.survey(RPC_TIMEOUT).await {
-                Ok(survey) => {
-                    let active = survey.map.nodes.values().filter(|node| node.state == NodeState::Active);
+            match self.node.leader_view(LEADER_VIEW_TIMEOUT).await {
+                Ok(leader_view) => {
+                    let active =
+                        leader_view.map.nodes.values().filter(|node| node.state == NodeState::Active);
                     self.fallbacks = active.map(|node| node.address.clone()).collect();
-                    return Ok(survey);
+                    return Ok(leader_view);
                 }
                 Err(error) if Instant::now() >= deadline => return Err(error),
                 Err(_) => backoff.wait().await,

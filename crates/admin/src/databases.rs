@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use crate::{
     AdminStub, Client, Error, NodeClient,
-    client::{Discovery, RPC_TIMEOUT, current, locate},
+    client::{ADMIN_CALL_TIMEOUT, Discovery, current, locate},
     node_client::change_policy,
     spec::{DatabasePatch, DatabaseSpec},
 };
@@ -110,7 +110,7 @@ impl Client {
                 let request = request.clone();
                 async move { stub.change_database(request).await }
             };
-            let policy = change_policy(current(maps).format, RPC_TIMEOUT);
+            let policy = change_policy(current(maps).format, ADMIN_CALL_TIMEOUT);
             let answer =
                 self.call_any_node(maps, policy, call).await.map_err(|error| at_step(step, error))?;
             if answer.conflict {
@@ -119,7 +119,7 @@ impl Client {
             // The change is committed even if this process gets the map late.
             let mut updates = maps.clone();
             let arrived = async { updates.wait_for(|map| map.epoch.0 >= answer.epoch).await.is_ok() };
-            let _ = tokio::time::timeout(RPC_TIMEOUT, arrived).await;
+            let _ = tokio::time::timeout(ADMIN_CALL_TIMEOUT, arrived).await;
             unconfirmed = self.propagate(&current(maps), answer.epoch).await;
         }
         Ok(unconfirmed)

@@ -18,7 +18,7 @@ use meridian_topology::{AdminRole, Format};
 use tonic::{Code, Response, Status};
 
 use crate::{
-    Error, Survey,
+    Error, LeaderView,
     leader::{self, Policy, Resend, Retry},
 };
 
@@ -163,9 +163,9 @@ impl NodeClient {
     ///
     /// # Errors
     /// As [`NodeClient::query_leader`].
-    pub async fn survey(&self, timeout: Duration) -> Result<Survey, Error> {
+    pub async fn leader_view(&self, timeout: Duration) -> Result<LeaderView, Error> {
         let list = |mut stub: AdminStub| async move { stub.list_nodes(ListNodesRequest::default()).await };
-        Survey::decode(self.query_leader(timeout, list).await?, &self.address)
+        LeaderView::decode(self.query_leader(timeout, list).await?, &self.address)
     }
 
     async fn within<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Result<T, Error> {

@@ -25,7 +25,7 @@ use crate::{Error, NodeClient};
 use assess::{SurvivingReplicas, leaderless_groups};
 
 /// How long a surviving node may take to answer.
-const RPC_TIMEOUT: Duration = Duration::from_secs(10);
+const SURVIVOR_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for an answer from a node that was declared lost.
 const LOST_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a group that may still have a quorum is given to elect a leader.
@@ -87,7 +87,7 @@ impl Survivors {
     /// # Errors
     /// If that is not so, `lost` names an unknown node, or no node survives.
     pub async fn find(seed: &NodeClient, lost: BTreeSet<NodeId>) -> Result<Survivors, RecoveryError> {
-        let map = seed.status(RPC_TIMEOUT).await?.map.ok_or_else(|| {
+        let map = seed.status(SURVIVOR_CALL_TIMEOUT).await?.map.ok_or_else(|| {
             RecoveryError::Failed(format!("the process at {} belongs to no cluster", seed.address()))
         })?;
         let map = ClusterMap::try_from(map).map_err(Error::malformed)?;
@@ -181,8 +181,8 @@ impl Survivors {
         let mut replicas = SurvivingReplicas::new();
         for (node, client) in &self.clients {
             let request = ListReplicasRequest { cluster: self.cluster_id() };
-            let answer =
-                client.call(RPC_TIMEOUT, |mut stub| async move { stub.list_replicas(request).await });
+            let answer = client
+                .call(SURVIVOR_CALL_TIMEOUT, |mut stub| async move { stub.list_replicas(request).await });
             replicas.insert(*node, answer.await?.replicas);
         }
         Ok(leaderless_groups(&self.map, &replicas, &self.lost))
@@ -203,7 +203,7 @@ impl Survivors {
         };
         let attempt = || {
             let request = request.clone();
-            client.call(RPC_TIMEOUT, |mut stub| async move { stub.go_on_alone(request).await })
+            client.call(SURVIVOR_CALL_TIMEOUT, |mut stub| async move { stub.go_on_alone(request).await })
         };
         retry_step(&format!("{} does not recover", group_name(group.shard)), attempt).await?;
         Ok(RecoveryEvent::Recovered { shard: group.shard, node: best.node })
@@ -218,12 +218,14 @@ impl Survivors {
         }
         let lost = &lost;
         let attempt = |client: NodeClient| async move {
-            let map = client.survey(RPC_TIMEOUT).await?.map;
+            let map = client.leader_view(SURVIVOR_CALL_TIMEOUT).await?.map;
             // The recovered meta group may have lost the entry by which a node had joined.
             let nodes = lost.iter().filter(|node| map.nodes.contains_key(node)).map(|node| node.0).collect();
             let state = meta::NodeState::Lost.into();
             let request = SetNodeStateRequest { cluster: self.cluster_id(), nodes, state };
-            client.call(RPC_TIMEOUT, |mut stub| async move { stub.set_node_state(request).await }).await?;
+            client
+                .call(SURVIVOR_CALL_TIMEOUT, |mut stub| async move { stub.set_node_state(request).await })
+                .await?;
             Ok(map)
         };
         let before = self.at_any_node("the lost nodes cannot be removed", attempt).await?;
@@ -283,7 +285,7 @@ impl Survivors {
 
 async fn check_alive(client: &NodeClient, node: &NodeInfo) -> Result<(), RecoveryError> {
     let NodeInfo { id, address, .. } = node;
-    let problem = match client.status(RPC_TIMEOUT).await {
+    let problem = match client.status(SURVIVOR_CALL_TIMEOUT).await {
         Ok(status) if status.node == id.0 => return Ok(()),
         Ok(_) => format!("node {id} is not at its address {address}: another process is"),
         Err(error) => format!("{error}. Start node {id}, or add it to --lost"),

@@ -19,7 +19,7 @@ use meridian_topology::{ClusterMap, NodeId, ShardId};
 use crate::{Error, NodeClient, Reviewer};
 
 /// How long a node may take to report its status.
-const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+const NODE_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The status that each node has reported; `None` for a node that did not answer.
 pub type NodeStatuses = BTreeMap<NodeId, Option<StatusResponse>>;
@@ -48,7 +48,7 @@ impl StatusPoll {
         }
         let map = map?;
         let calls = map.nodes.values().map(|node| async move {
-            let status = async { seed.to(&node.address)?.status(RPC_TIMEOUT).await };
+            let status = async { seed.to(&node.address)?.status(NODE_STATUS_TIMEOUT).await };
             // Another process may have taken over the address.
             (node.id, status.await.ok().filter(|status| status.node == node.id.0))
         });
@@ -78,7 +78,7 @@ impl StatusPoll {
             let client = seed.to(&node.address).ok()?;
             // Earlier versions lack the call, and allow no faults.
             let answer =
-                client.call(RPC_TIMEOUT, |mut stub| async move { stub.r#break(request).await }).await;
+                client.call(NODE_STATUS_TIMEOUT, |mut stub| async move { stub.r#break(request).await }).await;
             answer.ok()?.by_setting.then_some(node.id.0)
         });
         join_all(calls).await.into_iter().flatten().collect()
@@ -109,7 +109,7 @@ pub async fn meta_quorum_blocker(seed: &NodeClient, reviewer: Reviewer) -> Optio
 }
 
 async fn fetch_map(node: &NodeClient) -> Result<ClusterMap, Error> {
-    let map = node.status(RPC_TIMEOUT).await?.map.ok_or_else(|| {
+    let map = node.status(NODE_STATUS_TIMEOUT).await?.map.ok_or_else(|| {
         let address = node.address();
         Error::NotApplied(format!(
             "the process at {address} belongs to no cluster yet: meridian init creates one"

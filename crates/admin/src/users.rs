@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// How long the meta leader may take to answer.
-const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+const CHANGE_USERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Backoff after a round in which no voter was the meta leader.
 const ROUND_BACKOFF: Duration = Duration::from_millis(50);
 
@@ -114,7 +114,8 @@ impl UsersCall<'_> {
             return Err(Status::deadline_exceeded("the deadline has passed"));
         }
         let mut stub = self.client.stub_of(map, node)?;
-        let answer = tokio::time::timeout(RPC_TIMEOUT, stub.change_users(self.request.clone())).await;
+        let answer =
+            tokio::time::timeout(CHANGE_USERS_TIMEOUT, stub.change_users(self.request.clone())).await;
         let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
         answer.map(Response::into_inner).inspect_err(|status| {
             tracing::debug!(%node, status = status.message(), "users were not changed here");

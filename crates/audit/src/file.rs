@@ -27,7 +27,7 @@ const TAIL_BYTES: u64 = (BATCH_BYTES + 2 * RECORD_BYTES) as u64;
 
 /// Why the audit log cannot be opened.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
+pub enum AuditOpenError {
     /// The disk failed.
     #[error("{}: {source}", path.display())]
     Io {
@@ -78,12 +78,12 @@ pub(crate) struct Current {
 impl Current {
     /// Opens and locks the log, truncates a torn tail, and continues the chain. The file is rotated before it exceeds
     /// `limit` bytes.
-    pub(crate) fn open(disk: Arc<dyn Disk>, path: &Path, limit: u64) -> Result<Current, OpenError> {
-        let failed = |source| OpenError::Io { path: path.to_owned(), source };
+    pub(crate) fn open(disk: Arc<dyn Disk>, path: &Path, limit: u64) -> Result<Current, AuditOpenError> {
+        let failed = |source| AuditOpenError::Io { path: path.to_owned(), source };
         let folder = folder(path);
         disk.create_dir_all(folder).map_err(failed)?;
         let lock = disk.lock(path).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => OpenError::InUse { path: path.to_owned() },
+            io::ErrorKind::WouldBlock => AuditOpenError::InUse { path: path.to_owned() },
             _ => failed(error),
         })?;
         let file = disk.open(path, true).map_err(failed)?;
@@ -92,14 +92,14 @@ impl Current {
         let before = last_of_full(&*disk, path).map_err(failed)?;
         let tail = tail(&*file, length).map_err(failed)?;
         let (last, whole) =
-            follow(&tail, length, before).ok_or_else(|| OpenError::Foreign { path: path.to_owned() })?;
+            follow(&tail, length, before).ok_or_else(|| AuditOpenError::Foreign { path: path.to_owned() })?;
         let cut = length - whole;
         // A crash leaves a partial last line, or zeroed holes in the last lines. A complete line that breaks the chain
         // was modified.
         let rest = &tail[tail.len() - usize::try_from(cut).unwrap_or(tail.len())..];
         let is_torn = !rest.contains(&b'\n') || rest.contains(&0);
         if cut > BATCH_BYTES as u64 || !is_torn {
-            return Err(OpenError::Damaged { path: path.to_owned(), last: last.number });
+            return Err(AuditOpenError::Damaged { path: path.to_owned(), last: last.number });
         }
         let mut current = Current {
             disk,

@@ -14,9 +14,9 @@ use meridian_rt::disk::Disk;
 use tokio::sync::{Semaphore, SetOnce, oneshot};
 
 use crate::{
-    Event, OpenError,
+    AuditOpenError, Event,
     file::Current,
-    writer::{Item, Receipt, Writer},
+    writer::{AuditWriter, Receipt, Submission},
 };
 
 /// The maximum number of queued submissions for data commands. Beyond it, callers get backpressure.
@@ -55,7 +55,7 @@ pub struct Audit {
 #[derive(Debug)]
 struct AuditState {
     /// The queue of the writer thread, set once the file is open.
-    writer: SetOnce<mpsc::Sender<Item>>,
+    writer: SetOnce<mpsc::Sender<Submission>>,
     room: Arc<Semaphore>,
     is_failing: Arc<AtomicBool>,
 }
@@ -81,13 +81,13 @@ impl Audit {
     ///
     /// # Errors
     /// If the file is locked by another process, is not an audit log, or is damaged, or if the disk fails.
-    pub fn open(&self, disk: Arc<dyn Disk>, path: &Path, limit: u64) -> Result<(), OpenError> {
+    pub fn open(&self, disk: Arc<dyn Disk>, path: &Path, limit: u64) -> Result<(), AuditOpenError> {
         let Some(shared) = &self.shared else { return Ok(()) };
         let file = Current::open(disk, path, limit)?;
         let (sender, items) = mpsc::channel();
-        let writer = Writer::new(file, items, Arc::clone(&shared.is_failing));
+        let writer = AuditWriter::new(file, items, Arc::clone(&shared.is_failing));
         let spawned = std::thread::Builder::new().name("audit".to_owned()).spawn(|| writer.run());
-        spawned.map_err(|source| OpenError::Io { path: path.to_owned(), source })?;
+        spawned.map_err(|source| AuditOpenError::Io { path: path.to_owned(), source })?;
         let is_first = shared.writer.set(sender).is_ok();
         debug_assert!(is_first, "a log is opened once");
         Ok(())
@@ -101,7 +101,7 @@ impl Audit {
     pub async fn record(&self, events: Vec<Event>) -> Result<(), Unwritten> {
         let Some(shared) = &self.shared else { return Ok(()) };
         let (sender, reported) = oneshot::channel();
-        shared.send(Item { events, receipt: Receipt::Awaited(sender) }).await;
+        shared.send(Submission { events, receipt: Receipt::Awaited(sender) }).await;
         reported.await.unwrap_or_else(|_| Err(Unwritten("its thread has ended".into())))
     }
 
@@ -116,7 +116,7 @@ impl Audit {
         };
         match Arc::clone(&shared.room).try_acquire_owned() {
             // If the writer thread has ended, the next awaited record reports that.
-            Ok(room) => drop(writer.send(Item { events, receipt: Receipt::Unwanted(Some(room)) })),
+            Ok(room) => drop(writer.send(Submission { events, receipt: Receipt::Unwanted(Some(room)) })),
             Err(_) => return Err(events),
         }
         Ok(())
@@ -133,7 +133,7 @@ impl Audit {
             return self.record(events).await;
         }
         let room = Arc::clone(&shared.room).acquire_owned().await.ok();
-        shared.send(Item { events, receipt: Receipt::Unwanted(room) }).await;
+        shared.send(Submission { events, receipt: Receipt::Unwanted(room) }).await;
         Ok(())
     }
 
@@ -141,7 +141,7 @@ impl Audit {
     /// recovers.
     pub async fn keep(&self, events: Vec<Event>) {
         if let Some(shared) = &self.shared {
-            shared.send(Item { events, receipt: Receipt::Unwanted(None) }).await;
+            shared.send(Submission { events, receipt: Receipt::Unwanted(None) }).await;
         }
     }
 
@@ -149,7 +149,7 @@ impl Audit {
     pub fn conclude(&self, event: Event) {
         if let Some(writer) = self.shared.as_ref().and_then(|shared| shared.writer.get()) {
             // If the writer thread has ended, the next awaited record reports that.
-            drop(writer.send(Item { events: vec![event], receipt: Receipt::Unwanted(None) }));
+            drop(writer.send(Submission { events: vec![event], receipt: Receipt::Unwanted(None) }));
         }
     }
 
@@ -163,7 +163,7 @@ impl Audit {
 }
 
 impl AuditState {
-    async fn send(&self, item: Item) {
+    async fn send(&self, item: Submission) {
         // If the writer thread has ended, dropping the item closes its receipt, which wakes a waiting caller.
         drop(self.writer.wait().await.send(item));
     }

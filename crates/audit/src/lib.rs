@@ -11,7 +11,7 @@ mod handle;
 mod verify;
 mod writer;
 
-pub use file::OpenError;
+pub use file::AuditOpenError;
 pub use handle::{Audit, Scope, Unwritten};
 pub use verify::{ChainError, VerifiedChain, verify};
 
@@ -38,27 +38,27 @@ pub struct Event {
     pub allowed: bool,
     /// The state of the command at the time of this record.
     #[serde(flatten)]
-    pub result: Outcome,
+    pub result: AuditOutcome,
 }
 
 impl Event {
     /// Turns this event into the record of a denied command.
     #[must_use]
     pub fn denied(self) -> Event {
-        Event { allowed: false, result: Outcome::Denied, ..self }
+        Event { allowed: false, result: AuditOutcome::Denied, ..self }
     }
 
     /// Turns this event into the record of the command's completion, with its error if it failed.
     #[must_use]
     pub fn ended(self, error: Option<String>) -> Event {
-        Event { result: error.map_or(Outcome::Ok, Outcome::Failed), ..self }
+        Event { result: error.map_or(AuditOutcome::Ok, AuditOutcome::Failed), ..self }
     }
 }
 
 /// The state of a command at the time of a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(tag = "result", content = "error", rename_all = "lowercase")]
-pub enum Outcome {
+pub enum AuditOutcome {
     /// The command is about to be executed.
     #[default]
     Accepted,

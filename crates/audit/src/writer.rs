@@ -36,7 +36,7 @@ const KEPT: usize = 10_000;
 const RECORD: usize = 320;
 
 /// One submission of records to the writer.
-pub(crate) struct Item {
+pub(crate) struct Submission {
     pub(crate) events: Vec<Event>,
     pub(crate) receipt: Receipt,
 }
@@ -50,12 +50,12 @@ pub(crate) enum Receipt {
 }
 
 /// The state of the writer thread, which runs until all senders are dropped.
-pub(crate) struct Writer {
+pub(crate) struct AuditWriter {
     pub(crate) file: Current,
-    pub(crate) items: Receiver<Item>,
+    pub(crate) items: Receiver<Submission>,
     /// Set from a failed write until the next successful one.
     pub(crate) is_failing: Arc<AtomicBool>,
-    waiting: VecDeque<Item>,
+    waiting: VecDeque<Submission>,
     refusals: Refusals,
 }
 
@@ -69,10 +69,14 @@ struct Refusals {
     is_count_due: bool,
 }
 
-impl Writer {
-    pub(crate) fn new(file: Current, items: Receiver<Item>, is_failing: Arc<AtomicBool>) -> Writer {
+impl AuditWriter {
+    pub(crate) fn new(
+        file: Current,
+        items: Receiver<Submission>,
+        is_failing: Arc<AtomicBool>,
+    ) -> AuditWriter {
         let refusals = Refusals { since: Instant::now(), written: 0, counted: 0, is_count_due: false };
-        Writer { file, items, is_failing, waiting: VecDeque::new(), refusals }
+        AuditWriter { file, items, is_failing, waiting: VecDeque::new(), refusals }
     }
 
     pub(crate) fn run(mut self) {
@@ -101,7 +105,7 @@ impl Writer {
         true
     }
 
-    fn take(&mut self, mut item: Item) {
+    fn take(&mut self, mut item: Submission) {
         self.refusals.count_some(&mut item.events);
         self.waiting.push_back(item);
     }
@@ -141,7 +145,7 @@ impl Writer {
 
     /// Handles a failed write: returns the error to all waiting callers, and keeps the records of executed or denied
     /// commands.
-    fn fail(&mut self, items: Vec<Item>, error: &io::Error) {
+    fn fail(&mut self, items: Vec<Submission>, error: &io::Error) {
         if !self.is_failing.swap(true, Ordering::Relaxed) {
             tracing::warn!(%error, "the audit log cannot be written: commands of administrators are refused");
         }

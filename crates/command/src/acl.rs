@@ -16,7 +16,7 @@ mod user;
 
 pub use categories::Categories;
 pub use grant::Grant;
-pub use refused::{Denial, Refused};
+pub use refused::{AclDenial, Denial};
 pub use rules::RuleError;
 pub use script_report::ScriptReport;
 pub use selector::{KeyAccess, KeyPattern, Selector};

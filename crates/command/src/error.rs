@@ -6,6 +6,7 @@ mod arrays;
 mod budget;
 mod counters;
 mod fields;
+#[macro_use]
 mod outcome;
 mod scripting;
 mod streams;
@@ -671,16 +672,16 @@ impl ReplyError {
 impl ReplyError {
     /// Nothing was executed: the shard had no leader until the command ran out of time. Safe to send again.
     pub const NOT_APPLIED_NO_LEADER: ReplyError =
-        ReplyError::new("CLUSTERDOWN The shard of the key has no leader now, nothing was applied");
+        ReplyError::new(not_applied!("CLUSTERDOWN The shard of the key has no leader now"));
     /// The disk of the node that leads the shard, or those of most that follow it, have no room for further writes.
     pub const DISK_FULL: ReplyError =
-        ReplyError::new("MISCONF No space left on the disk of the shard's leader, nothing was applied");
+        ReplyError::new(not_applied!("MISCONF No space left on the disk of the shard's leader"));
     /// The command was sent and no answer came in time: it may or may not be applied.
     pub const OUTCOME_UNKNOWN: ReplyError =
         ReplyError::new("TIMEOUT No answer from the shard in time, the command may or may not be applied");
     /// No map of the cluster, or none of the database.
     pub const NO_MAP: ReplyError =
-        ReplyError::new("CLUSTERDOWN The cluster is not initialised, nothing was applied");
+        ReplyError::new(not_applied!("CLUSTERDOWN The cluster is not initialised"));
     /// Keys of a command that cannot be cut up live on several shards.
     pub const CROSS_SHARD: ReplyError = ReplyError::new(
         "CROSSSLOT Keys in request don't hash to the same slot and live on several shards, give them one hash tag",

@@ -63,9 +63,9 @@ fn matches(pattern: &[u8], text: &[u8], nocase: bool, steps: &mut u64) -> bool {
         // As in Redis, where KEYS and SCAN take a lone star for all keys without a look.
         return pattern.is_empty();
     }
-    let mut at = Position { pattern, text };
+    let mut at = GlobPosition { pattern, text };
     // Behind the last star, and the text from which it was last tried.
-    let mut retry: Option<Position<'_>> = None;
+    let mut retry: Option<GlobPosition<'_>> = None;
     let mut stars = 0;
     loop {
         *steps = steps.saturating_sub(1);
@@ -92,7 +92,7 @@ fn matches(pattern: &[u8], text: &[u8], nocase: bool, steps: &mut u64) -> bool {
             ([], []) => return true,
             ([], _) | (_, []) => None,
             (pattern, [byte, rest @ ..]) => {
-                match_one(pattern, *byte, nocase, steps).map(|pattern| Position { pattern, text: rest })
+                match_one(pattern, *byte, nocase, steps).map(|pattern| GlobPosition { pattern, text: rest })
             }
         };
         at = match (matched, &mut retry) {
@@ -108,7 +108,7 @@ fn matches(pattern: &[u8], text: &[u8], nocase: bool, steps: &mut u64) -> bool {
 }
 
 #[derive(Clone, Copy)]
-struct Position<'a> {
+struct GlobPosition<'a> {
     pattern: &'a [u8],
     text: &'a [u8],
 }

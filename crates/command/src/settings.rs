@@ -141,12 +141,12 @@ pub struct Setting {
     pub old_name: Option<&'static str>,
     /// What it does, for people.
     pub summary: &'static str,
-    kind: Kind,
+    kind: SettingKind,
     field: fn(&mut Settings) -> &mut i64,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum SettingKind {
     Number {
         least: i64,
         most: i64,
@@ -159,9 +159,9 @@ enum Kind {
     Word(&'static [&'static str]),
 }
 
-const COUNT: Kind = Kind::Number { least: 0, most: i64::MAX };
-const INT: Kind = Kind::Number { least: i32::MIN as i64, most: i32::MAX as i64 };
-const POSITIVE_INT: Kind = Kind::Number { least: 0, most: i32::MAX as i64 };
+const COUNT: SettingKind = SettingKind::Number { least: 0, most: i64::MAX };
+const INT: SettingKind = SettingKind::Number { least: i32::MIN as i64, most: i32::MAX as i64 };
+const POSITIVE_INT: SettingKind = SettingKind::Number { least: 0, most: i32::MAX as i64 };
 
 /// All of them, by name.
 pub const SETTINGS: &[Setting] = &[
@@ -169,21 +169,21 @@ pub const SETTINGS: &[Setting] = &[
         name: "batch-max-work",
         old_name: None,
         summary: "Units of work after which the rest of a database's pipelines waits for the other databases of the shard.",
-        kind: Kind::Number { least: 1, most: i64::MAX },
+        kind: SettingKind::Number { least: 1, most: i64::MAX },
         field: |settings| &mut settings.batch_max_work,
     },
     Setting {
         name: "command-max-memory",
         old_name: None,
         summary: "Bytes of the reply and of the temporary memory of one command, script or transaction; 32 MB at least.",
-        kind: Kind::Memory,
+        kind: SettingKind::Memory,
         field: |settings| &mut settings.command_max_memory,
     },
     Setting {
         name: "command-max-work",
         old_name: None,
         summary: "Units of work, about 10 ns each, of one command, transaction or script.",
-        kind: Kind::Number { least: 1_000_000, most: i64::MAX },
+        kind: SettingKind::Number { least: 1_000_000, most: i64::MAX },
         field: |settings| &mut settings.command_max_work,
     },
     Setting {
@@ -197,14 +197,14 @@ pub const SETTINGS: &[Setting] = &[
         name: "hash-max-listpack-value",
         old_name: Some("hash-max-ziplist-value"),
         summary: "Bytes of a field or value in such a hash.",
-        kind: Kind::Memory,
+        kind: SettingKind::Memory,
         field: |settings| &mut settings.hash_max_listpack_value,
     },
     Setting {
         name: "hll-sparse-max-bytes",
         old_name: None,
         summary: "Bytes of a sparse HyperLogLog.",
-        kind: Kind::Memory,
+        kind: SettingKind::Memory,
         field: |settings| &mut settings.hll_sparse_max_bytes,
     },
     Setting {
@@ -239,35 +239,35 @@ pub const SETTINGS: &[Setting] = &[
         name: "maxmemory",
         old_name: None,
         summary: "Bytes that the data on a node may take; 0 is no limit.",
-        kind: Kind::Memory,
+        kind: SettingKind::Memory,
         field: |settings| &mut settings.maxmemory,
     },
     Setting {
         name: "maxmemory-policy",
         old_name: None,
         summary: "Which keys go when there is no room.",
-        kind: Kind::Word(eviction::WORDS),
+        kind: SettingKind::Word(eviction::WORDS),
         field: |settings| &mut settings.maxmemory_policy,
     },
     Setting {
         name: "maxmemory-samples",
         old_name: None,
         summary: "Keys that are looked at for one that goes.",
-        kind: Kind::Number { least: 1, most: 64 },
+        kind: SettingKind::Number { least: 1, most: 64 },
         field: |settings| &mut settings.maxmemory_samples,
     },
     Setting {
         name: "notify-keyspace-events",
         old_name: None,
         summary: "Which keyspace events are published, as letters.",
-        kind: Kind::Events,
+        kind: SettingKind::Events,
         field: |settings| &mut settings.notify_keyspace_events,
     },
     Setting {
         name: "proto-max-bulk-len",
         old_name: None,
         summary: "Bytes of the longest string that `APPEND` and its like may make.",
-        kind: Kind::Memory,
+        kind: SettingKind::Memory,
         field: |settings| &mut settings.proto_max_bulk_len,
     },
     Setting {
@@ -281,7 +281,7 @@ pub const SETTINGS: &[Setting] = &[
         name: "script-max-memory",
         old_name: None,
         summary: "Bytes that a script's state may take.",
-        kind: Kind::Memory,
+        kind: SettingKind::Memory,
         field: |settings| &mut settings.script_max_memory,
     },
     Setting {
@@ -309,21 +309,21 @@ pub const SETTINGS: &[Setting] = &[
         name: "stream-idmp-duration",
         old_name: None,
         summary: "Seconds for which a stream remembers the ids of `XADD IDMP`, unless `XCFGSET` says otherwise.",
-        kind: Kind::Number { least: 1, most: IDMP_DURATION_MAX },
+        kind: SettingKind::Number { least: 1, most: IDMP_DURATION_MAX },
         field: |settings| &mut settings.stream_idmp_duration,
     },
     Setting {
         name: "stream-idmp-maxsize",
         old_name: None,
         summary: "How many of these ids it remembers for each producer.",
-        kind: Kind::Number { least: 1, most: IDMP_SIZE_MAX },
+        kind: SettingKind::Number { least: 1, most: IDMP_SIZE_MAX },
         field: |settings| &mut settings.stream_idmp_maxsize,
     },
     Setting {
         name: "stream-node-max-bytes",
         old_name: None,
         summary: "Bytes of a node of a stream.",
-        kind: Kind::Memory,
+        kind: SettingKind::Memory,
         field: |settings| &mut settings.stream_node_max_bytes,
     },
     Setting {
@@ -344,7 +344,7 @@ pub const SETTINGS: &[Setting] = &[
         name: "zset-max-listpack-value",
         old_name: Some("zset-max-ziplist-value"),
         summary: "Bytes of a member of such a sorted set.",
-        kind: Kind::Memory,
+        kind: SettingKind::Memory,
         field: |settings| &mut settings.zset_max_listpack_value,
     },
 ];
@@ -369,9 +369,9 @@ impl Setting {
     pub fn text(&self, settings: &Settings) -> String {
         let value = self.get(settings);
         match self.kind {
-            Kind::Number { .. } | Kind::Memory => value.to_string(),
-            Kind::Events => events::text(value),
-            Kind::Word(words) => usize::try_from(value)
+            SettingKind::Number { .. } | SettingKind::Memory => value.to_string(),
+            SettingKind::Events => events::text(value),
+            SettingKind::Word(words) => usize::try_from(value)
                 .ok()
                 .and_then(|at| words.get(at))
                 .copied()
@@ -396,8 +396,8 @@ impl Setting {
     /// The first format whose replicas can have this value.
     pub fn format_of(&self, text: &[u8]) -> u8 {
         match self.kind {
-            Kind::Events if events::REPLACED.iter().any(|letter| text.contains(letter)) => 5,
-            Kind::Events if text.contains(&events::ARRAYS) => EngineCommand::Arset.spec().format,
+            SettingKind::Events if events::REPLACED.iter().any(|letter| text.contains(letter)) => 5,
+            SettingKind::Events if text.contains(&events::ARRAYS) => EngineCommand::Arset.spec().format,
             _ => 1,
         }
     }
@@ -405,10 +405,10 @@ impl Setting {
     /// Gives it the value that [`Setting::get`] has answered; false if there is no such value.
     pub fn put(&self, settings: &mut Settings, value: i64) -> bool {
         let fits = match self.kind {
-            Kind::Number { least, most } => (least..=most).contains(&value),
-            Kind::Memory => value >= 0,
-            Kind::Events => value & !events::KNOWN == 0,
-            Kind::Word(words) => usize::try_from(value).is_ok_and(|at| at < words.len()),
+            SettingKind::Number { least, most } => (least..=most).contains(&value),
+            SettingKind::Memory => value >= 0,
+            SettingKind::Events => value & !events::KNOWN == 0,
+            SettingKind::Word(words) => usize::try_from(value).is_ok_and(|at| at < words.len()),
         };
         if fits {
             *(self.field)(settings) = value;
@@ -422,22 +422,22 @@ impl Setting {
     /// A text that is no number, or out of bounds.
     pub fn set(&self, settings: &mut Settings, text: &[u8]) -> Result<(), String> {
         let value = match self.kind {
-            Kind::Number { least, most } => {
+            SettingKind::Number { least, most } => {
                 let number = parse_i64(text).ok_or("argument couldn't be parsed into an integer")?;
                 if !(least..=most).contains(&number) {
                     return Err(format!("argument must be between {least} and {most} inclusive"));
                 }
                 number
             }
-            Kind::Events => events::parse(text).ok_or(events::UNKNOWN_CLASS)?,
-            Kind::Word(words) => {
+            SettingKind::Events => events::parse(text).ok_or(events::UNKNOWN_CLASS)?,
+            SettingKind::Word(words) => {
                 let found = words.iter().position(|word| text.eq_ignore_ascii_case(word.as_bytes()));
                 let found = found.and_then(|at| i64::try_from(at).ok());
                 found.ok_or_else(|| {
                     format!("argument(s) must be one of the following: {}", words.join(", "))
                 })?
             }
-            Kind::Memory => {
+            SettingKind::Memory => {
                 let bytes = std::str::from_utf8(text).ok().and_then(parse_memory);
                 let bytes = bytes.and_then(|bytes| i64::try_from(bytes).ok());
                 bytes.ok_or("argument must be a memory value")?

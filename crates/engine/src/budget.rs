@@ -33,7 +33,7 @@ const STEPS_PER_UNIT: u64 = 2;
 
 /// The limits of a database's commands. They follow from replicated settings alone.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct CommandLimits {
     /// Units of work of a command; a unit is an instruction of Lua, about 10 ns.
     pub(crate) work: u64,
     /// Bytes of its reply, and of its temporary memory.
@@ -45,9 +45,9 @@ pub(crate) struct Limits {
     pub(crate) batch_growth: usize,
 }
 
-impl Limits {
+impl CommandLimits {
     /// For log entries of the formats before budgets, and for the cluster's own commands.
-    pub(crate) const NONE: Limits = Limits {
+    pub(crate) const NONE: CommandLimits = CommandLimits {
         work: u64::MAX,
         memory: usize::MAX,
         growth: usize::MAX,
@@ -56,7 +56,7 @@ impl Limits {
     };
 
     /// The limits of a database with a memory limit of `quota` bytes; 0 is none.
-    pub(crate) fn of(settings: &Settings, quota: i64) -> Limits {
+    pub(crate) fn of(settings: &Settings, quota: i64) -> CommandLimits {
         let bytes = |value: i64| usize::try_from(value).ok().filter(|bytes| *bytes > 0);
         let (quota, node) = (bytes(quota), bytes(settings.maxmemory));
         let memory = (bytes(settings.command_max_memory).unwrap_or(usize::MAX))
@@ -67,7 +67,7 @@ impl Limits {
         let batch_growth = |limit: Option<usize>, least: usize| {
             limit.map_or(usize::MAX, |limit| (limit / BATCH_GROWTH_SHARE).max(least))
         };
-        Limits {
+        CommandLimits {
             work: settings.max_work(),
             memory,
             growth: growth.min(memory.saturating_mul(2).saturating_add(GROWTH_BEYOND_QUOTA)),
@@ -77,10 +77,10 @@ impl Limits {
     }
 
     /// The limits of a read with this allowance.
-    pub(crate) fn within(self, allowance: Allowance) -> Limits {
+    pub(crate) fn within(self, allowance: Allowance) -> CommandLimits {
         match allowance {
-            Allowance::Quick => Limits { work: QUICK_READ_WORK, memory: BATCH_REPLY_BYTES, ..self },
-            Allowance::Trial => Limits { work: TRIAL_WORK.min(self.work), ..self },
+            Allowance::Quick => CommandLimits { work: QUICK_READ_WORK, memory: BATCH_REPLY_BYTES, ..self },
+            Allowance::Trial => CommandLimits { work: TRIAL_WORK.min(self.work), ..self },
             Allowance::Full => self,
         }
     }
@@ -115,12 +115,12 @@ impl Spent {
     }
 
     /// Whether a database that has spent this in one entry or read batch has to let the others go first.
-    pub(crate) fn overruns(&self, limits: &Limits) -> bool {
+    pub(crate) fn overruns(&self, limits: &CommandLimits) -> bool {
         self.work >= limits.batch_work || self.grown >= limits.batch_growth
     }
 
     /// Whether its next command belongs in a later entry or read batch.
-    pub(crate) fn fills_batch(&self, limits: &Limits) -> bool {
+    pub(crate) fn fills_batch(&self, limits: &CommandLimits) -> bool {
         self.overruns(limits) || self.replied >= BATCH_REPLY_BYTES
     }
 }
@@ -128,7 +128,7 @@ impl Spent {
 /// Counts what the commands of a log entry or read batch use, one command at a time.
 #[derive(Debug)]
 pub(crate) struct Meter {
-    limits: Cell<Limits>,
+    limits: Cell<CommandLimits>,
     work: Cell<u64>,
     replied: Cell<usize>,
     grown: Cell<usize>,
@@ -142,7 +142,7 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    pub(crate) fn new(limits: Limits, on_long: Option<fn()>) -> Meter {
+    pub(crate) fn new(limits: CommandLimits, on_long: Option<fn()>) -> Meter {
         Meter {
             limits: Cell::new(limits),
             work: Cell::new(0),
@@ -157,14 +157,14 @@ impl Meter {
 
     /// A meter that refuses nothing.
     pub(crate) fn unlimited() -> Meter {
-        Meter::new(Limits::NONE, None)
+        Meter::new(CommandLimits::NONE, None)
     }
 
-    pub(crate) fn limits(&self) -> Limits {
+    pub(crate) fn limits(&self) -> CommandLimits {
         self.limits.get()
     }
 
-    pub(crate) fn set_limits(&self, limits: Limits) {
+    pub(crate) fn set_limits(&self, limits: CommandLimits) {
         self.limits.set(limits);
     }
 

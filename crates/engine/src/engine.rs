@@ -21,7 +21,7 @@ use meridian_command::wire::first_keys;
 use meridian_topology::{DatabaseId, SlotOwner};
 
 use crate::{
-    budget::{Limits, Meter},
+    budget::{CommandLimits, Meter},
     chain::Chain,
     digest::digest,
     effect::Effect,
@@ -38,7 +38,7 @@ use crate::{
     stats::{Stats, stats},
     verdict::Verdict,
 };
-use section::Run;
+use section::EntryRun;
 
 /// How many keys and parts of values that are due an entry reclaims at most, for every millisecond since the last: so
 /// reclaiming takes a part of the time whose length is known, whether entries come all the time or seldom.
@@ -157,8 +157,9 @@ impl Engine {
         self.store.sweep_answers(self.time_ms);
         self.store.reclaim(self.time_ms, reclaim_budget(self.time_ms - last_ms));
         self.look_ahead_in(&entry);
-        let _scripts = meridian_script::Batch::begin();
-        let mut run = Run::new(entry.format, entry.header.seed, Meter::new(Limits::NONE, self.on_long));
+        let _scripts = meridian_script::RunBatch::begin();
+        let mut run =
+            EntryRun::new(entry.format, entry.header.seed, Meter::new(CommandLimits::NONE, self.on_long));
         let mut applied = Applied::default();
         self.store.shared.key_watch.waiters.look_again(self.time_ms);
         serve::all(&mut self.store, &run, self.time_ms, &mut applied.late);

@@ -33,7 +33,7 @@ use meridian_topology::{SLOT_COUNT, Slot, SlotRange, have_slot};
 
 pub(crate) use access::Access;
 use expiry::dues;
-pub(crate) use expiry::{Due, Dues, Entry as ExpiryEntry, ExpiryIndex, KEYS, PARTS};
+pub(crate) use expiry::{Due, Dues, ExpiryEntry, ExpiryIndex, KEYS, PARTS};
 pub(crate) use own::{Counts, OwnSettings};
 pub(crate) use place::{KeyLocation, Placing};
 pub(crate) use prefetch::prefetch_keys;
@@ -46,7 +46,7 @@ pub(crate) use table::{Position, Table};
 pub(crate) use writer::{Key, Writer};
 
 use crate::{
-    budget::{Limits, throttle::Throttle},
+    budget::{CommandLimits, throttle::Throttle},
     chain::Chain,
     effect::Effects,
     idempotency::IdempotencyRecords,
@@ -56,7 +56,7 @@ use crate::{
     migration::Home,
     rdb,
     scripts::Scripts,
-    settings::Settings,
+    settings::EngineSettings,
     snapshot::Walks,
     verdict::Verdict,
 };
@@ -86,7 +86,7 @@ pub(crate) struct StoreContext {
     pub(crate) walks: Walks,
     pub(crate) effects: Effects,
     /// What `CONFIG SET` has sent through the log.
-    pub(crate) settings: Settings,
+    pub(crate) settings: EngineSettings,
     /// How uses of keys are noted, in databases that do not say so themselves.
     pub(crate) access: Arc<Access>,
     /// Who has to hear of which keys inside the shard.
@@ -150,9 +150,9 @@ impl StoreContext {
     }
 
     /// The limits of a database's commands.
-    pub(crate) fn limits(&self, database: Option<&Database>) -> Limits {
+    pub(crate) fn limits(&self, database: Option<&Database>) -> CommandLimits {
         let quota = database.and_then(|database| database.settings).map_or(0, |own| own.maxmemory);
-        Limits::of(&self.settings, quota)
+        CommandLimits::of(&self.settings, quota)
     }
 
     /// Notes that a database may be written to.
@@ -171,7 +171,7 @@ impl Store {
             expiries: ExpiryIndex::of_each_kind(),
             walks: Walks::default(),
             effects: Effects::default(),
-            settings: Settings::new(seed),
+            settings: EngineSettings::new(seed),
             access: Arc::new(Access::new(seed as u64)),
             key_watch: KeyWatch::default(),
             scripts: Scripts::default(),

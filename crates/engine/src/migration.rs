@@ -20,8 +20,8 @@ mod source;
 
 pub(crate) use change_log::{Change, ChangeLog};
 pub(crate) use home::{Home, HostingState, SlotHold};
-pub(crate) use importing::{Importing, Position};
-pub(crate) use items::{Item, items};
+pub(crate) use importing::{ImportPosition, Importing};
+pub(crate) use items::{MigrationItem, items};
 pub(crate) use order::empties;
 pub use order::{MigrationOrder, MigrationReply};
 pub use source::{MigrationChunk, NoSuchMigration};

@@ -11,13 +11,13 @@ use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
 /// The replicated settings, with the seed that orders large tables.
 #[derive(Clone, Debug)]
-pub(crate) struct Settings {
+pub(crate) struct EngineSettings {
     values: Values,
     /// Of the shard: orders what large tables hold, unknown to clients.
     seed: u128,
 }
 
-impl Deref for Settings {
+impl Deref for EngineSettings {
     type Target = Values;
 
     fn deref(&self) -> &Values {
@@ -25,9 +25,9 @@ impl Deref for Settings {
     }
 }
 
-impl Settings {
-    pub(crate) fn new(seed: u128) -> Settings {
-        Settings { values: Values::default(), seed }
+impl EngineSettings {
+    pub(crate) fn new(seed: u128) -> EngineSettings {
+        EngineSettings { values: Values::default(), seed }
     }
 
     /// The seed for the tables of values that are made now.

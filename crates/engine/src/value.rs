@@ -30,7 +30,7 @@ use std::{borrow::Cow, fmt::Debug, ops::Deref};
 
 use crate::{
     local::Footprint,
-    settings::Settings,
+    settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input},
 };
 
@@ -66,7 +66,7 @@ pub(crate) trait Collection: Variant + Clone + Debug {
     }
 
     /// As `OBJECT ENCODING` names it.
-    fn encoding_name(&self, settings: &Settings) -> &'static str;
+    fn encoding_name(&self, settings: &EngineSettings) -> &'static str;
 
     /// Appends all of its state, independent of how it lies in memory: for snapshots and the digest.
     fn encode(&self, out: &mut Vec<u8>);
@@ -276,7 +276,7 @@ macro_rules! collections {
             }
 
             /// As `OBJECT ENCODING` names it.
-            pub(crate) fn encoding_name(&self, settings: &Settings) -> &'static str {
+            pub(crate) fn encoding_name(&self, settings: &EngineSettings) -> &'static str {
                 match self {
                     ValueRef::Str { bytes, form } => form.encoding_name(bytes),
                     $(ValueRef::$variant(collection) => collection.encoding_name(settings)),+

@@ -15,7 +15,7 @@ use http::{
 use http_body_util::{BodyExt, Either};
 use hyper::body::Incoming;
 use meridian_command::ReplyError;
-use meridian_proxy::{BufferLease, CallError, Caller, Calls, LoginOutcome, Settings};
+use meridian_proxy::{BufferLease, CallError, Caller, Calls, LoginOutcome, ProcessSettings};
 use meridian_rt::blocking;
 use meridian_topology::ReadLevel;
 use tokio::time::timeout;
@@ -283,7 +283,7 @@ fn bearer(value: &[u8]) -> Option<&[u8]> {
 
 /// The maximum size of a body in bytes: twice the largest value, to allow for JSON escapes, but at most the query
 /// buffer limit.
-fn request_limit(settings: &Settings) -> u64 {
+fn request_limit(settings: &ProcessSettings) -> u64 {
     settings.max_bulk.saturating_mul(2).min(settings.query_buffer_limit)
 }
 

@@ -15,7 +15,7 @@ use rustix::fs::Mode;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    config::{Size, Span},
+    config::{ByteSize, Span},
     failure::Failure,
     output::size,
     process,
@@ -24,7 +24,7 @@ use crate::{
 };
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct BackupArguments {
     #[command(subcommand)]
     verb: BackupVerb,
 }
@@ -32,13 +32,13 @@ pub(crate) struct Arguments {
 #[derive(Debug, clap::Subcommand)]
 enum BackupVerb {
     /// Back up all databases without interrupting clients
-    Create(create::Arguments),
+    Create(create::BackupCreateArguments),
     /// List backups, including incomplete ones
-    List(list::Arguments),
+    List(list::BackupListArguments),
     /// Read a backup in full and check its integrity
-    Verify(verify::Arguments),
+    Verify(verify::VerifyArguments),
     /// Restore databases from a backup
-    Restore(restore::Arguments),
+    Restore(restore::RestoreArguments),
 }
 
 /// The location of backups, and the retry timeout for accessing it.
@@ -64,7 +64,7 @@ fn retry_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &BackupArguments) -> Result<(), Failure> {
     // A backup contains all data, so its files must be readable only by their owner.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let progress = Arc::new(Progress::new());
@@ -104,7 +104,7 @@ fn reporter(progress: Arc<Progress>) -> BackupReporter {
 }
 
 /// Creates the throttle for `--rate`, in bytes per second. Without the flag, the rate is unlimited.
-fn throttle(rate: Option<Size>) -> Throttle {
+fn throttle(rate: Option<ByteSize>) -> Throttle {
     Throttle::new(rate.map_or(0, |rate| rate.0))
 }
 

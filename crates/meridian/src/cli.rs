@@ -44,15 +44,15 @@ enum Verb {
     /// List, drain and remove nodes
     Node(node::NodeArguments),
     /// Inject a fault into a cluster and measure the impact on clients
-    Drill(drill::Arguments),
+    Drill(drill::DrillArguments),
     /// Restore service after the permanent loss of a majority of the nodes
     Recover(recover::RecoverArguments),
     /// Create, verify and restore backups, in a directory or in S3
-    Backup(backup::Arguments),
+    Backup(backup::BackupArguments),
     /// Import data from a Redis or Valkey server, a cluster or a file, and verify the result
-    Import(import::Arguments),
+    Import(import::ImportArguments),
     /// Export a database to a Redis snapshot file (RDB) or to JSON Lines
-    Export(export::Arguments),
+    Export(export::ExportArguments),
     /// Create, list and revoke role-based tokens for administrators
     Admin(administrators::AdminArguments),
     /// Create TLS certificates for a certificate authority (CA), nodes and administrators
@@ -110,7 +110,8 @@ pub(crate) fn run() -> Result<(), Failure> {
             if let Some((arguments, variable, secret)) =
                 config::move_secret_to_environment(&config, std::env::args_os())
             {
-                return Err(run::replace(arguments, Some((&variable, secret))));
+                let variable = run::EnvVariable { name: &variable, value: secret };
+                return Err(run::replace(arguments, Some(variable)));
             }
             start::run(&config, arguments.config.as_deref())
         }

@@ -29,12 +29,12 @@ pub(crate) use listener::{CLUSTER, ListenerKind, NamedListener};
 pub(crate) use log_filter::log_filter;
 pub(crate) use paths::{directory, expanded, path};
 pub(crate) use secret::{cluster_secrets, move_secret_to_environment, read_cluster_secret};
-pub(crate) use units::{EntryName, Size, Span, count};
+pub(crate) use units::{ByteSize, EntryName, Span, count};
 
 /// A role of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Role {
+pub(crate) enum ProcessRole {
     /// Stores data
     Node,
     /// Serves Redis clients
@@ -135,7 +135,7 @@ macro_rules! settings {
 settings! {
     /// Roles of this process: a node stores data, a proxy serves Redis clients [default: node,proxy]
     #[arg(value_delimiter = ',', value_name = "ROLE")]
-    roles: Vec<Role> = vec![Role::Node, Role::Proxy];
+    roles: Vec<ProcessRole> = vec![ProcessRole::Node, ProcessRole::Proxy];
 
     /// Data directory. It is permanently bound to one node of one cluster [default: data]
     #[arg(value_name = "DIR", value_parser = directory)]
@@ -304,7 +304,7 @@ settings! {
 
     /// Maximum size of a value, or of any other argument of a command [default: 64MB]
     #[arg(value_name = "SIZE")]
-    max_value: Size = Size(64 << 20);
+    max_value: ByteSize = ByteSize(64 << 20);
 
     /// Initial password of the user `default`. Once that user is changed with ACL SETUSER or CONFIG SET requirepass,
     /// the cluster stores its password and this setting is ignored
@@ -342,7 +342,7 @@ settings! {
 
     /// Size at which the audit log is rotated: the full file is renamed and a new one is started [default: 64MB]
     #[arg(value_name = "SIZE")]
-    audit_log_size: Size = Size(64 << 20);
+    audit_log_size: ByteSize = ByteSize(64 << 20);
 
     /// Log level: error, warn, info, debug, trace or off. Can be set per module, as in info,meridian_raft=debug
     /// [default: info]
@@ -362,9 +362,9 @@ settings! {
 }
 
 /// The settings that have an effect only in a process with the given role.
-const ROLE_SETTINGS: [(Role, &[&str]); 2] = [
+const ROLE_SETTINGS: [(ProcessRole, &[&str]); 2] = [
     (
-        Role::Node,
+        ProcessRole::Node,
         &[
             "listen",
             "advertise",
@@ -383,7 +383,7 @@ const ROLE_SETTINGS: [(Role, &[&str]); 2] = [
         ],
     ),
     (
-        Role::Proxy,
+        ProcessRole::Proxy,
         &[
             "client_listen",
             "client_advertise",
@@ -461,7 +461,7 @@ impl Config {
         Ok(config)
     }
 
-    pub(crate) fn has_role(&self, role: Role) -> bool {
+    pub(crate) fn has_role(&self, role: ProcessRole) -> bool {
         self.roles.contains(&role)
     }
 
@@ -473,7 +473,7 @@ impl Config {
     }
 
     /// Returns the non-default settings that have no effect because the process lacks a role, each with that role.
-    pub(crate) fn without_effect(&self) -> Vec<(&'static str, Role)> {
+    pub(crate) fn without_effect(&self) -> Vec<(&'static str, ProcessRole)> {
         let changed = self.changed();
         let unused = ROLE_SETTINGS.iter().filter(|(role, _)| !self.has_role(*role));
         let names = unused.flat_map(|(role, names)| names.iter().map(move |name| (*name, *role)));
@@ -482,12 +482,15 @@ impl Config {
 
     fn check(&self) -> Result<(), Failure> {
         let refuse = |line: &str| Err(Failure::usage(line));
-        if !self.has_role(Role::Node) && self.join.is_empty() {
+        if !self.has_role(ProcessRole::Node) && self.join.is_empty() {
             return refuse(
                 "join: a proxy without a node needs the address of a node, like join = [\"10.0.0.1:7400\"]",
             );
         }
-        if self.has_role(Role::Proxy) && self.client_listen.is_empty() && self.client_tls_listen.is_empty() {
+        if self.has_role(ProcessRole::Proxy)
+            && self.client_listen.is_empty()
+            && self.client_tls_listen.is_empty()
+        {
             return refuse(
                 "client_listen: empty, and there is no client_tls_listen: no client could connect",
             );

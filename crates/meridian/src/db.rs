@@ -16,7 +16,7 @@ use meridian_topology::{AllowList, Database, DatabaseChange, ListedDatabase, Rea
 
 use crate::{
     cluster::target::{ClusterTarget, RPC_TIMEOUT, apply_change, note_unconfirmed},
-    config::{Size, count},
+    config::{ByteSize, count},
     failure::Failure,
     output, process,
 };
@@ -91,7 +91,7 @@ impl ChangeArguments {
 struct LimitFlags {
     /// Maximum memory for the data, such as 512mb. For this and all other limits, 0 means unlimited
     #[arg(long, value_name = "SIZE")]
-    memory: Option<Size>,
+    memory: Option<ByteSize>,
     /// Eviction policy at the memory limit, as in `maxmemory-policy`, such as allkeys-lru
     #[arg(long, value_name = "POLICY", value_parser = parse_eviction)]
     eviction: Option<String>,
@@ -106,7 +106,7 @@ struct LimitFlags {
     burst: Option<u64>,
     /// Maximum size of a command
     #[arg(long, value_name = "SIZE")]
-    request_size: Option<Size>,
+    request_size: Option<ByteSize>,
     /// Maximum number of commands per day (UTC)
     #[arg(long, value_name = "COUNT", value_parser = count::<u64>)]
     commands_per_day: Option<u64>,
@@ -217,15 +217,15 @@ pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
 async fn list(seed: &NodeClient, arguments: &ListArguments) -> Result<(), Failure> {
     let listed = Client::from(seed.clone()).list_databases(None).await?;
     output::print(&show::all(&listed, arguments.json)?)?;
-    show::warn_of_stale_usage(&listed, &seed.survey(RPC_TIMEOUT).await?);
+    show::warn_of_stale_usage(&listed, &seed.leader_view(RPC_TIMEOUT).await?);
     Ok(())
 }
 
 async fn show_one(seed: &NodeClient, arguments: &ShowArguments) -> Result<(), Failure> {
     let found = find(seed, &arguments.name).await?;
-    let survey = seed.survey(RPC_TIMEOUT).await?;
-    output::print(&show::one(&found, &survey, arguments.json)?)?;
-    show::warn_of_stale_usage(&[found], &survey);
+    let leader_view = seed.leader_view(RPC_TIMEOUT).await?;
+    output::print(&show::one(&found, &leader_view, arguments.json)?)?;
+    show::warn_of_stale_usage(&[found], &leader_view);
     Ok(())
 }
 
@@ -267,7 +267,7 @@ async fn alter(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Fai
 async fn accept_loss(seed: &NodeClient, arguments: &LossArguments) -> Result<(), Failure> {
     let name = &arguments.name;
     let shards = find(seed, name).await?.database.slots.shards();
-    let map = seed.survey(RPC_TIMEOUT).await?.map;
+    let map = seed.leader_view(RPC_TIMEOUT).await?.map;
     if !shards.into_iter().any(|shard| map.is_abandoned(shard)) {
         return Err(Failure::running(format!(
             "the database \"{name}\" has no shard that `meridian recover` has declared lost: nothing was changed"

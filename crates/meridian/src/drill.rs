@@ -11,7 +11,7 @@ use crate::{
 use expect::DrillObjectives;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct DrillArguments {
     /// The fault to inject
     #[arg(value_name = "DRILL")]
     kind: KindArgument,
@@ -71,7 +71,7 @@ impl From<KindArgument> for DrillKind {
 }
 
 /// Runs the drill, prints its report, and fails if the report misses `--expect`.
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &DrillArguments) -> Result<(), Failure> {
     let mut report = process::run_client(Box::pin(run_drill(arguments)))?;
     report.missed = arguments.expect.as_ref().map(|expect| expect.missed(&report)).unwrap_or_default();
     output::print(&match arguments.json {
@@ -81,7 +81,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     if report.missed.is_empty() { Ok(()) } else { Err(Failure::running(report.missed.join("; "))) }
 }
 
-async fn run_drill(arguments: &Arguments) -> Result<DrillReport, Failure> {
+async fn run_drill(arguments: &DrillArguments) -> Result<DrillReport, Failure> {
     let stop = signals::watch().map_err(Failure::running)?;
     let seed = connect(&arguments.address, &arguments.access)?;
     let options = DrillOptions {

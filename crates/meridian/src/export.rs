@@ -18,7 +18,7 @@ use crate::{
 };
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct ExportArguments {
     /// Output file, or - for standard output. A name that ends in .gz enables gzip compression
     #[arg(value_name = "FILE")]
     to: String,
@@ -69,7 +69,7 @@ impl From<ConsumerArgument> for RdbConsumer {
     }
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &ExportArguments) -> Result<(), Failure> {
     let to = arguments.to.as_str();
     let name = to.to_ascii_lowercase();
     let (name, is_gzip) = name.strip_suffix(".gz").map_or((name.as_str(), false), |name| (name, true));
@@ -107,7 +107,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(omissions.into_result()?)
 }
 
-async fn fetch(arguments: &Arguments, reporter: &TransferReporter) -> Result<VerifiedSnapshot, Failure> {
+async fn fetch(
+    arguments: &ExportArguments,
+    reporter: &TransferReporter,
+) -> Result<VerifiedSnapshot, Failure> {
     let connection = ClusterConnection::open(&arguments.target, AdminRole::Backup).await?;
     let names = std::slice::from_ref(&arguments.database);
     let databases = select_databases(connection.databases().await?, names, |listed| &listed.database.name)?;

@@ -16,7 +16,7 @@ use crate::{failure::Failure, output, progress::Progress};
 const DEFAULT_TARGET: &str = "redis://127.0.0.1:6379";
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct ImportArguments {
     /// Source: the URL of a server, any cluster node or a sentinel (redis://user:password@host:port/number), a
     /// snapshot file (.rdb), an append-only file or directory, or JSON Lines. Files may be compressed with gzip; -
     /// reads standard input
@@ -53,7 +53,7 @@ struct TlsArguments {
     insecure: bool,
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &ImportArguments) -> Result<(), Failure> {
     let source = source(&arguments.from)?;
     let variable = std::env::var("REDIS_URL").ok().filter(|url| !url.trim().is_empty());
     let (origin, to) = match (&arguments.to, &variable) {

@@ -8,7 +8,7 @@ use tabled::{
     settings::{Padding, Style},
 };
 
-use crate::{config::Size, failure::Failure};
+use crate::{config::ByteSize, failure::Failure};
 
 /// Writes data to standard output.
 ///
@@ -60,7 +60,7 @@ pub(crate) fn abbreviate_list<S: std::borrow::Borrow<str>>(names: &[S]) -> Strin
 pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [(&str, u64); 3] = [("GB", 1 << 30), ("MB", 1 << 20), ("KB", 1 << 10)];
     if bytes.is_multiple_of(1 << 10) {
-        return Size(bytes).to_string();
+        return ByteSize(bytes).to_string();
     }
     match UNITS.iter().find(|(_, unit)| bytes >= *unit) {
         Some((name, unit)) => format!("{:.1}{name}", bytes as f64 / *unit as f64),

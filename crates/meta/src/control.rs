@@ -29,7 +29,7 @@ use crate::{
     loads::DatabaseLoads,
     machine::{ApplyResult, Machine},
     plan::{self, Members, Stalls},
-    state::{Applied, Refused, Usage, would_change},
+    state::{Applied, CommandRejection, Usage, would_change},
 };
 
 /// The first format in which nodes can be drained and removed.
@@ -68,11 +68,11 @@ pub enum Error {
     #[error("earlier versions do not support this command, and these nodes run one: {}", list(.0))]
     OlderNodes(Vec<NodeId>),
     /// A database would be placed on a shard that has no quorum.
-    #[error("shard {0} has no quorum: `meridian status` names the remedy")]
+    #[error("shard {0} has no quorum: run `meridian status` for recovery steps")]
     NoQuorum(ShardId),
     /// The state machine rejected the command.
     #[error(transparent)]
-    Refused(#[from] Refused),
+    Refused(#[from] CommandRejection),
 }
 
 /// The oldest format in which all nodes can read this database command.
@@ -187,14 +187,14 @@ impl Control {
             wrong_clock: verdict.wrong,
             epoch: Epoch(report.epoch),
             open: report.open,
-            forgetful: report.forgetful,
+            lost_acked_data: report.forgetful,
             stopped: report.stopped,
             logged_voters: report
                 .logged_voters
                 .into_iter()
                 .map(|one| (ShardId(one.shard), one.voters.into_iter().map(NodeId).collect()))
                 .collect(),
-            stalled_moves: report
+            stalled_migrations: report
                 .stalled_moves
                 .into_iter()
                 .map(|one| (DatabaseId(one.database), one.reason))
@@ -236,7 +236,7 @@ impl Control {
         }
         if let Kind::ChangeUsers(change) = &kind {
             let changes: Vec<UserChange> = change.changes.iter().cloned().map(Into::into).collect();
-            map.check_users(DatabaseId(change.database), &changes).map_err(Refused::from)?;
+            map.check_users(DatabaseId(change.database), &changes).map_err(CommandRejection::from)?;
         }
         self.check_placement(&kind, &map)?;
         self.shared.propose_once(self.with_founders(kind, &map), request).await
@@ -252,7 +252,7 @@ impl Control {
             _ => return Ok(()),
         };
         let placement = placement.clone().map(Placement::from).unwrap_or_default();
-        placement.check_consistent().map_err(|error| Refused::Databases(error.into()))?;
+        placement.check_consistent().map_err(|error| CommandRejection::Databases(error.into()))?;
         match kind {
             Kind::CreateDatabase(create) if create.spread == 0 => {
                 map.shared_shard(&placement).map_or(Ok(()), |shard| self.check_quorum(map, shard))
@@ -309,15 +309,15 @@ impl Control {
     /// # Errors
     /// As [`Control::propose`], if the database cannot migrate there now, and if a node's version does not support
     /// migrations.
-    pub async fn move_database(&self, name: &str, to: ShardId) -> Result<Applied, Error> {
-        self.move_slots(name, to, &[]).await
+    pub async fn migrate_database(&self, name: &str, to: ShardId) -> Result<Applied, Error> {
+        self.migrate_slots(name, to, &[]).await
     }
 
     /// Starts a migration of the slot ranges `runs`, which must all be on one shard. An empty list means all slots.
     ///
     /// # Errors
     /// As for the migration of a whole database.
-    pub async fn move_slots(&self, name: &str, to: ShardId, runs: &[SlotRange]) -> Result<Applied, Error> {
+    pub async fn migrate_slots(&self, name: &str, to: ShardId, runs: &[SlotRange]) -> Result<Applied, Error> {
         let database = self.movable(name)?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
         if map.format < Format::CONSISTENCY {
@@ -332,8 +332,8 @@ impl Control {
     /// Cancels the migration of a database, unless it has already completed.
     ///
     /// # Errors
-    /// As [`Control::move_database`], and if the database is not migrating.
-    pub async fn give_up_move(&self, name: &str) -> Result<Applied, Error> {
+    /// As [`Control::migrate_database`], and if the database is not migrating.
+    pub async fn give_up_migration(&self, name: &str) -> Result<Applied, Error> {
         let database = self.movable(name)?;
         self.propose(Kind::GiveUpMove(GiveUpMove { database })).await
     }
@@ -345,7 +345,7 @@ impl Control {
         if map.format < Format::REGIONS {
             return Err(Error::OlderNodes(self.shared.liveness.lock().older(&map, Format::REGIONS)));
         }
-        let unknown = || Refused::Databases(ChangeDatabaseError::Unknown(name.to_owned()));
+        let unknown = || CommandRejection::Databases(ChangeDatabaseError::Unknown(name.to_owned()));
         Ok(map.database_named(name).ok_or_else(unknown)?.0.0)
     }
 
@@ -413,10 +413,12 @@ impl Control {
         let now = Instant::now();
         let present = {
             let liveness = self.shared.liveness.lock();
-            liveness.has_judged(map, now).then(|| liveness.present(map, now))?
+            liveness.is_past_grace_period(map, now).then(|| liveness.present(map, now))?
         };
-        let stalls =
-            Stalls { shards: self.shared.overdue.lock().stalled(now), moves: present.stalled_moves.clone() };
+        let stalls = Stalls {
+            shards: self.shared.overdue.lock().stalled(now),
+            moves: present.stalled_migrations.clone(),
+        };
         Some(plan::review(&present.view(map, &BTreeMap::new()), &stalls).describe(map))
     }
 

@@ -15,7 +15,7 @@ use proptest::{collection::vec, prelude::*};
 use crate::{
     liveness::LiveNodes,
     plan::{self, Blocker, Cause, NextStep, NodeTrouble, Problem, SlotStep, Stalls, Step, Subject},
-    state::State,
+    state::MetaState,
 };
 
 const REGIONS: [&str; 3] = ["a", "b", "c"];
@@ -84,9 +84,9 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
 }
 
 struct ClusterModel {
-    state: State,
+    state: MetaState,
     faults: BTreeMap<NodeId, NodeFault>,
-    refuses_moves: bool,
+    refuses_migrations: bool,
     joined: u128,
     /// The last placement and spread that an administrator has set.
     desired: BTreeMap<&'static str, (Placement, u32)>,
@@ -96,9 +96,9 @@ impl ClusterModel {
     fn new(regions: &[usize]) -> ClusterModel {
         let desired = [("default", Default::default())].into();
         let mut world = ClusterModel {
-            state: State::default(),
+            state: MetaState::default(),
             faults: BTreeMap::new(),
-            refuses_moves: false,
+            refuses_migrations: false,
             joined: 1,
             desired,
         };
@@ -185,9 +185,9 @@ impl ClusterModel {
         for (id, database) in &map.databases {
             let all_serve =
                 database.uses().all(|shard| map.is_abandoned(shard) || self.has_quorum(&map.shards[&shard]));
-            due.extend(match (plan::next_move(&view, &assessment, *id), &database.moving) {
+            due.extend(match (plan::next_migration_step(&view, &assessment, *id), &database.moving) {
                 (_, Some(moving)) => all_serve.then(|| {
-                    let arrived = !moving.given_up && !self.refuses_moves;
+                    let arrived = !moving.given_up && !self.refuses_migrations;
                     Kind::EndMove(meta::EndMove {
                         database: id.0,
                         version: moving.version,
@@ -198,7 +198,7 @@ impl ClusterModel {
                 _ if database.dropped => {
                     all_serve.then_some(Kind::ForgetDatabase(meta::ForgetDatabase { database: id.0 }))
                 }
-                _ if database.refusal.is_some() && self.refuses_moves => None,
+                _ if database.refusal.is_some() && self.refuses_migrations => None,
                 (NextStep::Step(SlotStep::Make), _) => {
                     Some(Kind::AddShard(meta::AddShard { database: id.0, ..Default::default() }))
                 }
@@ -343,7 +343,7 @@ impl ClusterModel {
             ClusterEvent::Break(index, fault) => drop(self.faults.insert(node(index), fault)),
             ClusterEvent::Mend(index) => drop(self.faults.remove(&node(index))),
             ClusterEvent::Recover(index) => self.recover(&[node(index)]),
-            ClusterEvent::Refuse(refuses) => self.refuses_moves = refuses,
+            ClusterEvent::Refuse(refuses) => self.refuses_migrations = refuses,
             ClusterEvent::Step(index) => {
                 let due = self.due();
                 if let Some(kind) = due.get(index % due.len().max(1)) {
@@ -443,7 +443,7 @@ impl ClusterModel {
                     .for_each(|name| _ = self.apply(Kind::AcceptLoss(meta::AcceptLoss { name })));
             }
             Problem::ShardLimit { .. } => self.join(self.emptiest_region("")),
-            Problem::MoveRefused(_) => self.refuses_moves = false,
+            Problem::MoveRefused(_) => self.refuses_migrations = false,
             Problem::OldFormat | Problem::Stalled(_) => panic!("{problem:?} cannot occur here"),
         }
     }
@@ -516,7 +516,7 @@ proptest! {
         for _ in 0..40 {
             world.settle();
             world.check();
-            prop_assert_eq!(&State::decode(&world.state.encode()).unwrap(), &world.state);
+            prop_assert_eq!(&MetaState::decode(&world.state.encode()).unwrap(), &world.state);
             // Data loss is remedied last: a lost shard is replaced only once the migration from it has ended, which
             // other blockers may hold up.
             let Some(blocker) = world.blockers().into_iter().min_by_key(|blocker| blocker.problem == Problem::DataLost) else {
@@ -546,7 +546,7 @@ fn an_alter_is_atomic_checks_the_revision_and_is_answered_alike_when_repeated() 
             ..Default::default()
         };
         // Round-trip through a snapshot: the retry may reach a leader that has restored one.
-        world.state = State::decode(&world.state.encode()).unwrap();
+        world.state = MetaState::decode(&world.state.encode()).unwrap();
         let answer = world.state.apply(command).map(|applied| applied.epoch).ok();
         (answer, world.map().database_named("default").unwrap().1.limits.connections)
     };

@@ -29,7 +29,7 @@ use crate::{
     control::{Asked, ControlContext, Error, Leaders},
     liveness::LiveNodes,
     plan::{self, Assessment, Members, NextStep, SlotStep, Step, View},
-    state::{Refused, would_change},
+    state::{CommandRejection, would_change},
 };
 use handover::MetaHandover;
 use migration_backoff::RefusedMigrations;
@@ -171,7 +171,7 @@ impl PlanDriver<'_> {
         let assessment = plan::assess(&view);
         let error = |shard| self.shards.get(&shard)?.error.clone();
         self.shared.overdue.lock().note(&assessment, error, now);
-        let retry = self.move_databases(&view, &assessment, now).await?;
+        let retry = self.migrate_databases(&view, &assessment, now).await?;
         self.take_steps(plan::steps(&view, &assessment)).await?;
         self.take_out(&map).await?;
         let removal = self.remove_shards(&map, now).await?;
@@ -220,7 +220,7 @@ impl PlanDriver<'_> {
     /// Moves databases towards their desired state: creates their shards, and migrates slots to a shard once it has
     /// its replicas, because it acknowledges writes from then on. Returns when the next rejected migration may be
     /// retried.
-    async fn move_databases(
+    async fn migrate_databases(
         &mut self,
         view: &View<'_>,
         shards: &Assessment,
@@ -228,7 +228,7 @@ impl PlanDriver<'_> {
     ) -> Result<Option<Instant>, Error> {
         let backoffs = self.refusals.backoffs(view.map, now);
         for id in view.map.databases.keys().filter(|id| !backoffs.contains_key(id)) {
-            let kind = match plan::next_move(view, shards, *id) {
+            let kind = match plan::next_migration_step(view, shards, *id) {
                 NextStep::Step(SlotStep::Move { to, runs }) => {
                     // The shard is a placeholder: the state machine looks up the owner in the map.
                     let runs = runs_of(&runs, ShardId::META);
@@ -376,7 +376,7 @@ impl PlanDriver<'_> {
         let raise = RaiseFormat { format: common.0, epoch: map.epoch.0 };
         match self.shared.propose(Kind::RaiseFormat(raise)).await {
             // The map change wakes the driver, which decides again.
-            Ok(_) | Err(Error::Refused(Refused::MapChanged)) => Ok(()),
+            Ok(_) | Err(Error::Refused(CommandRejection::MapChanged)) => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -44,11 +44,11 @@ struct NodeContact {
     reached: Option<bool>,
     probed_at: Option<Instant>,
     /// Consecutive failed probes.
-    failed_calls: u32,
+    failed_probes: u32,
     /// Since when its disk is full.
     full_since: Option<Instant>,
     /// The time of the last report while the node was reachable.
-    counted_at: Option<Instant>,
+    last_reachable_at: Option<Instant>,
 }
 
 /// The status that a node reports about itself.
@@ -66,13 +66,13 @@ pub(crate) struct NodeHeartbeat {
     /// The shards of which the node has a replica open.
     pub(crate) open: Vec<u32>,
     /// The shards whose replica on the node has lost data that it had acknowledged.
-    pub(crate) forgetful: Vec<u32>,
+    pub(crate) lost_acked_data: Vec<u32>,
     /// The shards whose replica on the node has stopped on an error.
     pub(crate) stopped: Vec<u32>,
     /// Voter sets in the node's Raft logs that differ from the map.
     pub(crate) logged_voters: Vec<(ShardId, BTreeSet<NodeId>)>,
     /// Migrations whose steps keep failing on the node, each with the last error.
-    pub(crate) stalled_moves: BTreeMap<DatabaseId, String>,
+    pub(crate) stalled_migrations: BTreeMap<DatabaseId, String>,
 }
 
 /// The liveness of nodes and replicas at one moment, as input for the planner.
@@ -83,11 +83,11 @@ pub(crate) struct LiveNodes {
     pub(crate) troubles: BTreeMap<NodeId, NodeTrouble>,
     pub(crate) stopped: BTreeSet<(NodeId, ShardId)>,
     pub(crate) logged_voters: LoggedVoters,
-    pub(crate) stalled_moves: BTreeMap<DatabaseId, String>,
+    pub(crate) stalled_migrations: BTreeMap<DatabaseId, String>,
     /// Replicas that are open on live nodes and will be closed only if a later map removes them.
     pub(crate) open: BTreeSet<(NodeId, ShardId)>,
     /// Replicas that have lost data that they had acknowledged.
-    pub(crate) forgetful: BTreeSet<(NodeId, ShardId)>,
+    pub(crate) lost_acked_data: BTreeSet<(NodeId, ShardId)>,
     /// Nodes that have been silent for so long that their replicas are to be replaced.
     pub(crate) lost: BTreeSet<NodeId>,
     /// Nodes whose disk is much slower than those of the others.
@@ -103,9 +103,17 @@ impl LiveNodes {
         busy: &'a BTreeMap<ShardId, Option<NodeId>>,
     ) -> View<'a> {
         let LiveNodes {
-            nodes: present, troubles, stopped, logged_voters, open, forgetful, lost, slow, ..
+            nodes: present,
+            troubles,
+            stopped,
+            logged_voters,
+            open,
+            lost_acked_data,
+            lost,
+            slow,
+            ..
         } = self;
-        View { map, present, troubles, stopped, logged_voters, open, forgetful, lost, slow, busy }
+        View { map, present, troubles, stopped, logged_voters, open, lost_acked_data, lost, slow, busy }
     }
 }
 
@@ -139,16 +147,16 @@ impl Liveness {
         // A restarted node may have a new address, so earlier probes do not count.
         let known = before.filter(|contact| contact.heartbeat.generation == heartbeat.generation);
         let reached = known.as_ref().and_then(|contact| contact.reached);
-        let counted_at = known.as_ref().and_then(|contact| contact.counted_at);
+        let last_reachable_at = known.as_ref().and_then(|contact| contact.last_reachable_at);
         let full_since = known.as_ref().and_then(|contact| contact.full_since).unwrap_or(now);
         let contact = NodeContact {
             at: now,
-            failed_calls: known.as_ref().map_or(0, |contact| contact.failed_calls),
+            failed_probes: known.as_ref().map_or(0, |contact| contact.failed_probes),
             full_since: heartbeat.disk_full.then_some(full_since),
             heartbeat,
             reached,
             probed_at: known.and_then(|contact| contact.probed_at),
-            counted_at: if reached == Some(true) { Some(now) } else { counted_at },
+            last_reachable_at: if reached == Some(true) { Some(now) } else { last_reachable_at },
         };
         self.nodes.insert(node, contact);
         !same
@@ -171,9 +179,9 @@ impl Liveness {
     pub(crate) fn nodes_to_probe(&mut self, map: &ClusterMap, now: Instant) -> Vec<NodeId> {
         let mut nodes = Vec::new();
         for (node, contact) in &mut self.nodes {
-            if contact.is_there(now)
+            if contact.is_reporting(now)
                 && map.nodes.contains_key(node)
-                && contact.ask_at().is_none_or(|at| at <= now)
+                && contact.next_probe_at().is_none_or(|at| at <= now)
             {
                 contact.probed_at = Some(now);
                 nodes.push(*node);
@@ -186,27 +194,27 @@ impl Liveness {
     pub(crate) fn note_reached(&mut self, node: NodeId, reached: bool) -> bool {
         let Some(contact) = self.nodes.get_mut(&node) else { return false };
         if reached {
-            contact.counted_at = Some(contact.at);
+            contact.last_reachable_at = Some(contact.at);
         }
-        contact.failed_calls = if reached { 0 } else { contact.failed_calls.saturating_add(1) };
-        let reached = reached || contact.reached == Some(true) && contact.failed_calls < FAILED_PROBES_MAX;
+        contact.failed_probes = if reached { 0 } else { contact.failed_probes.saturating_add(1) };
+        let reached = reached || contact.reached == Some(true) && contact.failed_probes < FAILED_PROBES_MAX;
         contact.reached.replace(reached) != Some(reached)
     }
 
     /// Whether a node must give up its leaderships because probes keep failing. False if most probes fail, since the
     /// fault is then more likely this leader's.
     pub(crate) fn is_unreachable(&self, node: NodeId, now: Instant) -> bool {
-        let reporting = self.nodes.values().filter(|contact| contact.is_there(now));
+        let reporting = self.nodes.values().filter(|contact| contact.is_reporting(now));
         let (failed, reached): (Vec<&NodeContact>, Vec<&NodeContact>) =
-            reporting.partition(|contact| contact.failed_calls > 0);
+            reporting.partition(|contact| contact.failed_probes > 0);
         failed.len() <= reached.len()
-            && self.nodes.get(&node).is_some_and(|contact| contact.failed_calls > FAILED_PROBES_MAX)
+            && self.nodes.get(&node).is_some_and(|contact| contact.failed_probes > FAILED_PROBES_MAX)
     }
 
     /// Whether this leader has led long enough to tell silent nodes from those whose first report is still to come.
-    pub(crate) fn has_judged(&self, map: &ClusterMap, now: Instant) -> bool {
+    pub(crate) fn is_past_grace_period(&self, map: &ClusterMap, now: Instant) -> bool {
         let is_known = |node| {
-            self.nodes.get(node).is_some_and(|contact| contact.is_there(now) && contact.reached.is_some())
+            self.nodes.get(node).is_some_and(|contact| contact.is_reporting(now) && contact.reached.is_some())
         };
         self.leads_since
             .is_some_and(|since| now >= since + LIVENESS_TIMEOUT || map.nodes.keys().all(is_known))
@@ -214,7 +222,7 @@ impl Liveness {
 
     /// Whether a node has reported recently, reachable or not.
     pub(crate) fn is_reporting(&self, node: NodeId, now: Instant) -> bool {
-        self.nodes.get(&node).is_some_and(|contact| contact.is_there(now))
+        self.nodes.get(&node).is_some_and(|contact| contact.is_reporting(now))
     }
 
     /// The newest format that all nodes in the map can read, except those declared lost.
@@ -245,11 +253,13 @@ impl Liveness {
         let mut until = Vec::new();
         for (node, contact) in self.nodes.iter().filter(|(node, _)| map.nodes.contains_key(node)) {
             let heartbeat = &contact.heartbeat;
-            present.forgetful.extend(heartbeat.forgetful.iter().map(|shard| (*node, ShardId(*shard))));
-            if !contact.is_there(now) {
+            present
+                .lost_acked_data
+                .extend(heartbeat.lost_acked_data.iter().map(|shard| (*node, ShardId(*shard))));
+            if !contact.is_reporting(now) {
                 continue;
             }
-            until.extend([contact.at + LIVENESS_TIMEOUT].into_iter().chain(contact.ask_at()));
+            until.extend([contact.at + LIVENESS_TIMEOUT].into_iter().chain(contact.next_probe_at()));
             let overdue_at = contact.full_since.zip(self.replace_after).map(|(since, after)| since + after);
             until.extend(overdue_at.filter(|at| *at > now));
             present.troubles.extend(
@@ -262,7 +272,7 @@ impl Liveness {
             for (shard, voters) in &heartbeat.logged_voters {
                 present.logged_voters.entry((*node, *shard)).or_default().push(voters.clone());
             }
-            present.stalled_moves.extend(heartbeat.stalled_moves.clone());
+            present.stalled_migrations.extend(heartbeat.stalled_migrations.clone());
             present.nodes.insert(*node);
             // If a replica was removed from a node and placed there again, the node may have seen neither map and
             // still delete it, losing the entries that it acknowledged. A voter saw its placement before it was
@@ -294,7 +304,9 @@ impl Liveness {
             return (BTreeSet::new(), None);
         };
         let counts = |node: &NodeId| {
-            self.nodes.get(node).is_some_and(|contact| contact.is_there(now) && contact.reached == Some(true))
+            self.nodes
+                .get(node)
+                .is_some_and(|contact| contact.is_reporting(now) && contact.reached == Some(true))
         };
         let holds = |node: &NodeId| map.shards.values().any(|shard| shard.replicas.contains_key(node));
         let (contact, silent): (Vec<NodeId>, Vec<NodeId>) = map.nodes.keys().partition(|node| counts(node));
@@ -303,8 +315,8 @@ impl Liveness {
             return (BTreeSet::new(), None);
         }
         let lost_at = |node: NodeId| {
-            let counted_at = self.nodes.get(&node).and_then(|contact| contact.counted_at);
-            let silent_since = counted_at.max(self.members_since.get(&node).copied());
+            let last_reachable_at = self.nodes.get(&node).and_then(|contact| contact.last_reachable_at);
+            let silent_since = last_reachable_at.max(self.members_since.get(&node).copied());
             (node, silent_since.map_or(since, |at| at.max(since)) + after)
         };
         let (lost, waited_for): (Vec<_>, Vec<_>) =
@@ -318,9 +330,9 @@ impl Liveness {
         let seen = |node: &NodeId| {
             let contact = self.nodes.get(node);
             let since = contact.map(|contact| contact.at).max(self.leads_since).unwrap_or(now);
-            let is_there = contact.is_some_and(|contact| contact.is_there(now));
-            let silent_for = if is_there { Duration::ZERO } else { now.saturating_duration_since(since) };
-            let unreached = is_there && contact.is_some_and(|contact| contact.reached == Some(false));
+            let is_reporting = contact.is_some_and(|contact| contact.is_reporting(now));
+            let silent_for = if is_reporting { Duration::ZERO } else { now.saturating_duration_since(since) };
+            let unreached = is_reporting && contact.is_some_and(|contact| contact.reached == Some(false));
             (*node, ObservedLiveness { silent_for, unreached, lost: lost.contains(node) })
         };
         map.nodes.keys().map(seen).collect()
@@ -328,7 +340,7 @@ impl Liveness {
 }
 
 impl NodeContact {
-    fn is_there(&self, now: Instant) -> bool {
+    fn is_reporting(&self, now: Instant) -> bool {
         now < self.at + LIVENESS_TIMEOUT
     }
 
@@ -343,8 +355,8 @@ impl NodeContact {
     }
 
     /// When the next probe is due; `None`: immediately.
-    fn ask_at(&self) -> Option<Instant> {
-        let pause = if self.failed_calls > 0 { UNREACHABLE_PROBE_INTERVAL } else { PROBE_INTERVAL };
+    fn next_probe_at(&self) -> Option<Instant> {
+        let pause = if self.failed_probes > 0 { UNREACHABLE_PROBE_INTERVAL } else { PROBE_INTERVAL };
         self.probed_at.map(|at| at + pause)
     }
 }

@@ -1,4 +1,4 @@
-//! The meta group's state machine: applies commands to the [`State`] and publishes the map.
+//! The meta group's state machine: applies commands to the [`MetaState`] and publishes the map.
 
 use std::{
     io,
@@ -16,10 +16,10 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
 
-use crate::state::{Applied, Refused, State, Usage};
+use crate::state::{Applied, CommandRejection, MetaState, Usage};
 
 /// The result of a command, returned to its proposer.
-pub type ApplyResult = Result<Applied, Refused>;
+pub type ApplyResult = Result<Applied, CommandRejection>;
 
 /// A larger snapshot of the map is rejected as corrupt.
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
@@ -27,7 +27,7 @@ const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
 /// A replica of the control plane's state.
 #[derive(Debug)]
 pub struct Machine {
-    state: Mutex<State>,
+    state: Mutex<MetaState>,
     /// The index of the last applied entry; 0 after a restore. Written under the lock of `state`.
     index: AtomicU64,
     map: watch::Sender<Arc<ClusterMap>>,
@@ -35,7 +35,7 @@ pub struct Machine {
 
 impl Default for Machine {
     fn default() -> Self {
-        let state = State::default();
+        let state = MetaState::default();
         let map = watch::Sender::new(Arc::new(state.map().clone()));
         Machine { state: Mutex::new(state), index: AtomicU64::new(0), map }
     }
@@ -64,7 +64,7 @@ impl Machine {
         look(self.state.lock().usage())
     }
 
-    fn publish(&self, state: &State) {
+    fn publish(&self, state: &MetaState) {
         let map = Arc::new(state.map().clone());
         self.map.send_replace(map);
     }
@@ -115,7 +115,7 @@ impl StateMachine for Machine {
             }
         }
         let restored =
-            State::decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            MetaState::decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         let mut state = self.state.lock();
         *state = restored;
         self.index.store(0, Ordering::Relaxed);

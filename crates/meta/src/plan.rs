@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_topology::{ClusterMap, NodeId, Placement, ReplicaRole, ShardId};
 
 pub use blockers::{Blocker, Cause, Problem, Subject, data_loss_remedy};
-pub use migration::next_move;
+pub use migration::next_migration_step;
 pub use review::{Review, Stalls, review};
 pub use slots::{SlotStep, next_slots};
 
@@ -48,7 +48,7 @@ pub struct View<'a> {
     /// Placed replicas that their nodes have opened.
     pub open: &'a BTreeSet<(NodeId, ShardId)>,
     /// Replicas that have lost acknowledged data. They grant no votes until their group has removed them.
-    pub forgetful: &'a BTreeSet<(NodeId, ShardId)>,
+    pub lost_acked_data: &'a BTreeSet<(NodeId, ShardId)>,
     /// Nodes that have been silent for so long that their replicas are to be replaced.
     pub lost: &'a BTreeSet<NodeId>,
     /// Nodes whose disk is much slower than those of the others.
@@ -85,7 +85,8 @@ impl View<'_> {
 
     /// Why a node's replica of the shard is unavailable; `None` if it works.
     fn fault(&self, node: NodeId, shard: ShardId) -> Option<Cause> {
-        let has_stopped = self.stopped.contains(&(node, shard)) || self.forgetful.contains(&(node, shard));
+        let has_stopped =
+            self.stopped.contains(&(node, shard)) || self.lost_acked_data.contains(&(node, shard));
         (has_stopped || !self.present.contains(&node))
             .then(|| self.unfit(node).unwrap_or(Cause::Stopped(node)))
     }
@@ -119,7 +120,9 @@ impl View<'_> {
     fn can_decide(&self, shard: ShardId, voters: &BTreeSet<NodeId>) -> bool {
         let alive = |node: &&NodeId| {
             let replica = (**node, shard);
-            self.present.contains(node) && self.open.contains(&replica) && !self.forgetful.contains(&replica)
+            self.present.contains(node)
+                && self.open.contains(&replica)
+                && !self.lost_acked_data.contains(&replica)
         };
         voters.iter().filter(alive).count() > voters.len() / 2
     }
@@ -245,7 +248,7 @@ pub fn with_view<R>(map: &ClusterMap, present: &BTreeSet<NodeId>, look: impl FnO
         stopped: &BTreeSet::new(),
         logged_voters: &BTreeMap::new(),
         open: &replicas.filter(|(node, _)| present.contains(node)).collect(),
-        forgetful: &BTreeSet::new(),
+        lost_acked_data: &BTreeSet::new(),
         lost: &BTreeSet::new(),
         slow: &BTreeSet::new(),
         busy: &BTreeMap::new(),

@@ -46,7 +46,7 @@ const SNAPSHOT_WITHOUT_USERS: u32 = 1;
 
 /// The state that results from applying the meta log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct State {
+pub struct MetaState {
     map: ClusterMap,
     next_node: u64,
     next_shard: u32,
@@ -70,7 +70,7 @@ pub struct Applied {
 
 /// Why a command was rejected. The state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum CommandRejection {
     /// The cluster is already initialised.
     #[error("the cluster is already initialised")]
     AlreadyInitialised,
@@ -97,7 +97,7 @@ pub enum Refused {
         version: String,
     },
     /// The command names a node that was permanently removed.
-    #[error("node {0} was taken out of the cluster for ever")]
+    #[error("node {0} was permanently removed from the cluster")]
     Removed(NodeId),
     /// A node that still has replicas cannot be removed.
     #[error("node {0} still has replicas")]
@@ -107,8 +107,8 @@ pub enum Refused {
     NoActiveNodeLeft,
     /// The cluster is at the shard limit for its number of nodes.
     #[error(
-        "the cluster has {there} shards and can have {most} with its nodes: use a placement that another database has, \
-         without shards of its own, or add nodes"
+        "the cluster has {there} shards, and its nodes allow at most {most}: add nodes, or use the placement of an existing \
+         database without --spread"
     )]
     TooManyShards {
         /// The current number of data shards.
@@ -118,15 +118,15 @@ pub enum Refused {
     },
     /// The database is on several shared shards, so its placement cannot change without affecting other databases.
     #[error(
-        "the database \"{0}\" shares its shards with others, and there are several: say with --spread how many it is to have \
-         for itself"
+        "the database \"{0}\" is on several shards that other databases share: use --spread to set its number of dedicated \
+         shards"
     )]
     SharesShard(String),
     /// Only a shard that has permanently lost its quorum can be abandoned.
-    #[error("shard {0} is not abandoned: most of its voters were not declared lost")]
+    #[error("shard {0} cannot be abandoned unless a majority of its voters is declared lost")]
     NotLost(ShardId),
     /// The command was based on an earlier epoch of the map.
-    #[error("the map has changed meanwhile")]
+    #[error("the cluster map was changed concurrently")]
     MapChanged,
     /// The change of users is invalid.
     #[error(transparent)]
@@ -145,9 +145,9 @@ pub enum Refused {
     Invalid(&'static str),
 }
 
-impl Default for State {
+impl Default for MetaState {
     fn default() -> Self {
-        State {
+        MetaState {
             map: ClusterMap::default(),
             next_node: 1,
             next_shard: 1,
@@ -160,7 +160,7 @@ impl Default for State {
     }
 }
 
-impl State {
+impl MetaState {
     /// The map. Its epoch is 0 before the cluster is initialised.
     pub fn map(&self) -> &ClusterMap {
         &self.map
@@ -186,11 +186,11 @@ impl State {
     ///
     /// # Errors
     /// If the command is rejected; the state is then unchanged.
-    pub fn apply(&mut self, command: meta::Command) -> Result<Applied, Refused> {
-        let mut kind = command.kind.ok_or(Refused::Invalid("the command has no kind"))?;
+    pub fn apply(&mut self, command: meta::Command) -> Result<Applied, CommandRejection> {
+        let mut kind = command.kind.ok_or(CommandRejection::Invalid("the command has no kind"))?;
         let initialises = matches!(kind, Kind::Initialise(_));
         if !initialises && self.map.epoch == Epoch(0) {
-            return Err(Refused::NotInitialised);
+            return Err(CommandRejection::NotInitialised);
         }
         if let Some(answer) = self.answered(&command.request) {
             return Ok(answer);
@@ -224,7 +224,7 @@ impl State {
     }
 
     /// Applies a command that returns no node id.
-    fn change_map(&mut self, kind: Kind, time_ms: u64) -> Result<(), Refused> {
+    fn change_map(&mut self, kind: Kind, time_ms: u64) -> Result<(), CommandRejection> {
         match kind {
             Kind::Initialise(_) | Kind::AddNode(_) | Kind::AnnounceNode(_) | Kind::AdoptMap(_) => {}
             Kind::PlaceReplicas(command) => self.place_replicas(&command)?,
@@ -247,10 +247,10 @@ impl State {
             Kind::ForgetDatabase(command) => self.forget_database(DatabaseId(command.database)),
             Kind::BeginMove(command) => {
                 let runs: Option<Vec<SlotRange>> = command.runs.into_iter().map(range_of).collect();
-                let runs = runs.ok_or(Refused::Invalid("a slot range is invalid"))?;
-                self.map.begin_move(DatabaseId(command.database), ShardId(command.to), &runs)?;
+                let runs = runs.ok_or(CommandRejection::Invalid("a slot range is invalid"))?;
+                self.map.begin_migration(DatabaseId(command.database), ShardId(command.to), &runs)?;
             }
-            Kind::EndMove(command) => self.end_move(&command),
+            Kind::EndMove(command) => self.end_migration(&command),
             Kind::AddShard(command) => self.add_shard(&command)?,
             Kind::RemoveShards(command) => {
                 self.remove_shards(command.shards.into_iter().map(ShardId).collect())
@@ -265,7 +265,8 @@ impl State {
                 self.usage.record_uses(command.uses, &self.map);
             }
             Kind::ChangeAdministrators(command) => {
-                let change = command.change.ok_or(Refused::Invalid("the command changes nothing"))?;
+                let change =
+                    command.change.ok_or(CommandRejection::Invalid("the command changes nothing"))?;
                 self.map.administrators.change(change.into())?;
             }
         }
@@ -283,18 +284,20 @@ impl State {
         }
     }
 
-    fn initialise(&mut self, command: meta::Initialise) -> Result<NodeId, Refused> {
+    fn initialise(&mut self, command: meta::Initialise) -> Result<NodeId, CommandRejection> {
         if self.map.epoch != Epoch(0) {
-            return Err(Refused::AlreadyInitialised);
+            return Err(CommandRejection::AlreadyInitialised);
         }
         if command.shards == 0 || command.shards > u32::from(SLOT_COUNT) {
-            return Err(Refused::Invalid("a cluster has 1 to 16384 shards"));
+            return Err(CommandRejection::Invalid("a cluster has 1 to 16384 shards"));
         }
         if command.replication == 0 {
-            return Err(Refused::Invalid("a shard has at least one replica"));
+            return Err(CommandRejection::Invalid("a shard has at least one replica"));
         }
-        let cluster = u128_of_bytes(&command.cluster).ok_or(Refused::Invalid("a cluster id has 16 bytes"))?;
-        let seed = u128_of_bytes(&command.hash_seed).ok_or(Refused::Invalid("a hash seed has 16 bytes"))?;
+        let cluster =
+            u128_of_bytes(&command.cluster).ok_or(CommandRejection::Invalid("a cluster id has 16 bytes"))?;
+        let seed =
+            u128_of_bytes(&command.hash_seed).ok_or(CommandRejection::Invalid("a hash seed has 16 bytes"))?;
         let node = self.register_node(command.node, &command.token)?;
         self.map.format = Format::from(command.format);
         self.map.protected = command.protected;
@@ -315,7 +318,7 @@ impl State {
         Ok(node)
     }
 
-    fn add_node(&mut self, command: meta::AddNode) -> Result<NodeId, Refused> {
+    fn add_node(&mut self, command: meta::AddNode) -> Result<NodeId, CommandRejection> {
         let token = token(&command.token)?;
         match self.tokens.get(&token) {
             // A retry after a lost response. The node's address may have changed meanwhile.
@@ -328,9 +331,13 @@ impl State {
         }
     }
 
-    fn register_node(&mut self, node: Option<meta::Node>, token_bytes: &[u8]) -> Result<NodeId, Refused> {
+    fn register_node(
+        &mut self,
+        node: Option<meta::Node>,
+        token_bytes: &[u8],
+    ) -> Result<NodeId, CommandRejection> {
         let token = token(token_bytes)?;
-        let mut node = NodeInfo::from(node.ok_or(Refused::Invalid("the command names no node"))?);
+        let mut node = NodeInfo::from(node.ok_or(CommandRejection::Invalid("the command names no node"))?);
         self.check_format(&node)?;
         let id = NodeId(self.next_node);
         node.id = id;
@@ -341,10 +348,11 @@ impl State {
         Ok(id)
     }
 
-    fn announce_node(&mut self, command: meta::AnnounceNode) -> Result<NodeId, Refused> {
-        let mut node = NodeInfo::from(command.node.ok_or(Refused::Invalid("the command names no node"))?);
+    fn announce_node(&mut self, command: meta::AnnounceNode) -> Result<NodeId, CommandRejection> {
+        let mut node =
+            NodeInfo::from(command.node.ok_or(CommandRejection::Invalid("the command names no node"))?);
         let id = node.id;
-        let known = self.map.nodes.get(&id).ok_or(Refused::UnknownNode(id))?;
+        let known = self.map.nodes.get(&id).ok_or(CommandRejection::UnknownNode(id))?;
         if node.generation < known.generation {
             return Ok(id);
         }
@@ -359,17 +367,17 @@ impl State {
         Ok(id)
     }
 
-    fn check_format(&self, node: &NodeInfo) -> Result<(), Refused> {
+    fn check_format(&self, node: &NodeInfo) -> Result<(), CommandRejection> {
         if node.format >= self.map.format {
             return Ok(());
         }
         let version = node.version.clone();
-        Err(Refused::OlderFormat { cluster: self.map.format, node: node.format, version })
+        Err(CommandRejection::OlderFormat { cluster: self.map.format, node: node.format, version })
     }
 
-    fn raise_format(&mut self, command: meta::RaiseFormat) -> Result<(), Refused> {
+    fn raise_format(&mut self, command: meta::RaiseFormat) -> Result<(), CommandRejection> {
         if Epoch(command.epoch) != self.map.epoch {
-            return Err(Refused::MapChanged);
+            return Err(CommandRejection::MapChanged);
         }
         self.map.format = self.map.format.max(Format(command.format));
         for node in self.map.nodes.values_mut() {
@@ -379,7 +387,7 @@ impl State {
         Ok(())
     }
 
-    fn place_replicas(&mut self, command: &meta::PlaceReplicas) -> Result<(), Refused> {
+    fn place_replicas(&mut self, command: &meta::PlaceReplicas) -> Result<(), CommandRejection> {
         for placing in &command.placings {
             self.check(placing.shard, &placing.nodes)?;
         }
@@ -396,7 +404,7 @@ impl State {
 
     /// Sets the initial voters, once per shard: every map in which it has replicas but no leader yet names the same
     /// voters.
-    fn found_shards(&mut self, command: &meta::FoundShards) -> Result<(), Refused> {
+    fn found_shards(&mut self, command: &meta::FoundShards) -> Result<(), CommandRejection> {
         for placing in &command.placings {
             self.check(placing.shard, &placing.nodes)?;
         }
@@ -411,7 +419,7 @@ impl State {
         Ok(())
     }
 
-    fn record_groups(&mut self, command: &meta::RecordGroups) -> Result<(), Refused> {
+    fn record_groups(&mut self, command: &meta::RecordGroups) -> Result<(), CommandRejection> {
         for group in &command.groups {
             self.check(group.shard, &group.voters)?;
             self.check(group.shard, &group.learners)?;
@@ -425,13 +433,13 @@ impl State {
         Ok(())
     }
 
-    fn check(&self, shard: u32, nodes: &[u64]) -> Result<(), Refused> {
+    fn check(&self, shard: u32, nodes: &[u64]) -> Result<(), CommandRejection> {
         let shard = ShardId(shard);
         if !self.map.shards.contains_key(&shard) {
-            return Err(Refused::UnknownShard(shard));
+            return Err(CommandRejection::UnknownShard(shard));
         }
         let unknown = nodes.iter().find(|node| !self.map.nodes.contains_key(&NodeId(**node)));
-        unknown.map_or(Ok(()), |node| Err(Refused::UnknownNode(NodeId(*node))))
+        unknown.map_or(Ok(()), |node| Err(CommandRejection::UnknownNode(NodeId(*node))))
     }
 
     /// Encodes the state as a snapshot, in the version that the cluster's format allows.
@@ -461,11 +469,11 @@ impl State {
         snapshot.encode_to_vec()
     }
 
-    /// Decodes a snapshot that [`State::encode`] wrote.
+    /// Decodes a snapshot that [`MetaState::encode`] wrote.
     ///
     /// # Errors
     /// If the bytes are not a valid snapshot, or have an unsupported version.
-    pub fn decode(bytes: &[u8]) -> Result<State, DecodeError> {
+    pub fn decode(bytes: &[u8]) -> Result<MetaState, DecodeError> {
         let snapshot = meta::Snapshot::decode(bytes)?;
         if !(SNAPSHOT_WITHOUT_USERS..=SNAPSHOT_VERSION).contains(&snapshot.version) {
             return Err(DecodeError::Version(snapshot.version));
@@ -475,7 +483,7 @@ impl State {
         for entry in snapshot.tokens {
             tokens.insert(u128_of_bytes(&entry.token).ok_or(DecodeError::Token)?, NodeId(entry.node));
         }
-        Ok(State {
+        Ok(MetaState {
             map,
             next_node: snapshot.next_node,
             next_shard: snapshot.next_shard,
@@ -513,8 +521,8 @@ pub(crate) fn would_change(shard: &ShardInfo, group: &meta::GroupRecord) -> bool
     after != *shard
 }
 
-fn token(bytes: &[u8]) -> Result<u128, Refused> {
-    u128_of_bytes(bytes).ok_or(Refused::Invalid("a token has 16 bytes"))
+fn token(bytes: &[u8]) -> Result<u128, CommandRejection> {
+    u128_of_bytes(bytes).ok_or(CommandRejection::Invalid("a token has 16 bytes"))
 }
 
 /// Why a snapshot of the state cannot be decoded.

@@ -80,7 +80,7 @@ pub struct Member {
     pub(crate) format: WrittenFormat,
     /// Set to the reason why this process cannot stay in the cluster: a seed belongs to another cluster, the node was
     /// removed, or the cluster's format is too new.
-    stranger: watch::Sender<Option<String>>,
+    incompatibility: watch::Sender<Option<String>>,
     generation: u64,
     /// The fingerprint of the cluster secret, published as [`NodeInfo::secret`].
     secret: u32,
@@ -104,6 +104,10 @@ impl Member {
     }
 
     /// Opens the data directory's storage, and starts the member's background tasks.
+    ///
+    /// Starts from the map saved on disk, so that replicas open and elect leaders without the meta group. The parts are
+    /// built bottom up: map, peer clients, log and snapshots, Raft host, [`LocalReplicas`]. No replica is open on return;
+    /// the reconciler task opens them.
     pub(crate) async fn start(
         options: &NodeOptions,
         cluster: ClusterId,
@@ -118,7 +122,7 @@ impl Member {
         let peers = Arc::new(PeerClients::new(Arc::clone(&current_map), options.dialer.clone()));
         let (log, snapshots) = open_storage(options, &saved, id).await?;
         let raft = start_raft(options, cluster, id, &current_map, &log, &snapshots);
-        let messenger = Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers)));
+        let leader_client = Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers)));
         let shards = Arc::new(Shards::default());
         let format = shards.format().clone();
         let tasks = MemberTasks::new();
@@ -127,7 +131,7 @@ impl Member {
             current_map: Arc::clone(&current_map),
             host: Arc::clone(&raft),
             shards: Arc::clone(&shards),
-            leaders: Arc::<ShardLeaderClient>::clone(&messenger),
+            leaders: Arc::<ShardLeaderClient>::clone(&leader_client),
             cache,
             control: watch::Sender::new(None),
             driver: Mutex::default(),
@@ -137,18 +141,19 @@ impl Member {
             restarts: Arc::default(),
             unfit: Mutex::default(),
             unopened: Mutex::default(),
-            stalled_moves: Mutex::default(),
+            stalled_migrations: Mutex::default(),
             unreachable: watch::Sender::new(false),
             replace_after: options.replace_after,
             rebalance_after: options.rebalance_after,
-            turn: tokio::sync::Mutex::default(),
+            open_close_lock: tokio::sync::Mutex::default(),
             conditions: ConditionTracker::new(id),
             log: log.clone(),
             snapshots,
             fences: MembershipFences::default(),
             leading: Arc::new(watch::Sender::new(BTreeMap::new())),
         });
-        messenger.attach(&local_replicas);
+        // The two refer to each other, so the client gets its reference last.
+        leader_client.attach(&local_replicas);
         let member = Arc::new(Member {
             id,
             cluster,
@@ -164,45 +169,48 @@ impl Member {
             stopping: AtomicBool::new(false),
             to_restart: CancellationToken::new(),
             format,
-            stranger: watch::Sender::new(None),
+            incompatibility: watch::Sender::new(None),
             generation,
             secret: options.secrets.fingerprint(),
             proxies: ProxyRegistry::default(),
             client_listeners: watch::Sender::new(None),
         });
-        let found = member.raft.remains().map_err(StartError::Disk)?;
-        member.spawn_tasks(options, found, saved);
+        let on_disk = member.raft.shards_on_disk().map_err(StartError::Disk)?;
+        member.spawn_tasks(options, on_disk, saved);
         Ok(member)
     }
 
-    fn spawn_tasks(self: &Arc<Member>, options: &NodeOptions, found: Vec<ShardId>, saved: ClusterMap) {
-        let reporter = HeartbeatSender {
+    /// Starts the background tasks. The reconciler compares `on_disk`, the shards with replica data here, with `saved`,
+    /// the map as loaded from disk, and with every later map.
+    fn spawn_tasks(self: &Arc<Member>, options: &NodeOptions, on_disk: Vec<ShardId>, saved: ClusterMap) {
+        let heartbeats = HeartbeatSender {
             cluster: self.cluster,
             local_replicas: Arc::clone(&self.local_replicas),
             peers: Arc::clone(&self.peers),
             generation: self.generation,
             draining: self.draining.subscribe(),
-            decommissioned: self.stranger.clone(),
+            decommissioned: self.incompatibility.clone(),
             reported: Default::default(),
         };
-        self.tasks.spawn("hosting", Arc::clone(&self.local_replicas).run(found, saved));
-        self.tasks.spawn("reporter", reporter.run());
-        self.tasks.spawn("follower", follow_map(Arc::clone(self), options.join.clone()));
+        self.tasks.spawn("replica reconciler", Arc::clone(&self.local_replicas).run(on_disk, saved));
+        self.tasks.spawn("heartbeat", heartbeats.run());
+        // The watcher streams the map from one source. The poller asks all nodes, in case that source is partitioned.
+        self.tasks.spawn("map watcher", follow_map(Arc::clone(self), options.join.clone()));
         let (current_map, peers, this) = (Arc::clone(&self.current_map), Arc::clone(&self.peers), self.id);
-        self.tasks.spawn("newest map", async move {
+        self.tasks.spawn("map poller", async move {
             poll::follow(&current_map, &peers, MapPoller::Node(this)).await
         });
         self.tasks.spawn("disk", disk::watch(Arc::clone(self)));
         self.tasks
-            .spawn("losses", alerts::watch(self.local_replicas.conditions.watch(), self.current_map.watch()));
+            .spawn("alerts", alerts::watch(self.local_replicas.conditions.watch(), self.current_map.watch()));
         self.tasks.spawn("handover", handover::watch(Arc::clone(self)));
         self.tasks.spawn("announcer", announce::run(Arc::clone(self), options.join.clone()));
-        self.tasks.spawn("moves", migration::run(Arc::downgrade(self)));
+        self.tasks.spawn("migrations", migration::run(Arc::downgrade(self)));
         self.tasks.spawn("consistency", Arc::clone(&self.checker).run());
         let member = Arc::clone(self);
         self.tasks.spawn("decommission", async move {
             let reason = decommission::watch(Arc::clone(&member)).await;
-            member.stranger.send_replace(Some(reason));
+            member.incompatibility.send_replace(Some(reason));
         });
     }
 
@@ -213,9 +221,11 @@ impl Member {
         let member = Arc::clone(self);
         self.tasks.spawn("format", async move {
             let unknown = follow.await;
-            let why =
-                format!("that writes format {unknown}, and this version reads at most {}", Format::NEWEST);
-            member.stranger.send_replace(Some(why));
+            let why = format!(
+                "the cluster writes format {unknown}, and this version reads at most {}",
+                Format::NEWEST
+            );
+            member.incompatibility.send_replace(Some(why));
         });
     }
 
@@ -238,9 +248,9 @@ impl Member {
     /// Waits until this process cannot stay in its cluster, and returns the reason: a seed address belongs to another
     /// cluster, the node was removed, or the cluster writes a format that this version cannot read.
     pub async fn incompatibility(&self) -> String {
-        let mut stranger = self.stranger.subscribe();
-        let met = stranger.wait_for(Option::is_some).await.map(|met| met.clone());
-        met.ok().flatten().expect("the sender lives as long as the member")
+        let mut incompatibility = self.incompatibility.subscribe();
+        let reason = incompatibility.wait_for(Option::is_some).await.map(|reason| reason.clone());
+        reason.ok().flatten().expect("the sender lives as long as the member")
     }
 
     /// Waits until a background task of this member fails because of a bug, and returns its name.
@@ -256,25 +266,25 @@ impl Member {
     /// Starts the migration of slots of a database to another shard. This node must be the meta leader.
     ///
     /// # Errors
-    /// See [`Control::move_slots`].
-    pub async fn move_slots(
+    /// See [`Control::migrate_slots`].
+    pub async fn migrate_slots(
         &self,
         name: &str,
         to: ShardId,
         runs: &[SlotRange],
     ) -> Result<(), control::Error> {
         let control = self.control().ok_or(control::Error::NotLeader(None))?;
-        control.move_slots(name, to, runs).await.map(drop)
+        control.migrate_slots(name, to, runs).await.map(drop)
     }
 
     /// Cancels the migration of a database, unless the target has already taken over. This node must be the meta
     /// leader.
     ///
     /// # Errors
-    /// See [`Control::give_up_move`].
-    pub async fn give_up_move(&self, name: &str) -> Result<(), control::Error> {
+    /// See [`Control::give_up_migration`].
+    pub async fn give_up_migration(&self, name: &str) -> Result<(), control::Error> {
         let control = self.control().ok_or(control::Error::NotLeader(None))?;
-        control.give_up_move(name).await.map(drop)
+        control.give_up_migration(name).await.map(drop)
     }
 
     /// This node's replica of meta, if it has one.
@@ -350,7 +360,7 @@ fn start_raft(
         dialer: options.dialer.clone(),
         snapshot_log_bytes: options.limits.snapshot_log_bytes,
         skipped: options.skipped.clone(),
-        applying: open_marks(options),
+        applying: open_applying_file(options),
         surplus_delay: options.surplus_delay,
         ..HostOptions::new(cluster, id, log.clone(), snapshots.clone(), addresses)
     })
@@ -440,7 +450,7 @@ fn log_options(limits: LogLimits) -> LogOptions {
 
 /// Opens the file in which replicas record the entry that they are applying, and logs the entries during which the
 /// previous process died.
-fn open_marks(options: &NodeOptions) -> Applying {
+fn open_applying_file(options: &NodeOptions) -> Applying {
     match Applying::open(&*options.disk, &options.data.join("applying")) {
         Ok((applying, interrupted)) => {
             for (shard, index) in interrupted {

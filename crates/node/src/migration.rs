@@ -157,11 +157,14 @@ async fn run_migration(
                 Ok(()) => {
                     backoff.reset();
                     progress_at = Instant::now();
-                    local_replicas.stalled_moves.lock().remove(&database);
+                    local_replicas.stalled_migrations.lock().remove(&database);
                 }
                 Err(status) => {
                     if progress_at.elapsed() >= STALLED_AFTER {
-                        local_replicas.stalled_moves.lock().insert(database, status.message().to_owned());
+                        local_replicas
+                            .stalled_migrations
+                            .lock()
+                            .insert(database, status.message().to_owned());
                     }
                     tracing::debug!(%database, version, reason = status.message(), "a step of a move has failed");
                     backoff.wait().await;
@@ -173,7 +176,7 @@ async fn run_migration(
         () = stopped => {}
         () = over => {}
     }
-    local_replicas.stalled_moves.lock().remove(&database);
+    local_replicas.stalled_migrations.lock().remove(&database);
 }
 
 impl MigrationTarget {

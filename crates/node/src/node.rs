@@ -14,7 +14,7 @@ use std::{
 
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_audit::Audit;
-use meridian_meta::{control, state::Refused};
+use meridian_meta::{control, state::CommandRejection};
 use meridian_proto::{
     admin::{
         JoinRequest,
@@ -180,7 +180,7 @@ pub enum StartError {
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
     /// This process, or a node in its `join` list, already belongs to a cluster.
-    #[error("the cluster {0} exists already")]
+    #[error("the cluster {0} already exists")]
     Member(ClusterId),
     /// It is not known yet whether the nodes in `join` have a cluster. A later retry may succeed.
     #[error("{0}")]
@@ -394,7 +394,7 @@ impl NodeProcess {
                 tracing::info!(cluster = %member.cluster, shards, replication, "cluster initialised");
                 Ok((member.cluster, member.id, nodes.up))
             }
-            Err(control::Error::Refused(Refused::AlreadyInitialised)) => {
+            Err(control::Error::Refused(CommandRejection::AlreadyInitialised)) => {
                 Err(InitError::Member(member.cluster))
             }
             Err(error) => Err(refused(&error)),

@@ -45,7 +45,7 @@ use meridian_router::{
     CrossSlotWarnings, ServedUsage, ShardStatistics,
     limits::PART_BYTES,
     local::{
-        Batch, BatchTicket, FollowerReadReply, LocalReadReply, Outcome, ReadBound, ReadPoint, Replica,
+        Batch, BatchOutcome, BatchTicket, FollowerReadReply, LocalReadReply, ReadBound, ReadPoint, Replica,
         Replicas, Tracker,
     },
     pubsub::Hub,
@@ -196,7 +196,7 @@ impl Shard {
         self.room.store(room.unwrap_or(UNLIMITED_ROOM), Ordering::Relaxed);
     }
 
-    fn check_room(&self, commands: &[u8]) -> Result<(), Outcome> {
+    fn check_room(&self, commands: &[u8]) -> Result<(), BatchOutcome> {
         if self.room.load(Ordering::Relaxed) == UNLIMITED_ROOM {
             return Ok(());
         }
@@ -209,7 +209,7 @@ impl Shard {
         {
             return Ok(());
         }
-        Err(if fits { Outcome::Busy } else { Outcome::DiskFull })
+        Err(if fits { BatchOutcome::Busy } else { BatchOutcome::DiskFull })
     }
 
     /// Kills the read-only scripts or functions of `database` that run on this replica, whether or not it leads.
@@ -274,7 +274,7 @@ impl Replica for Shard {
         answer
     }
 
-    fn read_blocking(&self, batch: Batch) -> Result<(), Outcome> {
+    fn read_blocking(&self, batch: Batch) -> Result<(), BatchOutcome> {
         if !self.state.clock().is_known() {
             return self.enqueue(batch);
         }
@@ -304,35 +304,35 @@ impl Replica for Shard {
         self.await_follower_read(database, wanted, commands)
     }
 
-    fn enqueue(&self, batch: Batch) -> Result<(), Outcome> {
+    fn enqueue(&self, batch: Batch) -> Result<(), BatchOutcome> {
         if !meridian_engine::entry::check_commands(&batch.commands, batch.count) {
-            return Err(Outcome::Malformed);
+            return Err(BatchOutcome::Malformed);
         }
         let leader = self.leadership.borrow().leader;
         if leader != Some(self.node) {
-            return Err(Outcome::NotLeader(leader));
+            return Err(BatchOutcome::NotLeader(leader));
         }
         if batch.commands.len() > PART_BYTES {
             // Only older proxies, which do not know the limit, send this. `DiskFull` is the only outcome known to them
             // that stops their retries.
             tracing::warn!(bytes = batch.commands.len(), "refused: too large for an entry of the log");
-            return Err(Outcome::DiskFull);
+            return Err(BatchOutcome::DiskFull);
         }
         if batch.session != 0 {
             self.check_room(&batch.commands)?;
         }
-        self.proposer.push(batch).map_err(|_| Outcome::Busy)
+        self.proposer.push(batch).map_err(|_| BatchOutcome::Busy)
     }
 
-    fn await_reply(&self, session: u64, sequence: u64, ticket: BatchTicket) -> Result<(), Outcome> {
+    fn await_reply(&self, session: u64, sequence: u64, ticket: BatchTicket) -> Result<(), BatchOutcome> {
         if !self.group.can_read() {
             let leader = self.leadership.borrow().leader;
-            return Err(Outcome::NotLeader(leader.filter(|leader| *leader != self.node)));
+            return Err(BatchOutcome::NotLeader(leader.filter(|leader| *leader != self.node)));
         }
         let (origin, group) = ((session, sequence), self.group.clone());
         let checked = move |outcome| match outcome {
             // A replica without the lease may be stale, and miss a blocked client that the leader has.
-            Outcome::WaiterUnknown if !group.can_read() => Outcome::NotLeader(None),
+            BatchOutcome::WaiterUnknown if !group.can_read() => BatchOutcome::NotLeader(None),
             outcome => outcome,
         };
         if let Some(asked) = self.state.await_reply_soon(origin, &ticket) {

@@ -24,7 +24,7 @@ pub(crate) mod revocation;
 mod tests;
 
 use meridian_command::ReplyError;
-use meridian_router::Table;
+use meridian_router::RoutingTable;
 use meridian_rt::clock::Instant;
 use meridian_topology::{Format, ReadLevel, Slot};
 
@@ -141,7 +141,7 @@ impl AdmissionAttempt {
         self,
         session: &mut Session,
         db: &DatabaseState,
-        table: &Table,
+        table: &RoutingTable,
         reads: ReadLevel,
         words: &'a [&'a [u8]],
     ) -> AdmissionDecision<'a> {
@@ -185,7 +185,7 @@ impl AdmissionAttempt {
 fn check<'a>(
     session: &mut Session,
     db: &DatabaseState,
-    table: &Table,
+    table: &RoutingTable,
     stage: AdmissionStage,
     words: &'a [&'a [u8]],
 ) -> Result<(AdmittedCall<'a>, Option<Slot>), Refusal> {

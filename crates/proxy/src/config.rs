@@ -43,7 +43,7 @@ pub struct OutputLimits {
 
 /// The process-local settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct ProcessSettings {
     /// Maximum number of concurrent connections.
     pub max_clients: u64,
     /// Seconds after which an idle client is closed; 0 means never.
@@ -94,7 +94,7 @@ const BULK_MAX: u64 = 512 << 20;
 /// Hard cap on the size of a request, regardless of configuration: a request must fit into one Raft log entry.
 const REQUEST_MAX: u64 = PART_BYTES as u64;
 
-impl Settings {
+impl ProcessSettings {
     /// The effective size limit of an argument, in bytes.
     pub(crate) fn bulk_limit(&self) -> usize {
         usize::try_from(self.max_bulk.min(BULK_MAX)).unwrap_or(usize::MAX)
@@ -106,10 +106,10 @@ impl Settings {
     }
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
+impl Default for ProcessSettings {
+    fn default() -> ProcessSettings {
         let limit = |hard, soft, soft_seconds| OutputLimit { hard, soft, soft_seconds };
-        Settings {
+        ProcessSettings {
             max_clients: 10_000,
             timeout_seconds: 0,
             tcp_keepalive_seconds: 300,
@@ -164,7 +164,7 @@ impl ListenInfo {
 /// Holds the current settings and applies changes to them.
 #[derive(Debug)]
 pub(crate) struct Config {
-    current: RwLock<Arc<Settings>>,
+    current: RwLock<Arc<ProcessSettings>>,
     /// Held while settings are changed, so that two changes do not undo each other.
     changing: Mutex<()>,
     /// The addresses that clients connect to.
@@ -216,7 +216,7 @@ pub(crate) struct ShownSetting {
 }
 
 impl Config {
-    pub(crate) fn new(settings: Settings, listens: ListenInfo) -> Config {
+    pub(crate) fn new(settings: ProcessSettings, listens: ListenInfo) -> Config {
         Config {
             current: RwLock::new(Arc::new(settings)),
             changing: Mutex::new(()),
@@ -226,7 +226,7 @@ impl Config {
     }
 
     /// Returns a snapshot of the current settings.
-    pub(crate) fn load(&self) -> Arc<Settings> {
+    pub(crate) fn load(&self) -> Arc<ProcessSettings> {
         Arc::clone(&self.current.read())
     }
 
@@ -269,7 +269,7 @@ impl Config {
     ///
     /// # Errors
     /// As in Redis, fails on the first setting that is unknown, immutable, given twice, or has an invalid value.
-    pub(crate) fn changed(&self, pairs: &[SettingChange<'_>]) -> Result<Settings, ReplyError> {
+    pub(crate) fn changed(&self, pairs: &[SettingChange<'_>]) -> Result<ProcessSettings, ReplyError> {
         let mut changes: Vec<(&'static Setting, &[u8], &[u8])> = Vec::with_capacity(pairs.len());
         for SettingChange { name, value } in pairs {
             let setting = table::find(name).ok_or_else(|| ReplyError::unknown_setting(name))?;
@@ -281,7 +281,7 @@ impl Config {
             }
             changes.push((setting, name, value));
         }
-        let mut next = Settings::clone(&self.load());
+        let mut next = ProcessSettings::clone(&self.load());
         for (setting, name, value) in changes {
             if setting.at_start(self.listens).is_some_and(|own| own.as_bytes() == value) {
                 continue;
@@ -301,7 +301,7 @@ mod tests {
     }
 
     fn config() -> Config {
-        Config::new(Settings::default(), ListenInfo::USUAL)
+        Config::new(ProcessSettings::default(), ListenInfo::USUAL)
     }
 
     #[test]
@@ -327,7 +327,7 @@ mod tests {
                 assert_eq!(config.get(&[&name]), [ShownSetting { name, value }]);
             }
         }
-        assert_eq!(*config.load(), Settings::default());
+        assert_eq!(*config.load(), ProcessSettings::default());
     }
 
     #[test]

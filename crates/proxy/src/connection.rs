@@ -37,7 +37,7 @@ use meridian_rt::clock::Instant;
 use meridian_topology::ReadLevel;
 
 use crate::{
-    DatabaseState, Settings,
+    DatabaseState, ProcessSettings,
     admission::{Admission, AdmissionStage, AdmissionWait, audit, paused::PausedCall, revocation},
     clients::{BufferSizes, ClientFlags, Registration},
     session::{DatabaseSwitch, Session},
@@ -69,7 +69,7 @@ const BATCH_REPLY_BYTES: usize = 4 << 20;
 struct Connection {
     session: Session,
     db: Arc<DatabaseState>,
-    settings: Arc<Settings>,
+    settings: Arc<ProcessSettings>,
     builder: BatchBuilder,
     /// The router version for which `builder` was created.
     version: u64,
@@ -98,7 +98,7 @@ impl TimeSlice {
 }
 
 /// The outcome of handling one command, which tells the connection how to continue.
-enum Step {
+enum CommandStep {
     Taken,
     /// The reply comes from a future, rather than from one shard's answer or a merge of several.
     Pending {
@@ -227,13 +227,13 @@ impl Connection {
                 slice = TimeSlice::default();
             }
             match self.step(reader, admission.next_attempt(&self.db)) {
-                Step::Taken if self.builder.is_barrier => self.pass_barrier().await,
-                Step::Taken if !self.is_batch_full() => {}
-                Step::Taken => {
+                CommandStep::Taken if self.builder.is_barrier => self.pass_barrier().await,
+                CommandStep::Taken if !self.is_batch_full() => {}
+                CommandStep::Taken => {
                     self.send().await;
                     self.keep_up().await;
                 }
-                Step::Pending { command, reply, push, words, reads } => {
+                CommandStep::Pending { command, reply, push, words, reads } => {
                     self.wait_for_reader().await;
                     if !self.answer_later(reader, command, reply, push, &words, reads).await {
                         break false;
@@ -243,34 +243,34 @@ impl Connection {
                         self.enter(next);
                     }
                 }
-                Step::Wait(wait) => {
+                CommandStep::Wait(wait) => {
                     if !self.wait_for_admission(reader, &mut admission, wait).await {
                         break false;
                     }
                 }
-                Step::Move(next) => {
+                CommandStep::Move(next) => {
                     self.send().await;
                     self.settle().await;
                     self.enter(next);
                 }
-                Step::Settle => {
+                CommandStep::Settle => {
                     self.pass_barrier().await;
                     admission.resume(AdmissionStage::Settled);
                 }
-                Step::Watch(keys) => self.watch(reader, keys).await,
-                Step::Block(blocking) => {
+                CommandStep::Watch(keys) => self.watch(reader, keys).await,
+                CommandStep::Block(blocking) => {
                     if !self.block(reader, *blocking).await {
                         break false;
                     }
                 }
-                Step::Exec(prepared) => {
+                CommandStep::Exec(prepared) => {
                     self.wait_for_reader().await;
                     if !self.exec(reader, *prepared).await {
                         break false;
                     }
                 }
-                Step::Starved => break true,
-                Step::Close => break false,
+                CommandStep::Starved => break true,
+                CommandStep::Close => break false,
             }
         };
         self.send().await;

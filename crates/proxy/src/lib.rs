@@ -33,7 +33,7 @@ pub use cluster::view::{
     KeyspaceContents, KeyspaceStats, LeaderCounters, MemoryUse, Replication, ScriptStats, ShardView,
     Topology,
 };
-pub use config::{OutputLimit, OutputLimits, Settings, StoredSettings, settings_page};
+pub use config::{OutputLimit, OutputLimits, ProcessSettings, StoredSettings, settings_page};
 pub use connection::{CallError, Caller, Calls, LoginOutcome};
 pub use follower_read::counters::FollowerReadStats;
 pub use follower_read::session_token::{SessionToken, TOKEN_BYTES};

@@ -1,6 +1,11 @@
 //! Writes the RDB file of SAVE and BGSAVE, and keeps the status that INFO reports.
 
-use std::{io, path::Path, sync::Arc};
+use std::{
+    fs::File,
+    io::{self, Write},
+    path::Path,
+    sync::Arc,
+};
 
 use meridian_router::{RdbStream, Router};
 use meridian_rt::{
@@ -105,15 +110,13 @@ async fn write_partial(router: &Router, partial: &Path, path: &Path) -> Result<u
         RdbStream::begin(router, DatabaseId::DEFAULT).await.map_err(|error| error.to_string())?;
     let (partial, target) = (partial.to_owned(), path.to_owned());
     let created = partial.clone();
-    let create = move || RealDisk.open(&created, true).and_then(|file| file.set_len(0).map(|()| file));
-    let (mut file, mut offset) = (offload(create).await.map_err(on_disk)?, 0);
+    // Not `RealDisk::open`, which makes files private: backup jobs of other users read this one, so the umask decides.
+    let mut file = offload(move || File::create(created)).await.map_err(on_disk)?;
     while let Some(piece) = snapshot.next().await.map_err(|error| error.to_string())? {
-        let length = piece.len() as u64;
-        file = offload(move || file.write_at(&piece, offset).map(|()| file)).await.map_err(on_disk)?;
-        offset += length;
+        file = offload(move || file.write_all(&piece).map(|()| file)).await.map_err(on_disk)?;
     }
     let finish = move || {
-        file.sync()?;
+        file.sync_all()?;
         RealDisk.rename(&partial, &target)?;
         let folder = target.parent().filter(|parent| !parent.as_os_str().is_empty());
         RealDisk.sync_dir(folder.unwrap_or(Path::new(".")))

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_command::{EngineCommand, ReplyError};
 use meridian_resp::{Value, decode};
-use meridian_router::{Link, Router, ShardCall, Table};
+use meridian_router::{Link, Router, RoutingTable, ShardCall};
 use meridian_topology::{DatabaseId, ShardId};
 use parking_lot::Mutex;
 
@@ -47,7 +47,7 @@ impl ScriptPresence {
 /// A call of a script by its SHA-1.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ScriptCall<'a> {
-    pub(crate) table: &'a Table,
+    pub(crate) table: &'a RoutingTable,
     pub(crate) database: DatabaseId,
     /// The index of the link to the target shard.
     pub(crate) link: usize,
@@ -56,12 +56,12 @@ pub(crate) struct ScriptCall<'a> {
 
 impl ScriptCall<'_> {
     /// Whether the script may have to be copied to the shard first.
-    pub(crate) fn is_in_doubt(&self, known: &ScriptPresence) -> bool {
-        self.has_others() && !known.has(self.table.link(self.link).shard(), self.sha)
+    pub(crate) fn may_need_copy(&self, known: &ScriptPresence) -> bool {
+        self.may_be_on_other_shards() && !known.has(self.table.link(self.link).shard(), self.sha)
     }
 
     /// Whether other shards may have the script. False if `sha` is not as long as a SHA-1.
-    pub(crate) fn has_others(&self) -> bool {
+    pub(crate) fn may_be_on_other_shards(&self) -> bool {
         self.sha.len() == 40 && self.table.owners(self.database).len() > 1
     }
 

@@ -20,7 +20,7 @@ use tokio::{io::AsyncWriteExt, sync::watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    ClusterView, DatabaseState, Identity, Listener, ProcessState, Settings,
+    ClusterView, DatabaseState, Identity, Listener, ProcessSettings, ProcessState,
     auth::users::follow,
     clients::ClientFlags,
     cluster::departure,
@@ -57,7 +57,7 @@ pub struct BindError {
 pub struct ServerOptions {
     /// The address in it is replaced by the actual listening address.
     pub identity: Identity,
-    pub settings: Settings,
+    pub settings: ProcessSettings,
     pub cluster: Arc<dyn ClusterView>,
     /// Routes commands to the shards.
     pub router: Arc<Router>,

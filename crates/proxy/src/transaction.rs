@@ -12,7 +12,7 @@ use meridian_command::{
     Command, EngineCommand, Protocol, ProxyCommand, ReplyError, acl::Denial, number::parse_i64, wire,
 };
 use meridian_router::{
-    Link, Part, ShardCall, Table, WaitFor, Waiter,
+    Link, Part, RoutingTable, ShardCall, WaitFor, Waiter,
     plan::{Plan, plan},
 };
 use meridian_topology::{DatabaseId, Format, ShardId, Slot};
@@ -198,7 +198,7 @@ impl Transaction {
     pub(crate) fn prepare_once(
         mut self,
         watched: &[WatchedKey],
-        table: &Table,
+        table: &RoutingTable,
         setting: TransactionContext,
         account: &Account,
         db: &DatabaseState,
@@ -262,7 +262,7 @@ impl Transaction {
     pub(crate) fn queue(
         &mut self,
         queued: QueuedCommand,
-        table: &Table,
+        table: &RoutingTable,
         db: &DatabaseState,
     ) -> Result<(), ReplyError> {
         let taken = self.try_queue(queued, table, db);
@@ -279,7 +279,7 @@ impl Transaction {
     fn try_queue(
         &mut self,
         queued: QueuedCommand,
-        table: &Table,
+        table: &RoutingTable,
         db: &DatabaseState,
     ) -> Result<(), ReplyError> {
         let database = db.id;
@@ -310,7 +310,7 @@ impl Transaction {
 
     /// Whether all queued commands now go to `shard`, which then becomes the transaction's shard. Slots may have
     /// migrated since the first command was queued.
-    fn has_moved_to(&mut self, shard: ShardId, table: &Table, database: DatabaseId) -> bool {
+    fn has_moved_to(&mut self, shard: ShardId, table: &RoutingTable, database: DatabaseId) -> bool {
         let goes_there = |queued: &QueuedCommand| match queued.command {
             Command::Engine(command) => link_of(command, queued, table, database)
                 .is_ok_and(|planned| planned.is_none_or(|(link, _)| table.link(link).shard() == shard)),
@@ -341,7 +341,7 @@ impl Transaction {
     fn prepare(
         mut self,
         watched: &[WatchedKey],
-        table: &Table,
+        table: &RoutingTable,
         mut setting: TransactionContext,
         account: &Account,
     ) -> Result<PreparedTransaction, ReplyError> {
@@ -440,7 +440,7 @@ impl TransactionContext {
 fn link_of(
     command: EngineCommand,
     queued: &QueuedCommand,
-    table: &Table,
+    table: &RoutingTable,
     database: DatabaseId,
 ) -> Result<Option<(usize, Option<String>)>, ReplyError> {
     let words = queued.words();
@@ -520,7 +520,7 @@ pub(crate) async fn watch(
     keys: Vec<Vec<u8>>,
     setting: TransactionContext,
     db: &DatabaseState,
-    table: &Table,
+    table: &RoutingTable,
     watched: &mut Vec<WatchedKey>,
 ) -> Result<(), ReplyError> {
     for key in keys {

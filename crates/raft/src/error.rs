@@ -21,7 +21,7 @@ pub enum ProposeError {
 /// Why a replica could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The shard is open already.
+    /// The shard is already open.
     #[error("the shard is open already")]
     AlreadyOpen,
     /// The replica's log or snapshot could not be read or applied.
@@ -45,7 +45,7 @@ pub enum BootstrapError {
     #[error("the shard is already bootstrapped")]
     NotEmpty,
     /// The replica has voted and has no log, see [`crate::bootstrap_closed`].
-    #[error("the replica has voted already")]
+    #[error("the replica has already voted")]
     Voted,
     /// This node is not among the voters.
     #[error("this node is not among the voters")]

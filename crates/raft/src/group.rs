@@ -103,7 +103,7 @@ pub struct GroupStatus {
     pub quorum_age: Option<Duration>,
     /// The replica has lost data that it had acknowledged. It stays out of Raft until its group has removed it and it
     /// is placed again.
-    pub forgetful: bool,
+    pub lost_acked_data: bool,
     /// How many elections the replica has not started because it has lost acknowledged data, or is still behind an
     /// earlier replica of the shard on this node.
     pub held_back: u64,
@@ -265,7 +265,7 @@ impl Group {
             restoring: matched.keys().copied().filter(|node| replica.lease.is_restoring(node.0)).collect(),
             matched,
             quorum_age: quiet.flatten(),
-            forgetful: !replica.is_participating(),
+            lost_acked_data: !replica.is_participating(),
             held_back: replica.held_back.load(Ordering::Relaxed),
             failure: replica.failure.borrow().clone(),
         }

@@ -301,8 +301,8 @@ impl Host {
         self.groups.insert(Arc::clone(&replica));
         // A rollback detected since the record was loaded is either in the log by now, or will be applied to the open
         // replicas.
-        if VoteRecord::load(replica.log()).map_err(failed)?.1.is_forgetful() {
-            replica.record.make_forgetful();
+        if VoteRecord::load(replica.log()).map_err(failed)?.1.has_lost_acked_data() {
+            replica.record.mark_lost_acked_data();
         }
         if self.stop.is_cancelled() {
             self.groups.remove(shard);
@@ -387,7 +387,7 @@ impl Host {
     ///
     /// # Errors
     /// If a record of the log cannot be read.
-    pub fn remains(&self) -> std::io::Result<Vec<ShardId>> {
+    pub fn shards_on_disk(&self) -> std::io::Result<Vec<ShardId>> {
         let mut shards: BTreeSet<u32> = self.snapshots.groups().into_iter().collect();
         for group in self.log.groups() {
             if group != rollback_detector::MARKS_GROUP && tombstone::has_replica_data(&self.log.group(group))?

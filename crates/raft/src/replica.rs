@@ -139,7 +139,7 @@ impl RaftReplica {
 
     /// False if this replica has lost acknowledged data and has to be rebuilt.
     pub(crate) fn is_participating(&self) -> bool {
-        !self.record.is_forgetful() && !self.rollback_detector.has_lost()
+        !self.record.has_lost_acked_data() && !self.rollback_detector.has_lost()
     }
 
     /// Whether this replica may start an election: it is able to lead, and its log has caught up with any earlier

@@ -3,7 +3,7 @@
 //! Such a node has forgotten votes and entries that others rely on, and cannot detect that alone. So every node
 //! includes the durable position of its log (its [`pb::Mark`]) in its responses, and sends each peer the last mark it
 //! has seen of that peer. A node that receives a mark of itself beyond its own log stops taking part in Raft: each of
-//! its replicas is *forgetful* until its group has removed it and it is placed again.
+//! its replicas counts as having lost acknowledged data until its group has removed it and it is placed again.
 //!
 //! The marks of other nodes are saved in this node's log with the next write, so a restart of all nodes does not hide
 //! a rollback.
@@ -48,7 +48,7 @@ pub(crate) struct RollbackDetector {
     opened: AtomicU64,
     /// The highest mark of this node that a peer has reported in a rollback.
     claimed: AtomicU64,
-    /// A rollback was detected, and the replicas are not yet durably marked as forgetful.
+    /// A rollback was detected, and the replicas are not yet durably marked as having lost data.
     has_lost: AtomicBool,
     pub(crate) loss: Notify,
     heard: Mutex<PeerMarks>,
@@ -141,7 +141,7 @@ impl RollbackDetector {
             tracing::error!(
                 confirmed = mark.durable,
                 present,
-                "the disk of this node is older than what the node has confirmed to others: a restored copy, or lost writes. \
+                "the disk of this node has lost writes that it had acknowledged, or was restored from an older image. \
                  Its replicas stay out of their Raft groups until they are rebuilt"
             );
             self.loss.notify_one();
@@ -149,12 +149,12 @@ impl RollbackDetector {
         false
     }
 
-    /// Whether this node has rolled back and its replicas are not yet durably marked as forgetful.
+    /// Whether this node has rolled back and its replicas are not yet durably marked as having lost data.
     pub(crate) fn has_lost(&self) -> bool {
         self.has_lost.load(Ordering::Acquire)
     }
 
-    /// Moves this node's mark beyond any that peers have reported. Called once the replicas are durably forgetful.
+    /// Moves this node's mark beyond any that peers have reported. Called once the replicas are durably marked.
     pub(crate) async fn advance_mark_after_rollback(&self) -> io::Result<()> {
         let opened = self.claimed.load(Ordering::Acquire) + MARK_ADVANCE_AFTER_LOSS;
         let offset = opened - self.log.durable().0;
@@ -184,7 +184,7 @@ fn decode<T: Message + Default>(saved: Option<Bytes>) -> T {
     saved.and_then(|bytes| read(bytes).ok()).unwrap_or_default()
 }
 
-/// Saves peer marks periodically, and makes the replicas forgetful when this node has rolled back.
+/// Saves peer marks periodically, and marks the replicas as having lost data when this node has rolled back.
 pub(crate) async fn supervise(
     rollback_detector: Arc<RollbackDetector>,
     groups: Arc<OpenReplicas>,
@@ -206,7 +206,7 @@ pub(crate) async fn supervise(
     }
 }
 
-/// Durably marks every replica that has a saved vote as forgetful, then advances this node's mark.
+/// Durably marks every replica that has a saved vote as having lost data, then advances this node's mark.
 async fn forget(rollback_detector: &RollbackDetector, groups: &OpenReplicas) -> io::Result<()> {
     for group in rollback_detector.log.groups().into_iter().filter(|group| *group != MARKS_GROUP) {
         let log = rollback_detector.log.group(group);
@@ -214,12 +214,12 @@ async fn forget(rollback_detector: &RollbackDetector, groups: &OpenReplicas) -> 
         let Some(vote) = vote else { continue };
         let open = groups.get(group);
         let record = open.as_ref().map_or(&saved, |replica| &*replica.record);
-        record.make_forgetful();
+        record.mark_lost_acked_data();
         wait(|done| log.save_vote(record.encode(&vote), done)).await?;
         // A replica that is being opened may have loaded the old record. Either it is registered by now, or it reloads
         // the record after registering.
         if let Some(replica) = groups.get(group) {
-            replica.record.make_forgetful();
+            replica.record.mark_lost_acked_data();
         }
     }
     rollback_detector.advance_mark_after_rollback().await

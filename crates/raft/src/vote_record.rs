@@ -26,7 +26,7 @@ pub(crate) struct VoteRecord {
     /// The longest lease that a leader has asked for, in milliseconds.
     lease_ms: AtomicU64,
     /// See [`crate::rollback_detector`].
-    is_forgetful: AtomicBool,
+    has_lost_acked_data: AtomicBool,
 }
 
 impl VoteRecord {
@@ -40,19 +40,19 @@ impl VoteRecord {
             removed: saved.removed.map(wire::position_from_wire),
             has_leftovers: saved.leftovers,
             lease_ms: saved.lease_ms.into(),
-            is_forgetful: saved.forgetful.into(),
+            has_lost_acked_data: saved.forgetful.into(),
         };
         Ok((Some(vote), record))
     }
 
-    /// The tombstone record for a removed replica whose last entry was `removed`. Clears the forgetful flag, since a
+    /// The tombstone record for a removed replica whose last entry was `removed`. Clears the data-loss flag, since a
     /// new replica has lost nothing.
     pub(crate) fn of_removed(&self, removed: Option<LogId>) -> VoteRecord {
         VoteRecord {
             removed,
             has_leftovers: true,
             lease_ms: self.lease_ms.load(Ordering::Relaxed).into(),
-            is_forgetful: false.into(),
+            has_lost_acked_data: false.into(),
         }
     }
 
@@ -65,7 +65,7 @@ impl VoteRecord {
             committed,
             removed: self.removed.as_ref().map(wire::position_to_wire),
             lease_ms: self.lease_ms.load(Ordering::Relaxed),
-            forgetful: self.is_forgetful(),
+            forgetful: self.has_lost_acked_data(),
             leftovers: self.has_leftovers,
         };
         saved.encode_to_vec().into()
@@ -83,11 +83,11 @@ impl VoteRecord {
     }
 
     /// Marks the replica as having lost data that it had acknowledged.
-    pub(crate) fn make_forgetful(&self) {
-        self.is_forgetful.store(true, Ordering::Release);
+    pub(crate) fn mark_lost_acked_data(&self) {
+        self.has_lost_acked_data.store(true, Ordering::Release);
     }
 
-    pub(crate) fn is_forgetful(&self) -> bool {
-        self.is_forgetful.load(Ordering::Acquire)
+    pub(crate) fn has_lost_acked_data(&self) -> bool {
+        self.has_lost_acked_data.load(Ordering::Acquire)
     }
 }

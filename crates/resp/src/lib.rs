@@ -12,5 +12,5 @@ mod request;
 mod value;
 
 pub use reply::{Elements, Malformed, ReplyScanner, elements, reply_length};
-pub use request::{Limits, Progress, ProtocolError, RequestParser};
+pub use request::{Progress, ProtocolError, RequestLimits, RequestParser};
 pub use value::{Value, decode, write_command};

@@ -46,7 +46,7 @@ impl ReplyScanner {
     pub fn scan(&mut self, buffer: &[u8]) -> Result<Option<usize>, Malformed> {
         while self.outstanding > 0 {
             let Some(rest) = buffer.get(self.cursor..) else { return Ok(None) };
-            let Some(header) = Header::read(rest)? else { return Ok(None) };
+            let Some(header) = ReplyHeader::read(rest)? else { return Ok(None) };
             self.cursor = self.cursor.checked_add(header.length).ok_or(Malformed)?;
             // An attribute stands before the value it describes, so it does not count as one.
             let done = u64::from(!header.attribute);
@@ -67,7 +67,7 @@ pub fn reply_length(buffer: &[u8]) -> Result<Option<usize>, Malformed> {
 /// The elements of a complete array, set, push or map (keys and values in turn), as the bytes of each. `None` if the
 /// reply is anything else, null included.
 pub fn elements(reply: &[u8]) -> Option<Elements<'_>> {
-    let header = Header::read(reply).ok()??;
+    let header = ReplyHeader::read(reply).ok()??;
     if !matches!(reply.first(), Some(b'*' | b'~' | b'>' | b'%')) || header.null {
         return None;
     }
@@ -104,7 +104,7 @@ impl<'a> Iterator for Elements<'a> {
 }
 
 /// What one header line says.
-pub(crate) struct Header {
+pub(crate) struct ReplyHeader {
     /// Bytes of the line, and of the blob after it.
     length: usize,
     /// How many values follow inside.
@@ -114,7 +114,7 @@ pub(crate) struct Header {
     null: bool,
 }
 
-impl Header {
+impl ReplyHeader {
     pub(crate) fn length(&self) -> usize {
         self.length
     }
@@ -128,7 +128,7 @@ impl Header {
     }
 
     /// Reads the header at the front of `bytes`, or `None` if its line is not complete.
-    pub(crate) fn read(bytes: &[u8]) -> Result<Option<Header>, Malformed> {
+    pub(crate) fn read(bytes: &[u8]) -> Result<Option<ReplyHeader>, Malformed> {
         let Some((kind, line)) = bytes.split_first() else { return Ok(None) };
         let declared = match kind {
             b'+' | b'-' | b':' | b',' | b'(' | b'#' | b'_' => None,
@@ -147,21 +147,21 @@ impl Header {
             }
         };
         let line_length = end + 1;
-        let simple = Header { length: line_length, children: 0, attribute: false, null: false };
+        let simple = ReplyHeader { length: line_length, children: 0, attribute: false, null: false };
         if declared < 0 {
             let null = declared == -1 && matches!(kind, b'$' | b'*');
-            return if null { Ok(Some(Header { null, ..simple })) } else { Err(Malformed) };
+            return if null { Ok(Some(ReplyHeader { null, ..simple })) } else { Err(Malformed) };
         }
         let count = declared.unsigned_abs();
         let header = match kind {
             b'$' | b'!' | b'=' => {
                 let blob = usize::try_from(declared).ok().and_then(|size| size.checked_add(line_length + 2));
-                Header { length: blob.ok_or(Malformed)?, ..simple }
+                ReplyHeader { length: blob.ok_or(Malformed)?, ..simple }
             }
-            b'*' | b'~' | b'>' => Header { children: count, ..simple },
+            b'*' | b'~' | b'>' => ReplyHeader { children: count, ..simple },
             b'%' | b'|' => {
                 let children = count.checked_mul(2).ok_or(Malformed)?;
-                Header { children, attribute: *kind == b'|', ..simple }
+                ReplyHeader { children, attribute: *kind == b'|', ..simple }
             }
             _ => simple,
         };

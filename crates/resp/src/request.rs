@@ -23,7 +23,7 @@ const UNAUTHENTICATED_BULK: i64 = 16 * 1024;
 
 /// What a connection may send.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct RequestLimits {
     /// Bytes of one argument (`proto-max-bulk-len`).
     pub bulk: usize,
     /// Arguments of one command.
@@ -34,9 +34,9 @@ pub struct Limits {
     pub authenticated: bool,
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits { bulk: 64 << 20, args: 1 << 20, line: 64 << 10, authenticated: true }
+impl Default for RequestLimits {
+    fn default() -> RequestLimits {
+        RequestLimits { bulk: 64 << 20, args: 1 << 20, line: 64 << 10, authenticated: true }
     }
 }
 
@@ -137,7 +137,7 @@ impl RequestParser {
     ///
     /// # Errors
     /// If the client does not speak RESP or exceeds `limits`. Later calls give the same error.
-    pub fn parse(&mut self, buffer: &[u8], limits: &Limits) -> Result<Progress, ProtocolError> {
+    pub fn parse(&mut self, buffer: &[u8], limits: &RequestLimits) -> Result<Progress, ProtocolError> {
         if self.stage == Stage::Complete {
             self.next_command();
         }
@@ -225,7 +225,7 @@ impl RequestParser {
     }
 
     /// Reads `n\r\n` after `*`.
-    fn count(&mut self, command: &[u8], limits: &Limits) -> Result<bool, ProtocolError> {
+    fn count(&mut self, command: &[u8], limits: &RequestLimits) -> Result<bool, ProtocolError> {
         let line = &command[self.cursor..];
         let (count, length) = match number::short(line) {
             Some((count, length)) => (count as i64, length),
@@ -251,7 +251,12 @@ impl RequestParser {
     }
 
     /// Reads `$n\r\n`.
-    fn bulk_line(&mut self, command: &[u8], missing: usize, limits: &Limits) -> Result<bool, ProtocolError> {
+    fn bulk_line(
+        &mut self,
+        command: &[u8],
+        missing: usize,
+        limits: &RequestLimits,
+    ) -> Result<bool, ProtocolError> {
         let line = &command[self.cursor..];
         let short = match line.split_first() {
             Some((b'$', digits)) => number::short(digits),
@@ -293,7 +298,7 @@ impl RequestParser {
         true
     }
 
-    fn inline(&mut self, command: &[u8], limits: &Limits) -> Result<bool, ProtocolError> {
+    fn inline(&mut self, command: &[u8], limits: &RequestLimits) -> Result<bool, ProtocolError> {
         let found = find(b'\n', &command[self.searched..]).map(|at| at + self.searched);
         if found.unwrap_or(command.len()) > limits.line {
             return Err(ProtocolError::InlineTooBig);
@@ -319,7 +324,7 @@ impl RequestParser {
         &mut self,
         line: &[u8],
         before: usize,
-        limits: &Limits,
+        limits: &RequestLimits,
         too_big: ProtocolError,
     ) -> Result<Option<usize>, ProtocolError> {
         let found = find(b'\r', &line[self.searched..]).map(|at| at + self.searched);

@@ -8,7 +8,7 @@ use redis_protocol::resp3::{decode::complete::decode_bytes, types::BytesFrame};
 
 use crate::{
     Malformed,
-    reply::{Header, reply_length},
+    reply::{ReplyHeader, reply_length},
 };
 
 /// Replies of Redis nest at most a handful deep.
@@ -84,7 +84,7 @@ pub fn write_command<'a>(buffer: &mut Vec<u8>, args: impl ExactSizeIterator<Item
 
 /// Takes one complete value off the front of `rest`.
 fn take(rest: &mut Bytes, depth: usize) -> Result<Value, Malformed> {
-    let header = Header::read(rest)?.ok_or(Malformed)?;
+    let header = ReplyHeader::read(rest)?.ok_or(Malformed)?;
     if header.null() {
         rest.advance(header.length());
         return Ok(Value::Null);

@@ -10,17 +10,17 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_command::{EngineCommand, ReplyError, wire};
-use meridian_rt::{clock::Instant, random};
+use meridian_rt::{Backoff, clock::Instant, random};
 use meridian_topology::{DatabaseId, Format};
 use tokio::sync::oneshot;
 
 use crate::{
-    Link, Part, Router, ShardCall, Table, call::CallWaiter, limits::PART_BYTES, merge::failure,
+    Link, Part, Router, RoutingTable, ShardCall, call::CallWaiter, limits::PART_BYTES, merge::failure,
     peer::PeerEvents,
 };
 
-/// Pause before the command is resent to a shard that has rejected it, for example because its disk is full.
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Delays before the command is resent to a shard that has rejected it, for example because its disk is full.
+const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(250));
 /// Timeout of a started command on one shard. In effect unlimited: it exceeds the lifetime of a process.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1 << 30);
 /// How often the hold on slot migrations is renewed while a command is in flight.
@@ -48,7 +48,7 @@ type PendingShardReply = Result<Bytes, ReplyError>;
 /// The target shards of a command, while their slot migrations are held off.
 struct HeldShards {
     /// The routing table from which the links were chosen.
-    table: Arc<Table>,
+    table: Arc<RoutingTable>,
     /// The links to all shards that execute the command.
     links: Vec<Arc<Link>>,
     /// The links to the shards that own slots of the database, and so have to hold them.
@@ -87,7 +87,7 @@ impl Router {
 
     /// Returns the current table, the links to the shards that get the commands, and the links to the owners of the
     /// database's slots. The table is included because only its slot versions match these links.
-    fn links_for(&self, call: &AllShardsCall) -> (Arc<Table>, Vec<Arc<Link>>, Vec<Arc<Link>>) {
+    fn links_for(&self, call: &AllShardsCall) -> (Arc<RoutingTable>, Vec<Arc<Link>>, Vec<Arc<Link>>) {
         let table = self.table();
         let owners: Vec<Arc<Link>> =
             table.owners(call.database).map(|link| Arc::clone(table.link(link))).collect();
@@ -227,11 +227,12 @@ async fn until_done(
     call: &AllShardsCall,
     mut answer: oneshot::Receiver<PendingShardReply>,
 ) -> PendingShardReply {
+    let mut backoff = RESEND_BACKOFF;
     loop {
         match answer.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN)) {
             Err(error) if error.is_not_applied() => {
                 tracing::warn!(shard = %link.shard(), %error, "this shard rejected a command for all shards; retrying");
-                tokio::time::sleep(RETRY_INTERVAL).await;
+                backoff.wait().await;
                 answer = router.submit(link, call);
             }
             Err(error) => {

@@ -69,7 +69,7 @@ impl Router {
 /// Renews the lease for as long as the router lives.
 pub(crate) async fn keep_renewed(router: Weak<Router>) {
     while let Some(held) = router.upgrade() {
-        let (map, this) = (held.map(), held.local.as_ref().map(|(node, _)| *node));
+        let (map, this) = (held.map(), held.node());
         if needs_others(&map, this) {
             for node in map.nodes.keys().filter(|node| Some(**node) != this && !map.is_decommissioned(**node))
             {

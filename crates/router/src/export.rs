@@ -28,7 +28,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(40), Duration::from_
 
 /// The reason why an export failed to start or to complete.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the database cannot be copied now: {0}")]
+#[error("the database cannot be exported now: {0}")]
 pub struct DatabaseExportError(String);
 
 /// An export in progress. While it is being read, the shards retain the old values of keys that are overwritten.

@@ -107,7 +107,7 @@ impl Router {
     }
 
     pub(crate) fn replica_here(&self, shard: ShardId) -> Option<Arc<dyn Replica>> {
-        self.local.as_ref()?.1.replica(shard)
+        self.local.as_ref()?.replicas.replica(shard)
     }
 
     /// The remote replica to read from and its round-trip time: one in this node's zone if possible, then the fastest.

@@ -43,4 +43,4 @@ pub use rdb_stream::RdbStream;
 pub use router::{Router, RouterOptions};
 pub use stats::usage::{ServedUsage, UsageMeter};
 pub use stats::warnings::CrossSlotWarnings;
-pub use table::Table;
+pub use table::RoutingTable;

@@ -39,7 +39,7 @@ use tracing::Span;
 
 use crate::{
     limits::PART_BYTES,
-    local::{Batch, BatchTicket, LocalReadReply, Outcome, OutcomeSink, Replica},
+    local::{Batch, BatchOutcome, BatchTicket, LocalReadReply, OutcomeSink, Replica},
     peer::Peer,
     router::LeaderFinder,
 };
@@ -426,7 +426,7 @@ impl Link {
     }
 
     /// Handles a response from a remote leader or from the local replica. For the latter, `report` is empty.
-    pub(crate) fn complete(&self, wire_ticket: u64, outcome: Outcome, report: LeaderReport) {
+    pub(crate) fn complete(&self, wire_ticket: u64, outcome: BatchOutcome, report: LeaderReport) {
         let mut answers = CompletedParts::new();
         {
             let mut state = self.state.lock();
@@ -516,7 +516,7 @@ impl Link {
         state: &LinkState,
         index: usize,
         wire_ticket: u64,
-    ) -> Option<Option<Outcome>> {
+    ) -> Option<Option<BatchOutcome>> {
         let item = &state.items[index];
         // A read that waits in the queue must not be overtaken by a later read of the same client.
         let is_queued = |other: &QueuedPart| other.client == item.client && !other.logged && !other.resolved;
@@ -525,8 +525,8 @@ impl Link {
         if !item.logged && item.before == 0 && !overtakes() {
             let mut replies = Vec::with_capacity(item.commands.len() * 2 + 64);
             match replica.read(item.database, item.slot_version, &item.commands, &mut replies) {
-                LocalReadReply::Done => return Some(Some(Outcome::Done(replies.into()))),
-                LocalReadReply::Malformed => return Some(Some(Outcome::Malformed)),
+                LocalReadReply::Done => return Some(Some(BatchOutcome::Done(replies.into()))),
+                LocalReadReply::Malformed => return Some(Some(BatchOutcome::Malformed)),
                 LocalReadReply::Queue => {}
                 LocalReadReply::Slow => is_slow = true,
             }
@@ -571,13 +571,13 @@ impl Link {
         &self,
         state: &mut LinkState,
         wire_ticket: u64,
-        outcome: Outcome,
+        outcome: BatchOutcome,
         answers: &mut CompletedParts,
     ) {
         let Some(index) = state.index_of(wire_ticket) else { return };
         let client = state.items[index].client;
         match outcome {
-            Outcome::Done(replies) => {
+            BatchOutcome::Done(replies) => {
                 if state.items[index].waiter.as_ref().is_none_or(|waiter| !waiter.target.is_wanted()) {
                     state.waiting.came_too_late(&replies);
                 }
@@ -587,29 +587,29 @@ impl Link {
                 }
                 self.take_replies(state, index, replies, answers);
             }
-            Outcome::Malformed | Outcome::WaiterUnknown => {
+            BatchOutcome::Malformed | BatchOutcome::WaiterUnknown => {
                 if state.fill_gap(index, answers) {
                     self.pump(state, answers);
                 } else {
                     state.resolve(index, Err(ReplyError::INTERNAL_MALFORMED), answers);
                 }
             }
-            Outcome::Overtaken => {
+            BatchOutcome::Overtaken => {
                 state.resolve(index, Err(ReplyError::NOT_APPLIED_NO_LEADER), answers);
             }
-            Outcome::Moved(_) if state.items[index].is_slice => {
+            BatchOutcome::Moved(_) if state.items[index].is_slice => {
                 state.resolve(index, Ok(Bytes::new()), answers)
             }
-            Outcome::Moved(place) => self.send_away(state, index, place),
-            Outcome::NotLeader(hint) => self.search(state, hint),
+            BatchOutcome::Moved(place) => self.send_away(state, index, place),
+            BatchOutcome::NotLeader(hint) => self.search(state, hint),
             // All earlier writes were acknowledged, so the shard has lost some: `meridian recover` resumed from an
             // older replica.
-            Outcome::Gap if index == 0 => {
+            BatchOutcome::Gap if index == 0 => {
                 state.renew_session(index, answers);
                 self.pump(state, answers);
             }
-            Outcome::Unknown | Outcome::Gap => self.search(state, None),
-            Outcome::Busy => {
+            BatchOutcome::Unknown | BatchOutcome::Gap => self.search(state, None),
+            BatchOutcome::Busy => {
                 let item = &mut state.items[index];
                 // The write was not accepted, so a later rejection can still report that nothing was applied. A read
                 // keeps its count: writes sent after it may have been executed.
@@ -618,11 +618,11 @@ impl Link {
                 }
                 self.search(state, None);
             }
-            Outcome::DiskFull => {
+            BatchOutcome::DiskFull => {
                 state.give_up_writes(index, answers);
                 self.pump(state, answers);
             }
-            Outcome::SessionExpired => {
+            BatchOutcome::SessionExpired => {
                 state.renew_session(index, answers);
                 self.pump(state, answers);
             }
@@ -663,7 +663,7 @@ impl Link {
 }
 
 impl OutcomeSink for Link {
-    fn complete(self: Arc<Self>, number: u64, outcome: Outcome) {
+    fn complete(self: Arc<Self>, number: u64, outcome: BatchOutcome) {
         Link::complete(&self, number, outcome, LeaderReport::default());
     }
 }

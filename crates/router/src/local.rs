@@ -11,6 +11,15 @@ use tokio::sync::watch;
 
 use crate::{CrossSlotWarnings, ServedUsage, ShardStatistics, pubsub::Hub};
 
+/// The node that runs in the router's process.
+#[derive(Debug)]
+pub struct LocalNode {
+    /// The node's id.
+    pub id: NodeId,
+    /// Its replicas of data shards.
+    pub replicas: Arc<dyn Replicas>,
+}
+
 /// Commands of one shard, in the order in which they are to be executed.
 #[derive(Debug)]
 pub struct Batch {
@@ -47,7 +56,7 @@ pub struct BatchTicket {
 /// Receives outcomes. Called from the apply path: must be quick and must not block.
 pub trait OutcomeSink: Send + Sync + Debug {
     /// Takes the outcome of the batch with that ticket number.
-    fn complete(self: Arc<Self>, number: u64, outcome: Outcome);
+    fn complete(self: Arc<Self>, number: u64, outcome: BatchOutcome);
 
     /// Whether the recipient of the outcomes has gone.
     fn is_gone(&self) -> bool {
@@ -57,7 +66,7 @@ pub trait OutcomeSink: Send + Sync + Debug {
 
 /// The outcome of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum BatchOutcome {
     /// Executed; for every command, the length of its reply (u32 little endian) and the reply.
     Done(Bytes),
     /// Not executed: this node is not the leader. Names the leader, if known.
@@ -193,14 +202,14 @@ pub trait Replica: Send + Sync + Debug {
     ///
     /// # Errors
     /// The reason why the batch was not queued. Its ticket is then not used.
-    fn enqueue(&self, batch: Batch) -> Result<(), Outcome>;
+    fn enqueue(&self, batch: Batch) -> Result<(), BatchOutcome>;
 
     /// Serves slow reads off the caller's thread. Batches that are queued or read later see no older state than these
     /// reads.
     ///
     /// # Errors
     /// The reason why the batch was not accepted. Its ticket is then not used.
-    fn read_blocking(&self, batch: Batch) -> Result<(), Outcome> {
+    fn read_blocking(&self, batch: Batch) -> Result<(), BatchOutcome> {
         self.enqueue(batch)
     }
 
@@ -208,9 +217,9 @@ pub trait Replica: Send + Sync + Debug {
     ///
     /// # Errors
     /// The outcome, if it is already known. The ticket is then not used.
-    fn await_reply(&self, session: u64, sequence: u64, ticket: BatchTicket) -> Result<(), Outcome> {
+    fn await_reply(&self, session: u64, sequence: u64, ticket: BatchTicket) -> Result<(), BatchOutcome> {
         let _ = (session, sequence, ticket);
-        Err(Outcome::WaiterUnknown)
+        Err(BatchOutcome::WaiterUnknown)
     }
 
     /// Reports all key changes to the tracker from now on, until this node loses leadership of the shard.

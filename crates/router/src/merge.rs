@@ -6,7 +6,7 @@ use meridian_resp::elements;
 use smallvec::SmallVec;
 
 /// One shard's result for its share of a command: the reply, or the error that prevented one.
-pub type Answer<'a> = Result<&'a [u8], &'a ReplyError>;
+pub type ShareReply<'a> = Result<&'a [u8], &'a ReplyError>;
 
 /// The first byte of a reply that supersedes the replies of all other shards: one shard redirected the command, and it
 /// was executed again on all shards. No reply to a client begins with this byte.
@@ -40,7 +40,7 @@ pub fn merge(
     how: Merge,
     writes: bool,
     protocol: Protocol,
-    answers: &[Answer<'_>],
+    answers: &[ShareReply<'_>],
     by_key: &[u16],
     out: &mut Vec<u8>,
 ) {
@@ -82,8 +82,8 @@ pub fn merge(
 ///
 /// For a write, the error says that nothing was applied only if that is true of every share. If some shares were
 /// executed, or may have been, it is a `TIMEOUT` that says so.
-pub fn failure(writes: bool, answers: &[Answer<'_>]) -> Option<ReplyError> {
-    let error_of = |answer: &Answer<'_>| match answer {
+pub fn failure(writes: bool, answers: &[ShareReply<'_>]) -> Option<ReplyError> {
+    let error_of = |answer: &ShareReply<'_>| match answer {
         Ok(reply) => reply.strip_prefix(b"-").map(|line| ReplyError::from_bytes(line.to_vec())),
         Err(error) => Some(ReplyError::clone(error)),
     };
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     fn merged(how: Merge, replies: &[&[u8]], by_key: &[u16]) -> String {
-        let answers: Vec<Answer<'_>> = replies.iter().map(|reply| Ok(*reply)).collect();
+        let answers: Vec<ShareReply<'_>> = replies.iter().map(|reply| Ok(*reply)).collect();
         let mut out = Vec::new();
         merge(how, false, Protocol::Resp2, &answers, by_key, &mut out);
         String::from_utf8(out).expect("ASCII")
@@ -172,7 +172,7 @@ mod tests {
         let (down, full, unknown) =
             (ReplyError::NOT_APPLIED_NO_LEADER, ReplyError::DISK_FULL, ReplyError::OUTCOME_UNKNOWN);
         let refused = b"-OOM no room\r\n";
-        let writes = |answers: &[Answer<'_>]| failure(true, answers);
+        let writes = |answers: &[ShareReply<'_>]| failure(true, answers);
         assert_eq!(writes(&[Ok(b"+OK\r\n"), Ok(b"+OK\r\n")]), None);
         assert_eq!(writes(&[Err(&down), Err(&full)]), Some(down.clone()));
         assert_eq!(writes(&[Ok(refused), Err(&down)]), Some(ReplyError::new("OOM no room")));

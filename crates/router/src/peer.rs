@@ -38,7 +38,7 @@ use tonic::{Request, Streaming};
 use crate::{
     limits::MESSAGE_BYTES,
     link::LeaderReport,
-    local::{Outcome, TouchedKeys},
+    local::{BatchOutcome, TouchedKeys},
 };
 
 /// The first format in which nodes reassemble requests that are sent in pieces.
@@ -54,7 +54,7 @@ const FIRST_PROBE_TICKET: u64 = 1 << 63;
 /// The callbacks through which a peer reports to the router and reads the cluster map.
 pub(crate) trait PeerEvents: Send + Sync {
     /// Delivers the response to a link's request, with the shard state that the leader has attached.
-    fn answered(&self, shard: ShardId, ticket: u64, outcome: Outcome, report: LeaderReport);
+    fn answered(&self, shard: ShardId, ticket: u64, outcome: BatchOutcome, report: LeaderReport);
     /// Delivers the keys that the commands of a log entry touched.
     fn touched(&self, shard: ShardId, touched: Vec<TouchedKeys>);
     /// Reports that the stream has broken: no request sent on it will be answered.
@@ -72,7 +72,7 @@ pub(crate) struct Peer {
     node: NodeId,
     sender: mpsc::UnboundedSender<ExecRequest>,
     up: AtomicBool,
-    probes: Mutex<BTreeMap<u64, oneshot::Sender<Outcome>>>,
+    probes: Mutex<BTreeMap<u64, oneshot::Sender<BatchOutcome>>>,
     next_probe: AtomicU64,
 }
 
@@ -117,7 +117,7 @@ impl Peer {
     }
 
     /// Asks the node whether it leads a shard. `None` if the stream is down.
-    pub(crate) async fn probe(&self, shard: ShardId) -> Option<Outcome> {
+    pub(crate) async fn probe(&self, shard: ShardId) -> Option<BatchOutcome> {
         let ticket = self.next_probe.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         self.probes.lock().insert(ticket, sender);
@@ -149,22 +149,25 @@ impl Peer {
     }
 }
 
-fn outcome_of(response: ExecResponse) -> Outcome {
+fn outcome_of(response: ExecResponse) -> BatchOutcome {
     match response.status() {
-        ExecStatus::Done => Outcome::Done(response.replies),
-        ExecStatus::NotLeader => Outcome::NotLeader(Some(NodeId(response.leader)).filter(|node| node.0 != 0)),
-        ExecStatus::Unknown => Outcome::Unknown,
-        ExecStatus::Gap => Outcome::Gap,
-        ExecStatus::SessionExpired => Outcome::SessionExpired,
-        ExecStatus::Busy => Outcome::Busy,
-        ExecStatus::DiskFull => Outcome::DiskFull,
-        ExecStatus::WaiterUnknown => Outcome::WaiterUnknown,
-        ExecStatus::Overtaken => Outcome::Overtaken,
-        ExecStatus::Elsewhere => {
-            Outcome::Moved(SlotOwner { shard: ShardId(response.elsewhere), version: response.slot_version })
+        ExecStatus::Done => BatchOutcome::Done(response.replies),
+        ExecStatus::NotLeader => {
+            BatchOutcome::NotLeader(Some(NodeId(response.leader)).filter(|node| node.0 != 0))
         }
-        ExecStatus::TrackingEnded | ExecStatus::Behind => Outcome::NotLeader(None),
-        ExecStatus::Unspecified | ExecStatus::Touched => Outcome::Malformed,
+        ExecStatus::Unknown => BatchOutcome::Unknown,
+        ExecStatus::Gap => BatchOutcome::Gap,
+        ExecStatus::SessionExpired => BatchOutcome::SessionExpired,
+        ExecStatus::Busy => BatchOutcome::Busy,
+        ExecStatus::DiskFull => BatchOutcome::DiskFull,
+        ExecStatus::WaiterUnknown => BatchOutcome::WaiterUnknown,
+        ExecStatus::Overtaken => BatchOutcome::Overtaken,
+        ExecStatus::Elsewhere => BatchOutcome::Moved(SlotOwner {
+            shard: ShardId(response.elsewhere),
+            version: response.slot_version,
+        }),
+        ExecStatus::TrackingEnded | ExecStatus::Behind => BatchOutcome::NotLeader(None),
+        ExecStatus::Unspecified | ExecStatus::Touched => BatchOutcome::Malformed,
     }
 }
 

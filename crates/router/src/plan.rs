@@ -7,7 +7,7 @@ use meridian_command::{CURSOR_HASH_BITS, CommandSpec, ReplyError, Route};
 use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, hash_tag, slot_of};
 use smallvec::SmallVec;
 
-use crate::Table;
+use crate::RoutingTable;
 
 /// Where a command goes. Links are given by their index in the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub fn plan(
     spec: &CommandSpec,
     call: &[&[u8]],
     name_length: usize,
-    table: &Table,
+    table: &RoutingTable,
     database: DatabaseId,
 ) -> Result<Plan, ReplyError> {
     match spec.route {
@@ -74,16 +74,21 @@ pub fn plan(
     }
 }
 
-fn only_one(table: &Table, database: DatabaseId) -> Option<usize> {
+fn only_one(table: &RoutingTable, database: DatabaseId) -> Option<usize> {
     let mut owners = table.owners(database);
     owners.next().filter(|_| owners.len() == 0)
 }
 
-fn owner(table: &Table, database: DatabaseId, key: &[u8]) -> Result<usize, ReplyError> {
+fn owner(table: &RoutingTable, database: DatabaseId, key: &[u8]) -> Result<usize, ReplyError> {
     table.owner(database, slot_of(key)).ok_or(ReplyError::NO_MAP)
 }
 
-fn keys(spec: &CommandSpec, call: &[&[u8]], table: &Table, database: DatabaseId) -> Result<Plan, ReplyError> {
+fn keys(
+    spec: &CommandSpec,
+    call: &[&[u8]],
+    table: &RoutingTable,
+    database: DatabaseId,
+) -> Result<Plan, ReplyError> {
     if let Some(position) = spec.single_key() {
         return owner(table, database, call[position]).map(Plan::One);
     }
@@ -100,7 +105,7 @@ fn keys(spec: &CommandSpec, call: &[&[u8]], table: &Table, database: DatabaseId)
 /// The link to the shard that owns all the keys; to the first shard if there are no keys.
 fn common_owner<'k>(
     keys: impl IntoIterator<Item = &'k [u8]>,
-    table: &Table,
+    table: &RoutingTable,
     database: DatabaseId,
 ) -> Result<usize, ReplyError> {
     let mut found = None;
@@ -118,7 +123,7 @@ fn common_owner<'k>(
 fn patterns(
     spec: &CommandSpec,
     call: &[&[u8]],
-    table: &Table,
+    table: &RoutingTable,
     database: DatabaseId,
     link: usize,
 ) -> Result<(), ReplyError> {
@@ -136,7 +141,7 @@ fn patterns(
 fn script(
     spec: &CommandSpec,
     call: &[&[u8]],
-    table: &Table,
+    table: &RoutingTable,
     database: DatabaseId,
 ) -> Result<Plan, ReplyError> {
     // Callers pass empty strings for keys that a script does not use. Those must not affect routing.
@@ -149,7 +154,7 @@ fn script(
 fn split_keys(
     spec: &CommandSpec,
     call: &[&[u8]],
-    table: &Table,
+    table: &RoutingTable,
     database: DatabaseId,
 ) -> Result<Plan, ReplyError> {
     if let Some(link) = only_one(table, database) {
@@ -191,7 +196,7 @@ fn split_keys(
 }
 
 /// Routes to the owner of a slot. An invalid slot goes to any shard, whose handler replies with the proper error.
-fn slot(text: &[u8], table: &Table, database: DatabaseId) -> Result<Plan, ReplyError> {
+fn slot(text: &[u8], table: &RoutingTable, database: DatabaseId) -> Result<Plan, ReplyError> {
     let number = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
     let slot = number.and_then(Slot::new).unwrap_or_default();
     table.owner(database, slot).map(Plan::One).ok_or(ReplyError::NO_MAP)
@@ -199,7 +204,7 @@ fn slot(text: &[u8], table: &Table, database: DatabaseId) -> Result<Plan, ReplyE
 
 /// Routes to the shard at which a scan continues. An invalid cursor goes to any shard, whose handler replies with the
 /// proper error.
-fn cursor(text: &[u8], table: &Table, database: DatabaseId) -> Result<Plan, ReplyError> {
+fn cursor(text: &[u8], table: &RoutingTable, database: DatabaseId) -> Result<Plan, ReplyError> {
     let cursor: u64 = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or_default();
     // A cursor beyond the last slot was never issued: it ends the scan.
     let number = (cursor >> CURSOR_HASH_BITS).min(u64::from(SLOT_COUNT - 1));

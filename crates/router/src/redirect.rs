@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
-    Link, Part, Router, Table,
+    Link, Part, Router, RoutingTable,
     redirect::{
         replan::{Replanned, replan},
         slot_overrides::SlotOverrides,
@@ -111,7 +111,7 @@ impl RedirectQueue {
     /// Removes the parts that may be sent now and returns them with their new plans, in each client's order.
     fn take_ready(
         &mut self,
-        table: &Table,
+        table: &RoutingTable,
         database: DatabaseId,
     ) -> Vec<(QueuePosition, Part, PlannedRedirect)> {
         let (mut ready, mut held_up) = (Vec::new(), BTreeSet::new());
@@ -225,7 +225,7 @@ impl Redirects {
 
 impl Router {
     /// Builds a table with all overrides applied, even if some shards do not serve their new slots yet.
-    fn corrected_table(&self) -> Table {
+    fn corrected_table(&self) -> RoutingTable {
         let map = self.map();
         self.table_of(&map, &self.redirects.overrides(&map))
     }
@@ -269,7 +269,7 @@ impl Router {
     }
 
     /// Submits a part to a link, with the slot version of the table that chose the link.
-    fn send_part(&self, table: &Table, link: usize, part: Part) {
+    fn send_part(&self, table: &RoutingTable, link: usize, part: Part) {
         let link = table.link(link);
         let slot_version = table.version_on(part.database, link.shard());
         link.submit(Part { slot_version, ..part });
@@ -278,7 +278,7 @@ impl Router {
     /// Sends the pieces of a replanned part to their shards, and gathers the replies.
     fn send_pieces(
         self: &Arc<Router>,
-        table: &Table,
+        table: &RoutingTable,
         place: &QueuePosition,
         part: &Part,
         mut planned: Replanned,

@@ -21,11 +21,11 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::{
-    ClientCaches, CrossSlotWarnings, Link, Part, ServedUsage, Table,
+    ClientCaches, CrossSlotWarnings, Link, Part, RoutingTable, ServedUsage,
     auth_lease::AuthLease,
     follower_read::Distances,
     link::{LeaderReport, LinkTarget},
-    local::{Outcome, Replicas, TouchedKeys},
+    local::{BatchOutcome, LocalNode, Replicas, TouchedKeys},
     peer::{Peer, PeerEvents},
     pubsub::Hub,
     redirect::{Redirects, slot_overrides::SlotOverrides},
@@ -46,7 +46,7 @@ pub struct RouterOptions {
     /// The cluster map and its updates.
     pub map: watch::Receiver<Arc<ClusterMap>>,
     /// The node in this process and its replicas, if there is one.
-    pub local: Option<(NodeId, Arc<dyn Replicas>)>,
+    pub local: Option<LocalNode>,
     /// How other nodes are reached.
     pub dialer: Dialer,
     /// The command timeout: a command without a reply fails after this long.
@@ -58,13 +58,13 @@ pub struct RouterOptions {
 pub struct Router {
     this: Weak<Router>,
     map: watch::Receiver<Arc<ClusterMap>>,
-    pub(crate) local: Option<(NodeId, Arc<dyn Replicas>)>,
+    pub(crate) local: Option<LocalNode>,
     pool: Pool,
     pub(crate) deadline: Duration,
     links: RwLock<BTreeMap<ShardId, Arc<Link>>>,
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     watched: Mutex<BTreeSet<ShardId>>,
-    table: RwLock<Arc<Table>>,
+    table: RwLock<Arc<RoutingTable>>,
     version: AtomicU64,
     /// The epoch of the map that the table was built from.
     followed: watch::Sender<Epoch>,
@@ -126,8 +126,8 @@ impl LeaderFinder for RouterFinder {
 impl Router {
     /// Creates a router and starts its background tasks. Must be called inside a tokio runtime.
     pub fn new(options: RouterOptions) -> Arc<Router> {
-        let cross_slot = options.local.as_ref().map(|(_, replicas)| replicas.cross_slot());
-        let served = options.local.as_ref().map(|(_, replicas)| replicas.served());
+        let cross_slot = options.local.as_ref().map(|local| local.replicas.cross_slot());
+        let served = options.local.as_ref().map(|local| local.replicas.served());
         let router = Arc::new_cyclic(|this| Router {
             this: Weak::clone(this),
             map: options.map,
@@ -137,7 +137,7 @@ impl Router {
             links: RwLock::default(),
             peers: Mutex::default(),
             watched: Mutex::default(),
-            table: RwLock::new(Arc::new(Table::default())),
+            table: RwLock::new(Arc::new(RoutingTable::default())),
             version: AtomicU64::new(0),
             followed: watch::Sender::new(Epoch(0)),
             submits_to_all: Mutex::new(()),
@@ -166,7 +166,7 @@ impl Router {
     }
 
     /// The current routing table.
-    pub fn table(&self) -> Arc<Table> {
+    pub fn table(&self) -> Arc<RoutingTable> {
         Arc::clone(&self.table.read())
     }
 
@@ -188,12 +188,12 @@ impl Router {
 
     /// The pub/sub hub of this process, if it is a node.
     pub fn hub(&self) -> Option<Arc<Hub>> {
-        self.local.as_ref().map(|(_, replicas)| replicas.hub())
+        self.local.as_ref().map(|local| local.replicas.hub())
     }
 
     /// The size of the data in this process, in bytes.
     pub fn data_bytes(&self) -> u64 {
-        self.local.as_ref().map_or(0, |(_, replicas)| replicas.data_bytes())
+        self.local.as_ref().map_or(0, |local| local.replicas.data_bytes())
     }
 
     /// This process's counters of commands rejected with `CROSSSLOT`.
@@ -208,7 +208,7 @@ impl Router {
 
     /// See [`Replicas::clock_offset_ms`].
     pub fn clock_offset_ms(&self) -> Option<i64> {
-        self.local.as_ref()?.1.clock_offset_ms()
+        self.local.as_ref()?.replicas.clock_offset_ms()
     }
 
     /// Unix time in milliseconds, corrected to the clocks of most nodes if the offset is known; otherwise by this
@@ -224,12 +224,12 @@ impl Router {
 
     /// The node in this process.
     pub fn node(&self) -> Option<NodeId> {
-        self.local.as_ref().map(|(node, _)| *node)
+        self.local.as_ref().map(|local| local.id)
     }
 
     /// The replicas in this process.
     pub(crate) fn replicas_here(&self) -> Option<&Arc<dyn Replicas>> {
-        self.local.as_ref().map(|(_, replicas)| replicas)
+        self.local.as_ref().map(|local| &local.replicas)
     }
 
     pub(crate) fn this(&self) -> Option<Arc<Router>> {
@@ -246,7 +246,7 @@ impl Router {
 
     /// As [`Router::follow_leader_hint`], for the shards that this process leads.
     pub(crate) async fn follow_local_leaders(&self) {
-        let Some((node, replicas)) = &self.local else { return };
+        let Some(LocalNode { id: node, replicas }) = &self.local else { return };
         let leads = |shard: ShardId| replicas.replica(shard).is_some_and(|replica| replica.leads().is_ok());
         for link in self.all_links() {
             if link.target() != Some(*node) && leads(link.shard()) {
@@ -377,7 +377,7 @@ impl Router {
     fn make_table(&self, map: &ClusterMap, links: &BTreeMap<ShardId, Arc<Link>>) {
         let is_same = {
             let mut table = self.table.write();
-            let next = Table::new(map, &self.redirects.confirmed(map), links, &table);
+            let next = RoutingTable::new(map, &self.redirects.confirmed(map), links, &table);
             let is_same = next.continues(&table);
             *table = Arc::new(next);
             is_same
@@ -394,14 +394,14 @@ impl Router {
     }
 
     /// Builds a table with the given overrides, without installing it.
-    pub(crate) fn table_of(&self, map: &ClusterMap, overrides: &SlotOverrides) -> Table {
+    pub(crate) fn table_of(&self, map: &ClusterMap, overrides: &SlotOverrides) -> RoutingTable {
         let links = self.links.read().clone();
-        Table::new(map, overrides, &links, &self.table())
+        RoutingTable::new(map, overrides, &links, &self.table())
     }
 
     /// Follows the leader changes seen by the replica in this process, which learns of a new leader first.
     fn watch_replica(&self, shard: ShardId, link: &Arc<Link>) {
-        let Some((_, replicas)) = &self.local else { return };
+        let Some(LocalNode { replicas, .. }) = &self.local else { return };
         if self.watched.lock().contains(&shard) {
             return;
         }
@@ -434,7 +434,7 @@ impl Router {
 
     /// Probes one node. Returns a target if it leads the shard, and otherwise fails with its leader hint.
     pub(crate) async fn ask(&self, shard: ShardId, node: NodeId) -> Result<LinkTarget, Option<NodeId>> {
-        if let Some((this, replicas)) = &self.local
+        if let Some(LocalNode { id: this, replicas }) = &self.local
             && *this == node
         {
             let replica = replicas.replica(shard).ok_or(None)?;
@@ -443,8 +443,8 @@ impl Router {
         let peer = self.peer(node);
         let answer = tokio::time::timeout(PROBE_TIMEOUT, peer.probe(shard)).await;
         match answer {
-            Ok(Some(Outcome::Done(_))) => Ok(LinkTarget::Remote(peer)),
-            Ok(Some(Outcome::NotLeader(hint))) => Err(hint),
+            Ok(Some(BatchOutcome::Done(_))) => Ok(LinkTarget::Remote(peer)),
+            Ok(Some(BatchOutcome::NotLeader(hint))) => Err(hint),
             _ => Err(None),
         }
     }
@@ -465,7 +465,7 @@ impl Router {
 }
 
 impl PeerEvents for Router {
-    fn answered(&self, shard: ShardId, ticket: u64, outcome: Outcome, owner: LeaderReport) {
+    fn answered(&self, shard: ShardId, ticket: u64, outcome: BatchOutcome, owner: LeaderReport) {
         let link = self.links.read().get(&shard).cloned();
         if let Some(link) = link {
             link.complete(ticket, outcome, owner);

@@ -8,7 +8,7 @@ use crate::{Link, redirect::slot_overrides::SlotOverrides};
 
 /// Maps every slot of every database to a link, at one map epoch.
 #[derive(Debug, Default)]
-pub struct Table {
+pub struct RoutingTable {
     epoch: Epoch,
     format: Format,
     links: Vec<Arc<Link>>,
@@ -26,7 +26,7 @@ struct DatabaseRoutes {
     by_slot: Arc<[u16]>,
     /// Indexes of the links that own slots, in order of their first slot.
     all: Vec<u16>,
-    /// The links that commands without keys go to, if they are restricted: see [`Table::only`].
+    /// The links that commands without keys go to, if they are restricted: see [`RoutingTable::only`].
     part: Option<Vec<u16>>,
 }
 
@@ -64,15 +64,15 @@ impl DatabaseRoutes {
     }
 }
 
-impl Table {
+impl RoutingTable {
     /// Builds the table from a map and the overrides that shards have reported since. Reuses the unchanged routes of
     /// the table `before`.
     pub(crate) fn new(
         map: &ClusterMap,
         overrides: &SlotOverrides,
         links: &BTreeMap<ShardId, Arc<Link>>,
-        before: &Table,
-    ) -> Table {
+        before: &RoutingTable,
+    ) -> RoutingTable {
         let index: BTreeMap<ShardId, u16> = links.keys().copied().zip(0..).collect();
         let links: Vec<Arc<Link>> = links.values().cloned().collect();
         let keeps_links = has_links_of(&links, before);
@@ -89,12 +89,12 @@ impl Table {
             let owners = known.cloned().or_else(|| DatabaseRoutes::new(&database, &index).map(Arc::new));
             Some((*id, owners?))
         });
-        Table { epoch: map.epoch, format: map.format, databases: databases.collect(), links }
+        RoutingTable { epoch: map.epoch, format: map.format, databases: databases.collect(), links }
     }
 
     /// Whether holders of the table `before` may keep using it: each of its databases either has the same routes or no
     /// longer exists.
-    pub(crate) fn continues(&self, before: &Table) -> bool {
+    pub(crate) fn continues(&self, before: &RoutingTable) -> bool {
         let is_same = |(id, owners): (&DatabaseId, &Arc<DatabaseRoutes>)| {
             self.databases.get(id).is_none_or(|now| Arc::ptr_eq(now, owners))
         };
@@ -139,16 +139,16 @@ impl Table {
         all.iter().map(|index| usize::from(*index))
     }
 
-    /// A view of a database that is restricted to `shards`: [`Table::owners`] returns only those. Keys are routed as
+    /// A view of a database that is restricted to `shards`: [`RoutingTable::owners`] returns only those. Keys are routed as
     /// before, and links keep their indexes.
     #[must_use]
-    pub fn only(&self, database: DatabaseId, shards: &[ShardId]) -> Table {
+    pub fn only(&self, database: DatabaseId, shards: &[ShardId]) -> RoutingTable {
         let is_seen = |index: &u16| shards.contains(&self.links[usize::from(*index)].shard());
         let owners = self.databases.get(&database).map(|owners| {
             let part = Some(owners.all.iter().copied().filter(is_seen).collect());
             (database, Arc::new(DatabaseRoutes { part, ..(**owners).clone() }))
         });
-        Table {
+        RoutingTable {
             epoch: self.epoch,
             format: self.format,
             links: self.links.clone(),
@@ -169,7 +169,7 @@ impl Table {
         runs[next..].iter().map(|(range, _)| range.first).find(|first| is_seen(*first))
     }
 
-    /// Whether this is a restricted view from [`Table::only`].
+    /// Whether this is a restricted view from [`RoutingTable::only`].
     pub fn is_part(&self, database: DatabaseId) -> bool {
         self.databases.get(&database).is_some_and(|owners| owners.part.is_some())
     }
@@ -200,7 +200,7 @@ impl Table {
 }
 
 /// Whether all links of an earlier table have kept their indexes.
-fn has_links_of(links: &[Arc<Link>], before: &Table) -> bool {
+fn has_links_of(links: &[Arc<Link>], before: &RoutingTable) -> bool {
     let pairs = links.iter().zip(&before.links);
     links.len() >= before.links.len() && pairs.into_iter().all(|(now, before)| Arc::ptr_eq(now, before))
 }

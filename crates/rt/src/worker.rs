@@ -37,7 +37,7 @@ pub trait Work: Send + 'static {
     fn close(&mut self) {}
 }
 
-struct State<T> {
+struct WorkerState<T> {
     items: VecDeque<T>,
     /// The deadline by which the worker must take the queued items, even if no more arrive.
     due: Option<Instant>,
@@ -47,7 +47,7 @@ struct State<T> {
 }
 
 struct Queue<T> {
-    state: Mutex<State<T>>,
+    state: Mutex<WorkerState<T>>,
     ready: Condvar,
     /// The number of further wake-ups that do not yield to other tasks first, because the runtime was overloaded.
     busy: AtomicU32,
@@ -186,7 +186,7 @@ struct Receiver<T>(Arc<Queue<T>>);
 impl<T> Receiver<T> {
     /// Moves all queued items into `waiting` if they are due or the queue is closed, and returns whether it is closed.
     /// Otherwise the error is the deadline, if any, until which the worker may sleep.
-    fn take(state: &mut State<T>, waiting: &mut VecDeque<T>) -> Result<bool, Option<Instant>> {
+    fn take(state: &mut WorkerState<T>, waiting: &mut VecDeque<T>) -> Result<bool, Option<Instant>> {
         if !state.closed && state.due.is_none_or(|due| Instant::now() < due) {
             state.sleeping = true;
             return Err(state.due);
@@ -227,7 +227,8 @@ impl<T> Drop for Receiver<T> {
 /// # Errors
 /// If the thread cannot be spawned.
 pub fn spawn<W: Work>(name: &str, work: W) -> io::Result<Sender<W::Item>> {
-    let state = State { items: VecDeque::new(), due: None, sleeping: false, closed: false, ended: false };
+    let state =
+        WorkerState { items: VecDeque::new(), due: None, sleeping: false, closed: false, ended: false };
     let queue = Arc::new(Queue {
         state: Mutex::new(state),
         ready: Condvar::new(),

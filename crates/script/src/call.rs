@@ -45,7 +45,7 @@ scoped_thread_local! {
 /// Most calls have no more words than this.
 const FEW: usize = 6;
 
-type Words<'a> = SmallVec<[Cow<'a, [u8]>; FEW]>;
+type CallWords<'a> = SmallVec<[Cow<'a, [u8]>; FEW]>;
 
 /// How scripts reach their host.
 #[derive(Default)]
@@ -61,11 +61,11 @@ pub(crate) struct Gate {
     /// The reply of the last call, with room for the next.
     reply: Cell<Vec<u8>>,
     /// What the last call has come to instead of a reply.
-    failure: Cell<Option<Failure>>,
+    failure: Cell<Option<CallFailure>>,
 }
 
 /// Why there is no reply.
-enum Failure {
+enum CallFailure {
     /// The command was refused: code first.
     Refused(Vec<u8>),
     /// The script has to end.
@@ -117,7 +117,7 @@ impl Gate {
     }
 
     /// Executes a command: whether there is a reply.
-    fn call(&self, words: Option<Words<'_>>) -> bool {
+    fn call(&self, words: Option<CallWords<'_>>) -> bool {
         let mut reply = self.reply.take();
         reply.clear();
         let mut work = CALL_INSTRUCTIONS;
@@ -125,8 +125,8 @@ impl Gate {
         let executed = self.execute(words, &mut work, &mut reply);
         self.reply.set(reply);
         let failure = match (self.budget.charge(work), executed) {
-            (Err(error), _) => Failure::Ended(error),
-            (Ok(()), Err(text)) => Failure::Refused(text),
+            (Err(error), _) => CallFailure::Ended(error),
+            (Ok(()), Err(text)) => CallFailure::Refused(text),
             (Ok(()), Ok(())) => return true,
         };
         self.failure.set(Some(failure));
@@ -137,9 +137,9 @@ impl Gate {
     /// if `protected`.
     fn finish(&self, lua: &Lua, protected: bool) -> mlua::Result<Value> {
         let failed = match self.failure.take() {
-            Some(Failure::Panicked(payload)) => panic::resume_unwind(payload),
-            Some(Failure::Ended(error)) => return Err(error),
-            Some(Failure::Refused(text)) => text,
+            Some(CallFailure::Panicked(payload)) => panic::resume_unwind(payload),
+            Some(CallFailure::Ended(error)) => return Err(error),
+            Some(CallFailure::Refused(text)) => text,
             None => {
                 let reply = self.reply.take();
                 match reply.split_first() {
@@ -159,7 +159,12 @@ impl Gate {
     }
 
     /// Adds what it takes to `work`.
-    fn execute(&self, words: Option<Words<'_>>, work: &mut u64, reply: &mut Vec<u8>) -> Result<(), Vec<u8>> {
+    fn execute(
+        &self,
+        words: Option<CallWords<'_>>,
+        work: &mut u64,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Vec<u8>> {
         let words = words.ok_or_else(|| BAD_ARGUMENT.as_bytes().to_vec())?;
         let words: &[&[u8]] = &words.iter().map(|word| &**word).collect::<SmallVec<[_; FEW]>>();
         let size = |bytes: usize| (bytes / BYTES_PER_INSTRUCTION) as u64;
@@ -253,7 +258,7 @@ impl Gate {
             self.call(words)
         }));
         executed.unwrap_or_else(|payload| {
-            self.failure.set(Some(Failure::Panicked(payload)));
+            self.failure.set(Some(CallFailure::Panicked(payload)));
             false
         })
     }

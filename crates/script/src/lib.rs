@@ -51,7 +51,7 @@ pub use library::{FunctionInfo, LibraryInfo, load_library};
 pub use log::{LogLimit, ScriptLog};
 pub use program::Program;
 pub use run::{Call, RunOptions, call_function, eval};
-pub use sandbox::Batch;
+pub use sandbox::RunBatch;
 
 /// See [`Program::sha`].
 pub fn sha1_hex(text: &[u8]) -> String {

@@ -10,7 +10,7 @@ use mlua::{Function, Lua, MultiValue, Table, Value};
 
 use crate::{
     Program, RunOptions,
-    order::{Key, sorted_keys},
+    order::{OrderedKey, sorted_keys},
     raise,
     run::with_stack,
     sandbox::{Sandbox, contained},
@@ -169,7 +169,7 @@ fn named(lua: &Lua, table: &Table) -> Result<Registered, Vec<u8>> {
     let keys = sorted_keys(table).ok().flatten().unwrap_or_default();
     let (mut name, mut description, mut flags, mut callback) = (None, None, ScriptFlags::empty(), None);
     for key in &keys {
-        let Key::Text(key_text) = key else {
+        let OrderedKey::Text(key_text) = key else {
             return Err(b"named argument key given to redis.register_function is not a string".to_vec());
         };
         let value: &Value = &table.raw_get(key).unwrap_or(Value::Nil);

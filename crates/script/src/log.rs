@@ -14,10 +14,10 @@ const BURST: u64 = 100;
 
 /// The rate limit of one database.
 #[derive(Debug, Default)]
-pub struct LogLimit(Mutex<State>);
+pub struct LogLimit(Mutex<LogState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct LogState {
     name: String,
     /// When the burst is available in full again, in milliseconds since 1970.
     refilled_ms: u64,

@@ -11,64 +11,64 @@ use crate::work;
 
 /// A key that has an order.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Key {
+pub(crate) enum OrderedKey {
     Number(f64),
     Text(Vec<u8>),
     Boolean(bool),
 }
 
-impl Key {
-    fn of(value: &Value) -> Option<Key> {
+impl OrderedKey {
+    fn of(value: &Value) -> Option<OrderedKey> {
         match value {
             Value::String(text) => {
                 let text = text.as_bytes().to_vec();
                 work::add(text.len() / 8);
-                Some(Key::Text(text))
+                Some(OrderedKey::Text(text))
             }
-            Value::Boolean(value) => Some(Key::Boolean(*value)),
-            other => number(other).map(Key::Number),
+            Value::Boolean(value) => Some(OrderedKey::Boolean(*value)),
+            other => number(other).map(OrderedKey::Number),
         }
     }
 
     /// The key, if it is a number.
     pub(crate) fn number(&self) -> Option<f64> {
-        if let Key::Number(number) = self { Some(*number) } else { None }
+        if let OrderedKey::Number(number) = self { Some(*number) } else { None }
     }
 
-    fn compare(&self, other: &Key) -> Ordering {
+    fn compare(&self, other: &OrderedKey) -> Ordering {
         match (self, other) {
-            (Key::Number(one), Key::Number(other)) => one.total_cmp(other),
-            (Key::Text(one), Key::Text(other)) => one.cmp(other),
-            (Key::Boolean(one), Key::Boolean(other)) => one.cmp(other),
+            (OrderedKey::Number(one), OrderedKey::Number(other)) => one.total_cmp(other),
+            (OrderedKey::Text(one), OrderedKey::Text(other)) => one.cmp(other),
+            (OrderedKey::Boolean(one), OrderedKey::Boolean(other)) => one.cmp(other),
             _ => self.rank().cmp(&other.rank()),
         }
     }
 
     fn rank(&self) -> u8 {
         match self {
-            Key::Number(_) => 0,
-            Key::Text(_) => 1,
-            Key::Boolean(_) => 2,
+            OrderedKey::Number(_) => 0,
+            OrderedKey::Text(_) => 1,
+            OrderedKey::Boolean(_) => 2,
         }
     }
 }
 
-impl IntoLua for &Key {
+impl IntoLua for &OrderedKey {
     fn into_lua(self, lua: &Lua) -> mlua::Result<Value> {
         Ok(match self {
-            Key::Number(number) => Value::Number(*number),
-            Key::Text(text) => Value::String(lua.create_string(text)?),
-            Key::Boolean(value) => Value::Boolean(*value),
+            OrderedKey::Number(number) => Value::Number(*number),
+            OrderedKey::Text(text) => Value::String(lua.create_string(text)?),
+            OrderedKey::Boolean(value) => Value::Boolean(*value),
         })
     }
 }
 
 /// All keys of a table in their order; `None` if one has none.
-pub(crate) fn sorted_keys(table: &Table) -> mlua::Result<Option<Vec<Key>>> {
+pub(crate) fn sorted_keys(table: &Table) -> mlua::Result<Option<Vec<OrderedKey>>> {
     let mut keys = Some(Vec::new());
     table.for_each(|key: Value, _: Value| {
         work::add(2 * work::VALUE);
-        keys = keys.take().zip(Key::of(&key)).map(|(mut keys, key)| {
+        keys = keys.take().zip(OrderedKey::of(&key)).map(|(mut keys, key)| {
             keys.push(key);
             keys
         });
@@ -77,7 +77,7 @@ pub(crate) fn sorted_keys(table: &Table) -> mlua::Result<Option<Vec<Key>>> {
     if let Some(keys) = &mut keys {
         // Each is compared with about so many others.
         work::add(keys.len() * (keys.len().checked_ilog2().unwrap_or(0) as usize + 1));
-        keys.sort_by(Key::compare);
+        keys.sort_by(OrderedKey::compare);
     }
     Ok(keys)
 }

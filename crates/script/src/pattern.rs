@@ -84,7 +84,7 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
     let (text, pattern) = (text(1)?, text(2)?);
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let search = match name {
-        "gmatch" => Search::EveryPlain,
+        "gmatch" => PatternSearch::EveryPlain,
         "gsub" => {
             let replacement = args.get(2).unwrap_or(&Value::Nil);
             let fits = replacement.is_string()
@@ -95,7 +95,7 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
             if !fits {
                 return Err(wrong(3, "string/function/table"));
             }
-            Search::Every(number(4)?.map_or(usize::MAX, |most| most as usize))
+            PatternSearch::Every(number(4)?.map_or(usize::MAX, |most| most as usize))
         }
         _ => {
             let first = number(3)?.unwrap_or(1.0);
@@ -105,7 +105,7 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
             if name == "find" && plain {
                 return budget.charge((text.len() / BYTES_PER_STEP) as u64);
             }
-            Search::First(first.max(0.0) as usize)
+            PatternSearch::First(first.max(0.0) as usize)
         }
     };
     // Every step is taken twice: here, and by Lua.
@@ -119,7 +119,7 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
 
 /// How a pattern is searched for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Search {
+enum PatternSearch {
     /// The first match from an offset on: `find` and `match`.
     First(usize),
     /// Every match, at most so many: `gsub`.
@@ -138,21 +138,21 @@ enum Refusal {
 }
 
 /// How many steps a search takes: about the comparisons of a character.
-fn steps(text: &[u8], pattern: &[u8], search: Search, steps_max: u64) -> Result<u64, Refusal> {
-    let anchored = pattern.first() == Some(&b'^') && search != Search::EveryPlain;
+fn steps(text: &[u8], pattern: &[u8], search: PatternSearch, steps_max: u64) -> Result<u64, Refusal> {
+    let anchored = pattern.first() == Some(&b'^') && search != PatternSearch::EveryPlain;
     let pattern = if anchored { &pattern[1..] } else { pattern };
     let mut matching = Matching { text, pattern, captures: Vec::new(), nested: 0, steps: 0, steps_max };
     let (mut at, most) = match search {
-        Search::First(offset) => (offset.min(text.len()), 1),
-        Search::Every(most) => (0, most),
-        Search::EveryPlain => (0, usize::MAX),
+        PatternSearch::First(offset) => (offset.min(text.len()), 1),
+        PatternSearch::Every(most) => (0, most),
+        PatternSearch::EveryPlain => (0, usize::MAX),
     };
     let mut found = 0;
     while found < most {
         matching.captures.clear();
         let end = matching.matches(at, 0)?;
         let is_open = matching.captures.iter().any(|capture| matches!(capture, Capture::Open(_)));
-        if end.is_some() && is_open && !matches!(search, Search::Every(_)) {
+        if end.is_some() && is_open && !matches!(search, PatternSearch::Every(_)) {
             return Err(Refusal::Pattern("unfinished capture"));
         }
         found += usize::from(end.is_some());
@@ -181,7 +181,7 @@ struct Matching<'t> {
     steps_max: u64,
 }
 
-type End = Result<Option<usize>, Refusal>;
+type CaptureEnd = Result<Option<usize>, Refusal>;
 
 impl Matching<'_> {
     fn item(&self, at: usize) -> u8 {
@@ -194,7 +194,7 @@ impl Matching<'_> {
     }
 
     /// Where a match ends that begins at `at`, of the pattern from `item` on.
-    fn matches(&mut self, at: usize, item: usize) -> End {
+    fn matches(&mut self, at: usize, item: usize) -> CaptureEnd {
         self.nested += 1;
         if self.nested > NESTED_MAX {
             return Err(Refusal::Pattern("pattern too complex"));
@@ -204,7 +204,7 @@ impl Matching<'_> {
         end
     }
 
-    fn matches_here(&mut self, mut at: usize, mut item: usize) -> End {
+    fn matches_here(&mut self, mut at: usize, mut item: usize) -> CaptureEnd {
         loop {
             self.step(1)?;
             match (self.item(item), self.item(item + 1)) {
@@ -246,7 +246,7 @@ impl Matching<'_> {
         }
     }
 
-    fn most(&mut self, at: usize, item: usize, behind: usize) -> End {
+    fn most(&mut self, at: usize, item: usize, behind: usize) -> CaptureEnd {
         let mut end = at;
         while self.fits(end, item, behind) {
             look_at_set(item, behind)?;
@@ -261,7 +261,7 @@ impl Matching<'_> {
         Ok(None)
     }
 
-    fn least(&mut self, mut at: usize, item: usize, behind: usize) -> End {
+    fn least(&mut self, mut at: usize, item: usize, behind: usize) -> CaptureEnd {
         loop {
             if let Some(end) = self.matches(at, behind + 1)? {
                 return Ok(Some(end));
@@ -274,7 +274,7 @@ impl Matching<'_> {
         }
     }
 
-    fn capture(&mut self, capture: Capture, at: usize, item: usize) -> End {
+    fn capture(&mut self, capture: Capture, at: usize, item: usize) -> CaptureEnd {
         if self.captures.len() >= CAPTURES_MAX {
             return Err(Refusal::Pattern("too many captures"));
         }
@@ -286,7 +286,7 @@ impl Matching<'_> {
         Ok(end)
     }
 
-    fn close(&mut self, at: usize, item: usize) -> End {
+    fn close(&mut self, at: usize, item: usize) -> CaptureEnd {
         let open = self.captures.iter().rposition(|capture| matches!(capture, Capture::Open(_)));
         let open = open.ok_or(Refusal::Pattern("invalid pattern capture"))?;
         let before = self.captures[open];
@@ -300,7 +300,7 @@ impl Matching<'_> {
         Ok(end)
     }
 
-    fn captured(&mut self, at: usize, digit: u8) -> End {
+    fn captured(&mut self, at: usize, digit: u8) -> CaptureEnd {
         let capture = usize::from(digit).checked_sub(usize::from(b'1')).and_then(|n| self.captures.get(n));
         match capture {
             None | Some(Capture::Open(_)) => Err(Refusal::Pattern("invalid capture index")),
@@ -312,7 +312,7 @@ impl Matching<'_> {
         }
     }
 
-    fn balanced(&mut self, at: usize, item: usize) -> End {
+    fn balanced(&mut self, at: usize, item: usize) -> CaptureEnd {
         let (open, close) = (self.item(item), self.item(item + 1));
         if open == 0 || close == 0 {
             return Err(Refusal::Pattern("unbalanced pattern"));
@@ -336,7 +336,7 @@ impl Matching<'_> {
     }
 
     /// Behind the set of a frontier, if one is here.
-    fn frontier(&mut self, at: usize, item: usize) -> End {
+    fn frontier(&mut self, at: usize, item: usize) -> CaptureEnd {
         if self.item(item) != b'[' {
             return Err(Refusal::Pattern("missing '[' after '%f' in pattern"));
         }
@@ -438,10 +438,10 @@ mod tests {
     #[test]
     fn steps_and_depth_have_limits() {
         let text = vec![b'a'; 3000];
-        assert_eq!(steps(&text, b"a*a*a*a*b", Search::First(0), 1_000_000), Err(Refusal::Steps));
+        assert_eq!(steps(&text, b"a*a*a*a*b", PatternSearch::First(0), 1_000_000), Err(Refusal::Steps));
         let nested = Err(Refusal::Pattern("pattern too complex"));
-        assert_eq!(steps(&text, &b"a?".repeat(1000), Search::First(0), 1_000_000), nested);
-        assert!(steps(&text, b"^a+$", Search::First(0), 1_000_000).is_ok_and(|steps| steps < 7000));
+        assert_eq!(steps(&text, &b"a?".repeat(1000), PatternSearch::First(0), 1_000_000), nested);
+        assert!(steps(&text, b"^a+$", PatternSearch::First(0), 1_000_000).is_ok_and(|steps| steps < 7000));
     }
 
     proptest! {

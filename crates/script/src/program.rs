@@ -21,13 +21,13 @@ const COMPILE_WORK_MAX: u64 = 100_000_000;
 pub struct Program {
     text: Box<[u8]>,
     sha: String,
-    kind: Kind,
+    kind: ProgramKind,
     /// With the work that it took.
     compiled: OnceLock<(Result<Compiled, ReplyError>, u64)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ProgramKind {
     Script,
     Library,
 }
@@ -42,15 +42,15 @@ struct Compiled {
 impl Program {
     /// A script. Whether it can be run, [`Program::flags`] tells.
     pub fn script(text: &[u8]) -> Program {
-        Program::of(Kind::Script, text)
+        Program::of(ProgramKind::Script, text)
     }
 
     /// A library of functions.
     pub fn library(text: &[u8]) -> Program {
-        Program::of(Kind::Library, text)
+        Program::of(ProgramKind::Library, text)
     }
 
-    fn of(kind: Kind, text: &[u8]) -> Program {
+    fn of(kind: ProgramKind, text: &[u8]) -> Program {
         Program { text: text.into(), sha: sha1_hex(text), kind, compiled: OnceLock::new() }
     }
 
@@ -92,11 +92,11 @@ impl Program {
 
     fn compile(&self) -> Result<Compiled, ReplyError> {
         let (flags, start, name) = match self.kind {
-            Kind::Script => {
+            ProgramKind::Script => {
                 let head = script_head(&self.text)?;
                 (head.flags, head.code, "@user_script")
             }
-            Kind::Library => (ScriptFlags::empty(), library_head(&self.text)?.code, "@user_function"),
+            ProgramKind::Library => (ScriptFlags::empty(), library_head(&self.text)?.code, "@user_function"),
         };
         let compiled = with_stack(|| {
             let lua = Lua::new_with(StdLib::NONE, LuaOptions::new())?;
@@ -106,8 +106,8 @@ impl Program {
         let code = compiled.map_err(|error| {
             let text = raise::text_of(&error);
             match self.kind {
-                Kind::Script => ReplyError::script_syntax(&text),
-                Kind::Library => {
+                ProgramKind::Script => ReplyError::script_syntax(&text),
+                ProgramKind::Library => {
                     ReplyError::from_bytes([b"ERR Error compiling function: ", &text[..]].concat())
                 }
             }

@@ -5,7 +5,7 @@ use mlua::{Lua, Table, Value};
 
 use crate::{
     float,
-    order::{self, Key},
+    order::{self, OrderedKey},
     raise, work,
 };
 
@@ -258,9 +258,9 @@ fn write_pairs(
     }
     for key in &keys {
         match key {
-            Key::Number(number) => out.integer(float::truncated(*number)),
-            Key::Text(text) => out.bulk(text),
-            Key::Boolean(value) => write(&Value::Boolean(*value), spoken, out, depth + 1)?,
+            OrderedKey::Number(number) => out.integer(float::truncated(*number)),
+            OrderedKey::Text(text) => out.bulk(text),
+            OrderedKey::Boolean(value) => write(&Value::Boolean(*value), spoken, out, depth + 1)?,
         }
         if is_map {
             write(&table.raw_get(key)?, spoken, out, depth + 1)?;

@@ -11,7 +11,7 @@ use crate::{
     Host, Program, ScriptLog,
     call::HOST,
     float, library, raise, reply,
-    sandbox::{Failure, Ran, Sandbox, contained},
+    sandbox::{Ran, Sandbox, ScriptFailure, contained},
     stage::Returned,
     work,
 };
@@ -145,7 +145,7 @@ fn finish(
             Some(error) => Ok(Err(error)),
             None => reply::from_lua(&value, spoken, out).map(Ok),
         },
-        Err(Failure { mut text, place }) => {
+        Err(ScriptFailure { mut text, place }) => {
             if let Some((source, line)) = place {
                 text.extend_from_slice(format!(" script: {}, on {source}:{line}.", call.name).as_bytes());
             }

@@ -100,20 +100,20 @@ enum Runs {
 /// garbage of those before it then, and where the collector's next step is follows from it; that is the same on every
 /// replica only if all of them begin with the same run. Outside a batch every run cleans up after itself.
 #[derive(Debug)]
-pub struct Batch {
+pub struct RunBatch {
     /// It belongs to its thread.
     _here: PhantomData<Rc<()>>,
 }
 
-impl Batch {
+impl RunBatch {
     /// Begins a batch on this thread. There must be none under way.
-    pub fn begin() -> Batch {
+    pub fn begin() -> RunBatch {
         BATCH.set(Some(Runs::None));
-        Batch { _here: PhantomData }
+        RunBatch { _here: PhantomData }
     }
 }
 
-impl Drop for Batch {
+impl Drop for RunBatch {
     fn drop(&mut self) {
         if BATCH.take() == Some(Runs::Some)
             && let Some(sandbox) = IDLE.take()
@@ -298,7 +298,10 @@ impl Sandbox {
     }
 
     /// Runs the code of a library: what it has registered, or its error.
-    pub(crate) fn run_library(&mut self, code: &[u8]) -> mlua::Result<Result<Vec<Registered>, Failure>> {
+    pub(crate) fn run_library(
+        &mut self,
+        code: &[u8],
+    ) -> mlua::Result<Result<Vec<Registered>, ScriptFailure>> {
         let library = self.load(code, &self.prelude.library_env)?;
         self.registry.open();
         self.budget.start();
@@ -343,31 +346,31 @@ impl Sandbox {
     fn run(&self, given: Given<'_>) -> mlua::Result<Ran> {
         let Some(stage) = &self.stage else { return Err(mlua::Error::runtime("there is nothing to run")) };
         self.lua.set_memory_limit(self.memory_bytes)?;
-        Ok(stage.run(&self.lua, given)?.map_err(|problem| Failure::of(&problem)))
+        Ok(stage.run(&self.lua, given)?.map_err(|problem| ScriptFailure::of(&problem)))
     }
 }
 
 /// What became of a run.
-pub(crate) type Ran = Result<Returned, Failure>;
+pub(crate) type Ran = Result<Returned, ScriptFailure>;
 
 /// Why a script ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
+pub(crate) struct ScriptFailure {
     /// Code first.
     pub(crate) text: Vec<u8>,
     /// Source and line.
     pub(crate) place: Option<(String, i64)>,
 }
 
-impl Failure {
-    fn of(problem: &Value) -> Failure {
+impl ScriptFailure {
+    fn of(problem: &Value) -> ScriptFailure {
         let Value::Table(table) = problem else {
             let text = match problem {
                 Value::String(text) => text.as_bytes().to_vec(),
                 Value::Error(error) => raise::text_of(error),
                 other => other.type_name().as_bytes().to_vec(),
             };
-            return Failure { text: with_code(text), place: None };
+            return ScriptFailure { text: with_code(text), place: None };
         };
         let text = match table.raw_get("err") {
             Ok(Value::String(text)) => text.as_bytes().to_vec(),
@@ -377,7 +380,7 @@ impl Failure {
             (Ok(Some(source)), Ok(Some(line))) => Some((source, line)),
             _ => None,
         };
-        Failure { text, place }
+        ScriptFailure { text, place }
     }
 }
 
@@ -574,7 +577,7 @@ mod tests {
     #[test]
     fn a_batch_is_the_same_whatever_ran_before() {
         let all = || {
-            let _batch = Batch::begin();
+            let _batch = RunBatch::begin();
             TEXTS.iter().cycle().take(3 * TEXTS.len()).map(|text| run(text)).collect::<Vec<_>>()
         };
         let on_new_states = std::thread::spawn(all).join().unwrap();

@@ -24,7 +24,7 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
 }
 
 /// Reads a format: byte order and alignment as they stand, and the next item.
-struct Format<'f> {
+struct FormatReader<'f> {
     rest: &'f [u8],
     little: bool,
     align: usize,
@@ -33,14 +33,14 @@ struct Format<'f> {
 }
 
 #[derive(Clone, Copy)]
-struct Item {
+struct FormatItem {
     kind: u8,
     size: usize,
 }
 
-impl<'f> Format<'f> {
-    fn new(text: &'f [u8], name: &'static str) -> Format<'f> {
-        Format { rest: text, little: true, align: 1, name }
+impl<'f> FormatReader<'f> {
+    fn new(text: &'f [u8], name: &'static str) -> FormatReader<'f> {
+        FormatReader { rest: text, little: true, align: 1, name }
     }
 
     fn number(&mut self) -> Result<Option<usize>, String> {
@@ -57,7 +57,7 @@ impl<'f> Format<'f> {
         Ok(found)
     }
 
-    fn next(&mut self) -> Result<Option<Item>, String> {
+    fn next(&mut self) -> Result<Option<FormatItem>, String> {
         let Some((kind, rest)) = self.rest.split_first() else { return Ok(None) };
         work::spend(8)?;
         self.rest = rest;
@@ -95,11 +95,11 @@ impl<'f> Format<'f> {
                 ));
             }
         };
-        Ok(Some(Item { kind: *kind, size }))
+        Ok(Some(FormatItem { kind: *kind, size }))
     }
 
     /// Bytes to skip so that an item of that size is aligned.
-    fn padding(&self, item: Item, position: usize) -> usize {
+    fn padding(&self, item: FormatItem, position: usize) -> usize {
         if item.size == 0 || item.kind == b'c' {
             return 0;
         }
@@ -131,7 +131,7 @@ fn bad(lua: &Lua, args: &MultiValue, index: usize, name: &str, wanted: &str) -> 
 
 fn pack(lua: &Lua, args: &MultiValue) -> mlua::Result<mlua::String> {
     let format = format_argument(lua, args, "pack")?;
-    let mut format = Format::new(&format, "pack");
+    let mut format = FormatReader::new(&format, "pack");
     let mut out = Vec::new();
     let mut at = 1;
     while let Some(item) = format.next().map_err(|text| positioned(lua, text))? {
@@ -207,7 +207,7 @@ fn unpack(lua: &Lua, args: &MultiValue) -> mlua::Result<MultiValue> {
     let Some(mut at) = first.checked_sub(1).and_then(|at| usize::try_from(at).ok()) else {
         return Err(positioned(lua, "bad argument #2 to 'unpack' (data string too short)"));
     };
-    let mut format = Format::new(&format, "unpack");
+    let mut format = FormatReader::new(&format, "unpack");
     let mut values: Vec<Value> = Vec::new();
     let short = || positioned(lua, "bad argument #2 to 'unpack' (data string too short)");
     while let Some(item) = format.next().map_err(|text| positioned(lua, text))? {
@@ -278,7 +278,7 @@ fn get_float(bytes: &[u8], little: bool) -> f64 {
 
 fn size(lua: &Lua, args: &MultiValue) -> mlua::Result<f64> {
     let format = format_argument(lua, args, "size")?;
-    let mut format = Format::new(&format, "size");
+    let mut format = FormatReader::new(&format, "size");
     let mut position = 0_usize;
     while let Some(item) = format.next().map_err(|text| positioned(lua, text))? {
         position += format.padding(item, position);

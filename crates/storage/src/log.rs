@@ -39,12 +39,12 @@ use meridian_rt::{
 use parking_lot::MutexGuard;
 
 use self::{
-    group::{Cell, Groups, Memory},
+    group::{Groups, Memory, SharedGroup},
     recover::Recovered,
     segment::Segments,
     spare::Spares,
     stats::Counters,
-    writer::{Active, Op, Parts, Writer, begin_segment},
+    writer::{Active, LogWriter, Op, WriterParts, begin_segment},
 };
 pub use self::{
     record::PAYLOAD_MAX as ENTRY_BYTES_MAX,
@@ -174,7 +174,7 @@ impl Log {
         usage.segments.entry(active.segment.stamp.generation).or_default().used = active.offset;
         let counters = Arc::new(Counters::default());
         counters.durable.store(active.mark().0, Relaxed);
-        let mut writer = Writer::new(Parts {
+        let mut writer = LogWriter::new(WriterParts {
             disk: disk.clone(),
             directory: directory.to_owned(),
             options,
@@ -246,7 +246,7 @@ impl Log {
 
     /// Numbers about the log.
     pub fn stats(&self) -> LogStats {
-        let bytes = |cell: Arc<Cell>| {
+        let bytes = |cell: Arc<SharedGroup>| {
             let memory = cell.memory.lock();
             (!memory.is_empty()).then_some((cell.id, memory.bytes))
         };
@@ -291,7 +291,7 @@ fn send(queue: &Sender<Op>, op: Op) {
 /// One group's part of the log; clones are the same.
 #[derive(Clone)]
 pub struct GroupLog {
-    cell: Arc<Cell>,
+    cell: Arc<SharedGroup>,
     shared: Arc<LogState>,
 }
 

@@ -27,7 +27,7 @@ use meridian_rt::{
 };
 use parking_lot::Mutex;
 
-use self::format::{Header, Trailer};
+use self::format::{SnapshotHeader, Trailer};
 pub use self::{read::SnapshotReader, write::SnapshotWriter};
 use crate::OpenError;
 
@@ -39,7 +39,7 @@ struct Store {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
     temporaries: AtomicU64,
-    state: Mutex<State>,
+    state: Mutex<StoreState>,
 }
 
 /// Where the state in a snapshot comes from.
@@ -52,7 +52,7 @@ enum Origin {
 }
 
 #[derive(Default)]
-struct State {
+struct StoreState {
     latest: BTreeMap<u32, Numbered>,
     /// Newest snapshots that cannot be opened, each with its file and the reason.
     damaged: BTreeMap<u32, (PathBuf, String)>,
@@ -102,7 +102,7 @@ impl Snapshots {
         }
         // What a killed process has renamed is relied on from now on.
         disk.sync_dir(directory).map_err(OpenError::io(directory))?;
-        let mut state = State::default();
+        let mut state = StoreState::default();
         for (group, number) in newest {
             let path = whole_path(directory, group, number);
             match open_whole(&disk, path.clone(), group) {
@@ -150,7 +150,12 @@ impl Snapshots {
     pub fn create(&self, group: u32, meta: Bytes, newest: Option<u128>) -> io::Result<SnapshotWriter> {
         let number = self.0.temporaries.fetch_add(1, Relaxed);
         let path = self.0.directory.join(format!("{group:010}-{number:016}.tmp"));
-        SnapshotWriter::create(self.clone(), path, Header { group, id: random::next_u128(), meta }, newest)
+        SnapshotWriter::create(
+            self.clone(),
+            path,
+            SnapshotHeader { group, id: random::next_u128(), meta },
+            newest,
+        )
     }
 
     /// Begins or continues to receive the snapshot `id` of another node: [`SnapshotWriter::bytes`] says from where.
@@ -162,7 +167,7 @@ impl Snapshots {
         if !self.0.state.lock().receiving.insert(path.clone()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let writer = SnapshotWriter::resume(self.clone(), path.clone(), Header { group, id, meta });
+        let writer = SnapshotWriter::resume(self.clone(), path.clone(), SnapshotHeader { group, id, meta });
         if writer.is_err() {
             self.0.state.lock().receiving.remove(&path);
         }
@@ -224,7 +229,7 @@ impl Snapshots {
 
 impl Store {
     /// Removes what was received of a group's other snapshots and is of no use any more.
-    fn remove_partials(&self, state: &State, group: u32) -> io::Result<()> {
+    fn remove_partials(&self, state: &StoreState, group: u32) -> io::Result<()> {
         for name in self.disk.list(&self.directory)? {
             let path = self.directory.join(&name);
             if matches!(parse_name(&name), Named::Partial(of) if of == group)
@@ -245,7 +250,7 @@ struct Opened {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: Box<dyn File>,
-    header: Header,
+    header: SnapshotHeader,
     trailer: Trailer,
     /// Where the trailer begins.
     end: u64,
@@ -305,7 +310,7 @@ impl Drop for Opened {
 
 fn open_whole(disk: &Arc<dyn Disk>, path: PathBuf, group: u32) -> Result<SnapshotFile, OpenError> {
     let file = disk.open(&path, false).map_err(OpenError::io(&path))?;
-    let (header, _) = Header::read(&path, &*file)?;
+    let (header, _) = SnapshotHeader::read(&path, &*file)?;
     if header.group != group {
         return Err(OpenError::corrupt(&path, 0, format!("the snapshot of group {}", header.group)));
     }

@@ -45,14 +45,14 @@ impl CallError {
 }
 
 /// A socket, or TLS over one.
-trait Stream: Read + Write + Send + fmt::Debug {}
+trait ClientStream: Read + Write + Send + fmt::Debug {}
 
-impl<S: Read + Write + Send + fmt::Debug> Stream for S {}
+impl<S: Read + Write + Send + fmt::Debug> ClientStream for S {}
 
 /// One connection.
 #[derive(Debug)]
 pub struct Client {
-    stream: Box<dyn Stream>,
+    stream: Box<dyn ClientStream>,
     /// What was read and not yet decoded.
     buffer: BytesMut,
 }

@@ -35,7 +35,7 @@ pub use external::{External, client_folder};
 pub use history::{Event, History, Operation, Recorded};
 pub use http::{HttpClient, HttpReply};
 pub use linearize::{Verdict, check};
-pub use load::{Load, LoadOptions, Outcome, Record, Write};
+pub use load::{Load, LoadOptions, LoadRecord, Write, WriteOutcome};
 pub use meridian_resp::Value;
 pub use network::Network;
 pub use process::{Exit, Process};

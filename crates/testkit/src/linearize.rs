@@ -33,7 +33,7 @@ pub fn check(events: &[Event], limit: Duration) -> Verdict {
 }
 
 /// The value of the register.
-type State = Option<Bytes>;
+type RegisterState = Option<Bytes>;
 
 /// The events chosen so far, one bit each.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
@@ -71,7 +71,7 @@ impl Chosen {
 struct SearchState {
     known: Chosen,
     unknown: Chosen,
-    state: State,
+    state: RegisterState,
     /// The last event chosen was of unknown outcome: the next must depend on the value.
     assumed: bool,
 }
@@ -208,14 +208,14 @@ impl<'a> Search<'a> {
 }
 
 /// The value after `event`, or `None` if it cannot have happened to this value with what was answered.
-fn apply(state: &State, event: &Event) -> Option<State> {
+fn apply(state: &RegisterState, event: &Event) -> Option<RegisterState> {
     let (next, answer) = perform(state, &event.operation)?;
     let agrees = event.recorded == Recorded::Unknown || event.recorded == answer;
     agrees.then_some(next)
 }
 
 /// What a register does: its next value and its answer. `None` if it would answer with an error.
-fn perform(state: &State, operation: &Operation) -> Option<(State, Recorded)> {
+fn perform(state: &RegisterState, operation: &Operation) -> Option<(RegisterState, Recorded)> {
     Some(match operation {
         Operation::Get => (state.clone(), Recorded::Value(state.clone())),
         Operation::Set(value) => (Some(value.clone()), Recorded::Done),

@@ -23,7 +23,7 @@ use rand::{RngExt, rng};
 
 use crate::{CallError, Client, cluster::REPLY_TIMEOUT, wait::until};
 
-pub use record::{Outcome, Record, Write};
+pub use record::{LoadRecord, Write, WriteOutcome};
 
 /// Every so many writes one is an increment.
 const INCREMENT_EVERY: u64 = 10;
@@ -86,7 +86,7 @@ impl Load {
         let options = Arc::new(options);
         let threads = (0..options.writers)
             .map(|writer| {
-                let mut writer = Writer {
+                let mut writer = LoadWriter {
                     writer,
                     target: writer % options.targets.len(),
                     began,
@@ -119,13 +119,13 @@ impl Load {
     ///
     /// # Errors
     /// If a writer panicked.
-    pub fn stop(mut self) -> Result<Record> {
+    pub fn stop(mut self) -> Result<LoadRecord> {
         self.stop.store(true, Ordering::Relaxed);
         let mut writes = Vec::new();
         for thread in self.threads.drain(..) {
             writes.extend(thread.join().map_err(|_| anyhow!("a writer panicked"))?);
         }
-        Ok(Record::new(writes, self.began.elapsed()))
+        Ok(LoadRecord::new(writes, self.began.elapsed()))
     }
 }
 
@@ -135,7 +135,7 @@ impl Drop for Load {
     }
 }
 
-struct Writer {
+struct LoadWriter {
     writer: usize,
     target: usize,
     began: Instant,
@@ -144,7 +144,7 @@ struct Writer {
     client: Option<Client>,
 }
 
-impl Writer {
+impl LoadWriter {
     fn run(&mut self, stop: &AtomicBool) -> Vec<Write> {
         let interval = Duration::from_secs_f64(self.options.writers as f64 / self.options.rate);
         let mut writes = Vec::new();
@@ -158,11 +158,11 @@ impl Writer {
             due = (due + interval).max(Instant::now());
             let write = self.write(sequence);
             match &write.outcome {
-                Outcome::Acknowledged(_) => {
+                WriteOutcome::Acknowledged(_) => {
                     self.acknowledged.fetch_add(1, Ordering::Relaxed);
                 }
-                Outcome::Unsent(_) => due = due.max(Instant::now() + RECONNECT_AFTER),
-                Outcome::Refused(_) | Outcome::Unknown(_) => {}
+                WriteOutcome::Unsent(_) => due = due.max(Instant::now() + RECONNECT_AFTER),
+                WriteOutcome::Refused(_) | WriteOutcome::Unknown(_) => {}
             }
             writes.push(write);
         }
@@ -170,7 +170,7 @@ impl Writer {
     }
 
     fn write(&mut self, sequence: u64) -> Write {
-        let Writer { writer, options, .. } = self;
+        let LoadWriter { writer, options, .. } = self;
         let increment = sequence % INCREMENT_EVERY == INCREMENT_EVERY - 1;
         let (key, value) = if increment {
             (format!("{}:{writer}:count", options.prefix), None)
@@ -181,14 +181,14 @@ impl Writer {
         };
         let sent = self.began.elapsed();
         let outcome = match self.send(&key, value.as_deref()) {
-            Ok(Value::Simple(_)) if !increment => Outcome::Acknowledged(None),
-            Ok(Value::Integer(count)) if increment => Outcome::Acknowledged(Some(count)),
-            Ok(other) => Outcome::Unknown(format!("a reply that does not belong here: {other:?}")),
-            Err(error) if error.may_be_applied() => Outcome::Unknown(error.to_string()),
-            Err(CallError::Refused(text)) => Outcome::Refused(text),
-            Err(error) => Outcome::Unsent(error.to_string()),
+            Ok(Value::Simple(_)) if !increment => WriteOutcome::Acknowledged(None),
+            Ok(Value::Integer(count)) if increment => WriteOutcome::Acknowledged(Some(count)),
+            Ok(other) => WriteOutcome::Unknown(format!("a reply that does not belong here: {other:?}")),
+            Err(error) if error.may_be_applied() => WriteOutcome::Unknown(error.to_string()),
+            Err(CallError::Refused(text)) => WriteOutcome::Refused(text),
+            Err(error) => WriteOutcome::Unsent(error.to_string()),
         };
-        if !matches!(outcome, Outcome::Acknowledged(_) | Outcome::Refused(_)) {
+        if !matches!(outcome, WriteOutcome::Acknowledged(_) | WriteOutcome::Refused(_)) {
             self.client = None;
         }
         let answered = self.began.elapsed();

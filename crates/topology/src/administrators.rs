@@ -81,7 +81,7 @@ pub enum AdministratorChange {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AdministratorError {
     /// The name is taken.
-    #[error("there is a token \"{0}\" already")]
+    #[error("the token \"{0}\" already exists")]
     Exists(String),
     /// There is no such token.
     #[error("there is no token {0:?}")]
@@ -93,7 +93,9 @@ pub enum AdministratorError {
     #[error("the certificate is not revoked")]
     NotRevoked,
     /// The limit on tokens or revoked certificates is reached.
-    #[error("a cluster has at most {ENTRIES_MAX} tokens of administrators, and as many revoked certificates")]
+    #[error(
+        "a cluster has at most {ENTRIES_MAX} administrator tokens and {ENTRIES_MAX} revoked certificates"
+    )]
     TooMany,
 }
 

@@ -1,4 +1,18 @@
 //! Records slot migrations between shards in the cluster map.
+//!
+//! A database has at most one migration in progress, and its end raises the database's slot version. It ends in one of
+//! two ways:
+//!
+//! - The target shard decides whether it has taken over the slots, and [`ClusterMap::end_migration`] records that. An
+//!   administrator can *give up* a migration, which only asks the target to decide against it: it may be too late.
+//! - The target shard was abandoned and can never decide. The meta group then *cancels* the migration on its own
+//!   authority, with [`Database::cancel_migration`].
+//!
+//! [`Database::changed`] holds the version at which each shard last gained or lost slots. Commands carry that version, so
+//! a migration between two shards does not invalidate the commands in flight to a third.
+//!
+//! [`Database::reopened`] lists the shards that must serve slots which no migration handed to them: the source of a
+//! cancelled migration, which may have closed its slots already, and the replacement of an abandoned shard.
 
 use crate::{
     ClusterMap, Database, DatabaseId, SLOT_COUNT, ShardId, Slot, SlotRange, are_all_slots, are_valid_ranges,
@@ -46,19 +60,19 @@ pub enum MigrationError {
     Spread(String),
     /// The slots are already on the target shard.
     #[error("the database \"{0}\" is on shard {1} already")]
-    Arrived(String, ShardId),
+    AlreadyOnTarget(String, ShardId),
     /// The target is unknown, abandoned, or the meta group.
-    #[error("there is no shard {0} for data")]
+    #[error("shard {0} does not exist or cannot hold databases")]
     Shard(ShardId),
     /// The database does not exist or was dropped.
     #[error("there is no database {0}")]
     Unknown(DatabaseId),
     /// No migration of the database is in progress.
     #[error("the database \"{0}\" is not being moved")]
-    Still(String),
+    NotMigrating(String),
     /// The slot ranges are invalid or do not belong to a single shard.
-    #[error("the slots of the database \"{0}\" that are to move must be disjoint ranges on a single shard")]
-    Runs(String),
+    #[error("the slots to migrate of the database \"{0}\" must be disjoint ranges on a single shard")]
+    InvalidRanges(String),
 }
 
 impl Database {
@@ -88,10 +102,12 @@ impl Database {
 
     /// Updates the slot map and the versions after a migration has ended. `arrived`: the target has taken over the
     /// slots.
-    fn settle_move(&mut self, over: &SlotMigration, arrived: bool) {
+    fn settle_migration(&mut self, over: &SlotMigration, arrived: bool) {
         if are_all_slots(&over.runs) {
+            // A single shard is involved before and after, and a missing entry means the current version.
             self.changed.clear();
         } else {
+            // Pin the uninvolved shards to the old version before the database moves on to the new one.
             for shard in self.slots.shards() {
                 self.changed.entry(shard).or_insert(self.version);
             }
@@ -110,9 +126,9 @@ impl Database {
     }
 
     /// Ends a migration whose target shard was abandoned. The source serves the slots again.
-    pub fn cancel_move(&mut self) {
+    pub fn cancel_migration(&mut self) {
         if let Some(over) = self.moving.take() {
-            self.settle_move(&over, false);
+            self.settle_migration(&over, false);
             self.reopened.insert(over.from, over.version);
         }
     }
@@ -120,7 +136,7 @@ impl Database {
     /// Reassigns the slots of an abandoned shard to an empty one. No migration may be in progress.
     pub fn replace_shard(&mut self, from: ShardId, to: ShardId) {
         let (version, runs) = (self.version + 1, self.slots.runs_of(from));
-        self.settle_move(&SlotMigration { version, from, to, runs, given_up: false }, true);
+        self.settle_migration(&SlotMigration { version, from, to, runs, given_up: false }, true);
         self.reopened.insert(to, version);
     }
 }
@@ -130,7 +146,7 @@ impl ClusterMap {
     ///
     /// # Errors
     /// Fails if there is no such database, or the slots cannot migrate to that shard now.
-    pub fn begin_move(
+    pub fn begin_migration(
         &mut self,
         id: DatabaseId,
         to: ShardId,
@@ -150,10 +166,10 @@ impl ClusterMap {
             (from, vec![all_slots()])
         } else {
             let from = database.owner_of(runs).filter(|_| are_valid_ranges(runs));
-            (from.ok_or_else(|| MigrationError::Runs(name()))?, runs.to_vec())
+            (from.ok_or_else(|| MigrationError::InvalidRanges(name()))?, runs.to_vec())
         };
         if from == to {
-            return Err(MigrationError::Arrived(name(), to));
+            return Err(MigrationError::AlreadyOnTarget(name(), to));
         }
         let version = database.version + 1;
         database.moving = Some(SlotMigration { version, from, to, runs, given_up: false });
@@ -170,19 +186,19 @@ impl ClusterMap {
     ///
     /// # Errors
     /// Fails if there is no such database, or no migration of it is in progress.
-    pub fn give_up_move(&mut self, id: DatabaseId) -> Result<(), MigrationError> {
+    pub fn give_up_migration(&mut self, id: DatabaseId) -> Result<(), MigrationError> {
         let database = &mut **self.databases.get_mut(&id).ok_or(MigrationError::Unknown(id))?;
         let in_flight =
-            database.moving.as_mut().ok_or_else(|| MigrationError::Still(database.name.clone()))?;
+            database.moving.as_mut().ok_or_else(|| MigrationError::NotMigrating(database.name.clone()))?;
         in_flight.given_up = true;
         Ok(())
     }
 
     /// Records the target shard's decision whether it has taken over the slots. Idempotent.
-    pub fn end_move(&mut self, id: DatabaseId, version: u64, arrived: bool) {
+    pub fn end_migration(&mut self, id: DatabaseId, version: u64, arrived: bool) {
         let Some(database) = self.databases.get_mut(&id) else { return };
         if let Some(over) = database.moving.take_if(|in_flight| in_flight.version == version) {
-            database.settle_move(&over, arrived);
+            database.settle_migration(&over, arrived);
         }
     }
 }
@@ -209,36 +225,36 @@ mod tests {
     fn a_database_moves_once_at_a_time_and_its_version_grows() {
         let mut map = map();
         let version = map.databases[&SHOP].version;
-        assert_eq!(map.begin_move(SHOP, ShardId(2), &[]), Ok(()));
-        assert!(matches!(map.begin_move(SHOP, ShardId(2), &[]), Err(MigrationError::Moving(..))));
-        map.end_move(SHOP, version + 2, true);
+        assert_eq!(map.begin_migration(SHOP, ShardId(2), &[]), Ok(()));
+        assert!(matches!(map.begin_migration(SHOP, ShardId(2), &[]), Err(MigrationError::Moving(..))));
+        map.end_migration(SHOP, version + 2, true);
         assert!(map.databases[&SHOP].moving.is_some(), "that is another move");
-        map.end_move(SHOP, version + 1, true);
+        map.end_migration(SHOP, version + 1, true);
         let shop = map.databases[&SHOP].clone();
         assert_eq!((shop.version, shop.slots.shards()), (version + 1, vec![ShardId(2)]));
-        map.end_move(SHOP, version + 1, true);
+        map.end_migration(SHOP, version + 1, true);
         assert_eq!(map.databases[&SHOP], shop);
-        assert_eq!(map.begin_move(SHOP, ShardId(1), &[]), Ok(()));
-        assert_eq!(map.give_up_move(SHOP), Ok(()));
-        map.end_move(SHOP, version + 2, false);
+        assert_eq!(map.begin_migration(SHOP, ShardId(1), &[]), Ok(()));
+        assert_eq!(map.give_up_migration(SHOP), Ok(()));
+        map.end_migration(SHOP, version + 2, false);
         let shop = &map.databases[&SHOP];
         assert_eq!((shop.version, shop.slots.shards()), (version + 2, vec![ShardId(2)]));
-        assert!(matches!(map.give_up_move(SHOP), Err(MigrationError::Still(_))));
+        assert!(matches!(map.give_up_migration(SHOP), Err(MigrationError::NotMigrating(_))));
     }
 
     #[test]
     fn what_cannot_move_says_why() {
         let mut map = map();
         assert_eq!(
-            map.begin_move(DatabaseId::DEFAULT, ShardId(2), &[]),
+            map.begin_migration(DatabaseId::DEFAULT, ShardId(2), &[]),
             Err(MigrationError::Spread("default".into()))
         );
         assert_eq!(
-            map.begin_move(SHOP, ShardId(1), &[]),
-            Err(MigrationError::Arrived("shop".into(), ShardId(1)))
+            map.begin_migration(SHOP, ShardId(1), &[]),
+            Err(MigrationError::AlreadyOnTarget("shop".into(), ShardId(1)))
         );
-        assert_eq!(map.begin_move(SHOP, ShardId::META, &[]), Err(MigrationError::Shard(ShardId::META)));
-        assert_eq!(map.begin_move(SHOP, ShardId(9), &[]), Err(MigrationError::Shard(ShardId(9))));
+        assert_eq!(map.begin_migration(SHOP, ShardId::META, &[]), Err(MigrationError::Shard(ShardId::META)));
+        assert_eq!(map.begin_migration(SHOP, ShardId(9), &[]), Err(MigrationError::Shard(ShardId(9))));
     }
 
     #[test]
@@ -246,26 +262,29 @@ mod tests {
         let mut map = map();
         let halves = SlotMap::spread(&[ShardId(1), ShardId(2)]);
         let (second, third) = (halves.ranges()[1].0, SlotMap::spread(&[1, 2, 3].map(ShardId)).ranges()[1].0);
-        assert_eq!(map.begin_move(SHOP, ShardId(2), &[second]), Ok(()));
-        map.end_move(SHOP, 2, true);
+        assert_eq!(map.begin_migration(SHOP, ShardId(2), &[second]), Ok(()));
+        map.end_migration(SHOP, 2, true);
         let shop = &map.databases[&SHOP];
         assert_eq!((&shop.slots, shop.version_on(ShardId(1)), shop.version_on(ShardId(2))), (&halves, 2, 2));
         // This range spans two shards.
-        assert_eq!(map.begin_move(SHOP, ShardId(2), &[third]), Err(MigrationError::Runs("shop".into())));
         assert_eq!(
-            map.begin_move(SHOP, ShardId(1), &[second, second]),
-            Err(MigrationError::Runs("shop".into()))
+            map.begin_migration(SHOP, ShardId(2), &[third]),
+            Err(MigrationError::InvalidRanges("shop".into()))
+        );
+        assert_eq!(
+            map.begin_migration(SHOP, ShardId(1), &[second, second]),
+            Err(MigrationError::InvalidRanges("shop".into()))
         );
         map.shards.insert(ShardId(3), ShardInfo::default());
-        assert_eq!(map.begin_move(SHOP, ShardId(3), &[second]), Ok(()));
+        assert_eq!(map.begin_migration(SHOP, ShardId(3), &[second]), Ok(()));
         assert!(!map.databases[&SHOP].joins(map.databases[&SHOP].moving.as_ref().expect("one")));
-        map.end_move(SHOP, 3, true);
+        map.end_migration(SHOP, 3, true);
         let shop = &map.databases[&SHOP];
         let versions = [1, 3].map(|shard| shop.version_on(ShardId(shard)));
         assert_eq!((shop.slots.shards(), versions), (vec![ShardId(1), ShardId(3)], [2, 3]));
-        assert_eq!(map.begin_move(SHOP, ShardId(1), &[second]), Ok(()));
+        assert_eq!(map.begin_migration(SHOP, ShardId(1), &[second]), Ok(()));
         assert!(map.databases[&SHOP].joins(map.databases[&SHOP].moving.as_ref().expect("one")));
-        map.end_move(SHOP, 4, true);
+        map.end_migration(SHOP, 4, true);
         assert_eq!(map.databases[&SHOP].slots, SlotMap::spread(&[ShardId(1)]));
     }
 }

@@ -32,7 +32,7 @@ use crate::{
     process::{cargo, output, root, step, target_directory},
     release,
 };
-use table::{Goal, Table};
+use table::{Goal, ResultTable};
 use throughput::{Endpoint, Workload};
 
 /// Parts of the table.
@@ -72,7 +72,7 @@ enum Part {
 
 /// What `cargo xtask bench` takes.
 #[derive(Args)]
-pub(crate) struct Options {
+pub(crate) struct BenchOptions {
     /// Rounds of every measurement; the median counts.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
@@ -129,7 +129,7 @@ impl Effort {
 ///
 /// # Errors
 /// If something cannot be started, or a server answers wrongly.
-pub(crate) fn run(options: &Options) -> Result<()> {
+pub(crate) fn run(options: &BenchOptions) -> Result<()> {
     ensure!(options.rounds > 0, "at least one round is needed");
     let binary = match &options.binary {
         Some(path) => path.canonicalize().with_context(|| path.display().to_string())?,
@@ -141,7 +141,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         false => Effort { rounds: options.rounds, seconds: 1.5, keys: 1_000_000 },
     };
     let wanted = |part| options.only.is_empty() || options.only.contains(&part);
-    let mut table = Table::default();
+    let mut table = ResultTable::default();
     if [Part::Set, Part::Get, Part::Shards, Part::OpenLoop].into_iter().any(wanted) {
         under_load(&binary, effort, wanted, &mut table)?;
     }
@@ -215,7 +215,12 @@ fn plain() -> Result<PathBuf> {
 const FORWARDED: &str = "2 of 3";
 
 /// What is measured on one running cluster.
-fn under_load(binary: &Path, effort: Effort, wanted: impl Fn(Part) -> bool, table: &mut Table) -> Result<()> {
+fn under_load(
+    binary: &Path,
+    effort: Effort,
+    wanted: impl Fn(Part) -> bool,
+    table: &mut ResultTable,
+) -> Result<()> {
     table.forwarded(FORWARDED);
     let cluster = setup(binary, 3, 4).start()?;
     let mut ours = endpoint("meridian", &cluster);
@@ -264,7 +269,7 @@ fn endpoint(name: &'static str, cluster: &Cluster) -> Endpoint<()> {
 }
 
 /// Where and how it was measured.
-fn conditions(options: &Options, effort: Effort) -> String {
+fn conditions(options: &BenchOptions, effort: Effort) -> String {
     let git = |arguments: &[&str]| {
         let mut command = std::process::Command::new("git");
         let said = root().and_then(|root| output(command.args(arguments).current_dir(root)));

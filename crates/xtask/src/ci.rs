@@ -36,7 +36,7 @@ const SOAK_SEEDS: u32 = 300;
 
 /// What `cargo xtask ci` takes.
 #[derive(Args)]
-pub(crate) struct Options {
+pub(crate) struct CiOptions {
     /// Only the checks, no tests.
     #[arg(long)]
     no_tests: bool,
@@ -63,7 +63,7 @@ pub(crate) struct SimOptions {
 ///
 /// # Errors
 /// If a step fails.
-pub(crate) fn run(options: &Options) -> Result<()> {
+pub(crate) fn run(options: &CiOptions) -> Result<()> {
     step("format", &mut cargo(&["fmt", "--all", "--check"])?)?;
     step("format of the simulation", &mut in_sim(&["fmt", "--check"])?)?;
     tidy::run(true)?;

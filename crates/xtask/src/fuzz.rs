@@ -16,7 +16,7 @@ const LIMITS: [&str; 2] = ["-rss_limit_mb=1024", "-timeout=30"];
 
 /// The arguments of `cargo xtask fuzz`.
 #[derive(Args)]
-pub(crate) struct Options {
+pub(crate) struct FuzzOptions {
     /// The targets to run; all of them by default.
     #[arg(value_name = "TARGET")]
     targets: Vec<String>,
@@ -29,7 +29,7 @@ pub(crate) struct Options {
 ///
 /// # Errors
 /// If a target is unknown, does not build, or finds a failing input.
-pub(crate) fn run(options: &Options) -> Result<()> {
+pub(crate) fn run(options: &FuzzOptions) -> Result<()> {
     let sources = root()?.join("tests/fuzz");
     let known = known_targets(&sources)?;
     for name in &options.targets {

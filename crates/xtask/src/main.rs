@@ -27,7 +27,7 @@ struct Cli {
 #[derive(Subcommand)]
 enum Task {
     /// Everything the CI checks: format, style, lints, tests, simulation. Changes no source file.
-    Ci(ci::Options),
+    Ci(ci::CiOptions),
     /// Formats, and applies what clippy can mend by itself.
     Fix,
     /// Style rules that no other tool knows: file sizes, module docs, layers, leftovers.
@@ -46,13 +46,13 @@ enum Task {
     /// Whole clusters in simulated time, one run per seed.
     Sim(ci::SimOptions),
     /// Runs the fuzz targets of tests/fuzz.
-    Fuzz(fuzz::Options),
+    Fuzz(fuzz::FuzzOptions),
     /// Many seeds and long runs of the tests, for hours: before a release.
-    Soak(soak::Options),
+    Soak(soak::SoakOptions),
     /// How fast a cluster is, against a plain redis-server.
-    Bench(bench::Options),
+    Bench(bench::BenchOptions),
     /// Builds the binary for production: twice, the second time for what the first did under load.
-    Release(release::Options),
+    Release(release::ReleaseOptions),
 }
 
 fn main() -> ExitCode {

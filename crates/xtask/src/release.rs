@@ -25,7 +25,7 @@ const PROFILE: &str = "production";
 const STATIC: &str = "-Ctarget-feature=+crt-static";
 
 #[derive(clap::Args)]
-pub(crate) struct Options {
+pub(crate) struct ReleaseOptions {
     /// One that needs no C library of the system, as for an image without one.
     #[arg(long = "static")]
     is_static: bool,
@@ -35,7 +35,7 @@ pub(crate) struct Options {
 ///
 /// # Errors
 /// As [`build`].
-pub(crate) fn run(options: &Options) -> Result<()> {
+pub(crate) fn run(options: &ReleaseOptions) -> Result<()> {
     eprintln!("=== it is {}", build(options.is_static)?.display());
     Ok(())
 }

@@ -23,7 +23,7 @@ const SIMULATED: u32 = 500;
 
 /// What `cargo xtask soak` takes.
 #[derive(Args)]
-pub(crate) struct Options {
+pub(crate) struct SoakOptions {
     /// About how long it may take, in hours, on two cores.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=1000))]
     hours: u32,
@@ -33,7 +33,7 @@ pub(crate) struct Options {
 ///
 /// # Errors
 /// If a step fails.
-pub(crate) fn run(options: &Options) -> Result<()> {
+pub(crate) fn run(options: &SoakOptions) -> Result<()> {
     builds_agree()?;
     let growth = ["--package", "meridian-engine", "--test", "engine", "growth", "--", "--nocapture"];
     let mut growth = release_test(&growth)?;

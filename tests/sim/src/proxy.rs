@@ -9,7 +9,7 @@ use std::{
 
 use bytes::{Buf, Bytes, BytesMut};
 use meridian_proxy::{
-    Caller, Calls, DatabaseState, Identity, RouterView, Server, ServerOptions, Settings, listen,
+    Caller, Calls, DatabaseState, Identity, ProcessSettings, RouterView, Server, ServerOptions, listen,
 };
 use meridian_resp::{Value, decode, write_command};
 use meridian_router::Router;
@@ -43,7 +43,7 @@ pub(crate) async fn start(router: &Arc<Router>) -> Arc<DatabaseState> {
     let listener = listen(ADDRESS).await.expect("a host has one proxy");
     let options = ServerOptions {
         identity: Identity::new("simulated", String::new()),
-        settings: Settings::default(),
+        settings: ProcessSettings::default(),
         cluster: Arc::new(RouterView::new(Arc::clone(router))),
         router: Arc::clone(router),
         audit: Default::default(),

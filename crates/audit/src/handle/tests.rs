@@ -11,7 +11,7 @@ fn event(command: &str, allowed: bool) -> Event {
     Event { user: "bob".into(), via: "redis", command: command.into(), allowed, ..Event::default() }
 }
 
-fn open(disk: &SimDisk, limit: u64) -> Result<Audit, OpenError> {
+fn open(disk: &SimDisk, limit: u64) -> Result<Audit, AuditOpenError> {
     let audit = Audit::new(Scope::All);
     audit.open(disk.mount(), Path::new(PATH), limit).map(|()| audit)
 }
@@ -115,7 +115,7 @@ fn a_changed_or_missing_record_is_named_and_a_foreign_file_left_alone() {
         let audit = Audit::new(Scope::Administration);
         audit.open(Arc::new(RealDisk), &path, 880).unwrap();
         let second = Audit::new(Scope::Administration).open(Arc::new(RealDisk), &path, 880);
-        assert!(matches!(second, Err(OpenError::InUse { .. })));
+        assert!(matches!(second, Err(AuditOpenError::InUse { .. })));
         for _ in 0..count {
             runtime.block_on(audit.record(vec![event("ACL LIST", true)])).unwrap();
         }
@@ -146,17 +146,17 @@ fn a_changed_or_missing_record_is_named_and_a_foreign_file_left_alone() {
     let open = || loop {
         match Audit::new(Scope::Administration).open(Arc::new(RealDisk), &path, 880) {
             // The writer thread of the previous log still holds the lock, and is about to end.
-            Err(OpenError::InUse { .. }) => std::thread::yield_now(),
+            Err(AuditOpenError::InUse { .. }) => std::thread::yield_now(),
             opened => return opened,
         }
     };
     let last = fs::read_to_string(&path).unwrap();
     fs::write(&path, last.replace("bob", "eve")).unwrap();
-    assert!(matches!(open(), Err(OpenError::Damaged { last: 8, .. })));
+    assert!(matches!(open(), Err(AuditOpenError::Damaged { last: 8, .. })));
     fs::write(&path, &last[..last.len() - 9]).unwrap();
     open().unwrap();
     assert!(fs::read_to_string(&path).unwrap().contains("\"cut_bytes\":"));
     fs::write(&path, "root:x:0:0\n").unwrap();
-    assert!(matches!(open(), Err(OpenError::Foreign { .. })));
+    assert!(matches!(open(), Err(AuditOpenError::Foreign { .. })));
     assert_eq!(fs::read_to_string(&path).unwrap(), "root:x:0:0\n");
 }

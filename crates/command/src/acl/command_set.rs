@@ -1,6 +1,6 @@
 //! A set of commands, by their numbers.
 
-use crate::{Command, Container, EngineCommand, ProxyCommand, table::Entry};
+use crate::{Command, Container, EngineCommand, ProxyCommand, table::IndexEntry};
 
 /// Numbers of engine commands come first, those of proxy commands here.
 const PROXY_AT: usize = 1024;
@@ -13,10 +13,10 @@ const WORDS: usize = BITS / 64;
 pub(super) struct CommandSet([u64; WORDS]);
 
 /// The place of a command or container.
-pub(super) fn place(entry: Entry) -> usize {
+pub(super) fn place(entry: IndexEntry) -> usize {
     match entry {
-        Entry::Command(command) => place_of(command),
-        Entry::Container(container) => CONTAINER_AT + usize::from(container.id()),
+        IndexEntry::Command(command) => place_of(command),
+        IndexEntry::Container(container) => CONTAINER_AT + usize::from(container.id()),
     }
 }
 

@@ -4,7 +4,7 @@ use crate::{CommandSpec, ReplyError};
 
 /// What of a call is not permitted. The order is that of how much it tells: what is last is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Refused {
+pub enum AclDenial {
     /// The command itself.
     Command,
     /// One of its keys.
@@ -17,27 +17,29 @@ pub enum Refused {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denial {
     /// What of it is not.
-    pub reason: Refused,
+    pub reason: AclDenial,
     /// Which of its words that is.
     pub at: usize,
 }
 
-impl Refused {
+impl AclDenial {
     /// As `ACL LOG` calls it.
     pub const fn name(self) -> &'static str {
         match self {
-            Refused::Command => "command",
-            Refused::Key => "key",
-            Refused::Channel => "channel",
+            AclDenial::Command => "command",
+            AclDenial::Key => "key",
+            AclDenial::Channel => "channel",
         }
     }
 
     /// As EXEC says it of a transaction whose user was changed meanwhile.
     const fn at_exec(self) -> &'static str {
         match self {
-            Refused::Command => "no permission to execute the command or subcommand",
-            Refused::Key => "no permission to touch the specified keys",
-            Refused::Channel => "no permission to access one of the channels used as argument to the command",
+            AclDenial::Command => "no permission to execute the command or subcommand",
+            AclDenial::Key => "no permission to touch the specified keys",
+            AclDenial::Channel => {
+                "no permission to access one of the channels used as argument to the command"
+            }
         }
     }
 }
@@ -46,8 +48,8 @@ impl Denial {
     /// What `ACL LOG` calls the object: the command's name, the key, or the channel.
     pub fn object(self, spec: &CommandSpec, words: &[&[u8]]) -> Vec<u8> {
         match self.reason {
-            Refused::Command => spec.name.to_ascii_lowercase().into_bytes(),
-            Refused::Key | Refused::Channel => words.get(self.at).copied().unwrap_or_default().to_vec(),
+            AclDenial::Command => spec.name.to_ascii_lowercase().into_bytes(),
+            AclDenial::Key | AclDenial::Channel => words.get(self.at).copied().unwrap_or_default().to_vec(),
         }
     }
 
@@ -55,18 +57,18 @@ impl Denial {
     /// learn more than that.
     pub fn text(self, user: &[u8], spec: &CommandSpec) -> Vec<u8> {
         match self.reason {
-            Refused::Command => command_text(user, spec),
-            Refused::Key => b"No permissions to access a key".to_vec(),
-            Refused::Channel => b"No permissions to access a channel".to_vec(),
+            AclDenial::Command => command_text(user, spec),
+            AclDenial::Key => b"No permissions to access a key".to_vec(),
+            AclDenial::Channel => b"No permissions to access a channel".to_vec(),
         }
     }
 
     /// What `ACL DRYRUN` answers: names keys and channels too.
     pub fn full_text(self, user: &[u8], spec: &CommandSpec, words: &[&[u8]]) -> Vec<u8> {
         let kind = match self.reason {
-            Refused::Command => return command_text(user, spec),
-            Refused::Key => &b"' key"[..],
-            Refused::Channel => b"' channel",
+            AclDenial::Command => return command_text(user, spec),
+            AclDenial::Key => &b"' key"[..],
+            AclDenial::Channel => b"' channel",
         };
         let object = self.object(spec, words);
         [b"User ", user, b" has no permissions to access the '", object.as_slice(), kind].concat()

@@ -5,7 +5,7 @@ use super::{
     command_set::{CommandSet, place},
     selector::{KeyAccess, KeyPattern, Selector},
 };
-use crate::table::{Entry, find, visible};
+use crate::table::{IndexEntry, find, visible};
 
 /// Why a rule is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -188,7 +188,7 @@ impl Selector {
     }
 
     /// Permits or forbids a command, and with a container all that it holds.
-    fn change(&mut self, entry: Entry, on: bool) {
+    fn change(&mut self, entry: IndexEntry, on: bool) {
         self.all_commands &= on;
         let own = place(entry);
         self.commands.set(own, on);

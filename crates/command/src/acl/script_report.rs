@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Refused,
+    AclDenial,
     grant::{put, put_count, take, take_byte, take_count},
 };
 
@@ -29,7 +29,7 @@ pub struct ScriptReport {
     /// Whose scripts they were.
     pub user: Vec<u8>,
     /// What was refused, to what, and how often.
-    pub refused: Vec<(Refused, Vec<u8>, u32)>,
+    pub refused: Vec<(AclDenial, Vec<u8>, u32)>,
     /// What was executed, in order: the numbered database, and the words.
     pub executed: Vec<(u8, Vec<Vec<u8>>)>,
     /// How often calls were answered by an error of each code, if no client gets it.
@@ -40,7 +40,7 @@ pub struct ScriptReport {
 
 impl ScriptReport {
     /// Notes that something was refused, so many times.
-    pub fn add(&mut self, user: &[u8], reason: Refused, object: Vec<u8>, count: u32) {
+    pub fn add(&mut self, user: &[u8], reason: AclDenial, object: Vec<u8>, count: u32) {
         if self.refused.is_empty() {
             self.user = user.to_vec();
         }
@@ -93,9 +93,9 @@ impl ScriptReport {
         put(&mut body, &self.user);
         for (reason, object, count) in &self.refused {
             body.push(match reason {
-                Refused::Command => 0,
-                Refused::Key => 1,
-                Refused::Channel => 2,
+                AclDenial::Command => 0,
+                AclDenial::Key => 1,
+                AclDenial::Channel => 2,
             });
             put_count(&mut body, *count as usize);
             put(&mut body, object);
@@ -126,9 +126,9 @@ impl ScriptReport {
             let kind = take_byte(&mut body)?;
             let (count, mut object) = (take_count(&mut body)?, take(&mut body)?);
             let reason = match kind {
-                0 => Refused::Command,
-                1 => Refused::Key,
-                2 => Refused::Channel,
+                0 => AclDenial::Command,
+                1 => AclDenial::Key,
+                2 => AclDenial::Channel,
                 EXECUTED => {
                     let mut words = Vec::new();
                     while !object.is_empty() {
@@ -156,9 +156,9 @@ mod tests {
     #[test]
     fn what_is_told_comes_off_the_reply_again() {
         let mut report = ScriptReport::default();
-        report.add(b"bob", Refused::Key, b"k".to_vec(), 1);
-        report.add(b"bob", Refused::Key, b"k".to_vec(), 1);
-        report.add(b"bob", Refused::Command, b"get".to_vec(), 1);
+        report.add(b"bob", AclDenial::Key, b"k".to_vec(), 1);
+        report.add(b"bob", AclDenial::Key, b"k".to_vec(), 1);
+        report.add(b"bob", AclDenial::Command, b"get".to_vec(), 1);
         report.add_executed(3, &[b"SET", b"k", b""]);
         report.add_errors("WRONGTYPE", 2);
         let reply = [report.encode(), b"+OK\r\n".to_vec()].concat();
@@ -169,7 +169,7 @@ mod tests {
             assert_eq!(ScriptReport::split(&reply[..cut]), None);
         }
         for number in 0..200 {
-            report.add(b"bob", Refused::Channel, vec![number], 1);
+            report.add(b"bob", AclDenial::Channel, vec![number], 1);
         }
         assert_eq!(report.refused.len(), REPORTED_MAX);
         let long = vec![b'x'; EXECUTED_BYTES / 2];

@@ -3,7 +3,7 @@
 use bitflags::bitflags;
 
 use super::{
-    Denial, Refused,
+    AclDenial, Denial,
     command_set::{CommandSet, place_of},
 };
 use crate::{Channels, Command, CommandSpec, KeyFlags, KeyPositions, Steps};
@@ -145,7 +145,7 @@ impl Selector {
     ) -> Result<(), Denial> {
         let spec = command.spec();
         if !self.permits_command(command, words.get(name).copied()) {
-            return Err(Denial { reason: Refused::Command, at: 0 });
+            return Err(Denial { reason: AclDenial::Command, at: 0 });
         }
         if !self.all_keys && !spec.keys.is_empty() {
             let denied = keys
@@ -153,7 +153,7 @@ impl Selector {
                 .iter()
                 .find(|(at, access)| !self.permits_key(words[*at], *access, steps));
             if let Some((at, _)) = denied {
-                return Err(Denial { reason: Refused::Key, at: *at });
+                return Err(Denial { reason: AclDenial::Key, at: *at });
             }
         }
         if !self.all_channels {
@@ -162,7 +162,7 @@ impl Selector {
                 words.get(*at).is_some_and(|channel| !self.permits_channel(channel, pattern, steps))
             });
             if let Some(at) = denied {
-                return Err(Denial { reason: Refused::Channel, at });
+                return Err(Denial { reason: AclDenial::Channel, at });
             }
         }
         Ok(())

@@ -3,7 +3,7 @@
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    Denial, Refused, RuleError,
+    AclDenial, Denial, RuleError,
     rules::has_space,
     selector::{Caller, Keys, Selector},
 };
@@ -290,7 +290,7 @@ pub(super) fn check<'a>(
     steps: &mut Steps,
 ) -> Result<(), Denial> {
     let mut keys = Keys::new(caller);
-    let mut strongest = Denial { reason: Refused::Command, at: 0 };
+    let mut strongest = Denial { reason: AclDenial::Command, at: 0 };
     for selector in selectors {
         match selector.check(command, words, name, &mut keys, steps) {
             Ok(()) => return Ok(()),

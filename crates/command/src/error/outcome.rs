@@ -2,8 +2,16 @@
 
 use crate::ReplyError;
 
+/// Appends the suffix that [`ReplyError::is_not_applied`] looks for. The property is part of the text because errors are
+/// also rebuilt from the bytes of a shard's reply, which may come from another version.
+macro_rules! not_applied {
+    ($line:literal) => {
+        concat!($line, ", nothing was applied")
+    };
+}
+
 /// Every error ends so that promises that nothing was applied.
-const NOTHING_APPLIED: &[u8] = b", nothing was applied";
+const NOTHING_APPLIED: &[u8] = not_applied!("").as_bytes();
 
 impl ReplyError {
     /// A command for all shards is begun, and not every shard has executed it in time.
@@ -13,7 +21,7 @@ impl ReplyError {
 
     /// A command that no log entry has room for.
     pub const TOO_LARGE: ReplyError =
-        ReplyError::new("ERR the command is longer than 1 GB with all its arguments, nothing was applied");
+        ReplyError::new(not_applied!("ERR the command is longer than 1 GB with all its arguments"));
 
     /// Whether it promises that nothing was applied, so that the command can be sent again.
     pub fn is_not_applied(&self) -> bool {
@@ -42,6 +50,13 @@ impl ReplyError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_not_applied_suffix_is_fixed_and_survives_the_wire() {
+        assert_eq!(NOTHING_APPLIED, b", nothing was applied");
+        let received = ReplyError::from_bytes([ReplyError::TOO_LARGE.line(), b"\r\n"].concat());
+        assert!(received.is_not_applied());
+    }
 
     #[test]
     fn only_errors_that_say_so_promise_that_nothing_was_applied() {

@@ -33,7 +33,7 @@ impl ReplyError {
     );
     /// The meta group could not be asked to change users.
     pub const USERS_NOT_CHANGED: ReplyError =
-        ReplyError::new("CLUSTERDOWN The cluster's users cannot be changed now, nothing was applied");
+        ReplyError::new(not_applied!("CLUSTERDOWN The cluster's users cannot be changed now"));
     /// The meta group was asked to change users and did not answer in time.
     pub const USERS_UNKNOWN: ReplyError =
         ReplyError::new("TIMEOUT No answer in time, the users may or may not be changed");

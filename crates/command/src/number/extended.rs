@@ -29,11 +29,11 @@ const DECIMALS: u32 = 17;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extended {
     negative: bool,
-    size: Size,
+    size: Magnitude,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Size {
+enum Magnitude {
     Finite { mantissa: u64, exponent: i32 },
     Infinite,
 }
@@ -41,9 +41,9 @@ enum Size {
 impl Extended {
     /// The largest finite number.
     pub const MAX: Extended =
-        Extended { negative: false, size: Size::Finite { mantissa: u64::MAX, exponent: EXPONENT_MAX } };
+        Extended { negative: false, size: Magnitude::Finite { mantissa: u64::MAX, exponent: EXPONENT_MAX } };
     const ZERO: Extended =
-        Extended { negative: false, size: Size::Finite { mantissa: 0, exponent: EXPONENT_MIN } };
+        Extended { negative: false, size: Magnitude::Finite { mantissa: 0, exponent: EXPONENT_MIN } };
 
     /// Reads what C's `strtold` reads, if it is all of the text: decimal or `0x` hexadecimal, `inf`, no NaN. A number
     /// that is too large, or rounds to 0 without being it, is none.
@@ -57,13 +57,13 @@ impl Extended {
             body => (false, body),
         };
         if body.eq_ignore_ascii_case(b"inf") || body.eq_ignore_ascii_case(b"infinity") {
-            return Some(Extended { negative, size: Size::Infinite });
+            return Some(Extended { negative, size: Magnitude::Infinite });
         }
         let size = match body {
             [b'0', b'x' | b'X', digits @ ..] => hexadecimal(digits)?,
             digits => decimal(digits)?,
         };
-        (size != Size::Infinite).then_some(Extended { negative, size })
+        (size != Magnitude::Infinite).then_some(Extended { negative, size })
     }
 
     /// Units of work to read a text and to write a number of its size: they grow with the square of its digits and its exponent.
@@ -82,7 +82,7 @@ impl Extended {
 
     /// The nearest double of a number without a fraction.
     pub(super) fn whole_to_f64(self) -> Option<f64> {
-        let Size::Finite { mantissa, exponent: exponent @ 0.. } = self.size else { return None };
+        let Magnitude::Finite { mantissa, exponent: exponent @ 0.. } = self.size else { return None };
         let scale =
             if exponent > 1023 { f64::INFINITY } else { f64::from_bits((1023 + exponent as u64) << 52) };
         Some(mantissa as f64 * if self.negative { -scale } else { scale })
@@ -96,12 +96,12 @@ impl Extended {
 
     /// Whether it is an infinity.
     pub fn is_infinite(self) -> bool {
-        self.size == Size::Infinite
+        self.size == Magnitude::Infinite
     }
 
     /// Whether it is 0, and not only written as 0.
     pub fn is_zero(self) -> bool {
-        matches!(self.size, Size::Finite { mantissa: 0, .. })
+        matches!(self.size, Magnitude::Finite { mantissa: 0, .. })
     }
 
     /// From an integer, exactly.
@@ -111,7 +111,7 @@ impl Extended {
 
     /// The sum, rounded to nearest; `None` if it is no finite number.
     pub fn checked_add(self, other: Extended) -> Option<Extended> {
-        let (Size::Finite { mantissa: a, exponent: p }, Size::Finite { mantissa: b, exponent: q }) =
+        let (Magnitude::Finite { mantissa: a, exponent: p }, Magnitude::Finite { mantissa: b, exponent: q }) =
             (self.size, other.size)
         else {
             return None;
@@ -130,12 +130,12 @@ impl Extended {
             return Some(Extended { negative: left.negative && right.negative, ..Extended::ZERO });
         }
         let size = round(magnitude, exponent - 62, false);
-        (size != Size::Infinite).then_some(Extended { negative, size })
+        (size != Magnitude::Infinite).then_some(Extended { negative, size })
     }
 
     /// Appends it with up to 17 decimals and no zeroes at their end, as `%.17Lf` and then cut.
     pub fn write(self, buffer: &mut Vec<u8>) {
-        let Size::Finite { mantissa, exponent } = self.size else {
+        let Magnitude::Finite { mantissa, exponent } = self.size else {
             buffer.extend_from_slice(if self.negative { b"-inf" } else { b"inf" });
             return;
         };
@@ -162,17 +162,17 @@ impl Extended {
 }
 
 /// `digits [. digits] [e exponent]`.
-fn decimal(text: &[u8]) -> Option<Size> {
+fn decimal(text: &[u8]) -> Option<Magnitude> {
     let (digits, order) = split_exponent(text, |byte| byte | 0x20 == b'e')?;
     let (digits, decimals) = join_digits(digits, |byte| byte.is_ascii_digit())?;
     let Some(first) = digits.iter().position(|digit| *digit != b'0') else {
-        return Some(Size::Finite { mantissa: 0, exponent: EXPONENT_MIN });
+        return Some(Magnitude::Finite { mantissa: 0, exponent: EXPONENT_MIN });
     };
     let digits = &digits[first..];
     let exponent = order - decimals as i64;
     let size = digits.len() as i64 + exponent;
     if size > ORDER_MAX {
-        return Some(Size::Infinite);
+        return Some(Magnitude::Infinite);
     }
     if size < -ORDER_MAX {
         return None;
@@ -216,7 +216,7 @@ fn scale(
 }
 
 /// The same in base 16 behind `0x`, with `p` and a power of two.
-fn hexadecimal(text: &[u8]) -> Option<Size> {
+fn hexadecimal(text: &[u8]) -> Option<Magnitude> {
     let (digits, order) = split_exponent(text, |byte| byte | 0x20 == b'p')?;
     let (digits, decimals) = join_digits(digits, |byte| byte.is_ascii_hexdigit())?;
     let mut value = Big::default();
@@ -227,7 +227,7 @@ fn hexadecimal(text: &[u8]) -> Option<Size> {
         value.multiply_add(16, char::from(*digit).to_digit(16)?);
     }
     if value.is_zero() {
-        return Some(Size::Finite { mantissa: 0, exponent: EXPONENT_MIN });
+        return Some(Magnitude::Finite { mantissa: 0, exponent: EXPONENT_MIN });
     }
     let (top, shift, lost) = value.top();
     let lost = lost || further.iter().any(|digit| *digit != b'0');
@@ -238,8 +238,8 @@ fn hexadecimal(text: &[u8]) -> Option<Size> {
 }
 
 /// A number that became 0 by rounding is none.
-fn nonzero(size: Size) -> Option<Size> {
-    (!matches!(size, Size::Finite { mantissa: 0, .. })).then_some(size)
+fn nonzero(size: Magnitude) -> Option<Magnitude> {
+    (!matches!(size, Magnitude::Finite { mantissa: 0, .. })).then_some(size)
 }
 
 /// Splits off an exponent; 0 without one.
@@ -270,9 +270,9 @@ fn join_digits(text: &[u8], is_digit: fn(&u8) -> bool) -> Option<(Vec<u8>, usize
 }
 
 /// `value * 2^exponent`, of which something smaller may be `lost`, to the nearest number.
-fn round(value: u128, exponent: i32, lost: bool) -> Size {
+fn round(value: u128, exponent: i32, lost: bool) -> Magnitude {
     if value == 0 {
-        return Size::Finite { mantissa: 0, exponent: EXPONENT_MIN };
+        return Magnitude::Finite { mantissa: 0, exponent: EXPONENT_MIN };
     }
     let bits = 128 - value.leading_zeros() as i32;
     // Of the result's lowest bit: 64 bits below the highest one, but not below the smallest number's.
@@ -287,7 +287,7 @@ fn round(value: u128, exponent: i32, lost: bool) -> Size {
         Ok(mantissa) => (mantissa, lowest),
         Err(_) => (1 << 63, lowest + 1),
     };
-    if exponent > EXPONENT_MAX { Size::Infinite } else { Size::Finite { mantissa, exponent } }
+    if exponent > EXPONENT_MAX { Magnitude::Infinite } else { Magnitude::Finite { mantissa, exponent } }
 }
 
 /// Shifts right; the lowest bit of the result is set if anything was shifted out.

@@ -8,18 +8,18 @@ use crate::{CommandSpec, Flags, ReplyError};
 
 /// What a name stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Entry {
+pub(crate) enum IndexEntry {
     /// Something that can be called.
     Command(Command),
     /// Only a container.
     Container(Container),
 }
 
-impl Entry {
+impl IndexEntry {
     pub(crate) const fn spec(self) -> &'static CommandSpec {
         match self {
-            Entry::Command(command) => command.spec(),
-            Entry::Container(container) => container.spec(),
+            IndexEntry::Command(command) => command.spec(),
+            IndexEntry::Container(container) => container.spec(),
         }
     }
 }
@@ -42,7 +42,7 @@ struct Row {
     parent: u16,
     has_subcommands: bool,
     is_internal: bool,
-    entry: Entry,
+    entry: IndexEntry,
 }
 
 const fn table() -> [Row; COUNT] {
@@ -66,31 +66,31 @@ const fn table() -> [Row; COUNT] {
     rows
 }
 
-const fn entries() -> [Entry; COUNT] {
-    let mut all = [Entry::Container(Container::Object); COUNT];
+const fn entries() -> [IndexEntry; COUNT] {
+    let mut all = [IndexEntry::Container(Container::Object); COUNT];
     let mut at = 0;
     let mut next = 0;
     while next < EngineCommand::ALL.len() {
-        all[at] = Entry::Command(Command::Engine(EngineCommand::ALL[next]));
+        all[at] = IndexEntry::Command(Command::Engine(EngineCommand::ALL[next]));
         at += 1;
         next += 1;
     }
     next = 0;
     while next < ProxyCommand::ALL.len() {
-        all[at] = Entry::Command(Command::Proxy(ProxyCommand::ALL[next]));
+        all[at] = IndexEntry::Command(Command::Proxy(ProxyCommand::ALL[next]));
         at += 1;
         next += 1;
     }
     next = 0;
     while next < Container::ALL.len() {
-        all[at] = Entry::Container(Container::ALL[next]);
+        all[at] = IndexEntry::Container(Container::ALL[next]);
         at += 1;
         next += 1;
     }
     all
 }
 
-const fn number_of(entries: &[Entry; COUNT], name: &[u8]) -> u16 {
+const fn number_of(entries: &[IndexEntry; COUNT], name: &[u8]) -> u16 {
     let mut at = 0;
     while at < COUNT {
         if entries[at].spec().name.as_bytes().eq_ignore_ascii_case(name) {
@@ -167,7 +167,7 @@ fn row(parent: u16, word: &[u8]) -> Option<(u16, &'static Row)> {
 }
 
 /// What a whole name (`GET`, `client|id`) stands for.
-pub(crate) fn find(name: &[u8]) -> Option<Entry> {
+pub(crate) fn find(name: &[u8]) -> Option<IndexEntry> {
     if let Some((_, row)) = row(NONE, name) {
         return Some(row.entry);
     }
@@ -180,7 +180,7 @@ pub(crate) fn find(name: &[u8]) -> Option<Entry> {
 ///
 /// # Errors
 /// If there is no such command, or the container has no such subcommand.
-pub(crate) fn named(call: &[&[u8]]) -> Result<(Entry, usize), ReplyError> {
+pub(crate) fn named(call: &[&[u8]]) -> Result<(IndexEntry, usize), ReplyError> {
     let name = call.first().copied().unwrap_or_default();
     let (number, found) = row(NONE, name).ok_or_else(|| ReplyError::unknown_command(call))?;
     match call.get(1) {
@@ -198,15 +198,15 @@ pub fn rows() -> impl Iterator<Item = &'static CommandSpec> + Clone {
 }
 
 /// All that clients may know: commands, subcommands and containers.
-pub(crate) fn visible() -> impl Iterator<Item = Entry> {
+pub(crate) fn visible() -> impl Iterator<Item = IndexEntry> {
     ROWS.iter().filter(|row| !row.is_internal).map(|row| row.entry)
 }
 
 /// Finds a command by its whole name in any case; a subcommand as `CLIENT|ID`. Containers are not commands.
 pub fn lookup(name: &[u8]) -> Option<Command> {
     match find(name)? {
-        Entry::Command(command) => Some(command),
-        Entry::Container(_) => None,
+        IndexEntry::Command(command) => Some(command),
+        IndexEntry::Container(_) => None,
     }
 }
 
@@ -218,7 +218,7 @@ pub fn resolve(call: &[&[u8]]) -> Result<(Command, usize), ReplyError> {
     let (entry, name_len) = named(call)?;
     let spec = entry.spec();
     match entry {
-        Entry::Command(command) if spec.arity.admits(call.len()) => Ok((command, name_len)),
-        Entry::Command(_) | Entry::Container(_) => Err(ReplyError::wrong_arity(spec)),
+        IndexEntry::Command(command) if spec.arity.admits(call.len()) => Ok((command, name_len)),
+        IndexEntry::Command(_) | IndexEntry::Container(_) => Err(ReplyError::wrong_arity(spec)),
     }
 }

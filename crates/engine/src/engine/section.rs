@@ -13,7 +13,7 @@ use super::{
     redirect, serve,
 };
 use crate::{
-    budget::{Limits, Meter, Spent, throttle::passes},
+    budget::{CommandLimits, Meter, Spent, throttle::passes},
     entry::{CorruptEntry, FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY, SectionHead},
     key_watch::Origin,
     keyspace::{Database, StoreContext, Writer},
@@ -25,7 +25,7 @@ use crate::{
 const REPLY_BYTES_GUESS: usize = 16;
 
 /// The state of one entry while it is applied.
-pub(super) struct Run {
+pub(super) struct EntryRun {
     format: u8,
     seed: u64,
     /// How many commands were executed.
@@ -44,9 +44,9 @@ struct Account {
     has_overrun: bool,
 }
 
-impl Run {
-    pub(super) fn new(format: u8, seed: u64, meter: Meter) -> Run {
-        Run {
+impl EntryRun {
+    pub(super) fn new(format: u8, seed: u64, meter: Meter) -> EntryRun {
+        EntryRun {
             format,
             seed,
             position: 0,
@@ -58,9 +58,12 @@ impl Run {
     }
 
     /// Puts the limits of a database into force.
-    pub(super) fn enter(&self, database: &Database, shared: &StoreContext) -> Limits {
-        let limits =
-            if self.format >= FORMAT_OF_BUDGETS { shared.limits(Some(database)) } else { Limits::NONE };
+    pub(super) fn enter(&self, database: &Database, shared: &StoreContext) -> CommandLimits {
+        let limits = if self.format >= FORMAT_OF_BUDGETS {
+            shared.limits(Some(database))
+        } else {
+            CommandLimits::NONE
+        };
         self.meter.set_limits(limits);
         limits
     }
@@ -81,7 +84,7 @@ impl Run {
 impl Engine {
     pub(super) fn section(
         &mut self,
-        run: &mut Run,
+        run: &mut EntryRun,
         head: &SectionHead,
         commands: &[u8],
         late: &mut Vec<LateReply>,
@@ -115,7 +118,7 @@ impl Engine {
     /// Appends the replies to the commands behind the first `remembered` ones.
     fn execute_new(
         &mut self,
-        run: &mut Run,
+        run: &mut EntryRun,
         head: &SectionHead,
         commands: &[u8],
         remembered: u32,

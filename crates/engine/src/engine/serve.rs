@@ -11,7 +11,7 @@ use meridian_command::{
 };
 use meridian_topology::slot_of;
 
-use super::{LateReply, call::execute, section::Run};
+use super::{LateReply, call::execute, section::EntryRun};
 use crate::{
     entry::{FORMAT_OF_CONSISTENCY, FORMAT_OF_OWNERSHIP},
     key_watch::{Waiter, parked_reply},
@@ -76,7 +76,7 @@ pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) -> bool 
 }
 
 /// Serves those who wait for keys whose time has come, in whichever database.
-pub(super) fn all(store: &mut Store, run: &Run, time_ms: u64, late: &mut Vec<LateReply>) {
+pub(super) fn all(store: &mut Store, run: &EntryRun, time_ms: u64, late: &mut Vec<LateReply>) {
     if !store.shared.key_watch.waiters.has_ready() {
         return;
     }

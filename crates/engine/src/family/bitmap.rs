@@ -9,15 +9,15 @@ pub(crate) mod write;
 use meridian_command::{ReplyError, number::parse_i64};
 
 use super::string::longest_string;
-use crate::settings::Settings;
+use crate::settings::EngineSettings;
 
 /// An argument that must be the offset of a bit in the longest string.
-fn bit_offset(settings: &Settings, text: &[u8]) -> Result<u64, ReplyError> {
+fn bit_offset(settings: &EngineSettings, text: &[u8]) -> Result<u64, ReplyError> {
     checked_offset(settings, parse_i64(text))
 }
 
 /// The same, where `#n` is the offset of the n-th field of `width` bits.
-fn field_offset(settings: &Settings, text: &[u8], width: u32) -> Result<u64, ReplyError> {
+fn field_offset(settings: &EngineSettings, text: &[u8], width: u32) -> Result<u64, ReplyError> {
     match text {
         [b'#', index @ ..] => {
             checked_offset(settings, parse_i64(index).and_then(|index| index.checked_mul(width.into())))
@@ -26,7 +26,7 @@ fn field_offset(settings: &Settings, text: &[u8], width: u32) -> Result<u64, Rep
     }
 }
 
-fn checked_offset(settings: &Settings, offset: Option<i64>) -> Result<u64, ReplyError> {
+fn checked_offset(settings: &EngineSettings, offset: Option<i64>) -> Result<u64, ReplyError> {
     let offset = offset.and_then(|offset| u64::try_from(offset).ok());
     offset.filter(|offset| offset / 8 < longest_string(settings) as u64).ok_or(ReplyError::BIT_OFFSET)
 }

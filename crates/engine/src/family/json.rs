@@ -67,29 +67,29 @@ fn select<'d>(meter: &'d Meter, document: &'d Document, path: &Path) -> Result<V
 }
 
 /// What a read finds.
-enum Found<'d> {
+enum PathMatches<'d> {
     NoKey,
     /// The first of the values, if there is one: for a legacy path.
     First(Option<&'d Json>),
     All(Vec<&'d Json>),
 }
 
-impl<'d> Found<'d> {
+impl<'d> PathMatches<'d> {
     fn values(&self) -> impl Iterator<Item = &'d Json> {
         let values = match self {
-            Found::NoKey => &[],
-            Found::First(first) => first.as_slice(),
-            Found::All(all) => &all[..],
+            PathMatches::NoKey => &[],
+            PathMatches::First(first) => first.as_slice(),
+            PathMatches::All(all) => &all[..],
         };
         values.iter().copied()
     }
 }
 
-fn find<'a>(reader: &Reader<'a>, key: &[u8], path: &Path) -> Result<Found<'a>, ReplyError> {
+fn find<'a>(reader: &Reader<'a>, key: &[u8], path: &Path) -> Result<PathMatches<'a>, ReplyError> {
     let document = reader.collection::<Document>(key).map_err(other_type)?;
-    let Some(document) = document else { return Ok(Found::NoKey) };
+    let Some(document) = document else { return Ok(PathMatches::NoKey) };
     let values = select(reader.meter(), document, path)?;
-    Ok(if path.is_legacy() { Found::First(values.first().copied()) } else { Found::All(values) })
+    Ok(if path.is_legacy() { PathMatches::First(values.first().copied()) } else { PathMatches::All(values) })
 }
 
 /// Whether a path selects a value of some kind.

@@ -9,7 +9,8 @@ use crate::{
     CorruptSnapshot,
     keyspace::{Reader, Writer},
     migration::{
-        ChangeLog, Home, HostingState, Importing, MigrationOrder, MigrationTail, Position, SlotHold, items,
+        ChangeLog, Home, HostingState, ImportPosition, Importing, MigrationOrder, MigrationTail, SlotHold,
+        items,
     },
     snapshot::Input,
 };
@@ -36,7 +37,7 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     match MigrationOrder::decode(&args[0]).map_err(malformed)? {
         MigrationOrder::Expect { version, from, runs, joins } => {
             check_runs(&runs)?;
-            let importing = Importing { version, from, runs, joins, position: Position::beginning() };
+            let importing = Importing { version, from, runs, joins, position: ImportPosition::beginning() };
             if joins { expect_more(writer, importing) } else { expect(writer, importing) }?;
         }
         MigrationOrder::Take { version, chunk } => take(writer, version, chunk)?,
@@ -45,7 +46,7 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
             let from = SlotOwner { shard: from, version };
             if joins { refuse_more(writer.home(), from) } else { refuse(writer, from, &runs) }?;
         }
-        MigrationOrder::Lend { version, to, runs, have } => {
+        MigrationOrder::TrackChanges { version, to, runs, have } => {
             check_runs(&runs)?;
             lend(writer.home(), SlotOwner { shard: to, version }, runs, have)?;
         }
@@ -156,7 +157,7 @@ fn take(writer: &mut Writer<'_>, version: u64, chunk: &[u8]) -> Outcome {
         // Another leader has proposed it, or what comes instead of it; or it has to come again.
         return Ok(());
     }
-    let next = Position::decode(input.bytes().map_err(malformed)?).map_err(malformed)?;
+    let next = ImportPosition::decode(input.bytes().map_err(malformed)?).map_err(malformed)?;
     let items = items(&mut Input::new(input.bytes().map_err(malformed)?)).map_err(malformed)?;
     writer.take_over(items);
     if let HostingState::Importing(importing) = &mut writer.home().standing {

@@ -19,7 +19,7 @@ use meridian_command::{ReplyError, ReplyWriter};
 
 use crate::{
     keyspace::{Key, Writer},
-    value::stream::{ConsumerId, Entry, Group, Stream, StreamId},
+    value::stream::{ConsumerGroup, ConsumerId, Stream, StreamEntry, StreamId},
 };
 
 /// Writes an id as clients see it.
@@ -28,13 +28,13 @@ fn reply_id(id: StreamId, reply: &mut ReplyWriter<'_>) {
 }
 
 /// Writes an entry: its id, and its fields and values in turn.
-fn reply_entry(entry: &Entry<'_>, reply: &mut ReplyWriter<'_>) {
+fn reply_entry(entry: &StreamEntry<'_>, reply: &mut ReplyWriter<'_>) {
     reply.array(2);
     reply_id(entry.id, reply);
     reply_fields(entry, reply);
 }
 
-fn reply_fields(entry: &Entry<'_>, reply: &mut ReplyWriter<'_>) {
+fn reply_fields(entry: &StreamEntry<'_>, reply: &mut ReplyWriter<'_>) {
     reply.array(entry.fields.len() * 2);
     for (field, value) in entry.fields.clone() {
         reply.bulk(field);
@@ -51,7 +51,11 @@ fn reply_counted(reply: &mut ReplyWriter<'_>, write: impl FnOnce(&mut ReplyWrite
 }
 
 /// Writes entries as one array, `count` of them at most.
-fn reply_entries<'a>(entries: impl Iterator<Item = Entry<'a>>, count: usize, reply: &mut ReplyWriter<'_>) {
+fn reply_entries<'a>(
+    entries: impl Iterator<Item = StreamEntry<'a>>,
+    count: usize,
+    reply: &mut ReplyWriter<'_>,
+) {
     reply_counted(reply, |reply| {
         let entries = entries.take(count);
         entries.map(|entry| reply_entry(&entry, reply)).count()
@@ -97,7 +101,7 @@ fn change_group<R>(
     writer: &mut Writer<'_>,
     key: Key<'_>,
     group: &[u8],
-    change: impl FnOnce(&mut Group) -> (R, bool),
+    change: impl FnOnce(&mut ConsumerGroup) -> (R, bool),
 ) -> Result<Option<R>, ReplyError> {
     let changed = change_beside(writer, key, |stream| match stream.change_group(group, change) {
         Some((outcome, changed)) => (Some(outcome), changed),

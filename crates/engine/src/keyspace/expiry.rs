@@ -26,7 +26,7 @@ pub(super) fn dues(record: &Record) -> Dues {
 
 /// Words from the most significant on, so that the derived order is by time first. 20 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Entry {
+pub(crate) struct ExpiryEntry {
     at_high: u32,
     at_low: u32,
     database: u32,
@@ -46,10 +46,10 @@ pub(crate) struct Due {
 /// Parts are reclaimed so many milliseconds after their time, and up to twice as many.
 const PARTS_WAIT_MS: u64 = 128;
 
-impl Entry {
-    fn of(due: Due, wait_ms: u64) -> Entry {
+impl ExpiryEntry {
+    fn of(due: Due, wait_ms: u64) -> ExpiryEntry {
         let at_ms = due.at_ms + wait_of(due.place.hash, wait_ms);
-        Entry {
+        ExpiryEntry {
             at_high: (at_ms >> 32) as u32,
             at_low: at_ms as u32,
             database: due.database,
@@ -84,7 +84,7 @@ const ENTRY_BYTES: usize = 32;
 /// An index of keys by expiry time.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryIndex {
-    entries: BTreeSet<Entry>,
+    entries: BTreeSet<ExpiryEntry>,
     /// How many entries each numbered database has.
     counts: BTreeMap<(u32, u8), usize>,
     wait_ms: u64,
@@ -97,13 +97,13 @@ impl ExpiryIndex {
     }
 
     pub(crate) fn insert(&mut self, due: Due) {
-        if self.entries.insert(Entry::of(due, self.wait_ms)) {
+        if self.entries.insert(ExpiryEntry::of(due, self.wait_ms)) {
             *self.counts.entry((due.database, due.db_index)).or_default() += 1;
         }
     }
 
     pub(crate) fn remove(&mut self, due: Due) {
-        if self.entries.remove(&Entry::of(due, self.wait_ms))
+        if self.entries.remove(&ExpiryEntry::of(due, self.wait_ms))
             && let Some(count) = self.counts.get_mut(&(due.database, due.db_index))
         {
             *count -= 1;
@@ -112,7 +112,7 @@ impl ExpiryIndex {
 
     /// When the first entry is to be reclaimed.
     pub(crate) fn next_ms(&self) -> Option<u64> {
-        self.entries.first().map(Entry::at_ms)
+        self.entries.first().map(ExpiryEntry::at_ms)
     }
 
     /// Whether something may be due at `now_ms`; certainly not if nothing may.
@@ -143,10 +143,10 @@ impl ExpiryIndex {
 
     /// The entries from a time on that lies at `share` (of 2^32) between the first and the last.
     pub(crate) fn iter_from_share(&self, share: u32) -> impl Iterator<Item = Due> {
-        let first = self.entries.first().map_or(0, Entry::at_ms);
-        let span = self.entries.last().map_or(0, Entry::at_ms) - first;
+        let first = self.entries.first().map_or(0, ExpiryEntry::at_ms);
+        let span = self.entries.last().map_or(0, ExpiryEntry::at_ms) - first;
         let at_ms = first + ((u128::from(span) * u128::from(share)) >> 32) as u64;
-        let from = Entry {
+        let from = ExpiryEntry {
             at_high: (at_ms >> 32) as u32,
             at_low: at_ms as u32,
             database: 0,
@@ -157,12 +157,12 @@ impl ExpiryIndex {
     }
 
     /// Takes all entries of a numbered database out. Takes no time if there are no others.
-    pub(crate) fn clear(&mut self, database: u32, db_index: u8) -> BTreeSet<Entry> {
+    pub(crate) fn clear(&mut self, database: u32, db_index: u8) -> BTreeSet<ExpiryEntry> {
         let count = self.counts.remove(&(database, db_index)).unwrap_or(0);
         if count == self.entries.len() {
             return std::mem::take(&mut self.entries);
         }
-        let cleared = |entry: &Entry| {
+        let cleared = |entry: &ExpiryEntry| {
             entry.database == database && entry.db_index_and_slot >> 16 == u32::from(db_index)
         };
         self.entries.retain(|entry| !cleared(entry));

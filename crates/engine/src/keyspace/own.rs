@@ -9,7 +9,7 @@ use meridian_command::settings::{self, Setting, eviction::Policy};
 
 use super::{Access, Database, Lookups, Store};
 use crate::{
-    settings::Settings,
+    settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input, put_varint},
     stats::ScriptCalls,
 };
@@ -134,13 +134,13 @@ impl Database {
     }
 
     /// Puts settings into force. `shard` are those of the shard.
-    pub(crate) fn set_own(&mut self, own: OwnSettings, shard: &Settings) {
+    pub(crate) fn set_own(&mut self, own: OwnSettings, shard: &EngineSettings) {
         self.settings = Some(own);
         self.follow(shard);
     }
 
     /// Puts into force what follows from the settings.
-    pub(crate) fn follow(&mut self, shard: &Settings) {
+    pub(crate) fn follow(&mut self, shard: &EngineSettings) {
         let policy = self.settings.and_then(OwnSettings::eviction);
         // Whose keys do not go is looked at by what the shard notes.
         self.access = policy.is_some().then(|| {
@@ -151,7 +151,7 @@ impl Database {
     }
 
     /// Which keyspace events its users hear of.
-    pub(crate) fn events(&self, shard: &Settings) -> i64 {
+    pub(crate) fn events(&self, shard: &EngineSettings) -> i64 {
         if !self.home.is_served() {
             // Another shard tells of it.
             0

@@ -26,7 +26,7 @@ use crate::{
     random::Random,
     running::RunningScripts,
     scripts::DatabaseScripts,
-    settings::Settings,
+    settings::EngineSettings,
     value::{Collection, ValueRef},
 };
 
@@ -331,7 +331,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The replicated settings.
-    pub(crate) fn settings(&self) -> &'a Settings {
+    pub(crate) fn settings(&self) -> &'a EngineSettings {
         &self.shared.settings
     }
 

@@ -21,13 +21,13 @@ pub(crate) struct Record {
     /// a string or [`COLLECTION`]), the length of its key (5
     /// bits, [`LONG_KEY`] for what they do not hold), and when or how often the key was used (24 bits).
     meta: AtomicU32,
-    body: Body,
+    body: RecordBody,
 }
 
 const _: () = assert!(size_of::<Record>() == 24);
 
 #[derive(Debug)]
-enum Body {
+enum RecordBody {
     /// `key length, if long | key | expiry (8 bytes), if any | value`. A long length below 255 takes one byte; longer
     /// ones take 255 and four bytes. A collection begins with a byte for its kind and form.
     Blob(Box<[u8]>),
@@ -45,7 +45,7 @@ struct Object {
 
 /// The part of the metadata that describes a blob.
 #[derive(Clone, Copy, Debug)]
-struct Shape(u8);
+struct BlobShape(u8);
 
 const HAS_EXPIRY: u8 = 1;
 const FORM_SHIFT: u8 = 1;
@@ -78,10 +78,10 @@ struct Layout {
     value: usize,
 }
 
-impl Shape {
-    fn new(key: &[u8], form: u8, expiry: Option<u64>) -> Shape {
+impl BlobShape {
+    fn new(key: &[u8], form: u8, expiry: Option<u64>) -> BlobShape {
         let length = u8::try_from(key.len()).map_or(LONG_KEY, |length| length.min(LONG_KEY));
-        Shape(length << KEY_SHIFT | form << FORM_SHIFT | u8::from(expiry.is_some()))
+        BlobShape(length << KEY_SHIFT | form << FORM_SHIFT | u8::from(expiry.is_some()))
     }
 
     fn has_expiry(self) -> bool {
@@ -157,8 +157,8 @@ fn tag(kind: u8, form: u8) -> u8 {
 }
 
 /// Puts the blob of a collection together.
-fn small(key: &[u8], expiry: Option<u64>, [kind, form]: [u8; 2], bytes: &[u8]) -> (Shape, Box<[u8]>) {
-    (Shape::new(key, COLLECTION, expiry), blob(key, expiry, &[&[tag(kind, form)], bytes]))
+fn small(key: &[u8], expiry: Option<u64>, [kind, form]: [u8; 2], bytes: &[u8]) -> (BlobShape, Box<[u8]>) {
+    (BlobShape::new(key, COLLECTION, expiry), blob(key, expiry, &[&[tag(kind, form)], bytes]))
 }
 
 impl Record {
@@ -167,13 +167,13 @@ impl Record {
 
     /// What stands in a vacant place; allocates nothing.
     pub(crate) fn vacant() -> Record {
-        Record { hash: Record::VACANT, meta: AtomicU32::new(0), body: Body::Blob(Box::default()) }
+        Record { hash: Record::VACANT, meta: AtomicU32::new(0), body: RecordBody::Blob(Box::default()) }
     }
 
     /// A string of one allocation.
     pub(crate) fn string(key: &[u8], value: &[u8], form: StringForm, expiry: Option<u64>) -> Record {
         let mut record = Record::vacant();
-        record.set_blob(Shape::new(key, form.number(), expiry), blob(key, expiry, &[value]));
+        record.set_blob(BlobShape::new(key, form.number(), expiry), blob(key, expiry, &[value]));
         record
     }
 
@@ -191,7 +191,7 @@ impl Record {
                     return record;
                 }
                 let object = Object { key: key.into(), expiry_ms: expiry.unwrap_or(0), value };
-                record.body = Body::Object(Box::new(object));
+                record.body = RecordBody::Object(Box::new(object));
                 record
             }
         }
@@ -200,29 +200,31 @@ impl Record {
     /// See [`Collection::look_inside`]. A small value lies beside its key.
     pub(super) fn look_inside(&self) -> Option<u8> {
         match &self.body {
-            Body::Blob(_) => None,
-            Body::Object(object) => object.value.look_inside(),
+            RecordBody::Blob(_) => None,
+            RecordBody::Object(object) => object.value.look_inside(),
         }
     }
 
     /// Whether it holds a collection of that type.
     pub(crate) fn is<T: Collection>(&self) -> bool {
         match &self.body {
-            Body::Blob(blob) => self.shape().collection(blob).is_some_and(|(kind, _, _)| kind == T::KIND),
-            Body::Object(object) => T::of(&object.value).is_some(),
+            RecordBody::Blob(blob) => {
+                self.shape().collection(blob).is_some_and(|(kind, _, _)| kind == T::KIND)
+            }
+            RecordBody::Object(object) => T::of(&object.value).is_some(),
         }
     }
 
     /// The collection it holds, if it is of that type.
     pub(crate) fn collection<T: Collection>(&self) -> Option<T::CollectionRef<'_>> {
         match &self.body {
-            Body::Blob(blob) => match self.shape().collection(blob)? {
+            RecordBody::Blob(blob) => match self.shape().collection(blob)? {
                 (kind, form, bytes) if kind == T::KIND => {
                     T::from_small_parts(form, bytes).and_then(CollectionRef::copied)
                 }
                 _ => None,
             },
-            Body::Object(object) => T::of(&object.value).map(CollectionRef::borrowed),
+            RecordBody::Object(object) => T::of(&object.value).map(CollectionRef::borrowed),
         }
     }
 
@@ -234,7 +236,7 @@ impl Record {
     ) -> Option<(R, bool)> {
         let shape = self.shape();
         match &mut self.body {
-            Body::Blob(blob) => {
+            RecordBody::Blob(blob) => {
                 let (kind, form, bytes) = shape.collection(blob)?;
                 if kind != T::KIND {
                     return None;
@@ -245,7 +247,7 @@ impl Record {
                 self.put_back(collection);
                 Some((outcome, empty))
             }
-            Body::Object(object) => {
+            RecordBody::Object(object) => {
                 let collection = T::of_mut(&mut object.value)?;
                 let outcome = change(collection);
                 let empty = collection.is_empty();
@@ -258,7 +260,7 @@ impl Record {
     /// Puts the collection that was in the blob back, changed.
     fn put_back<T: Collection>(&mut self, collection: T) {
         let shape = self.shape();
-        let Body::Blob(blob) = &mut self.body else { return };
+        let RecordBody::Blob(blob) = &mut self.body else { return };
         let at = shape.layout(blob);
         match collection.small_parts() {
             Some((form, bytes)) if blob.len() == at.value + 1 + bytes.len() => {
@@ -269,19 +271,20 @@ impl Record {
                 let tag = [tag(T::KIND, form)];
                 // All before the value stays as it is.
                 let rebuilt = [&blob[..at.value], &tag, bytes].concat().into_boxed_slice();
-                self.body = Body::Blob(rebuilt);
+                self.body = RecordBody::Blob(rebuilt);
             }
             _ => {
                 let key = blob[at.key..at.key_end].into();
                 let expiry_ms = shape.expiry(blob).unwrap_or(0);
-                self.body = Body::Object(Box::new(Object { key, expiry_ms, value: collection.into_value() }));
+                self.body =
+                    RecordBody::Object(Box::new(Object { key, expiry_ms, value: collection.into_value() }));
             }
         }
     }
 
     /// Makes an object that has become small enough a blob.
     fn shrink(&mut self) {
-        let Body::Object(object) = &self.body else { return };
+        let RecordBody::Object(object) = &self.body else { return };
         if let Some((kind, form, bytes)) = object.value.small_parts()
             && bytes.len() <= SMALL_AGAIN_BYTES
         {
@@ -316,36 +319,36 @@ impl Record {
     }
 
     #[inline]
-    fn shape(&self) -> Shape {
-        Shape(self.meta.load(Ordering::Relaxed) as u8)
+    fn shape(&self) -> BlobShape {
+        BlobShape(self.meta.load(Ordering::Relaxed) as u8)
     }
 
-    fn set_shape(&mut self, shape: Shape) {
+    fn set_shape(&mut self, shape: BlobShape) {
         let meta = self.meta.get_mut();
         *meta = *meta >> USED_SHIFT << USED_SHIFT | u32::from(shape.0);
     }
 
-    fn set_blob(&mut self, shape: Shape, blob: Box<[u8]>) {
+    fn set_blob(&mut self, shape: BlobShape, blob: Box<[u8]>) {
         self.set_shape(shape);
-        self.body = Body::Blob(blob);
+        self.body = RecordBody::Blob(blob);
     }
 
     #[inline]
     pub(crate) fn key(&self) -> &[u8] {
         match &self.body {
-            Body::Blob(blob) => {
+            RecordBody::Blob(blob) => {
                 let at = self.shape().layout(blob);
                 &blob[at.key..at.key_end]
             }
-            Body::Object(object) => &object.key,
+            RecordBody::Object(object) => &object.key,
         }
     }
 
     #[inline]
     pub(crate) fn expiry(&self) -> Option<u64> {
         match &self.body {
-            Body::Blob(blob) => self.shape().expiry(blob),
-            Body::Object(object) => (object.expiry_ms != 0).then_some(object.expiry_ms),
+            RecordBody::Blob(blob) => self.shape().expiry(blob),
+            RecordBody::Object(object) => (object.expiry_ms != 0).then_some(object.expiry_ms),
         }
     }
 
@@ -369,30 +372,30 @@ impl Record {
     #[inline]
     pub(crate) fn part_due_after(&self, after_ms: u64) -> Option<u64> {
         match &self.body {
-            Body::Blob(_) => None,
-            Body::Object(object) => object.value.next_due(after_ms),
+            RecordBody::Blob(_) => None,
+            RecordBody::Object(object) => object.value.next_due(after_ms),
         }
     }
 
     /// Whether anything of the value is left at that time.
     pub(crate) fn has_parts(&self, at_ms: u64) -> bool {
         match &self.body {
-            Body::Blob(_) => true,
-            Body::Object(object) => object.value.is_visible(at_ms),
+            RecordBody::Blob(_) => true,
+            RecordBody::Object(object) => object.value.is_visible(at_ms),
         }
     }
 
     /// Takes parts that are due out of the value: how many it took, and whether nothing is left.
     pub(crate) fn reclaim_parts(&mut self, now_ms: u64, count_max: usize) -> (usize, bool) {
         match &mut self.body {
-            Body::Blob(_) => (0, false),
-            Body::Object(object) => object.value.reclaim(now_ms, count_max),
+            RecordBody::Blob(_) => (0, false),
+            RecordBody::Object(object) => object.value.reclaim(now_ms, count_max),
         }
     }
 
     pub(crate) fn value(&self) -> ValueRef<'_> {
         match &self.body {
-            Body::Blob(blob) => {
+            RecordBody::Blob(blob) => {
                 let shape = self.shape();
                 match shape.collection(blob) {
                     None => ValueRef::Str {
@@ -403,15 +406,15 @@ impl Record {
                         .expect("a blob holds what small_parts gave"),
                 }
             }
-            Body::Object(object) => object.value.as_ref(),
+            RecordBody::Object(object) => object.value.as_ref(),
         }
     }
 
     /// Bytes on the heap, as far as they are known here; the allocator's rounding is not.
     pub(crate) fn heap_size(&self) -> Footprint {
         match &self.body {
-            Body::Blob(blob) => Footprint::of(blob.len()),
-            Body::Object(object) => {
+            RecordBody::Blob(blob) => Footprint::of(blob.len()),
+            RecordBody::Object(object) => {
                 Footprint::of(size_of::<Object>() + object.key.len()) + object.value.heap_size()
             }
         }
@@ -419,7 +422,7 @@ impl Record {
 
     /// Whether freeing it takes a while.
     pub(crate) fn is_large(&self, local: Local) -> bool {
-        matches!(&self.body, Body::Object(object) if object.value.heap_size().bytes(local) >= LARGE_BYTES)
+        matches!(&self.body, RecordBody::Object(object) if object.value.heap_size().bytes(local) >= LARGE_BYTES)
     }
 
     /// A copy for the same place of a table, with its hash and its last use.
@@ -445,16 +448,18 @@ impl Record {
     pub(crate) fn set_expiry(&mut self, expiry: Option<u64>) {
         let shape = self.shape();
         match &mut self.body {
-            Body::Object(object) => object.expiry_ms = expiry.unwrap_or(0),
-            Body::Blob(bytes) => {
+            RecordBody::Object(object) => object.expiry_ms = expiry.unwrap_or(0),
+            RecordBody::Blob(bytes) => {
                 let at = shape.layout(bytes);
                 match (shape.has_expiry(), expiry) {
                     (false, None) => {}
                     (true, Some(at_ms)) => bytes[at.key_end..at.value].copy_from_slice(&at_ms.to_le_bytes()),
                     _ => {
                         let key = &bytes[at.key..at.key_end];
-                        let (shape, rebuilt) =
-                            (Shape::new(key, shape.form(), expiry), blob(key, expiry, &[&bytes[at.value..]]));
+                        let (shape, rebuilt) = (
+                            BlobShape::new(key, shape.form(), expiry),
+                            blob(key, expiry, &[&bytes[at.value..]]),
+                        );
                         self.set_blob(shape, rebuilt);
                     }
                 }
@@ -465,30 +470,30 @@ impl Record {
     /// Replaces whatever the value was by a string; keeps the allocation where the size is the same.
     pub(crate) fn set_string(&mut self, value: &[u8], form: StringForm, expiry: Option<u64>) {
         let shape = self.shape();
-        if let Body::Blob(blob) = &mut self.body {
+        if let RecordBody::Blob(blob) = &mut self.body {
             let at = shape.layout(blob);
             if blob.len() - at.value == value.len() && shape.has_expiry() == expiry.is_some() {
                 if let Some(at_ms) = expiry {
                     blob[at.key_end..at.value].copy_from_slice(&at_ms.to_le_bytes());
                 }
                 blob[at.value..].copy_from_slice(value);
-                let shape = Shape::new(&blob[at.key..at.key_end], form.number(), expiry);
+                let shape = BlobShape::new(&blob[at.key..at.key_end], form.number(), expiry);
                 self.set_shape(shape);
                 return;
             }
         }
         let key = self.key();
-        self.set_blob(Shape::new(key, form.number(), expiry), blob(key, expiry, &[value]));
+        self.set_blob(BlobShape::new(key, form.number(), expiry), blob(key, expiry, &[value]));
     }
 
     /// The same value under another key.
     pub(crate) fn renamed(mut self, key: &[u8]) -> Record {
         match &mut self.body {
-            Body::Object(object) => {
+            RecordBody::Object(object) => {
                 object.key = key.into();
                 self
             }
-            Body::Blob(_) => {
+            RecordBody::Blob(_) => {
                 let renamed = self.copied(key);
                 renamed.set_used(self.used());
                 renamed
@@ -500,19 +505,19 @@ impl Record {
     pub(crate) fn copied(&self, key: &[u8]) -> Record {
         let expiry = self.expiry();
         match &self.body {
-            Body::Blob(bytes) => {
+            RecordBody::Blob(bytes) => {
                 let (shape, mut copy) = (self.shape(), Record::vacant());
                 let value = &bytes[shape.layout(bytes).value..];
-                copy.set_blob(Shape::new(key, shape.form(), expiry), blob(key, expiry, &[value]));
+                copy.set_blob(BlobShape::new(key, shape.form(), expiry), blob(key, expiry, &[value]));
                 copy
             }
-            Body::Object(object) => Record::new(key, object.value.as_ref().into_value(), expiry),
+            RecordBody::Object(object) => Record::new(key, object.value.as_ref().into_value(), expiry),
         }
     }
 
     /// Appends to a string. `None`, and nothing done, if the value is of another type.
     pub(crate) fn append(&mut self, tail: &[u8]) -> Option<usize> {
-        if let Body::Blob(bytes) = &self.body
+        if let RecordBody::Blob(bytes) = &self.body
             && self.shape().is_string()
         {
             let (at, expiry) = (self.shape().layout(bytes), self.expiry());
@@ -520,7 +525,7 @@ impl Record {
             let length = value.len() + tail.len();
             if length <= GROWING_STRING_BYTES {
                 self.set_blob(
-                    Shape::new(key, StringForm::Raw.number(), expiry),
+                    BlobShape::new(key, StringForm::Raw.number(), expiry),
                     blob(key, expiry, &[value, tail]),
                 );
                 return Some(length);
@@ -534,12 +539,12 @@ impl Record {
     /// The bytes of a string to change in place, with zero bytes appended up to `length_min`. The string is `raw` from
     /// now on. `None`, and nothing done, if the value is of another type.
     pub(crate) fn string_mut(&mut self, length_min: usize) -> Option<&mut [u8]> {
-        if let Body::Blob(bytes) = &self.body
+        if let RecordBody::Blob(bytes) = &self.body
             && self.shape().is_string()
         {
             let (at, expiry) = (self.shape().layout(bytes), self.expiry());
             let (key, value) = (&bytes[at.key..at.key_end], &bytes[at.value..]);
-            let shape = Shape::new(key, StringForm::Raw.number(), expiry);
+            let shape = BlobShape::new(key, StringForm::Raw.number(), expiry);
             if value.len() >= length_min {
                 self.set_shape(shape);
             } else if length_min <= GROWING_STRING_BYTES {
@@ -551,11 +556,11 @@ impl Record {
         }
         let shape = self.shape();
         match &mut self.body {
-            Body::Blob(bytes) => {
+            RecordBody::Blob(bytes) => {
                 let at = shape.layout(bytes);
                 shape.is_string().then_some(&mut bytes[at.value..])
             }
-            Body::Object(object) => match &mut object.value {
+            RecordBody::Object(object) => match &mut object.value {
                 Value::Str(string) => {
                     string.grow(length_min);
                     Some(string.bytes_mut())
@@ -567,7 +572,7 @@ impl Record {
 
     /// The string as a buffer that grows cheaply; moves it out of its blob.
     fn growing_string(&mut self) -> Option<&mut StringValue> {
-        if let Body::Blob(bytes) = &self.body
+        if let RecordBody::Blob(bytes) = &self.body
             && self.shape().is_string()
         {
             let at = self.shape().layout(bytes);
@@ -576,14 +581,14 @@ impl Record {
                 expiry_ms: self.expiry().unwrap_or(0),
                 value: Value::Str(StringValue::new(bytes[at.value..].to_vec(), StringForm::Raw)),
             };
-            self.body = Body::Object(Box::new(object));
+            self.body = RecordBody::Object(Box::new(object));
         }
         match &mut self.body {
-            Body::Object(object) => match &mut object.value {
+            RecordBody::Object(object) => match &mut object.value {
                 Value::Str(string) => Some(string),
                 _ => None,
             },
-            Body::Blob(_) => None,
+            RecordBody::Blob(_) => None,
         }
     }
 }

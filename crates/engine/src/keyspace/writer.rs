@@ -27,7 +27,7 @@ use crate::{
     migration::Change,
     random::Random,
     scripts::DatabaseScripts,
-    settings::Settings,
+    settings::EngineSettings,
     value::{Collection, StringForm, ValueRef},
     verdict::Verdict,
 };
@@ -157,12 +157,12 @@ impl<'a> Writer<'a> {
     }
 
     /// The replicated settings.
-    pub(crate) fn settings(&self) -> &Settings {
+    pub(crate) fn settings(&self) -> &EngineSettings {
         &self.shared.settings
     }
 
     /// As [`Writer::settings`], to change them.
-    pub(crate) fn settings_mut(&mut self) -> &mut Settings {
+    pub(crate) fn settings_mut(&mut self) -> &mut EngineSettings {
         &mut self.shared.settings
     }
 
@@ -280,7 +280,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn change<T: Collection, R>(
         &mut self,
         key: Key<'_>,
-        change: impl FnOnce(&mut T, &Settings) -> R,
+        change: impl FnOnce(&mut T, &EngineSettings) -> R,
     ) -> Result<Option<R>, ReplyError> {
         self.change_if(key, |collection, settings| (change(collection, settings), true))
     }
@@ -289,7 +289,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn change_if<T: Collection, R>(
         &mut self,
         key: Key<'_>,
-        change: impl FnOnce(&mut T, &Settings) -> (R, bool),
+        change: impl FnOnce(&mut T, &EngineSettings) -> (R, bool),
     ) -> Result<Option<R>, ReplyError> {
         match self.position(key) {
             Some(position) => self.change_at(key, position, change).map(Some),
@@ -302,7 +302,7 @@ impl<'a> Writer<'a> {
         &mut self,
         key: Key<'_>,
         position: Position,
-        change: impl FnOnce(&mut T, &Settings) -> (R, bool),
+        change: impl FnOnce(&mut T, &EngineSettings) -> (R, bool),
     ) -> Result<R, ReplyError> {
         if !self.used_at(key, position).is_some_and(Record::is::<T>) {
             return Err(ReplyError::WRONG_TYPE);
@@ -335,7 +335,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn change_or_make<T: Collection + Default, R>(
         &mut self,
         key: Key<'_>,
-        change: impl FnOnce(&mut T, &Settings) -> R,
+        change: impl FnOnce(&mut T, &EngineSettings) -> R,
     ) -> Result<R, ReplyError> {
         self.change_or_make_if(key, |collection, settings| (change(collection, settings), true))
     }
@@ -344,7 +344,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn change_or_make_if<T: Collection + Default, R>(
         &mut self,
         key: Key<'_>,
-        change: impl FnOnce(&mut T, &Settings) -> (R, bool),
+        change: impl FnOnce(&mut T, &EngineSettings) -> (R, bool),
     ) -> Result<R, ReplyError> {
         if let Some(position) = self.position(key) {
             return self.change_at(key, position, change);

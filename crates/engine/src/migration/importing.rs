@@ -13,7 +13,7 @@ use crate::{
 
 /// What is still to be read: first all that there is, then what has changed meanwhile.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Position {
+pub(crate) struct ImportPosition {
     /// The numbered databases that are not copied yet, each from this slot and hash on.
     pub(crate) spaces: BTreeMap<u8, (u16, u32)>,
     /// The idempotency keys behind this one are not copied yet; `None`: all are.
@@ -22,10 +22,10 @@ pub(crate) struct Position {
     pub(crate) changes: u64,
 }
 
-impl Position {
-    pub(crate) fn beginning() -> Position {
+impl ImportPosition {
+    pub(crate) fn beginning() -> ImportPosition {
         let spaces = (0..DB_COUNT).map(|db_index| (db_index, (0, 0))).collect();
-        Position { spaces, answers: Some(Bytes::new()), changes: 1 }
+        ImportPosition { spaces, answers: Some(Bytes::new()), changes: 1 }
     }
 
     /// Whether everything is copied but for changes.
@@ -47,7 +47,7 @@ impl Position {
         out
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Position, CorruptSnapshot> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<ImportPosition, CorruptSnapshot> {
         let mut input = Input::new(bytes);
         let mut spaces = BTreeMap::new();
         for _ in 0..input.varint()? {
@@ -59,7 +59,7 @@ impl Position {
         }
         let answers = input.byte()? != 0;
         let after = input.bytes()?;
-        let position = Position {
+        let position = ImportPosition {
             spaces,
             answers: answers.then(|| Bytes::copy_from_slice(after)),
             changes: input.varint()?,
@@ -76,7 +76,7 @@ pub(crate) struct Importing {
     pub(crate) runs: Vec<SlotRange>,
     /// The shard serves other slots of the database.
     pub(crate) joins: bool,
-    pub(crate) position: Position,
+    pub(crate) position: ImportPosition,
 }
 
 impl Importing {
@@ -106,7 +106,7 @@ impl Importing {
             from: shard(input)?,
             runs,
             joins,
-            position: Position::decode(input.bytes()?)?,
+            position: ImportPosition::decode(input.bytes()?)?,
         })
     }
 }

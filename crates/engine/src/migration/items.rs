@@ -11,7 +11,7 @@ use crate::{
 
 /// One piece.
 #[derive(Debug)]
-pub(crate) enum Item {
+pub(crate) enum MigrationItem {
     /// These are the keys of a place; there may be none.
     Place { db_index: u8, place: KeyLocation, records: Vec<Record> },
     /// A numbered database begins anew: nothing is in it but what follows.
@@ -55,7 +55,7 @@ pub(super) fn put_answer(out: &mut Vec<u8>, name: &IdempotencyKey, answer: &Idem
 }
 
 /// Reads all items up to the end.
-pub(crate) fn items(input: &mut Input<'_>) -> Result<Vec<Item>, CorruptSnapshot> {
+pub(crate) fn items(input: &mut Input<'_>) -> Result<Vec<MigrationItem>, CorruptSnapshot> {
     let mut items = Vec::new();
     while !input.is_empty() {
         let item = match input.byte()? {
@@ -67,16 +67,16 @@ pub(crate) fn items(input: &mut Input<'_>) -> Result<Vec<Item>, CorruptSnapshot>
                 for _ in 0..u32::from_le_bytes(input.array()?) {
                     records.push(decode_record(input)?);
                 }
-                Item::Place { db_index, place: KeyLocation { slot, hash }, records }
+                MigrationItem::Place { db_index, place: KeyLocation { slot, hash }, records }
             }
-            SPACE => Item::Space { db_index: input.byte()? },
+            SPACE => MigrationItem::Space { db_index: input.byte()? },
             IDEMPOTENCY_RECORD => {
                 let (name, answer) = idempotency::decode(input)?;
-                Item::Answer(name, answer)
+                MigrationItem::Answer(name, answer)
             }
             _ => return Err(CorruptSnapshot::Malformed),
         };
-        if let Item::Place { db_index, .. } | Item::Space { db_index } = &item
+        if let MigrationItem::Place { db_index, .. } | MigrationItem::Space { db_index } = &item
             && *db_index >= DB_COUNT
         {
             return Err(CorruptSnapshot::Malformed);

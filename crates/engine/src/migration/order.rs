@@ -45,7 +45,7 @@ pub enum MigrationOrder<'a> {
         joins: bool,
     },
     /// What changes from now on is noted for another shard.
-    Lend {
+    TrackChanges {
         /// Which move.
         version: u64,
         /// The shard that is to have them.
@@ -160,7 +160,7 @@ impl<'a> MigrationOrder<'a> {
                     put_runs(&mut out, runs);
                 }
             }
-            MigrationOrder::Lend { version, to, runs, have } => {
+            MigrationOrder::TrackChanges { version, to, runs, have } => {
                 begin(LEND, *version);
                 put_varint(&mut out, to.0.into());
                 put_runs(&mut out, runs);
@@ -201,7 +201,7 @@ impl<'a> MigrationOrder<'a> {
             }
             LEND => {
                 let (to, runs) = (shard(&mut input)?, runs(&mut input)?);
-                MigrationOrder::Lend { version, to, runs, have: input.varint()? }
+                MigrationOrder::TrackChanges { version, to, runs, have: input.varint()? }
             }
             CLOSE => MigrationOrder::Close { version, have: input.varint()? },
             REOPEN => MigrationOrder::Reopen { version },
@@ -254,7 +254,7 @@ mod tests {
             MigrationOrder::Open { version, rest: b"" },
             MigrationOrder::Refuse { version, from: shard, runs: runs.clone(), joins: false },
             MigrationOrder::Refuse { version, from: shard, runs: runs.clone(), joins: true },
-            MigrationOrder::Lend { version, to: shard, runs, have: 9 },
+            MigrationOrder::TrackChanges { version, to: shard, runs, have: 9 },
             MigrationOrder::Close { version, have: 1 << 40 },
             MigrationOrder::Reopen { version },
             MigrationOrder::Drop { version, keeps: false },

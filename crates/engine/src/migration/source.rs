@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use meridian_topology::{Slot, SlotRange, have_slot};
 
-use super::{Change, ChangeLog, HostingState, Position, items};
+use super::{Change, ChangeLog, HostingState, ImportPosition, items};
 use crate::{
     idempotency::IdempotencyRecords,
     keyspace::{Database, KeyLocation, Keyspace, Record, Store},
@@ -217,7 +217,7 @@ impl Store {
         if change_log.to.version != version {
             return Err(NoSuchMigration);
         }
-        let mut next = Position::decode(position).map_err(|_| NoSuchMigration)?;
+        let mut next = ImportPosition::decode(position).map_err(|_| NoSuchMigration)?;
         let (mut found, mut is_last) = (Vec::new(), false);
         while found.len() < budget && !is_last {
             if let Some((db_index, from)) = next.spaces.pop_first() {

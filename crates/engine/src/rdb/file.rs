@@ -80,7 +80,7 @@ pub struct RdbFile<R> {
 }
 
 /// A length, or what a short text is written as instead.
-enum Length {
+enum FileLength {
     Plain(u64),
     Number(usize),
     Packed,
@@ -307,29 +307,29 @@ impl<R: Read> RdbFile<R> {
 
     fn count(&mut self) -> Result<u64, RdbError> {
         match self.length()? {
-            Length::Plain(count) => Ok(count),
+            FileLength::Plain(count) => Ok(count),
             _ => Err(self.unknown("there is no number where one has to be")),
         }
     }
 
-    fn length(&mut self) -> Result<Length, RdbError> {
+    fn length(&mut self) -> Result<FileLength, RdbError> {
         let first = self.byte()?;
         Ok(match first >> 6 {
-            0 => Length::Plain(u64::from(first & 0x3f)),
-            1 => Length::Plain(u64::from(first & 0x3f) << 8 | u64::from(self.byte()?)),
-            2 if first == 0x80 => Length::Plain(u32::from_be_bytes(self.array()?).into()),
-            2 if first == 0x81 => Length::Plain(u64::from_be_bytes(self.array()?)),
-            3 if first & 0x3f < 3 => Length::Number(1 << (first & 0x3f)),
-            3 if first & 0x3f == 3 => Length::Packed,
+            0 => FileLength::Plain(u64::from(first & 0x3f)),
+            1 => FileLength::Plain(u64::from(first & 0x3f) << 8 | u64::from(self.byte()?)),
+            2 if first == 0x80 => FileLength::Plain(u32::from_be_bytes(self.array()?).into()),
+            2 if first == 0x81 => FileLength::Plain(u64::from_be_bytes(self.array()?)),
+            3 if first & 0x3f < 3 => FileLength::Number(1 << (first & 0x3f)),
+            3 if first & 0x3f == 3 => FileLength::Packed,
             _ => return Err(self.unknown("a length is none")),
         })
     }
 
     fn skip_text(&mut self) -> Result<(), RdbError> {
         match self.length()? {
-            Length::Plain(length) => self.bytes(length),
-            Length::Number(bytes) => self.bytes(bytes as u64),
-            Length::Packed => {
+            FileLength::Plain(length) => self.bytes(length),
+            FileLength::Number(bytes) => self.bytes(bytes as u64),
+            FileLength::Packed => {
                 let packed = self.count()?;
                 self.count()?;
                 self.bytes(packed)
@@ -341,24 +341,24 @@ impl<R: Read> RdbFile<R> {
     fn text(&mut self) -> Result<Vec<u8>, RdbError> {
         let length = self.length()?;
         let mut sizes = (0, 0);
-        if matches!(length, Length::Packed) {
+        if matches!(length, FileLength::Packed) {
             sizes = (self.count()?, self.count()?);
         }
         let start = self.value.len();
         match length {
-            Length::Plain(length) => self.bytes(length)?,
-            Length::Number(bytes) => self.bytes(bytes as u64)?,
-            Length::Packed => self.bytes(sizes.0)?,
+            FileLength::Plain(length) => self.bytes(length)?,
+            FileLength::Number(bytes) => self.bytes(bytes as u64)?,
+            FileLength::Packed => self.bytes(sizes.0)?,
         }
         let bytes = self.value.split_off(start);
         match length {
-            Length::Plain(_) => Ok(bytes),
-            Length::Number(_) => {
+            FileLength::Plain(_) => Ok(bytes),
+            FileLength::Number(_) => {
                 let mut number = [if bytes.last().is_some_and(|last| *last >= 0x80) { 0xff } else { 0 }; 4];
                 number[..bytes.len()].copy_from_slice(&bytes);
                 Ok(i32::from_le_bytes(number).to_string().into_bytes())
             }
-            Length::Packed => {
+            FileLength::Packed => {
                 let size = usize::try_from(sizes.1).unwrap_or(usize::MAX);
                 lzf::unpack(&bytes, size).ok_or_else(|| self.unknown("a compressed text is damaged"))
             }

@@ -89,14 +89,14 @@ fn back_length(length: usize) -> Vec<u8> {
 
 /// Writes a listpack.
 #[derive(Debug)]
-pub(super) struct Writer {
+pub(super) struct ListpackWriter {
     bytes: Vec<u8>,
     count: usize,
 }
 
-impl Writer {
-    pub(super) fn new() -> Writer {
-        Writer { bytes: vec![0; HEADER], count: 0 }
+impl ListpackWriter {
+    pub(super) fn new() -> ListpackWriter {
+        ListpackWriter { bytes: vec![0; HEADER], count: 0 }
     }
 
     pub(super) fn integer(&mut self, value: i64) {
@@ -166,7 +166,7 @@ mod tests {
             ],
             0..20,
         )) {
-            let mut writer = Writer::new();
+            let mut writer = ListpackWriter::new();
             for text in &texts {
                 writer.text(text);
             }

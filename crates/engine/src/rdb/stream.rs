@@ -405,7 +405,7 @@ pub(super) fn nodes(mut entries: &[PlainEntry]) -> Vec<&[PlainEntry]> {
 }
 
 fn written_node(entries: &[PlainEntry]) -> Vec<u8> {
-    let mut writer = listpack::Writer::new();
+    let mut writer = listpack::ListpackWriter::new();
     let (master, first) = &entries[0];
     let master_fields: Vec<&Vec<u8>> = first.iter().step_by(2).collect();
     writer.integer(entries.len() as i64);

@@ -10,13 +10,13 @@ use super::{
 };
 use crate::{
     keyspace::{Key, Writer},
-    settings::Settings,
+    settings::EngineSettings,
     value::{
         Collection, End, FieldExpiry, Hash, List, Set, SortedSet, StringForm, StringValue, Value, ValueRef,
         Variant,
         array::{Array, INDEX_MAX},
         json::{DEPTH_MAX, Document},
-        stream::{Group, NewId, NodeLimits, Owner, Pending, Producers, Stream, StreamId},
+        stream::{ConsumerGroup, NewId, NodeLimits, Owner, Pending, Producers, Stream, StreamId},
     },
 };
 
@@ -62,7 +62,7 @@ pub(crate) fn plain(value: ValueRef<'_>, now_ms: u64) -> Plain {
 }
 
 /// The value of a plain form.
-pub(crate) fn restored(plain: Plain, now_ms: u64, settings: &Settings) -> Result<Value, NotRestored> {
+pub(crate) fn restored(plain: Plain, now_ms: u64, settings: &EngineSettings) -> Result<Value, NotRestored> {
     let mut value = match plain {
         Plain::Text(text) => return Ok(Value::Str(StringValue::new(text, StringForm::Auto))),
         Plain::Json(json) if json.0.depth() > DEPTH_MAX => return Err(NotRestored::Corrupt),
@@ -114,21 +114,21 @@ pub(crate) fn extend(writer: &mut Writer<'_>, key: Key<'_>, piece: &Plain) -> Re
     extended.and_then(Result::ok).ok_or(ReplyError::PAYLOAD)
 }
 
-fn extend_list(list: &mut List, elements: &[Vec<u8>], settings: &Settings) {
+fn extend_list(list: &mut List, elements: &[Vec<u8>], settings: &EngineSettings) {
     list.prepare(&elements.iter().map(Vec::as_slice).collect::<Vec<_>>(), settings);
     for element in elements {
         list.push(End::Back, element);
     }
 }
 
-fn extend_set(set: &mut Set, members: &[Vec<u8>], settings: &Settings) {
+fn extend_set(set: &mut Set, members: &[Vec<u8>], settings: &EngineSettings) {
     set.expect(members.len(), settings);
     for member in members {
         set.add(member, settings);
     }
 }
 
-fn extend_hash(hash: &mut Hash, fields: &[PlainField], now_ms: u64, settings: &Settings) {
+fn extend_hash(hash: &mut Hash, fields: &[PlainField], now_ms: u64, settings: &EngineSettings) {
     for (name, value, expiry) in
         fields.iter().filter(|(.., expiry)| expiry.is_none_or(|at_ms| at_ms > now_ms))
     {
@@ -136,7 +136,7 @@ fn extend_hash(hash: &mut Hash, fields: &[PlainField], now_ms: u64, settings: &S
     }
 }
 
-fn extend_sorted_set(set: &mut SortedSet, members: &[(Vec<u8>, f64)], settings: &Settings) {
+fn extend_sorted_set(set: &mut SortedSet, members: &[(Vec<u8>, f64)], settings: &EngineSettings) {
     for (member, score) in members {
         set.set(member, *score, settings);
     }
@@ -197,7 +197,7 @@ fn plain_producers(producers: &Producers) -> PlainProducers {
     PlainProducers { duration_s, size_max, added, duplicates, ids: ids.collect() }
 }
 
-fn plain_group(name: &[u8], group: &Group) -> PlainGroup {
+fn plain_group(name: &[u8], group: &ConsumerGroup) -> PlainGroup {
     let consumers: Vec<PlainConsumer> = group
         .consumers()
         .map(|consumer| PlainConsumer {
@@ -226,7 +226,11 @@ fn plain_group(name: &[u8], group: &Group) -> PlainGroup {
     }
 }
 
-fn extend_stream(stream: &mut Stream, plain: &PlainStream, settings: &Settings) -> Result<(), NotRestored> {
+fn extend_stream(
+    stream: &mut Stream,
+    plain: &PlainStream,
+    settings: &EngineSettings,
+) -> Result<(), NotRestored> {
     let limits = NodeLimits::of(settings);
     for (entry, parts) in &plain.entries {
         let (pairs, _) = parts.as_chunks::<2>();
@@ -235,7 +239,7 @@ fn extend_stream(stream: &mut Stream, plain: &PlainStream, settings: &Settings) 
     }
     stream.set_past(id(plain.last_id), Some(plain.entries_added), Some(id(plain.max_deleted_id)));
     for plain in &plain.groups {
-        let mut group = Group::new(id(plain.last_id), plain.entries_read);
+        let mut group = ConsumerGroup::new(id(plain.last_id), plain.entries_read);
         let mut ids = Vec::with_capacity(plain.consumers.len());
         for consumer in &plain.consumers {
             let (id, _) = group.find_or_make(&consumer.name, consumer.seen_ms);

@@ -55,13 +55,13 @@ pub struct Restorer {
     index: u64,
     seed: u128,
     keys: u64,
-    state: State,
+    state: RestoreState,
     /// The pieces of an item that is not complete yet.
     pieces: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum RestoreState {
     Start,
     Records,
     Ended,
@@ -107,7 +107,7 @@ impl Restorer {
             index: 0,
             seed: hash_seed,
             keys: 0,
-            state: State::Start,
+            state: RestoreState::Start,
             pieces: Vec::new(),
         }
     }
@@ -117,32 +117,36 @@ impl Restorer {
         let mut input = Input::new(chunk);
         while !input.is_empty() {
             match (self.state, input.byte()?) {
-                (State::Start, HEAD) => self.head(&mut input)?,
-                (State::Records, RECORDS) => self.records(&mut input)?,
-                (State::Records, KEY_WATCH) => self.store.shared.key_watch = KeyWatch::decode(&mut input)?,
-                (State::Records, WAITER_RETRIES) => {
+                (RestoreState::Start, HEAD) => self.head(&mut input)?,
+                (RestoreState::Records, RECORDS) => self.records(&mut input)?,
+                (RestoreState::Records, KEY_WATCH) => {
+                    self.store.shared.key_watch = KeyWatch::decode(&mut input)?
+                }
+                (RestoreState::Records, WAITER_RETRIES) => {
                     self.store.shared.key_watch.waiters.decode_looks(&mut input)?
                 }
-                (State::Records, SCRIPTS) => self.scripts(&mut input)?,
-                (State::Records, OWN_SETTINGS) => self.store.decode_own_settings(&mut input)?,
-                (State::Records, HOMES) => self.store.decode_homes(&mut input)?,
-                (State::Records, THROTTLE) => self.store.shared.throttle = Throttle::decode(&mut input)?,
-                (State::Records, CONSISTENCY) => {
+                (RestoreState::Records, SCRIPTS) => self.scripts(&mut input)?,
+                (RestoreState::Records, OWN_SETTINGS) => self.store.decode_own_settings(&mut input)?,
+                (RestoreState::Records, HOMES) => self.store.decode_homes(&mut input)?,
+                (RestoreState::Records, THROTTLE) => {
+                    self.store.shared.throttle = Throttle::decode(&mut input)?
+                }
+                (RestoreState::Records, CONSISTENCY) => {
                     self.store.shared.chain = Chain::at(input.u64()?);
                     self.store.shared.verdict = Verdict::decode(&mut input)?;
                 }
-                (State::Records, PIECE) => self.piece(&mut input)?,
-                (State::Records, IDEMPOTENCY_RECORDS) => {
+                (RestoreState::Records, PIECE) => self.piece(&mut input)?,
+                (RestoreState::Records, IDEMPOTENCY_RECORDS) => {
                     for _ in 0..input.varint()? {
                         self.store.shared.answers.decode(&mut input)?;
                     }
                 }
-                (State::Records, END) if self.pieces.is_empty() => {
+                (RestoreState::Records, END) if self.pieces.is_empty() => {
                     let expected = input.u64()?;
                     if expected != self.keys {
                         return Err(CorruptSnapshot::Count { expected, found: self.keys });
                     }
-                    self.state = State::Ended;
+                    self.state = RestoreState::Ended;
                 }
                 _ => return Err(CorruptSnapshot::Malformed),
             }
@@ -152,7 +156,7 @@ impl Restorer {
 
     /// The engine, if the snapshot is whole.
     pub fn finish(self) -> Result<Engine, CorruptSnapshot> {
-        if self.state != State::Ended {
+        if self.state != RestoreState::Ended {
             return Err(CorruptSnapshot::Incomplete);
         }
         Ok(Engine::restored(self.seed, self.store, self.sessions, self.time_ms, self.index))
@@ -197,7 +201,7 @@ impl Restorer {
             self.store.shared.follow_settings();
         }
         self.sessions = codec::decode_sessions(input)?;
-        self.state = State::Records;
+        self.state = RestoreState::Records;
         Ok(())
     }
 

@@ -218,7 +218,7 @@ impl Walk {
         }
         let mut equal = table.into_iter().flat_map(|table| table.iter_equal(place.hash)).peekable();
         if equal.peek().is_some() {
-            let mut run = Run::begin(&mut self.ready, spot);
+            let mut run = SlotRecords::begin(&mut self.ready, spot);
             equal.for_each(|record| run.push(record, &mut self.large));
             let written = run.end();
             self.note(database, written);
@@ -294,7 +294,7 @@ impl Walk {
         let Some(LargeRecord { at, key, expiry, value }) = large.front() else { return false };
         let (mut piece, database) = (Vec::new(), at.database);
         if self.cursor.is_none() {
-            let mut run = Run::begin(&mut piece, *at);
+            let mut run = SlotRecords::begin(&mut piece, *at);
             codec::encode_record_head(run.buffer, value.kind, key, *expiry);
             run.count = 1;
             run.end();
@@ -372,7 +372,7 @@ fn walk_run(
     }
     let end = Spot { slot: slot.number() + 1, hash: 0, ..*at };
     let mut written = ahead.range(*at..end).map(|spot| spot.hash).peekable();
-    let mut run = Run::begin(chunk, *at);
+    let mut run = SlotRecords::begin(chunk, *at);
     let mut last = None;
     let mut next = end;
     for (hash, record) in table.iter_from(at.hash) {
@@ -391,7 +391,7 @@ fn walk_run(
 }
 
 /// Records of one slot in the making: `RECORDS | database u32 | db_index u8 | slot u16 | count u32 | records`.
-struct Run<'a> {
+struct SlotRecords<'a> {
     buffer: &'a mut Vec<u8>,
     start: usize,
     count_at: usize,
@@ -399,8 +399,8 @@ struct Run<'a> {
     at: Spot,
 }
 
-impl<'a> Run<'a> {
-    fn begin(buffer: &'a mut Vec<u8>, at: Spot) -> Run<'a> {
+impl<'a> SlotRecords<'a> {
+    fn begin(buffer: &'a mut Vec<u8>, at: Spot) -> SlotRecords<'a> {
         let start = buffer.len();
         buffer.push(RECORDS);
         buffer.extend_from_slice(&at.database.to_le_bytes());
@@ -408,7 +408,7 @@ impl<'a> Run<'a> {
         buffer.extend_from_slice(&at.slot.to_le_bytes());
         let count_at = buffer.len();
         buffer.extend_from_slice(&[0; 4]);
-        Run { buffer, start, count_at, count: 0, at }
+        SlotRecords { buffer, start, count_at, count: 0, at }
     }
 
     fn push(&mut self, record: &crate::keyspace::Record, large: &mut Option<VecDeque<LargeRecord>>) {

@@ -19,7 +19,7 @@ use slice::Slice;
 use super::{Collection, Item};
 use crate::{
     local::Footprint,
-    settings::Settings,
+    settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
     value::Amount,
 };
@@ -167,7 +167,7 @@ impl Collection for Box<Array> {
         Footprint::of(size_of::<Array>() + slices + self.cell_bytes + self.text_bytes)
     }
 
-    fn encoding_name(&self, _: &Settings) -> &'static str {
+    fn encoding_name(&self, _: &EngineSettings) -> &'static str {
         "sliced-array"
     }
 

@@ -24,14 +24,14 @@ const PIECE_BYTES: usize = 256 << 10;
 /// A large value, and how many of its elements make a piece.
 #[derive(Debug)]
 pub(crate) struct Frozen {
-    body: Body,
+    body: FrozenBody,
     /// The number of its type in snapshots.
     pub(crate) kind: u8,
     pub(crate) piece: usize,
 }
 
 #[derive(Debug)]
-enum Body {
+enum FrozenBody {
     List(List),
     /// With the byte in front of the table in a snapshot.
     Set(u8, Dictionary),
@@ -65,14 +65,16 @@ impl Frozen {
         let value = record.value();
         let (kind, piece) = (value.kind(), (value.amount().elements / (bytes / PIECE_BYTES)).max(1));
         let body = match &value {
-            ValueRef::Set(set) => set.table().map(|(form, table)| Body::Set(form, table.clone()))?,
-            ValueRef::Hash(hash) => hash.table().map(|(form, table)| Body::Hash(form, table.clone()))?,
-            ValueRef::SortedSet(set) => Body::SortedSet(set.freeze()?),
+            ValueRef::Set(set) => set.table().map(|(form, table)| FrozenBody::Set(form, table.clone()))?,
+            ValueRef::Hash(hash) => {
+                hash.table().map(|(form, table)| FrozenBody::Hash(form, table.clone()))?
+            }
+            ValueRef::SortedSet(set) => FrozenBody::SortedSet(set.freeze()?),
             ValueRef::Str { .. } | ValueRef::Json(_) => return None,
             ValueRef::List(_) | ValueRef::Stream(_) | ValueRef::Array(_) => match value.into_value() {
-                Value::List(list) => Body::List(list),
-                Value::Stream(stream) => Body::Stream(stream),
-                Value::Array(array) => Body::Array(array),
+                Value::List(list) => FrozenBody::List(list),
+                Value::Stream(stream) => FrozenBody::Stream(stream),
+                Value::Array(array) => FrozenBody::Array(array),
                 _ => return None,
             },
         };
@@ -81,12 +83,12 @@ impl Frozen {
 
     /// The stream, if it is one. A stream has no [`Element`]s.
     pub(crate) fn stream(&self) -> Option<&Stream> {
-        if let Body::Stream(stream) = &self.body { Some(stream) } else { None }
+        if let FrozenBody::Stream(stream) = &self.body { Some(stream) } else { None }
     }
 
     /// The array, if it is one.
     pub(crate) fn array(&self) -> Option<&Array> {
-        if let Body::Array(array) = &self.body { Some(array) } else { None }
+        if let FrozenBody::Array(array) = &self.body { Some(array) } else { None }
     }
 
     /// Calls `each` with the elements of one piece. Returns the place of the next one, if there is one.
@@ -94,19 +96,19 @@ impl Frozen {
         let ranks = || cursor as usize..cursor as usize + self.piece;
         let behind = |length: usize| (ranks().end < length).then(|| ranks().end as u64);
         match &self.body {
-            Body::List(list) => {
+            FrozenBody::List(list) => {
                 list.walk(ranks(), |_, item| each(Element::Item(&item.text())));
                 behind(list.len())
             }
-            Body::SortedSet(set) => {
+            FrozenBody::SortedSet(set) => {
                 set.visit(ranks(), |member, score| each(Element::Scored(member, score)));
                 behind(set.len())
             }
-            Body::Set(_, table) | Body::Hash(_, table) => {
+            FrozenBody::Set(_, table) | FrozenBody::Hash(_, table) => {
                 let (records, next) = table.scan(cursor, self.piece);
                 for record in records {
                     each(match self.body {
-                        Body::Set(..) => Element::Member(record.key()),
+                        FrozenBody::Set(..) => Element::Member(record.key()),
                         _ => Element::Field {
                             name: record.key(),
                             value: text(record),
@@ -116,7 +118,7 @@ impl Frozen {
                 }
                 (next != 0).then_some(next)
             }
-            Body::Array(array) => {
+            FrozenBody::Array(array) => {
                 let mut elements = array.range(cursor, INDEX_MAX);
                 elements
                     .by_ref()
@@ -124,7 +126,7 @@ impl Frozen {
                     .for_each(|(index, item)| each(Element::Indexed(index, &item.text())));
                 elements.next().map(|(index, _)| index)
             }
-            Body::Stream(_) => None,
+            FrozenBody::Stream(_) => None,
         }
     }
 
@@ -132,17 +134,17 @@ impl Frozen {
     /// of the next one, if there is one.
     pub(crate) fn encode(&self, cursor: Cursor, out: &mut Vec<u8>) -> Option<Cursor> {
         match &self.body {
-            Body::Stream(stream) => {
+            FrozenBody::Stream(stream) => {
                 return stream.encode_piece(cursor as usize, PIECE_BYTES, out).map(|node| node as u64);
             }
-            Body::Array(array) => return array.encode_piece(cursor, self.piece, out),
+            FrozenBody::Array(array) => return array.encode_piece(cursor, self.piece, out),
             _ if cursor != 0 => {}
-            Body::List(list) => list.encode_head(out),
-            Body::Set(form, table) | Body::Hash(form, table) => {
+            FrozenBody::List(list) => list.encode_head(out),
+            FrozenBody::Set(form, table) | FrozenBody::Hash(form, table) => {
                 out.push(*form);
                 table.encode_head(out);
             }
-            Body::SortedSet(set) => {
+            FrozenBody::SortedSet(set) => {
                 out.push(1);
                 out.extend_from_slice(&set.seed.to_le_bytes());
                 put_varint(out, set.len() as u64);

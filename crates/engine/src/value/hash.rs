@@ -17,7 +17,7 @@ use super::{
 use crate::{
     local::Footprint,
     random::Random,
-    settings::Settings,
+    settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input},
     value::Amount,
 };
@@ -116,7 +116,7 @@ impl Collection for Hash {
         }
     }
 
-    fn encoding_name(&self, _: &Settings) -> &'static str {
+    fn encoding_name(&self, _: &EngineSettings) -> &'static str {
         match self {
             Hash::Packed(_) => "listpack",
             Hash::Expiring(_) => "listpackex",
@@ -270,7 +270,7 @@ impl Hash {
         name: &[u8],
         value: &[u8],
         expiry: FieldExpiry,
-        settings: &Settings,
+        settings: &EngineSettings,
     ) -> bool {
         let longest = name.len().max(value.len()) as i64;
         if longest > settings.hash_max_listpack_value {
@@ -305,7 +305,7 @@ impl Hash {
     }
 
     /// Gives a field that is there another expiry, or none.
-    pub(crate) fn set_expiry(&mut self, name: &[u8], expiry: Option<u64>, settings: &Settings) {
+    pub(crate) fn set_expiry(&mut self, name: &[u8], expiry: Option<u64>, settings: &EngineSettings) {
         let Some(field) = self.stored_field(name) else { return };
         let value = field.value.to_vec();
         let expiry = expiry.map_or(FieldExpiry::Clear, FieldExpiry::At);
@@ -341,7 +341,7 @@ impl Hash {
         }
     }
 
-    fn become_table(&mut self, settings: &Settings) {
+    fn become_table(&mut self, settings: &EngineSettings) {
         if !matches!(self, Hash::Table(_)) {
             let mut table = Fields { fields: Dictionary::new(settings.table_seed()), due: BTreeSet::new() };
             for field in self.all() {

@@ -104,7 +104,7 @@ pub(crate) fn count(bytes: &[u8]) -> Result<u64, Fault> {
 }
 
 /// The runs of a sparse one.
-pub(crate) fn runs(bytes: &[u8]) -> impl Iterator<Item = sparse::Run> {
+pub(crate) fn runs(bytes: &[u8]) -> impl Iterator<Item = sparse::RegisterRun> {
     sparse::runs(&bytes[HEADER_BYTES..])
 }
 

@@ -16,7 +16,7 @@ mod write;
 
 pub(crate) use document::Document;
 pub(crate) use number::Arithmetic;
-pub(crate) use object::{Member, Object};
+pub(crate) use object::{Object, ObjectMember};
 pub(crate) use parse::parse;
 pub(crate) use write::Layout;
 
@@ -60,7 +60,7 @@ pub(crate) type Location = smallvec::SmallVec<[u32; 8]>;
 
 /// One step of a way into a document that holds as long as the names on it do.
 #[derive(Debug)]
-enum Step {
+enum LocationStep {
     Name(Box<str>),
     Element(u32),
 }
@@ -155,29 +155,31 @@ impl Json {
     }
 
     /// The steps to a location, by name where they lead into objects.
-    fn steps_to(&self, location: &[u32]) -> Vec<Step> {
+    fn steps_to(&self, location: &[u32]) -> Vec<LocationStep> {
         let mut value = Some(self);
         let step = |position: &u32| {
             let step = match value {
                 Some(Json::Object(object)) => {
-                    object.at(*position as usize).map(|member| Step::Name(member.name.clone()))
+                    object.at(*position as usize).map(|member| LocationStep::Name(member.name.clone()))
                 }
                 _ => None,
             };
             value = value.and_then(|value| value.child(*position as usize));
-            step.unwrap_or(Step::Element(*position))
+            step.unwrap_or(LocationStep::Element(*position))
         };
         location.iter().map(step).collect()
     }
 
     /// Where steps lead, if they do.
-    fn location_of(&self, steps: &[Step]) -> Option<Location> {
+    fn location_of(&self, steps: &[LocationStep]) -> Option<Location> {
         let mut value = self;
         let mut location = Location::new();
         for step in steps {
             let position = match (step, value) {
-                (Step::Name(name), Json::Object(object)) => u32::try_from(object.position(name)?).ok()?,
-                (Step::Element(position), Json::Array(_)) => *position,
+                (LocationStep::Name(name), Json::Object(object)) => {
+                    u32::try_from(object.position(name)?).ok()?
+                }
+                (LocationStep::Element(position), Json::Array(_)) => *position,
                 _ => return None,
             };
             value = value.child(position as usize)?;

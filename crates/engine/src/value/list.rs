@@ -14,17 +14,17 @@ use chain::Chain;
 use super::{Collection, Item, Packed};
 use crate::{
     local::Footprint,
-    settings::Settings,
+    settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
     value::Amount,
 };
 
 /// A list; see the module.
 #[derive(Clone, Debug)]
-pub(crate) struct List(Body);
+pub(crate) struct List(ListBody);
 
 #[derive(Clone, Debug)]
-enum Body {
+enum ListBody {
     /// Called `listpack`.
     Short(Packed),
     Long(Box<Chain>),
@@ -51,7 +51,7 @@ const LISTPACK_FRAME: usize = 7;
 
 impl Default for List {
     fn default() -> List {
-        List(Body::Short(Packed::default()))
+        List(ListBody::Short(Packed::default()))
     }
 }
 
@@ -64,16 +64,16 @@ impl List {
 
     pub(crate) fn len(&self) -> usize {
         match &self.0 {
-            Body::Short(packed) => packed.count(),
-            Body::Long(chain) => chain.len(),
+            ListBody::Short(packed) => packed.count(),
+            ListBody::Long(chain) => chain.len(),
         }
     }
 
     /// The element at an index.
     pub(crate) fn get(&self, index: usize) -> Option<Item<'_>> {
         match &self.0 {
-            Body::Short(packed) => packed.items().nth(index),
-            Body::Long(chain) => chain.get(index),
+            ListBody::Short(packed) => packed.items().nth(index),
+            ListBody::Long(chain) => chain.get(index),
         }
     }
 
@@ -92,12 +92,12 @@ impl List {
         mut find: impl FnMut(usize, Item<'a>) -> Option<R>,
     ) -> Option<R> {
         match &self.0 {
-            Body::Short(packed) => {
+            ListBody::Short(packed) => {
                 let indexed = packed.items().enumerate().take(range.end).skip(range.start);
                 let mut indexed = indexed;
                 indexed.find_map(|(index, item)| find(index, item))
             }
-            Body::Long(chain) => chain.find_map(range, find),
+            ListBody::Long(chain) => chain.find_map(range, find),
         }
     }
 
@@ -107,16 +107,16 @@ impl List {
         mut find: impl FnMut(usize, Item<'a>) -> Option<R>,
     ) -> Option<R> {
         match &self.0 {
-            Body::Short(packed) => {
+            ListBody::Short(packed) => {
                 let items: Vec<Item<'a>> = packed.items().collect();
                 items.into_iter().enumerate().rev().find_map(|(index, item)| find(index, item))
             }
-            Body::Long(chain) => chain.find_map_back(find),
+            ListBody::Long(chain) => chain.find_map_back(find),
         }
     }
 
     /// To be called before elements come: `texts` are those to be added, or to be put in place of others.
-    pub(crate) fn prepare(&mut self, texts: &[&[u8]], settings: &Settings) {
+    pub(crate) fn prepare(&mut self, texts: &[&[u8]], settings: &EngineSettings) {
         if !self.is_listpack() {
             return;
         }
@@ -132,8 +132,8 @@ impl List {
     }
 
     /// To be called after elements went: what has become short enough is a listpack again.
-    pub(crate) fn settle(&mut self, settings: &Settings) {
-        let Body::Long(chain) = &mut self.0 else { return };
+    pub(crate) fn settle(&mut self, settings: &EngineSettings) {
+        let ListBody::Long(chain) = &mut self.0 else { return };
         if !chain.is_listpack() {
             let limit = Limit::of(settings);
             let bytes = chain.entry_bytes() + LISTPACK_FRAME;
@@ -144,12 +144,12 @@ impl List {
         }
         // Twice as large as it may be when short, so that not every other change turns it over.
         if chain.packed_bytes() <= SHORT_BYTES_MAX / 2 {
-            self.0 = Body::Short(chain.to_packed());
+            self.0 = ListBody::Short(chain.to_packed());
         }
     }
 
     pub(crate) fn push(&mut self, end: End, text: &[u8]) {
-        if let Body::Short(packed) = &mut self.0
+        if let ListBody::Short(packed) = &mut self.0
             && packed.bytes().len() + text.len() <= SHORT_BYTES_MAX
         {
             let position = if end == End::Front { 0 } else { packed.bytes().len() };
@@ -177,39 +177,39 @@ impl List {
     /// Replaces the element at an index that is there.
     pub(crate) fn set(&mut self, index: usize, text: &[u8]) {
         match &mut self.0 {
-            Body::Short(packed) => {
+            ListBody::Short(packed) => {
                 let position = packed.position(index);
                 packed.replace(position, text);
                 if packed.bytes().len() > SHORT_BYTES_MAX {
                     self.lengthen();
                 }
             }
-            Body::Long(chain) => chain.set(index, text),
+            ListBody::Long(chain) => chain.set(index, text),
         }
     }
 
     /// Puts an element in before the one at an index, or at the end.
     pub(crate) fn insert(&mut self, index: usize, text: &[u8]) {
         match &mut self.0 {
-            Body::Short(packed) => {
+            ListBody::Short(packed) => {
                 let position = packed.position(index);
                 packed.insert(position, text);
                 if packed.bytes().len() > SHORT_BYTES_MAX {
                     self.lengthen();
                 }
             }
-            Body::Long(chain) => chain.insert(index, text),
+            ListBody::Long(chain) => chain.insert(index, text),
         }
     }
 
     /// Takes out a range that is there.
     pub(crate) fn remove(&mut self, range: Range<usize>) {
         match &mut self.0 {
-            Body::Short(packed) => {
+            ListBody::Short(packed) => {
                 let position = packed.position(range.start);
                 packed.remove(position, range.len());
             }
-            Body::Long(chain) => chain.remove(range),
+            ListBody::Long(chain) => chain.remove(range),
         }
     }
 
@@ -230,29 +230,29 @@ impl List {
             found.reverse();
         }
         match &mut self.0 {
-            Body::Short(packed) => {
+            ListBody::Short(packed) => {
                 for index in found.iter().rev() {
                     let position = packed.position(*index);
                     packed.remove(position, 1);
                 }
             }
-            Body::Long(chain) => chain.remove_all(&found),
+            ListBody::Long(chain) => chain.remove_all(&found),
         }
         found.len()
     }
 
     fn is_listpack(&self) -> bool {
         match &self.0 {
-            Body::Short(_) => true,
-            Body::Long(chain) => chain.is_listpack(),
+            ListBody::Short(_) => true,
+            ListBody::Long(chain) => chain.is_listpack(),
         }
     }
 
     /// What the list would take as Redis' listpack.
     fn listpack_bytes(&self) -> usize {
         let entries = match &self.0 {
-            Body::Short(packed) => packed.items().map(listpack_entry_bytes).sum(),
-            Body::Long(chain) => chain.entry_bytes(),
+            ListBody::Short(packed) => packed.items().map(listpack_entry_bytes).sum(),
+            ListBody::Long(chain) => chain.entry_bytes(),
         };
         entries + LISTPACK_FRAME
     }
@@ -261,19 +261,19 @@ impl List {
     /// it takes here.
     fn listpack_bytes_most(&self) -> usize {
         match &self.0 {
-            Body::Short(packed) => 2 * packed.bytes().len() + LISTPACK_FRAME,
-            Body::Long(_) => self.listpack_bytes(),
+            ListBody::Short(packed) => 2 * packed.bytes().len() + LISTPACK_FRAME,
+            ListBody::Long(_) => self.listpack_bytes(),
         }
     }
 
     fn lengthen(&mut self) -> &mut Chain {
-        if let Body::Short(packed) = &mut self.0 {
+        if let ListBody::Short(packed) = &mut self.0 {
             let chain = Chain::of(std::mem::take(packed));
-            self.0 = Body::Long(Box::new(chain));
+            self.0 = ListBody::Long(Box::new(chain));
         }
         match &mut self.0 {
-            Body::Long(chain) => chain,
-            Body::Short(_) => unreachable!("it was just made long"),
+            ListBody::Long(chain) => chain,
+            ListBody::Short(_) => unreachable!("it was just made long"),
         }
     }
 }
@@ -287,7 +287,7 @@ struct Limit {
 }
 
 impl Limit {
-    fn of(settings: &Settings) -> Limit {
+    fn of(settings: &EngineSettings) -> Limit {
         let size = settings.list_max_listpack_size;
         if let Ok(count) = usize::try_from(size) {
             return Limit { bytes: usize::MAX, count: count.max(1), bytes_when_growing: COUNTED_BYTES_MAX };
@@ -331,35 +331,35 @@ impl Collection for List {
 
     fn is_empty(&self) -> bool {
         match &self.0 {
-            Body::Short(packed) => packed.is_empty(),
-            Body::Long(chain) => chain.len() == 0,
+            ListBody::Short(packed) => packed.is_empty(),
+            ListBody::Long(chain) => chain.len() == 0,
         }
     }
 
     fn heap_size(&self) -> Footprint {
         Footprint::of(match &self.0 {
-            Body::Short(packed) => packed.heap_size(),
-            Body::Long(chain) => size_of::<Chain>() + chain.heap_size(),
+            ListBody::Short(packed) => packed.heap_size(),
+            ListBody::Long(chain) => size_of::<Chain>() + chain.heap_size(),
         })
     }
 
-    fn encoding_name(&self, _: &Settings) -> &'static str {
+    fn encoding_name(&self, _: &EngineSettings) -> &'static str {
         if self.is_listpack() { "listpack" } else { "quicklist" }
     }
 
     fn small_parts(&self) -> Option<(u8, &[u8])> {
-        if let Body::Short(packed) = &self.0 { Some((0, packed.bytes())) } else { None }
+        if let ListBody::Short(packed) = &self.0 { Some((0, packed.bytes())) } else { None }
     }
 
     fn look_inside(&self) -> Option<u8> {
         match &self.0 {
-            Body::Short(packed) => packed.bytes().first().copied(),
-            Body::Long(chain) => chain.look_inside(),
+            ListBody::Short(packed) => packed.bytes().first().copied(),
+            ListBody::Long(chain) => chain.look_inside(),
         }
     }
 
     fn from_small_parts(_: u8, bytes: &[u8]) -> Option<List> {
-        Some(List(Body::Short(Packed::from_bytes(bytes))))
+        Some(List(ListBody::Short(Packed::from_bytes(bytes))))
     }
 
     fn encode(&self, out: &mut Vec<u8>) {

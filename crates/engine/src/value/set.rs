@@ -13,7 +13,7 @@ use super::{
 use crate::{
     local::Footprint,
     random::Random,
-    settings::Settings,
+    settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input},
     value::Amount,
 };
@@ -62,7 +62,7 @@ impl Collection for Set {
         }
     }
 
-    fn encoding_name(&self, _: &Settings) -> &'static str {
+    fn encoding_name(&self, _: &EngineSettings) -> &'static str {
         match self {
             Set::Integers(_) => "intset",
             Set::Packed(_) => "listpack",
@@ -115,23 +115,23 @@ impl Collection for Set {
 }
 
 /// Walks the members of a set.
-pub(crate) enum Members<'a> {
+pub(crate) enum SetMembers<'a> {
     Integers(&'a IntSet, usize),
     Packed(Items<'a>),
     Table(Box<dyn Iterator<Item = &'a [u8]> + 'a>),
 }
 
-impl<'a> Iterator for Members<'a> {
+impl<'a> Iterator for SetMembers<'a> {
     type Item = Text<'a>;
 
     fn next(&mut self) -> Option<Text<'a>> {
         match self {
-            Members::Integers(integers, index) => {
+            SetMembers::Integers(integers, index) => {
                 *index += 1;
                 integers.get(*index - 1).map(|number| Item::Integer(number).text())
             }
-            Members::Packed(items) => items.next().map(Item::text),
-            Members::Table(members) => members.next().map(Text::Borrowed),
+            SetMembers::Packed(items) => items.next().map(Item::text),
+            SetMembers::Table(members) => members.next().map(Text::Borrowed),
         }
     }
 }
@@ -159,16 +159,16 @@ impl Set {
     }
 
     /// All members; their order is the same on all replicas.
-    pub(crate) fn members(&self) -> Members<'_> {
+    pub(crate) fn members(&self) -> SetMembers<'_> {
         match self {
-            Set::Integers(integers) => Members::Integers(integers, 0),
-            Set::Packed(packed) => Members::Packed(packed.items()),
-            Set::Table(table) => Members::Table(Box::new(table.iter().map(|record| record.key()))),
+            Set::Integers(integers) => SetMembers::Integers(integers, 0),
+            Set::Packed(packed) => SetMembers::Packed(packed.items()),
+            Set::Table(table) => SetMembers::Table(Box::new(table.iter().map(|record| record.key()))),
         }
     }
 
     /// Makes ready for so many more members, as Redis does before it adds them.
-    pub(crate) fn expect(&mut self, more: usize, settings: &Settings) {
+    pub(crate) fn expect(&mut self, more: usize, settings: &EngineSettings) {
         let more = more as i64;
         let fits = match self {
             Set::Integers(integers) if integers.is_empty() => {
@@ -191,7 +191,7 @@ impl Set {
     }
 
     /// Whether the member was not there.
-    pub(crate) fn add(&mut self, member: &[u8], settings: &Settings) -> bool {
+    pub(crate) fn add(&mut self, member: &[u8], settings: &EngineSettings) -> bool {
         match self {
             Set::Integers(integers) => {
                 if let Some(number) = parse_i64(member) {
@@ -226,7 +226,7 @@ impl Set {
         self.become_table(settings).set(member, b"", None)
     }
 
-    fn become_table(&mut self, settings: &Settings) -> &mut Dictionary {
+    fn become_table(&mut self, settings: &EngineSettings) -> &mut Dictionary {
         if !matches!(self, Set::Table(_)) {
             let mut table = Dictionary::new(settings.table_seed());
             for member in self.members() {

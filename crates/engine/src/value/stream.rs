@@ -17,18 +17,18 @@ mod trim;
 
 use std::collections::{BTreeMap, VecDeque};
 
-pub(crate) use group::{ConsumerId, Group, Owner, Pending};
+pub(crate) use group::{ConsumerGroup, ConsumerId, Owner, Pending};
 pub(crate) use id::{NewId, StreamId};
 use meridian_topology::CopyOnWrite;
-use node::Node;
+use node::StreamNode;
 pub(crate) use producers::Producers;
-pub(crate) use range::Entry;
+pub(crate) use range::StreamEntry;
 pub(crate) use trim::{References, Removal, Trim, TrimBy};
 
 use super::Collection;
 use crate::{
     local::Footprint,
-    settings::Settings,
+    settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input},
     value::Amount,
 };
@@ -50,7 +50,7 @@ pub(crate) struct NodeLimits {
 }
 
 impl NodeLimits {
-    pub(crate) fn of(settings: &Settings) -> NodeLimits {
+    pub(crate) fn of(settings: &EngineSettings) -> NodeLimits {
         NodeLimits {
             entries: u64::try_from(settings.stream_node_max_entries).unwrap_or(0),
             bytes: u64::try_from(settings.stream_node_max_bytes).unwrap_or(0),
@@ -73,14 +73,14 @@ pub(crate) enum NotAdded {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
     /// Shared with the snapshots that still need them.
-    nodes: VecDeque<CopyOnWrite<Node>>,
+    nodes: VecDeque<CopyOnWrite<StreamNode>>,
     length: usize,
     /// Of the first entry; 0-0 without any. Follows from the nodes.
     first_id: StreamId,
     last_id: StreamId,
     max_deleted_id: StreamId,
     entries_added: u64,
-    groups: BTreeMap<Box<[u8]>, Group>,
+    groups: BTreeMap<Box<[u8]>, ConsumerGroup>,
     /// There from the first XADD IDMP or XCFGSET on.
     producers: Option<Box<Producers>>,
     /// Bytes on the heap of the nodes. Follows from them.
@@ -96,8 +96,11 @@ struct Tally {
 }
 
 impl Tally {
-    fn of(name: &[u8], group: &Group) -> Tally {
-        Tally { bytes: size_of::<Group>() + name.len() + group.heap_size(), released: group.released().len() }
+    fn of(name: &[u8], group: &ConsumerGroup) -> Tally {
+        Tally {
+            bytes: size_of::<ConsumerGroup>() + name.len() + group.heap_size(),
+            released: group.released().len(),
+        }
     }
 
     fn replace(&mut self, before: Tally, after: Tally) {
@@ -157,7 +160,7 @@ impl Stream {
                     full.close();
                     self.node_bytes = self.node_bytes - before + full.heap_size();
                 }
-                let node = Node::new(id, pairs);
+                let node = StreamNode::new(id, pairs);
                 self.node_bytes += node.heap_size();
                 self.nodes.push_back(node.into());
             }
@@ -213,7 +216,7 @@ impl Stream {
     }
 
     /// The same to change them, with these settings if there were none.
-    pub(crate) fn producers_mut(&mut self, settings: &Settings) -> &mut Producers {
+    pub(crate) fn producers_mut(&mut self, settings: &EngineSettings) -> &mut Producers {
         self.producers.get_or_insert_with(|| Box::new(Producers::of(settings)))
     }
 
@@ -223,16 +226,16 @@ impl Stream {
     }
 
     /// The groups in the order of their names.
-    pub(crate) fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &Group)> {
+    pub(crate) fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &ConsumerGroup)> {
         self.groups.iter().map(|(name, group)| (&name[..], group))
     }
 
-    pub(crate) fn group(&self, name: &[u8]) -> Option<&Group> {
+    pub(crate) fn group(&self, name: &[u8]) -> Option<&ConsumerGroup> {
         self.groups.get(name)
     }
 
     /// Makes a group. False if there is one of that name.
-    pub(crate) fn make_group(&mut self, name: &[u8], group: Group) -> bool {
+    pub(crate) fn make_group(&mut self, name: &[u8], group: ConsumerGroup) -> bool {
         if self.groups.contains_key(name) {
             return false;
         }
@@ -249,7 +252,11 @@ impl Stream {
     }
 
     /// Changes a group, if there is one of that name.
-    pub(crate) fn change_group<R>(&mut self, name: &[u8], change: impl FnOnce(&mut Group) -> R) -> Option<R> {
+    pub(crate) fn change_group<R>(
+        &mut self,
+        name: &[u8],
+        change: impl FnOnce(&mut ConsumerGroup) -> R,
+    ) -> Option<R> {
         let group = self.groups.get_mut(name)?;
         let before = Tally::of(name, group);
         let outcome = change(group);
@@ -265,7 +272,7 @@ impl Stream {
         consumer: ConsumerId,
         count: usize,
         keep: Option<u64>,
-        mut emit: impl FnMut(&Entry<'_>),
+        mut emit: impl FnMut(&StreamEntry<'_>),
     ) {
         // Out of the map for a while, so that entries can be looked at meanwhile.
         let Some(place) = self.groups.get_mut(name) else { return };
@@ -308,7 +315,7 @@ impl Stream {
 
     /// Bytes on the heap.
     pub(super) fn heap_size(&self) -> usize {
-        self.nodes.capacity() * size_of::<Node>()
+        self.nodes.capacity() * size_of::<StreamNode>()
             + self.node_bytes
             + self.of_groups.bytes
             + self.producers().map_or(0, Producers::bytes)
@@ -320,7 +327,7 @@ fn size_of_pairs(pairs: &[[&[u8]; 2]]) -> usize {
 }
 
 /// Whether Redis would begin a new node for an entry of `size` bytes.
-fn is_full(node: &Node, size: usize, limits: NodeLimits) -> bool {
+fn is_full(node: &StreamNode, size: usize, limits: NodeLimits) -> bool {
     let bytes = usize::try_from(limits.bytes).unwrap_or(usize::MAX);
     let bytes = if bytes == 0 { NODE_BYTES_MAX } else { bytes.min(NODE_BYTES_MAX) };
     node.listpack_bytes() + size >= bytes || (limits.entries > 0 && node.entries() as u64 >= limits.entries)
@@ -362,7 +369,7 @@ impl Collection for Box<Stream> {
         Footprint::of(size_of::<Stream>() + Stream::heap_size(self))
     }
 
-    fn encoding_name(&self, _: &Settings) -> &'static str {
+    fn encoding_name(&self, _: &EngineSettings) -> &'static str {
         "stream"
     }
 

@@ -20,24 +20,24 @@ use small::Small;
 use super::Collection;
 use crate::{
     local::Footprint,
-    settings::Settings,
+    settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
     value::Amount,
 };
 
 /// A sorted set; see the module.
 #[derive(Clone, Debug)]
-pub(crate) struct SortedSet(Body);
+pub(crate) struct SortedSet(SortedSetBody);
 
 #[derive(Clone, Debug)]
-enum Body {
+enum SortedSetBody {
     Small(Small),
     Large(Box<Large>),
 }
 
 impl Default for SortedSet {
     fn default() -> SortedSet {
-        SortedSet(Body::Small(Small::default()))
+        SortedSet(SortedSetBody::Small(Small::default()))
     }
 }
 
@@ -49,31 +49,31 @@ fn order(left: (f64, &[u8]), right: (f64, &[u8])) -> Ordering {
 impl SortedSet {
     /// Its members as they are now, if it is large.
     pub(super) fn freeze(&self) -> Option<Ranked> {
-        if let Body::Large(large) = &self.0 { Some(large.freeze()) } else { None }
+        if let SortedSetBody::Large(large) = &self.0 { Some(large.freeze()) } else { None }
     }
 
     pub(crate) fn len(&self) -> usize {
         match &self.0 {
-            Body::Small(small) => small.len(),
-            Body::Large(large) => large.len(),
+            SortedSetBody::Small(small) => small.len(),
+            SortedSetBody::Large(large) => large.len(),
         }
     }
 
     /// Whether it is a `listpack`.
     pub(crate) fn is_small(&self) -> bool {
-        matches!(self.0, Body::Small(_))
+        matches!(self.0, SortedSetBody::Small(_))
     }
 
     pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         match &self.0 {
-            Body::Small(small) => small.score(member),
-            Body::Large(large) => large.score(member),
+            SortedSetBody::Small(small) => small.score(member),
+            SortedSetBody::Large(large) => large.score(member),
         }
     }
 
     /// Gives a member a score, whether it is there or not. The score must not be NaN.
-    pub(crate) fn set(&mut self, member: &[u8], score: f64, settings: &Settings) {
-        if let Body::Small(small) = &mut self.0 {
+    pub(crate) fn set(&mut self, member: &[u8], score: f64, settings: &EngineSettings) {
+        if let SortedSetBody::Small(small) = &mut self.0 {
             let fits = |limit: i64, size: usize| usize::try_from(limit).is_ok_and(|limit| size <= limit);
             let place = small.place(member, score);
             let stays = place.old.is_some()
@@ -90,8 +90,8 @@ impl SortedSet {
     /// Takes a member out; false if it is not there.
     pub(crate) fn remove(&mut self, member: &[u8]) -> bool {
         match &mut self.0 {
-            Body::Small(small) => small.remove(member),
-            Body::Large(large) => large.remove(member),
+            SortedSetBody::Small(small) => small.remove(member),
+            SortedSetBody::Large(large) => large.remove(member),
         }
     }
 
@@ -104,10 +104,10 @@ impl SortedSet {
     /// How many members `is_before` holds for. It must hold for all up to some rank, and for none from there on.
     pub(crate) fn rank_where(&self, is_before: impl Fn(f64, &[u8]) -> bool) -> usize {
         let rank = match &self.0 {
-            Body::Small(small) => {
+            SortedSetBody::Small(small) => {
                 small.iter().take_while(|(member, score)| is_before(*score, member)).count()
             }
-            Body::Large(large) => large.rank_where(&is_before),
+            SortedSetBody::Large(large) => large.rank_where(&is_before),
         };
         // Otherwise the rank would depend on the shape of the tree, which differs between replicas.
         debug_assert!(
@@ -127,7 +127,7 @@ impl SortedSet {
         is_high: impl Fn(f64, &[u8]) -> bool,
     ) -> Option<Range<usize>> {
         let score = |rank| self.at(rank).map(|(_, score)| score);
-        if matches!(self.0, Body::Small(_)) || score(0) == score(self.len().saturating_sub(1)) {
+        if matches!(self.0, SortedSetBody::Small(_)) || score(0) == score(self.len().saturating_sub(1)) {
             return None;
         }
         let first_not = |is_before: &dyn Fn(f64, &[u8]) -> bool| {
@@ -154,8 +154,8 @@ impl SortedSet {
         is_high: impl Fn(f64, &[u8]) -> bool,
     ) -> Range<usize> {
         let small = match &self.0 {
-            Body::Small(small) => small,
-            Body::Large(large) => {
+            SortedSetBody::Small(small) => small,
+            SortedSetBody::Large(large) => {
                 let start = large.rank_where(is_low);
                 let end = large.rank_where(|score, member| !is_high(score, member));
                 return start..end.max(start);
@@ -187,15 +187,15 @@ impl SortedSet {
         mut each: impl FnMut(&'a [u8], f64) -> bool,
     ) {
         match &self.0 {
-            Body::Small(small) if reverse => {
+            SortedSetBody::Small(small) if reverse => {
                 let members: Vec<_> = small.iter().take(range.end).skip(range.start).collect();
                 members.into_iter().rev().all(|(member, score)| each(member, score));
             }
-            Body::Small(small) => {
+            SortedSetBody::Small(small) => {
                 let mut members = small.iter().take(range.end).skip(range.start);
                 members.all(|(member, score)| each(member, score));
             }
-            Body::Large(large) => large.visit(range, reverse, &mut each),
+            SortedSetBody::Large(large) => large.visit(range, reverse, &mut each),
         }
     }
 
@@ -212,28 +212,28 @@ impl SortedSet {
     /// Takes out a range of ranks.
     pub(crate) fn remove_range(&mut self, range: Range<usize>) {
         match &mut self.0 {
-            Body::Small(small) => small.remove_range(range),
-            Body::Large(large) => large.remove_range(range),
+            SortedSetBody::Small(small) => small.remove_range(range),
+            SortedSetBody::Large(large) => large.remove_range(range),
         }
     }
 
     /// A chunk of about `count` members in an order that changes do not disturb, and where to go on; 0 at the end.
     pub(crate) fn scan(&self, cursor: u64, count: usize) -> (Vec<(&[u8], f64)>, u64) {
         match &self.0 {
-            Body::Small(small) => (small.iter().collect(), 0),
-            Body::Large(large) => large.scan(cursor, count),
+            SortedSetBody::Small(small) => (small.iter().collect(), 0),
+            SortedSetBody::Large(large) => large.scan(cursor, count),
         }
     }
 
     fn enlarge(&mut self, seed: u64) -> &mut Large {
-        if let Body::Small(small) = &self.0 {
+        if let SortedSetBody::Small(small) = &self.0 {
             let mut large = Large::new(seed);
             small.iter().for_each(|(member, score)| large.set(member, score));
-            self.0 = Body::Large(Box::new(large));
+            self.0 = SortedSetBody::Large(Box::new(large));
         }
         match &mut self.0 {
-            Body::Large(large) => large,
-            Body::Small(_) => unreachable!("it was just made large"),
+            SortedSetBody::Large(large) => large,
+            SortedSetBody::Small(_) => unreachable!("it was just made large"),
         }
     }
 }
@@ -241,45 +241,45 @@ impl SortedSet {
 impl Collection for SortedSet {
     fn amount(&self) -> Amount {
         let bytes = match &self.0 {
-            Body::Small(small) => small.bytes().len(),
-            Body::Large(large) => large.member_bytes(),
+            SortedSetBody::Small(small) => small.bytes().len(),
+            SortedSetBody::Large(large) => large.member_bytes(),
         };
         Amount { elements: self.len(), bytes }
     }
 
     fn is_empty(&self) -> bool {
         match &self.0 {
-            Body::Small(small) => small.is_empty(),
-            Body::Large(large) => large.len() == 0,
+            SortedSetBody::Small(small) => small.is_empty(),
+            SortedSetBody::Large(large) => large.len() == 0,
         }
     }
 
     fn heap_size(&self) -> Footprint {
         Footprint::of(match &self.0 {
-            Body::Small(small) => small.heap_size(),
-            Body::Large(large) => size_of::<Large>() + large.heap_size(),
+            SortedSetBody::Small(small) => small.heap_size(),
+            SortedSetBody::Large(large) => size_of::<Large>() + large.heap_size(),
         })
     }
 
-    fn encoding_name(&self, _: &Settings) -> &'static str {
+    fn encoding_name(&self, _: &EngineSettings) -> &'static str {
         match &self.0 {
-            Body::Small(_) => "listpack",
-            Body::Large(_) => "skiplist",
+            SortedSetBody::Small(_) => "listpack",
+            SortedSetBody::Large(_) => "skiplist",
         }
     }
 
     fn small_parts(&self) -> Option<(u8, &[u8])> {
-        if let Body::Small(small) = &self.0 { Some((0, small.bytes())) } else { None }
+        if let SortedSetBody::Small(small) = &self.0 { Some((0, small.bytes())) } else { None }
     }
 
     fn from_small_parts(_: u8, bytes: &[u8]) -> Option<SortedSet> {
-        Some(SortedSet(Body::Small(Small::from_bytes(bytes))))
+        Some(SortedSet(SortedSetBody::Small(Small::from_bytes(bytes))))
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
         match &self.0 {
-            Body::Small(_) => out.push(0),
-            Body::Large(large) => {
+            SortedSetBody::Small(_) => out.push(0),
+            SortedSetBody::Large(large) => {
                 out.push(1);
                 out.extend_from_slice(&large.seed().to_le_bytes());
             }
@@ -294,8 +294,8 @@ impl Collection for SortedSet {
 
     fn decode(input: &mut Input<'_>) -> Result<SortedSet, CorruptSnapshot> {
         let mut body = match input.byte()? {
-            0 => Body::Small(Small::default()),
-            1 => Body::Large(Box::new(Large::new(input.u64()?))),
+            0 => SortedSetBody::Small(Small::default()),
+            1 => SortedSetBody::Large(Box::new(Large::new(input.u64()?))),
             _ => return Err(CorruptSnapshot::Malformed),
         };
         let mut last: Option<(f64, &[u8])> = None;
@@ -308,11 +308,11 @@ impl Collection for SortedSet {
             }
             last = Some((score, member));
             match &mut body {
-                Body::Small(small) => small.push(member, score),
-                Body::Large(large) if large.score(member).is_some() => {
+                SortedSetBody::Small(small) => small.push(member, score),
+                SortedSetBody::Large(large) if large.score(member).is_some() => {
                     return Err(CorruptSnapshot::Malformed);
                 }
-                Body::Large(large) => large.set(member, score),
+                SortedSetBody::Large(large) => large.set(member, score),
             }
         }
         if last.is_none() { Err(CorruptSnapshot::Malformed) } else { Ok(SortedSet(body)) }

@@ -3,7 +3,7 @@
 use crate::support::{apply, entry, unframed};
 use meridian_command::{
     EngineCommand, Protocol, Route,
-    acl::{Grant, Refused, ScriptReport, User},
+    acl::{AclDenial, Grant, ScriptReport, User},
     resolve, wire,
 };
 use meridian_engine::{Engine, SectionResult};
@@ -31,7 +31,7 @@ fn record(words: &[&str], bounds: &[u8]) -> Vec<u8> {
 }
 
 /// What was told, and the reply.
-fn told(reply: &[u8]) -> (Vec<(Refused, String, u32)>, String) {
+fn told(reply: &[u8]) -> (Vec<(AclDenial, String, u32)>, String) {
     let (told, reply) = ScriptReport::split(reply).unwrap_or((ScriptReport::default(), reply));
     assert!(told.is_empty() || told.user == b"bob");
     let refused = told.refused.into_iter();
@@ -39,13 +39,13 @@ fn told(reply: &[u8]) -> (Vec<(Refused, String, u32)>, String) {
     (refused.collect(), String::from_utf8(reply.to_vec()).unwrap())
 }
 
-fn send(engine: &mut Engine, record: Vec<u8>) -> (Vec<(Refused, String, u32)>, String) {
+fn send(engine: &mut Engine, record: Vec<u8>) -> (Vec<(AclDenial, String, u32)>, String) {
     let applied = apply(engine, &entry(1, 1, 0, &[record]));
     let [SectionResult::Done(replies)] = &applied.sections[..] else { panic!("{applied:?}") };
     told(&unframed(replies)[0])
 }
 
-fn eval(engine: &mut Engine, script: &str) -> (Vec<(Refused, String, u32)>, String) {
+fn eval(engine: &mut Engine, script: &str) -> (Vec<(AclDenial, String, u32)>, String) {
     send(engine, record(&["EVAL", script, "0"], &bounds()))
 }
 
@@ -54,7 +54,7 @@ fn inner_calls_are_checked_and_refusals_told() {
     let mut engine = Engine::new(7);
     assert_eq!(eval(&mut engine, "return redis.call('SET', 'mine:1', 'x')"), (vec![], "+OK\r\n".into()));
     let (refused, reply) = eval(&mut engine, "redis.call('SET', 'public:1', 'x')");
-    assert_eq!(refused, [(Refused::Key, "public:1".into(), 1)]);
+    assert_eq!(refused, [(AclDenial::Key, "public:1".into(), 1)]);
     assert!(
         reply.starts_with("-ERR ACL failure in script: No permissions to access a key script: "),
         "{reply}"
@@ -63,7 +63,7 @@ fn inner_calls_are_checked_and_refusals_told() {
         &mut engine,
         "for i = 1, 3 do redis.pcall('INCR', 'mine:n') end return redis.pcall('PUBLISH', 'olds', 'x')",
     );
-    assert_eq!(refused, [(Refused::Command, "incr".into(), 3), (Refused::Channel, "olds".into(), 1)]);
+    assert_eq!(refused, [(AclDenial::Command, "incr".into(), 3), (AclDenial::Channel, "olds".into(), 1)]);
     assert_eq!(reply, "-ERR ACL failure in script: No permissions to access a channel\r\n");
     let (_, reply) = eval(&mut engine, "return redis.pcall('INCR', 'mine:n')");
     assert_eq!(
@@ -73,7 +73,7 @@ fn inner_calls_are_checked_and_refusals_told() {
     // What is refused is refused before a script that only reads is told that it may not write.
     let (refused, _) =
         send(&mut engine, record(&["EVAL_RO", "redis.call('INCR', 'mine:n')", "0"], &bounds()));
-    assert_eq!(refused, [(Refused::Command, "incr".into(), 1)]);
+    assert_eq!(refused, [(AclDenial::Command, "incr".into(), 1)]);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn a_transaction_tells_of_all_its_scripts_before_its_reply() {
     let records = records.concat();
     wire::encode(&mut bytes, head, [&b""[..], &records].into_iter());
     let (refused, reply) = send(&mut engine, bytes);
-    assert_eq!(refused, [(Refused::Key, "other".into(), 2)]);
+    assert_eq!(refused, [(AclDenial::Key, "other".into(), 2)]);
     let error = "-ERR ACL failure in script: No permissions to access a key\r\n";
     assert_eq!(reply, format!("*3\r\n{error}+OK\r\n{error}"));
 }
@@ -145,7 +145,7 @@ fn outside_the_log_it_is_the_same() {
     let mut replies = Vec::new();
     engine.read(DatabaseId::DEFAULT, 1, &script, &mut replies).unwrap();
     let (refused, reply) = told(&unframed(&replies)[0]);
-    assert_eq!(refused, [(Refused::Key, "other".into(), 1)]);
+    assert_eq!(refused, [(AclDenial::Key, "other".into(), 1)]);
     assert!(reply.starts_with("-ERR ACL failure in script: No permissions to access a key"), "{reply}");
 }
 

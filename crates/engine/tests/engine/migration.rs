@@ -66,8 +66,8 @@ impl Shards {
         let (version, runs, joins) = (self.version, self.runs.clone(), self.joins);
         let expect = MigrationOrder::Expect { version, from: FROM, runs: runs.clone(), joins };
         assert_eq!(order(&mut self.to, time_ms, &expect), Said::Done);
-        let lend = MigrationOrder::Lend { version, to: TO, runs, have: 0 };
-        assert_eq!(order(&mut self.from, time_ms, &lend), Said::Done);
+        let track = MigrationOrder::TrackChanges { version, to: TO, runs, have: 0 };
+        assert_eq!(order(&mut self.from, time_ms, &track), Said::Done);
     }
 
     fn position(&self) -> (Vec<u8>, u64, bool) {
@@ -216,7 +216,7 @@ fn commands_are_refused_where_the_database_is_not_and_sent_again_get_the_same_an
     // Nothing that is still on its way of the move has any effect.
     let (version, runs) = (2, vec![all_slots()]);
     assert_eq!(
-        order(&mut shards.from, 1, &MigrationOrder::Lend { version, to: TO, runs, have: 0 }),
+        order(&mut shards.from, 1, &MigrationOrder::TrackChanges { version, to: TO, runs, have: 0 }),
         Said::Refused
     );
     assert_eq!(order(&mut shards.from, 1, &MigrationOrder::Close { version, have: 0 }), Said::Refused);

@@ -9,14 +9,14 @@ use super::{
 };
 use crate::{
     cluster::target::ClusterTarget,
-    config::Size,
+    config::ByteSize,
     failure::Failure,
     output::{self, size},
     progress::Progress,
 };
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Arguments {
+pub(super) struct BackupCreateArguments {
     #[command(flatten)]
     store: StoreArguments,
     /// Back up only this database. Can be repeated
@@ -24,7 +24,7 @@ pub(super) struct Arguments {
     databases: Vec<String>,
     /// Limit the transfer rate to this size per second, such as 50MB
     #[arg(long, value_name = "SIZE")]
-    rate: Option<Size>,
+    rate: Option<ByteSize>,
     #[command(flatten)]
     target: ClusterTarget,
     /// Print JSON
@@ -33,7 +33,7 @@ pub(super) struct Arguments {
 }
 
 pub(super) async fn run(
-    arguments: &Arguments,
+    arguments: &BackupCreateArguments,
     reporter: BackupReporter,
     progress: &Progress,
     stop: &CancellationToken,

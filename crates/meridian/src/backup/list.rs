@@ -16,7 +16,7 @@ use crate::{
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Arguments {
+pub(super) struct BackupListArguments {
     #[command(flatten)]
     store: StoreArguments,
     /// Print JSON
@@ -24,7 +24,7 @@ pub(super) struct Arguments {
     json: bool,
 }
 
-pub(super) async fn run(arguments: &Arguments, reporter: BackupReporter) -> Result<(), Failure> {
+pub(super) async fn run(arguments: &BackupListArguments, reporter: BackupReporter) -> Result<(), Failure> {
     let StoreArguments { destination, retry_timeout } = &arguments.store;
     let listed =
         BackupStore::open(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?.list().await?;

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{RETRY_TIMEOUT, StoreArguments, cluster::ClusterConnection, interruptible, throttle};
-use crate::{cluster::target::ClusterTarget, config::Size, failure::Failure, output, progress::Progress};
+use crate::{cluster::target::ClusterTarget, config::ByteSize, failure::Failure, output, progress::Progress};
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Arguments {
+pub(super) struct RestoreArguments {
     #[command(flatten)]
     store: StoreArguments,
     /// Name of the backup, as shown by `meridian backup list` [default: the latest finished backup]
@@ -37,7 +37,7 @@ pub(super) struct Arguments {
     unchecked: bool,
     /// Limit the transfer rate to this size per second, such as 50MB
     #[arg(long, value_name = "SIZE")]
-    rate: Option<Size>,
+    rate: Option<ByteSize>,
     #[command(flatten)]
     target: ClusterTarget,
     /// Print JSON
@@ -46,7 +46,7 @@ pub(super) struct Arguments {
 }
 
 pub(super) async fn run(
-    arguments: &Arguments,
+    arguments: &RestoreArguments,
     reporter: BackupReporter,
     progress: &Progress,
     stop: &CancellationToken,
@@ -56,7 +56,7 @@ pub(super) async fn run(
     }
     let StoreArguments { destination, retry_timeout } = &arguments.store;
     let store = BackupStore::open(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?;
-    let Arguments { replace, users, unchecked, .. } = *arguments;
+    let RestoreArguments { replace, users, unchecked, .. } = *arguments;
     let options = RestoreOptions { rename_to: arguments.renamed.clone(), replace, users, unchecked };
     let backup = interruptible(stop, find(arguments, &store)).await?;
     let connection = interruptible(stop, async {
@@ -90,7 +90,7 @@ pub(super) async fn run(
 }
 
 /// Finds the backup, prints its name, and narrows its manifest to the databases selected by `--db`.
-async fn find(arguments: &Arguments, store: &BackupStore) -> Result<StoredBackup, Failure> {
+async fn find(arguments: &RestoreArguments, store: &BackupStore) -> Result<StoredBackup, Failure> {
     let StoredBackup { name, mut manifest } = store.find(arguments.backup.as_deref()).await?;
     let line = format!("using the backup {name}, made by meridian {}", manifest.meridian);
     match arguments.json {

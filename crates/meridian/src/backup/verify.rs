@@ -6,28 +6,28 @@ use tabled::builder::Builder;
 
 use super::{RETRY_TIMEOUT, StoreArguments, throttle};
 use crate::{
-    config::Size,
+    config::ByteSize,
     failure::Failure,
     output::{self, size},
     progress::Progress,
 };
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Arguments {
+pub(super) struct VerifyArguments {
     #[command(flatten)]
     store: StoreArguments,
     /// Name of the backup, as shown by `meridian backup list` [default: the latest finished backup]
     backup: Option<String>,
     /// Limit the transfer rate to this size per second, such as 50MB
     #[arg(long, value_name = "SIZE")]
-    rate: Option<Size>,
+    rate: Option<ByteSize>,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 pub(super) async fn run(
-    arguments: &Arguments,
+    arguments: &VerifyArguments,
     reporter: BackupReporter,
     progress: &Progress,
 ) -> Result<(), Failure> {

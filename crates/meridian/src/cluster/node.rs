@@ -5,7 +5,7 @@ use std::{
     io::{self, IsTerminal},
 };
 
-use meridian_admin::{NodeClient, NodeLiveness, Survey, convergence::ChangeScope, recovery::group_name};
+use meridian_admin::{LeaderView, NodeClient, NodeLiveness, convergence::ChangeScope, recovery::group_name};
 use meridian_meta::plan;
 use meridian_proto::{admin::SetNodeStateRequest, meta};
 use meridian_topology::{ClusterMap, NodeId, NodeState, ShardId, Survive};
@@ -92,7 +92,7 @@ struct NodeRow {
 }
 
 async fn list(seed: &NodeClient, arguments: &ListArguments) -> Result<(), Failure> {
-    let Survey { map, seen, .. } = seed.survey(RPC_TIMEOUT).await?;
+    let LeaderView { map, seen, .. } = seed.leader_view(RPC_TIMEOUT).await?;
     let rows = map.nodes.values().map(|node| NodeRow {
         id: node.id.0,
         region: node.region.to_string(),
@@ -145,7 +145,7 @@ fn state(wanted: NodeState, seen: Option<&NodeLiveness>, replicas: usize) -> Str
 async fn change(seed: &NodeClient, arguments: &NodesArguments, wanted: NodeState) -> Result<(), Failure> {
     let state = if arguments.undo { NodeState::Active } else { wanted };
     if !arguments.undo {
-        confirm(arguments, wanted, &seed.survey(RPC_TIMEOUT).await?.map)?;
+        confirm(arguments, wanted, &seed.leader_view(RPC_TIMEOUT).await?.map)?;
     }
     let request = SetNodeStateRequest {
         nodes: arguments.nodes.clone(),

@@ -28,9 +28,9 @@ fn flags_count_over_the_file_and_the_file_over_defaults() {
     let config = with_file(file, |path| Config::load(given, Some(path)).unwrap());
     assert_eq!(config.region, "us-east");
     assert_eq!(config.round_trip, Span(Duration::from_millis(80)));
-    assert_eq!(config.roles, [Role::Node]);
+    assert_eq!(config.roles, [ProcessRole::Node]);
     assert_eq!(config.join, ["a:1", "b:1"]);
-    assert_eq!(config.max_value, Size(1 << 20));
+    assert_eq!(config.max_value, ByteSize(1 << 20));
     assert_eq!(config.zone, "a");
 }
 
@@ -70,8 +70,14 @@ fn a_file_is_read_as_flags_are() {
         "\u{feff}join = \"a:1, b\"\r\nmax_clients = \"100\"\r\nroles = \"node\"\r\nlog = \"Warning\"\r\n",
     );
     assert_eq!(config.join, ["a:1", "b:7400"]);
-    assert_eq!((config.max_clients, config.roles, config.log.as_str()), (100, vec![Role::Node], "warn"));
-    assert_eq!(read("max_value = \"512M\"\nthreads = 2\nidle_timeout = 0\n").max_value, Size(512_000_000));
+    assert_eq!(
+        (config.max_clients, config.roles, config.log.as_str()),
+        (100, vec![ProcessRole::Node], "warn")
+    );
+    assert_eq!(
+        read("max_value = \"512M\"\nthreads = 2\nidle_timeout = 0\n").max_value,
+        ByteSize(512_000_000)
+    );
     assert_eq!(read("join = []\npassword = 1234\n").password, "1234");
 }
 
@@ -101,8 +107,8 @@ fn settings_of_another_role_have_no_effect() {
     let without_effect = |line: &[&str]| Config::load(flags(line), None).unwrap().without_effect();
     assert_eq!(without_effect(&["--listen", "a", "--max-clients", "5"]), []);
     let proxy = without_effect(&["--roles", "proxy", "--join", "a", "--zone", "b", "--region", "local"]);
-    assert_eq!(proxy, [("zone", Role::Node)]);
-    assert_eq!(without_effect(&["--roles", "node", "--password", "x"]), [("password", Role::Proxy)]);
+    assert_eq!(proxy, [("zone", ProcessRole::Node)]);
+    assert_eq!(without_effect(&["--roles", "node", "--password", "x"]), [("password", ProcessRole::Proxy)]);
     let known = keys();
     let names = ROLE_SETTINGS.iter().flat_map(|(_, names)| names.iter());
     names.for_each(|name| assert!(known.iter().any(|key| key == name), "{name}"));

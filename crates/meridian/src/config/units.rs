@@ -13,7 +13,7 @@ pub(crate) struct Span(pub(crate) Duration);
 /// `m` and `g` powers of 1000.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(into = "String")]
-pub(crate) struct Size(pub(crate) u64);
+pub(crate) struct ByteSize(pub(crate) u64);
 
 /// Identifies an entry of a shard's Raft log as `SHARD:INDEX`, the form in which nodes report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -24,27 +24,27 @@ pub(crate) struct EntryName {
 }
 
 /// A unit's names, and its value as a multiple of the base unit. The first name is used for output.
-type Unit = (&'static [&'static str], u64);
+type UnitNames = (&'static [&'static str], u64);
 
-const SPANS: [Unit; 5] = [
+const SPANS: [UnitNames; 5] = [
     (&["ms", "msec", "msecs", "millisecond", "milliseconds"], 1),
     (&["s", "sec", "secs", "second", "seconds"], 1000),
     (&["m", "min", "mins", "minute", "minutes"], 60_000),
     (&["h", "hr", "hrs", "hour", "hours"], 3_600_000),
     (&["d", "day", "days"], 86_400_000),
 ];
-const SIZES: [Unit; 4] = [
+const SIZES: [UnitNames; 4] = [
     (&["B", "byte", "bytes"], 1),
     (&["KB", "KiB"], 1 << 10),
     (&["MB", "MiB"], 1 << 20),
     (&["GB", "GiB"], 1 << 30),
 ];
 /// Decimal units, which are accepted as input but never printed.
-const DECIMAL_SIZES: [Unit; 3] = [(&["k"], 1000), (&["m"], 1_000_000), (&["g"], 1_000_000_000)];
+const DECIMAL_SIZES: [UnitNames; 3] = [(&["k"], 1000), (&["m"], 1_000_000), (&["g"], 1_000_000_000)];
 
 /// Parses a sequence of numbers with units, such as `1h30m`, and returns their sum in the base unit. Zero needs no
 /// unit.
-fn parse(text: &str, units: &[Unit]) -> Option<u64> {
+fn parse(text: &str, units: &[UnitNames]) -> Option<u64> {
     if text == "0" {
         return Some(0);
     }
@@ -76,7 +76,7 @@ fn lacks_unit(text: &str) -> bool {
 }
 
 /// Writes `amount` in the largest unit that divides it evenly.
-fn write(amount: u64, units: &[Unit], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn write(amount: u64, units: &[UnitNames], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let fits = units.iter().rev().find(|(_, unit)| amount >= *unit && amount.is_multiple_of(*unit));
     let (names, unit) = fits.unwrap_or(&units[0]);
     write!(f, "{}{}", amount / unit, names[0])
@@ -103,13 +103,13 @@ impl fmt::Display for Span {
     }
 }
 
-impl FromStr for Size {
+impl FromStr for ByteSize {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         match parse(text, &[&SIZES[..], &DECIMAL_SIZES].concat()) {
-            Some(bytes) => Ok(Size(bytes)),
+            Some(bytes) => Ok(ByteSize(bytes)),
             None if lacks_unit(text) => {
                 Err(format!("the unit is missing, write \"{text}MB\", or \"{text}B\" for bytes"))
             }
@@ -118,7 +118,7 @@ impl FromStr for Size {
     }
 }
 
-impl fmt::Display for Size {
+impl fmt::Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write(self.0, &SIZES, f)
     }
@@ -160,7 +160,7 @@ macro_rules! into_text {
     )+};
 }
 
-into_text!(Span, Size, EntryName);
+into_text!(Span, ByteSize, EntryName);
 
 #[cfg(test)]
 mod tests {
@@ -172,7 +172,7 @@ mod tests {
             assert_eq!(text.parse::<Span>().unwrap().to_string(), text);
         }
         for text in ["512B", "64KB", "3MB", "1GB"] {
-            assert_eq!(text.parse::<Size>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<ByteSize>().unwrap().to_string(), text);
         }
     }
 
@@ -201,7 +201,7 @@ mod tests {
             ("1.5gb", 3 << 29),
             (".1k", 100),
         ] {
-            assert_eq!(text.parse(), Ok(Size(bytes)), "{text}");
+            assert_eq!(text.parse(), Ok(ByteSize(bytes)), "{text}");
         }
     }
 
@@ -230,9 +230,9 @@ mod tests {
             "99999999999999h",
         ] {
             assert!(text.parse::<Span>().is_err(), "{text}");
-            assert!(text.parse::<Size>().is_err(), "{text}");
+            assert!(text.parse::<ByteSize>().is_err(), "{text}");
         }
         assert!("10".parse::<Span>().unwrap_err().contains("\"10s\""));
-        assert!("64".parse::<Size>().unwrap_err().contains("\"64MB\""));
+        assert!("64".parse::<ByteSize>().unwrap_err().contains("\"64MB\""));
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct ExplainArguments {
 }
 
 pub(super) async fn run(seed: &NodeClient, arguments: &ExplainArguments) -> Result<(), Failure> {
-    let map = seed.survey(RPC_TIMEOUT).await?.map;
+    let map = seed.leader_view(RPC_TIMEOUT).await?.map;
     let Some((_, database)) = map.database_named(&arguments.name) else {
         // `find` fails with an error that lists the existing databases.
         return super::find(seed, &arguments.name).await.map(|_| ());
@@ -49,8 +49,8 @@ pub(super) async fn run(seed: &NodeClient, arguments: &ExplainArguments) -> Resu
 /// Prints the explanation for a database with `spec`, without changing the cluster.
 pub(super) async fn dry_run(seed: &NodeClient, name: &str, spec: &DatabaseSpec) -> Result<(), Failure> {
     let placement = &spec.placement;
-    let survey = seed.survey(RPC_TIMEOUT).await?;
-    let (present, map) = (survey.present(), survey.map);
+    let leader_view = seed.leader_view(RPC_TIMEOUT).await?;
+    let (present, map) = (leader_view.present(), leader_view.map);
     placement.check_consistent().and_then(|()| map.check_placement(placement)).map_err(Failure::running)?;
     let shards = planned(&map, &present, name, placement, spec.spread)?;
     let distances = RoundTrips::measured(seed, &map).await;

@@ -1,7 +1,7 @@
 //! Renders databases as text or JSON for `meridian db list` and `meridian db show`.
 
 use meridian_admin::{
-    Survey,
+    LeaderView,
     convergence::{ChangeScope, describe_blocker},
     spec::{DatabaseDescription, eviction_name},
 };
@@ -38,10 +38,10 @@ pub(super) fn all(listed: &[ListedDatabase], json: bool) -> Result<String, Failu
 
 /// Warns about the databases that have a shard without a quorum, because their usage figures are only the last
 /// reported ones.
-pub(super) fn warn_of_stale_usage(listed: &[ListedDatabase], survey: &Survey) {
-    let present = survey.present();
+pub(super) fn warn_of_stale_usage(listed: &[ListedDatabase], leader_view: &LeaderView) {
+    let present = leader_view.present();
     let is_down = |shard| {
-        let Some(info) = survey.map.shards.get(&shard) else { return false };
+        let Some(info) = leader_view.map.shards.get(&shard) else { return false };
         info.voters().filter(|voter| present.contains(voter)).count() * 2 <= info.voters().count()
     };
     let affected = listed.iter().filter(|one| one.database.slots.shards().into_iter().any(is_down));
@@ -55,8 +55,8 @@ pub(super) fn warn_of_stale_usage(listed: &[ListedDatabase], survey: &Survey) {
 }
 
 /// Renders one database with its usage, limits and blockers.
-pub(super) fn one(listed: &ListedDatabase, survey: &Survey, json: bool) -> Result<String, Failure> {
-    let review = survey.review.clone().unwrap_or_default();
+pub(super) fn one(listed: &ListedDatabase, leader_view: &LeaderView, json: bool) -> Result<String, Failure> {
+    let review = leader_view.review.clone().unwrap_or_default();
     let blockers: Vec<String> =
         ChangeScope::of_database(&listed.database).blockers(&review).map(describe_blocker).collect();
     if json {
@@ -93,7 +93,7 @@ pub(super) fn one(listed: &ListedDatabase, survey: &Survey, json: bool) -> Resul
     Ok(format!(
         "database {}: {}\n\n{}{blockers}",
         database.name,
-        place(&survey.map, database),
+        place(&leader_view.map, database),
         columns(table)
     ))
 }

@@ -82,7 +82,7 @@ pub(crate) fn run(
 }
 
 async fn list(target: &ClusterTarget, json: bool) -> Result<(), Failure> {
-    let map = target.run(async |seed| Ok(seed.survey(RPC_TIMEOUT).await?.map)).await?;
+    let map = target.run(async |seed| Ok(seed.leader_view(RPC_TIMEOUT).await?.map)).await?;
     let tokens = map.administrators.tokens.iter().map(|(name, Administrator { role, token, .. })| {
         (name.clone(), role.to_string(), token.created_ms.map(format_time), token.expires_ms.map(format_time))
     });

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use meridian_audit::{Audit, ChainError, OpenError, Scope, VerifiedChain, verify};
+use meridian_audit::{Audit, AuditOpenError, ChainError, Scope, VerifiedChain, verify};
 use meridian_rt::{blocking, disk::RealDisk};
 
 use crate::{
@@ -72,7 +72,7 @@ pub(crate) async fn open(audit: &Audit, config: &Config, port: Option<u16>) -> R
         path => (PathBuf::from(path), false),
     };
     let opened = match (open_file(audit, path, limit).await, port) {
-        (Err(OpenError::InUse { .. }), Some(port)) if is_default => {
+        (Err(AuditOpenError::InUse { .. }), Some(port)) if is_default => {
             open_file(audit, config.data.join(format!("audit-{port}.log")), limit).await
         }
         (opened, _) => opened,
@@ -85,11 +85,11 @@ pub(crate) async fn open_in(audit: &Audit, data: &Path, limit: u64) -> Result<()
     open_file(audit, data.join(FILE), limit).await.map_err(failed)
 }
 
-async fn open_file(audit: &Audit, path: PathBuf, limit: u64) -> Result<(), OpenError> {
+async fn open_file(audit: &Audit, path: PathBuf, limit: u64) -> Result<(), AuditOpenError> {
     let audit = audit.clone();
     blocking::offload(move || audit.open(Arc::new(RealDisk), &path, limit)).await
 }
 
-fn failed(error: OpenError) -> Failure {
+fn failed(error: AuditOpenError) -> Failure {
     Failure::usage(format!("audit_log: {error}"))
 }

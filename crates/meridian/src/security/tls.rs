@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use crate::{
-    config::{Config, NodeTls, Role, cluster_secrets, path, read_cluster_secret},
+    config::{Config, NodeTls, ProcessRole, cluster_secrets, path, read_cluster_secret},
     failure::Failure,
     output,
 };
@@ -56,7 +56,8 @@ impl Tls {
             tracing::warn!("the setting tls_cert has no effect without client_tls_listen or https_listen");
         }
         let dialer = dialer([node_ca, node_cert, node_key], config.node_tls, "")?;
-        if config.has_role(Role::Node) && dialer.tls().is_some_and(|tls| !tls.credentials().is_for_servers())
+        if config.has_role(ProcessRole::Node)
+            && dialer.tls().is_some_and(|tls| !tls.credentials().is_for_servers())
         {
             return Err(Failure::usage(format!(
                 "node_cert: {} is not a server certificate, so other nodes would reject this node. It may be an admin certificate \

@@ -60,7 +60,10 @@ pub(crate) fn run_server(
 pub(crate) fn restart_process(pause: Duration) -> Failure {
     tracing::info!(?pause, "restarting");
     let millis = pause.as_millis().to_string();
-    replace(env::args_os().collect(), (!pause.is_zero()).then_some((PAUSE, millis.as_str())))
+    replace(
+        env::args_os().collect(),
+        (!pause.is_zero()).then_some(EnvVariable { name: PAUSE, value: &millis }),
+    )
 }
 
 /// Sleeps for the pause that this process requested before it restarted, if any.
@@ -69,12 +72,19 @@ pub(crate) fn wait_to_start() {
     thread::sleep(Duration::from_millis(millis.unwrap_or(0)));
 }
 
+/// An environment variable to pass to the next run of this program.
+#[derive(Clone, Copy)]
+pub(crate) struct EnvVariable<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) value: &'a str,
+}
+
 /// Replaces this process with a new run of this program (`exec`), keeping only the process id. Returns only on
 /// failure.
 ///
 /// `arguments` starts with the program name. `variable` is added to the environment, and its `_FILE` counterpart is
 /// removed.
-pub(crate) fn replace(arguments: Vec<OsString>, variable: Option<(&str, &str)>) -> Failure {
+pub(crate) fn replace(arguments: Vec<OsString>, variable: Option<EnvVariable<'_>>) -> Failure {
     // `/proc/self/exe` works even if the executable was replaced, but process lists show the name, so the path is
     // preferred.
     let program = env::current_exe().ok().filter(|program| program.exists());
@@ -85,7 +95,7 @@ pub(crate) fn replace(arguments: Vec<OsString>, variable: Option<(&str, &str)>) 
     if let Some(name) = arguments.next() {
         command.arg0(name);
     }
-    if let Some((name, value)) = variable {
+    if let Some(EnvVariable { name, value }) = variable {
         command.env(name, value).env_remove(format!("{name}_FILE"));
     }
     let error = command.args(arguments).exec();

@@ -4,13 +4,13 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use meridian_audit::Audit;
 use meridian_proto::admin::ClientPorts;
-use meridian_proxy::{DatabaseState, Identity, RouterView, Server, ServerOptions, Settings};
-use meridian_router::{Router, RouterOptions, local::Replicas};
+use meridian_proxy::{DatabaseState, Identity, ProcessSettings, RouterView, Server, ServerOptions};
+use meridian_router::{Router, RouterOptions, local::LocalNode};
 use meridian_rt::net::{
     Dialer,
     tls::{Credentials, ListenEndpoint, Listener},
 };
-use meridian_topology::{ClusterMap, NodeId};
+use meridian_topology::ClusterMap;
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -54,9 +54,9 @@ pub(crate) struct ProxyOptions {
     pub(crate) listen: ListenAddresses,
     /// The credentials presented to TLS clients. Required if a listener uses TLS.
     pub(crate) tls: Option<Arc<Credentials>>,
-    pub(crate) settings: Settings,
+    pub(crate) settings: ProcessSettings,
     pub(crate) map: watch::Receiver<Arc<ClusterMap>>,
-    pub(crate) local: Option<(NodeId, Arc<dyn Replicas>)>,
+    pub(crate) local: Option<LocalNode>,
     pub(crate) dialer: Dialer,
     pub(crate) command_timeout: Duration,
     pub(crate) config_file: String,

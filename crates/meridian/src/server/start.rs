@@ -6,9 +6,9 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use meridian_audit::Audit;
 use meridian_node::{FaultHooks, LogLimits, MapWatcher, Node, NodeOptions, Secrets, StopOrder};
-use meridian_proxy::{AdvertisedTopology, Settings as ClientSettings};
+use meridian_proxy::{AdvertisedTopology, ProcessSettings as ClientSettings};
 use meridian_raft::Timing;
-use meridian_router::local::Replicas;
+use meridian_router::local::{LocalNode, Replicas};
 use meridian_rt::{
     disk::{RealDisk, SlowDisk},
     net::Partitions,
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    config::{ClientTopology, Config, ProtectedMode, Role, cluster_secrets},
+    config::{ClientTopology, Config, ProcessRole, ProtectedMode, cluster_secrets},
     failure::Failure,
     process,
     security::{audit, tls::Tls},
@@ -61,7 +61,7 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
         }
         let places = stretch(config, &mut tls)?;
         tls.follow(hangups);
-        let telemetry = Telemetry::new(config.has_role(Role::Proxy), stop.clone());
+        let telemetry = Telemetry::new(config.has_role(ProcessRole::Proxy), stop.clone());
         telemetry.watch_certificates(tls.credentials());
         if !config.metrics_listen.is_empty() {
             let address = process::resolve("metrics_listen", &config.metrics_listen).await?[0];
@@ -71,7 +71,7 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
         let audit = audit::of(config);
         let context =
             StartContext { config, config_file: file, tls: &tls, telemetry: &telemetry, audit, stop };
-        let end = match config.has_role(Role::Node) {
+        let end = match config.has_role(ProcessRole::Node) {
             true => run_node(&context, places).await,
             false => run_proxy(&context).await,
         };
@@ -85,7 +85,7 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
 /// Adds the emulated latency of the setting `wan` to the dialer of a node. Returns `None` if there is nothing to
 /// emulate.
 fn stretch(config: &Config, tls: &mut Tls) -> Result<Option<NodeRegions>, Failure> {
-    if config.wan.is_empty() || !config.has_role(Role::Node) {
+    if config.wan.is_empty() || !config.has_role(ProcessRole::Node) {
         return Ok(None);
     }
     if tls.dialer.tls().is_some() {
@@ -102,7 +102,7 @@ async fn run_node(context: &StartContext<'_>, places: Option<NodeRegions>) -> Re
     let StartContext { config, tls, telemetry, audit, .. } = context;
     let listener = process::listen(process::resolve("listen", &config.listen).await?[0]).await?;
     let address = addresses::of_node(config, listener.local_addr().map_err(Failure::running)?).await?;
-    let clients = match config.has_role(Role::Proxy) {
+    let clients = match config.has_role(ProcessRole::Proxy) {
         true => Some(addresses::for_clients(config, &address).await?),
         false => None,
     };
@@ -196,7 +196,7 @@ async fn serve(
             }
             check_password(config, &member.map().borrow());
             let shards: Arc<dyn Replicas> = Arc::<meridian_node::Shards>::clone(&member.shards);
-            let local = Some((member.id, shards));
+            let local = Some(LocalNode { id: member.id, replicas: shards });
             let options = proxy_options(context, clients.listen, member.map(), local);
             let proxy = Proxy::start(options).await?;
             telemetry.watch_proxy(&proxy.db);
@@ -214,9 +214,9 @@ async fn serve(
         task = member.failed() => {
             Err(Failure::running(format!("the internal task {task} has failed. This is a bug; see the log for details")))
         }
-        stranger = member.incompatibility() => {
+        reason = member.incompatibility() => {
             let data = config.data.display();
-            Err(Failure::usage(format!("{data} belongs to the cluster {}, but {stranger}", member.cluster)))
+            Err(Failure::usage(format!("{data} belongs to the cluster {}, but {reason}", member.cluster)))
         }
     };
     proxy.iter().for_each(Proxy::begin_departure);
@@ -256,7 +256,7 @@ fn proxy_options(
     context: &StartContext<'_>,
     listen: ListenAddresses,
     map: watch::Receiver<Arc<ClusterMap>>,
-    local: Option<(meridian_topology::NodeId, Arc<dyn Replicas>)>,
+    local: Option<LocalNode>,
 ) -> ProxyOptions {
     let StartContext { config, config_file, tls, audit, .. } = context;
     let seconds = |duration: Duration| duration.as_millis().div_ceil(1000).try_into().unwrap_or(u64::MAX);

@@ -7,7 +7,7 @@ use crate::state::shard_limit;
 
 /// The planner's verdict on a database's slots. A shard without a quorum only makes it wait, since that shard has its
 /// own blocker.
-pub fn next_move(view: &View<'_>, shards: &Assessment, id: DatabaseId) -> NextStep<SlotStep> {
+pub fn next_migration_step(view: &View<'_>, shards: &Assessment, id: DatabaseId) -> NextStep<SlotStep> {
     let Some(database) = view.map.databases.get(&id) else { return NextStep::Done };
     if database.moving.is_some() {
         return NextStep::Waiting("a move");

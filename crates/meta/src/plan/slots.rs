@@ -127,9 +127,9 @@ mod tests {
                 }
                 Some(SlotStep::Move { to, runs }) => {
                     moved += usize::from(slot_count(&runs));
-                    map.begin_move(SHOP, to, &runs).expect("slots that can move");
+                    map.begin_migration(SHOP, to, &runs).expect("slots that can move");
                     let version = map.databases[&SHOP].version + 1;
-                    map.end_move(SHOP, version, true);
+                    map.end_migration(SHOP, version, true);
                     if next_slots(map, SHOP)
                         .is_none_or(|step| !matches!(step, SlotStep::Move { to: next, .. } if next == to))
                     {

@@ -129,7 +129,7 @@ impl ReplicaPlacer<'_> {
     /// Whether a node is eligible for a replica of the shard, regardless of its liveness.
     fn may_hold(&self, shard: ShardId, node: NodeId) -> bool {
         // A replica that has lost acknowledged data must be removed before the node gets a new one.
-        self.view.map.is_active(node) && !self.view.forgetful.contains(&(node, shard))
+        self.view.map.is_active(node) && !self.view.lost_acked_data.contains(&(node, shard))
     }
 
     /// Voters that are lost and would be used again if they came back.

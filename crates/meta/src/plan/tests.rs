@@ -53,14 +53,14 @@ struct NodeFacts {
     present: BTreeSet<NodeId>,
     troubles: BTreeMap<NodeId, NodeTrouble>,
     lost: BTreeSet<NodeId>,
-    forgetful: BTreeSet<(NodeId, ShardId)>,
+    lost_acked_data: BTreeSet<(NodeId, ShardId)>,
     slow: BTreeSet<NodeId>,
     busy: BTreeMap<ShardId, Option<NodeId>>,
 }
 
 impl NodeFacts {
     fn plan(&self, map: &ClusterMap, open: &BTreeSet<(NodeId, ShardId)>) -> Vec<Step> {
-        let NodeFacts { present, troubles, lost, forgetful, slow, busy } = self;
+        let NodeFacts { present, troubles, lost, lost_acked_data, slow, busy } = self;
         plan(&View {
             map,
             present,
@@ -68,7 +68,7 @@ impl NodeFacts {
             stopped: &BTreeSet::new(),
             logged_voters: &BTreeMap::new(),
             open,
-            forgetful,
+            lost_acked_data,
             lost,
             slow,
             busy,

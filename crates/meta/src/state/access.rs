@@ -3,9 +3,9 @@
 use meridian_proto::meta::{self, change_administrators::Change, command::Kind};
 use meridian_topology::{Format, Limits};
 
-use super::{Refused, State};
+use super::{CommandRejection, MetaState};
 
-impl State {
+impl MetaState {
     /// Stamps new tokens with their creation time. Before format 5, drops the new fields instead, as replicas of
     /// earlier versions do.
     pub(super) fn fit_to_format(&self, kind: &mut Kind, time_ms: u64) {
@@ -43,7 +43,7 @@ impl State {
 
     /// Sets a database's limits. A command without an allow-list keeps the current one, because earlier versions never
     /// send it.
-    pub(super) fn set_limits(&mut self, command: meta::SetDatabaseLimits) -> Result<(), Refused> {
+    pub(super) fn set_limits(&mut self, command: meta::SetDatabaseLimits) -> Result<(), CommandRejection> {
         let keeps = command.limits.as_ref().is_none_or(|limits| limits.allowed.is_none());
         let mut limits = limits_of(command.limits)?;
         if let Some((_, before)) = self.map.database_named(&command.name).filter(|_| keeps) {
@@ -54,6 +54,7 @@ impl State {
     }
 }
 
-pub(super) fn limits_of(limits: Option<meta::DatabaseLimits>) -> Result<Limits, Refused> {
-    Limits::try_from(limits.unwrap_or_default()).map_err(|_| Refused::Invalid("the allow-list is invalid"))
+pub(super) fn limits_of(limits: Option<meta::DatabaseLimits>) -> Result<Limits, CommandRejection> {
+    Limits::try_from(limits.unwrap_or_default())
+        .map_err(|_| CommandRejection::Invalid("the allow-list is invalid"))
 }

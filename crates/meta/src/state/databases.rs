@@ -8,7 +8,7 @@ use meridian_topology::{
     ShardId, ShardInfo, SlotMap, SlotMigration, User, UserChange, are_all_slots,
 };
 
-use super::{Refused, State};
+use super::{CommandRejection, MetaState};
 use crate::plan::{SlotStep, next_slots};
 
 /// The limit on data shards per node of the cluster: each shard costs memory, and its writes need entries in a
@@ -22,8 +22,8 @@ pub(crate) fn shard_limit(map: &ClusterMap) -> (usize, usize) {
     (map.shards.len().saturating_sub(1), SHARDS_PER_NODE_MAX * map.nodes.len())
 }
 
-impl State {
-    pub(super) fn create_database(&mut self, command: meta::CreateDatabase) -> Result<(), Refused> {
+impl MetaState {
+    pub(super) fn create_database(&mut self, command: meta::CreateDatabase) -> Result<(), CommandRejection> {
         let epoch = self.map.epoch.0 + 1;
         let changes = command.users.into_iter().map(UserChange::from);
         let users: BTreeMap<Vec<u8>, User> = changes
@@ -56,7 +56,7 @@ impl State {
         placement: &Placement,
         spread: u32,
         founders: &[u64],
-    ) -> Result<Vec<ShardId>, Refused> {
+    ) -> Result<Vec<ShardId>, CommandRejection> {
         self.map.check_placement(placement).map_err(ChangeDatabaseError::from)?;
         if spread == 0
             && let Some(shard) = self.map.shared_shard(placement)
@@ -67,7 +67,7 @@ impl State {
         self.new_shards(placement, spread, founders)
     }
 
-    pub(super) fn alter_database(&mut self, command: meta::AlterDatabase) -> Result<(), Refused> {
+    pub(super) fn alter_database(&mut self, command: meta::AlterDatabase) -> Result<(), CommandRejection> {
         let meta::AlterDatabase { name, database, revision, limits, reads, placement } = command;
         let (id, before) =
             self.map.database_named(&name).ok_or_else(|| ChangeDatabaseError::Unknown(name.clone()))?;
@@ -104,11 +104,11 @@ impl State {
 
     /// Checks that `count` more shards fit under the limit, in addition to the `owed` ones reserved for other
     /// databases.
-    fn check_room(&self, count: usize, owed: usize) -> Result<(), Refused> {
+    fn check_room(&self, count: usize, owed: usize) -> Result<(), CommandRejection> {
         let (there, most) = shard_limit(&self.map);
         let there = there + owed;
         if count > 0 && there.saturating_add(count) > most {
-            return Err(Refused::TooManyShards { there, most });
+            return Err(CommandRejection::TooManyShards { there, most });
         }
         Ok(())
     }
@@ -119,15 +119,15 @@ impl State {
         placement: &Placement,
         spread: u32,
         founders: &[u64],
-    ) -> Result<Vec<ShardId>, Refused> {
+    ) -> Result<Vec<ShardId>, CommandRejection> {
         let count = spread.max(1);
         self.check_room(usize::try_from(count).unwrap_or(usize::MAX), 0)?;
         let founders: Vec<NodeId> = founders.iter().copied().map(NodeId).collect();
         if let Some(unknown) = founders.iter().find(|node| !self.map.nodes.contains_key(node)) {
-            return Err(Refused::UnknownNode(*unknown));
+            return Err(CommandRejection::UnknownNode(*unknown));
         }
         if founders.is_empty() && !self.converges() {
-            return Err(Refused::Invalid("the command names no node to bootstrap the new shard"));
+            return Err(CommandRejection::Invalid("the command names no node to bootstrap the new shard"));
         }
         let mut founders = founders.into_iter().cycle();
         let shards = (0..count).map(|_| {
@@ -151,7 +151,7 @@ impl State {
     /// Changes a database's placement or number of shards. Dedicated shards move their replicas. A database on a
     /// shared shard first migrates to a new dedicated one with the old placement, where copying is fast. The remaining
     /// steps follow one by one ([`next_slots`]).
-    pub(super) fn set_placement(&mut self, command: meta::SetPlacement) -> Result<(), Refused> {
+    pub(super) fn set_placement(&mut self, command: meta::SetPlacement) -> Result<(), CommandRejection> {
         let unknown = || ChangeDatabaseError::Unknown(command.name.clone());
         let (id, database) = self.map.database_named(&command.name).ok_or_else(unknown)?;
         let placement = command.placement.map(Placement::from).unwrap_or_default();
@@ -164,7 +164,7 @@ impl State {
         let (shards, next) = (database.slots.shards(), database.next);
         let is_shared = shards.iter().any(|shard| self.map.is_shared(id, *shard));
         if is_shared && shards.len() > 1 && command.spread == 0 {
-            return Err(Refused::SharesShard(command.name));
+            return Err(CommandRejection::SharesShard(command.name));
         }
         let own = shards.iter().filter(|shard| !self.map.is_shared(id, **shard)).count() + next.iter().len();
         let more = usize::try_from(command.spread).unwrap_or(usize::MAX).saturating_sub(own);
@@ -183,7 +183,7 @@ impl State {
     }
 
     /// Creates the next shard for a database that is being resharded or leaves an overloaded shard.
-    pub(super) fn add_shard(&mut self, command: &meta::AddShard) -> Result<(), Refused> {
+    pub(super) fn add_shard(&mut self, command: &meta::AddShard) -> Result<(), CommandRejection> {
         let id = DatabaseId(command.database);
         let leaves = command.leaves != 0 && self.may_leave(id, ShardId(command.leaves));
         if leaves || next_slots(&self.map, id) == Some(SlotStep::Make) {
@@ -209,7 +209,7 @@ impl State {
         &mut self,
         id: DatabaseId,
         founders: &[u64],
-    ) -> Result<Option<ShardId>, Refused> {
+    ) -> Result<Option<ShardId>, CommandRejection> {
         let first = self.map.databases.get(&id).and_then(|database| database.slots.shards().first().copied());
         let beside = first.and_then(|shard| self.map.shards.get(&shard));
         let placement = beside.map(|info| info.placement.clone()).unwrap_or_default();
@@ -217,7 +217,7 @@ impl State {
     }
 
     /// Applies the outcome of a migration, as decided by its target shard.
-    pub(super) fn end_move(&mut self, command: &meta::EndMove) {
+    pub(super) fn end_migration(&mut self, command: &meta::EndMove) {
         let id = DatabaseId(command.database);
         let before = self.map.databases.get(&id);
         let over = before.and_then(|database| Some((database.moving.clone()?, database)));
@@ -229,7 +229,7 @@ impl State {
             true => by_administrator || is_manual_migration(before, &over) && command.arrived,
             false => is_manual_migration(before, &over) || !command.arrived,
         };
-        self.map.end_move(id, command.version, command.arrived);
+        self.map.end_migration(id, command.version, command.arrived);
         if stays {
             return self.stay(id);
         }
@@ -241,12 +241,12 @@ impl State {
     }
 
     /// Cancels a database's migration. From format 5 on, also cancels a resharding between two migrations.
-    pub(super) fn give_up(&mut self, id: DatabaseId) -> Result<(), Refused> {
+    pub(super) fn give_up(&mut self, id: DatabaseId) -> Result<(), CommandRejection> {
         if self.converges() && next_slots(&self.map, id).is_some() {
             self.stay(id);
             return Ok(());
         }
-        Ok(self.map.give_up_move(id)?)
+        Ok(self.map.give_up_migration(id)?)
     }
 
     /// Updates a database after a step: clears its target shard once that needs no more slots, and applies its

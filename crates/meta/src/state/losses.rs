@@ -7,10 +7,10 @@
 use meridian_proto::meta;
 use meridian_topology::{ChangeDatabaseError, MigrationError, ShardId, ShardInfo};
 
-use super::{Refused, State};
+use super::{CommandRejection, MetaState};
 
-impl State {
-    pub(super) fn abandon_shards(&mut self, command: &meta::AbandonShards) -> Result<(), Refused> {
+impl MetaState {
+    pub(super) fn abandon_shards(&mut self, command: &meta::AbandonShards) -> Result<(), CommandRejection> {
         // A missing shard was abandoned by an earlier attempt, and removed because no database used it.
         let shards = command.shards.iter().map(|shard| ShardId(*shard));
         let shards: Vec<ShardId> = shards.filter(|shard| self.map.shards.contains_key(shard)).collect();
@@ -20,7 +20,7 @@ impl State {
         };
         let may_go = |shard: &&ShardId| **shard != ShardId::META && is_lost(&self.map.shards[shard]);
         if let Some(alive) = shards.iter().find(|shard| !may_go(shard)) {
-            return Err(Refused::NotLost(*alive));
+            return Err(CommandRejection::NotLost(*alive));
         }
         shards.into_iter().for_each(|shard| self.abandon(shard));
         Ok(())
@@ -36,7 +36,7 @@ impl State {
         {
             database.next.take_if(|next| *next == shard);
             match &mut database.moving {
-                Some(moving) if moving.to == shard => database.cancel_move(),
+                Some(moving) if moving.to == shard => database.cancel_migration(),
                 // Only the target's log knows whether the slots have arrived.
                 Some(moving) if moving.from == shard => moving.given_up = true,
                 _ => {}
@@ -44,7 +44,7 @@ impl State {
         }
     }
 
-    pub(super) fn accept_loss(&mut self, name: &str) -> Result<(), Refused> {
+    pub(super) fn accept_loss(&mut self, name: &str) -> Result<(), CommandRejection> {
         let unknown = || ChangeDatabaseError::Unknown(name.to_owned());
         let (id, database) = self.map.database_named(name).ok_or_else(unknown)?;
         let shards = database.slots.shards();

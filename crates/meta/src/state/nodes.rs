@@ -3,21 +3,21 @@
 use meridian_proto::meta;
 use meridian_topology::{ClusterMap, Epoch, NodeId, NodeInfo, NodeState};
 
-use super::{Refused, State};
+use super::{CommandRejection, MetaState};
 
 /// How far the epoch jumps when nodes are declared lost. They may come back together, form a majority of the old meta
 /// group, and continue from the old map. The jump makes the survivors' map supersede any that they write.
 const EPOCH_JUMP_AFTER_LOSS: u64 = 1_000_000;
 
-impl State {
-    pub(super) fn set_node_state(&mut self, command: &meta::SetNodeState) -> Result<(), Refused> {
+impl MetaState {
+    pub(super) fn set_node_state(&mut self, command: &meta::SetNodeState) -> Result<(), CommandRejection> {
         let state = NodeState::from(command.state());
         for id in command.nodes.iter().map(|node| NodeId(*node)) {
             if self.map.is_decommissioned(id) && state != NodeState::Lost {
-                return Err(Refused::Removed(id));
+                return Err(CommandRejection::Removed(id));
             }
             if !self.map.nodes.contains_key(&id) {
-                return Err(Refused::UnknownNode(id));
+                return Err(CommandRejection::UnknownNode(id));
             }
         }
         let stays = |node: &NodeInfo| node.state == NodeState::Active && !command.nodes.contains(&node.id.0);
@@ -27,7 +27,7 @@ impl State {
             let survives =
                 |node: &NodeInfo| node.state != NodeState::Lost && !command.nodes.contains(&node.id.0);
             if state != NodeState::Lost || !self.converges() || !self.map.nodes.values().any(survives) {
-                return Err(Refused::NoActiveNodeLeft);
+                return Err(CommandRejection::NoActiveNodeLeft);
             }
             for node in self.map.nodes.values_mut().filter(|node| survives(node)) {
                 node.state = NodeState::Active;
@@ -39,16 +39,16 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn remove_node(&mut self, id: NodeId) -> Result<(), Refused> {
+    pub(super) fn remove_node(&mut self, id: NodeId) -> Result<(), CommandRejection> {
         if self.map.removed.contains(&id) {
             return Ok(());
         }
-        let node = self.map.nodes.get(&id).ok_or(Refused::UnknownNode(id))?;
+        let node = self.map.nodes.get(&id).ok_or(CommandRejection::UnknownNode(id))?;
         if !matches!(node.state, NodeState::Leaving | NodeState::Lost) {
-            return Err(Refused::Invalid("only a leaving or lost node can be removed"));
+            return Err(CommandRejection::Invalid("only a leaving or lost node can be removed"));
         }
         if self.map.shards.values().any(|shard| shard.replicas.contains_key(&id)) {
-            return Err(Refused::HoldsReplicas(id));
+            return Err(CommandRejection::HoldsReplicas(id));
         }
         self.map.nodes.remove(&id);
         self.map.removed.insert(id);

@@ -4,9 +4,9 @@
 
 use meridian_topology::{ClusterMap, Database, DatabaseId, ShardId, ShardInfo};
 
-use super::State;
+use super::MetaState;
 
-impl State {
+impl MetaState {
     pub(super) fn reconcile(&mut self, before: &ClusterMap) {
         if !self.converges() {
             return;

@@ -8,7 +8,7 @@ use meridian_proto::meta::{self, command::Kind};
 use meridian_topology::{ClusterMap, Format};
 use prost::Message;
 
-use super::{Applied, Refused, State};
+use super::{Applied, CommandRejection, MetaState};
 
 /// The log entry that makes a recovered meta group continue from `known`; `None` before format 5.
 pub fn adoption(known: &ClusterMap) -> Option<Bytes> {
@@ -18,9 +18,9 @@ pub fn adoption(known: &ClusterMap) -> Option<Bytes> {
     })
 }
 
-impl State {
-    pub(super) fn adopt_map(&mut self, map: meta::ClusterMap) -> Result<Applied, Refused> {
-        let map = ClusterMap::try_from(map).map_err(|_| Refused::Invalid("the map is invalid"))?;
+impl MetaState {
+    pub(super) fn adopt_map(&mut self, map: meta::ClusterMap) -> Result<Applied, CommandRejection> {
+        let map = ClusterMap::try_from(map).map_err(|_| CommandRejection::Invalid("the map is invalid"))?;
         let changed = map.cluster == self.map.cluster && map.epoch > self.map.epoch;
         if changed {
             let nodes = map.nodes.keys().chain(&map.removed);

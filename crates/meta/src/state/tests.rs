@@ -49,8 +49,8 @@ fn place(shard: u32, nodes: &[u64]) -> meta::Command {
     command(Kind::PlaceReplicas(meta::PlaceReplicas { placings }))
 }
 
-fn three_nodes() -> State {
-    let mut state = State::default();
+fn three_nodes() -> MetaState {
+    let mut state = MetaState::default();
     for command in [initialise(), add(2, "b:1"), add(3, "c:1")] {
         state.apply(command).unwrap();
     }
@@ -59,18 +59,18 @@ fn three_nodes() -> State {
 
 #[test]
 fn a_new_cluster_has_every_slot_on_its_first_node() {
-    let mut state = State::default();
+    let mut state = MetaState::default();
     let applied = state.apply(initialise()).unwrap();
     assert_eq!(applied, Applied { epoch: Epoch(1), changed: true, node: Some(NodeId(1)) });
     let shard = state.map().shard_of(DatabaseId::DEFAULT, slot_of(b"key")).unwrap();
     assert_eq!(state.map().shards[&shard].voters().collect::<Vec<_>>(), [NodeId(1)]);
     assert_eq!(state.map().shards.len(), 5);
-    assert_eq!(state.apply(initialise()), Err(Refused::AlreadyInitialised));
+    assert_eq!(state.apply(initialise()), Err(CommandRejection::AlreadyInitialised));
 }
 
 #[test]
 fn nothing_is_done_before_there_is_a_cluster() {
-    assert_eq!(State::default().apply(add(2, "b:1")), Err(Refused::NotInitialised));
+    assert_eq!(MetaState::default().apply(add(2, "b:1")), Err(CommandRejection::NotInitialised));
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn replicas_follow_what_leaders_say() {
 #[test]
 fn a_shard_remembers_when_it_was_last_given_a_replica() {
     let mut state = three_nodes();
-    let placed_at = |state: &State| state.map().shards[&ShardId(1)].placed_at;
+    let placed_at = |state: &MetaState| state.map().shards[&ShardId(1)].placed_at;
     assert_eq!(placed_at(&state), Epoch(1));
     let given = state.apply(place(1, &[2, 3])).unwrap().epoch;
     assert!(!state.apply(place(1, &[2])).unwrap().changed);
@@ -132,9 +132,9 @@ fn a_shard_remembers_when_it_was_last_given_a_replica() {
 fn a_refused_command_changes_nothing() {
     let mut state = three_nodes();
     let before = state.clone();
-    assert_eq!(state.apply(place(9, &[1])), Err(Refused::UnknownShard(ShardId(9))));
-    assert_eq!(state.apply(place(1, &[2, 8])), Err(Refused::UnknownNode(NodeId(8))));
-    assert_eq!(state.apply(record(record_of(1, 1, 7, &[1]))), Err(Refused::UnknownNode(NodeId(7))));
+    assert_eq!(state.apply(place(9, &[1])), Err(CommandRejection::UnknownShard(ShardId(9))));
+    assert_eq!(state.apply(place(1, &[2, 8])), Err(CommandRejection::UnknownNode(NodeId(8))));
+    assert_eq!(state.apply(record(record_of(1, 1, 7, &[1]))), Err(CommandRejection::UnknownNode(NodeId(7))));
     assert!(state.apply(meta::Command::default()).is_err());
     assert_eq!(state, before);
 }
@@ -143,10 +143,10 @@ fn a_refused_command_changes_nothing() {
 fn a_snapshot_holds_the_whole_state() {
     let mut state = three_nodes();
     state.apply(place(2, &[3])).unwrap();
-    assert_eq!(State::decode(&state.encode()).unwrap(), state);
-    assert!(matches!(State::decode(b"\xff\xff"), Err(DecodeError::Message(_))));
+    assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
+    assert!(matches!(MetaState::decode(b"\xff\xff"), Err(DecodeError::Message(_))));
     let later = meta::Snapshot { version: 99, ..Default::default() };
-    assert!(matches!(State::decode(&later.encode_to_vec()), Err(DecodeError::Version(99))));
+    assert!(matches!(MetaState::decode(&later.encode_to_vec()), Err(DecodeError::Version(99))));
 }
 
 fn raise(format: u32, epoch: Epoch) -> meta::Command {
@@ -160,17 +160,17 @@ fn the_format_rises_and_never_falls() {
     let decided = state.map().epoch;
     // A node joins meanwhile, and may support only an older format.
     state.apply(add(4, "d:1")).unwrap();
-    assert_eq!(state.apply(raise(2, decided)), Err(Refused::MapChanged));
+    assert_eq!(state.apply(raise(2, decided)), Err(CommandRejection::MapChanged));
     assert!(state.apply(raise(2, state.map().epoch)).unwrap().changed);
     assert_eq!(state.map().format, Format(2));
     assert!(state.map().nodes.values().all(|node| node.format == Format(2)));
     assert!(!state.apply(raise(1, state.map().epoch)).unwrap().changed);
-    assert_eq!(State::decode(&state.encode()).unwrap(), state);
+    assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
 }
 
 #[test]
 fn a_node_that_reads_less_than_the_others_write_is_refused() {
-    let mut state = State::default();
+    let mut state = MetaState::default();
     let Some(Kind::Initialise(first)) = initialise().kind else { unreachable!() };
     state.apply(command(Kind::Initialise(meta::Initialise { format: 2, ..first }))).unwrap();
     assert_eq!(state.map().format, Format(2));
@@ -187,7 +187,7 @@ fn a_node_that_reads_less_than_the_others_write_is_refused() {
     state.apply(newcomer(2)).unwrap();
     let back = Some(meta::Node { id: 2, ..node("b:1", 9) });
     let back = state.apply(command(Kind::AnnounceNode(meta::AnnounceNode { node: back })));
-    assert!(matches!(back, Err(Refused::OlderFormat { .. })));
+    assert!(matches!(back, Err(CommandRejection::OlderFormat { .. })));
 }
 
 #[test]
@@ -217,16 +217,16 @@ fn change_user(name: &'static [u8], revision: u64, rules: &[&'static [u8]]) -> m
 #[test]
 fn users_are_part_of_the_map_and_of_its_snapshots() {
     let mut state = three_nodes();
-    let version = |state: &State| meta::Snapshot::decode(&state.encode()[..]).unwrap().version;
+    let version = |state: &MetaState| meta::Snapshot::decode(&state.encode()[..]).unwrap().version;
     assert_eq!(version(&state), SNAPSHOT_WITHOUT_USERS);
     let applied = state.apply(change_user(b"bob", 0, &[b"on", b"~*"])).unwrap();
     assert!(applied.changed);
     let bob = state.map().databases[&DatabaseId::DEFAULT].users[&b"bob"[..]].clone();
     assert_eq!((bob.made, bob.revision), (applied.epoch.0, applied.epoch.0));
     assert_eq!(version(&state), SNAPSHOT_OF_FIRST_FORMAT);
-    assert_eq!(State::decode(&state.encode()).unwrap(), state);
+    assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
     let stale = state.apply(change_user(b"bob", 1, &[b"off"]));
-    assert_eq!(stale, Err(Refused::Users(ChangeUsersError::Changed)));
+    assert_eq!(stale, Err(CommandRejection::Users(ChangeUsersError::Changed)));
     // Repeating the change leaves the map unchanged.
     assert!(!state.apply(change_user(b"bob", bob.revision, &[b"on", b"~*"])).unwrap().changed);
 }
@@ -244,29 +244,32 @@ fn remove(node: u64) -> meta::Command {
 fn a_node_is_taken_out_once_it_holds_nothing_and_its_number_never_returns() {
     let mut state = three_nodes();
     state.apply(place(1, &[3])).unwrap();
-    assert!(matches!(state.apply(remove(3)), Err(Refused::Invalid(_))));
+    assert!(matches!(state.apply(remove(3)), Err(CommandRejection::Invalid(_))));
     state.apply(set_state(&[3], NodeState::Leaving)).unwrap();
     // The node's own announcement does not reset its state.
     let node = Some(meta::Node { id: 3, ..node("c:2", 7) });
     state.apply(command(Kind::AnnounceNode(meta::AnnounceNode { node }))).unwrap();
     assert_eq!(state.map().nodes[&NodeId(3)].state, NodeState::Leaving);
-    assert_eq!(state.apply(remove(3)), Err(Refused::HoldsReplicas(NodeId(3))));
+    assert_eq!(state.apply(remove(3)), Err(CommandRejection::HoldsReplicas(NodeId(3))));
     state.apply(record(meta::GroupRecord { only: true, ..record_of(1, 2, 1, &[1]) })).unwrap();
     assert!(state.apply(remove(3)).unwrap().changed);
     assert!(state.map().is_decommissioned(NodeId(3)) && !state.map().nodes.contains_key(&NodeId(3)));
     assert!(!state.apply(remove(3)).unwrap().changed, "said again, it is no news");
-    assert_eq!(state.apply(set_state(&[3], NodeState::Active)), Err(Refused::Removed(NodeId(3))));
+    assert_eq!(state.apply(set_state(&[3], NodeState::Active)), Err(CommandRejection::Removed(NodeId(3))));
     // A process that missed the response to its join retries with the same token.
     assert_eq!(state.apply(add(3, "c:3")).unwrap().node, Some(NodeId(4)));
-    assert_eq!(State::decode(&state.encode()).unwrap(), state);
+    assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
 }
 
 #[test]
 fn somebody_is_left_to_hold_the_data() {
     let mut state = three_nodes();
-    assert_eq!(state.apply(set_state(&[1, 2, 3], NodeState::Drained)), Err(Refused::NoActiveNodeLeft));
+    assert_eq!(
+        state.apply(set_state(&[1, 2, 3], NodeState::Drained)),
+        Err(CommandRejection::NoActiveNodeLeft)
+    );
     state.apply(set_state(&[1, 2], NodeState::Drained)).unwrap();
-    assert_eq!(state.apply(set_state(&[3], NodeState::Leaving)), Err(Refused::NoActiveNodeLeft));
+    assert_eq!(state.apply(set_state(&[3], NodeState::Leaving)), Err(CommandRejection::NoActiveNodeLeft));
     state.apply(set_state(&[1], NodeState::Active)).unwrap();
     state.apply(set_state(&[3], NodeState::Leaving)).unwrap();
 }
@@ -278,14 +281,14 @@ fn drained_and_leaving_nodes_become_active_if_no_other_survives() {
     state.apply(set_state(&[2], NodeState::Leaving)).unwrap();
     assert_eq!(
         state.apply(set_state(&[3], NodeState::Lost)),
-        Err(Refused::NoActiveNodeLeft),
+        Err(CommandRejection::NoActiveNodeLeft),
         "in an old format"
     );
     let raise = meta::RaiseFormat { format: Format::CONVERGENCE.0, epoch: state.map().epoch.0 };
     state.apply(command(Kind::RaiseFormat(raise))).unwrap();
-    assert_eq!(state.apply(set_state(&[3], NodeState::Drained)), Err(Refused::NoActiveNodeLeft));
-    assert_eq!(state.apply(set_state(&[1, 2, 3], NodeState::Lost)), Err(Refused::NoActiveNodeLeft));
-    let states = |state: &State| state.map().nodes.values().map(|node| node.state).collect::<Vec<_>>();
+    assert_eq!(state.apply(set_state(&[3], NodeState::Drained)), Err(CommandRejection::NoActiveNodeLeft));
+    assert_eq!(state.apply(set_state(&[1, 2, 3], NodeState::Lost)), Err(CommandRejection::NoActiveNodeLeft));
+    let states = |state: &MetaState| state.map().nodes.values().map(|node| node.state).collect::<Vec<_>>();
 
     let mut with_an_active_one = state.clone();
     with_an_active_one.apply(set_state(&[2], NodeState::Lost)).unwrap();
@@ -293,7 +296,7 @@ fn drained_and_leaving_nodes_become_active_if_no_other_survives() {
 
     state.apply(set_state(&[3], NodeState::Lost)).unwrap();
     assert_eq!(states(&state), [NodeState::Active, NodeState::Active, NodeState::Lost]);
-    assert_eq!(state.apply(set_state(&[1, 2], NodeState::Lost)), Err(Refused::NoActiveNodeLeft));
+    assert_eq!(state.apply(set_state(&[1, 2], NodeState::Lost)), Err(CommandRejection::NoActiveNodeLeft));
 }
 
 #[test]
@@ -302,7 +305,7 @@ fn who_was_declared_lost_cannot_overtake_the_map_of_the_others() {
     let before = state.map().epoch;
     let applied = state.apply(set_state(&[2, 3], NodeState::Lost)).unwrap();
     assert!(applied.epoch.0 > before.0 + 100_000);
-    assert_eq!(state.apply(set_state(&[2], NodeState::Active)), Err(Refused::Removed(NodeId(2))));
+    assert_eq!(state.apply(set_state(&[2], NodeState::Active)), Err(CommandRejection::Removed(NodeId(2))));
     assert!(!state.apply(set_state(&[2, 3], NodeState::Lost)).unwrap().changed);
     assert_eq!(state.apply(remove(2)).unwrap().epoch.0, applied.epoch.0 + 1);
 }
@@ -316,8 +319,8 @@ fn a_move_is_part_of_the_map_and_of_its_snapshots() {
     let shop = DatabaseId(1);
     let begin = |to| command(Kind::BeginMove(meta::BeginMove { database: shop.0, to, runs: Vec::new() }));
     assert!(state.apply(begin(2)).unwrap().changed);
-    assert!(matches!(state.apply(begin(3)), Err(Refused::Migration(MigrationError::Moving(..)))));
-    assert_eq!(State::decode(&state.encode()).unwrap(), state);
+    assert!(matches!(state.apply(begin(3)), Err(CommandRejection::Migration(MigrationError::Moving(..)))));
+    assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
     // Dropped during a migration, the database ends up where the target shard decides.
     state.apply(command(Kind::DropDatabase(meta::DropDatabase { name: "shop".into() }))).unwrap();
     assert!(state.map.databases[&shop].moving.as_ref().is_some_and(|in_flight| in_flight.given_up));
@@ -347,7 +350,7 @@ fn a_database_leaves_the_shard_that_it_shares_before_it_lives_elsewhere() {
     let next = state.map.databases[&a].next.expect("a shard is made for it");
     assert!(!before.contains_key(&next));
     assert_eq!(state.map.shards[&next].placement, Placement::default(), "beside the one that it shares");
-    assert_eq!(State::decode(&state.encode()).unwrap(), state);
+    assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
 
     // The migration fails, and the database keeps its old placement.
     let begin =
@@ -410,13 +413,16 @@ fn how_a_database_is_read_is_part_of_the_map() {
     };
     assert!(state.apply(set("default")).unwrap().changed);
     assert!(!state.apply(set("default")).unwrap().changed);
-    assert!(matches!(state.apply(set("shop")), Err(Refused::Databases(ChangeDatabaseError::Unknown(_)))));
+    assert!(matches!(
+        state.apply(set("shop")),
+        Err(CommandRejection::Databases(ChangeDatabaseError::Unknown(_)))
+    ));
     assert_eq!(state.map().databases[&DatabaseId::DEFAULT].reads, level);
-    assert_eq!(State::decode(&state.encode()).unwrap(), state);
+    assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
 }
 
 /// Executes the driver's steps for a database until none is left.
-fn carry_out(state: &mut State, id: DatabaseId) {
+fn carry_out(state: &mut MetaState, id: DatabaseId) {
     for _ in 0..50 {
         let step = next_slots(&state.map, id);
         let kind = match step {
@@ -434,7 +440,7 @@ fn carry_out(state: &mut State, id: DatabaseId) {
             }
         };
         state.apply(command(kind)).unwrap();
-        assert_eq!(State::decode(&state.encode()).unwrap(), *state);
+        assert_eq!(MetaState::decode(&state.encode()).unwrap(), *state);
     }
     panic!("no end: {:?}", state.map.databases[&id]);
 }
@@ -466,7 +472,7 @@ fn a_database_is_spread_over_shards_of_its_own_and_made_compact_again() {
     state.apply(command(Kind::RemoveShards(meta::RemoveShards { shards: all }))).unwrap();
     assert_eq!(state.map.shards.len(), before + 1);
     // Exceeding the shard limit is rejected immediately.
-    assert!(matches!(state.apply(wish(200)), Err(Refused::TooManyShards { .. })));
+    assert!(matches!(state.apply(wish(200)), Err(CommandRejection::TooManyShards { .. })));
     // After a failed migration the database stays where it is, with no automatic retry.
     state.apply(wish(2)).unwrap();
     let Some(SlotStep::Make) = next_slots(&state.map, a) else { panic!("no shard is wanted") };
@@ -500,7 +506,7 @@ fn a_database_that_is_moved_by_hand_is_not_altered_meanwhile_and_lives_where_it_
     let begin = meta::BeginMove { database: a.0, to: 2, runs: Vec::new() };
     state.apply(command(Kind::BeginMove(begin))).unwrap();
     let alter = command(Kind::SetPlacement(lives_in("a", &region)));
-    assert!(matches!(state.apply(alter), Err(Refused::Migration(MigrationError::Moving(..)))));
+    assert!(matches!(state.apply(alter), Err(CommandRejection::Migration(MigrationError::Moving(..)))));
     let end = meta::EndMove { database: a.0, version: 2, arrived: true, ..Default::default() };
     state.apply(command(Kind::EndMove(end))).unwrap();
     let database = &state.map.databases[&a];
@@ -523,6 +529,6 @@ fn a_recovered_group_adopts_a_newer_map_and_reuses_none_of_its_ids() {
     assert!(lagging.apply(adopt(newest.map())).unwrap().changed);
     assert!(!lagging.apply(adopt(&older)).unwrap().changed);
     assert_eq!(lagging.map(), newest.map());
-    let next = |state: &State| (state.next_node, state.next_shard, state.next_database);
+    let next = |state: &MetaState| (state.next_node, state.next_shard, state.next_database);
     assert_eq!(next(&lagging), next(&newest));
 }

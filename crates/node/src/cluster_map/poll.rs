@@ -10,6 +10,7 @@ use meridian_proto::{
     admin::{AwaitEpochRequest, ProxyState},
     convert::bytes_of_u128,
 };
+use meridian_rt::Backoff;
 use meridian_topology::{ClusterMap, Epoch, NodeId};
 use tonic::Status;
 
@@ -24,8 +25,8 @@ pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 const RPC_TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 /// How long to wait for a newer map to arrive from the usual source before fetching it from the polled node.
 const FETCH_DELAY: Duration = Duration::from_millis(100);
-/// Delay before retrying a failed poll.
-const POLL_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Delays before retrying a failed poll.
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(250));
 
 /// The kind of process that polls.
 #[derive(Clone, Debug)]
@@ -82,10 +83,13 @@ fn sources(map: &ClusterMap, asker: &MapPoller) -> Vec<String> {
 }
 
 async fn poll(current_map: &CurrentMap, peers: &PeerClients, asker: &MapPoller, address: &str) {
+    let mut backoff = POLL_BACKOFF;
     loop {
         if let Err(status) = ask(current_map, peers, asker, address).await {
             tracing::trace!(address, status = status.message(), "polling this node for a newer map failed");
-            tokio::time::sleep(POLL_RETRY_DELAY).await;
+            backoff.wait().await;
+        } else {
+            backoff.reset();
         }
     }
 }

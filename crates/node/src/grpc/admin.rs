@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
 use futures_util::{Stream, StreamExt, stream};
 use meridian_admin::ErrorKind;
 use meridian_audit::{Audit, Event};
-use meridian_meta::{control, plan::Members, state::Refused};
+use meridian_meta::{control, plan::Members, state::CommandRejection};
 use meridian_proto::{
     admin::{
         AnnounceRequest, AnnounceResponse, AwaitEpochRequest, AwaitEpochResponse, BreakRequest,
@@ -95,8 +95,12 @@ fn refused(error: control::Error) -> Status {
     let kind = match &error {
         control::Error::NotLeader(_) => ErrorKind::NotApplied,
         control::Error::Unknown => ErrorKind::Unknown,
-        control::Error::Refused(Refused::Databases(ChangeDatabaseError::Unknown(_))) => ErrorKind::NotFound,
-        control::Error::Refused(Refused::Databases(ChangeDatabaseError::Exists(_))) => ErrorKind::Exists,
+        control::Error::Refused(CommandRejection::Databases(ChangeDatabaseError::Unknown(_))) => {
+            ErrorKind::NotFound
+        }
+        control::Error::Refused(CommandRejection::Databases(ChangeDatabaseError::Exists(_))) => {
+            ErrorKind::Exists
+        }
         control::Error::Refused(_) | control::Error::OlderNodes(_) | control::Error::NoQuorum(_) => {
             ErrorKind::Invalid
         }
@@ -262,7 +266,7 @@ impl AdminService for AdminHandler {
             Err(control::Error::NotLeader(leader)) => {
                 Ok(ChangeUsersResponse { leader: leader.map_or(0, |leader| leader.0), ..nothing })
             }
-            Err(control::Error::Refused(Refused::Users(ChangeUsersError::Changed))) => {
+            Err(control::Error::Refused(CommandRejection::Users(ChangeUsersError::Changed))) => {
                 Ok(ChangeUsersResponse { conflict: true, ..nothing })
             }
             Err(error) => Err(refused(error)),

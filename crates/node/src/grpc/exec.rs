@@ -28,7 +28,7 @@ use meridian_proto::exec::{
 };
 use meridian_router::{
     limits::{MESSAGE_BYTES, PIECE_BYTES},
-    local::{Batch, BatchTicket, LocalReadReply, Outcome, OutcomeSink, Replica, Replicas},
+    local::{Batch, BatchOutcome, BatchTicket, LocalReadReply, OutcomeSink, Replica, Replicas},
 };
 use meridian_rt::clock;
 use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
@@ -397,7 +397,7 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
     let shard_id = request.shard;
     let number = request.ticket;
     let Some(shard) = shards.get(ShardId(shard_id)) else {
-        return Some(response(shard_id, number, Outcome::NotLeader(None)));
+        return Some(response(shard_id, number, BatchOutcome::NotLeader(None)));
     };
     if request.awaits {
         let target = LateReplySink { sender: sink.sender.clone(), shard: shard_id };
@@ -407,19 +407,19 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
     }
     if request.count == 0 {
         let outcome = match shard.leads() {
-            Ok(()) => Outcome::Done(bytes::Bytes::new()),
-            Err(leader) => Outcome::NotLeader(leader),
+            Ok(()) => BatchOutcome::Done(bytes::Bytes::new()),
+            Err(leader) => BatchOutcome::NotLeader(leader),
         };
         return Some(response(shard_id, number, outcome));
     }
     let mut lanes = sink.pending.lock();
     let lane = lanes.lanes.entry(shard_id).or_default();
     if lane.refused_attempt >= request.attempt {
-        return Some(response(shard_id, number, Outcome::NotLeader(None)));
+        return Some(response(shard_id, number, BatchOutcome::NotLeader(None)));
     }
     if request.commands.is_empty() {
         // Reassembly failed. Refuse here: the shard would answer a read without commands with no replies.
-        return Some(response(shard_id, number, Outcome::Malformed));
+        return Some(response(shard_id, number, BatchOutcome::Malformed));
     }
     let database = DatabaseId(request.database);
     let mut is_slow = false;
@@ -428,8 +428,10 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
     if request.session == 0 && request.first_sequence == 0 && lane.queued_reads == 0 {
         let mut replies = Vec::with_capacity(request.commands.len() * 2 + 64);
         match shard.read(database, request.slot_version, &request.commands, &mut replies) {
-            LocalReadReply::Done => return Some(response(shard_id, number, Outcome::Done(replies.into()))),
-            LocalReadReply::Malformed => return Some(response(shard_id, number, Outcome::Malformed)),
+            LocalReadReply::Done => {
+                return Some(response(shard_id, number, BatchOutcome::Done(replies.into())));
+            }
+            LocalReadReply::Malformed => return Some(response(shard_id, number, BatchOutcome::Malformed)),
             LocalReadReply::Queue => {}
             LocalReadReply::Slow => is_slow = true,
         }
@@ -500,12 +502,17 @@ impl StreamLanes {
     }
 
     /// Forgets a queued batch; after a refusal the rest of its attempt is refused too.
-    fn settle(&mut self, local: u64, outcome: &Outcome) -> Option<QueuedBatch> {
+    fn settle(&mut self, local: u64, outcome: &BatchOutcome) -> Option<QueuedBatch> {
         let queued = self.queued.remove(&local)?;
         let lane = self.lanes.entry(queued.shard).or_default();
         lane.queued_reads -= usize::from(queued.reads);
-        if !matches!(outcome, Outcome::Done(_) | Outcome::Malformed | Outcome::Overtaken | Outcome::Moved(_))
-        {
+        if !matches!(
+            outcome,
+            BatchOutcome::Done(_)
+                | BatchOutcome::Malformed
+                | BatchOutcome::Overtaken
+                | BatchOutcome::Moved(_)
+        ) {
             lane.refused_attempt = lane.refused_attempt.max(queued.attempt);
         }
         Some(queued)
@@ -520,7 +527,7 @@ struct LateReplySink {
 }
 
 impl OutcomeSink for LateReplySink {
-    fn complete(self: Arc<Self>, number: u64, outcome: Outcome) {
+    fn complete(self: Arc<Self>, number: u64, outcome: BatchOutcome) {
         // Sending fails only if the stream has closed; the proxy then retries on a new one.
         drop(self.sender.send(response(self.shard, number, outcome)));
     }
@@ -531,27 +538,27 @@ impl OutcomeSink for LateReplySink {
 }
 
 impl OutcomeSink for StreamSink {
-    fn complete(self: Arc<Self>, number: u64, outcome: Outcome) {
+    fn complete(self: Arc<Self>, number: u64, outcome: BatchOutcome) {
         let Some(queued) = self.pending.lock().settle(number, &outcome) else { return };
         // Sending fails only if the stream has closed; the proxy then retries on a new one.
         drop(self.sender.send(response(queued.shard, queued.ticket, outcome)));
     }
 }
 
-fn response(shard: u32, ticket: u64, outcome: Outcome) -> ExecResponse {
+fn response(shard: u32, ticket: u64, outcome: BatchOutcome) -> ExecResponse {
     let mut elsewhere = SlotOwner::default();
     let (status, leader, replies) = match outcome {
-        Outcome::Done(replies) => (ExecStatus::Done, None, replies),
-        Outcome::NotLeader(leader) => (ExecStatus::NotLeader, leader, Default::default()),
-        Outcome::Unknown => (ExecStatus::Unknown, None, Default::default()),
-        Outcome::Gap => (ExecStatus::Gap, None, Default::default()),
-        Outcome::SessionExpired => (ExecStatus::SessionExpired, None, Default::default()),
-        Outcome::Busy => (ExecStatus::Busy, None, Default::default()),
-        Outcome::DiskFull => (ExecStatus::DiskFull, None, Default::default()),
-        Outcome::Malformed => (ExecStatus::Unspecified, None, Default::default()),
-        Outcome::WaiterUnknown => (ExecStatus::WaiterUnknown, None, Default::default()),
-        Outcome::Overtaken => (ExecStatus::Overtaken, None, Default::default()),
-        Outcome::Moved(place) => {
+        BatchOutcome::Done(replies) => (ExecStatus::Done, None, replies),
+        BatchOutcome::NotLeader(leader) => (ExecStatus::NotLeader, leader, Default::default()),
+        BatchOutcome::Unknown => (ExecStatus::Unknown, None, Default::default()),
+        BatchOutcome::Gap => (ExecStatus::Gap, None, Default::default()),
+        BatchOutcome::SessionExpired => (ExecStatus::SessionExpired, None, Default::default()),
+        BatchOutcome::Busy => (ExecStatus::Busy, None, Default::default()),
+        BatchOutcome::DiskFull => (ExecStatus::DiskFull, None, Default::default()),
+        BatchOutcome::Malformed => (ExecStatus::Unspecified, None, Default::default()),
+        BatchOutcome::WaiterUnknown => (ExecStatus::WaiterUnknown, None, Default::default()),
+        BatchOutcome::Overtaken => (ExecStatus::Overtaken, None, Default::default()),
+        BatchOutcome::Moved(place) => {
             elsewhere = place;
             (ExecStatus::Elsewhere, None, Default::default())
         }
@@ -577,7 +584,8 @@ mod tests {
     fn small_responses_pass_large_ones_by() {
         let mut large = LargeResponses::default();
         let mut message = Vec::new();
-        let done = |ticket, length| response(1, ticket, Outcome::Done(vec![ticket as u8; length].into()));
+        let done =
+            |ticket, length| response(1, ticket, BatchOutcome::Done(vec![ticket as u8; length].into()));
         assert_eq!(large.sort(done(1, 3 * PIECE_BYTES + 1), &mut message), 0);
         assert_eq!(large.sort(done(2, PIECE_BYTES + 1), &mut message), 0);
         assert_eq!(large.sort(done(3, 10), &mut message), 10);

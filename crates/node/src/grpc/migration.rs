@@ -93,7 +93,7 @@ pub(crate) async fn lend(member: &Member, request: LendRequest) -> Result<LendRe
     let in_flight = SlotMigration::try_from(meta::Move { version, runs, to, given_up: false });
     let SlotMigration { to, runs, .. } =
         in_flight.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let order = MigrationOrder::Lend { version, to, runs, have: request.have };
+    let order = MigrationOrder::TrackChanges { version, to, runs, have: request.have };
     shard.order(database, order).await.map_err(status)?;
     Ok(LendResponse {})
 }

@@ -182,7 +182,7 @@ impl HeartbeatSender {
         // A replica that has stopped is not reported as open.
         let (mut open, mut stopped, unfit) =
             (Vec::new(), Vec::new(), self.local_replicas.unfit.lock().clone());
-        let mut forgetful: Vec<u32> = unfit.iter().map(|shard| shard.0).collect();
+        let mut lost_acked_data: Vec<u32> = unfit.iter().map(|shard| shard.0).collect();
         let (map, mut logged_voters) = (self.local_replicas.current_map.map(), Vec::new());
         for (shard, group) in &*self.local_replicas.groups.read() {
             let status = group.status();
@@ -198,17 +198,17 @@ impl HeartbeatSender {
                 }));
             }
             // The control plane removes such a replica from its group, and places a new one.
-            if status.forgetful
+            if status.lost_acked_data
                 || self.local_replicas.shards.get(*shard).is_some_and(|shard| shard.is_to_be_rebuilt())
             {
-                forgetful.push(shard.0);
+                lost_acked_data.push(shard.0);
             } else if status.failure.is_none() {
                 open.push(shard.0);
             } else {
                 stopped.push(shard.0);
             }
         }
-        let stalled = self.local_replicas.stalled_moves.lock().clone().into_iter();
+        let stalled = self.local_replicas.stalled_migrations.lock().clone().into_iter();
         ReportRequest {
             cluster: bytes_of_u128(self.cluster.0),
             node: self.local_replicas.node.0,
@@ -216,7 +216,7 @@ impl HeartbeatSender {
             draining: *self.draining.borrow() || self.clock().standing().borrow().wrong,
             groups: groups.map(|(shard, group)| record(self.local_replicas.node, shard, &group)).collect(),
             open,
-            forgetful,
+            forgetful: lost_acked_data,
             stopped,
             logged_voters,
             stalled_moves: stalled

@@ -108,7 +108,7 @@ fn replica(member: &Member, shard: ShardId, group: &Group) -> ReplicaStatus {
         keys: stats.iter().flat_map(|stats| &stats.keyspaces).map(|keyspace| keyspace.keys as u64).sum(),
         serves: (status.role == RaftRole::Leader).then(|| group.can_propose()),
         memory_bytes: stats.as_ref().map_or(0, |stats| stats.memory_bytes as u64),
-        forgetful: status.forgetful,
+        forgetful: status.lost_acked_data,
         failure: status.failure.unwrap_or_default(),
         consistency: member.checker.status(shard),
     }

@@ -22,7 +22,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) fn reason(map: &ClusterMap, node: NodeId) -> Option<String> {
     map.is_decommissioned(node).then(|| {
         format!(
-            "node {node} was taken out of the cluster for ever: remove the data directory, and the process joins as a new node"
+            "node {node} was permanently removed from the cluster: remove the data directory, and the process joins as a new node"
         )
     })
 }

@@ -300,7 +300,7 @@ mod tests {
             restoring: [restoring].into(),
             silent_for: BTreeMap::new(),
             quorum_age: None,
-            forgetful: false,
+            lost_acked_data: false,
             held_back: 0,
             failure: None,
         };

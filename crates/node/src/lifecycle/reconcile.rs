@@ -63,7 +63,7 @@ pub(crate) struct LocalReplicas {
     /// Replicas that failed to open in the last attempt and will be retried.
     pub(crate) unopened: Mutex<BTreeSet<ShardId>>,
     /// Migrations into shards led by this node whose steps keep failing, each with its last error.
-    pub(crate) stalled_moves: Mutex<BTreeMap<DatabaseId, String>>,
+    pub(crate) stalled_migrations: Mutex<BTreeMap<DatabaseId, String>>,
     /// Whether the meta leader reports that it cannot reach this node.
     pub(crate) unreachable: watch::Sender<bool>,
     /// How long a node may be silent before its replicas are replaced; `None` means never. Applies while this node is
@@ -72,7 +72,7 @@ pub(crate) struct LocalReplicas {
     /// How long a shard may be overloaded before one of its databases is migrated away; `None` means never.
     pub(crate) rebalance_after: Option<Duration>,
     /// Held while replicas are opened and closed.
-    pub(crate) turn: tokio::sync::Mutex<()>,
+    pub(crate) open_close_lock: tokio::sync::Mutex<()>,
     /// The liveness and disk state of all nodes.
     pub(crate) conditions: ConditionTracker,
     /// The write-ahead log. With `snapshots`, it shows how much each replica has to replay.
@@ -99,14 +99,14 @@ impl LocalReplicas {
         let mut saved = SavedMap { map: Arc::new(saved), next: Instant::now() };
         loop {
             let map = Arc::clone(&maps.borrow_and_update());
-            let turn = self.turn.lock().await;
+            let guard = self.open_close_lock.lock().await;
             let mut done = self.take_over(&map, &mut saved).await;
             let is_saved = SaveUrgency::of(&saved.map, &map) == SaveUrgency::Nothing;
             if done && map.epoch > Epoch(0) && !map.is_decommissioned(self.node) {
                 // Finish the removals that a previous run of the process left undone.
                 done = self.forget(&map, &mut found).await;
             }
-            drop(turn);
+            drop(guard);
             let retry = async {
                 match done {
                     true => std::future::pending().await,
@@ -308,7 +308,7 @@ impl LocalReplicas {
 
     /// Closes a replica that has failed, keeping its data. The next reconciliation reopens it immediately.
     async fn close_stopped(&self, shard: ShardId) {
-        let _turn = self.turn.lock().await;
+        let _guard = self.open_close_lock.lock().await;
         if self.group(shard).is_none_or(|group| group.status().failure.is_none()) {
             return;
         }
@@ -333,7 +333,7 @@ impl LocalReplicas {
         log: &Log,
         shard: ShardId,
     ) -> io::Result<LogPosition> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.open_close_lock.lock().await;
         let map = self.current_map.map();
         let info = map.shards.get(&shard).filter(|info| info.replicas.contains_key(&self.node));
         let info = info.ok_or_else(|| io::Error::other("no replica is placed here"))?;

@@ -134,7 +134,7 @@ async fn announce_once(member: &Member, seeds: &[String], node: meta::Node) -> b
                 // Only a configured seed proves a misconfiguration: an address from the map may have been reused by
                 // another cluster.
                 if status.code() == Code::FailedPrecondition && seeds.contains(address) {
-                    member.stranger.send_replace(Some(format!("{address}: {}", status.message())));
+                    member.incompatibility.send_replace(Some(format!("{address}: {}", status.message())));
                 }
             })
         })

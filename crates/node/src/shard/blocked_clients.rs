@@ -13,7 +13,7 @@ use std::{
 
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{Engine, Waiting};
-use meridian_router::local::{Batch, BatchTicket, Outcome, OutcomeSink, Replica};
+use meridian_router::local::{Batch, BatchOutcome, BatchTicket, OutcomeSink, Replica};
 use meridian_rt::clock;
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
@@ -50,11 +50,11 @@ impl LateReplyRequests {
         engine: &Engine,
         origin: CommandOrigin,
         ticket: &BatchTicket,
-    ) -> Result<(), Outcome> {
+    ) -> Result<(), BatchOutcome> {
         // No entry is applied while the engine is locked, so no reply can arrive between this check and the insertion.
         match engine.waiting(origin.0, origin.1) {
-            Waiting::Answered(reply) => Err(Outcome::Done(reply)),
-            Waiting::Unknown => Err(Outcome::WaiterUnknown),
+            Waiting::Answered(reply) => Err(BatchOutcome::Done(reply)),
+            Waiting::Unknown => Err(BatchOutcome::WaiterUnknown),
             Waiting::Still => {
                 self.asked.lock().insert(origin, ticket.clone());
                 self.any.send_replace(true);
@@ -78,7 +78,7 @@ impl LateReplyRequests {
     /// Fails all requests with `NotLeader` after a snapshot has replaced the state, so that the proxies repeat them.
     pub(super) fn refuse_all(&self) {
         for ticket in std::mem::take(&mut *self.asked.lock()).into_values() {
-            ticket.sink.complete(ticket.number, Outcome::NotLeader(None));
+            ticket.sink.complete(ticket.number, BatchOutcome::NotLeader(None));
         }
     }
 
@@ -129,7 +129,7 @@ pub(super) async fn supervise(shard: Weak<Shard>) {
         // Complete these outside the engine lock: a sink has its own locks, whose holder may be waiting for the
         // engine.
         for ticket in lost {
-            ticket.sink.complete(ticket.number, Outcome::WaiterUnknown);
+            ticket.sink.complete(ticket.number, BatchOutcome::WaiterUnknown);
         }
         if !abandoned.is_empty() {
             tracing::debug!(shard = %shard.id, count = abandoned.len(), "unblocking clients whose proxy is gone");
@@ -167,5 +167,5 @@ fn end_of(abandoned: &[CommandOrigin]) -> Batch {
 struct DiscardSink;
 
 impl OutcomeSink for DiscardSink {
-    fn complete(self: Arc<Self>, _: u64, _: Outcome) {}
+    fn complete(self: Arc<Self>, _: u64, _: BatchOutcome) {}
 }

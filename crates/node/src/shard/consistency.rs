@@ -77,7 +77,7 @@ impl ReplicaConsistency {
 pub(crate) enum DigestError {
     #[error("the replica is too far behind")]
     Behind,
-    #[error("the replica has restored a snapshot meanwhile")]
+    #[error("the replica has restored a snapshot during the check")]
     Restored,
     #[error("the replica holds a record that cannot be read back")]
     Unreadable,

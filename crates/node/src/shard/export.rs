@@ -17,13 +17,13 @@ const WRITE_HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) enum ExportError {
     #[error("this node does not lead the shard")]
     NotLeader,
-    #[error("the slots have moved, or another copy has just begun")]
+    #[error("the slots have migrated, or another export has just started")]
     Again,
-    #[error("the other shards took too long")]
+    #[error("timed out waiting for the other shards")]
     TooLate,
-    #[error("the shard has another leader now")]
+    #[error("the shard's leader has changed")]
     Lost,
-    #[error("this version cannot read its own copy")]
+    #[error("this version cannot read its own export")]
     Unreadable,
 }
 

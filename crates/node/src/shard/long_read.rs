@@ -10,7 +10,7 @@ use meridian_command::wire::deferred;
 use meridian_engine::{Moment, ReadError};
 use meridian_raft::Group;
 use meridian_router::{
-    local::{Batch, Outcome},
+    local::{Batch, BatchOutcome},
     pubsub::Hub,
 };
 
@@ -18,10 +18,10 @@ use super::{Shard, ShardState, engine_lock::OwnedReadGuard, proposer::Proposer, 
 use crate::shard::notifications;
 
 /// The outcome of a batch of which every command is deferred.
-pub(super) fn all_deferred(count: u32) -> Outcome {
+pub(super) fn all_deferred(count: u32) -> BatchOutcome {
     let mut replies = Vec::new();
     deferred::put(&mut replies, count as usize);
-    Outcome::Done(Bytes::from(replies))
+    BatchOutcome::Done(Bytes::from(replies))
 }
 
 /// A long read that holds the engine's read lock.
@@ -88,18 +88,18 @@ impl LongRead {
             // A killed script is answered even without the lease, so that it is not retried on another leader.
             Some(Ok(looked)) if group.can_read() || looked.killed && batch.count == 1 => {
                 notifications::publish(&hub, &looked.effects);
-                let done = Outcome::Done(replies.into());
+                let done = BatchOutcome::Done(replies.into());
                 match proposer.filter(|_| !looked.killed) {
                     Some(proposer) => return proposer.answer_after_next(batch.ticket, done),
                     None => done,
                 }
             }
-            Some(Err(ReadError::Malformed | ReadError::NotARead)) => Outcome::Malformed,
-            Some(Ok(_)) | None => Outcome::NotLeader(None),
+            Some(Err(ReadError::Malformed | ReadError::NotARead)) => BatchOutcome::Malformed,
+            Some(Ok(_)) | None => BatchOutcome::NotLeader(None),
             Some(Err(ReadError::Long)) => all_deferred(batch.count),
             Some(Err(ReadError::NeedsTick | ReadError::Moved)) => {
                 needs_tick.store(true, Ordering::Relaxed);
-                Outcome::NotLeader(None)
+                BatchOutcome::NotLeader(None)
             }
         };
         batch.ticket.sink.complete(batch.ticket.number, outcome);

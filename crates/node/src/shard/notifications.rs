@@ -13,7 +13,7 @@ use meridian_router::pubsub::{ChannelSpace, Hub, Message};
 pub(crate) fn publish(hub: &Hub, effects: &[Effect]) {
     for effect in effects {
         match effect {
-            Effect::Event { name, key, wanted, .. } => publish_event(hub, *wanted, name, key),
+            Effect::Event { name, key, wanted: flags, .. } => publish_event(hub, *flags, name, key),
             Effect::Published { database, shard, channel, payload } => hub.announce(&Message {
                 database: *database,
                 space: if *shard { ChannelSpace::ShardChannels } else { ChannelSpace::Channels },
@@ -25,10 +25,11 @@ pub(crate) fn publish(hub: &Hub, effects: &[Effect]) {
     }
 }
 
-fn publish_event(hub: &Hub, wanted: i64, name: &str, key: &KeyAt) {
-    let to = |kind: &str, about: &[u8], payload: &[u8]| {
+/// Publishes one event on the channels that `flags`, the value of `notify-keyspace-events`, enables.
+fn publish_event(hub: &Hub, flags: i64, name: &str, key: &KeyAt) {
+    let publish_on = |kind: &str, suffix: &[u8], payload: &[u8]| {
         let mut channel = format!("__{kind}@{}__:", key.db_index).into_bytes();
-        channel.extend_from_slice(about);
+        channel.extend_from_slice(suffix);
         hub.announce(&Message {
             database: key.database,
             space: ChannelSpace::Channels,
@@ -36,10 +37,10 @@ fn publish_event(hub: &Hub, wanted: i64, name: &str, key: &KeyAt) {
             payload: Bytes::copy_from_slice(payload),
         });
     };
-    if wanted & events::KEYSPACE != 0 {
-        to("keyspace", &key.key, name.as_bytes());
+    if flags & events::KEYSPACE != 0 {
+        publish_on("keyspace", &key.key, name.as_bytes());
     }
-    if wanted & events::KEYEVENT != 0 {
-        to("keyevent", name.as_bytes(), &key.key);
+    if flags & events::KEYEVENT != 0 {
+        publish_on("keyevent", name.as_bytes(), &key.key);
     }
 }

@@ -29,7 +29,7 @@ use meridian_engine::{
 use meridian_raft::{Group, ProposeError, Reply};
 use meridian_router::{
     limits::{ENTRY_BYTES, ENTRY_ROOM, PART_BYTES},
-    local::{Batch, BatchTicket, Outcome, OutcomeSink},
+    local::{Batch, BatchOutcome, BatchTicket, OutcomeSink},
     pubsub::Hub,
 };
 use meridian_rt::{
@@ -252,7 +252,7 @@ impl Proposer {
     }
 
     /// Delivers `outcome` once an entry with the current time or a later one is applied.
-    pub(super) fn answer_after_next(&self, ticket: BatchTicket, outcome: Outcome) {
+    pub(super) fn answer_after_next(&self, ticket: BatchTicket, outcome: BatchOutcome) {
         let held = Arc::new(DeferredOutcome(Mutex::new(Some((ticket, outcome)))));
         let nothing = Batch {
             database: DatabaseId::DEFAULT,
@@ -266,7 +266,7 @@ impl Proposer {
             ticket: BatchTicket { sink: Arc::clone(&held) as Arc<dyn OutcomeSink>, number: 0 },
         };
         if self.push(nothing).is_err() {
-            held.complete(0, Outcome::Busy);
+            held.complete(0, BatchOutcome::Busy);
         }
     }
 }
@@ -302,12 +302,12 @@ impl Drop for WriteHoldGuard {
 
 /// An outcome that waits for an entry.
 #[derive(Debug)]
-struct DeferredOutcome(Mutex<Option<(BatchTicket, Outcome)>>);
+struct DeferredOutcome(Mutex<Option<(BatchTicket, BatchOutcome)>>);
 
 impl OutcomeSink for DeferredOutcome {
-    fn complete(self: Arc<Self>, _: u64, entry: Outcome) {
+    fn complete(self: Arc<Self>, _: u64, entry: BatchOutcome) {
         let Some((ticket, outcome)) = self.0.lock().take() else { return };
-        let outcome = if matches!(entry, Outcome::Done(_)) { outcome } else { entry };
+        let outcome = if matches!(entry, BatchOutcome::Done(_)) { outcome } else { entry };
         ticket.sink.complete(ticket.number, outcome);
     }
 }
@@ -324,7 +324,7 @@ impl Drop for Proposer {
         if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !batches.is_empty()) {
             runtime.spawn(async move {
                 for batch in batches {
-                    batch.ticket.sink.complete(batch.ticket.number, Outcome::NotLeader(None));
+                    batch.ticket.sink.complete(batch.ticket.number, BatchOutcome::NotLeader(None));
                 }
             });
         }
@@ -721,8 +721,8 @@ fn answer(
             }
             return Some(applied.took);
         }
-        Err(ProposeError::NotLeader { leader }) => Outcome::NotLeader(leader),
-        Err(ProposeError::Unknown) => Outcome::Unknown,
+        Err(ProposeError::NotLeader { leader }) => BatchOutcome::NotLeader(leader),
+        Err(ProposeError::Unknown) => BatchOutcome::Unknown,
     };
     for ticket in tickets {
         ticket.sink.complete(ticket.number, outcome.clone());
@@ -730,13 +730,13 @@ fn answer(
     None
 }
 
-fn outcome_of(section: SectionResult) -> Outcome {
+fn outcome_of(section: SectionResult) -> BatchOutcome {
     match section {
-        SectionResult::Done(replies) => Outcome::Done(replies),
-        SectionResult::Gap { .. } => Outcome::Gap,
-        SectionResult::SessionExpired => Outcome::SessionExpired,
-        SectionResult::Overtaken => Outcome::Overtaken,
-        SectionResult::Moved(place) => Outcome::Moved(place),
+        SectionResult::Done(replies) => BatchOutcome::Done(replies),
+        SectionResult::Gap { .. } => BatchOutcome::Gap,
+        SectionResult::SessionExpired => BatchOutcome::SessionExpired,
+        SectionResult::Overtaken => BatchOutcome::Overtaken,
+        SectionResult::Moved(place) => BatchOutcome::Moved(place),
     }
 }
 

@@ -27,7 +27,7 @@ use meridian_command::wire::deferred;
 use meridian_engine::{
     Moment, ReadError, RunningScripts, SectionResult, entry, in_place_of_reads, runs_on_leader_alone,
 };
-use meridian_router::local::{Batch, Outcome};
+use meridian_router::local::{Batch, BatchOutcome};
 use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
@@ -141,17 +141,17 @@ impl ReadOnlyScripts {
             let outcome = match read {
                 Some(Ok(Ok(looked))) => {
                     applied.effects.extend(looked.effects);
-                    Outcome::Done(replies.into())
+                    BatchOutcome::Done(replies.into())
                 }
                 Some(Ok(Err(ReadError::Long))) => all_deferred(count),
-                Some(Ok(Err(_))) => Outcome::Malformed,
+                Some(Ok(Err(_))) => BatchOutcome::Malformed,
                 // The script changed nothing, so its panic need not stop this replica, and then each next leader on a
                 // retry.
                 Some(Err(_)) => {
                     tracing::error!("a read-only script has hit a bug, see the panic message above");
-                    Outcome::Malformed
+                    BatchOutcome::Malformed
                 }
-                None => Outcome::NotLeader(None),
+                None => BatchOutcome::NotLeader(None),
             };
             applied.read.push((section, outcome));
         }
@@ -235,7 +235,7 @@ mod tests {
     struct Nobody;
 
     impl OutcomeSink for Nobody {
-        fn complete(self: Arc<Self>, _: u64, _: Outcome) {}
+        fn complete(self: Arc<Self>, _: u64, _: BatchOutcome) {}
     }
 
     fn batch(session: u64, lane: u32, command: EngineCommand, args: &[&[u8]]) -> Batch {
@@ -279,7 +279,7 @@ mod tests {
         ShardState::new(ShardId(1), 7, Arc::default(), Arc::default())
     }
 
-    fn apply(state: &ShardState, index: u64, payload: &Bytes) -> Vec<(usize, Outcome)> {
+    fn apply(state: &ShardState, index: u64, payload: &Bytes) -> Vec<(usize, BatchOutcome)> {
         state.apply(index, payload).downcast::<AppliedEntry>().unwrap().read
     }
 
@@ -291,7 +291,7 @@ mod tests {
         let (second, _) = entry(6, vec![set(2, 1, b"behind")]);
         leader.scripts().place(5, reads);
         let read = apply(&leader, 1, &first);
-        assert_eq!(read, [(1, Outcome::Done(Bytes::from_static(b"\x0c\0\0\0$6\r\nbefore\r\n")))]);
+        assert_eq!(read, [(1, BatchOutcome::Done(Bytes::from_static(b"\x0c\0\0\0$6\r\nbefore\r\n")))]);
         assert_eq!(apply(&follower, 1, &first), []);
         for replica in [&leader, &follower] {
             assert_eq!(apply(replica, 2, &second), []);

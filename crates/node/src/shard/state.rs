@@ -18,7 +18,7 @@ use meridian_engine::{
     entry,
 };
 use meridian_raft::{Reply, SnapshotSource, StateMachine};
-use meridian_router::local::{BatchTicket, Outcome};
+use meridian_router::local::{BatchOutcome, BatchTicket};
 use meridian_rt::{blocking, clock::Instant, random};
 use meridian_topology::{DatabaseId, ShardId, Slot};
 use tokio::sync::Notify;
@@ -201,19 +201,23 @@ impl ShardState {
         &self,
         origin: CommandOrigin,
         ticket: &BatchTicket,
-    ) -> Option<Result<(), Outcome>> {
+    ) -> Option<Result<(), BatchOutcome>> {
         Some(self.questions.put(&self.engine.read_soon()?.engine, origin, ticket))
     }
 
     /// Like `await_reply_soon`, but waits for the engine lock.
-    pub(super) fn await_reply(&self, origin: CommandOrigin, ticket: &BatchTicket) -> Result<(), Outcome> {
+    pub(super) fn await_reply(
+        &self,
+        origin: CommandOrigin,
+        ticket: &BatchTicket,
+    ) -> Result<(), BatchOutcome> {
         self.questions.put(&self.engine.read().engine, origin, ticket)
     }
 
     fn hand_out(&self, late: Vec<LateReply>) {
         for LateReply { session, sequence, reply } in late {
             if let Some(ticket) = self.questions.take((session, sequence)) {
-                ticket.sink.complete(ticket.number, Outcome::Done(reply));
+                ticket.sink.complete(ticket.number, BatchOutcome::Done(reply));
             }
         }
     }
@@ -554,7 +558,7 @@ pub(super) struct AppliedEntry {
     /// The outcome of every section, in order.
     pub(super) sections: Vec<SectionResult>,
     /// The outcomes of reads that only this replica executed, each with the position of its placeholder section.
-    pub(super) read: Vec<(usize, Outcome)>,
+    pub(super) read: Vec<(usize, BatchOutcome)>,
     pub(super) effects: Vec<Effect>,
     /// How long applying took.
     pub(super) took: Duration,

@@ -13,7 +13,7 @@ use std::{net::IpAddr, sync::Arc};
 use meridian_command::{
     Access, Command, CommandSpec, EngineCommand, Group, ProxyCommand, ReplyError, Route, number::parse_i64,
 };
-use meridian_router::Table;
+use meridian_router::RoutingTable;
 use meridian_topology::{Slot, hash_tag, have_slot, slot_of};
 
 use crate::{
@@ -44,7 +44,7 @@ const NO_COPY: ReplyError = ReplyError::new("ERR Copying to another database is 
 pub(crate) fn check(
     session: &mut Session,
     db: &DatabaseState,
-    table: &Table,
+    table: &RoutingTable,
     call: &AdmittedCall<'_>,
     words: &[&[u8]],
 ) -> Result<Option<Slot>, ReplyError> {
@@ -108,7 +108,7 @@ fn slot_of_call(spec: &CommandSpec, words: &[&[u8]]) -> Result<Option<Slot>, Rep
 fn redirect_to_leader(
     session: &Session,
     db: &DatabaseState,
-    table: &Table,
+    table: &RoutingTable,
     command: Command,
     slot: Slot,
 ) -> Result<(), ReplyError> {
@@ -173,10 +173,10 @@ fn refuse_db_index(command: Command, words: &[&[u8]]) -> Result<(), ReplyError> 
 pub(crate) fn own_part(
     session: &Session,
     db: &DatabaseState,
-    table: &Table,
+    table: &RoutingTable,
     command: EngineCommand,
     slot: Option<Slot>,
-) -> Result<Option<Arc<Table>>, ReplyError> {
+) -> Result<Option<Arc<RoutingTable>>, ReplyError> {
     let spec = command.spec();
     if !session.listener().is_cluster() || spec.route == Route::Slot || slot.is_some() {
         return Ok(None);
@@ -195,7 +195,12 @@ pub(crate) fn own_part(
 
 /// Whether a call about the keys of one slot must report no keys, because the slot is advertised to cluster clients as
 /// another node's.
-pub(crate) fn is_foreign_slot(session: &Session, db: &DatabaseState, table: &Table, args: &[&[u8]]) -> bool {
+pub(crate) fn is_foreign_slot(
+    session: &Session,
+    db: &DatabaseState,
+    table: &RoutingTable,
+    args: &[&[u8]],
+) -> bool {
     let Some(nodes) = ClusterNodes::of_cluster(db, session) else { return false };
     // Invalid arguments are left for the command's handler to report.
     let numbers: Option<Vec<i64>> =

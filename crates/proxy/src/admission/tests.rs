@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::{
-    Identity, Listener, ListenerKind, ProcessState, RouterView, Settings,
+    Identity, Listener, ListenerKind, ProcessSettings, ProcessState, RouterView,
     auth::users::Login,
     config::{Config, ListenInfo},
 };
@@ -26,8 +26,10 @@ impl Fixture {
         let (_, map) = watch::channel(Arc::default());
         let deadline = Duration::from_secs(1);
         let router = Router::new(RouterOptions { map, local: None, dialer: Dialer::direct(), deadline });
-        let config =
-            Config::new(Settings { password: "secret".into(), ..Settings::default() }, ListenInfo::USUAL);
+        let config = Config::new(
+            ProcessSettings { password: "secret".into(), ..ProcessSettings::default() },
+            ListenInfo::USUAL,
+        );
         let audit = Audit::new(meridian_audit::Scope::Administration);
         let process =
             ProcessState::new(Identity::new("test", String::new()), config, Arc::clone(&router), audit);

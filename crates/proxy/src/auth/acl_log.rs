@@ -8,11 +8,11 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use meridian_command::acl::Refused;
+use meridian_command::acl::AclDenial;
 use meridian_rt::clock::{Instant, wall_micros};
 use parking_lot::Mutex;
 
-use crate::{Settings, clients::Client};
+use crate::{ProcessSettings, clients::Client};
 
 /// An identical denial is merged into an entry that was updated within this time.
 const GROUPING_WINDOW_MS: u64 = 60_000;
@@ -27,7 +27,7 @@ pub(crate) enum AclLogReason {
     /// A failed login.
     Auth,
     /// A command, key or channel that the user's rules deny.
-    Denied(Refused),
+    Denied(AclDenial),
 }
 
 impl AclLogReason {
@@ -97,12 +97,12 @@ struct AclLogEntries {
 
 impl AclLog {
     /// Records `count` identical denials for a client.
-    pub(crate) fn add(&self, settings: &Settings, client: &Client, subject: AclLogKey, count: u64) {
+    pub(crate) fn add(&self, settings: &ProcessSettings, client: &Client, subject: AclLogKey, count: u64) {
         let counter = match subject.reason {
             AclLogReason::Auth => &self.auth,
-            AclLogReason::Denied(Refused::Command) => &self.commands,
-            AclLogReason::Denied(Refused::Key) => &self.keys,
-            AclLogReason::Denied(Refused::Channel) => &self.channels,
+            AclLogReason::Denied(AclDenial::Command) => &self.commands,
+            AclLogReason::Denied(AclDenial::Key) => &self.keys,
+            AclLogReason::Denied(AclDenial::Channel) => &self.channels,
         };
         counter.fetch_add(count, Ordering::Relaxed);
         let mut line = Vec::new();

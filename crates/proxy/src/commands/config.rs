@@ -1,6 +1,6 @@
 //! The CONFIG subcommands, over both process-local and replicated settings.
 //!
-//! Some settings are local to this process ([`crate::Settings`]); others are part of every shard's replicated state
+//! Some settings are local to this process ([`crate::ProcessSettings`]); others are part of every shard's replicated state
 //! ([`meridian_command::settings`]). `proto-max-bulk-len` is both: it limits the arguments that clients send here and
 //! the values that shards build. A change of both kinds is validated as a whole before any of it is applied.
 

@@ -18,8 +18,8 @@ const REPLICA_AGE_MS: u32 = 1000;
 
 fn choose(context: &mut HandlerContext<'_>, level: ReadLevel) {
     context.session.reads_mut().choose(Some(level));
-    let modest = level != ReadLevel::Linearizable;
-    context.session.client().set(ClientFlags::READONLY, modest);
+    let allows_follower_reads = level != ReadLevel::Linearizable;
+    context.session.client().set(ClientFlags::READONLY, allows_follower_reads);
 }
 
 /// READONLY. Enables follower reads, at the user's or the database's read level if that allows them.

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use meridian_command::settings;
 
 use super::{
-    ListenInfo, Settings,
+    ListenInfo, ProcessSettings,
     no_effect::NO_EFFECT,
     table::{SETTINGS, Setting},
 };
@@ -44,7 +44,7 @@ whose value is fixed.
 
 /// Renders the whole page as Markdown.
 pub fn page() -> String {
-    let (own, listens) = (Settings::default(), ListenInfo::USUAL);
+    let (own, listens) = (ProcessSettings::default(), ListenInfo::USUAL);
     let shown = |setting: &Setting| setting.value(&own, listens);
     let mut page = String::from(HEADER);
     for setting in SETTINGS {

@@ -10,7 +10,7 @@ use super::{
 };
 
 /// Settings that have no effect for the same reason.
-pub(super) struct Group {
+pub(super) struct NoEffectGroup {
     pub(super) why: &'static str,
     pub(super) settings: &'static [Setting],
 }
@@ -40,8 +40,8 @@ const PORT: ValueShape = ValueShape::Number { least: 0, most: 65_535 };
 const MEMORY: ValueShape = ValueShape::Memory { least: 0 };
 
 /// All settings without effect.
-pub(super) const NO_EFFECT: &[Group] = &[
-    Group {
+pub(super) const NO_EFFECT: &[NoEffectGroup] = &[
+    NoEffectGroup {
         why: "Every write is in a replicated log, and on the disks of a majority before it is answered. There is no \
               append-only file beside it.",
         settings: &[
@@ -59,7 +59,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
             stored("no-appendfsync-on-rewrite", "no", ValueShape::Bool),
         ],
     },
-    Group {
+    NoEffectGroup {
         why: "Persistence uses Raft snapshots, which follow the log's size and always have a checksum, not `dump.rdb`.",
         settings: &[
             stored("save", "", ValueShape::SavePoints),
@@ -74,14 +74,14 @@ pub(super) const NO_EFFECT: &[Group] = &[
             stored("shutdown-on-sigterm", "default", ValueShape::ShutdownWords),
         ],
     },
-    Group {
+    NoEffectGroup {
         why: "Eviction is part of the replicated log, and the memory of clients is limited one by one.",
         settings: &[
             stored("maxmemory-clients", "0", ValueShape::MemoryOrShare),
             stored("maxmemory-eviction-tenacity", "10", ValueShape::Number { least: 0, most: 100 }),
         ],
     },
-    Group {
+    NoEffectGroup {
         why: "Lazy freeing, timers and memory compaction are automatic.",
         settings: &[
             stored("activedefrag", "no", ValueShape::Bool),
@@ -105,7 +105,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
             alias("slave-lazy-flush", "replica-lazy-flush", "no", ValueShape::Bool),
         ],
     },
-    Group {
+    NoEffectGroup {
         why: "The cluster itself places replicas, fills them and elects leaders.",
         settings: &[
             stored("masterauth", "", ValueShape::Text),
@@ -150,7 +150,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
             alias("slave-serve-stale-data", "replica-serve-stale-data", "yes", ValueShape::Bool),
         ],
     },
-    Group {
+    NoEffectGroup {
         why: "Slots, leaders and addresses are in the cluster map, and every process accepts commands for all slots.",
         settings: &[
             stored("cluster-allow-pubsubshard-when-down", "yes", ValueShape::Bool),
@@ -180,7 +180,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
             stored("cluster-require-full-coverage", "yes", ValueShape::Bool),
         ],
     },
-    Group {
+    NoEffectGroup {
         why: "Logging, processor affinity and system memory policy are configured when a process starts, \
               by `meridian start` or by its supervisor.",
         settings: &[
@@ -215,7 +215,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
             constant("syslog-ident", ""),
         ],
     },
-    Group {
+    NoEffectGroup {
         why: "Access is controlled by the address that the process listens on, by users and by passwords.",
         settings: &[
             constant("enable-debug-command", "yes"),
@@ -229,7 +229,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
             constant("unixsocketperm", "0"),
         ],
     },
-    Group {
+    NoEffectGroup {
         why: "Certificates are passed to `meridian start`, which chooses TLS versions and ciphers automatically.",
         settings: &[
             fixed("tls-ca-cert-dir", ""),
@@ -252,7 +252,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
             stored("tls-session-caching", "yes", ValueShape::Bool),
         ],
     },
-    Group {
+    NoEffectGroup {
         why: "Scripts are limited by budgets of work and memory, not by elapsed time.",
         settings: &[
             stored("busy-reply-threshold", "5000", LONG_COUNT),

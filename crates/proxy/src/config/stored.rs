@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn an_older_name_shows_the_same_value() {
         let find = |name: &[u8]| find(name).expect("stored");
-        let mut settings = crate::Settings::default();
+        let mut settings = crate::ProcessSettings::default();
         find(b"lua-time-limit").set(&mut settings, b"100").expect("a number");
         assert_eq!(find(b"busy-reply-threshold").value(&settings, ListenInfo::USUAL), "100");
     }

@@ -2,7 +2,9 @@
 
 use meridian_command::number::{parse_i64, parse_memory};
 
-use super::{ListenInfo, OutputLimit, OutputLimits, Settings, no_effect::NO_EFFECT, stored::StoredSetting};
+use super::{
+    ListenInfo, OutputLimit, OutputLimits, ProcessSettings, no_effect::NO_EFFECT, stored::StoredSetting,
+};
 use crate::session::DB_COUNT;
 
 /// One setting.
@@ -16,21 +18,21 @@ pub(super) struct Setting {
 
 enum SettingKind {
     /// A number within bounds.
-    Number { least: i64, most: i64, field: fn(&mut Settings) -> &mut u64 },
+    Number { least: i64, most: i64, field: fn(&mut ProcessSettings) -> &mut u64 },
     /// A number that may be -1, which stands for none.
-    Signed { field: fn(&mut Settings) -> &mut i64 },
+    Signed { field: fn(&mut ProcessSettings) -> &mut i64 },
     /// `yes` or `no`.
-    Bool { field: fn(&mut Settings) -> &mut bool },
+    Bool { field: fn(&mut ProcessSettings) -> &mut bool },
     /// `yes` or `no`, or unset until it is configured.
-    Choice { field: fn(&mut Settings) -> &mut Option<bool> },
+    Choice { field: fn(&mut ProcessSettings) -> &mut Option<bool> },
     /// One of two words.
-    Either { off: &'static str, on: &'static str, field: fn(&mut Settings) -> &mut bool },
+    Either { off: &'static str, on: &'static str, field: fn(&mut ProcessSettings) -> &mut bool },
     /// Numbers from 0 to 100.
-    Percentiles { field: fn(&mut Settings) -> &mut String },
+    Percentiles { field: fn(&mut ProcessSettings) -> &mut String },
     /// An amount of memory of at least `least` bytes.
-    Memory { least: i64, field: fn(&mut Settings) -> &mut u64 },
+    Memory { least: i64, field: fn(&mut ProcessSettings) -> &mut u64 },
     /// Any UTF-8 text.
-    Text { field: fn(&mut Settings) -> &mut String },
+    Text { field: fn(&mut ProcessSettings) -> &mut String },
     /// The limits of output buffers.
     OutputLimits,
     /// Stored, without effect.
@@ -41,7 +43,7 @@ enum SettingKind {
     /// A property of the system's design, immutable in Redis too.
     Constant(fn() -> String),
     /// Immutable too, but determined from this process's environment.
-    Found(fn(&Settings) -> String),
+    Found(fn(&ProcessSettings) -> String),
     /// Fixed at startup. It can be set to its current value, as tools do that restore all settings.
     AtStart(fn(listens: ListenInfo) -> String),
 }
@@ -263,7 +265,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
 ];
 
-fn directory(settings: &Settings) -> String {
+fn directory(settings: &ProcessSettings) -> String {
     let directory = &settings.directory;
     // The process may lack permission to resolve its working directory.
     std::path::absolute(directory).as_ref().unwrap_or(directory).display().to_string()
@@ -324,7 +326,7 @@ impl Setting {
         }
     }
 
-    pub(super) fn value(&self, settings: &Settings, listens: ListenInfo) -> String {
+    pub(super) fn value(&self, settings: &ProcessSettings, listens: ListenInfo) -> String {
         let mut settings = settings.clone();
         match self.kind {
             SettingKind::Number { field, .. } | SettingKind::Memory { field, .. } => {
@@ -345,7 +347,7 @@ impl Setting {
     }
 
     /// Parses and sets the value, or returns the reason why it is invalid.
-    pub(super) fn set(&self, settings: &mut Settings, value: &[u8]) -> Result<(), String> {
+    pub(super) fn set(&self, settings: &mut ProcessSettings, value: &[u8]) -> Result<(), String> {
         match self.kind {
             SettingKind::Number { least, most, field } => {
                 let number = parse_i64(value).ok_or("argument couldn't be parsed into an integer")?;
@@ -473,7 +475,7 @@ mod tests {
 
     #[test]
     fn limits_of_one_class_leave_the_others() {
-        let before = Settings::default().output_limits;
+        let before = ProcessSettings::default().output_limits;
         let after = parse_limits(b"pubsub 1mb 10 5 normal 1k 0 0", before).expect("well formed");
         assert_eq!(after.pubsub, OutputLimit { hard: 1 << 20, soft: 10, soft_seconds: 5 });
         assert_eq!(after.normal, OutputLimit { hard: 1000, soft: 0, soft_seconds: 0 });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use meridian_command::wire::{Head, Replies};
 use meridian_router::{
     AllShardsCall, Router,
-    merge::{Answer, merge},
+    merge::{ShareReply, merge},
 };
 
 /// Runs one command on all shards and returns the merged reply.
@@ -14,7 +14,7 @@ pub(super) async fn call(router: Arc<Router>, head: Head, call: AllShardsCall) -
     match router.call_all(call).await {
         Ok(replies) => {
             let only = |replies| Replies::new(replies).next().unwrap_or_default();
-            let answers: Vec<Answer<'_>> = replies.iter().map(|replies| Ok(only(replies))).collect();
+            let answers: Vec<ShareReply<'_>> = replies.iter().map(|replies| Ok(only(replies))).collect();
             merge(head.command.spec().merge, true, head.protocol, &answers, &[], &mut reply);
         }
         Err(error) => error.write(&mut reply),

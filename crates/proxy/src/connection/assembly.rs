@@ -7,7 +7,7 @@ use meridian_command::{
     wire::{Records, Replies, without_key},
 };
 use meridian_resp::elements;
-use meridian_router::merge::{Answer, merge, without_mark};
+use meridian_router::merge::{ShareReply, merge, without_mark};
 use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
 
@@ -16,7 +16,7 @@ use super::{
     script_report,
 };
 use crate::{
-    DatabaseState, Settings,
+    DatabaseState, ProcessSettings,
     admission::audit,
     clients::Client,
     stats::{
@@ -187,7 +187,7 @@ pub(super) fn note_slow<'a>(
 /// Adds one command to the slow log, given the arguments of its encoded record.
 fn note(
     db: &DatabaseState,
-    settings: &Settings,
+    settings: &ProcessSettings,
     client: &Client,
     took: Duration,
     command: Command,
@@ -205,7 +205,7 @@ fn note(
 }
 
 fn merge_next(merged: &MergedReply, readers: &mut [PartReader<'_>], out: &mut Vec<u8>) {
-    let answers: SmallVec<[Answer<'_>; 8]> =
+    let answers: SmallVec<[ShareReply<'_>; 8]> =
         merged.parts.iter().map(|part| readers[*part].answer()).collect();
     merge(merged.how, merged.writes, merged.protocol, &answers, &merged.by_key, out);
 }
@@ -229,7 +229,7 @@ impl<'a> PartReader<'a> {
     }
 
     /// The reply to the next command. A part with too few replies answers with an error rather than shifting them.
-    pub(super) fn answer(&mut self) -> Answer<'a> {
+    pub(super) fn answer(&mut self) -> ShareReply<'a> {
         static MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
         if let Some(reply) = self.early.next() {
             return Ok(reply);

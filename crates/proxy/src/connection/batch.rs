@@ -15,7 +15,7 @@ use meridian_command::{
     Command, EngineCommand, Merge, Protocol, ReplyError,
     wire::{Records, Replies},
 };
-use meridian_router::{Table, WaitFor, plan::ByKey};
+use meridian_router::{RoutingTable, WaitFor, plan::ByKey};
 use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -38,7 +38,7 @@ use crate::{
 /// Beyond it, further large replies are deferred.
 pub(super) const AHEAD_BYTES: usize = 16 << 20;
 /// A part stops waiting for earlier ones after this long, because after a slot migration they may be queued behind it.
-const TURN_TIMEOUT: Duration = Duration::from_secs(1);
+const EARLIER_PARTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Batches with at least this many bytes of commands count against the buffers of their database.
 const UNCOUNTED_BYTES: usize = 512;
 /// Interval between two checks of the earlier parts.
@@ -200,7 +200,7 @@ struct StreamProgress {
 
 /// The commands of one socket read.
 #[derive(Debug)]
-pub(crate) struct Batch {
+pub(crate) struct ReadBatch {
     output: Arc<Output>,
     in_flight: Arc<InFlight>,
     db: Arc<DatabaseState>,
@@ -222,10 +222,10 @@ pub(crate) struct Batch {
     /// Number of unanswered parts. With EVALSHA it is one higher until it is known that no script is missing.
     missing: AtomicUsize,
     /// The routing table that the link indexes refer to. Set only if an EVALSHA may need a script from another shard.
-    by_sha: Option<Arc<Table>>,
+    by_sha: Option<Arc<RoutingTable>>,
     /// The client-side caching guard, released once the replies are written.
     flight: Mutex<Option<InFlightGuard>>,
-    seen: Option<(SharedPositions, Arc<Table>)>,
+    seen: Option<(SharedPositions, Arc<RoutingTable>)>,
     calls_scripts: bool,
     /// Counts `texts` against the buffers of the database, unless they are tiny.
     _running: Option<BufferLease>,
@@ -241,10 +241,10 @@ pub(super) struct BatchOwner {
     pub(super) flight: Option<InFlightGuard>,
     /// The log positions that the client has seen, if they are tracked, and the routing table that the link indexes
     /// refer to.
-    pub(super) seen: Option<(SharedPositions, Arc<Table>)>,
+    pub(super) seen: Option<(SharedPositions, Arc<RoutingTable>)>,
 }
 
-impl Batch {
+impl ReadBatch {
     pub(super) fn new(
         owner: BatchOwner,
         in_flight: Arc<InFlight>,
@@ -252,8 +252,8 @@ impl Batch {
         here: Vec<u8>,
         parts: Vec<EncodedPart>,
         results: Vec<Option<PartResult>>,
-        table: &Arc<Table>,
-    ) -> Arc<Batch> {
+        table: &Arc<RoutingTable>,
+    ) -> Arc<ReadBatch> {
         let BatchOwner { output, db, client, flight, seen } = owner;
         let (parts, texts): (_, Vec<Bytes>) =
             parts.into_iter().map(|part| (part.route, part.commands)).unzip();
@@ -273,7 +273,7 @@ impl Batch {
             .then(|| Arc::clone(table));
         let missing = missing + usize::from(by_sha.is_some());
         let calls_scripts = slots.iter().any(PendingReply::calls_script);
-        Arc::new(Batch {
+        Arc::new(ReadBatch {
             output,
             in_flight,
             db,
@@ -402,7 +402,7 @@ impl Batch {
                 BacklogVerdict::Execute => {
                     if idle_since.1 != output.taken() {
                         idle_since = (Instant::now(), output.taken());
-                    } else if idle_since.0.elapsed() >= TURN_TIMEOUT {
+                    } else if idle_since.0.elapsed() >= EARLIER_PARTS_TIMEOUT {
                         return;
                     }
                     Instant::now() + TURN_POLL_INTERVAL
@@ -422,7 +422,7 @@ fn keep_last(bytes: &mut Bytes, length: usize) {
     if length == 0 { *bytes = Bytes::new() } else { bytes.advance(bytes.len() - length) }
 }
 
-impl WaitFor for Batch {
+impl WaitFor for ReadBatch {
     fn part_advanced(&self, part: usize, replies: Bytes) {
         self.note_seen(self.parts[part].link);
         {
@@ -496,7 +496,7 @@ struct MissingScript {
     end: usize,
 }
 
-impl Batch {
+impl ReadBatch {
     /// Advances the client's session position to cover the shard's reply.
     fn note_seen(&self, link: usize) {
         if let Some((seen, table)) = &self.seen {
@@ -540,7 +540,7 @@ impl Batch {
     }
 
     /// Retries the calls whose scripts can be copied from other shards.
-    async fn sync_script(self: Arc<Self>, table: Arc<Table>, all: Vec<MissingScript>) {
+    async fn sync_script(self: Arc<Self>, table: Arc<RoutingTable>, all: Vec<MissingScript>) {
         // Go backwards, so that the offsets of earlier replies stay valid.
         for missing in all.into_iter().rev() {
             let text = &self.texts[missing.part];

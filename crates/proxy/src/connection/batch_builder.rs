@@ -9,7 +9,7 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 use meridian_command::{Command, EngineCommand, Protocol, ProxyCommand, ReplyWriter, Route, wire};
 use meridian_router::{
-    Link, Part, Table, Waiter,
+    Link, Part, RoutingTable, Waiter,
     limits::PART_BYTES,
     plan::{ByKey, Plan, SplitCommand},
 };
@@ -20,8 +20,8 @@ use smallvec::SmallVec;
 use super::{
     assembly::{assemble, note_slow},
     batch::{
-        Batch, BatchOwner, EncodedPart, ExecReply, InFlight, MergedReply, PartResult, PartRoute,
-        PendingReply, ReplySource, capitals,
+        BatchOwner, EncodedPart, ExecReply, InFlight, MergedReply, PartResult, PartRoute, PendingReply,
+        ReadBatch, ReplySource, capitals,
     },
     follower_read::FollowerReplies,
     output::Output,
@@ -59,7 +59,7 @@ pub(super) struct CommandContext {
 /// Collects commands for the next batch.
 #[derive(Debug)]
 pub(super) struct BatchBuilder {
-    table: Arc<Table>,
+    table: Arc<RoutingTable>,
     in_flight: Arc<InFlight>,
     slots: Vec<PendingReply>,
     here: Vec<u8>,
@@ -75,7 +75,7 @@ pub(super) struct BatchBuilder {
     /// The transaction being added is read-only and need not go through the Raft log.
     only_reads: bool,
     /// Set while a command that is restricted to some of the shards is being added.
-    part: Option<Arc<Table>>,
+    part: Option<Arc<RoutingTable>>,
     /// The newest command covers the whole keyspace. After a slot migration it is retried on all shards, so the next
     /// command must wait for its reply.
     pub(super) is_barrier: bool,
@@ -136,7 +136,7 @@ impl OpenPart {
 }
 
 impl BatchBuilder {
-    pub(super) fn new(table: Arc<Table>) -> BatchBuilder {
+    pub(super) fn new(table: Arc<RoutingTable>) -> BatchBuilder {
         let links = table.link_count();
         BatchBuilder {
             table,
@@ -186,7 +186,7 @@ impl BatchBuilder {
     pub(super) fn engine_with(
         &mut self,
         once: Option<IdempotencyEnvelope>,
-        part: Option<Arc<Table>>,
+        part: Option<Arc<RoutingTable>>,
         take: impl FnOnce(&mut BatchBuilder),
     ) {
         (self.once, self.part) = (once, part);
@@ -194,7 +194,7 @@ impl BatchBuilder {
         (self.once, self.part) = (None, None);
     }
 
-    pub(super) fn table(&self) -> &Arc<Table> {
+    pub(super) fn table(&self) -> &Arc<RoutingTable> {
         &self.table
     }
 
@@ -441,7 +441,7 @@ impl BatchBuilder {
         let client = Arc::clone(session.client());
         let seen = session.reads().seen().map(|seen| (Arc::clone(seen), Arc::clone(&self.table)));
         let owner = BatchOwner { output: Arc::clone(output), db: Arc::clone(db), client, flight, seen };
-        let batch = Batch::new(owner, Arc::clone(&self.in_flight), slots, here, of, results, &self.table);
+        let batch = ReadBatch::new(owner, Arc::clone(&self.in_flight), slots, here, of, results, &self.table);
         output.push(Arc::clone(&batch));
         if pending.is_empty() {
             output.batch_done();

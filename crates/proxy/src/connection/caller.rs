@@ -8,7 +8,7 @@ use std::{
 
 use meridian_audit::Event;
 use meridian_command::{ReplyError, resolve, token};
-use meridian_resp::Limits;
+use meridian_resp::RequestLimits;
 use meridian_topology::ReadLevel;
 use thiserror::Error;
 
@@ -17,7 +17,7 @@ use super::{
     requests::{InputFill, Requests},
 };
 use crate::{
-    BufferLease, DatabaseState, QuotaAllowance, Settings,
+    BufferLease, DatabaseState, ProcessSettings, QuotaAllowance,
     admission::audit,
     auth::{throttle, users::DEFAULT_USER},
     clients::ClientFlags,
@@ -219,7 +219,7 @@ impl Caller {
     }
 
     /// The current settings of the process.
-    pub fn settings(&self) -> Arc<Settings> {
+    pub fn settings(&self) -> Arc<ProcessSettings> {
         self.connection.db.process.config.load()
     }
 
@@ -364,7 +364,7 @@ struct CallerRequests<'c> {
 }
 
 impl Requests for CallerRequests<'_> {
-    fn advance(&mut self, _: &Limits) -> Result<bool, ReplyError> {
+    fn advance(&mut self, _: &RequestLimits) -> Result<bool, ReplyError> {
         let more = self.calls.taken < self.calls.len() && !self.output.is_broken();
         self.calls.taken += usize::from(more);
         Ok(more)
@@ -410,7 +410,7 @@ mod tests {
         calls.add(&[b"PING"]);
         let output = Output::kept(0, Arc::new(crate::stats::counters::Stats::new()));
         let mut handed = CallerRequests { calls: &mut calls, output };
-        let limits = Limits::default();
+        let limits = RequestLimits::default();
         let expected: [&[&[u8]]; 3] = [&[b"SET", b"", b"a b"], &[b"PING"], &[b"PING"]];
         for (place, words) in expected.into_iter().enumerate() {
             assert!(handed.advance(&limits).is_ok_and(|more| more));

@@ -2,12 +2,12 @@
 
 use futures_util::future::BoxFuture;
 use meridian_command::{Args, Command, ProxyCommand, ReplyError, acl::Denial};
-use meridian_resp::Limits;
+use meridian_resp::RequestLimits;
 use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
 
 use super::{
-    Connection, Output, Step,
+    CommandStep, Connection, Output,
     batch_builder::{BatchBuilder, CommandContext},
     exec,
     for_shards::{self, ShardCommand},
@@ -42,11 +42,11 @@ impl Connection {
     }
 
     /// The size limits for parsing the next command.
-    fn limits(&self) -> Limits {
-        Limits {
+    fn limits(&self) -> RequestLimits {
+        RequestLimits {
             bulk: self.settings.bulk_limit(),
             authenticated: self.session.authenticated(),
-            ..Limits::default()
+            ..RequestLimits::default()
         }
     }
 
@@ -66,9 +66,9 @@ impl Connection {
     }
 
     /// Reads the next command, unless `attempt` resumes the current one, and handles it as far as it can without waiting.
-    pub(super) fn step(&mut self, reader: &mut impl Requests, attempt: AdmissionAttempt) -> Step {
+    pub(super) fn step(&mut self, reader: &mut impl Requests, attempt: AdmissionAttempt) -> CommandStep {
         if self.is_revoked() {
-            return Step::Close;
+            return CommandStep::Close;
         }
         let (limits, mut context) = (self.limits(), self.context());
         if attempt.may_be_put_back() {
@@ -77,29 +77,29 @@ impl Connection {
         let Connection { session, db, builder, .. } = self;
         match if attempt.reads_command() { reader.advance(&limits) } else { Ok(true) } {
             Ok(true) => {}
-            Ok(false) => return Step::Starved,
+            Ok(false) => return CommandStep::Starved,
             Err(error) => {
                 refuse(db, builder, context, &error);
                 session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
-                return Step::Close;
+                return CommandStep::Close;
             }
         }
         let words: SmallVec<[&[u8]; 8]> = reader.words().collect();
         if reader.is_turned_away(&words, session, db) {
-            return Step::Close;
+            return CommandStep::Close;
         }
         if let Some(key) = reader.key() {
             session.set_key(key);
         }
         let is_settled = attempt.is_settled();
         let (command, step) = match attempt.decide(session, db, builder.table(), context.reads, &words) {
-            AdmissionDecision::Wait(wait) => return Step::Wait(wait),
+            AdmissionDecision::Wait(wait) => return CommandStep::Wait(wait),
             AdmissionDecision::Refuse(refusal) => {
                 (refusal.command, answer_refusal(session, db, builder, context, refusal, &words))
             }
             AdmissionDecision::Admit(call, slot) => {
                 if !is_settled && self.must_settle(&call) {
-                    return Step::Settle;
+                    return CommandStep::Settle;
                 }
                 context.slot = slot;
                 (Some(call.command), self.execute(reader, context, &call, &words))
@@ -110,12 +110,18 @@ impl Connection {
             // An idempotency key applies to one command only, even if that command did not use it.
             drop(session.take_key());
         }
-        let later = matches!(step, Step::Pending { .. } | Step::Watch(_) | Step::Exec(_) | Step::Block(_));
+        let later = matches!(
+            step,
+            CommandStep::Pending { .. }
+                | CommandStep::Watch(_)
+                | CommandStep::Exec(_)
+                | CommandStep::Block(_)
+        );
         if !later && !session.finish_command() {
             builder.silence();
         }
         // Such a transaction runs later and still needs the CLIENT CACHING state.
-        if !matches!(step, Step::Exec(_)) {
+        if !matches!(step, CommandStep::Exec(_)) {
             session.end_caching(command);
         }
         add_own_messages(session, builder, context);
@@ -137,11 +143,11 @@ impl Connection {
         context: CommandContext,
         call: &AdmittedCall<'_>,
         words: &[&[u8]],
-    ) -> Step {
+    ) -> CommandStep {
         let Connection { session, db, builder, output, .. } = self;
         if session.transaction().is_some() && queues(call.command) {
             exec::queue(session, db, builder, context, call, words);
-            return Step::Taken;
+            return CommandStep::Taken;
         }
         let step = match call.command {
             Command::Engine(command) => {
@@ -155,7 +161,7 @@ impl Connection {
                 let handler = commands::HandlerContext { session, db, output, called: words[0], late: None };
                 let step = local(handler, builder, context, command, &call.args, words);
                 match step {
-                    Step::Taken => session.take_move().map_or(step, Step::Move),
+                    CommandStep::Taken => session.take_move().map_or(step, CommandStep::Move),
                     // A delayed reply is sent before the connection switches database.
                     _ => step,
                 }
@@ -198,14 +204,14 @@ fn answer_refusal(
     context: CommandContext,
     mut refusal: Refusal,
     words: &[&[u8]],
-) -> Step {
+) -> CommandStep {
     if let (Some(denial), Some(command)) = (refusal.denial, refusal.command) {
         note_denial(session, db, denial, command, words);
     }
     exec::refused(session, db, &mut refusal);
     db.stats.rejected(refusal.command);
     refuse(db, builder, context, &refusal.error);
-    Step::Taken
+    CommandStep::Taken
 }
 
 /// Records a denial in the ACL log.
@@ -231,7 +237,7 @@ fn local(
     command: ProxyCommand,
     args: &Args<'_>,
     words: &[&[u8]],
-) -> Step {
+) -> CommandStep {
     let mut outcome = HandlerOutcome::Done;
     let started = Instant::now();
     let called = Command::Proxy(command);
@@ -251,9 +257,9 @@ fn local(
             }
             if matches!(outcome, HandlerOutcome::Close) {
                 handler.session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
-                return Step::Close;
+                return CommandStep::Close;
             }
-            return Step::Taken;
+            return CommandStep::Taken;
         }
     };
     let written = builder.take_back();
@@ -261,7 +267,7 @@ fn local(
         (Some(reply), None) => reply,
         (reply, late) => behind(late, reply, written),
     };
-    Step::Pending { command: called, reply, push, words: owned(words), reads: Vec::new() }
+    CommandStep::Pending { command: called, reply, push, words: owned(words), reads: Vec::new() }
 }
 
 /// Delays a reply until `late` completes. The reply is the output of `reply` if there is one, otherwise `written`.

@@ -7,7 +7,7 @@ use meridian_command::{Command, EngineCommand, ReplyError, ReplyWriter};
 use meridian_router::Router;
 use meridian_topology::Format;
 
-use super::{Step, batch_builder::CommandContext, owned};
+use super::{CommandStep, batch_builder::CommandContext, owned};
 
 /// The first cluster format in which all nodes accept the request. Before it, the command goes to the shard leaders.
 const ASKS_NODES: Format = Format(2);
@@ -24,10 +24,10 @@ pub(super) fn step(
     context: CommandContext,
     command: EngineCommand,
     words: &[&[u8]],
-) -> Step {
+) -> CommandStep {
     let reply = Box::pin(call(Arc::clone(router), context, command));
     let (command, words) = (Command::Engine(command), owned(words));
-    Step::Pending { command, reply, push: false, words, reads: Vec::new() }
+    CommandStep::Pending { command, reply, push: false, words, reads: Vec::new() }
 }
 
 /// Kills the running read-only scripts or functions and returns the reply.

@@ -9,12 +9,12 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use meridian_command::{Args, Command, EngineCommand, Flags, ProxyCommand, ReplyError, ReplyWriter, wire};
 use meridian_resp::elements;
-use meridian_router::{ShardCall, Table};
+use meridian_router::{RoutingTable, ShardCall};
 use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 
 use super::{
-    Connection, Step,
+    CommandStep, Connection,
     batch_builder::{BatchBuilder, CommandContext},
     requests::Requests,
     script_report,
@@ -90,13 +90,13 @@ pub(super) fn begin_watch(
     builder: &mut BatchBuilder,
     context: CommandContext,
     call: &AdmittedCall<'_>,
-) -> Step {
+) -> CommandStep {
     if session.transaction().is_some() {
         let error = ReplyError::new("ERR WATCH inside MULTI is not allowed");
         builder.answer(Some(WATCH), context, |reply| reply.error(&error));
-        return Step::Taken;
+        return CommandStep::Taken;
     }
-    Step::Watch(call.args.iter().map(<[u8]>::to_vec).collect())
+    CommandStep::Watch(call.args.iter().map(<[u8]>::to_vec).collect())
 }
 
 /// EXEC.
@@ -105,11 +105,11 @@ pub(super) fn begin(
     db: &DatabaseState,
     builder: &mut BatchBuilder,
     context: CommandContext,
-) -> Step {
+) -> CommandStep {
     let Some(mut transaction) = session.take_transaction() else {
         let error = ReplyError::new("ERR EXEC without MULTI");
         builder.answer(Some(EXEC), context, |reply| reply.error(&error));
-        return Step::Taken;
+        return CommandStep::Taken;
     };
     if session.has_missed_watch() {
         transaction.fail();
@@ -135,14 +135,14 @@ pub(super) fn begin(
                     if let (Some(seen), Some(link)) = (session.reads().seen(), link) {
                         seen.lock().touch(builder.table().link(link));
                     }
-                    return Step::Exec(Box::new(prepared));
+                    return CommandStep::Exec(Box::new(prepared));
                 }
                 Some(link) => builder.exec(link, &prepared, context),
                 None => builder.answer(Some(EXEC), context, |reply| reply.array(0)),
             }
         }
     }
-    Step::Taken
+    CommandStep::Taken
 }
 
 /// Records in the ACL log the commands that were allowed when queued but are denied now.
@@ -158,7 +158,7 @@ fn note_denied(session: &Session, db: &DatabaseState, prepared: &PreparedTransac
 
 /// Whether scripts may have to be copied to the shard before it executes the transaction. A retry afterwards is
 /// impossible, so the shard is checked every time.
-fn has_doubtful_scripts(prepared: &PreparedTransaction, table: &Table, database: DatabaseId) -> bool {
+fn has_doubtful_scripts(prepared: &PreparedTransaction, table: &RoutingTable, database: DatabaseId) -> bool {
     !prepared.scripts.is_empty() && table.owners(database).len() > 1
 }
 
@@ -300,7 +300,7 @@ impl Connection {
         let call: BoxFuture<'static, Vec<u8>> = Box::pin(async move {
             for sha in &scripts {
                 let by_sha = ScriptCall { table: &table, database: db.id, link: index, sha };
-                if by_sha.has_others()
+                if by_sha.may_be_on_other_shards()
                     && let Err(error) = by_sha.sync_script(&db.process.router, &db.known_scripts).await
                 {
                     tracing::debug!(error = %error.text(), "failed to look up a script on the shards");

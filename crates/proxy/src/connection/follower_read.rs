@@ -59,7 +59,7 @@ impl BatchBuilder {
         let since = Instant::now();
         let mut parts: Vec<Option<PartResult>> = Vec::new();
         let (mut later, mut age) = (Vec::new(), Duration::ZERO);
-        let counted = &db.stats.near;
+        let counted = &db.stats.follower_reads;
         let mut note = |part: FollowerReadPart<'_>, shown: ReadPoint| {
             counted.note_age(shown.age, part.count);
             let link = self.table().link(part.link);

@@ -8,13 +8,13 @@ use meridian_command::{
     wire::{self, Head},
 };
 use meridian_router::{
-    AllShardsCall, Table,
+    AllShardsCall, RoutingTable,
     plan::{Plan, plan},
 };
 use meridian_topology::ReadLevel;
 
 use super::{
-    Step, all_shards,
+    CommandStep, all_shards,
     batch_builder::{BatchBuilder, CommandContext},
     blocking::BlockingCall,
     end_scripts, owned, random_key, refuse, scan,
@@ -43,7 +43,7 @@ pub(super) struct ShardCommand<'a> {
 /// Describes an EVALSHA call, whose script may have to be copied to the shard first. `None` for other commands.
 fn by_sha<'a>(
     command: EngineCommand,
-    table: &'a Table,
+    table: &'a RoutingTable,
     context: CommandContext,
     link: usize,
     words: &[&'a [u8]],
@@ -61,10 +61,10 @@ fn by_sha<'a>(
 fn on_all_shards(
     session: &mut Session,
     db: &DatabaseState,
-    table: &Table,
+    table: &RoutingTable,
     context: CommandContext,
     call: ShardCommand<'_>,
-) -> Step {
+) -> CommandStep {
     let ShardCommand { command, words, name, once } = call;
     table.owners(context.database).for_each(|link| session.note_write(table.link(link).shard()));
     let head = Head { command, protocol: context.protocol, db_index: context.db_index };
@@ -77,19 +77,19 @@ fn on_all_shards(
     let call = AllShardsCall { database: context.database, everywhere: false, client, count: 1, commands };
     let reply = Box::pin(all_shards::call(Arc::clone(&db.process.router), head, call));
     let (command, words) = (Command::Engine(command), owned(words));
-    Step::Pending { command, reply, push: false, words, reads: Vec::new() }
+    CommandStep::Pending { command, reply, push: false, words, reads: Vec::new() }
 }
 
 /// Begins a call of a script that may have to be copied to the shard first.
 fn script(
     session: &mut Session,
     db: &Arc<DatabaseState>,
-    table: &Arc<Table>,
+    table: &Arc<RoutingTable>,
     context: CommandContext,
     call: ShardCommand<'_>,
     link: usize,
     slots: &str,
-) -> Step {
+) -> CommandStep {
     let ShardCommand { command, words, name, once } = call;
     let head = Head { command, protocol: context.protocol, db_index: context.db_index };
     let mut record = Vec::new();
@@ -114,7 +114,7 @@ fn script(
         script_sync::call_script(router, known, client, by_sha, logged, record).await
     });
     let (command, words) = (Command::Engine(command), owned(words));
-    Step::Pending { command, reply, push: false, words, reads }
+    CommandStep::Pending { command, reply, push: false, words, reads }
 }
 
 /// Plans a command for the shards, then batches or starts it.
@@ -124,7 +124,7 @@ pub(super) fn take(
     builder: &mut BatchBuilder,
     context: CommandContext,
     call: ShardCommand<'_>,
-) -> Step {
+) -> CommandStep {
     let ShardCommand { command, words, name, .. } = call;
     if command.spec().route == Route::Slot
         && redirect::is_foreign_slot(session, db, builder.table(), &words[name..])
@@ -133,7 +133,7 @@ pub(super) fn take(
             EngineCommand::ClusterCountkeysinslot => reply.integer(0),
             _ => reply.array(0),
         });
-        return Step::Taken;
+        return CommandStep::Taken;
     }
     let part = match redirect::own_part(session, db, builder.table(), command, context.slot) {
         Ok(part) => part,
@@ -162,7 +162,7 @@ pub(super) fn take(
     let step = execute(session, db, builder, context, ShardCommand { once, ..call }, planned, part);
     // Batched commands advance the session position when they are answered. Other commands must mark their shards
     // here.
-    if let Some((seen, plan)) = noted.filter(|_| !matches!(step, Step::Taken)) {
+    if let Some((seen, plan)) = noted.filter(|_| !matches!(step, CommandStep::Taken)) {
         seen.lock().touch_all(&plan, builder.table(), context.database);
     }
     step
@@ -177,8 +177,8 @@ fn execute(
     context: CommandContext,
     call: ShardCommand<'_>,
     planned: Result<Plan, ReplyError>,
-    part: Option<Arc<Table>>,
-) -> Step {
+    part: Option<Arc<RoutingTable>>,
+) -> CommandStep {
     let ShardCommand { command, words, name, .. } = call;
     let table = part.as_ref().unwrap_or_else(|| builder.table());
     match planned {
@@ -187,7 +187,7 @@ fn execute(
             let router = Arc::clone(&db.process.router);
             let reply = Box::pin(random_key::draw(router, Arc::clone(table), context.database, head));
             let (command, words) = (Command::Engine(command), owned(words));
-            Step::Pending { command, reply, push: false, words, reads: Vec::new() }
+            CommandStep::Pending { command, reply, push: false, words, reads: Vec::new() }
         }
         Ok(_) if end_scripts::is_one(command, &db.process.router) => {
             end_scripts::step(&db.process.router, context, command, words)
@@ -206,13 +206,14 @@ fn execute(
             if !context.remembers {
                 blocking.reads.clear();
             }
-            Step::Block(Box::new(blocking))
+            CommandStep::Block(Box::new(blocking))
         }
         Ok(Plan::Within { link, slots })
             if by_sha(command, builder.table(), context, link, words)
                 // A call with an idempotency key is not retried automatically, so the script must be there first.
                 .is_some_and(|by_sha| {
-                    by_sha.is_in_doubt(&db.known_scripts) || call.once.is_some() && by_sha.has_others()
+                    by_sha.may_need_copy(&db.known_scripts)
+                        || call.once.is_some() && by_sha.may_be_on_other_shards()
                 }) =>
         {
             script(session, db, builder.table(), context, call, link, &slots)
@@ -222,7 +223,7 @@ fn execute(
             builder.engine_with(call.once, part, |builder| {
                 builder.engine(command, plan, context, words, name, account);
             });
-            Step::Taken
+            CommandStep::Taken
         }
         Err(error) => refused(db, builder, context, command, &error),
     }
@@ -234,16 +235,16 @@ fn refused(
     context: CommandContext,
     command: EngineCommand,
     error: &ReplyError,
-) -> Step {
+) -> CommandStep {
     db.stats.rejected(Some(Command::Engine(command)));
     note_refused(db, Command::Engine(command), error);
     refuse(db, builder, context, error);
-    Step::Taken
+    CommandStep::Taken
 }
 
 /// A connection that switches to follower reads inherits this process's log positions, so it still sees its earlier
 /// writes.
-fn note_seen(session: &mut Session, table: &Table, context: CommandContext) {
+fn note_seen(session: &mut Session, table: &RoutingTable, context: CommandContext) {
     if context.reads != ReadLevel::Linearizable && session.reads().seen().is_none() {
         let links = table.owners(context.database).map(|link| table.link(link));
         session.reads_mut().begin().lock().touch_answered(links);

@@ -14,11 +14,11 @@ use std::{
     time::Duration,
 };
 
-use meridian_rt::{clock::Instant, net::tls::Writer};
+use meridian_rt::{clock::Instant, net::tls::ClientWriter};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::batch::Batch;
+use super::batch::ReadBatch;
 use crate::{state::buffer_pool::BufferLease, stats::counters::Stats, tracking::InFlightGuard};
 
 /// A buffer larger than this is freed once it is empty.
@@ -74,7 +74,7 @@ impl LastWrite {
 
 #[derive(Debug)]
 struct OutputState {
-    queue: VecDeque<Arc<Batch>>,
+    queue: VecDeque<Arc<ReadBatch>>,
     buffer: Vec<u8>,
     /// Push messages that are held back until the pending reply is written.
     held: Option<Vec<u8>>,
@@ -94,7 +94,7 @@ struct OutputState {
 /// Where replies go.
 #[derive(Debug)]
 enum OutputSink {
-    Socket(Writer),
+    Socket(ClientWriter),
     /// Replies are buffered, up to `limit` bytes, until the caller takes them.
     Kept {
         replies: Vec<u8>,
@@ -104,7 +104,7 @@ enum OutputSink {
 
 impl Output {
     /// Creates an output that writes to a socket.
-    pub(crate) fn new(writer: Writer, stats: Arc<Stats>) -> Arc<Output> {
+    pub(crate) fn new(writer: ClientWriter, stats: Arc<Stats>) -> Arc<Output> {
         Output::along(OutputSink::Socket(writer), stats)
     }
 
@@ -210,7 +210,7 @@ impl Output {
     }
 
     /// Queues a batch that waits for replies.
-    pub(crate) fn push(&self, batch: Arc<Batch>) {
+    pub(crate) fn push(&self, batch: Arc<ReadBatch>) {
         self.unfinished.fetch_add(1, Ordering::AcqRel);
         self.state.lock().queue.push_back(batch);
     }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use meridian_command::{EngineCommand, Protocol, ReplyError, ReplyWriter, wire};
-use meridian_router::{Router, ShardCall, Table};
+use meridian_router::{Router, RoutingTable, ShardCall};
 use meridian_rt::random;
 use meridian_topology::DatabaseId;
 
 /// Returns the reply to RANDOMKEY.
 pub(super) async fn draw(
     router: Arc<Router>,
-    table: Arc<Table>,
+    table: Arc<RoutingTable>,
     database: DatabaseId,
     head: wire::Head,
 ) -> Vec<u8> {
@@ -24,7 +24,7 @@ pub(super) async fn draw(
 
 async fn try_draw(
     router: &Router,
-    table: &Table,
+    table: &RoutingTable,
     database: DatabaseId,
     head: wire::Head,
 ) -> Result<Vec<u8>, ReplyError> {
@@ -52,7 +52,7 @@ async fn try_draw(
 /// Calls a command without arguments on one shard.
 async fn call(
     router: &Router,
-    table: &Table,
+    table: &RoutingTable,
     link: usize,
     database: DatabaseId,
     head: wire::Head,

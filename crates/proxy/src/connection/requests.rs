@@ -1,7 +1,7 @@
 //! The interface through which a connection reads a client's commands, independent of the transport.
 
 use meridian_command::ReplyError;
-use meridian_resp::Limits;
+use meridian_resp::RequestLimits;
 
 use crate::{DatabaseState, idempotency::IdempotencyKey, session::Session};
 
@@ -19,7 +19,7 @@ pub(crate) trait Requests: Send {
     ///
     /// # Errors
     /// Fails on a protocol error, which the client gets as its last reply.
-    fn advance(&mut self, limits: &Limits) -> Result<bool, ReplyError>;
+    fn advance(&mut self, limits: &RequestLimits) -> Result<bool, ReplyError>;
 
     /// The words of the current command.
     fn words(&self) -> impl ExactSizeIterator<Item = &[u8]>;

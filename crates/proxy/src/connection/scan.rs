@@ -9,13 +9,13 @@ use meridian_command::{
 };
 use meridian_resp::elements;
 use meridian_router::{
-    Router, ShardCall, Table,
+    Router, RoutingTable, ShardCall,
     plan::{Plan, plan},
 };
 use meridian_rt::clock::Instant;
 use meridian_topology::{DatabaseId, Slot};
 
-use super::{Step, batch_builder::CommandContext, owned};
+use super::{CommandStep, batch_builder::CommandContext, owned};
 use crate::DatabaseState;
 
 /// The default for `COUNT`.
@@ -26,11 +26,11 @@ const PAGE_FILL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Starts a SCAN call.
 pub(super) fn begin(
     db: &DatabaseState,
-    table: &Arc<Table>,
+    table: &Arc<RoutingTable>,
     context: CommandContext,
     command: EngineCommand,
     words: &[&[u8]],
-) -> Step {
+) -> CommandStep {
     let scan = Scan {
         router: Arc::clone(&db.process.router),
         table: Arc::clone(table),
@@ -40,14 +40,14 @@ pub(super) fn begin(
         call: words.iter().map(|word| word.to_vec()).collect(),
     };
     let (command, words) = (Command::Engine(command), owned(words));
-    Step::Pending { command, reply: Box::pin(scan.page()), push: false, words, reads: Vec::new() }
+    CommandStep::Pending { command, reply: Box::pin(scan.page()), push: false, words, reads: Vec::new() }
 }
 
 /// A SCAN call in progress.
 struct Scan {
     client: u64,
     router: Arc<Router>,
-    table: Arc<Table>,
+    table: Arc<RoutingTable>,
     database: DatabaseId,
     head: wire::Head,
     /// The whole call, its name first.

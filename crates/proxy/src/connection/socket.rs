@@ -11,8 +11,8 @@ use std::{
 };
 
 use meridian_command::ReplyError;
-use meridian_resp::{Limits, Progress, RequestParser};
-use meridian_rt::net::tls::{Accepted, Protocol, Reader};
+use meridian_resp::{Progress, RequestLimits, RequestParser};
+use meridian_rt::net::tls::{Accepted, ClientReader, Protocol};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, ReadBuf},
     sync::watch,
@@ -45,7 +45,7 @@ thread_local! {
 }
 
 /// Reads from the socket and appends to `input`. Returns the number of bytes read.
-async fn read(reader: &mut Reader, input: &mut Vec<u8>, wanted: usize) -> io::Result<usize> {
+async fn read(reader: &mut ClientReader, input: &mut Vec<u8>, wanted: usize) -> io::Result<usize> {
     if !input.is_empty() || wanted > READ_BYTES {
         if input.capacity() - input.len() < READ_BYTES {
             input.reserve(wanted.clamp(READ_BYTES, READ_BYTES_MAX));
@@ -117,7 +117,7 @@ pub(crate) async fn run(
 
 /// The input side of a client's socket.
 struct Socket {
-    reader: Reader,
+    reader: ClientReader,
     parser: RequestParser,
     input: Vec<u8>,
     /// The parser state saved by `mark`.
@@ -128,7 +128,7 @@ struct Socket {
 }
 
 impl Requests for Socket {
-    fn advance(&mut self, limits: &Limits) -> Result<bool, ReplyError> {
+    fn advance(&mut self, limits: &RequestLimits) -> Result<bool, ReplyError> {
         match self.parser.parse(&self.input, limits) {
             Ok(progress) => Ok(progress == Progress::Command),
             Err(error) => Err(error.reply()),

@@ -14,7 +14,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use meridian_router::{Link, Table, plan::Plan};
+use meridian_router::{Link, RoutingTable, plan::Plan};
 use meridian_topology::{ClusterId, DatabaseId, ShardId};
 
 /// Version of the token format, stored in the first byte.
@@ -52,7 +52,7 @@ pub(crate) struct SessionPositions {
 
 impl SessionPositions {
     /// Records that a command is sent to the shards of `plan`.
-    pub(crate) fn touch_all(&mut self, plan: &Plan, table: &Table, database: DatabaseId) {
+    pub(crate) fn touch_all(&mut self, plan: &Plan, table: &RoutingTable, database: DatabaseId) {
         self.moved(table.slot_version(database));
         match plan {
             Plan::One(link) | Plan::Within { link, .. } => self.touch(table.link(*link)),

@@ -203,7 +203,7 @@ impl DatabaseState {
             && self.process.config.load().protected_mode.is_none()
             && self.users.load().default_account().rules.needs_no_password()
             && !self.process.is_protected();
-        if self.process.router.cross_slot().set_open(is_open) && is_open {
+        if self.process.router.cross_slot().set_passwordless(is_open) && is_open {
             tracing::warn!(
                 "clients of other machines need no password. Set one with CONFIG SET requirepass, or protected_mode if this \
                  is how it should be"

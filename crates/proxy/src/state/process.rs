@@ -18,7 +18,7 @@ use super::{
     readiness::Readiness,
 };
 use crate::{
-    Settings, auth::throttle::LoginThrottle, cluster::departure::Departure, config::Config,
+    ProcessSettings, auth::throttle::LoginThrottle, cluster::departure::Departure, config::Config,
     saving::SnapshotSaver,
 };
 
@@ -118,7 +118,7 @@ impl ProcessState {
     }
 
     /// The settings in force.
-    pub fn settings(&self) -> Arc<Settings> {
+    pub fn settings(&self) -> Arc<ProcessSettings> {
         self.config.load()
     }
 

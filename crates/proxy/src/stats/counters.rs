@@ -124,7 +124,7 @@ pub(crate) struct Stats {
     pub(crate) totals: Totals,
     pub(crate) pools: BufferPools,
     /// The counters of follower reads.
-    pub(crate) near: FollowerReadCounters,
+    pub(crate) follower_reads: FollowerReadCounters,
     engine: Counters,
     proxy: Counters,
     errors: Mutex<BTreeMap<String, u64>>,
@@ -146,7 +146,7 @@ impl Stats {
             started,
             totals: Totals::default(),
             pools: BufferPools::default(),
-            near: FollowerReadCounters::default(),
+            follower_reads: FollowerReadCounters::default(),
             engine: Counters::new(EngineCommand::ALL.iter().map(|command| command.id())),
             proxy: Counters::new(ProxyCommand::ALL.iter().map(|command| command.id())),
             errors: Mutex::default(),
@@ -341,7 +341,7 @@ impl Stats {
             value.store(0, Ordering::Relaxed);
         }
         self.errors.lock().clear();
-        self.near.reset();
+        self.follower_reads.reset();
     }
 }
 

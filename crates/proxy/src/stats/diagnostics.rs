@@ -5,7 +5,7 @@ use std::time::Duration;
 use meridian_command::{Command, Flags, ProxyCommand, ReplyError};
 
 use super::{latency::LatencyMonitor, monitor::Monitors, slow_log::SlowLog};
-use crate::{DatabaseState, Settings, clients::Client};
+use crate::{DatabaseState, ProcessSettings, clients::Client};
 
 /// The slow log, the latency monitor and the `MONITOR` clients of one database.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub(crate) fn note_refused(db: &DatabaseState, command: Command, error: &ReplyEr
 impl Diagnostics {
     /// Whether a command of this duration goes into the slow log or the latency monitor, so that its arguments are
     /// needed.
-    pub(crate) fn is_slow(settings: &Settings, took: Duration) -> bool {
+    pub(crate) fn is_slow(settings: &ProcessSettings, took: Duration) -> bool {
         let micros = i64::try_from(took.as_micros()).unwrap_or(i64::MAX);
         let slow = settings.slow_log_slower_than >= 0 && micros >= settings.slow_log_slower_than;
         let threshold = settings.latency_threshold_ms;
@@ -35,7 +35,7 @@ impl Diagnostics {
     /// Records a slow command in the slow log and the latency monitor, according to their thresholds.
     pub(crate) fn note_slow<'a>(
         &self,
-        settings: &Settings,
+        settings: &ProcessSettings,
         client: &Client,
         command: Command,
         took: Duration,

@@ -137,8 +137,8 @@ impl DatabaseState {
             input_bytes: load(&totals.input_bytes),
             output_bytes: load(&totals.output_bytes),
             commands: self.command_metrics(),
-            follower_reads: self.stats.near.levels(),
-            follower_read_staleness: self.stats.near.ages(&LATENCY_LIMITS),
+            follower_reads: self.stats.follower_reads.levels(),
+            follower_read_staleness: self.stats.follower_reads.ages(&LATENCY_LIMITS),
             errors: self.stats.errors(),
         }
     }

@@ -1,6 +1,6 @@
 //! Tests the replies to cluster and administration commands.
 
-use meridian_proxy::{AdvertisedTopology, Settings};
+use meridian_proxy::{AdvertisedTopology, ProcessSettings};
 use meridian_resp::Value;
 
 use crate::memory::Running;
@@ -9,8 +9,8 @@ const OWN: &str = "0000000000000000000000000000000000000001";
 const OTHER: &str = "0000000000000000000000000000000000000002";
 const LOST: &str = "0000000000000000000000000000000000000004";
 
-fn telling(advertised_topology: AdvertisedTopology) -> Settings {
-    Settings { advertised_topology, ..Settings::default() }
+fn telling(advertised_topology: AdvertisedTopology) -> ProcessSettings {
+    ProcessSettings { advertised_topology, ..ProcessSettings::default() }
 }
 
 fn node(host: &str, id: &str) -> String {
@@ -21,7 +21,7 @@ fn node(host: &str, id: &str) -> String {
 /// key once.
 #[tokio::test]
 async fn one_server_is_one_master_to_clients_of_a_cluster() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut peer = running.connect().await;
     let (other, own) = (node("10.0.0.2", OTHER), node("10.0.0.1", OWN));
     let came = peer.call("CLUSTER SLOTS").await.expect("a reply");
@@ -100,7 +100,7 @@ async fn clients_of_a_cluster_find_the_leaders_that_they_can_reach() {
 /// Clients and tools look for a module before they use its commands.
 #[tokio::test]
 async fn modules_are_told_as_redis_tells_of_built_in_ones() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut peer = running.connect().await;
     let list = b"*1\r\n*8\r\n$4\r\nname\r\n$6\r\nReJSON\r\n$3\r\nver\r\n:20800\r\n$4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n";
     assert_eq!(peer.call("MODULE LIST").await.expect("a reply"), list);
@@ -112,7 +112,7 @@ async fn modules_are_told_as_redis_tells_of_built_in_ones() {
 
 #[tokio::test]
 async fn a_cluster_is_nobodys_replica() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut peer = running.connect().await;
     for call in ["REPLICAOF NO ONE", "slaveof no one"] {
         assert_eq!(peer.text(call).await, "OK", "{call}");
@@ -125,7 +125,7 @@ async fn a_cluster_is_nobodys_replica() {
 
 #[tokio::test]
 async fn what_the_cluster_does_itself_is_refused_in_a_sentence() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut peer = running.connect().await;
     for call in [
         "CLUSTER ADDSLOTS 1",
@@ -156,7 +156,7 @@ async fn what_the_cluster_does_itself_is_refused_in_a_sentence() {
 
 #[tokio::test]
 async fn refused_authentications_are_in_the_log() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut peer = running.connect().await;
     assert_eq!(peer.call("ACL LOG").await.expect("a reply"), b"*0\r\n");
     for _ in 0..2 {

@@ -1,6 +1,6 @@
 //! Tests pub/sub over real sockets, comparing each reply with that of Redis.
 
-use meridian_proxy::Settings;
+use meridian_proxy::ProcessSettings;
 
 use crate::{memory::Running, oracle::Oracle};
 
@@ -56,7 +56,7 @@ const TURNS: &[&str] = &[
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscribers_and_publishers_are_answered_as_by_redis() {
     let oracle = Oracle::start().await;
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     for hello in ["HELLO 2", "HELLO 3"] {
         let (mut their_s, mut their_p) = (oracle.connect().await, oracle.connect().await);
         let (mut our_s, mut our_p) = (running.connect().await, running.connect().await);
@@ -90,7 +90,7 @@ async fn subscribers_and_publishers_are_answered_as_by_redis() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_gets_its_own_message_behind_the_reply() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut client = running.connect().await;
     client.call("HELLO 3").await;
     client.call("SUBSCRIBE a").await;
@@ -100,7 +100,7 @@ async fn a_client_gets_its_own_message_behind_the_reply() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_subscriber_that_does_not_read_is_closed_and_holds_up_nobody() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut admin = running.connect().await;
     admin.call("CONFIG SET client-output-buffer-limit pubsub=1").await;
     admin.call("PING").await;

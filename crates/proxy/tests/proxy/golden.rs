@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use meridian_proxy::{Settings, settings_page};
+use meridian_proxy::{ProcessSettings, settings_page};
 use meridian_resp::Value;
 
 use crate::{memory::Running, oracle::Oracle};
@@ -358,7 +358,7 @@ PING
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replies_equal_those_of_redis() {
     let oracle = Oracle::start().await;
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     for block in SAME.split("\n\n") {
         let mut theirs = oracle.connect().await;
         let mut ours = running.connect().await;
@@ -378,7 +378,7 @@ async fn replies_equal_those_of_redis() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn samples_of_replies_are_those_of_redis() {
     let oracle = Oracle::start().await;
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let (mut theirs, mut ours) = (oracle.connect().await, running.connect().await);
     // The replies are not compared, because they name the server.
     assert!(theirs.call("HELLO 3").await.is_some() && ours.call("HELLO 3").await.is_some());
@@ -398,7 +398,7 @@ async fn samples_of_replies_are_those_of_redis() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_password_is_asked_for_as_in_redis() {
     let oracle = Oracle::start().await;
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let (mut theirs, mut ours) = (oracle.connect().await, running.connect().await);
     assert_eq!(theirs.call("CONFIG SET requirepass pw").await, ours.call("CONFIG SET requirepass pw").await);
     assert_eq!(theirs.call("PING").await, ours.call("PING").await);
@@ -429,7 +429,7 @@ async fn a_password_is_asked_for_as_in_redis() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fields_of_a_client_are_those_of_redis_in_their_order() {
     let oracle = Oracle::start().await;
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let names = |line: &str| -> Vec<String> {
         let fields =
             line.trim_end().split(' ').map(|field| field.split('=').next().unwrap_or(field).to_owned());
@@ -449,7 +449,7 @@ async fn fields_of_a_client_are_those_of_redis_in_their_order() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn info_has_every_field_of_a_redis_in_its_order() {
     let oracle = Oracle::start().await;
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     // Redis shows some fields only with AOF enabled.
     assert_eq!(oracle.connect().await.text("CONFIG SET appendonly yes").await, "OK");
     let fields = |text: String| -> Vec<String> {

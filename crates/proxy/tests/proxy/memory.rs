@@ -17,11 +17,11 @@ use meridian_command::{
 };
 use meridian_proxy::{
     AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, Identity, KeyspaceContents, KeyspaceStats,
-    LeaderCounters, Server, ServerOptions, Settings, ShardView, Topology, listen,
+    LeaderCounters, ProcessSettings, Server, ServerOptions, ShardView, Topology, listen,
 };
 use meridian_router::{
     Router, RouterOptions,
-    local::{Batch, LocalReadReply, Outcome, Replica, Replicas, TouchedKeys, Tracker},
+    local::{Batch, BatchOutcome, LocalNode, LocalReadReply, Replica, Replicas, TouchedKeys, Tracker},
     pubsub::Hub,
 };
 use meridian_topology::{
@@ -94,17 +94,17 @@ impl Memory {
     }
 
     /// Returns the shard's health if it accepts the batch, or else the outcome that rejects it.
-    fn admit(&self, batch: &Batch) -> Result<Health, Outcome> {
+    fn admit(&self, batch: &Batch) -> Result<Health, BatchOutcome> {
         let health = self.health();
         match health {
-            Health::Leaderless => return Err(Outcome::NotLeader(None)),
+            Health::Leaderless => return Err(BatchOutcome::NotLeader(None)),
             Health::LeaderlessAt(command)
                 if records(&batch.commands).iter().any(|record| record.head.command == command) =>
             {
                 *self.health.lock().expect("nobody panics") = Health::Leaderless;
-                return Err(Outcome::NotLeader(None));
+                return Err(BatchOutcome::NotLeader(None));
             }
-            Health::DiskFull if batch.session != 0 => return Err(Outcome::DiskFull),
+            Health::DiskFull if batch.session != 0 => return Err(BatchOutcome::DiskFull),
             _ => {}
         }
         Ok(health)
@@ -145,7 +145,7 @@ async fn execute_all(
         let mut replies = Vec::new();
         execute(&keys, &batch.commands, &mut replies);
         changed(&batch).iter().for_each(|touched| tell(&trackers, touched));
-        batch.ticket.sink.complete(batch.ticket.number, Outcome::Done(Bytes::from(replies)));
+        batch.ticket.sink.complete(batch.ticket.number, BatchOutcome::Done(Bytes::from(replies)));
     }
 }
 
@@ -227,7 +227,7 @@ impl Replica for Memory {
         LocalReadReply::Done
     }
 
-    fn enqueue(&self, batch: Batch) -> Result<(), Outcome> {
+    fn enqueue(&self, batch: Batch) -> Result<(), BatchOutcome> {
         let commands = records(&batch.commands).iter().map(|record| record.head.command).collect();
         self.queued.lock().expect("nobody panics").push((batch.session != 0, commands));
         match self.admit(&batch)? {
@@ -238,11 +238,11 @@ impl Replica for Memory {
                 let framed = [&(reply.len() as u32).to_le_bytes()[..], &reply].concat();
                 let replies = Bytes::from(framed.repeat(batch.count as usize));
                 tokio::spawn(async move {
-                    batch.ticket.sink.complete(batch.ticket.number, Outcome::Done(replies))
+                    batch.ticket.sink.complete(batch.ticket.number, BatchOutcome::Done(replies))
                 });
                 Ok(())
             }
-            _ => self.queue.try_send(batch).map_err(|_| Outcome::Busy),
+            _ => self.queue.try_send(batch).map_err(|_| BatchOutcome::Busy),
         }
     }
 
@@ -405,12 +405,12 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    pub(crate) async fn start(settings: Settings) -> Running {
+    pub(crate) async fn start(settings: ProcessSettings) -> Running {
         Running::with_shards(settings, 1, Duration::from_secs(60)).await
     }
 
     /// Starts a server with `count` shards, whose commands time out after `deadline`.
-    pub(crate) async fn with_shards(settings: Settings, count: u32, deadline: Duration) -> Running {
+    pub(crate) async fn with_shards(settings: ProcessSettings, count: u32, deadline: Duration) -> Running {
         let gate = Arc::new(Semaphore::new(0));
         let shards: Vec<ShardId> = (1..=count).map(ShardId).collect();
         let (map, receiver) = watch::channel(Arc::new(map(&shards)));
@@ -421,7 +421,7 @@ impl Running {
         let queued = Arc::clone(&memories[&shards[0]].queued);
         let router = Router::new(RouterOptions {
             map: receiver,
-            local: Some((NODE, Arc::new(All(memories, Arc::default())))),
+            local: Some(LocalNode { id: NODE, replicas: Arc::new(All(memories, Arc::default())) }),
             dialer: meridian_rt::net::Dialer::default(),
             deadline,
         });

@@ -1,6 +1,6 @@
 //! Sends the same byte streams, valid or malformed, to the proxy and to Redis, and expects the same replies.
 
-use meridian_proxy::Settings;
+use meridian_proxy::ProcessSettings;
 use meridian_rt::random;
 
 use crate::{memory::Running, oracle::Oracle};
@@ -54,7 +54,7 @@ fn stream() -> Vec<u8> {
 async fn any_stream_of_bytes_is_answered_as_redis_does() {
     random::reseed(20_260_729);
     let oracle = Oracle::start().await;
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let streams: Vec<Vec<u8>> = std::iter::repeat_with(stream).take(400).collect();
     for bytes in streams {
         let (mut theirs, mut ours) = (oracle.connect().await, running.connect().await);
@@ -74,7 +74,7 @@ async fn any_stream_of_bytes_is_answered_as_redis_does() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn little_may_be_sent_before_authentication() {
-    let settings = Settings { password: "pw".into(), ..Settings::default() };
+    let settings = ProcessSettings { password: "pw".into(), ..ProcessSettings::default() };
     let running = Running::start(settings).await;
     for (bytes, error) in [
         (&b"*11\r\n"[..], "unauthenticated multibulk length"),

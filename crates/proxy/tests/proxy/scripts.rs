@@ -1,7 +1,7 @@
 //! Tests which scripts run on every replica and which on the leader only.
 
 use meridian_command::EngineCommand as C;
-use meridian_proxy::Settings;
+use meridian_proxy::ProcessSettings;
 use meridian_resp::write_command;
 use tokio::net::TcpStream;
 
@@ -23,7 +23,7 @@ async fn pipeline(client: &mut Peer<TcpStream>, lines: &[&str]) -> Vec<Vec<u8>> 
 
 #[tokio::test]
 async fn scripts_that_only_read_are_kept_apart_from_the_writes_around_them() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut client = running.connect().await;
     let reads = "EVAL #!lua\tflags=no-writes\nreturn 0";
     let lines =
@@ -51,7 +51,7 @@ async fn scripts_that_only_read_are_kept_apart_from_the_writes_around_them() {
 
 #[tokio::test]
 async fn scripts_in_transactions_and_of_clients_that_cache_run_with_what_stands_around_them() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut client = running.connect().await;
     pipeline(&mut client, &["MULTI", "SET k 1", "EVAL_RO x 0", "EXEC"]).await;
     assert_eq!(running.take_queued(), [(true, vec![C::ExecuteAll])]);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use meridian_command::EngineCommand;
-use meridian_proxy::Settings;
+use meridian_proxy::ProcessSettings;
 use meridian_resp::Value;
 use tokio::net::TcpStream;
 
@@ -26,7 +26,7 @@ async fn lose_leaders(running: &Running, client: &mut Peer<TcpStream>, shards: s
 
 /// Three shards with some keys each.
 async fn start() -> (Running, Peer<TcpStream>) {
-    let running = Running::with_shards(Settings::default(), SHARDS as u32, DEADLINE).await;
+    let running = Running::with_shards(ProcessSettings::default(), SHARDS as u32, DEADLINE).await;
     let mut client = running.connect().await;
     assert_eq!(client.text(MSET).await, "OK");
     assert_eq!(client.value("DBSIZE").await, Value::Integer(8));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meridian_proxy::{OutputLimit, Settings};
+use meridian_proxy::{OutputLimit, ProcessSettings};
 use meridian_resp::{Value, write_command};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -12,7 +12,7 @@ use tokio::{
 use crate::memory::Running;
 
 async fn start() -> Running {
-    Running::start(Settings::default()).await
+    Running::start(ProcessSettings::default()).await
 }
 
 #[tokio::test]
@@ -66,7 +66,7 @@ async fn replies_are_silenced_on_demand() {
 
 #[tokio::test]
 async fn clients_beyond_the_limit_are_told_so() {
-    let running = Running::start(Settings { max_clients: 2, ..Settings::default() }).await;
+    let running = Running::start(ProcessSettings { max_clients: 2, ..ProcessSettings::default() }).await;
     let (mut first, mut second) = (running.connect().await, running.connect().await);
     first.call("PING").await;
     second.call("PING").await;
@@ -78,7 +78,7 @@ async fn clients_beyond_the_limit_are_told_so() {
 
 #[tokio::test]
 async fn silent_clients_are_closed() {
-    let running = Running::start(Settings { timeout_seconds: 1, ..Settings::default() }).await;
+    let running = Running::start(ProcessSettings { timeout_seconds: 1, ..ProcessSettings::default() }).await;
     let mut peer = running.connect().await;
     peer.call("PING").await;
     assert_eq!(peer.reply().await, None);
@@ -86,7 +86,7 @@ async fn silent_clients_are_closed() {
 
 #[tokio::test]
 async fn who_takes_a_reply_or_waits_for_one_is_not_idle() {
-    let running = Running::start(Settings { timeout_seconds: 1, ..Settings::default() }).await;
+    let running = Running::start(ProcessSettings { timeout_seconds: 1, ..ProcessSettings::default() }).await;
     // Larger than both socket buffers, so sending the reply takes most of three seconds.
     let value = "x".repeat(30 << 20);
     running.connect().await.call(&format!("SET large {value}")).await;
@@ -168,7 +168,8 @@ async fn a_drain_answers_what_is_under_way_and_closes_the_rest() {
 
 #[tokio::test]
 async fn whoever_is_not_done_in_time_is_cut_off() {
-    let mut running = Running::start(Settings { shutdown_timeout_seconds: 0, ..Settings::default() }).await;
+    let mut running =
+        Running::start(ProcessSettings { shutdown_timeout_seconds: 0, ..ProcessSettings::default() }).await;
     let mut stuck = running.connect().await;
     stuck.send(b"GET gate\r\n").await;
     let mut watcher = running.connect().await;
@@ -180,7 +181,7 @@ async fn whoever_is_not_done_in_time_is_cut_off() {
 
 #[tokio::test]
 async fn a_client_that_lets_replies_pile_up_is_closed() {
-    let mut settings = Settings::default();
+    let mut settings = ProcessSettings::default();
     settings.output_limits.normal = OutputLimit { hard: 100_000, soft: 0, soft_seconds: 0 };
     let running = Running::start(settings).await;
     let mut peer = running.connect().await;

@@ -1,6 +1,6 @@
 //! Tests client-side caching with control over the timing of invalidations and replies.
 
-use meridian_proxy::Settings;
+use meridian_proxy::ProcessSettings;
 use meridian_resp::{Value, decode};
 use tokio::net::TcpStream;
 
@@ -32,7 +32,7 @@ fn bulk(text: &'static str) -> Value {
 
 #[tokio::test]
 async fn what_changes_while_its_reply_is_under_way_is_told_again_behind_it() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut client = tracking(&running, "").await;
     // The reply to GET k waits for that of the gate.
     client.send(b"GET k\r\nGET gate\r\n").await;
@@ -54,7 +54,7 @@ async fn what_changes_while_its_reply_is_under_way_is_told_again_behind_it() {
 
 #[tokio::test]
 async fn so_is_the_loss_of_a_leader_and_none_is_told_twice_to_who_has_read_nothing() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut client = tracking(&running, "").await;
     client.send(b"GET k\r\nGET gate\r\n").await;
     let mut other = running.connect().await;
@@ -78,7 +78,7 @@ async fn so_is_the_loss_of_a_leader_and_none_is_told_twice_to_who_has_read_nothi
 
 #[tokio::test]
 async fn own_changes_come_behind_the_reply_or_not_at_all() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut client = tracking(&running, "").await;
     client.value("GET k").await;
     assert_eq!(client.text("SET k 1").await, "OK");
@@ -98,7 +98,7 @@ async fn own_changes_come_behind_the_reply_or_not_at_all() {
 
 #[tokio::test]
 async fn own_changes_arrive_with_the_reply() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut client = tracking(&running, "").await;
     for number in 0..100 {
         client.value("GET k").await;
@@ -111,7 +111,7 @@ async fn own_changes_arrive_with_the_reply() {
 
 #[tokio::test]
 async fn a_table_that_is_full_lets_keys_go_and_says_so() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut client = tracking(&running, "").await;
     for key in 0..10 {
         client.value(&format!("GET k{key}")).await;
@@ -127,7 +127,7 @@ async fn a_table_that_is_full_lets_keys_go_and_says_so() {
 
 #[tokio::test]
 async fn nothing_is_heard_once_the_last_client_is_gone() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     assert_eq!(running.tracker_count(), 0);
     let mut one = tracking(&running, "").await;
     let mut other = tracking(&running, " BCAST").await;
@@ -145,7 +145,7 @@ async fn nothing_is_heard_once_the_last_client_is_gone() {
 
 #[tokio::test]
 async fn a_target_that_is_gone_breaks_the_redirection() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut target = running.connect().await;
     let Value::Integer(id) = target.value("CLIENT ID").await else { panic!("an id") };
     target.value("SUBSCRIBE __redis__:invalidate").await;

@@ -1,6 +1,6 @@
 //! Tests ACL users: which calls are denied, when rule changes take effect, and how denials are logged.
 
-use meridian_proxy::Settings;
+use meridian_proxy::ProcessSettings;
 use meridian_resp::Value;
 use tokio::net::TcpStream;
 
@@ -19,7 +19,7 @@ const NO_KEY: &str = "-NOPERM No permissions to access a key\r\n";
 
 #[tokio::test]
 async fn a_restricted_user_does_only_what_it_may() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let (mut admin, mut bob) = (running.connect().await, running.connect().await);
     says(
         &mut admin,
@@ -62,7 +62,7 @@ async fn a_restricted_user_does_only_what_it_may() {
 
 #[tokio::test]
 async fn exec_does_not_execute_what_is_no_longer_permitted() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let (mut admin, mut bob) = (running.connect().await, running.connect().await);
     says(&mut admin, &[("ACL SETUSER bob on nopass +@all ~*", OK)]).await;
     let queue =
@@ -81,7 +81,7 @@ async fn exec_does_not_execute_what_is_no_longer_permitted() {
 
 #[tokio::test]
 async fn rules_that_change_hold_for_whoever_is_connected() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let (mut admin, mut bob, mut listener) =
         (running.connect().await, running.connect().await, running.connect().await);
     says(&mut admin, &[("ACL SETUSER bob on nopass +@all ~* &*", OK)]).await;
@@ -108,7 +108,8 @@ async fn rules_that_change_hold_for_whoever_is_connected() {
 
 #[tokio::test]
 async fn the_password_is_that_of_the_default_user() {
-    let running = Running::start(Settings { password: "first".into(), ..Settings::default() }).await;
+    let running =
+        Running::start(ProcessSettings { password: "first".into(), ..ProcessSettings::default() }).await;
     let mut peer = running.connect().await;
     says(
         &mut peer,
@@ -137,7 +138,7 @@ async fn the_password_is_that_of_the_default_user() {
 
 #[tokio::test]
 async fn settings_of_users_have_an_effect() {
-    let running = Running::start(Settings::default()).await;
+    let running = Running::start(ProcessSettings::default()).await;
     let mut peer = running.connect().await;
     says(
         &mut peer,

@@ -29,7 +29,7 @@ const BATCH_REQUESTS: usize = 4096;
 /// its write right away.
 const COMMIT_DELAY: Duration = Duration::from_millis(1);
 /// How often a peer is sent all known durability marks, so that two of three nodes know the mark of the third.
-const MARKS_INTERVAL: Duration = Duration::from_secs(1);
+const DURABILITY_MARKS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the writer yields before it builds a message while several shards are active, so that all requests
 /// released by one log sync share it. Each yield polls all sockets, so a single shard's request is sent at once.
 const BATCH_YIELDS_MAX: usize = 3;
@@ -159,7 +159,7 @@ impl LinkWriter {
 
     /// The durability marks of all known nodes, if they are due to be sent.
     fn marks(&mut self, now: Instant) -> Vec<pb::Mark> {
-        if self.marks_sent_at.is_some_and(|marks_sent_at| now < marks_sent_at + MARKS_INTERVAL) {
+        if self.marks_sent_at.is_some_and(|marks_sent_at| now < marks_sent_at + DURABILITY_MARKS_INTERVAL) {
             return Vec::new();
         }
         self.marks_sent_at = Some(now);

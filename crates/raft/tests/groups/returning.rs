@@ -103,12 +103,12 @@ async fn a_node_with_an_older_disk_elects_nobody_and_is_built_anew() {
     // The restored node lacks the later writes, and must not help to elect a leader without them.
     cluster.start(3).await;
     let restored = cluster.group(3, 1);
-    until("the loss to be noticed", || restored.status().forgetful.then_some(())).await;
+    until("the loss to be noticed", || restored.status().lost_acked_data.then_some(())).await;
     // It may have started an election before it detected the rollback, but gets no votes.
     assert_ne!(restored.status().role, Role::Leader);
     cluster.kill(3).await;
     cluster.start(3).await;
-    assert!(cluster.group(3, 1).status().forgetful, "over a restart too");
+    assert!(cluster.group(3, 1).status().lost_acked_data, "over a restart too");
     let count = cluster.write(1, entry(21, b"without it")).await;
     // After it is removed from the group and added again, it starts empty.
     for shard in [1, 2] {
@@ -117,7 +117,7 @@ async fn a_node_with_an_older_disk_elects_nobody_and_is_built_anew() {
     }
     cluster.kill(3).await;
     cluster.start(3).await;
-    assert!(!cluster.group(3, 1).status().forgetful);
+    assert!(!cluster.group(3, 1).status().lost_acked_data);
     cluster.change_voters(1, [1, 2, 3]).await;
     cluster.kill(1).await;
     assert_eq!(cluster.write(1, entry(22, b"with it")).await, count + 1);

@@ -7,7 +7,7 @@ type Commands = Vec<Vec<Vec<u8>>>;
 /// Feeds `pieces` one after the other, as a connection would, and collects the commands up to the first error.
 fn feed<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
-    limits: &Limits,
+    limits: &RequestLimits,
 ) -> (Commands, Option<ProtocolError>) {
     let mut parser = RequestParser::new();
     let mut buffer = Vec::new();
@@ -33,7 +33,7 @@ fn feed<'a>(
 }
 
 fn whole(bytes: &[u8]) -> (Commands, Option<ProtocolError>) {
-    feed([bytes], &Limits::default())
+    feed([bytes], &RequestLimits::default())
 }
 
 fn words(text: &[&str]) -> Vec<Vec<u8>> {
@@ -85,7 +85,7 @@ fn errors_have_the_text_of_redis() {
 
 #[test]
 fn little_is_accepted_before_authentication() {
-    let limits = Limits { authenticated: false, ..Limits::default() };
+    let limits = RequestLimits { authenticated: false, ..RequestLimits::default() };
     let few = b"*10\r\n".iter().chain(b"$1\r\nx\r\n".repeat(10).iter()).copied().collect::<Vec<u8>>();
     assert_eq!(feed([&few[..]], &limits).0.len(), 1);
     assert_eq!(feed([&b"*11\r\n"[..]], &limits).1, Some(ProtocolError::UnauthenticatedCount));
@@ -97,7 +97,7 @@ fn little_is_accepted_before_authentication() {
 fn a_huge_declared_length_allocates_nothing() {
     let mut parser = RequestParser::new();
     let buffer = b"*1048576\r\n$67108864\r\n";
-    assert_eq!(parser.parse(buffer, &Limits::default()), Ok(Progress::Incomplete));
+    assert_eq!(parser.parse(buffer, &RequestLimits::default()), Ok(Progress::Incomplete));
     assert_eq!(parser.spans.capacity(), 0);
     assert_eq!(parser.wanted(buffer), (64 << 20) + 2);
 }
@@ -109,7 +109,7 @@ fn a_long_command_in_small_reads_is_read_once() {
     let mut parser = RequestParser::new();
     let mut end = 0;
     let mut steps = 0;
-    while parser.parse(&bytes[..end], &Limits::default()) == Ok(Progress::Incomplete) {
+    while parser.parse(&bytes[..end], &RequestLimits::default()) == Ok(Progress::Incomplete) {
         let before = parser.cursor;
         end = (end + 64).min(bytes.len());
         assert!(before + 64 + 16 >= end - 64.min(end), "stays close behind what was read");
@@ -144,7 +144,7 @@ proptest! {
         line in prop_oneof![Just(64 << 10), 4_usize..24],
     ) {
         let bytes = requests.concat();
-        let limits = Limits { line, bulk: 12, ..Limits::default() };
+        let limits = RequestLimits { line, bulk: 12, ..RequestLimits::default() };
         let expected = feed([&bytes[..]], &limits);
         for split in 0..=bytes.len() {
             prop_assert_eq!(&feed([&bytes[..split], &bytes[split..]], &limits), &expected, "split at {}", split);
@@ -155,6 +155,6 @@ proptest! {
 
     #[test]
     fn random_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), step in 1_usize..50) {
-        let _ = feed(bytes.chunks(step), &Limits::default());
+        let _ = feed(bytes.chunks(step), &RequestLimits::default());
     }
 }

@@ -15,7 +15,7 @@ use meridian_topology::DatabaseId;
 use tokio::sync::oneshot;
 
 use super::{Link, LinkState, LinkTarget, Part, WaitFor, Waiter};
-use crate::local::{BatchTicket, Outcome, OutcomeSink};
+use crate::local::{BatchOutcome, BatchTicket, OutcomeSink};
 
 /// The bit that marks the tickets of polls.
 pub(super) const TICKET: u64 = 1 << 62;
@@ -240,19 +240,21 @@ impl Link {
     }
 
     /// Handles the response to a poll.
-    pub(super) fn settle_waiting(&self, state: &mut LinkState, ticket: u64, outcome: Outcome) {
+    pub(super) fn settle_waiting(&self, state: &mut LinkState, ticket: u64, outcome: BatchOutcome) {
         let Some(origin) = state.waiting.tickets.get(&ticket).copied() else { return };
         let late = match outcome {
-            Outcome::Done(reply) => BlockedReply::Reply(reply),
-            Outcome::WaiterUnknown | Outcome::Malformed | Outcome::Overtaken => BlockedReply::Lost,
-            Outcome::NotLeader(hint) => return self.search(state, hint),
+            BatchOutcome::Done(reply) => BlockedReply::Reply(reply),
+            BatchOutcome::WaiterUnknown | BatchOutcome::Malformed | BatchOutcome::Overtaken => {
+                BlockedReply::Lost
+            }
+            BatchOutcome::NotLeader(hint) => return self.search(state, hint),
             // A poll names no database, so a redirect is unexpected here.
-            Outcome::Moved(_)
-            | Outcome::Unknown
-            | Outcome::Gap
-            | Outcome::Busy
-            | Outcome::DiskFull
-            | Outcome::SessionExpired => {
+            BatchOutcome::Moved(_)
+            | BatchOutcome::Unknown
+            | BatchOutcome::Gap
+            | BatchOutcome::Busy
+            | BatchOutcome::DiskFull
+            | BatchOutcome::SessionExpired => {
                 return self.search(state, None);
             }
         };

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use super::{ClientCaches, LeaderReport, Link, LinkTarget, Part, SESSION_IDLE_TIMEOUT, WaitFor, Waiter};
 use crate::{
     limits::PART_BYTES,
-    local::{Batch, LocalReadReply, Outcome, Replica},
+    local::{Batch, BatchOutcome, LocalReadReply, Replica},
     router::LeaderFinder,
 };
 
@@ -18,7 +18,7 @@ use crate::{
 #[derive(Debug, Default)]
 struct Fake {
     queued: Mutex<Vec<Batch>>,
-    refuses: Mutex<Option<Outcome>>,
+    refuses: Mutex<Option<BatchOutcome>>,
     reads: Mutex<Option<LocalReadReply>>,
     index: Mutex<u64>,
 }
@@ -42,7 +42,7 @@ impl Replica for Fake {
         answer
     }
 
-    fn enqueue(&self, batch: Batch) -> Result<(), Outcome> {
+    fn enqueue(&self, batch: Batch) -> Result<(), BatchOutcome> {
         if let Some(outcome) = self.refuses.lock().clone() {
             return Err(outcome);
         }
@@ -155,7 +155,7 @@ impl World {
 
 fn done(batch: Batch) {
     let reply = batch.commands.clone();
-    batch.ticket.sink.complete(batch.ticket.number, Outcome::Done(reply));
+    batch.ticket.sink.complete(batch.ticket.number, BatchOutcome::Done(reply));
 }
 
 #[tokio::test]
@@ -177,7 +177,7 @@ async fn parts_wait_for_a_leader_and_keep_their_order() {
 async fn the_index_of_what_was_answered_never_goes_back() {
     let world = world();
     assert_eq!(world.link.index(), 0);
-    world.link.complete(0, Outcome::NotLeader(None), LeaderReport { memory_full: false, index: 5 });
+    world.link.complete(0, BatchOutcome::NotLeader(None), LeaderReport { memory_full: false, index: 5 });
     world.lead();
     *world.fake.index.lock() = 9;
     assert_eq!(world.link.index(), 9);
@@ -185,7 +185,7 @@ async fn the_index_of_what_was_answered_never_goes_back() {
     world.link.lost(NodeId(1));
     *world.fake.index.lock() = 20;
     assert_eq!(world.link.index(), 11, "what the replica applies later was answered by others");
-    world.link.complete(0, Outcome::NotLeader(None), LeaderReport { memory_full: false, index: 10 });
+    world.link.complete(0, BatchOutcome::NotLeader(None), LeaderReport { memory_full: false, index: 10 });
     assert_eq!(world.link.index(), 11);
 }
 
@@ -197,7 +197,7 @@ async fn what_was_refused_is_sent_again_with_its_sequences() {
     world.submit(1, true, 1);
     let first = world.fake.take();
     let ticket = first[0].ticket.clone();
-    ticket.sink.complete(ticket.number, Outcome::NotLeader(Some(NodeId(2))));
+    ticket.sink.complete(ticket.number, BatchOutcome::NotLeader(Some(NodeId(2))));
     assert_eq!(*world.searches.0.lock(), [Some(NodeId(2))]);
     world.lead();
     assert_eq!(world.fake.sequences(), [(1, 1), (2, 1)]);
@@ -259,12 +259,12 @@ async fn a_forgotten_session_is_replaced_and_nothing_is_executed_twice() {
     world.submit(0, true, 1);
     let batch = world.fake.take().remove(0);
     let session = batch.session;
-    batch.ticket.sink.complete(batch.ticket.number, Outcome::SessionExpired);
+    batch.ticket.sink.complete(batch.ticket.number, BatchOutcome::SessionExpired);
     let again = world.fake.take().remove(0);
     assert_ne!(again.session, session);
     assert_eq!(again.first_sequence, 1);
     // Expired again: this time the write may have been executed under the second session.
-    again.ticket.sink.complete(again.ticket.number, Outcome::SessionExpired);
+    again.ticket.sink.complete(again.ticket.number, BatchOutcome::SessionExpired);
     assert_eq!(world.client.answers(), [(0, Err(ReplyError::OUTCOME_UNKNOWN))]);
 }
 
@@ -276,7 +276,7 @@ async fn what_was_sent_before_the_session_was_forgotten_is_not_sent_again() {
     world.submit(0, true, 1);
     world.submit(1, true, 1);
     let late = world.fake.take().remove(1).ticket;
-    late.sink.complete(late.number, Outcome::SessionExpired);
+    late.sink.complete(late.number, BatchOutcome::SessionExpired);
     assert_eq!(world.client.answers(), [(0, Err(ReplyError::OUTCOME_UNKNOWN))]);
     world.fake.take().into_iter().for_each(done);
     assert_eq!(world.client.answers(), [(1, Ok(Bytes::from_static(&[1])))]);
@@ -301,7 +301,7 @@ async fn a_read_does_not_overtake_one_that_waits_in_the_queue() {
 async fn a_full_disk_is_told_and_the_next_writes_begin_anew() {
     let world = world();
     world.lead();
-    *world.fake.refuses.lock() = Some(Outcome::DiskFull);
+    *world.fake.refuses.lock() = Some(BatchOutcome::DiskFull);
     world.submit(0, true, 1);
     world.submit(1, true, 1);
     let refused = |part| (part, Err(ReplyError::DISK_FULL));
@@ -315,7 +315,7 @@ async fn a_full_disk_is_told_and_the_next_writes_begin_anew() {
     // A write from an earlier attempt may have been executed by the previous leader.
     world.submit(3, true, 1);
     world.fake.take();
-    *world.fake.refuses.lock() = Some(Outcome::DiskFull);
+    *world.fake.refuses.lock() = Some(BatchOutcome::DiskFull);
     world.lead();
     assert_eq!(world.client.answers(), [(3, Err(ReplyError::OUTCOME_UNKNOWN))]);
 }
@@ -329,17 +329,17 @@ async fn a_write_that_no_node_can_read_leaves_no_gap() {
     world.submit(2, true, 1);
     let mut sent = world.fake.take();
     let (ticket, late) = (sent.remove(1).ticket, sent.remove(1).ticket);
-    ticket.sink.complete(ticket.number, Outcome::Malformed);
+    ticket.sink.complete(ticket.number, BatchOutcome::Malformed);
     assert_eq!(world.client.answers(), [(1, Err(ReplyError::INTERNAL_MALFORMED))]);
     // The shard may have rejected the last write by now, because the one before it was missing.
-    late.sink.complete(late.number, Outcome::Gap);
+    late.sink.complete(late.number, BatchOutcome::Gap);
     assert_eq!(world.fake.sequences(), [(1, 1), (2, 2), (4, 1)]);
     let again = world.fake.take();
     assert!(meridian_command::wire::Records::new(&again[1].commands).all(|record| record.is_ok()));
     again.into_iter().for_each(done);
     assert_eq!(world.client.answers().len(), 2);
     // There is no endless retry if the node cannot decode the replacing no-ops either.
-    *world.fake.refuses.lock() = Some(Outcome::Malformed);
+    *world.fake.refuses.lock() = Some(BatchOutcome::Malformed);
     world.submit(3, true, 1);
     assert_eq!(world.client.answers(), [(3, Err(ReplyError::INTERNAL_MALFORMED))]);
 }
@@ -353,14 +353,14 @@ async fn a_shard_that_has_lost_acknowledged_writes_gets_a_new_session() {
     world.submit(1, true, 1);
     assert_eq!(world.fake.sequences(), [(2, 1)]);
     let ticket = world.fake.take().remove(0).ticket;
-    ticket.sink.complete(ticket.number, Outcome::Gap);
+    ticket.sink.complete(ticket.number, BatchOutcome::Gap);
     assert_eq!(world.fake.sequences(), [(1, 1)]);
 }
 
 #[tokio::test]
 async fn a_full_queue_is_tried_again() {
     let world = world();
-    *world.fake.refuses.lock() = Some(Outcome::Busy);
+    *world.fake.refuses.lock() = Some(BatchOutcome::Busy);
     world.lead();
     world.submit(0, true, 1);
     assert_eq!(world.client.answers(), []);
@@ -373,7 +373,7 @@ async fn a_full_queue_is_tried_again() {
 #[tokio::test]
 async fn a_refused_write_that_runs_out_of_time_leaves_no_gap_in_its_session() {
     let world = world();
-    *world.fake.refuses.lock() = Some(Outcome::Busy);
+    *world.fake.refuses.lock() = Some(BatchOutcome::Busy);
     world.lead();
     world.submit(0, true, 1);
     world.link.expire(Instant::now() + Duration::from_secs(60));
@@ -387,10 +387,10 @@ async fn a_refused_write_that_runs_out_of_time_leaves_no_gap_in_its_session() {
 #[tokio::test]
 async fn a_write_that_found_a_full_queue_and_then_a_full_disk_is_not_applied() {
     let world = world();
-    *world.fake.refuses.lock() = Some(Outcome::Busy);
+    *world.fake.refuses.lock() = Some(BatchOutcome::Busy);
     world.lead();
     world.submit(0, true, 1);
-    *world.fake.refuses.lock() = Some(Outcome::DiskFull);
+    *world.fake.refuses.lock() = Some(BatchOutcome::DiskFull);
     world.lead();
     assert_eq!(world.client.answers(), [(0, Err(ReplyError::DISK_FULL))]);
 }
@@ -448,7 +448,7 @@ async fn deferred_commands_keep_their_order_and_are_executed_once() {
                     world.fake.take();
                     world.lead();
                 }
-                batch.ticket.sink.complete(batch.ticket.number, Outcome::Done(replies));
+                batch.ticket.sink.complete(batch.ticket.number, BatchOutcome::Done(replies));
                 tokio::task::yield_now().await;
             }
             if world.link.is_idle() {
@@ -506,7 +506,7 @@ async fn sequences_of_a_forgotten_session_mean_nothing_in_the_next() {
     let mut batches = world.fake.take();
     done(batches.remove(1));
     let first = batches.remove(0);
-    first.ticket.sink.complete(first.ticket.number, Outcome::SessionExpired);
+    first.ticket.sink.complete(first.ticket.number, BatchOutcome::SessionExpired);
     world.fake.take().into_iter().for_each(done);
     world.submit(2, true, 1);
     let next = world.fake.take().remove(0);
@@ -520,7 +520,7 @@ async fn a_full_disk_says_nothing_of_what_was_sent_before() {
     world.submit(0, true, 1);
     world.submit(1, true, 1);
     // The first leader may have applied both writes; the next one rejects the first that it gets.
-    *world.fake.refuses.lock() = Some(Outcome::DiskFull);
+    *world.fake.refuses.lock() = Some(BatchOutcome::DiskFull);
     world.lead();
     world.submit(2, true, 1);
     let unknown = |part| (part, Err(ReplyError::OUTCOME_UNKNOWN));
@@ -582,7 +582,7 @@ async fn parts_whose_database_has_moved_keep_their_order() {
     }
     let mut batches = world.fake.take();
     let place = SlotOwner { shard: ShardId(2), version: 5 };
-    let away = |batch: Batch| batch.ticket.sink.complete(batch.ticket.number, Outcome::Moved(place));
+    let away = |batch: Batch| batch.ticket.sink.complete(batch.ticket.number, BatchOutcome::Moved(place));
     let last = batches.split_off(1);
     last.into_iter().for_each(away);
     assert_eq!(*world.searches.1.lock(), [(2, place)], "the first of the other client has no answer yet");

@@ -11,7 +11,7 @@ use meridian_topology::ShardId;
 use tokio::sync::watch;
 
 use super::{LeaderReport, Link, LinkState, LinkTarget, blocked};
-use crate::local::{Outcome, TouchedKeys, Tracker};
+use crate::local::{BatchOutcome, TouchedKeys, Tracker};
 
 /// The bit that marks tracking tickets, together with [`blocked::TICKET`].
 pub(super) const TICKET: u64 = 1 << 61;
@@ -73,7 +73,7 @@ impl Tracker for LocalInvalidations {
 
     fn ended(&self) {
         if let Some(link) = self.link.upgrade() {
-            link.complete(self.ticket, Outcome::NotLeader(None), LeaderReport::default());
+            link.complete(self.ticket, BatchOutcome::NotLeader(None), LeaderReport::default());
         }
     }
 }
@@ -164,15 +164,15 @@ impl Link {
     }
 
     /// Handles the leader's confirmation of the subscription, or its notice that the subscription has ended.
-    pub(super) fn settle_tracking(&self, state: &mut LinkState, ticket: u64, outcome: Outcome) {
+    pub(super) fn settle_tracking(&self, state: &mut LinkState, ticket: u64, outcome: BatchOutcome) {
         if ticket != state.tracking.asked || !state.tracking.wanted {
             return;
         }
         match outcome {
-            Outcome::Done(_) => {
+            BatchOutcome::Done(_) => {
                 state.tracking.begun.send_replace(true);
             }
-            Outcome::NotLeader(hint) => self.search(state, hint),
+            BatchOutcome::NotLeader(hint) => self.search(state, hint),
             _ => self.search(state, None),
         }
     }

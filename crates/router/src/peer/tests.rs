@@ -96,8 +96,8 @@ struct Events {
 }
 
 impl PeerEvents for Events {
-    fn answered(&self, _: ShardId, ticket: u64, outcome: Outcome, _: LeaderReport) {
-        let Outcome::Done(length) = outcome else { panic!("{outcome:?}") };
+    fn answered(&self, _: ShardId, ticket: u64, outcome: BatchOutcome, _: LeaderReport) {
+        let BatchOutcome::Done(length) = outcome else { panic!("{outcome:?}") };
         let length = usize::from_le_bytes(length[..].try_into().unwrap());
         self.answers.send((ticket, length)).unwrap();
     }

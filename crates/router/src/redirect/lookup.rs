@@ -12,7 +12,7 @@ use meridian_rt::Backoff;
 use meridian_topology::{DatabaseId, ShardId, SlotRange, have_slot, slot_of};
 
 use crate::{
-    Link, Router, ShardCall, Table,
+    Link, Router, RoutingTable, ShardCall,
     redirect::{replan::Replanned, slot_overrides::SlotReport},
 };
 
@@ -60,7 +60,7 @@ impl SlotLookup {
     }
 
     /// Whether the target shards of the commands already serve the slots that the commands need.
-    pub(super) fn serves(&self, planned: &Replanned, table: &Table) -> bool {
+    pub(super) fn serves(&self, planned: &Replanned, table: &RoutingTable) -> bool {
         if !planned.for_all.is_empty() && !self.asked.is_empty() {
             return false;
         }

@@ -12,8 +12,8 @@ use meridian_topology::{DatabaseId, Format, slot_of};
 use smallvec::SmallVec;
 
 use crate::{
-    Table,
-    merge::{self, Answer, merge},
+    RoutingTable,
+    merge::{self, ShareReply, merge},
     plan::{ByKey, Plan, SplitCommand, plan},
 };
 
@@ -65,7 +65,11 @@ struct MergedReply {
 ///
 /// # Errors
 /// Fails if the database no longer exists, or if a record is malformed.
-pub(crate) fn replan(commands: &[u8], table: &Table, database: DatabaseId) -> Result<Replanned, ReplyError> {
+pub(crate) fn replan(
+    commands: &[u8],
+    table: &RoutingTable,
+    database: DatabaseId,
+) -> Result<Replanned, ReplyError> {
     let mut planned = Replanned::default();
     for record in Records::new(commands) {
         let record = record.map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
@@ -79,7 +83,7 @@ pub(crate) fn replan(commands: &[u8], table: &Table, database: DatabaseId) -> Re
     Ok(planned)
 }
 
-fn where_to(record: &Record<'_>, table: &Table, database: DatabaseId) -> Result<Plan, ReplyError> {
+fn where_to(record: &Record<'_>, table: &RoutingTable, database: DatabaseId) -> Result<Plan, ReplyError> {
     let inner = wire::without_key(record.clone());
     let command = inner.head.command;
     let is_of_keys =
@@ -141,7 +145,13 @@ impl Replanned {
         }
     }
 
-    fn take(&mut self, record: &Record<'_>, plan: Plan, table: &Table, database: DatabaseId) -> ReplyPlan {
+    fn take(
+        &mut self,
+        record: &Record<'_>,
+        plan: Plan,
+        table: &RoutingTable,
+        database: DatabaseId,
+    ) -> ReplyPlan {
         let inner = wire::without_key(record.clone());
         let command = inner.head.command;
         let merged = |pieces, by_key, is_all| {
@@ -215,7 +225,7 @@ impl Replanned {
     /// Assembles the replies: for every command the reply's length (u32, little endian) and the reply. `answers` has
     /// the results of the pieces followed by those of the commands for all shards, each in order.
     pub(crate) fn assemble(&self, answers: &[Result<bytes::Bytes, ReplyError>]) -> Vec<u8> {
-        let mut rest: Vec<Answer<'_>> =
+        let mut rest: Vec<ShareReply<'_>> =
             answers.iter().map(|answer| answer.as_ref().map(|all| &all[..])).collect();
         let mut out = Vec::new();
         for reply in &self.replies {
@@ -226,7 +236,7 @@ impl Replanned {
                 ReplyPlan::ForAll(at) => put_answer(next(&mut rest[self.taken + at]), &mut out),
                 ReplyPlan::Refused(error) => error.write(&mut out),
                 ReplyPlan::MergedReply(merged) => {
-                    let answers: SmallVec<[Answer<'_>; 4]> =
+                    let answers: SmallVec<[ShareReply<'_>; 4]> =
                         merged.pieces.iter().map(|piece| next(&mut rest[*piece])).collect();
                     merged.write(&answers, &mut out);
                 }
@@ -239,14 +249,14 @@ impl Replanned {
 }
 
 impl MergedReply {
-    fn write(&self, answers: &[Answer<'_>], out: &mut Vec<u8>) {
+    fn write(&self, answers: &[ShareReply<'_>], out: &mut Vec<u8>) {
         let spec = self.command.spec();
         if self.is_all {
             merge::mark_whole(out);
         }
         if spec.route == Route::RandomShard {
             // Prefer a reply with a key: some shards may be empty.
-            let is_key = |answer: &&Answer<'_>| {
+            let is_key = |answer: &&ShareReply<'_>| {
                 answer.is_ok_and(|reply| !matches!(reply.get(..2), Some(b"$-" | b"_\r")))
             };
             match answers.iter().find(is_key).or(answers.first()) {
@@ -277,7 +287,7 @@ fn with_slots(header: &[u8], slots: &str) -> Vec<u8> {
 }
 
 /// Takes the next reply of a piece.
-fn next<'a>(rest: &mut Answer<'a>) -> Answer<'a> {
+fn next<'a>(rest: &mut ShareReply<'a>) -> ShareReply<'a> {
     static MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
     let mut replies = wire::Replies::new((*rest)?);
     let reply = replies.next().ok_or(&MALFORMED)?;
@@ -285,7 +295,7 @@ fn next<'a>(rest: &mut Answer<'a>) -> Answer<'a> {
     Ok(reply)
 }
 
-fn put_answer(answer: Answer<'_>, out: &mut Vec<u8>) {
+fn put_answer(answer: ShareReply<'_>, out: &mut Vec<u8>) {
     match answer {
         Ok(reply) => out.extend_from_slice(reply),
         Err(error) => error.write(out),

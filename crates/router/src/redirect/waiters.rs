@@ -15,7 +15,7 @@ use super::QueuePosition;
 use crate::{
     AllShardsCall, Link, Part, Router, WaitFor, Waiter,
     link::CollectedReplies,
-    merge::{Answer, merge},
+    merge::{ShareReply, merge},
     redirect::replan::Replanned,
 };
 
@@ -173,7 +173,7 @@ pub(super) async fn call_all(router: Arc<Router>, part: Part, head: Head, record
         let reply =
             |answer: &Bytes| meridian_command::wire::Replies::new(answer).next().unwrap_or_default().to_vec();
         let replies: Vec<Vec<u8>> = answers.iter().map(reply).collect();
-        let answers: Vec<Answer<'_>> = replies.iter().map(|reply| Ok(&reply[..])).collect();
+        let answers: Vec<ShareReply<'_>> = replies.iter().map(|reply| Ok(&reply[..])).collect();
         let mut merged = vec![0; 4];
         merge(head.command.spec().merge, true, head.protocol, &answers, &[], &mut merged);
         let length = u32::try_from(merged.len() - 4).expect("replies are bounded");

@@ -11,7 +11,7 @@ use meridian_proto::exec::{
     AwaitReplicasRequest, EndScriptsRequest, HotKeysReport, HotKeysRequest, ShardStatistics,
     StatisticsRequest, exec_service_client::ExecServiceClient,
 };
-use meridian_rt::clock::Instant;
+use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::{DatabaseId, NodeId, ShardId};
 use tokio::task::JoinHandle;
 use tonic::Code;
@@ -26,9 +26,9 @@ use crate::{
 /// How long a node may take to return its statistics or hot keys.
 const STATISTICS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node may take to kill its running scripts.
-const END_TIMEOUT: Duration = Duration::from_millis(500);
-/// Pause before a request to a shard's leader is retried.
-const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+const SCRIPT_KILL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Delays before a request to a shard's leader is retried.
+const LEADER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(20));
 
 /// How much later than the requested timeout a response may arrive.
 const REPLY_MARGIN: Duration = Duration::from_millis(200);
@@ -125,7 +125,7 @@ impl Router {
     /// This needs no shard leader. Nodes that do not respond are skipped: a partitioned node ends its scripts by
     /// itself.
     pub async fn end_scripts(&self, database: DatabaseId, functions: bool) -> Option<bool> {
-        let here = self.local.as_ref().map(|(_, replicas)| replicas.end_scripts(database, functions));
+        let here = self.local.as_ref().map(|local| local.replicas.end_scripts(database, functions));
         let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
         let others = nodes.into_iter().filter(|node| self.node() != Some(*node));
         let ended = join_all(others.map(|node| self.end_scripts_of(node, database, functions))).await;
@@ -135,7 +135,7 @@ impl Router {
     async fn end_scripts_of(&self, node: NodeId, database: DatabaseId, functions: bool) -> Option<bool> {
         let mut client = ExecServiceClient::new(self.channel(node)?);
         let request = self.meant(EndScriptsRequest { database: database.0, functions });
-        match tokio::time::timeout(END_TIMEOUT, client.end_scripts(request)).await {
+        match tokio::time::timeout(SCRIPT_KILL_TIMEOUT, client.end_scripts(request)).await {
             Ok(Ok(response)) => Some(response.into_inner().ended),
             Ok(Err(status)) => {
                 tracing::debug!(%node, %status, "the request to kill scripts failed");
@@ -153,7 +153,7 @@ impl Router {
     /// # Errors
     /// The id of a node that runs an older version without this request.
     pub async fn hot_keys(&self, request: HotKeysRequest) -> Result<Vec<HotKeysReport>, NodeId> {
-        let here = self.local.as_ref().and_then(|(_, replicas)| replicas.hot_keys(request.clone()).report);
+        let here = self.local.as_ref().and_then(|local| local.replicas.hot_keys(request.clone()).report);
         let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
         let others = nodes.into_iter().filter(|node| self.node() != Some(*node));
         let reports = join_all(others.map(|node| self.hot_keys_of(node, request.clone()))).await;
@@ -185,6 +185,7 @@ impl Router {
     /// Waits until `wanted` replicas besides the leader have persisted everything that the shard has applied so far,
     /// or until the deadline. Returns the number of such replicas.
     pub async fn await_replicas(&self, link: &Link, wanted: u32, deadline: Option<Instant>) -> u32 {
+        let mut backoff = LEADER_BACKOFF;
         loop {
             match link.target() {
                 Some(node) => match self.replicas_behind(link.shard(), node, wanted, deadline).await {
@@ -196,7 +197,7 @@ impl Router {
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 return 0;
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            backoff.wait().await;
         }
     }
 

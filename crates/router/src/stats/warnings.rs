@@ -59,7 +59,7 @@ impl CrossSlotWarnings {
 
     /// Records whether this process accepts remote clients without a password, which is also reported to
     /// administrators. Returns whether the value has changed.
-    pub fn set_open(&self, open: bool) -> bool {
+    pub fn set_passwordless(&self, open: bool) -> bool {
         let own = &mut self.refused.lock().own;
         std::mem::replace(&mut own.open, open) != open
     }
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(counts, [("SUNION".to_owned(), 3), ("EVAL".to_owned(), 1)]);
         refused.reset();
         assert!(refused.all().is_empty());
-        assert!(refused.set_open(true) && !refused.set_open(true));
+        assert!(refused.set_passwordless(true) && !refused.set_passwordless(true));
         assert!(refused.all()[0].open);
         assert_eq!(note("SUNION", 61), Some(1));
     }

@@ -28,10 +28,10 @@ use rustls::{
 
 pub use accept::{Accepted, ListenEndpoint, Listener, Protocol};
 pub use certificate::{Certificate, Remote};
-pub use expiry::{Expiry, Role, WARNING_DAYS};
+pub use expiry::{CertificateRole, Expiry, WARNING_DAYS};
 pub use peers::{NO_TLS, PeerTls};
 pub use pem::without_byte_order_marks;
-pub use stream::{MaybeTls, Reader, Writer};
+pub use stream::{ClientReader, ClientWriter, MaybeTls};
 
 /// The ALPN protocols offered to HTTP clients, in order of preference.
 const HTTP: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -179,14 +179,14 @@ impl Texts {
 impl Loaded {
     fn new(files: &Files, texts: Texts, for_peers: bool) -> io::Result<Loaded> {
         let chain = pem::certificates(&files.certificate, &texts.certificate)?;
-        let mut expiries = Expiry::in_file(Role::Own, &files.certificate, &chain)?;
+        let mut expiries = Expiry::in_file(CertificateRole::Own, &files.certificate, &chain)?;
         let is_for_servers = Certificate::parse(&chain[0]).is_some_and(|own| own.is_for_servers);
         let provider = Arc::new(provider());
         let own: Own = Arc::new(pem::certified(files, chain, &texts.key, &provider, for_peers)?.into());
         let mut roots = None;
         if let (Some(path), Some(text)) = (&files.authority, &texts.authority) {
             let (certificates, mut store) = (pem::certificates(path, text)?, RootCertStore::empty());
-            expiries.extend(Expiry::in_file(Role::Authority, path, &certificates)?);
+            expiries.extend(Expiry::in_file(CertificateRole::Authority, path, &certificates)?);
             certificates.into_iter().try_for_each(|one| store.add(one)).map_err(|_| pem::damaged(path))?;
             roots = Some(Arc::new(store));
         }

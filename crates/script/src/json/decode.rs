@@ -15,7 +15,7 @@ pub(super) fn decode(lua: &Lua, config: &Config, text: &[u8]) -> mlua::Result<Va
     let token = parser.next();
     let value = parser.value(token)?;
     match parser.next() {
-        Token { kind: Kind::End, .. } => Ok(value),
+        Token { kind: TokenKind::End, .. } => Ok(value),
         token => Err(parser.expected("the end", &token)),
     }
 }
@@ -29,11 +29,11 @@ struct Parser<'a> {
 }
 
 struct Token {
-    kind: Kind,
+    kind: TokenKind,
     at: usize,
 }
 
-enum Kind {
+enum TokenKind {
     ObjectBegin,
     ObjectEnd,
     ArrayBegin,
@@ -48,21 +48,21 @@ enum Kind {
     Error(&'static str),
 }
 
-impl Kind {
+impl TokenKind {
     fn name(&self) -> &'static str {
         match self {
-            Kind::ObjectBegin => "T_OBJ_BEGIN",
-            Kind::ObjectEnd => "T_OBJ_END",
-            Kind::ArrayBegin => "T_ARR_BEGIN",
-            Kind::ArrayEnd => "T_ARR_END",
-            Kind::Text(_) => "T_STRING",
-            Kind::Number(_) => "T_NUMBER",
-            Kind::Boolean(_) => "T_BOOLEAN",
-            Kind::Null => "T_NULL",
-            Kind::Colon => "T_COLON",
-            Kind::Comma => "T_COMMA",
-            Kind::End => "T_END",
-            Kind::Error(problem) => problem,
+            TokenKind::ObjectBegin => "T_OBJ_BEGIN",
+            TokenKind::ObjectEnd => "T_OBJ_END",
+            TokenKind::ArrayBegin => "T_ARR_BEGIN",
+            TokenKind::ArrayEnd => "T_ARR_END",
+            TokenKind::Text(_) => "T_STRING",
+            TokenKind::Number(_) => "T_NUMBER",
+            TokenKind::Boolean(_) => "T_BOOLEAN",
+            TokenKind::Null => "T_NULL",
+            TokenKind::Colon => "T_COLON",
+            TokenKind::Comma => "T_COMMA",
+            TokenKind::End => "T_END",
+            TokenKind::Error(problem) => problem,
         }
     }
 }
@@ -76,12 +76,12 @@ impl Parser<'_> {
     fn value(&mut self, token: Token) -> mlua::Result<Value> {
         work::spend(2 * work::VALUE)?;
         match token.kind {
-            Kind::Text(text) => Ok(Value::String(self.lua.create_string(text)?)),
-            Kind::Number(number) => Ok(Value::Number(number)),
-            Kind::Boolean(value) => Ok(Value::Boolean(value)),
-            Kind::Null => Ok(Value::NULL),
-            Kind::ObjectBegin => self.nested(Self::object),
-            Kind::ArrayBegin => self.nested(Self::array),
+            TokenKind::Text(text) => Ok(Value::String(self.lua.create_string(text)?)),
+            TokenKind::Number(number) => Ok(Value::Number(number)),
+            TokenKind::Boolean(value) => Ok(Value::Boolean(value)),
+            TokenKind::Null => Ok(Value::NULL),
+            TokenKind::ObjectBegin => self.nested(Self::object),
+            TokenKind::ArrayBegin => self.nested(Self::array),
             _ => Err(self.expected("value", &token)),
         }
     }
@@ -102,14 +102,16 @@ impl Parser<'_> {
     fn object(&mut self) -> mlua::Result<Value> {
         let table = self.lua.create_table()?;
         let mut token = self.next();
-        if matches!(token.kind, Kind::ObjectEnd) {
+        if matches!(token.kind, TokenKind::ObjectEnd) {
             return Ok(Value::Table(table));
         }
         loop {
-            let Kind::Text(key) = token.kind else { return Err(self.expected("object key string", &token)) };
+            let TokenKind::Text(key) = token.kind else {
+                return Err(self.expected("object key string", &token));
+            };
             work::add(work::VALUE);
             let colon = self.next();
-            if !matches!(colon.kind, Kind::Colon) {
+            if !matches!(colon.kind, TokenKind::Colon) {
                 return Err(self.expected("colon", &colon));
             }
             let first = self.next();
@@ -117,8 +119,8 @@ impl Parser<'_> {
             table.raw_set(self.lua.create_string(key)?, value)?;
             token = self.next();
             match token.kind {
-                Kind::ObjectEnd => return Ok(Value::Table(table)),
-                Kind::Comma => token = self.next(),
+                TokenKind::ObjectEnd => return Ok(Value::Table(table)),
+                TokenKind::Comma => token = self.next(),
                 _ => return Err(self.expected("comma or object end", &token)),
             }
         }
@@ -127,7 +129,7 @@ impl Parser<'_> {
     fn array(&mut self) -> mlua::Result<Value> {
         let table = self.lua.create_table()?;
         let mut token = self.next();
-        if matches!(token.kind, Kind::ArrayEnd) {
+        if matches!(token.kind, TokenKind::ArrayEnd) {
             return Ok(Value::Table(table));
         }
         for index in 1_i64.. {
@@ -135,8 +137,8 @@ impl Parser<'_> {
             table.raw_set(index, value)?;
             token = self.next();
             match token.kind {
-                Kind::ArrayEnd => break,
-                Kind::Comma => token = self.next(),
+                TokenKind::ArrayEnd => break,
+                TokenKind::Comma => token = self.next(),
                 _ => return Err(self.expected("comma or array end", &token)),
             }
         }
@@ -153,12 +155,12 @@ impl Parser<'_> {
         }
         let at = self.at;
         let single = match self.byte(0) {
-            b'{' => Some(Kind::ObjectBegin),
-            b'}' => Some(Kind::ObjectEnd),
-            b'[' => Some(Kind::ArrayBegin),
-            b']' => Some(Kind::ArrayEnd),
-            b':' => Some(Kind::Colon),
-            b',' => Some(Kind::Comma),
+            b'{' => Some(TokenKind::ObjectBegin),
+            b'}' => Some(TokenKind::ObjectEnd),
+            b'[' => Some(TokenKind::ArrayBegin),
+            b']' => Some(TokenKind::ArrayEnd),
+            b':' => Some(TokenKind::Colon),
+            b',' => Some(TokenKind::Comma),
             _ => None,
         };
         if let Some(kind) = single {
@@ -166,10 +168,10 @@ impl Parser<'_> {
             return Token { kind, at };
         }
         let kind = match self.byte(0) {
-            0 => Kind::End,
+            0 => TokenKind::End,
             b'"' => match self.string() {
-                Ok(text) => Kind::Text(text),
-                Err(problem) => return Token { kind: Kind::Error(problem), at: self.at },
+                Ok(text) => TokenKind::Text(text),
+                Err(problem) => return Token { kind: TokenKind::Error(problem), at: self.at },
             },
             b'-' | b'0'..=b'9' => self.number(),
             _ => self.word(),
@@ -177,11 +179,13 @@ impl Parser<'_> {
         Token { kind, at }
     }
 
-    fn word(&mut self) -> Kind {
+    fn word(&mut self) -> TokenKind {
         let rest = &self.text[self.at..];
-        for (word, kind) in
-            [(&b"true"[..], Kind::Boolean(true)), (b"false", Kind::Boolean(false)), (b"null", Kind::Null)]
-        {
+        for (word, kind) in [
+            (&b"true"[..], TokenKind::Boolean(true)),
+            (b"false", TokenKind::Boolean(false)),
+            (b"null", TokenKind::Null),
+        ] {
             if rest.starts_with(word) {
                 self.at += word.len();
                 return kind;
@@ -190,20 +194,20 @@ impl Parser<'_> {
         if self.config.decode_invalid && is_invalid_number(rest) {
             return self.number();
         }
-        Kind::Error("invalid token")
+        TokenKind::Error("invalid token")
     }
 
-    fn number(&mut self) -> Kind {
+    fn number(&mut self) -> TokenKind {
         let rest = &self.text[self.at..];
         if !self.config.decode_invalid && is_invalid_number(rest) {
-            return Kind::Error("invalid number");
+            return TokenKind::Error("invalid number");
         }
         match number_prefix(rest) {
             Some((number, length)) => {
                 self.at += length;
-                Kind::Number(number)
+                TokenKind::Number(number)
             }
-            None => Kind::Error("invalid number"),
+            None => TokenKind::Error("invalid number"),
         }
     }
 

@@ -6,7 +6,7 @@ use super::{Config, Invalid, NESTED_MAX};
 use crate::{
     budget::text_max,
     float,
-    order::{self, Key},
+    order::{self, OrderedKey},
     work,
 };
 
@@ -104,13 +104,13 @@ fn put_table(config: &Config, out: &mut Vec<u8>, table: &Table, depth: i64) -> R
             out.push(b',');
         }
         match key {
-            Key::Text(text) => put_text(out, text),
-            Key::Number(number) => {
+            OrderedKey::Text(text) => put_text(out, text),
+            OrderedKey::Number(number) => {
                 out.push(b'"');
                 put_number(config, out, *number)?;
                 out.push(b'"');
             }
-            Key::Boolean(_) => return Err(cannot("boolean", KEY_KIND)),
+            OrderedKey::Boolean(_) => return Err(cannot("boolean", KEY_KIND)),
         }
         out.push(b':');
         put(config, out, &table.raw_get(key).map_err(text)?, depth)?;
@@ -120,7 +120,7 @@ fn put_table(config: &Config, out: &mut Vec<u8>, table: &Table, depth: i64) -> R
 }
 
 /// The length of the array that a table is; `None` for an object. An empty table is one.
-fn array_length(config: &Config, keys: &[Key]) -> Result<Option<i64>, String> {
+fn array_length(config: &Config, keys: &[OrderedKey]) -> Result<Option<i64>, String> {
     let mut longest = 0;
     for key in keys {
         match key.number().and_then(float::integer) {

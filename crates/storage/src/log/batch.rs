@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 use meridian_rt::disk::File;
 
-use super::record::{ALIGNMENT, Header, RECORD_HEADER, Stamp, start_hash};
+use super::record::{ALIGNMENT, RECORD_HEADER, RecordHeader, Stamp, start_hash};
 
 /// A payload of at least this size is written from where it is instead of being copied.
 const SHARED_MIN: usize = 32 << 10;
@@ -19,7 +19,7 @@ enum Piece {
 }
 
 /// Records that are written together.
-pub(super) struct Batch {
+pub(super) struct RecordBatch {
     stamp: Stamp,
     number: u32,
     /// Where in the segment the batch begins.
@@ -30,12 +30,12 @@ pub(super) struct Batch {
     /// Bytes of `buffer` that are in `pieces`.
     pieced: usize,
     /// The newest record: not yet encoded, because it may be the last.
-    open: Option<(usize, Header, Hasher)>,
+    open: Option<(usize, RecordHeader, Hasher)>,
 }
 
-impl Batch {
-    pub(super) fn new() -> Batch {
-        Batch {
+impl RecordBatch {
+    pub(super) fn new() -> RecordBatch {
+        RecordBatch {
             stamp: Stamp { generation: 0, salt: 0 },
             number: 0,
             offset: 0,
@@ -68,7 +68,7 @@ impl Batch {
     }
 
     /// Adds a record and says where in the segment it is.
-    pub(super) fn push(&mut self, mut header: Header, payload: &Bytes) -> u64 {
+    pub(super) fn push(&mut self, mut header: RecordHeader, payload: &Bytes) -> u64 {
         header.length = payload.len() as u32;
         header.batch = self.number;
         header.first = self.is_empty();

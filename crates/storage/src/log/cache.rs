@@ -2,10 +2,10 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{LogEntry, group::Cell, record::record_bytes};
+use super::{LogEntry, group::SharedGroup, record::record_bytes};
 
 struct Cached {
-    cell: Arc<Cell>,
+    cell: Arc<SharedGroup>,
     first: u64,
     end: u64,
     bytes: u64,
@@ -24,7 +24,7 @@ impl Cache {
     }
 
     /// Adds entries that were just written, and forgets older ones if there are too many bytes.
-    pub(super) fn add(&mut self, cell: &Arc<Cell>, entries: &[LogEntry]) {
+    pub(super) fn add(&mut self, cell: &Arc<SharedGroup>, entries: &[LogEntry]) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         let bytes = entries.iter().map(|entry| record_bytes(entry.data.len())).sum();
         self.bytes += bytes;

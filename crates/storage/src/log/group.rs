@@ -192,29 +192,29 @@ impl Memory {
 }
 
 /// A group that caller and writer share.
-pub(super) struct Cell {
+pub(super) struct SharedGroup {
     pub(super) id: u32,
     pub(super) memory: Mutex<Memory>,
 }
 
 /// All groups of a log.
 #[derive(Clone, Default)]
-pub(super) struct Groups(Arc<RwLock<BTreeMap<u32, Arc<Cell>>>>);
+pub(super) struct Groups(Arc<RwLock<BTreeMap<u32, Arc<SharedGroup>>>>);
 
 impl Groups {
-    pub(super) fn get(&self, id: u32) -> Option<Arc<Cell>> {
+    pub(super) fn get(&self, id: u32) -> Option<Arc<SharedGroup>> {
         self.0.read().get(&id).cloned()
     }
 
-    pub(super) fn get_or_create(&self, id: u32) -> Arc<Cell> {
+    pub(super) fn get_or_create(&self, id: u32) -> Arc<SharedGroup> {
         if let Some(cell) = self.get(id) {
             return cell;
         }
-        let new = || Arc::new(Cell { id, memory: Mutex::default() });
+        let new = || Arc::new(SharedGroup { id, memory: Mutex::default() });
         self.0.write().entry(id).or_insert_with(new).clone()
     }
 
-    pub(super) fn all(&self) -> Vec<Arc<Cell>> {
+    pub(super) fn all(&self) -> Vec<Arc<SharedGroup>> {
         self.0.read().values().cloned().collect()
     }
 }

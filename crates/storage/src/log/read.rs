@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::{
     LogEntry,
-    group::{Cell, Memory, RecordLocation, Slot},
-    record::{self, Kind, RECORD_HEADER, record_bytes},
+    group::{Memory, RecordLocation, SharedGroup, Slot},
+    record::{self, RECORD_HEADER, RecordKind, record_bytes},
     segment::Segments,
 };
 
@@ -68,7 +68,7 @@ fn wanted(memory: &Memory, range: &Range<u64>, max_bytes: usize) -> Vec<PendingR
 
 /// Reads the entries in `range`, as many as `max_bytes` allow, at least one.
 pub(super) fn entries(
-    cell: &Arc<Cell>,
+    cell: &Arc<SharedGroup>,
     segments: &Segments,
     range: &Range<u64>,
     max_bytes: usize,
@@ -152,7 +152,7 @@ fn load_run(group: u32, segments: &Segments, run: &mut [PendingRead]) -> Result<
         let bytes = buffer.slice(from..to);
         let same = record::decode(&bytes, segment.stamp).is_some_and(|(header, _)| {
             let found = (header.kind, header.group, header.index, header.term, header.length);
-            found == (Kind::Entry, group, wanted.index, wanted.term, wanted.length)
+            found == (RecordKind::Entry, group, wanted.index, wanted.term, wanted.length)
         });
         if !same {
             let text = format!("{}: damaged at offset {offset}: not the entry", segment.path.display());

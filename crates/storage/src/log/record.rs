@@ -74,7 +74,7 @@ pub(crate) fn decode_segment_header(bytes: &[u8]) -> Result<Stamp, BadHeader> {
 
 /// What a record says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum RecordKind {
     /// An entry, behind all others of its group.
     Entry = 1,
     Vote = 2,
@@ -89,17 +89,17 @@ pub(crate) enum Kind {
     Seal = 7,
 }
 
-impl Kind {
-    fn from_byte(byte: u8) -> Option<Kind> {
-        use Kind::{Committed, Entry, Purge, Remove, Seal, Truncate, Vote};
+impl RecordKind {
+    fn from_byte(byte: u8) -> Option<RecordKind> {
+        use RecordKind::{Committed, Entry, Purge, Remove, Seal, Truncate, Vote};
         [Entry, Vote, Committed, Truncate, Purge, Remove, Seal].into_iter().find(|kind| *kind as u8 == byte)
     }
 }
 
 /// A record's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Header {
-    pub(crate) kind: Kind,
+pub(crate) struct RecordHeader {
+    pub(crate) kind: RecordKind,
     pub(crate) group: u32,
     pub(crate) entry_kind: u8,
     pub(crate) term: u64,
@@ -112,10 +112,10 @@ pub(crate) struct Header {
     pub(crate) moved: bool,
 }
 
-impl Header {
+impl RecordHeader {
     /// The header of a record that stands alone; a batch fills in the rest.
-    pub(crate) fn new(kind: Kind, group: u32, term: u64, index: u64) -> Header {
-        Header {
+    pub(crate) fn new(kind: RecordKind, group: u32, term: u64, index: u64) -> RecordHeader {
+        RecordHeader {
             kind,
             group,
             entry_kind: 0,
@@ -156,7 +156,7 @@ pub(crate) fn claimed_length(bytes: &[u8], stamp: Stamp) -> Option<usize> {
 }
 
 /// Decodes a record that fills `bytes` (padding aside); `None` if the checksum says that it is none.
-pub(crate) fn decode(bytes: &[u8], stamp: Stamp) -> Option<(Header, &[u8])> {
+pub(crate) fn decode(bytes: &[u8], stamp: Stamp) -> Option<(RecordHeader, &[u8])> {
     if bytes.len() < RECORD_HEADER {
         return None;
     }
@@ -170,8 +170,8 @@ pub(crate) fn decode(bytes: &[u8], stamp: Stamp) -> Option<(Header, &[u8])> {
         return None;
     }
     let flags = head[21];
-    let header = Header {
-        kind: Kind::from_byte(head[20])?,
+    let header = RecordHeader {
+        kind: RecordKind::from_byte(head[20])?,
         group: u32_at(head, 16),
         entry_kind: head[22],
         term: u64_at(head, 24),
@@ -205,7 +205,7 @@ mod tests {
     const STAMP: Stamp = Stamp { generation: 7, salt: 99 };
 
     fn record(payload: &[u8]) -> Vec<u8> {
-        let mut header = Header::new(Kind::Entry, 3, 5, 11);
+        let mut header = RecordHeader::new(RecordKind::Entry, 3, 5, 11);
         header.length = payload.len() as u32;
         header.last = true;
         let mut hasher = start_hash(STAMP);

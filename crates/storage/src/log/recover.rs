@@ -12,8 +12,8 @@ use meridian_rt::disk::{Disk, File};
 use super::{
     LogPosition,
     group::{Groups, Memory, RecordLocation, Slot},
-    record::{self, BadHeader, Header, Kind, SEGMENT_HEADER, Stamp},
-    scan::{self, End, Record},
+    record::{self, BadHeader, RecordHeader, RecordKind, SEGMENT_HEADER, Stamp},
+    scan::{self, ScannedRecord, SegmentEnd},
     segment::{Named, Segment, Segments, name, segment_path},
     usage::{Markers, SegmentUsage, Usage},
 };
@@ -27,7 +27,7 @@ pub(super) struct Recovered {
     /// Files that may become segments.
     pub(super) spares: Vec<PathBuf>,
     /// The newest segment, and how it ends; `None` in a new log.
-    pub(super) newest: Option<(Arc<Segment>, End)>,
+    pub(super) newest: Option<(Arc<Segment>, SegmentEnd)>,
 }
 
 /// What the records read so far add up to, for one group.
@@ -67,7 +67,7 @@ pub(super) fn recover(disk: &dyn Disk, directory: &Path) -> Result<Recovered, Op
             let durable = segment.file.sync().and_then(|()| segment.file.drop_cached());
             durable.map_err(OpenError::io(&segment.path))?;
         }
-        let mut each = |record: Record| replay.apply(generation, record);
+        let mut each = |record: ScannedRecord| replay.apply(generation, record);
         let end = scan::read_segment(&segment.path, &*segment.file, segment.stamp, is_newest, &mut each)?;
         usage.segments.insert(generation, SegmentUsage { used: end.offset, ..SegmentUsage::default() });
         segments.insert(segment.clone());
@@ -121,30 +121,34 @@ fn read_stamp(path: &Path, file: &dyn File) -> Result<Stamp, OpenError> {
 }
 
 impl Replay {
-    fn apply(&mut self, generation: u32, record: Record) {
-        let Record { header, offset, payload } = record;
-        if header.kind == Kind::Seal {
+    fn apply(&mut self, generation: u32, record: ScannedRecord) {
+        let ScannedRecord { header, offset, payload } = record;
+        if header.kind == RecordKind::Seal {
             return;
         }
-        if header.kind == Kind::Remove {
+        if header.kind == RecordKind::Remove {
             self.groups.remove(&header.group);
             return;
         }
         let group = self.groups.entry(header.group).or_default();
         match header.kind {
-            Kind::Entry => group.entry(&header, RecordLocation::At { generation, offset: offset as u32 }),
-            Kind::Vote => group.markers.vote = Some((Bytes::from(payload), generation)),
-            Kind::Committed => group.markers.committed = Some((Bytes::from(payload), generation)),
-            Kind::Truncate if header.entry_kind == 1 => group.entries.clear(),
-            Kind::Truncate => drop(group.entries.split_off(&header.index.saturating_add(1))),
-            Kind::Purge => group.purge(LogPosition { term: header.term, index: header.index }, generation),
-            Kind::Remove | Kind::Seal => {}
+            RecordKind::Entry => {
+                group.entry(&header, RecordLocation::At { generation, offset: offset as u32 })
+            }
+            RecordKind::Vote => group.markers.vote = Some((Bytes::from(payload), generation)),
+            RecordKind::Committed => group.markers.committed = Some((Bytes::from(payload), generation)),
+            RecordKind::Truncate if header.entry_kind == 1 => group.entries.clear(),
+            RecordKind::Truncate => drop(group.entries.split_off(&header.index.saturating_add(1))),
+            RecordKind::Purge => {
+                group.purge(LogPosition { term: header.term, index: header.index }, generation)
+            }
+            RecordKind::Remove | RecordKind::Seal => {}
         }
     }
 }
 
 impl Replayed {
-    fn entry(&mut self, header: &Header, place: RecordLocation) {
+    fn entry(&mut self, header: &RecordHeader, place: RecordLocation) {
         if self.markers.purged.is_some_and(|(purged, _)| header.index <= purged.index) {
             return;
         }

@@ -8,8 +8,8 @@ use std::{io, path::Path};
 use meridian_rt::disk::File;
 
 use super::record::{
-    ALIGNMENT, Header, Kind, PAYLOAD_MAX, RECORD_HEADER, SEGMENT_HEADER, Stamp, claimed_length, decode,
-    record_bytes,
+    ALIGNMENT, PAYLOAD_MAX, RECORD_HEADER, RecordHeader, RecordKind, SEGMENT_HEADER, Stamp, claimed_length,
+    decode, record_bytes,
 };
 use crate::OpenError;
 
@@ -48,7 +48,7 @@ impl<'a> Window<'a> {
         Ok(&self.buffer[from..self.buffer.len().min(from + wanted)])
     }
 
-    fn record(&mut self, offset: u64, stamp: Stamp) -> io::Result<Option<(Header, &[u8])>> {
+    fn record(&mut self, offset: u64, stamp: Stamp) -> io::Result<Option<(RecordHeader, &[u8])>> {
         let header = self.at(offset, RECORD_HEADER)?;
         if header.len() < RECORD_HEADER {
             return Ok(None);
@@ -69,8 +69,8 @@ impl<'a> Window<'a> {
 }
 
 /// A record of a whole batch.
-pub(super) struct Record {
-    pub(super) header: Header,
+pub(super) struct ScannedRecord {
+    pub(super) header: RecordHeader,
     pub(super) offset: u64,
     /// Empty for entries, which stay on disk.
     pub(super) payload: Vec<u8>,
@@ -78,7 +78,7 @@ pub(super) struct Record {
 
 /// How a segment ends.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct End {
+pub(super) struct SegmentEnd {
     /// Where the last whole batch ends.
     pub(super) offset: u64,
     /// Its number.
@@ -99,12 +99,12 @@ pub(super) fn read_segment(
     file: &dyn File,
     stamp: Stamp,
     newest: bool,
-    mut each: impl FnMut(Record),
-) -> Result<End, OpenError> {
+    mut each: impl FnMut(ScannedRecord),
+) -> Result<SegmentEnd, OpenError> {
     let mut window = Window::new(file).map_err(OpenError::io(path))?;
     let mut offset = SEGMENT_HEADER as u64;
-    let mut end = End { offset, batch: 0, sealed: false, unreadable: 0, remains: false, cut_bytes: 0 };
-    let mut batch: Vec<Record> = Vec::new();
+    let mut end = SegmentEnd { offset, batch: 0, sealed: false, unreadable: 0, remains: false, cut_bytes: 0 };
+    let mut batch: Vec<ScannedRecord> = Vec::new();
     while !end.sealed {
         let Some((header, payload)) = window.record(offset, stamp).map_err(OpenError::io(path))? else {
             break;
@@ -112,12 +112,12 @@ pub(super) fn read_segment(
         if header.batch != end.batch + 1 || header.first != batch.is_empty() {
             break;
         }
-        let keep = header.kind != Kind::Entry;
+        let keep = header.kind != RecordKind::Entry;
         let payload = if keep { payload.to_vec() } else { Vec::new() };
-        batch.push(Record { header, offset, payload });
+        batch.push(ScannedRecord { header, offset, payload });
         offset += record_bytes(header.length as usize);
         if header.last {
-            end.sealed = header.kind == Kind::Seal;
+            end.sealed = header.kind == RecordKind::Seal;
             end.offset = offset;
             end.batch = header.batch;
             batch.drain(..).for_each(&mut each);
@@ -166,7 +166,7 @@ fn judge_tail(
             let found = window.record(offset, stamp).map_err(OpenError::io(path))?;
             match found.map(|(header, _)| header) {
                 Some(header) if header.batch > cut => {
-                    let what = format!("unreadable, though batch {} was written behind it", header.batch);
+                    let what = format!("unreadable, though batch {} was written after it", header.batch);
                     return Err(OpenError::corrupt(path, unreadable, what));
                 }
                 Some(header) => {

@@ -25,10 +25,10 @@ use self::collect::Moved;
 pub(super) use self::rotate::begin_segment;
 use super::{
     Completions, Done, LogEntry, LogOptions, LogPosition, Mark,
-    batch::Batch,
+    batch::RecordBatch,
     cache::Cache,
-    group::{Cell, Freed, Groups},
-    record::{Header, Kind, record_bytes},
+    group::{Freed, Groups, SharedGroup},
+    record::{RecordHeader, RecordKind, record_bytes},
     segment::{Segment, Segments},
     spare::Spares,
     stats::Counters,
@@ -38,7 +38,7 @@ use super::{
 /// What a group asks for.
 pub(super) enum Op {
     Append {
-        cell: Arc<Cell>,
+        cell: Arc<SharedGroup>,
         append: u64,
         entries: Vec<LogEntry>,
         done: Done,
@@ -128,18 +128,18 @@ impl Active {
 }
 
 /// Why the log no longer works.
-struct Failure {
+struct LogFailure {
     kind: io::ErrorKind,
     text: String,
 }
 
-impl Failure {
+impl LogFailure {
     fn error(&self) -> io::Error {
         io::Error::new(self.kind, self.text.clone())
     }
 }
 
-pub(super) struct Writer {
+pub(super) struct LogWriter {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) directory: PathBuf,
     pub(super) options: LogOptions,
@@ -155,7 +155,7 @@ pub(super) struct Writer {
 
 /// What has been begun and not finished.
 pub(super) struct Flight {
-    batch: Batch,
+    batch: RecordBatch,
     ops: Vec<Op>,
     /// Where the first record of each op is.
     offsets: Vec<u64>,
@@ -163,13 +163,13 @@ pub(super) struct Flight {
     /// Of the operations, not of what was moved.
     bytes: u64,
     written: bool,
-    failure: Option<Failure>,
+    failure: Option<LogFailure>,
 }
 
 impl Flight {
     pub(super) fn new() -> Flight {
         Flight {
-            batch: Batch::new(),
+            batch: RecordBatch::new(),
             ops: Vec::new(),
             offsets: Vec::new(),
             moved: Vec::new(),
@@ -180,7 +180,7 @@ impl Flight {
     }
 }
 
-impl Work for Writer {
+impl Work for LogWriter {
     type Item = Op;
 
     fn begin(&mut self, waiting: &mut VecDeque<Op>) {
@@ -223,12 +223,12 @@ impl Work for Writer {
     }
 }
 
-impl Writer {
+impl LogWriter {
     fn fail(&mut self, what: &str, error: &io::Error) {
         let text = format!("{}: {what} failed: {error}", self.active.segment.path.display());
         tracing::error!(error = %text, "the log accepts nothing more");
         self.counters.failed.store(true, Relaxed);
-        self.flight.failure = Some(Failure { kind: error.kind(), text });
+        self.flight.failure = Some(LogFailure { kind: error.kind(), text });
         self.flight.written = false;
     }
 
@@ -329,7 +329,7 @@ impl Writer {
         if closing && failure.is_none() {
             self.save_head();
             let text = "the log is closed".to_owned();
-            self.flight.failure = Some(Failure { kind: io::ErrorKind::NotConnected, text });
+            self.flight.failure = Some(LogFailure { kind: io::ErrorKind::NotConnected, text });
         }
         self.publish();
         self.run(completions);
@@ -343,34 +343,34 @@ impl Writer {
     }
 }
 
-fn encode(op: &Op, batch: &mut Batch) {
+fn encode(op: &Op, batch: &mut RecordBatch) {
     let nothing = Bytes::new();
     match op {
         Op::Append { cell, entries, .. } => {
             for entry in entries {
-                let mut header = Header::new(Kind::Entry, cell.id, entry.term, entry.index);
+                let mut header = RecordHeader::new(RecordKind::Entry, cell.id, entry.term, entry.index);
                 header.entry_kind = entry.kind;
                 batch.push(header, &entry.data);
             }
         }
         Op::Vote { group, vote, .. } => {
-            batch.push(Header::new(Kind::Vote, *group, 0, 0), vote);
+            batch.push(RecordHeader::new(RecordKind::Vote, *group, 0, 0), vote);
         }
         Op::Committed { group, committed } => {
-            batch.push(Header::new(Kind::Committed, *group, 0, 0), committed);
+            batch.push(RecordHeader::new(RecordKind::Committed, *group, 0, 0), committed);
         }
         Op::Truncate { group, after, .. } => {
-            let mut header = Header::new(Kind::Truncate, *group, 0, after.unwrap_or(0));
+            let mut header = RecordHeader::new(RecordKind::Truncate, *group, 0, after.unwrap_or(0));
             header.entry_kind = u8::from(after.is_none());
             batch.push(header, &nothing);
         }
         Op::Purge { group, upto, .. } => {
-            batch.push(Header::new(Kind::Purge, *group, upto.term, upto.index), &nothing);
+            batch.push(RecordHeader::new(RecordKind::Purge, *group, upto.term, upto.index), &nothing);
         }
         Op::Remove { group, vote, .. } => {
-            batch.push(Header::new(Kind::Remove, *group, 0, 0), &nothing);
+            batch.push(RecordHeader::new(RecordKind::Remove, *group, 0, 0), &nothing);
             if let Some(vote) = vote {
-                batch.push(Header::new(Kind::Vote, *group, 0, 0), vote);
+                batch.push(RecordHeader::new(RecordKind::Vote, *group, 0, 0), vote);
             }
         }
         Op::Close { .. } => {}
@@ -378,7 +378,7 @@ fn encode(op: &Op, batch: &mut Batch) {
 }
 
 /// The state of a writer that starts.
-pub(super) struct Parts {
+pub(super) struct WriterParts {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) directory: PathBuf,
     pub(super) options: LogOptions,
@@ -390,12 +390,25 @@ pub(super) struct Parts {
     pub(super) usage: Usage,
 }
 
-impl Writer {
-    pub(super) fn new(parts: Parts) -> Writer {
-        let Parts { disk, directory, options, groups, segments, counters, spares, active, usage } = parts;
+impl LogWriter {
+    pub(super) fn new(parts: WriterParts) -> LogWriter {
+        let WriterParts { disk, directory, options, groups, segments, counters, spares, active, usage } =
+            parts;
         let cache = Cache::new(options.cache_bytes);
         let flight = Flight::new();
-        Writer { disk, directory, options, groups, segments, counters, spares, active, usage, cache, flight }
+        LogWriter {
+            disk,
+            directory,
+            options,
+            groups,
+            segments,
+            counters,
+            spares,
+            active,
+            usage,
+            cache,
+            flight,
+        }
     }
 
     /// Does what is due before the first batch; `rotate`: the active segment must not be continued.

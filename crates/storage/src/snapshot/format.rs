@@ -25,13 +25,13 @@ const NO_CHUNK: u32 = u32::MAX;
 
 /// What a snapshot is of.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Header {
+pub(super) struct SnapshotHeader {
     pub(super) group: u32,
     pub(super) id: u128,
     pub(super) meta: Bytes,
 }
 
-impl Header {
+impl SnapshotHeader {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + self.meta.len());
         bytes.extend_from_slice(&MAGIC);
@@ -48,7 +48,7 @@ impl Header {
     }
 
     /// Reads the header and says where it ends.
-    pub(super) fn read(path: &Path, file: &dyn File) -> Result<(Header, u64), OpenError> {
+    pub(super) fn read(path: &Path, file: &dyn File) -> Result<(SnapshotHeader, u64), OpenError> {
         let damaged = || OpenError::corrupt(path, 0, "no header of a snapshot");
         let mut head = [0; HEADER_BYTES];
         let filled = file.read_at(&mut head, 0).map_err(OpenError::io(path))?;
@@ -73,7 +73,7 @@ impl Header {
             return Err(OpenError::NewerFormat { path: path.to_owned(), found, known: FORMAT });
         }
         let id = u128::from_le_bytes(head[16..32].try_into().expect("sixteen bytes"));
-        let header = Header { group: u32_at(&head, 12), id, meta: meta.into() };
+        let header = SnapshotHeader { group: u32_at(&head, 12), id, meta: meta.into() };
         Ok((header, (HEADER_BYTES + length) as u64))
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     SnapshotFile,
-    format::{CHUNK_HEADER, ChunkHeader, Header, Trailer},
+    format::{CHUNK_HEADER, ChunkHeader, SnapshotHeader, Trailer},
 };
 
 /// So much is read at once, or a whole chunk if it is longer.
@@ -70,7 +70,7 @@ impl SnapshotReader {
     fn header(&mut self) -> io::Result<Option<ChunkHeader>> {
         if self.offset == 0 {
             let opened = &self.file.0;
-            let (_, end) = Header::read(&opened.path, &*opened.file).map_err(io::Error::other)?;
+            let (_, end) = SnapshotHeader::read(&opened.path, &*opened.file).map_err(io::Error::other)?;
             self.offset = end;
         }
         if self.offset == self.file.0.end {

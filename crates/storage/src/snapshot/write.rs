@@ -6,7 +6,7 @@ use meridian_rt::disk::File;
 
 use super::{
     Origin, SnapshotFile, Snapshots,
-    format::{CHUNK_HEADER, ChunkHeader, Header, Trailer, chunk_header},
+    format::{CHUNK_HEADER, ChunkHeader, SnapshotHeader, Trailer, chunk_header},
 };
 
 /// Chunks gather up to this before they are written.
@@ -29,11 +29,11 @@ pub struct SnapshotWriter {
     offset: u64,
     unsynced: u64,
     written: Trailer,
-    state: State,
+    state: WriteState,
 }
 
 #[derive(PartialEq, Eq)]
-enum State {
+enum WriteState {
     Open,
     /// Something could not be written: what follows would have a hole before it.
     Failed,
@@ -46,16 +46,20 @@ impl SnapshotWriter {
     pub(super) fn create(
         snapshots: Snapshots,
         path: PathBuf,
-        header: Header,
+        header: SnapshotHeader,
         newest: Option<u128>,
     ) -> io::Result<SnapshotWriter> {
         let file = snapshots.0.disk.open(&path, true)?;
         Ok(SnapshotWriter::start(snapshots, path, file, &header, Origin::Built { newest }))
     }
 
-    pub(super) fn resume(snapshots: Snapshots, path: PathBuf, header: Header) -> io::Result<SnapshotWriter> {
+    pub(super) fn resume(
+        snapshots: Snapshots,
+        path: PathBuf,
+        header: SnapshotHeader,
+    ) -> io::Result<SnapshotWriter> {
         let file = snapshots.0.disk.open(&path, true)?;
-        let found = match Header::read(&path, &*file) {
+        let found = match SnapshotHeader::read(&path, &*file) {
             Ok((found, end)) if found == header => Some(end),
             // Nothing, or nothing of use: it is received from the start.
             _ => None,
@@ -81,7 +85,7 @@ impl SnapshotWriter {
         snapshots: Snapshots,
         path: PathBuf,
         file: Box<dyn File>,
-        header: &Header,
+        header: &SnapshotHeader,
         origin: Origin,
     ) -> SnapshotWriter {
         SnapshotWriter {
@@ -94,7 +98,7 @@ impl SnapshotWriter {
             offset: 0,
             unsynced: 0,
             written: Trailer::default(),
-            state: State::Open,
+            state: WriteState::Open,
         }
     }
 
@@ -126,15 +130,15 @@ impl SnapshotWriter {
     /// # Errors
     /// If the disk fails.
     pub fn seal(&mut self) -> io::Result<()> {
-        if self.state == State::Sealed {
+        if self.state == WriteState::Sealed {
             return Ok(());
         }
         self.buffer.extend_from_slice(&self.written.encode());
         self.flush()?;
         // What a failed sync has left in memory would look whole.
-        self.state = State::Failed;
+        self.state = WriteState::Failed;
         self.file.sync()?;
-        self.state = State::Sealed;
+        self.state = WriteState::Sealed;
         Ok(())
     }
 
@@ -146,12 +150,12 @@ impl SnapshotWriter {
     pub fn finish(mut self) -> io::Result<SnapshotFile> {
         self.seal()?;
         let file = self.snapshots.install(&self.path, self.group, self.origin)?;
-        self.state = State::Finished;
+        self.state = WriteState::Finished;
         Ok(file)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.state != State::Open {
+        if self.state != WriteState::Open {
             return Err(io::Error::other("an earlier write of this snapshot failed"));
         }
         let buffer = mem::take(&mut self.buffer);
@@ -159,7 +163,7 @@ impl SnapshotWriter {
         self.buffer = buffer;
         self.buffer.clear();
         if outcome.is_err() {
-            self.state = State::Failed;
+            self.state = WriteState::Failed;
         }
         outcome
     }
@@ -178,14 +182,14 @@ impl SnapshotWriter {
 
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
-        if self.state == State::Finished {
+        if self.state == WriteState::Finished {
             return;
         }
         let goes_on = self.origin == Origin::Received
             && match self.state {
-                State::Open => self.flush().is_ok(),
-                State::Failed => false,
-                State::Sealed | State::Finished => true,
+                WriteState::Open => self.flush().is_ok(),
+                WriteState::Failed => false,
+                WriteState::Sealed | WriteState::Finished => true,
             };
         let kept = if goes_on { Ok(()) } else { self.snapshots.0.disk.remove(&self.path) };
         self.snapshots.stop_receiving(&self.path);

@@ -133,7 +133,7 @@ fn a_long_history_is_checked_quickly() {
 }
 
 /// Tries every order of every choice among the unknown.
-fn by_force(events: &[Event], chosen: u32, state: &State) -> bool {
+fn by_force(events: &[Event], chosen: u32, state: &RegisterState) -> bool {
     let open = |index: usize| chosen >> index & 1 == 0;
     let known = |index: usize| events[index].recorded != Recorded::Unknown;
     if (0..events.len()).all(|index| !open(index) || !known(index)) {

@@ -12,7 +12,7 @@ const VERIFY_BATCH: usize = 256;
 
 /// What a writer was told.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum WriteOutcome {
     /// Done. With the count, if it was an increment.
     Acknowledged(Option<i64>),
     /// An error that says it was not applied.
@@ -36,25 +36,25 @@ pub struct Write {
     pub sent: Duration,
     /// Since the load began.
     pub answered: Duration,
-    pub outcome: Outcome,
+    pub outcome: WriteOutcome,
 }
 
 impl Write {
     fn acknowledged(&self) -> bool {
-        matches!(self.outcome, Outcome::Acknowledged(_))
+        matches!(self.outcome, WriteOutcome::Acknowledged(_))
     }
 }
 
 /// All writes of a load.
 #[derive(Clone, Debug)]
-pub struct Record {
+pub struct LoadRecord {
     writes: Vec<Write>,
     lasted: Duration,
 }
 
-impl Record {
-    pub(super) fn new(writes: Vec<Write>, lasted: Duration) -> Record {
-        Record { writes, lasted }
+impl LoadRecord {
+    pub(super) fn new(writes: Vec<Write>, lasted: Duration) -> LoadRecord {
+        LoadRecord { writes, lasted }
     }
 
     /// All writes, by writer and then by time.
@@ -137,7 +137,7 @@ impl Record {
             let (mut least, mut most) = (0, 0);
             for write in writes {
                 match write.outcome {
-                    Outcome::Acknowledged(Some(count)) => {
+                    WriteOutcome::Acknowledged(Some(count)) => {
                         if !(least + 1..=most + 1).contains(&count) {
                             wrong.push(format!(
                                 "{key}: counted {count}, expected {}..={}",
@@ -147,8 +147,8 @@ impl Record {
                         }
                         (least, most) = (count, (most + 1).max(count));
                     }
-                    Outcome::Acknowledged(None) | Outcome::Unknown(_) => most += 1,
-                    Outcome::Refused(_) | Outcome::Unsent(_) => {}
+                    WriteOutcome::Acknowledged(None) | WriteOutcome::Unknown(_) => most += 1,
+                    WriteOutcome::Refused(_) | WriteOutcome::Unsent(_) => {}
                 }
             }
             if !(least..=most).contains(&found) {
@@ -162,9 +162,9 @@ impl Record {
 /// Whether what was found may follow from what the writer was told.
 fn agrees(write: &Write, found: Option<&str>) -> bool {
     match write.outcome {
-        Outcome::Acknowledged(_) => found == write.value.as_deref(),
-        Outcome::Unknown(_) => found.is_none() || found == write.value.as_deref(),
-        Outcome::Refused(_) | Outcome::Unsent(_) => found.is_none(),
+        WriteOutcome::Acknowledged(_) => found == write.value.as_deref(),
+        WriteOutcome::Unknown(_) => found.is_none() || found == write.value.as_deref(),
+        WriteOutcome::Refused(_) | WriteOutcome::Unsent(_) => found.is_none(),
     }
 }
 
@@ -172,7 +172,7 @@ fn agrees(write: &Write, found: Option<&str>) -> bool {
 mod tests {
     use super::*;
 
-    fn write(writer: usize, at: u64, outcome: Outcome) -> Write {
+    fn write(writer: usize, at: u64, outcome: WriteOutcome) -> Write {
         Write {
             writer,
             target: writer,
@@ -186,15 +186,15 @@ mod tests {
 
     #[test]
     fn a_gap_is_the_longest_of_any_writer() {
-        let done = Outcome::Acknowledged(None);
+        let done = WriteOutcome::Acknowledged(None);
         let writes = vec![
             write(0, 9, done.clone()),
             write(0, 19, done.clone()),
             write(0, 99, done.clone()),
             write(1, 9, done),
-            write(1, 20, Outcome::Unknown(String::new())),
+            write(1, 20, WriteOutcome::Unknown(String::new())),
         ];
-        let record = Record::new(writes, Duration::from_millis(150));
+        let record = LoadRecord::new(writes, Duration::from_millis(150));
         let gap = |targets: &[usize], from, to| {
             record.longest_gap(targets, Duration::from_millis(from), Duration::from_millis(to)).as_millis()
         };
@@ -208,11 +208,11 @@ mod tests {
 
     #[test]
     fn an_outcome_says_what_may_be_found() {
-        let refused = write(0, 0, Outcome::Refused("ERR no".to_owned()));
+        let refused = write(0, 0, WriteOutcome::Refused("ERR no".to_owned()));
         assert!(agrees(&refused, None) && !agrees(&refused, Some("v")));
-        let unknown = write(0, 0, Outcome::Unknown(String::new()));
+        let unknown = write(0, 0, WriteOutcome::Unknown(String::new()));
         assert!(agrees(&unknown, None) && agrees(&unknown, Some("v")) && !agrees(&unknown, Some("w")));
-        let done = write(0, 0, Outcome::Acknowledged(None));
+        let done = write(0, 0, WriteOutcome::Acknowledged(None));
         assert!(!agrees(&done, None) && agrees(&done, Some("v")));
     }
 }

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use meridian_command::{Command, EngineCommand, Protocol, resolve};
 use meridian_engine::Engine;
-use meridian_resp::{Limits, Progress, RequestParser};
+use meridian_resp::{Progress, RequestLimits, RequestParser};
 use meridian_rt::clock::wall_ms;
 use meridian_topology::{DatabaseId, Slot};
 
@@ -110,7 +110,8 @@ pub fn parse_aof_manifest(text: &[u8]) -> Result<Vec<String>, TransferError> {
     let text = [text, b"\n"].concat();
     // Its lines are quoted like inline commands.
     let (mut parser, mut parts) = (RequestParser::new(), Vec::new());
-    while parser.parse(&text, &Limits::default()).map_err(TransferError::invalid)? == Progress::Command {
+    while parser.parse(&text, &RequestLimits::default()).map_err(TransferError::invalid)? == Progress::Command
+    {
         let words: Vec<&[u8]> = parser.args(&text).collect();
         if words.first().is_none_or(|word| word.starts_with(b"#")) {
             continue;
@@ -185,7 +186,8 @@ struct AofReplay {
 
 impl AofReplay {
     fn commands(&mut self, mut reader: impl Read) -> Result<(), String> {
-        let limits = Limits { bulk: u32::MAX as usize, args: i32::MAX as usize, ..Limits::default() };
+        let limits =
+            RequestLimits { bulk: u32::MAX as usize, args: i32::MAX as usize, ..RequestLimits::default() };
         let (mut parser, mut buffer) = (RequestParser::new(), Vec::new());
         while (&mut reader)
             .take(CHUNK_BYTES as u64)

@@ -67,7 +67,7 @@ enum JsonlLine {
     Set(KeyLine<Vec<Text>>),
     Hash(KeyLine<Hash>),
     Zset(KeyLine<Vec<(Text, Score)>>),
-    Stream(KeyLine<Stream>),
+    Stream(KeyLine<JsonlStream>),
     Array(KeyLine<Array>),
     /// The document as a string, which keeps the order of its members.
     Json(KeyLine<String>),
@@ -99,7 +99,7 @@ enum Score {
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-struct Stream {
+struct JsonlStream {
     /// Ids, with their fields and values in turn.
     entries: Vec<(String, Vec<Text>)>,
     /// The last id, groups and producers: the payload of DUMP of the stream without its entries, in base64.
@@ -189,7 +189,7 @@ pub(crate) fn write(out: &mut dyn Write, key: &super::DumpedKey, value: Plain) -
             let entries =
                 entries.map(|((ms, sequence), fields)| (format!("{ms}-{sequence}"), texts(fields))).collect();
             let state = Some(BASE64.encode(Plain::Stream(stream).payload(Dialect::Redis)));
-            JsonlLine::Stream(keyed(key, Stream { entries, state }))
+            JsonlLine::Stream(keyed(key, JsonlStream { entries, state }))
         }
         Plain::Array(PlainArray { next, elements }) => {
             let elements = elements.into_iter().map(|(index, text)| (index, text.into())).collect();
@@ -232,7 +232,7 @@ fn sorted_set(members: Vec<(Text, Score)>) -> Result<Plain, String> {
     members.collect::<Result<_, String>>().map(Plain::SortedSet)
 }
 
-fn stream(Stream { entries, state }: Stream) -> Result<Plain, String> {
+fn stream(JsonlStream { entries, state }: JsonlStream) -> Result<Plain, String> {
     let mut stream = match state.map(|state| Plain::of_payload(&BASE64.decode(state).ok()?)) {
         None => PlainStream::default(),
         Some(Some(Plain::Stream(stream))) => stream,

@@ -7,8 +7,8 @@ use meridian_testkit::{Value, cpu_time};
 
 use super::{
     Effort, setup,
-    table::{Goal, Spread, Table},
-    throughput::{Pair, Run, benchmark},
+    table::{Goal, ResultTable, Spread},
+    throughput::{Pair, ThroughputRun, benchmark},
 };
 
 /// Clients, and commands in each of their pipelines.
@@ -17,19 +17,19 @@ const SHAPES: [(u32, u32); 2] = [(50, 1), (50, 16)];
 const PILOT: u64 = 20_000;
 
 /// Requests per second over four shards.
-pub(super) fn measure(binary: &Path, effort: Effort, table: &mut Table) -> Result<()> {
+pub(super) fn measure(binary: &Path, effort: Effort, table: &mut ResultTable) -> Result<()> {
     let cluster = setup(binary, 3, 4).cluster_clients().start()?;
     let processes = cluster.process_ids();
     let (aware, one) = (cluster.nodes()[0].cluster_listen(), cluster.client_addresses()[0]);
     for command in ["get", "set"] {
         for (clients, pipeline) in SHAPES {
             let what = ["-t", command, "-r", "100000", "-d", "64"];
-            let run = |is_aware: bool, requests: u64| -> Result<Run> {
+            let run = |is_aware: bool, requests: u64| -> Result<ThroughputRun> {
                 let (address, more) = if is_aware { (aware, &["--cluster"][..]) } else { (one, &[][..]) };
                 let before = cpu_time(&processes)?;
                 let rate = benchmark(address, [clients, pipeline], requests, &[&what[..], more].concat())?;
                 let cpu = cpu_time(&processes)?.saturating_sub(before);
-                Ok(Run { rate, cpu_micros: cpu.as_secs_f64() * 1e6 / requests as f64 })
+                Ok(ThroughputRun { rate, cpu_micros: cpu.as_secs_f64() * 1e6 / requests as f64 })
             };
             let counts =
                 [run(true, PILOT)?, run(false, PILOT)?].map(|run| (run.rate * effort.seconds) as u64);

@@ -12,7 +12,7 @@ use meridian_testkit::{Client, Cluster, HttpClient, Value, cpu_time, memory, unt
 
 use super::{
     Effort, setup,
-    table::{Goal, Spread, Table},
+    table::{Goal, ResultTable, Spread},
 };
 
 /// The user `rest` with the password `secret`, as a token.
@@ -36,7 +36,7 @@ struct Databases {
 }
 
 /// Measures all of it with so many databases.
-pub(super) fn measure(binary: &Path, count: usize, effort: Effort, table: &mut Table) -> Result<()> {
+pub(super) fn measure(binary: &Path, count: usize, effort: Effort, table: &mut ResultTable) -> Result<()> {
     let mut one = Databases::start(binary)?;
     one.create(1)?;
     let mut many = Databases::start(binary)?;

@@ -19,10 +19,10 @@ use rand::{RngExt, rng};
 
 use super::{
     Effort,
-    open_loop::{Load, TimedReply},
+    open_loop::{OpenLoopLoad, TimedReply},
     setup,
     stalls::{Stalls, Watch},
-    table::{Goal, Spread, Table},
+    table::{Goal, ResultTable, Spread},
 };
 
 /// What falls due per second.
@@ -44,7 +44,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What falls due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ExpiringKind {
     Keys,
     Fields,
 }
@@ -52,7 +52,7 @@ enum Kind {
 /// When what falls due: the n-th at `begin_ms` and n / [`RATE`] seconds.
 #[derive(Clone, Copy, Debug)]
 struct Schedule {
-    kind: Kind,
+    kind: ExpiringKind,
     begin_ms: u64,
     count: u64,
 }
@@ -75,8 +75,8 @@ impl Schedule {
     fn write(&self, number: u64) -> Vec<String> {
         let due = self.due_ms(number).to_string();
         match self.kind {
-            Kind::Keys => vec!["SET".into(), key(number), "v".repeat(16), "PXAT".into(), due],
-            Kind::Fields => {
+            ExpiringKind::Keys => vec!["SET".into(), key(number), "v".repeat(16), "PXAT".into(), due],
+            ExpiringKind::Fields => {
                 let (hash, field) = (hash(number), key(number));
                 ["HSETEX", &hash, "PXAT", &due, "FIELDS", "1", &field, "vvvvvvvvvvvvvvvv"]
                     .map(str::to_owned)
@@ -87,8 +87,8 @@ impl Schedule {
 
     fn read(&self, number: u64) -> Vec<String> {
         match self.kind {
-            Kind::Keys => vec!["GET".into(), key(number)],
-            Kind::Fields => vec!["HGET".into(), hash(number), key(number)],
+            ExpiringKind::Keys => vec!["GET".into(), key(number)],
+            ExpiringKind::Fields => vec!["HGET".into(), hash(number), key(number)],
         }
     }
 }
@@ -113,8 +113,8 @@ fn sleep_until_ms(at_ms: u64) {
 }
 
 /// Measures both kinds, in turns: a busy moment of the machine is not taken for the cost of one of them.
-pub(super) fn measure(binary: &Path, effort: Effort, table: &mut Table) -> Result<()> {
-    let kinds = [(Kind::Keys, "keys"), (Kind::Fields, "fields")];
+pub(super) fn measure(binary: &Path, effort: Effort, table: &mut ResultTable) -> Result<()> {
+    let kinds = [(ExpiringKind::Keys, "keys"), (ExpiringKind::Fields, "fields")];
     let mut runs = kinds.map(|_| Vec::new());
     for _ in 0..effort.rounds {
         for ((kind, _), runs) in kinds.iter().zip(&mut runs) {
@@ -130,11 +130,11 @@ pub(super) fn measure(binary: &Path, effort: Effort, table: &mut Table) -> Resul
     Ok(())
 }
 
-fn add_rows(row: &str, runs: &[Run], table: &mut Table) {
+fn add_rows(row: &str, runs: &[ProbeRun], table: &mut ResultTable) {
     let behind = Spread::of(runs.iter().map(|run| run.behind_ms).collect());
     table.add(&format!("{row}: memory behind, ms"), Goal::at_most(1000.0, 250.0), behind);
     for (probe, what) in ["GET", "SET"].into_iter().enumerate() {
-        let more = |run: &Run| {
+        let more = |run: &ProbeRun| {
             let [quiet, busy] = run.phases.each_ref().map(|phase| quantile(&phase[probe].ms, 0.99));
             (busy - quiet).max(0.0)
         };
@@ -146,7 +146,7 @@ fn add_rows(row: &str, runs: &[Run], table: &mut Table) {
 }
 
 /// What the reading and the writing probe have seen, first while nothing fell due, and then while it did.
-struct Run<Seen = Latencies> {
+struct ProbeRun<Seen = Latencies> {
     phases: [[Seen; 2]; 2],
     /// How long after its time the last of a share of memory was free, at most.
     behind_ms: f64,
@@ -159,19 +159,19 @@ struct Latencies {
     stalled: usize,
 }
 
-impl Run<Vec<TimedReply>> {
-    fn without(self, stalls: &Stalls) -> Run {
+impl ProbeRun<Vec<TimedReply>> {
+    fn without(self, stalls: &Stalls) -> ProbeRun {
         let counted = |answers: Vec<TimedReply>| {
             let counted = answers.iter().filter(|answer| !stalls.met(answer));
             let mut ms: Vec<f64> = counted.map(|answer| answer.latency.as_secs_f64() * 1e3).collect();
             ms.sort_by(f64::total_cmp);
             Latencies { stalled: answers.len() - ms.len(), ms }
         };
-        Run { phases: self.phases.map(|phase| phase.map(counted)), behind_ms: self.behind_ms }
+        ProbeRun { phases: self.phases.map(|phase| phase.map(counted)), behind_ms: self.behind_ms }
     }
 }
 
-fn run(addresses: &[SocketAddr], kind: Kind, effort: Effort) -> Result<Run<Vec<TimedReply>>> {
+fn run(addresses: &[SocketAddr], kind: ExpiringKind, effort: Effort) -> Result<ProbeRun<Vec<TimedReply>>> {
     let seconds = (effort.seconds * 2.0).max(1.0);
     let count = (RATE as f64 * seconds) as u64;
     let mut looker = Client::connect(addresses[0], WAIT_TIMEOUT)?;
@@ -192,7 +192,7 @@ fn run(addresses: &[SocketAddr], kind: Kind, effort: Effort) -> Result<Run<Vec<T
     let quiet = probe(addresses, schedule.begin_ms)?;
     let probes = start_probes(addresses, schedule.end_ms());
     let behind_ms = follow(&mut looker, schedule, empty, full)?;
-    Ok(Run { phases: [quiet, finish(probes)?], behind_ms })
+    Ok(ProbeRun { phases: [quiet, finish(probes)?], behind_ms })
 }
 
 /// Writes all of a schedule.
@@ -222,7 +222,7 @@ fn start_probes(addresses: &[SocketAddr], until_ms: u64) -> [Probe; 2] {
     let start = |request: &'static str, reply| {
         let address = addresses[0];
         let lasts = Duration::from_millis(until_ms.saturating_sub(now_ms()));
-        let load = Load { connections: PROBE_CONNECTIONS, interval: PROBE_EVERY, lasts, reply };
+        let load = OpenLoopLoad { connections: PROBE_CONNECTIONS, interval: PROBE_EVERY, lasts, reply };
         thread::spawn(move || load.run(address, || request.to_owned()))
     };
     let get = start("*2\r\n$3\r\nGET\r\n$5\r\nprobe\r\n", "$1\r\nv\r\n");
@@ -327,7 +327,7 @@ mod tests {
 
     #[test]
     fn what_is_left_follows_the_schedule() {
-        let schedule = Schedule { kind: Kind::Keys, begin_ms: 1000, count: 2 * RATE };
+        let schedule = Schedule { kind: ExpiringKind::Keys, begin_ms: 1000, count: 2 * RATE };
         assert_eq!([0, 1000, 2000, 3000, 4000].map(|at| schedule.share_left(at)), [1.0, 1.0, 0.5, 0.0, 0.0]);
         assert_eq!(schedule.due_ms(RATE / 2), 1500);
     }

@@ -13,7 +13,7 @@ use super::{
     Effort,
     memory::fill,
     setup,
-    table::{Goal, Spread, Table},
+    table::{Goal, ResultTable, Spread},
 };
 
 /// How long the writers go on before and after a fault.
@@ -21,7 +21,7 @@ const AROUND: u64 = 400;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest gap in acknowledged writes around a kill of the busiest node, and around its graceful stop.
-pub(super) fn failover(binary: &Path, effort: Effort, table: &mut Table) -> Result<()> {
+pub(super) fn failover(binary: &Path, effort: Effort, table: &mut ResultTable) -> Result<()> {
     let mut cluster = setup(binary, 3, 4).start()?;
     let mut killed = Vec::new();
     let mut stopped = Vec::new();
@@ -66,7 +66,7 @@ fn gap(cluster: &mut Cluster, end: impl FnOnce(&mut Cluster, usize) -> Result<()
 }
 
 /// How long after its start a node with many keys serves them.
-pub(super) fn restart(binary: &Path, effort: Effort, table: &mut Table) -> Result<()> {
+pub(super) fn restart(binary: &Path, effort: Effort, table: &mut ResultTable) -> Result<()> {
     let mut cluster = setup(binary, 3, 4).start()?;
     fill(&mut cluster.client(0)?, "mem:", effort.keys, 8)?;
     let mut seconds = Vec::new();
@@ -95,7 +95,7 @@ pub(super) fn restart(binary: &Path, effort: Effort, table: &mut Table) -> Resul
 }
 
 /// The CPU of a process of a cluster that nobody uses.
-pub(super) fn idle(binary: &Path, effort: Effort, table: &mut Table) -> Result<()> {
+pub(super) fn idle(binary: &Path, effort: Effort, table: &mut ResultTable) -> Result<()> {
     let cluster = setup(binary, 3, 16).start()?;
     let processes = cluster.process_ids();
     let mut parts = Vec::new();

@@ -15,7 +15,7 @@ use meridian_testkit::{Cluster, HttpClient, allow_many_files, memory, until};
 
 use super::{
     Effort, setup,
-    table::{Goal, Spread, Table},
+    table::{Goal, ResultTable, Spread},
 };
 use crate::process::{cargo, output, step, target_directory};
 
@@ -29,7 +29,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const MEGABYTE: f64 = 1e6;
 
 /// Measures all of it.
-pub(super) fn measure(binary: &Path, quick: bool, effort: Effort, table: &mut Table) -> Result<()> {
+pub(super) fn measure(binary: &Path, quick: bool, effort: Effort, table: &mut ResultTable) -> Result<()> {
     let program = program(binary, quick)?;
     let cluster = setup(binary, 3, 1).http().start()?;
     // The first is that of the meta group.
@@ -46,11 +46,11 @@ pub(super) fn measure(binary: &Path, quick: bool, effort: Effort, table: &mut Ta
     })?;
     let constant = Constant::start(&program, &format!(r#"[{{"result":"{value}"}}]"#))?;
 
-    let get = Load::http(r#"[["GET","key"]]"#, &format!(r#"[{{"result":"{value}"}}]"#));
-    let set = Load::http(&format!(r#"[["SET","key","{value}"]]"#), r#"[{"result":"OK"}]"#);
-    let get_resp = Load::resp(&["GET", "key"], &format!("${VALUE_BYTES}\r\n{value}\r\n"));
-    let set_resp = Load::resp(&["SET", "key", &value], "+OK\r\n");
-    let run = |load: &Load, address, clients| load.run(&program, address, clients, effort.seconds);
+    let get = HttpLoad::http(r#"[["GET","key"]]"#, &format!(r#"[{{"result":"{value}"}}]"#));
+    let set = HttpLoad::http(&format!(r#"[["SET","key","{value}"]]"#), r#"[{"result":"OK"}]"#);
+    let get_resp = HttpLoad::resp(&["GET", "key"], &format!("${VALUE_BYTES}\r\n{value}\r\n"));
+    let set_resp = HttpLoad::resp(&["SET", "key", &value], "+OK\r\n");
+    let run = |load: &HttpLoad, address, clients| load.run(&program, address, clients, effort.seconds);
     let pairs =
         alternate(effort.rounds, || run(&get, http, CLIENTS), || run(&get, constant.address, CLIENTS))?;
     table.noted("HTTP: GET against a bare server", Goal::at_least(0.5, 0.7), ratio(&pairs), rates(&pairs));
@@ -69,7 +69,7 @@ fn idle(
     leader: usize,
     rounds: usize,
     connections: usize,
-    table: &mut Table,
+    table: &mut ResultTable,
 ) -> Result<()> {
     allow_many_files()?;
     let address = cluster.nodes()[leader].http_listen();
@@ -154,7 +154,7 @@ impl Drop for Constant {
 }
 
 /// A request, and the only answer that counts.
-struct Load {
+struct HttpLoad {
     protocol: &'static str,
     request: String,
     reply: String,
@@ -169,20 +169,20 @@ struct Speed {
     median: f64,
 }
 
-impl Load {
-    fn http(body: &str, reply: &str) -> Load {
+impl HttpLoad {
+    fn http(body: &str, reply: &str) -> HttpLoad {
         let head = format!(
             "POST /pipeline HTTP/1.1\r\nhost: bench\r\nauthorization: Bearer {TOKEN}\r\n\
              content-type: application/json\r\ncontent-length: {}\r\n\r\n",
             body.len()
         );
-        Load { protocol: "http", request: head + body, reply: reply.to_owned() }
+        HttpLoad { protocol: "http", request: head + body, reply: reply.to_owned() }
     }
 
-    fn resp(words: &[&str], reply: &str) -> Load {
+    fn resp(words: &[&str], reply: &str) -> HttpLoad {
         let count = words.len();
         let words: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-        Load { protocol: "resp", request: format!("*{count}\r\n{words}"), reply: reply.to_owned() }
+        HttpLoad { protocol: "resp", request: format!("*{count}\r\n{words}"), reply: reply.to_owned() }
     }
 
     fn run(&self, program: &Path, address: SocketAddr, clients: usize, seconds: f64) -> Result<Speed> {

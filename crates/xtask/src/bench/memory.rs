@@ -13,7 +13,7 @@ use super::{
     Effort,
     expiry::used_memory,
     setup,
-    table::{Goal, Spread, Table},
+    table::{Goal, ResultTable, Spread},
 };
 
 /// Commands that are sent at once. They make one entry of the log, and the allocator gives one of more than 64 KB up to half
@@ -29,7 +29,7 @@ const WARM_BYTES: usize = 64;
 const SETTLES: usize = 10;
 
 /// What makes a key, and what it may take.
-struct Shape {
+struct KeyShape {
     name: &'static str,
     command: fn(key: String, number: u64) -> Vec<String>,
     goal: Goal,
@@ -37,15 +37,20 @@ struct Shape {
     is_relative: bool,
 }
 
-const fn string(name: &'static str, command: fn(String, u64) -> Vec<String>, must: f64, want: f64) -> Shape {
-    Shape { name, command, goal: Goal::at_most(must, want), is_relative: false }
+const fn string(
+    name: &'static str,
+    command: fn(String, u64) -> Vec<String>,
+    must: f64,
+    want: f64,
+) -> KeyShape {
+    KeyShape { name, command, goal: Goal::at_most(must, want), is_relative: false }
 }
 
-const fn collection(name: &'static str, command: fn(String, u64) -> Vec<String>) -> Shape {
-    Shape { name, command, goal: Goal::at_most(1.0, 0.8), is_relative: true }
+const fn collection(name: &'static str, command: fn(String, u64) -> Vec<String>) -> KeyShape {
+    KeyShape { name, command, goal: Goal::at_most(1.0, 0.8), is_relative: true }
 }
 
-const SHAPES: &[Shape] = &[
+const SHAPES: &[KeyShape] = &[
     string("8 B values", |key, _| set(&key, 8), 104.0, 80.0),
     string("64 B values", |key, _| set(&key, 64), 168.0, 134.0),
     collection("hashes of 5 fields", |key, number| {
@@ -76,7 +81,7 @@ fn words<const N: usize>(
 }
 
 /// Fills fresh servers with keys of 16 bytes, for each shape.
-pub(super) fn measure(binary: &Path, effort: Effort, table: &mut Table) -> Result<()> {
+pub(super) fn measure(binary: &Path, effort: Effort, table: &mut ResultTable) -> Result<()> {
     for shape in SHAPES {
         let cluster = setup(binary, 1, 1).start()?;
         let process = cluster.process_ids()[0];
@@ -92,7 +97,7 @@ pub(super) fn measure(binary: &Path, effort: Effort, table: &mut Table) -> Resul
 }
 
 /// The growth per key of the process's memory, and of what the server says that it uses.
-fn per_key(address: SocketAddr, process: u32, keys: u64, shape: &Shape) -> Result<[f64; 2]> {
+fn per_key(address: SocketAddr, process: u32, keys: u64, shape: &KeyShape) -> Result<[f64; 2]> {
     let mut client = Client::connect(address, Duration::from_secs(60))?;
     for _ in 0..LOG_BYTES / (COMMAND_BYTES + WARM_BYTES as u64) / BATCH {
         fill(&mut client, "warm", BATCH, WARM_BYTES)?;

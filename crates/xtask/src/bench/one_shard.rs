@@ -11,7 +11,7 @@ use meridian_testkit::RedisServer;
 
 use super::{
     Effort, open_loop, setup, shard_leader,
-    table::{Goal, Spread, Table},
+    table::{Goal, ResultTable, Spread},
     throughput::{Endpoint, Workload, compare},
 };
 
@@ -37,7 +37,7 @@ pub(super) struct Peer {
 }
 
 /// Measures all of it, with and without entries that wait for the follower that no majority needs.
-pub(super) fn measure(binary: &Path, peer: &Peer, effort: Effort, table: &mut Table) -> Result<()> {
+pub(super) fn measure(binary: &Path, peer: &Peer, effort: Effort, table: &mut ResultTable) -> Result<()> {
     let (address, processes, server) = match peer.address {
         Some(address) => (address, peer.processes.clone(), None),
         None => {

@@ -19,7 +19,7 @@ const KEYS: u64 = 100_000;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Requests at a fixed rate, in turns over some connections.
-pub(super) struct Load {
+pub(super) struct OpenLoopLoad {
     pub(super) connections: usize,
     pub(super) interval: Duration,
     pub(super) lasts: Duration,
@@ -43,7 +43,7 @@ pub(super) fn measure(address: SocketAddr, effort: Effort) -> Result<[Spread; 2]
 
 /// Median and 99th percentile of one round, in milliseconds.
 pub(super) fn round(address: SocketAddr, effort: Effort) -> Result<[f64; 2]> {
-    let load = Load {
+    let load = OpenLoopLoad {
         connections: 50,
         interval: Duration::from_secs(1) / RATE,
         lasts: Duration::from_secs_f64(effort.seconds * 2.0),
@@ -62,7 +62,7 @@ pub(super) fn round(address: SocketAddr, effort: Effort) -> Result<[f64; 2]> {
     }))
 }
 
-impl Load {
+impl OpenLoopLoad {
     /// Sends the requests, and waits for all answers.
     pub(super) fn run(&self, address: SocketAddr, request: impl Fn() -> String) -> Result<Vec<TimedReply>> {
         let mut senders = Vec::new();

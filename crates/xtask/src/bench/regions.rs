@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::{
     Effort,
-    table::{Goal, Spread, Table},
+    table::{Goal, ResultTable, Spread},
 };
 
 /// Three nodes and a proxy in each region.
@@ -31,18 +31,18 @@ const WRITERS: u32 = 20;
 const WRITE_EVERY: Duration = Duration::from_millis(200);
 
 /// A database in `fra`, with the login of an application.
-struct Database {
+struct BenchDatabase {
     name: &'static str,
     user: String,
     password: String,
 }
 
 /// Measures latencies first, then how long clients wait while something is broken.
-pub(super) fn measure(binary: &Path, effort: Effort, table: &mut Table) -> Result<()> {
+pub(super) fn measure(binary: &Path, effort: Effort, table: &mut ResultTable) -> Result<()> {
     let dev = Dev::of(binary.to_owned(), &CLUSTER, [])?;
     let zone = ["--survive", "zone", "--read-regions", "iad", "--reads", "session"];
-    let shop = Database::create(&dev, "shop", &zone)?;
-    let ledger = Database::create(&dev, "ledger", &["--survive", "region"])?;
+    let shop = BenchDatabase::create(&dev, "shop", &zone)?;
+    let ledger = BenchDatabase::create(&dev, "ledger", &["--survive", "region"])?;
     latencies(&dev, &shop, &ledger, effort, table)?;
 
     let mut killed = Vec::new();
@@ -71,7 +71,13 @@ pub(super) fn measure(binary: &Path, effort: Effort, table: &mut Table) -> Resul
     Ok(())
 }
 
-fn latencies(dev: &Dev, shop: &Database, ledger: &Database, effort: Effort, table: &mut Table) -> Result<()> {
+fn latencies(
+    dev: &Dev,
+    shop: &BenchDatabase,
+    ledger: &BenchDatabase,
+    effort: Effort,
+    table: &mut ResultTable,
+) -> Result<()> {
     let [home, away] = [shop.client(dev, 0)?, shop.client(dev, 1)?];
     let (mut home, mut away, mut writer) = (home, away, ledger.client(dev, 0)?);
     home.call(&["SET", "key", "value"])?;
@@ -98,7 +104,7 @@ fn latencies(dev: &Dev, shop: &Database, ledger: &Database, effort: Effort, tabl
 }
 
 /// The median of writes that begin while others are on their way, in milliseconds.
-fn steady_writes(dev: &Dev, database: &Database) -> Result<f64> {
+fn steady_writes(dev: &Dev, database: &BenchDatabase) -> Result<f64> {
     let clients: Vec<Client> = (0..WRITERS).map(|_| database.client(dev, 0)).collect::<Result<_>>()?;
     let begun = Instant::now();
     let write = |mut client: Client, place: u32| -> Result<Vec<f64>> {
@@ -139,13 +145,13 @@ fn sorted(count: usize, mut call: impl FnMut() -> Result<()>) -> Result<Vec<f64>
     Ok(times)
 }
 
-fn gaps(dev: &Dev, database: &Database, drill: &[&str], effort: Effort) -> Result<Spread> {
+fn gaps(dev: &Dev, database: &BenchDatabase, drill: &[&str], effort: Effort) -> Result<Spread> {
     let gaps = (0..effort.rounds.min(3)).map(|_| gap(dev, database, drill));
     Ok(Spread::of(gaps.collect::<Result<_>>()?))
 }
 
 /// The longest time without an answer to a write, in milliseconds. Nothing may be lost, and no command fail.
-fn gap(dev: &Dev, database: &Database, drill: &[&str]) -> Result<f64> {
+fn gap(dev: &Dev, database: &BenchDatabase, drill: &[&str]) -> Result<f64> {
     let expected = ["--json", "--expect", "rpo=0,stale=0,errors=0", "--user", &database.user];
     let arguments = [&["drill"], drill, &expected].concat();
     let said = dev.ask_with(&arguments, &[("REDISCLI_AUTH", &database.password)])?;
@@ -155,7 +161,7 @@ fn gap(dev: &Dev, database: &Database, drill: &[&str]) -> Result<f64> {
 
 /// The longest time in milliseconds for which a client in the home region waits when its database loses its leader. Clients
 /// elsewhere wait for two round trips more.
-fn gap_at_home(dev: &Dev, database: &Database) -> Result<f64> {
+fn gap_at_home(dev: &Dev, database: &BenchDatabase) -> Result<f64> {
     // Its connection would end with the first node, which has the proxy.
     while database.row(dev)?.split_whitespace().nth(1) == Some("1") {
         gap(dev, database, &["kill-leader", &database.shard(dev)?])?;
@@ -179,14 +185,14 @@ fn gap_at_home(dev: &Dev, database: &Database) -> Result<f64> {
     })
 }
 
-impl Database {
-    fn create(dev: &Dev, name: &'static str, placement: &[&str]) -> Result<Database> {
+impl BenchDatabase {
+    fn create(dev: &Dev, name: &'static str, placement: &[&str]) -> Result<BenchDatabase> {
         dev.ask(&[&["db", "create", name, "--home", "fra", "--spread", "1"], placement].concat())?;
         let said = dev.ask(&["db", "env", name])?;
         let url = said.lines().find_map(|line| line.strip_prefix("REDIS_URL=\"redis://")).context("a URL")?;
         let (login, _) = url.split_once('@').context("a login")?;
         let (user, password) = login.split_once(':').context("a password")?;
-        Ok(Database { name, user: user.to_owned(), password: password.to_owned() })
+        Ok(BenchDatabase { name, user: user.to_owned(), password: password.to_owned() })
     }
 
     /// A client in the region of that number.

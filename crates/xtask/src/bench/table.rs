@@ -56,12 +56,12 @@ impl Spread {
 
 /// The rows so far.
 #[derive(Debug, Default)]
-pub(super) struct Table {
+pub(super) struct ResultTable {
     rows: Vec<[String; 7]>,
     forwarded: &'static str,
 }
 
-impl Table {
+impl ResultTable {
     /// Says which of the commands behind the next rows go to another process first: that is a fifth of the cost of a write.
     pub(super) fn forwarded(&mut self, which: &'static str) {
         self.forwarded = which;
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn the_table_is_markdown() {
-        let mut table = Table::default();
+        let mut table = ResultTable::default();
         table.forwarded("none");
         table.add("x", Goal::at_most(36.0, 20.0), Spread::of(vec![30.0]));
         let text = table.markdown();

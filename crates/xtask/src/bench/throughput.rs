@@ -155,7 +155,7 @@ impl<T> Endpoint<T> {
     }
 
     /// One run of so many requests.
-    fn run(&mut self, workload: Workload, requests: u64) -> Result<Run> {
+    fn run(&mut self, workload: Workload, requests: u64) -> Result<ThroughputRun> {
         let value = self.fill()?;
         if workload.write {
             self.filled = None;
@@ -176,7 +176,7 @@ impl<T> Endpoint<T> {
             "{}: {workload}: {found:.3} of the keys were written, {written:.3} expected",
             self.name
         );
-        Ok(Run { rate, cpu_micros: cpu.as_secs_f64() * 1e6 / requests as f64 })
+        Ok(ThroughputRun { rate, cpu_micros: cpu.as_secs_f64() * 1e6 / requests as f64 })
     }
 }
 
@@ -187,7 +187,7 @@ fn key(number: u64) -> String {
 
 /// What one run showed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Run {
+pub(super) struct ThroughputRun {
     /// Requests per second.
     pub(super) rate: f64,
     pub(super) cpu_micros: f64,
@@ -196,11 +196,11 @@ pub(super) struct Run {
 /// The runs of two servers, round by round.
 #[derive(Debug)]
 pub(super) struct Pair {
-    rounds: Vec<[Run; 2]>,
+    rounds: Vec<[ThroughputRun; 2]>,
 }
 
 impl Pair {
-    pub(super) fn of(rounds: Vec<[Run; 2]>) -> Pair {
+    pub(super) fn of(rounds: Vec<[ThroughputRun; 2]>) -> Pair {
         Pair { rounds }
     }
 

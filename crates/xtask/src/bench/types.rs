@@ -14,8 +14,8 @@ use meridian_testkit::{Client, RedisServer, Value};
 
 use super::{
     Effort, FORWARDED, setup, shard_leader,
-    table::{Goal, Table},
-    throughput::{Pair, Run, benchmark},
+    table::{Goal, ResultTable},
+    throughput::{Pair, ThroughputRun, benchmark},
 };
 
 const CLIENTS: u32 = 50;
@@ -81,7 +81,7 @@ pub(super) fn exercise(address: SocketAddr) -> Result<()> {
 }
 
 /// Measures all of them.
-pub(super) fn measure(binary: &Path, shards: u32, effort: Effort, table: &mut Table) -> Result<()> {
+pub(super) fn measure(binary: &Path, shards: u32, effort: Effort, table: &mut ResultTable) -> Result<()> {
     let cluster = setup(binary, 3, shards).start()?;
     let (ours, forwarded) = match shards {
         1 => (shard_leader(&cluster)?, "none"),
@@ -116,7 +116,7 @@ fn run(address: SocketAddr, workload: &Workload, depth: u32, requests: u64) -> R
     benchmark(address, [CLIENTS, depth], requests, &[&["-r", &keys], workload.command].concat())
 }
 
-fn row(table: &mut Table, name: &str, write: bool, depth: u32, pair: &Pair) {
+fn row(table: &mut ResultTable, name: &str, write: bool, depth: u32, pair: &Pair) {
     match (write, depth) {
         (true, 16) => table.ratio(name, Goal::at_least(0.5, 1.0), pair),
         (true, _) => table.ratio(name, None, pair),
@@ -155,7 +155,7 @@ fn compare(
         Ok(((run(address, few)? * effort.seconds) as u64).clamp(few, REQUESTS_MAX))
     };
     let counts = [pilot(ours)?, pilot(theirs)?];
-    let timed = |address, requests| Ok(Run { rate: run(address, requests)?, cpu_micros: 0.0 });
+    let timed = |address, requests| Ok(ThroughputRun { rate: run(address, requests)?, cpu_micros: 0.0 });
     let rounds = effort.in_turns(|| timed(ours, counts[0]), || timed(theirs, counts[1]))?;
     Ok(Pair::of(rounds))
 }

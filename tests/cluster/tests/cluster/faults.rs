@@ -272,7 +272,7 @@ pub(crate) fn around(
     cluster: &mut Cluster,
     node: usize,
     fault: impl FnOnce(&mut Cluster) -> Result<()>,
-) -> Result<(meridian_testkit::Record, Duration)> {
+) -> Result<(meridian_testkit::LoadRecord, Duration)> {
     let mut targets = cluster.client_addresses();
     targets.remove(node);
     let all: Vec<usize> = (0..targets.len()).collect();

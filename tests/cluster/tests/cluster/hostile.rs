@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, Load, LoadOptions, Record, memory};
+use meridian_testkit::{Cluster, Load, LoadOptions, LoadRecord, memory};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
@@ -125,7 +125,7 @@ fn start_load(cluster: &Cluster, index: usize, neighbour: &Application) -> Load 
 }
 
 /// Every write was acknowledged, and in time. Returns the longest wait.
-fn check_unharmed(record: &Record) -> Result<Duration> {
+fn check_unharmed(record: &LoadRecord) -> Result<Duration> {
     ensure!(record.failures(&[0]).is_empty(), "{:?}", record.failures(&[0]).first());
     let waits = record.writes().iter().map(|write| write.answered - write.sent);
     let longest = waits.max().context("nothing was written")?;
@@ -150,7 +150,7 @@ fn attack(cluster: &mut Cluster, seed: u64, neighbours: &[Application]) -> Resul
         attacker.round(cluster).with_context(|| format!("round {rounds}"))?;
         rounds += 1;
     }
-    let records = loads.into_iter().map(Load::stop).collect::<Result<Vec<Record>>>()?;
+    let records = loads.into_iter().map(Load::stop).collect::<Result<Vec<LoadRecord>>>()?;
     let longest = records.iter().map(check_unharmed).collect::<Result<Vec<_>>>()?.into_iter().max();
     let (finished, limited, peak) = (attacker.finished, attacker.limited, attacker.peak >> 20);
     eprintln!(

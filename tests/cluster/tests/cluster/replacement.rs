@@ -145,7 +145,7 @@ fn a_cluster_shrinks_to_two_nodes_that_both_have_everything() {
             wait_voters(cluster, &left)?;
             let exit = cluster.node(leaves).wait_exit(WITHIN)?;
             ensure!(
-                exit.code == Some(2) && exit.log.contains("was taken out of the cluster for ever"),
+                exit.code == Some(2) && exit.log.contains("was permanently removed from the cluster"),
                 "{exit:?}"
             );
         }
@@ -197,7 +197,7 @@ fn one_of_three_goes_on_and_the_others_do_not_come_back() {
         for node in [1, 2] {
             let exit = cluster.node(node).wait_exit(WITHIN)?;
             ensure!(
-                exit.code == Some(2) && exit.log.contains("was taken out of the cluster for ever"),
+                exit.code == Some(2) && exit.log.contains("was permanently removed from the cluster"),
                 "{exit:?}"
             );
         }

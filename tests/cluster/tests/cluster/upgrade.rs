@@ -3,7 +3,7 @@
 use std::{path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, Record, Release, Setup, Value, binary, until};
+use meridian_testkit::{Cluster, LoadRecord, Release, Setup, Value, binary, until};
 
 use crate::{
     WITHIN,
@@ -76,7 +76,7 @@ fn upgrade(cluster: &mut Cluster, old: &Path, old_format: u64, new: &Path) -> Re
 /// What the cluster has to hold.
 struct Written {
     filled: String,
-    records: Vec<Record>,
+    records: Vec<LoadRecord>,
 }
 
 impl Written {

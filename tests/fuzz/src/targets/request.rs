@@ -1,13 +1,13 @@
 //! Any bytes on a connection, all at once and in two pieces.
 
-use meridian_resp::{Limits, Progress, RequestParser, write_command};
+use meridian_resp::{Progress, RequestLimits, RequestParser, write_command};
 
 use crate::samples;
 
 /// Parses what is there; how many requests came of it.
 fn parse(parser: &mut RequestParser, buffer: &mut Vec<u8>) -> usize {
     let mut count = 0;
-    while let Ok(Progress::Command) = parser.parse(buffer, &Limits::default()) {
+    while let Ok(Progress::Command) = parser.parse(buffer, &RequestLimits::default()) {
         count += 1;
         assert!(parser.args(buffer).count() <= buffer.len());
         let consumed = parser.take_consumed();

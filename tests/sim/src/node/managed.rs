@@ -7,7 +7,10 @@ use std::{
 
 use meridian_node::{InitError, LogLimits, Member, Node, NodeOptions, REPLACE_AFTER, Secrets};
 use meridian_raft::Timing;
-use meridian_router::{Router, RouterOptions, local::Replicas};
+use meridian_router::{
+    Router, RouterOptions,
+    local::{LocalNode, Replicas},
+};
 use meridian_rt::net::{Dialer, TcpListener};
 use meridian_topology::{DatabaseChange, Epoch, Limits, NodeId, Placement, Token, UserChange, Zone};
 use tokio::sync::mpsc;
@@ -111,7 +114,10 @@ async fn start(
         let database = world.scenario.database();
         let router = Router::new(RouterOptions {
             map: member.map(),
-            local: Some((member.id, Arc::clone(&member.shards) as Arc<dyn Replicas>)),
+            local: Some(LocalNode {
+                id: member.id,
+                replicas: Arc::clone(&member.shards) as Arc<dyn Replicas>,
+            }),
             dialer: Dialer::direct(),
             deadline: world.scenario.deadline,
         });
@@ -148,8 +154,8 @@ async fn create_database(router: &Router) {
 /// Has the database move, or stay, if this node leads the meta group.
 async fn relocate(world: Arc<World>, host: NodeId, member: Arc<Member>, order: Order) {
     let done = match order {
-        Order::Move(shard, ref runs) => member.move_slots(DATABASE, shard, runs).await,
-        _ => member.give_up_move(DATABASE).await,
+        Order::Move(shard, ref runs) => member.migrate_slots(DATABASE, shard, runs).await,
+        _ => member.give_up_migration(DATABASE).await,
     };
     world.note(format!("node {host}: {order:?}: {done:?}"));
 }

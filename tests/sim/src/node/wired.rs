@@ -8,7 +8,10 @@ use meridian_node::{
     shard::{Shard, ShardState},
 };
 use meridian_raft::{AddressBook, BootstrapError, Host, HostOptions};
-use meridian_router::{Router, RouterOptions, local::Replicas};
+use meridian_router::{
+    Router, RouterOptions,
+    local::{LocalNode, Replicas},
+};
 use meridian_rt::{
     clock,
     net::{self, Dialer, TcpListener},
@@ -100,7 +103,7 @@ async fn start(world: &Arc<World>, node: NodeId) -> Result<(Life, mpsc::Unbounde
     }
     let router = Router::new(RouterOptions {
         map: world.map(),
-        local: Some((node, Arc::clone(&shards) as Arc<dyn Replicas>)),
+        local: Some(LocalNode { id: node, replicas: Arc::clone(&shards) as Arc<dyn Replicas> }),
         dialer: Dialer::direct(),
         deadline: world.scenario.deadline,
     });

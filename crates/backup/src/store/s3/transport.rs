@@ -20,9 +20,9 @@ use tokio::time::{Instant, timeout};
 use crate::BackupReporter;
 
 /// The timeout of the first request, for sending it and reading all of its response.
-const TIMEOUT_MIN: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 /// Three parts of 16 MiB in this time need 0.85 Mbit/s.
-const TIMEOUT_MAX: Duration = Duration::from_secs(480);
+const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(480);
 /// At most one failed attempt is reported in this time.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -51,7 +51,7 @@ struct S3Transport {
 
 impl S3Transport {
     fn new(client: HttpClient, adaptive_timeout: bool, reporter: BackupReporter) -> S3Transport {
-        let timeout = if adaptive_timeout { TIMEOUT_MIN } else { Duration::MAX };
+        let timeout = if adaptive_timeout { REQUEST_TIMEOUT_MIN } else { Duration::MAX };
         S3Transport { client, reporter, timeout: Mutex::new(timeout), reported: Mutex::default() }
     }
 
@@ -79,7 +79,7 @@ impl HttpService for S3Transport {
         let outcome = timeout(limit, self.attempt(request)).await.unwrap_or_else(|_| {
             // Requests that time out together double it once.
             let mut next = self.timeout.lock();
-            *next = (*next).max(limit.saturating_mul(2).min(TIMEOUT_MAX));
+            *next = (*next).max(limit.saturating_mul(2).min(REQUEST_TIMEOUT_MAX));
             let late = io::Error::other(format!("no response within {} s", limit.as_secs()));
             Err(HttpError::new(HttpErrorKind::Request, late))
         });

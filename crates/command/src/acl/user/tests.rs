@@ -24,7 +24,7 @@ fn text(user: &User) -> String {
     text
 }
 
-fn asks(user: &User, call: &str) -> Result<(), (Refused, usize)> {
+fn asks(user: &User, call: &str) -> Result<(), (AclDenial, usize)> {
     let words: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
     let (command, name) = resolve(&words).expect("a command");
     user.check(command, &words, name).map_err(|denial| (denial.reason, denial.at))
@@ -114,27 +114,27 @@ fn keys_need_what_the_command_does_with_them() {
     let bob = user(&["+@all", "%R~r*", "%W~w*"]);
     assert_eq!(asks(&bob, "get r"), Ok(()));
     assert_eq!(asks(&bob, "set w 1"), Ok(()));
-    assert_eq!(asks(&bob, "set r 1"), Err((Refused::Key, 1)));
-    assert_eq!(asks(&bob, "get w"), Err((Refused::Key, 1)));
+    assert_eq!(asks(&bob, "set r 1"), Err((AclDenial::Key, 1)));
+    assert_eq!(asks(&bob, "get w"), Err((AclDenial::Key, 1)));
     // SET with GET reads as well.
-    assert_eq!(asks(&bob, "set w 1 get"), Err((Refused::Key, 1)));
+    assert_eq!(asks(&bob, "set w 1 get"), Err((AclDenial::Key, 1)));
     assert_eq!(asks(&bob, "copy r w"), Ok(()));
-    assert_eq!(asks(&bob, "copy w r"), Err((Refused::Key, 1)));
-    assert_eq!(asks(&bob, "mget r1 x r2"), Err((Refused::Key, 2)));
+    assert_eq!(asks(&bob, "copy w r"), Err((AclDenial::Key, 1)));
+    assert_eq!(asks(&bob, "mget r1 x r2"), Err((AclDenial::Key, 2)));
     // Only that it is there is told.
     assert_eq!(asks(&bob, "exists w"), Ok(()));
     assert_eq!(asks(&bob, "eval return 0 x"), Ok(()));
-    assert_eq!(asks(&bob, "eval return 1 x"), Err((Refused::Key, 3)));
+    assert_eq!(asks(&bob, "eval return 1 x"), Err((AclDenial::Key, 3)));
 }
 
 #[test]
 fn channels_match_and_patterns_are_equal() {
     let bob = user(&["+@all", "~*", "&news*"]);
     assert_eq!(asks(&bob, "publish news1 m"), Ok(()));
-    assert_eq!(asks(&bob, "subscribe news1 other"), Err((Refused::Channel, 2)));
-    assert_eq!(asks(&bob, "spublish other m"), Err((Refused::Channel, 1)));
+    assert_eq!(asks(&bob, "subscribe news1 other"), Err((AclDenial::Channel, 2)));
+    assert_eq!(asks(&bob, "spublish other m"), Err((AclDenial::Channel, 1)));
     assert_eq!(asks(&bob, "psubscribe news*"), Ok(()));
-    assert_eq!(asks(&bob, "psubscribe news1*"), Err((Refused::Channel, 1)));
+    assert_eq!(asks(&bob, "psubscribe news1*"), Err((AclDenial::Channel, 1)));
     assert_eq!(asks(&bob, "unsubscribe other"), Ok(()));
 }
 
@@ -142,16 +142,16 @@ fn channels_match_and_patterns_are_equal() {
 fn commands_by_name_category_and_argument() {
     let bob = user(&["+@all", "-@all", "+config|get", "+select|0", "+@hash", "-hdel"]);
     assert_eq!(asks(&bob, "config get x"), Ok(()));
-    assert_eq!(asks(&bob, "config set x y"), Err((Refused::Command, 0)));
+    assert_eq!(asks(&bob, "config set x y"), Err((AclDenial::Command, 0)));
     assert_eq!(asks(&bob, "select 0"), Ok(()));
-    assert_eq!(asks(&bob, "select 1"), Err((Refused::Command, 0)));
-    assert_eq!(asks(&bob, "hget x y"), Err((Refused::Key, 1)));
-    assert_eq!(asks(&bob, "hdel x y"), Err((Refused::Command, 0)));
+    assert_eq!(asks(&bob, "select 1"), Err((AclDenial::Command, 0)));
+    assert_eq!(asks(&bob, "hget x y"), Err((AclDenial::Key, 1)));
+    assert_eq!(asks(&bob, "hdel x y"), Err((AclDenial::Command, 0)));
     // Whoever is to become somebody else must be able to.
     assert_eq!(asks(&bob, "auth x"), Ok(()));
     let all_but = user(&["+@all", "-config|set"]);
     assert_eq!(asks(&all_but, "config get x"), Ok(()));
-    assert_eq!(asks(&all_but, "config set x y"), Err((Refused::Command, 0)));
+    assert_eq!(asks(&all_but, "config set x y"), Err((AclDenial::Command, 0)));
     assert!(!all_but.is_unrestricted());
 }
 
@@ -161,9 +161,9 @@ fn one_selector_must_permit_all_of_a_call() {
     assert_eq!(asks(&bob, "get a"), Ok(()));
     assert_eq!(asks(&bob, "set b 1"), Ok(()));
     assert_eq!(asks(&bob, "set c 1"), Ok(()));
-    assert_eq!(asks(&bob, "set a 1"), Err((Refused::Key, 1)));
-    assert_eq!(asks(&bob, "mset c 1 b 1"), Err((Refused::Key, 3)));
-    assert_eq!(asks(&bob, "publish c 1"), Err((Refused::Channel, 1)));
+    assert_eq!(asks(&bob, "set a 1"), Err((AclDenial::Key, 1)));
+    assert_eq!(asks(&bob, "mset c 1 b 1"), Err((AclDenial::Key, 3)));
+    assert_eq!(asks(&bob, "publish c 1"), Err((AclDenial::Channel, 1)));
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn rules_of_a_later_version_permit_nothing_more() {
     assert_eq!(asks(&bob, "set a 1"), Ok(()));
     let kept: [&[u8]; 5] = [b"on", b"~*", b"+@all", b"-@future", b"(~b +set)"];
     let bob = User::of_rules(kept.into_iter()).expect("known kinds");
-    assert_eq!(asks(&bob, "set a 1"), Err((Refused::Key, 1)));
+    assert_eq!(asks(&bob, "set a 1"), Err((AclDenial::Key, 1)));
     assert_eq!(asks(&bob, "set b 1"), Ok(()));
     assert!(User::of_rules([&b"quantum"[..]].into_iter()).is_err());
 }

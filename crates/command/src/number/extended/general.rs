@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::{Extended, FIVE_TO_13, Size, round, scale};
+use super::{Extended, FIVE_TO_13, Magnitude, round, scale};
 use crate::number::{big::Big, write_general};
 
 /// Digits that are written.
@@ -15,7 +15,7 @@ impl Extended {
         let (exponent, fraction) = ((bits >> 52 & 0x7ff) as i32, bits & ((1 << 52) - 1));
         let size = match exponent {
             0x7ff if fraction != 0 => return None,
-            0x7ff => Size::Infinite,
+            0x7ff => Magnitude::Infinite,
             0 => round(u128::from(fraction), -1074, false),
             _ => round(u128::from(fraction | 1 << 52), exponent - 1075, false),
         };
@@ -30,14 +30,15 @@ impl Extended {
             (false, true) => Some(other),
             // Only numbers of the same sign become too large.
             (false, false) => Some(
-                self.checked_add(other).unwrap_or(Extended { negative: self.negative, size: Size::Infinite }),
+                self.checked_add(other)
+                    .unwrap_or(Extended { negative: self.negative, size: Magnitude::Infinite }),
             ),
         }
     }
 
     /// The number without its decimals, if it fits.
     pub fn truncated(self) -> Option<i64> {
-        let Size::Finite { mantissa, exponent } = self.size else { return None };
+        let Magnitude::Finite { mantissa, exponent } = self.size else { return None };
         let magnitude = match exponent {
             // Then its highest bit is set.
             1.. => return None,
@@ -48,7 +49,7 @@ impl Extended {
 
     /// Appends it with 17 significant digits, as `%.17Lg`.
     pub fn write_general(self, buffer: &mut Vec<u8>) {
-        let Size::Finite { mantissa, exponent } = self.size else { return self.write(buffer) };
+        let Magnitude::Finite { mantissa, exponent } = self.size else { return self.write(buffer) };
         if self.negative {
             buffer.push(b'-');
         }
@@ -79,10 +80,10 @@ impl Extended {
     /// Which of two is larger. Zeroes of either sign are equal.
     pub fn compare(self, other: Extended) -> Ordering {
         let size = |number: Extended| match number.size {
-            Size::Finite { mantissa: 0, .. } => (0, 0, 0),
+            Magnitude::Finite { mantissa: 0, .. } => (0, 0, 0),
             // The highest bit of the mantissa is set, or the exponent is the least.
-            Size::Finite { mantissa, exponent } => (1, exponent, mantissa),
-            Size::Infinite => (2, 0, 0),
+            Magnitude::Finite { mantissa, exponent } => (1, exponent, mantissa),
+            Magnitude::Infinite => (2, 0, 0),
         };
         match (self.negative && !self.is_zero(), other.negative && !other.is_zero()) {
             (false, false) => size(self).cmp(&size(other)),

@@ -51,20 +51,20 @@ impl Bound {
 
 /// What a predicate compares with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum PredicateKind {
     Exact,
     Match,
     Glob,
     Expression,
 }
 
-impl Kind {
-    fn of(word: &[u8]) -> Option<Kind> {
+impl PredicateKind {
+    fn of(word: &[u8]) -> Option<PredicateKind> {
         let words = [
-            (&b"EXACT"[..], Kind::Exact),
-            (b"MATCH", Kind::Match),
-            (b"GLOB", Kind::Glob),
-            (b"RE", Kind::Expression),
+            (&b"EXACT"[..], PredicateKind::Exact),
+            (b"MATCH", PredicateKind::Match),
+            (b"GLOB", PredicateKind::Glob),
+            (b"RE", PredicateKind::Expression),
         ];
         words.into_iter().find(|(known, _)| word.eq_ignore_ascii_case(known)).map(|(_, kind)| kind)
     }
@@ -82,16 +82,16 @@ enum Predicate<'a> {
 }
 
 impl<'a> Predicate<'a> {
-    fn new(kind: Kind, text: &'a [u8], ignores_case: bool) -> Result<Predicate<'a>, ReplyError> {
+    fn new(kind: PredicateKind, text: &'a [u8], ignores_case: bool) -> Result<Predicate<'a>, ReplyError> {
         Ok(match kind {
-            Kind::Exact => Predicate::Exact(text),
-            Kind::Match if ignores_case => {
+            PredicateKind::Exact => Predicate::Exact(text),
+            PredicateKind::Match if ignores_case => {
                 Predicate::Contains(Box::new(Finder::new(&text.to_ascii_lowercase()).into_owned()))
             }
-            Kind::Match => Predicate::Contains(Box::new(Finder::new(text).into_owned())),
-            Kind::Glob => Predicate::Glob(text),
-            Kind::Expression if text.is_empty() => return Err(ReplyError::GREP_EMPTY),
-            Kind::Expression => {
+            PredicateKind::Match => Predicate::Contains(Box::new(Finder::new(text).into_owned())),
+            PredicateKind::Glob => Predicate::Glob(text),
+            PredicateKind::Expression if text.is_empty() => return Err(ReplyError::GREP_EMPTY),
+            PredicateKind::Expression => {
                 Predicate::Expression(expression::compile(text, ignores_case)?, regex_width(text))
             }
         })
@@ -113,7 +113,7 @@ impl<'a> Predicate<'a> {
 
 /// All that stands behind the bounds.
 #[derive(Debug)]
-struct Search<'a> {
+struct GrepSearch<'a> {
     predicates: Vec<Predicate<'a>>,
     /// An element must fulfil all of them.
     needs_all: bool,
@@ -122,10 +122,10 @@ struct Search<'a> {
     limit: usize,
 }
 
-impl<'a> Search<'a> {
+impl<'a> GrepSearch<'a> {
     /// Words may stand in any order; of several that exclude each other the last counts.
-    fn read(meter: &Meter, args: Args<'a>) -> Result<Search<'a>, ReplyError> {
-        let mut search = Search {
+    fn read(meter: &Meter, args: Args<'a>) -> Result<GrepSearch<'a>, ReplyError> {
+        let mut search = GrepSearch {
             predicates: Vec::new(),
             needs_all: false,
             ignores_case: false,
@@ -135,15 +135,15 @@ impl<'a> Search<'a> {
         let (mut rest, mut wanted) = (args.iter(), Vec::new());
         while let Some(word) = rest.next() {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
-            if let Some(kind) = Kind::of(word) {
+            if let Some(kind) = PredicateKind::of(word) {
                 let text = rest.next().ok_or(ReplyError::SYNTAX)?;
                 if wanted.len() == PREDICATES_MAX {
                     return Err(ReplyError::GREP_PREDICATES);
                 }
-                if kind == Kind::Expression && text.len() > EXPRESSION_MAX {
+                if kind == PredicateKind::Expression && text.len() > EXPRESSION_MAX {
                     return Err(ReplyError::GREP_LENGTH);
                 }
-                if kind == Kind::Expression {
+                if kind == PredicateKind::Expression {
                     pay_regex(meter, text)?;
                 }
                 wanted.push((kind, text));
@@ -180,7 +180,7 @@ impl<'a> Search<'a> {
 
 pub(crate) fn argrep(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (start, end) = (Bound::read(&args[1])?, Bound::read(&args[2])?);
-    let search = Search::read(reader.meter(), args.from(3))?;
+    let search = GrepSearch::read(reader.meter(), args.from(3))?;
     let array = array(reader, &args[0])?;
     let elements = array.into_iter().flat_map(|array| between(array, start.of(array), end.of(array)));
     let mut found = Vec::new();

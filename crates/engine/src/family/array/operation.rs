@@ -14,7 +14,7 @@ use crate::{
 
 /// What is made of the elements.
 #[derive(Clone, Copy, Debug)]
-enum Operation<'a> {
+enum ArrayOperation<'a> {
     Sum,
     /// The one that is so, compared with all others.
     Extreme(Ordering),
@@ -24,26 +24,26 @@ enum Operation<'a> {
     Used,
 }
 
-impl<'a> Operation<'a> {
-    fn read(words: &[&'a [u8]]) -> Result<Operation<'a>, ReplyError> {
+impl<'a> ArrayOperation<'a> {
+    fn read(words: &[&'a [u8]]) -> Result<ArrayOperation<'a>, ReplyError> {
         let is = |name: &[u8]| words[0].eq_ignore_ascii_case(name);
         let operation = if is(b"SUM") {
-            Operation::Sum
+            ArrayOperation::Sum
         } else if is(b"MIN") {
-            Operation::Extreme(Ordering::Less)
+            ArrayOperation::Extreme(Ordering::Less)
         } else if is(b"MAX") {
-            Operation::Extreme(Ordering::Greater)
+            ArrayOperation::Extreme(Ordering::Greater)
         } else if is(b"AND") {
-            Operation::Bits(|a, b| a & b)
+            ArrayOperation::Bits(|a, b| a & b)
         } else if is(b"OR") {
-            Operation::Bits(|a, b| a | b)
+            ArrayOperation::Bits(|a, b| a | b)
         } else if is(b"XOR") {
-            Operation::Bits(|a, b| a ^ b)
+            ArrayOperation::Bits(|a, b| a ^ b)
         } else if is(b"USED") {
-            Operation::Used
+            ArrayOperation::Used
         } else if is(b"MATCH") {
             return match words {
-                [_, value] => Ok(Operation::Equal(value)),
+                [_, value] => Ok(ArrayOperation::Equal(value)),
                 _ => Err(ReplyError::ARRAY_MATCH),
             };
         } else {
@@ -66,10 +66,10 @@ fn number(item: Item<'_>) -> Option<Extended> {
 
 pub(crate) fn arop(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (start, end) = (index(&args[1])?, index(&args[2])?);
-    let operation = Operation::read(args.from(3).as_slice())?;
+    let operation = ArrayOperation::read(args.from(3).as_slice())?;
     let array = array(reader, &args[0])?;
     let items = array.into_iter().flat_map(|array| between(array, start, end)).map(|(_, item)| item);
-    if !matches!(operation, Operation::Used | Operation::Equal(_)) {
+    if !matches!(operation, ArrayOperation::Used | ArrayOperation::Equal(_)) {
         let again = array.into_iter().flat_map(|array| between(array, start, end));
         pay_floats(
             reader.meter(),
@@ -77,22 +77,22 @@ pub(crate) fn arop(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
         )?;
     }
     match operation {
-        Operation::Used => reply.integer(items.count() as i64),
-        Operation::Equal(value) => {
+        ArrayOperation::Used => reply.integer(items.count() as i64),
+        ArrayOperation::Equal(value) => {
             let wanted = Item::of(value);
             reply.integer(items.filter(|item| *item == wanted).count() as i64);
         }
-        Operation::Bits(combine) => {
+        ArrayOperation::Bits(combine) => {
             match items.filter_map(number).filter_map(Extended::truncated).reduce(combine) {
                 Some(bits) => reply.integer(bits),
                 None => reply.null(),
             }
         }
-        Operation::Extreme(is) => {
+        ArrayOperation::Extreme(is) => {
             let better = |best: Extended, next: Extended| if next.compare(best) == is { next } else { best };
             reply_number(items.filter_map(number).reduce(better).map(Some), reply);
         }
-        Operation::Sum => {
+        ArrayOperation::Sum => {
             let sum = |sum: Option<Extended>, next: Option<Extended>| sum?.sum(next?);
             reply_number(items.filter_map(number).map(Some).reduce(sum), reply);
         }

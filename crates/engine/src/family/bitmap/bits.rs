@@ -80,7 +80,7 @@ fn masks(first: u64, last: u64) -> (u8, u8) {
 
 /// How BITOP combines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Operation {
+pub(super) enum BitOperation {
     And,
     Or,
     Xor,
@@ -97,21 +97,21 @@ pub(super) enum Operation {
 
 /// Combines strings; the result is as long as the longest of them.
 pub(super) fn combine<'a>(
-    operation: Operation,
+    operation: BitOperation,
     mut sources: impl Iterator<Item = &'a [u8]> + Clone,
 ) -> Vec<u8> {
     let length = sources.clone().map(<[u8]>::len).max().unwrap_or(0);
     let by_first: fn(u8, u8) -> u8 = match operation {
-        Operation::Diff => |first, rest| first & !rest,
-        Operation::Diff1 => |first, rest| !first & rest,
-        Operation::AndOr => |first, rest| first & rest,
-        Operation::One => return exactly_one(length, sources),
-        Operation::And | Operation::Or | Operation::Xor | Operation::Not => {
+        BitOperation::Diff => |first, rest| first & !rest,
+        BitOperation::Diff1 => |first, rest| !first & rest,
+        BitOperation::AndOr => |first, rest| first & rest,
+        BitOperation::One => return exactly_one(length, sources),
+        BitOperation::And | BitOperation::Or | BitOperation::Xor | BitOperation::Not => {
             return one_by_one(operation, length, sources);
         }
     };
     let first = sources.next().unwrap_or_default();
-    let mut result = one_by_one(Operation::Or, length, sources);
+    let mut result = one_by_one(BitOperation::Or, length, sources);
     let first = first.iter().copied().chain(std::iter::repeat(0));
     result.iter_mut().zip(first).for_each(|(rest, first)| *rest = by_first(first, *rest));
     result
@@ -130,7 +130,7 @@ fn exactly_one<'a>(length: usize, sources: impl Iterator<Item = &'a [u8]>) -> Ve
 }
 
 fn one_by_one<'a>(
-    operation: Operation,
+    operation: BitOperation,
     length: usize,
     mut sources: impl Iterator<Item = &'a [u8]>,
 ) -> Vec<u8> {
@@ -141,17 +141,17 @@ fn one_by_one<'a>(
         let (covered, beyond) = result.split_at_mut(source.len());
         let pairs = covered.iter_mut().zip(source);
         match operation {
-            Operation::And => {
+            BitOperation::And => {
                 pairs.for_each(|(into, byte)| *into &= byte);
                 beyond.fill(0);
             }
-            Operation::Or => pairs.for_each(|(into, byte)| *into |= byte),
-            Operation::Xor => pairs.for_each(|(into, byte)| *into ^= byte),
+            BitOperation::Or => pairs.for_each(|(into, byte)| *into |= byte),
+            BitOperation::Xor => pairs.for_each(|(into, byte)| *into ^= byte),
             // There is only one source; the others do not come here.
             _ => {}
         }
     }
-    if operation == Operation::Not {
+    if operation == BitOperation::Not {
         result.iter_mut().for_each(|byte| *byte = !*byte);
     }
     result
@@ -241,7 +241,7 @@ mod tests {
             let length = sources.iter().map(Vec::len).max().unwrap_or(0);
             let come = |operation| combine(operation, sources.iter().map(Vec::as_slice));
             let [diff, diff1, and_or, one] =
-                [Operation::Diff, Operation::Diff1, Operation::AndOr, Operation::One].map(come);
+                [BitOperation::Diff, BitOperation::Diff1, BitOperation::AndOr, BitOperation::One].map(come);
             for result in [&diff, &diff1, &and_or, &one] {
                 prop_assert_eq!(result.len(), length);
             }
@@ -259,10 +259,10 @@ mod tests {
     #[test]
     fn shorter_strings_are_zeroes_behind_their_end() {
         let sources = || [&[0xF0, 0xFF][..], &[0xFF], &[]].into_iter();
-        assert_eq!(combine(Operation::And, sources()), [0, 0]);
-        assert_eq!(combine(Operation::Or, sources()), [0xFF, 0xFF]);
-        assert_eq!(combine(Operation::Xor, sources()), [0x0F, 0xFF]);
-        assert_eq!(combine(Operation::Not, [&[0xF0][..]].into_iter()), [0x0F]);
+        assert_eq!(combine(BitOperation::And, sources()), [0, 0]);
+        assert_eq!(combine(BitOperation::Or, sources()), [0xFF, 0xFF]);
+        assert_eq!(combine(BitOperation::Xor, sources()), [0x0F, 0xFF]);
+        assert_eq!(combine(BitOperation::Not, [&[0xF0][..]].into_iter()), [0x0F]);
         assert_eq!(field(&[0xFF], 4, 8), 0xF0);
         assert!(!get(&[0xFF], 8));
     }

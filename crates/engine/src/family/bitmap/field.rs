@@ -2,7 +2,7 @@
 
 mod integer;
 
-use integer::{Kind, Overflow};
+use integer::{FieldType, Overflow};
 use meridian_command::{Args, ReplyError, ReplyWriter};
 use smallvec::SmallVec;
 
@@ -10,13 +10,13 @@ use super::{bits, field_offset, write::change};
 use crate::{
     family::{Outcome, integer as integer_argument},
     keyspace::{Reader, Writer},
-    settings::Settings,
+    settings::EngineSettings,
 };
 
 /// One operation on one field.
 #[derive(Clone, Copy, Debug)]
-struct Operation {
-    kind: Kind,
+struct FieldOperation {
+    kind: FieldType,
     offset: u64,
     action: Action,
 }
@@ -28,7 +28,7 @@ enum Action {
     Add(i64, Overflow),
 }
 
-type Operations = SmallVec<[Operation; 8]>;
+type Operations = SmallVec<[FieldOperation; 8]>;
 
 /// What an operation answers; `None` where it was refused because of an overflow.
 type Answers = SmallVec<[Option<i64>; 8]>;
@@ -36,7 +36,8 @@ type Answers = SmallVec<[Option<i64>; 8]>;
 pub(crate) fn bitfield(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let operations = parse(writer.settings(), args.from(1))?;
     let key = writer.key(&args[0]);
-    let written = operations.iter().filter(|operation| operation.writes()).map(Operation::last_bit).max();
+    let written =
+        operations.iter().filter(|operation| operation.writes()).map(FieldOperation::last_bit).max();
     let answers = match written {
         None => {
             writer.tell_if_missing(key);
@@ -52,7 +53,7 @@ pub(crate) fn bitfield(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Repl
 
 pub(crate) fn bitfield_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let operations = parse(reader.settings(), args.from(1))?;
-    if operations.iter().any(Operation::writes) {
+    if operations.iter().any(FieldOperation::writes) {
         return Err(ReplyError::BITFIELD_RO);
     }
     let string = reader.string(&args[0])?.unwrap_or_default();
@@ -60,7 +61,7 @@ pub(crate) fn bitfield_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut Reply
     Ok(())
 }
 
-fn parse(settings: &Settings, args: Args<'_>) -> Result<Operations, ReplyError> {
+fn parse(settings: &EngineSettings, args: Args<'_>) -> Result<Operations, ReplyError> {
     let mut operations = Operations::new();
     let mut overflow = Overflow::Wrap;
     let mut rest = args.as_slice();
@@ -68,19 +69,21 @@ fn parse(settings: &Settings, args: Args<'_>) -> Result<Operations, ReplyError> 
         let is = |known: &[u8]| name.eq_ignore_ascii_case(known);
         rest = match after {
             [kind, offset, after @ ..] if is(b"GET") => {
-                operations.push(Operation::parse(settings, kind, offset, || Ok(Action::Get))?);
+                operations.push(FieldOperation::parse(settings, kind, offset, || Ok(Action::Get))?);
                 after
             }
             [kind, offset, value, after @ ..] if is(b"SET") => {
                 let set = |value| Action::Set(value, overflow);
-                operations
-                    .push(Operation::parse(settings, kind, offset, || integer_argument(value).map(set))?);
+                operations.push(FieldOperation::parse(settings, kind, offset, || {
+                    integer_argument(value).map(set)
+                })?);
                 after
             }
             [kind, offset, value, after @ ..] if is(b"INCRBY") => {
                 let add = |value| Action::Add(value, overflow);
-                operations
-                    .push(Operation::parse(settings, kind, offset, || integer_argument(value).map(add))?);
+                operations.push(FieldOperation::parse(settings, kind, offset, || {
+                    integer_argument(value).map(add)
+                })?);
                 after
             }
             [name, after @ ..] if is(b"OVERFLOW") => {
@@ -93,17 +96,17 @@ fn parse(settings: &Settings, args: Args<'_>) -> Result<Operations, ReplyError> 
     Ok(operations)
 }
 
-impl Operation {
+impl FieldOperation {
     /// In the order in which Redis looks at the arguments: type, offset, value.
     fn parse(
-        settings: &Settings,
+        settings: &EngineSettings,
         kind: &[u8],
         offset: &[u8],
         action: impl FnOnce() -> Result<Action, ReplyError>,
-    ) -> Result<Operation, ReplyError> {
-        let kind = Kind::parse(kind).ok_or(ReplyError::BITFIELD_TYPE)?;
+    ) -> Result<FieldOperation, ReplyError> {
+        let kind = FieldType::parse(kind).ok_or(ReplyError::BITFIELD_TYPE)?;
         let offset = field_offset(settings, offset, kind.width)?;
-        Ok(Operation { kind, offset, action: action()? })
+        Ok(FieldOperation { kind, offset, action: action()? })
     }
 
     fn writes(&self) -> bool {
@@ -139,7 +142,7 @@ fn get_all(string: &[u8], operations: &Operations) -> Answers {
 
 fn execute_all(string: &mut [u8], operations: &Operations) -> (Answers, bool) {
     let mut any_changed = false;
-    let mut execute = |operation: &Operation| {
+    let mut execute = |operation: &FieldOperation| {
         let (answer, changed) = operation.execute(string);
         any_changed |= changed;
         answer

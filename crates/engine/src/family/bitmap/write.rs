@@ -4,7 +4,7 @@ use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
 use super::{
     bit_offset,
-    bits::{self, Operation},
+    bits::{self, BitOperation},
 };
 use crate::{
     effect::EventClass,
@@ -57,7 +57,7 @@ pub(super) fn change<R>(
 
 pub(crate) fn bitop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (operation, target, sources) = (operation(&args[0])?, writer.key(&args[1]), args.from(2));
-    if operation == Operation::Not && sources.len() != 1 {
+    if operation == BitOperation::Not && sources.len() != 1 {
         return Err(ReplyError::BITOP_NOT);
     }
     if let Some((name, _)) = BY_FIRST.into_iter().find(|(_, by_first)| *by_first == operation)
@@ -83,16 +83,16 @@ pub(crate) fn bitop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 }
 
 /// Operations between the first string and the rest.
-const BY_FIRST: [(&str, Operation); 3] =
-    [("DIFF", Operation::Diff), ("DIFF1", Operation::Diff1), ("ANDOR", Operation::AndOr)];
+const BY_FIRST: [(&str, BitOperation); 3] =
+    [("DIFF", BitOperation::Diff), ("DIFF1", BitOperation::Diff1), ("ANDOR", BitOperation::AndOr)];
 
-fn operation(name: &[u8]) -> Result<Operation, ReplyError> {
+fn operation(name: &[u8]) -> Result<BitOperation, ReplyError> {
     let named = [
-        ("AND", Operation::And),
-        ("OR", Operation::Or),
-        ("XOR", Operation::Xor),
-        ("NOT", Operation::Not),
-        ("ONE", Operation::One),
+        ("AND", BitOperation::And),
+        ("OR", BitOperation::Or),
+        ("XOR", BitOperation::Xor),
+        ("NOT", BitOperation::Not),
+        ("ONE", BitOperation::One),
     ];
     let mut named = named.into_iter().chain(BY_FIRST);
     let found = named.find(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name));

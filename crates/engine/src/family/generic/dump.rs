@@ -22,16 +22,16 @@ pub(crate) fn dump(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
 
 /// What RESTORE can be told.
 #[derive(Debug, Default)]
-struct Options {
+struct RestoreKeyOptions {
     replace: bool,
     absolute: bool,
     idle_s: Option<u64>,
     frequency: Option<u8>,
 }
 
-impl Options {
-    fn read(args: Args<'_>) -> Result<Options, ReplyError> {
-        let mut options = Options::default();
+impl RestoreKeyOptions {
+    fn read(args: Args<'_>) -> Result<RestoreKeyOptions, ReplyError> {
+        let mut options = RestoreKeyOptions::default();
         let mut rest = args.iter();
         while let Some(option) = rest.next() {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
@@ -63,7 +63,7 @@ impl Options {
 }
 
 pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = Options::read(args.from(3))?;
+    let options = RestoreKeyOptions::read(args.from(3))?;
     let key = writer.key(&args[0]);
     if !options.replace && writer.exists(key) {
         return Err(ReplyError::BUSY_KEY);

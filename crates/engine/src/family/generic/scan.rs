@@ -17,7 +17,7 @@ use crate::{
 const COUNT: usize = 10;
 
 #[derive(Debug)]
-struct Options<'a> {
+struct KeyScanOptions<'a> {
     count: usize,
     pattern: Option<&'a [u8]>,
     type_name: Option<&'a [u8]>,
@@ -25,9 +25,9 @@ struct Options<'a> {
     with_type: bool,
 }
 
-impl<'a> Options<'a> {
-    fn read(args: Args<'a>) -> Result<Options<'a>, ReplyError> {
-        let mut options = Options { count: COUNT, pattern: None, type_name: None, with_type: false };
+impl<'a> KeyScanOptions<'a> {
+    fn read(args: Args<'a>) -> Result<KeyScanOptions<'a>, ReplyError> {
+        let mut options = KeyScanOptions { count: COUNT, pattern: None, type_name: None, with_type: false };
         let mut rest = args.iter();
         while let Some(option) = rest.next() {
             if option.eq_ignore_ascii_case(b"WITHTYPE") {
@@ -64,7 +64,7 @@ pub(crate) fn scan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     let last = integer(&args[0])?;
     let last = u16::try_from(last).ok().and_then(Slot::new).ok_or(ReplyError::SYNTAX)?;
     let cursor = parse_cursor(args.get(1).ok_or(ReplyError::SYNTAX)?)?;
-    let mut options = Options::read(args.from(2))?;
+    let mut options = KeyScanOptions::read(args.from(2))?;
     if reply.is_lenient()
         && !reply.is_legacy()
         && options.type_name.is_some_and(|name| name.eq_ignore_ascii_case(b"json"))
@@ -89,7 +89,7 @@ fn scan_run<'a>(
     reader: &Reader<'a>,
     cursor: u64,
     last: Slot,
-    options: &Options<'_>,
+    options: &KeyScanOptions<'_>,
 ) -> Result<(Vec<&'a Record>, u64), ReplyError> {
     let mut found = Vec::new();
     let mut looked_at = 0;

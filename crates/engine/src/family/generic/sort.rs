@@ -16,7 +16,7 @@ use crate::{
 
 /// What SORT can be told.
 #[derive(Debug, Default)]
-struct Options<'a> {
+struct SortOptions<'a> {
     descending: bool,
     alpha: bool,
     /// Offset and count.
@@ -26,9 +26,9 @@ struct Options<'a> {
     store: Option<&'a [u8]>,
 }
 
-impl<'a> Options<'a> {
-    fn read(args: Args<'a>, may_store: bool) -> Result<Options<'a>, ReplyError> {
-        let mut options = Options::default();
+impl<'a> SortOptions<'a> {
+    fn read(args: Args<'a>, may_store: bool) -> Result<SortOptions<'a>, ReplyError> {
+        let mut options = SortOptions::default();
         let mut rest = args.iter();
         while let Some(option) = rest.next() {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
@@ -150,7 +150,7 @@ fn before_zero(mut text: Vec<u8>) -> Vec<u8> {
 fn sort_elements(
     reader: &Reader<'_>,
     elements: Vec<Vec<u8>>,
-    options: &Options<'_>,
+    options: &SortOptions<'_>,
     by: Option<&[u8]>,
     alpha: bool,
 ) -> Result<Vec<Vec<u8>>, ReplyError> {
@@ -199,7 +199,7 @@ fn limited(elements: Vec<Vec<u8>>, limit: Option<(i64, i64)>) -> Vec<Vec<u8>> {
 fn ordered(
     reader: &Reader<'_>,
     key: &[u8],
-    options: &Options<'_>,
+    options: &SortOptions<'_>,
     must_be_ordered: bool,
 ) -> Result<Vec<Vec<u8>>, ReplyError> {
     let (mut elements, is_ordered) = elements(reader, key)?;
@@ -215,7 +215,12 @@ fn ordered(
 }
 
 /// Answers for each element itself, or what each GET names.
-fn answer(reader: &Reader<'_>, key: &[u8], options: &Options<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+fn answer(
+    reader: &Reader<'_>,
+    key: &[u8],
+    options: &SortOptions<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
     let elements = ordered(reader, key, options, false)?;
     reply.array(elements.len() * options.get.len().max(1));
     for element in elements {
@@ -233,7 +238,7 @@ fn answer(reader: &Reader<'_>, key: &[u8], options: &Options<'_>, reply: &mut Re
 }
 
 /// What is stored: each element itself, or what each GET names.
-fn to_store(reader: &Reader<'_>, key: &[u8], options: &Options<'_>) -> Result<Vec<Vec<u8>>, ReplyError> {
+fn to_store(reader: &Reader<'_>, key: &[u8], options: &SortOptions<'_>) -> Result<Vec<Vec<u8>>, ReplyError> {
     let elements = ordered(reader, key, options, true)?;
     if options.get.is_empty() {
         return Ok(elements);
@@ -248,12 +253,12 @@ fn to_store(reader: &Reader<'_>, key: &[u8], options: &Options<'_>) -> Result<Ve
 }
 
 pub(crate) fn sort_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = Options::read(args.from(1), false)?;
+    let options = SortOptions::read(args.from(1), false)?;
     answer(reader, &args[0], &options, reply)
 }
 
 pub(crate) fn sort(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = Options::read(args.from(1), true)?;
+    let options = SortOptions::read(args.from(1), true)?;
     let Some(destination) = options.store else {
         return writer.reading(|reader| answer(reader, &args[0], &options, reply));
     };

@@ -23,7 +23,7 @@ pub(super) struct Coordinates {
 
 /// A cell: which column and row of a grid of 2^step by 2^step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Cell {
+pub(super) struct GridCell {
     column: u32,
     row: u32,
     step: u32,
@@ -75,21 +75,25 @@ fn bits_of(score: f64) -> u64 {
     if score < HALF { cast(score) as u64 } else { cast(score - HALF) as u64 ^ 1 << 63 }
 }
 
-impl Cell {
+impl GridCell {
     /// The cell that a place is in.
-    pub(super) fn of(place: Coordinates, step: u32) -> Cell {
-        Cell::within(place, step, LATITUDE_MAX)
+    pub(super) fn of(place: Coordinates, step: u32) -> GridCell {
+        GridCell::within(place, step, LATITUDE_MAX)
     }
 
-    fn within(place: Coordinates, step: u32, latitude_max: f64) -> Cell {
+    fn within(place: Coordinates, step: u32, latitude_max: f64) -> GridCell {
         let part = |degrees: f64, max: f64| ((degrees + max) / (max + max) * (1_u64 << step) as f64) as u32;
-        Cell { column: part(place.longitude, LONGITUDE_MAX), row: part(place.latitude, latitude_max), step }
+        GridCell {
+            column: part(place.longitude, LONGITUDE_MAX),
+            row: part(place.latitude, latitude_max),
+            step,
+        }
     }
 
     /// The cell of a score.
-    fn of_score(score: f64) -> Cell {
+    fn of_score(score: f64) -> GridCell {
         let bits = bits_of(score);
-        Cell { column: gather(bits >> 1), row: gather(bits), step: STEP_MAX }
+        GridCell { column: gather(bits >> 1), row: gather(bits), step: STEP_MAX }
     }
 
     pub(super) fn number(self) -> u64 {
@@ -105,10 +109,10 @@ impl Cell {
     /// The cell so many columns to the east and rows to the north; the grid is a torus.
     ///
     /// Places on its very edge are in a column or row of their own behind the last. Whoever stays in it stays there.
-    pub(super) fn neighbour(self, east: i32, north: i32) -> Cell {
+    pub(super) fn neighbour(self, east: i32, north: i32) -> GridCell {
         let side = 1_u32 << self.step;
         let moved = |at: u32, by: i32| if by == 0 { at } else { at.wrapping_add_signed(by) & (side - 1) };
-        Cell { column: moved(self.column, east), row: moved(self.row, north), step: self.step }
+        GridCell { column: moved(self.column, east), row: moved(self.row, north), step: self.step }
     }
 
     pub(super) fn edges(self) -> Edges {
@@ -127,7 +131,7 @@ impl Cell {
 impl Coordinates {
     /// The place that a score stands for: the middle of its cell.
     pub(super) fn of_score(score: f64) -> Coordinates {
-        let Edges { west, east, south, north } = Cell::of_score(score).edges();
+        let Edges { west, east, south, north } = GridCell::of_score(score).edges();
         Coordinates {
             longitude: ((west + east) / 2.0).clamp(-LONGITUDE_MAX, LONGITUDE_MAX),
             latitude: ((south + north) / 2.0).clamp(-LATITUDE_MAX, LATITUDE_MAX),
@@ -135,13 +139,13 @@ impl Coordinates {
     }
 
     pub(super) fn score(self) -> f64 {
-        Cell::of(self, STEP_MAX).number() as f64
+        GridCell::of(self, STEP_MAX).number() as f64
     }
 
     /// The geohash of textbooks, in which latitudes reach to the poles. Its last letter carries no bits.
     pub(super) fn text(self) -> [u8; 11] {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
-        let number = Cell::within(self, STEP_MAX, LATITUDE_TEXTBOOK).number();
+        let number = GridCell::within(self, STEP_MAX, LATITUDE_TEXTBOOK).number();
         let mut text = [b'0'; 11];
         for (at, letter) in text.iter_mut().take(10).enumerate() {
             *letter = LETTERS[(number >> (52 - (at + 1) * 5)) as usize & 0x1F];

@@ -20,7 +20,7 @@ pub(super) enum Sort {
 
 /// A search. Without a center nothing is found: it would be a member of a key that is not there.
 #[derive(Debug)]
-pub(super) struct Options<'a> {
+pub(super) struct GeoSearchOptions<'a> {
     pub(super) shape: Option<Shape>,
     pub(super) with_distance: bool,
     pub(super) with_hash: bool,
@@ -119,18 +119,18 @@ impl Area {
     }
 }
 
-impl<'a> Options<'a> {
+impl<'a> GeoSearchOptions<'a> {
     /// Everything behind the key that is searched.
     pub(super) fn read(
         args: Args<'a>,
         set: Option<&SortedSet>,
         command: EngineCommand,
-    ) -> Result<Options<'a>, ReplyError> {
+    ) -> Result<GeoSearchOptions<'a>, ReplyError> {
         use EngineCommand as C;
         let searches = matches!(command, C::Geosearch | C::Geosearchstore);
         let may_store = matches!(command, C::Georadius | C::Georadiusbymember);
         let (mut area, in_front) = Area::in_front(args.as_slice(), set, command)?;
-        let mut options = Options {
+        let mut options = GeoSearchOptions {
             shape: None,
             with_distance: false,
             with_hash: false,

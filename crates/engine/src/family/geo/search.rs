@@ -4,7 +4,7 @@ use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
 use super::{
     grid::Coordinates,
-    options::{Options, Sort},
+    options::{GeoSearchOptions, Sort},
     shape::Shape,
     write_distance, write_place,
 };
@@ -17,7 +17,7 @@ use crate::{
 
 /// A place inside the area.
 #[derive(Debug)]
-struct Found {
+struct GeoMatch {
     member: Vec<u8>,
     score: f64,
     metres: f64,
@@ -27,7 +27,7 @@ struct Found {
 const MEASURE: usize = 80;
 
 /// All members inside a shape; with `limit`, no more than that (0 for all).
-fn inside(meter: &Meter, set: &SortedSet, shape: &Shape, limit: usize) -> Result<Vec<Found>, ReplyError> {
+fn inside(meter: &Meter, set: &SortedSet, shape: &Shape, limit: usize) -> Result<Vec<GeoMatch>, ReplyError> {
     let (mut found, mut paid) = (Vec::new(), Ok(()));
     for cell in shape.cells() {
         let (low, high) = cell.scores();
@@ -39,7 +39,7 @@ fn inside(meter: &Meter, set: &SortedSet, shape: &Shape, limit: usize) -> Result
         set.visit(start..end, false, |member, score| {
             paid = meter.spend(MEASURE + member.len() / 16);
             if let Some(metres) = shape.distance(Coordinates::of_score(score)) {
-                found.push(Found { member: member.to_vec(), score, metres });
+                found.push(GeoMatch { member: member.to_vec(), score, metres });
             }
             paid.is_ok() && (limit == 0 || found.len() < limit)
         });
@@ -48,7 +48,11 @@ fn inside(meter: &Meter, set: &SortedSet, shape: &Shape, limit: usize) -> Result
     Ok(found)
 }
 
-fn search(meter: &Meter, set: Option<&SortedSet>, options: &Options<'_>) -> Result<Vec<Found>, ReplyError> {
+fn search(
+    meter: &Meter,
+    set: Option<&SortedSet>,
+    options: &GeoSearchOptions<'_>,
+) -> Result<Vec<GeoMatch>, ReplyError> {
     let (Some(set), Some(shape)) = (set, &options.shape) else { return Ok(Vec::new()) };
     let mut found = inside(meter, set, shape, if options.any { options.count } else { 0 })?;
     match options.sort {
@@ -62,7 +66,7 @@ fn search(meter: &Meter, set: Option<&SortedSet>, options: &Options<'_>) -> Resu
     Ok(found)
 }
 
-fn answer(found: &[Found], options: &Options<'_>, reply: &mut ReplyWriter<'_>) {
+fn answer(found: &[GeoMatch], options: &GeoSearchOptions<'_>, reply: &mut ReplyWriter<'_>) {
     let unit = options.shape.map_or(1.0, |shape| shape.unit);
     let with = [options.with_distance, options.with_hash, options.with_place];
     let extras = with.into_iter().filter(|with| *with).count();
@@ -86,7 +90,7 @@ fn answer(found: &[Found], options: &Options<'_>, reply: &mut ReplyWriter<'_>) {
 
 fn read(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, command: EngineCommand) -> Outcome {
     let set = reader.collection::<SortedSet>(&args[0])?;
-    let options = Options::read(args.from(1), set.as_deref(), command)?;
+    let options = GeoSearchOptions::read(args.from(1), set.as_deref(), command)?;
     answer(&search(reader.meter(), set.as_deref(), &options)?, &options, reply);
     Ok(())
 }
@@ -101,7 +105,7 @@ fn write(
 ) -> Outcome {
     let (options, found) = writer.reading(|reader| {
         let set = reader.collection::<SortedSet>(&args[0])?;
-        let options = Options::read(args.from(1), set.as_deref(), command)?;
+        let options = GeoSearchOptions::read(args.from(1), set.as_deref(), command)?;
         let found = search(reader.meter(), set.as_deref(), &options)?;
         Ok::<_, ReplyError>((options, found))
     })?;

@@ -2,7 +2,7 @@
 
 use std::f64::consts::PI;
 
-use super::grid::{Cell, Coordinates, EARTH_RADIUS, STEP_MAX};
+use super::grid::{Coordinates, EARTH_RADIUS, GridCell, STEP_MAX};
 
 /// Half of the equator, in metres, as the projection has it.
 const MERCATOR_MAX: f64 = 20_037_726.37;
@@ -25,7 +25,7 @@ pub(super) struct Shape {
 
 /// The corners of a box around a shape, in degrees.
 #[derive(Debug)]
-struct Bounds {
+struct BoundingBox {
     west: f64,
     south: f64,
     east: f64,
@@ -49,7 +49,7 @@ impl Shape {
         }
     }
 
-    fn bounds(&self) -> Bounds {
+    fn bounds(&self) -> BoundingBox {
         let Coordinates { longitude, latitude } = self.center;
         let (width, height) = match self.extent {
             Extent::Circle { radius } => (radius, radius),
@@ -61,7 +61,7 @@ impl Shape {
         // Towards the pole a degree of longitude is shorter.
         let nearer_pole = if latitude < 0.0 { latitude - rows } else { latitude + rows };
         let columns = degrees(width / EARTH_RADIUS / libm::cos(nearer_pole * (PI / 180.0)));
-        Bounds {
+        BoundingBox {
             west: longitude - columns,
             south: latitude - rows,
             east: longitude + columns,
@@ -91,11 +91,11 @@ impl Shape {
     }
 
     /// The cells to look into, in the order in which Redis does: it shows in results that are not sorted.
-    pub(super) fn cells(&self) -> Vec<Cell> {
+    pub(super) fn cells(&self) -> Vec<GridCell> {
         let bounds = self.bounds();
         let mut step = self.step();
-        let mut cell = Cell::of(self.center, step);
-        let covers = |cell: Cell| {
+        let mut cell = GridCell::of(self.center, step);
+        let covers = |cell: GridCell| {
             cell.neighbour(0, 1).edges().north >= bounds.north
                 && cell.neighbour(0, -1).edges().south <= bounds.south
                 && cell.neighbour(1, 0).edges().east >= bounds.east
@@ -103,7 +103,7 @@ impl Shape {
         };
         if step > 1 && !covers(cell) {
             step -= 1;
-            cell = Cell::of(self.center, step);
+            cell = GridCell::of(self.center, step);
         }
         let edges = cell.edges();
         let needless = |east: i32, north: i32| {
@@ -115,7 +115,7 @@ impl Shape {
         };
         let around = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
         let kept = around.into_iter().filter(|(east, north)| !needless(*east, *north));
-        let mut cells: Vec<Cell> = Vec::new();
+        let mut cells: Vec<GridCell> = Vec::new();
         for (east, north) in kept {
             let neighbour = cell.neighbour(east, north);
             // With few cells, neighbours are the same.

@@ -43,7 +43,7 @@ impl Measure {
 
 /// When an expiry may be set.
 #[derive(Clone, Copy, Debug)]
-enum Condition {
+enum ExpireCondition {
     Always,
     WithoutExpiry,
     WithExpiry,
@@ -51,13 +51,13 @@ enum Condition {
     Less,
 }
 
-impl Condition {
-    fn of(option: &[u8]) -> Option<Condition> {
+impl ExpireCondition {
+    fn of(option: &[u8]) -> Option<ExpireCondition> {
         let named = [
-            (&b"NX"[..], Condition::WithoutExpiry),
-            (b"XX", Condition::WithExpiry),
-            (b"GT", Condition::Greater),
-            (b"LT", Condition::Less),
+            (&b"NX"[..], ExpireCondition::WithoutExpiry),
+            (b"XX", ExpireCondition::WithExpiry),
+            (b"GT", ExpireCondition::Greater),
+            (b"LT", ExpireCondition::Less),
         ];
         let found = named.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(option));
         found.map(|(_, condition)| condition)
@@ -66,11 +66,11 @@ impl Condition {
     /// A field without an expiry counts as one that never expires.
     fn holds(self, old: Option<u64>, new: u64) -> bool {
         match self {
-            Condition::Always => true,
-            Condition::WithoutExpiry => old.is_none(),
-            Condition::WithExpiry => old.is_some(),
-            Condition::Greater => old.is_some_and(|old| new > old),
-            Condition::Less => old.is_none_or(|old| new < old),
+            ExpireCondition::Always => true,
+            ExpireCondition::WithoutExpiry => old.is_none(),
+            ExpireCondition::WithExpiry => old.is_some(),
+            ExpireCondition::Greater => old.is_some_and(|old| new > old),
+            ExpireCondition::Less => old.is_none_or(|old| new < old),
         }
     }
 }
@@ -115,10 +115,10 @@ fn set(
     exists(writer, key)?;
     let at_ms = measure.at_ms(&args[1], now_ms, command)?;
     let ordered = in_order(args.from(2), command, reply)?;
-    let condition = ordered.first().and_then(|option| Condition::of(option));
+    let condition = ordered.first().and_then(|option| ExpireCondition::of(option));
     let rest = Args::new(&ordered).from(usize::from(condition.is_some()));
     let names = fields(rest, ReplyError::NUMFIELDS_NOT_POSITIVE)?;
-    let condition = condition.unwrap_or(Condition::Always);
+    let condition = condition.unwrap_or(ExpireCondition::Always);
     let answers = writer.change_if(key, |hash: &mut Hash, settings| {
         let mut set = |name: &[u8]| {
             let Some(old) = hash.get(name, now_ms).map(|field| field.expiry) else { return ABSENT };

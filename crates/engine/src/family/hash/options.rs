@@ -59,10 +59,13 @@ pub(super) fn in_order<'a>(
     Ok(options)
 }
 
-type Words<'a> = &'a [&'a [u8]];
+type OptionWords<'a> = &'a [&'a [u8]];
 
 /// Splits `FIELDS count field…` from the arguments behind it.
-fn split_fields(words: Words<'_>, command: EngineCommand) -> Result<(Words<'_>, Words<'_>), ReplyError> {
+fn split_fields(
+    words: OptionWords<'_>,
+    command: EngineCommand,
+) -> Result<(OptionWords<'_>, OptionWords<'_>), ReplyError> {
     let exchanges = matches!(command, EngineCommand::Hgetex | EngineCommand::Hsetex);
     let count = match words {
         [_, count, ..] if exchanges => count,

@@ -3,7 +3,7 @@
 use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter};
 
 use super::{
-    Found, change_each, find, get::Format, integer, operand, path, path_or_root, pay_walks,
+    PathMatches, change_each, find, get::JsonFormat, integer, operand, path, path_or_root, pay_walks,
     reply_with_changes, text, value,
 };
 use crate::{
@@ -77,16 +77,16 @@ pub(crate) fn arrpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let (format, rest) = match args.from(1).as_slice() {
         // Without a format it is a path of that name.
         [word, name, ..] if word.eq_ignore_ascii_case(b"format") => {
-            let format = Format::read(text(name)?, "STRINGS")?;
+            let format = JsonFormat::read(text(name)?, "STRINGS")?;
             if reply.protocol() == Protocol::Resp2 {
                 return Err(ReplyError::JSON_FORMAT_IN_RESP2);
             }
             (format, args.from(3))
         }
-        _ => (Format::Text, args.from(1)),
+        _ => (JsonFormat::Text, args.from(1)),
     };
     let path = path_or_root(rest.get(0))?;
-    if path.is_legacy() && format != Format::Text {
+    if path.is_legacy() && format != JsonFormat::Text {
         return Err(ReplyError::JSON_FORMAT_OF_LEGACY);
     }
     // What is no index means the last, as if there were none.
@@ -162,12 +162,12 @@ pub(crate) fn arrindex(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     let found = find(reader, &args[0], &path)?;
     pay_walks(reader.meter(), found.values())?;
     match found {
-        Found::NoKey => return Err(ReplyError::json_no_path(text(&args[1])?)),
-        Found::First(value) => {
+        PathMatches::NoKey => return Err(ReplyError::json_no_path(text(&args[1])?)),
+        PathMatches::First(value) => {
             let value = value.ok_or_else(|| ReplyError::json_no_path(path.text()))?;
             reply.integer(place(value).ok_or_else(|| ReplyError::json_wrong_kind("array", value.kind()))?);
         }
-        Found::All(values) => {
+        PathMatches::All(values) => {
             reply.array(values.len());
             for value in values {
                 match place(value) {

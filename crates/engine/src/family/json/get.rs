@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter};
 
-use super::{Found, find, other_type, path, path_or_root, select, text};
+use super::{PathMatches, find, other_type, path, path_or_root, select, text};
 use crate::{
     budget::{Meter, REPLY_BYTES_MAX},
     family::Outcome,
@@ -14,7 +14,7 @@ use crate::{
 
 /// How values are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Format {
+pub(super) enum JsonFormat {
     /// As texts of JSON.
     Text,
     /// Each in the types of RESP3; texts and what holds others as texts of JSON.
@@ -23,13 +23,13 @@ pub(super) enum Format {
     Expand,
 }
 
-impl Format {
+impl JsonFormat {
     /// `text` is the name that a command has for texts.
-    pub(super) fn read(name: &str, text: &str) -> Result<Format, ReplyError> {
+    pub(super) fn read(name: &str, text: &str) -> Result<JsonFormat, ReplyError> {
         match name {
-            "EXPAND1" => Ok(Format::Expand1),
-            "EXPAND" => Ok(Format::Expand),
-            _ if name == text => Ok(Format::Text),
+            "EXPAND1" => Ok(JsonFormat::Expand1),
+            "EXPAND" => Ok(JsonFormat::Expand),
+            _ if name == text => Ok(JsonFormat::Text),
             _ => Err(ReplyError::JSON_FORMAT),
         }
     }
@@ -40,8 +40,8 @@ impl Format {
             return;
         }
         let is_text = match value {
-            Json::Array(_) | Json::Object(_) | Json::Text(_) => self != Format::Expand,
-            _ => self == Format::Text,
+            Json::Array(_) | Json::Object(_) | Json::Text(_) => self != JsonFormat::Expand,
+            _ => self == JsonFormat::Text,
         };
         if is_text {
             let mut text = Vec::new();
@@ -59,7 +59,7 @@ const LAYOUT: Layout<'static> = Layout { indent: b"", newline: b"", space: b"", 
 /// What a call of JSON.GET asks for.
 struct Request<'a> {
     layout: Layout<'a>,
-    format: Format,
+    format: JsonFormat,
     /// As they were sent.
     paths: Vec<&'a str>,
 }
@@ -67,7 +67,7 @@ struct Request<'a> {
 impl<'a> Request<'a> {
     /// Arguments end where one is not UTF-8, as they do in RedisJSON.
     fn read(options: Args<'a>, protocol: Protocol) -> Result<Request<'a>, ReplyError> {
-        let mut request = Request { layout: LAYOUT, format: Format::Text, paths: Vec::new() };
+        let mut request = Request { layout: LAYOUT, format: JsonFormat::Text, paths: Vec::new() };
         let mut rest = options.as_slice().iter();
         while let Some(option) = rest.next().and_then(|option| std::str::from_utf8(option).ok()) {
             let is = |name: &str| option.eq_ignore_ascii_case(name);
@@ -85,7 +85,7 @@ impl<'a> Request<'a> {
             } else if is("SPACE") {
                 request.layout.space = following()?.as_bytes();
             } else if is("FORMAT") {
-                request.format = Format::read(following()?, "STRING")?;
+                request.format = JsonFormat::read(following()?, "STRING")?;
             } else if !is("NOESCAPE") {
                 // NOESCAPE is an option of old clients without effect.
                 request.paths.push(option);
@@ -93,7 +93,7 @@ impl<'a> Request<'a> {
         }
         // Behind a path it is taken there too, and has no effect.
         if protocol == Protocol::Resp2 {
-            request.format = Format::Text;
+            request.format = JsonFormat::Text;
         }
         Ok(request)
     }
@@ -108,7 +108,7 @@ pub(crate) fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'
         reply.null();
         return Ok(());
     };
-    if request.format != Format::Text {
+    if request.format != JsonFormat::Text {
         return write_expanded(meter, document, &request, reply);
     }
     let mut text = Vec::new();
@@ -244,10 +244,10 @@ pub(crate) fn mget(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
 pub(crate) fn resp(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let path = path_or_root(args.get(1))?;
     match find(reader, &args[0], &path)? {
-        Found::NoKey => reply.null(),
-        Found::First(None) => return Err(ReplyError::json_no_path(path.text())),
-        Found::First(Some(value)) => write_resp(value, reply),
-        Found::All(values) => {
+        PathMatches::NoKey => reply.null(),
+        PathMatches::First(None) => return Err(ReplyError::json_no_path(path.text())),
+        PathMatches::First(Some(value)) => write_resp(value, reply),
+        PathMatches::All(values) => {
             reply.array(values.len());
             for value in values {
                 if reply.is_over() {
@@ -305,9 +305,9 @@ pub(crate) fn type_of(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrit
         reply.array(1);
     }
     match found {
-        Found::NoKey | Found::First(None) => reply.null(),
-        Found::First(Some(value)) => reply.bulk(value.kind().as_bytes()),
-        Found::All(values) => {
+        PathMatches::NoKey | PathMatches::First(None) => reply.null(),
+        PathMatches::First(Some(value)) => reply.bulk(value.kind().as_bytes()),
+        PathMatches::All(values) => {
             reply.array(values.len());
             for value in values {
                 reply.bulk(value.kind().as_bytes());

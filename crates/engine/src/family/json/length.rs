@@ -2,7 +2,7 @@
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
-use super::{Found, find, path_or_root, text};
+use super::{PathMatches, find, path_or_root, text};
 use crate::{
     family::Outcome,
     keyspace::Reader,
@@ -17,13 +17,13 @@ pub(crate) fn strlen(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
     };
     let path = path_or_root(args.get(1))?;
     match find(reader, &args[0], &path)? {
-        Found::NoKey if path.is_legacy() => reply.null(),
-        Found::NoKey => return Err(ReplyError::JSON_NO_KEY),
-        Found::First(value) => {
+        PathMatches::NoKey if path.is_legacy() => reply.null(),
+        PathMatches::NoKey => return Err(ReplyError::JSON_NO_KEY),
+        PathMatches::First(value) => {
             let value = value.ok_or_else(|| ReplyError::json_no_path(path.text()))?;
             reply.integer(measure(value).ok_or_else(|| ReplyError::json_wrong_kind("string", value.kind()))?);
         }
-        Found::All(values) => reply_with_sizes(&values, measure, reply),
+        PathMatches::All(values) => reply_with_sizes(&values, measure, reply),
     }
     Ok(())
 }
@@ -35,15 +35,15 @@ pub(crate) fn arrlen(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
     };
     let path = path_or_root(args.get(1))?;
     match find(reader, &args[0], &path)? {
-        Found::NoKey if path.is_legacy() => reply.null(),
-        Found::NoKey => return Err(ReplyError::JSON_NO_KEY),
-        Found::First(value) => {
+        PathMatches::NoKey if path.is_legacy() => reply.null(),
+        PathMatches::NoKey => return Err(ReplyError::JSON_NO_KEY),
+        PathMatches::First(value) => {
             // It quotes the path as it was sent.
             let sent = args.get(1).map_or(Ok("."), |sent| text(sent))?;
             let value = value.ok_or_else(|| ReplyError::json_no_path(sent))?;
             reply.integer(measure(value).ok_or_else(|| ReplyError::json_no_path_or(sent, "not an array"))?);
         }
-        Found::All(values) => reply_with_sizes(&values, measure, reply),
+        PathMatches::All(values) => reply_with_sizes(&values, measure, reply),
     }
     Ok(())
 }
@@ -92,12 +92,12 @@ fn of_objects(
 ) -> Outcome {
     let path = path_or_root(args.get(1))?;
     match find(reader, &args[0], &path)? {
-        Found::NoKey if path.is_legacy() => reply.null(),
-        Found::NoKey => return Err((refusals.no_key)(&path)),
-        Found::First(None) => reply.null(),
-        Found::First(Some(Json::Object(object))) => write(object, reply),
-        Found::First(Some(other)) => return Err((refusals.wrong_kind)(&path, other)),
-        Found::All(values) => {
+        PathMatches::NoKey if path.is_legacy() => reply.null(),
+        PathMatches::NoKey => return Err((refusals.no_key)(&path)),
+        PathMatches::First(None) => reply.null(),
+        PathMatches::First(Some(Json::Object(object))) => write(object, reply),
+        PathMatches::First(Some(other)) => return Err((refusals.wrong_kind)(&path, other)),
+        PathMatches::All(values) => {
             reply.array(values.len());
             for value in values {
                 match value {
@@ -122,11 +122,11 @@ pub(crate) fn memory(
     let found = find(reader, &args[0], &path)?;
     super::pay_walks(reader.meter(), found.values())?;
     match found {
-        Found::NoKey if path.is_legacy() => reply.integer(0),
-        Found::NoKey => reply.array(0),
-        Found::First(None) => return Err(ReplyError::json_no_path(path.text())),
-        Found::First(Some(value)) => reply.integer(size(value)),
-        Found::All(values) => {
+        PathMatches::NoKey if path.is_legacy() => reply.integer(0),
+        PathMatches::NoKey => reply.array(0),
+        PathMatches::First(None) => return Err(ReplyError::json_no_path(path.text())),
+        PathMatches::First(Some(value)) => reply.integer(size(value)),
+        PathMatches::All(values) => {
             reply.array(values.len());
             for value in values {
                 reply.integer(size(value));

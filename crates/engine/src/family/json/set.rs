@@ -13,7 +13,7 @@ use crate::{
 
 /// Whether what is there, or is not, may be set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Condition {
+enum JsonSetCondition {
     Always,
     /// NX
     Absent,
@@ -51,24 +51,24 @@ fn target(
     document: Option<&Document>,
     path: &[u8],
     value: &Json,
-    condition: Condition,
+    condition: JsonSetCondition,
 ) -> Result<Target, ReplyError> {
     let Some(document) = document else {
         return match condition {
-            Condition::Present => Ok(Target::Nowhere),
+            JsonSetCondition::Present => Ok(Target::Nowhere),
             _ if matches!(path, b"$" | b".") => Ok(Target::Root),
             _ => Err(ReplyError::JSON_NOT_AT_ROOT),
         };
     };
     let path = &self::path(path)?;
     if path.is_root() {
-        return Ok(if condition == Condition::Absent { Target::Nowhere } else { Target::Root });
+        return Ok(if condition == JsonSetCondition::Absent { Target::Nowhere } else { Target::Root });
     }
     let locations = path.locations(document.root(), meter)?;
-    if condition != Condition::Absent && !locations.is_empty() {
+    if condition != JsonSetCondition::Absent && !locations.is_empty() {
         return fitting(value, locations.iter().map(Location::len)).map(|()| Target::Values(locations));
     }
-    if condition == Condition::Present {
+    if condition == JsonSetCondition::Present {
         return Ok(Target::Nowhere);
     }
     let name = match path.last().ok_or(ReplyError::JSON_DYNAMIC_PATH)? {
@@ -118,11 +118,15 @@ fn put(writer: &mut Writer<'_>, key: Key<'_>, target: Target, value: Json) -> Re
 }
 
 pub(crate) fn set(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let mut condition = Condition::Always;
+    let mut condition = JsonSetCondition::Always;
     for option in args.from(3).iter() {
         condition = match text(option)? {
-            nx if nx.eq_ignore_ascii_case("NX") && condition == Condition::Always => Condition::Absent,
-            xx if xx.eq_ignore_ascii_case("XX") && condition == Condition::Always => Condition::Present,
+            nx if nx.eq_ignore_ascii_case("NX") && condition == JsonSetCondition::Always => {
+                JsonSetCondition::Absent
+            }
+            xx if xx.eq_ignore_ascii_case("XX") && condition == JsonSetCondition::Always => {
+                JsonSetCondition::Present
+            }
             _ => return Err(ReplyError::SYNTAX),
         };
     }
@@ -150,16 +154,18 @@ pub(crate) fn mset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     for [key, path, text] in triplets {
         let (key, value) = (writer.key(key), value(text)?);
         // Whatever would refuse one of them refuses all of them.
-        let places = target(meter, super::document(writer, key)?, path, &value, Condition::Always)?.places();
+        let places =
+            target(meter, super::document(writer, key)?, path, &value, JsonSetCondition::Always)?.places();
         pay_copies(meter, &value, places)?;
         read.push((key, *path, value, places));
     }
     for (key, path, value, paid) in read {
         // An earlier triplet may have changed the same key.
-        let target = match target(meter, super::document(writer, key)?, path, &value, Condition::Always) {
-            Err(error) if meter.left() == 0 => return Err(error),
-            target => target.unwrap_or(Target::Nowhere),
-        };
+        let target =
+            match target(meter, super::document(writer, key)?, path, &value, JsonSetCondition::Always) {
+                Err(error) if meter.left() == 0 => return Err(error),
+                target => target.unwrap_or(Target::Nowhere),
+            };
         if target.places() > paid.max(1) {
             pay_copies(meter, &value, target.places() - paid)?;
         }
@@ -179,7 +185,7 @@ pub(crate) fn merge(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     let document = super::document(writer, key)?;
     let exists = document.is_some();
     let patch = value(&args[2])?;
-    let target = target(meter, document, &args[1], &patch, Condition::Always)?;
+    let target = target(meter, document, &args[1], &patch, JsonSetCondition::Always)?;
     let root = || vec![Location::new()];
     let merged = match target {
         Target::Root if exists => merge_into(writer, key, &root(), &patch)?,

@@ -4,7 +4,7 @@
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
 use super::{
-    pop::{Options, pop_one},
+    pop::{LmpopOptions, pop_one},
     transfer::Move,
 };
 use crate::{
@@ -61,7 +61,7 @@ fn move_or_wait(
 }
 
 pub(crate) fn blmpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = Options::read(args.from(1))?;
+    let options = LmpopOptions::read(args.from(1))?;
     let timeout_ms = timeout_ms(&args[0], writer.time_ms())?;
     if options.pop(writer, reply)? {
         return Ok(());

@@ -83,16 +83,16 @@ pub(super) fn pop_many(
 
 /// `numkeys key... LEFT|RIGHT [COUNT count]`.
 #[derive(Debug)]
-pub(super) struct Options<'a> {
+pub(super) struct LmpopOptions<'a> {
     pub(super) keys: &'a [&'a [u8]],
     end: End,
     count: usize,
 }
 
-impl<'a> Options<'a> {
-    pub(super) fn read(args: Args<'a>) -> Result<Options<'a>, ReplyError> {
+impl<'a> LmpopOptions<'a> {
+    pub(super) fn read(args: Args<'a>) -> Result<LmpopOptions<'a>, ReplyError> {
         let Popped { keys, from: end, count } = Popped::read(args, |text| end(text).ok())?;
-        Ok(Options { keys, end, count: count.unwrap_or(1) })
+        Ok(LmpopOptions { keys, end, count: count.unwrap_or(1) })
     }
 
     /// Pops from the first list that is there; false if none is.
@@ -114,7 +114,7 @@ impl<'a> Options<'a> {
 }
 
 pub(crate) fn lmpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    if !Options::read(args)?.pop(writer, reply)? {
+    if !LmpopOptions::read(args)?.pop(writer, reply)? {
         reply.null_array();
     }
     Ok(())

@@ -6,7 +6,7 @@ use super::tell_pushed;
 use crate::{
     family::Outcome,
     keyspace::Writer,
-    settings::Settings,
+    settings::EngineSettings,
     value::{End, List},
 };
 
@@ -46,7 +46,7 @@ fn push_if_exists(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWrit
 }
 
 /// Puts elements in one after the other; the length then.
-fn push_all(list: &mut List, texts: Args<'_>, end: End, settings: &Settings) -> usize {
+fn push_all(list: &mut List, texts: Args<'_>, end: End, settings: &EngineSettings) -> usize {
     list.prepare(texts.as_slice(), settings);
     texts.iter().for_each(|text| list.push(end, text));
     list.len()

@@ -47,15 +47,15 @@ pub(super) fn index(index: i64, len: usize) -> Option<usize> {
 
 /// What LPOS can be told.
 #[derive(Debug)]
-struct Options {
+struct LposOptions {
     rank: i64,
     count: Option<usize>,
     compared_max: usize,
 }
 
-impl Options {
-    fn read(args: Args<'_>) -> Result<Options, ReplyError> {
-        let mut options = Options { rank: 1, count: None, compared_max: 0 };
+impl LposOptions {
+    fn read(args: Args<'_>) -> Result<LposOptions, ReplyError> {
+        let mut options = LposOptions { rank: 1, count: None, compared_max: 0 };
         let mut rest = args.iter();
         while let Some(option) = rest.next() {
             let value = rest.next().ok_or(ReplyError::SYNTAX)?;
@@ -109,7 +109,7 @@ impl Options {
 }
 
 pub(crate) fn lpos(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = Options::read(args.from(2))?;
+    let options = LposOptions::read(args.from(2))?;
     let list = reader.collection::<List>(&args[0])?;
     let found = list.as_deref().map_or_else(Vec::new, |list| options.find(list, &args[1]));
     if options.count.is_some() {

@@ -44,22 +44,22 @@ pub(super) fn decode(payload: &[u8]) -> Result<Vec<Vec<u8>>, ReplyError> {
 }
 
 /// A length, or the kind of a special encoding.
-enum Length {
+enum PayloadLength {
     Plain(usize),
     Special(u8),
 }
 
-fn take_length(rest: &mut &[u8]) -> Option<Length> {
+fn take_length(rest: &mut &[u8]) -> Option<PayloadLength> {
     let [first] = take(rest)?;
     Some(match first >> 6 {
-        0 => Length::Plain(usize::from(first)),
+        0 => PayloadLength::Plain(usize::from(first)),
         1 => {
             let [second] = take(rest)?;
-            Length::Plain(usize::from(first & 0x3f) << 8 | usize::from(second))
+            PayloadLength::Plain(usize::from(first & 0x3f) << 8 | usize::from(second))
         }
-        2 if first == 0x80 => Length::Plain(u32::from_be_bytes(take(rest)?) as usize),
-        2 => Length::Plain(usize::try_from(u64::from_be_bytes(take(rest)?)).ok()?),
-        _ => Length::Special(first & 0x3f),
+        2 if first == 0x80 => PayloadLength::Plain(u32::from_be_bytes(take(rest)?) as usize),
+        2 => PayloadLength::Plain(usize::try_from(u64::from_be_bytes(take(rest)?)).ok()?),
+        _ => PayloadLength::Special(first & 0x3f),
     })
 }
 
@@ -71,13 +71,14 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
 
 fn take_text(rest: &mut &[u8]) -> Option<Vec<u8>> {
     match take_length(rest)? {
-        Length::Plain(length) => {
+        PayloadLength::Plain(length) => {
             let (text, behind) = rest.split_at_checked(length)?;
             *rest = behind;
             Some(text.to_vec())
         }
-        Length::Special(3) => {
-            let (Length::Plain(packed), Length::Plain(length)) = (take_length(rest)?, take_length(rest)?)
+        PayloadLength::Special(3) => {
+            let (PayloadLength::Plain(packed), PayloadLength::Plain(length)) =
+                (take_length(rest)?, take_length(rest)?)
             else {
                 return None;
             };
@@ -85,7 +86,7 @@ fn take_text(rest: &mut &[u8]) -> Option<Vec<u8>> {
             *rest = behind;
             if length > TEXT_MAX { None } else { lzf::unpack(bytes, length) }
         }
-        Length::Special(_) => None,
+        PayloadLength::Special(_) => None,
     }
 }
 

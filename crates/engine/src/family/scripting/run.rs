@@ -31,7 +31,7 @@ const RUN: u64 = 300;
 const TEXT_BYTES_MAX: usize = 512 << 20;
 
 /// What a script may reach.
-struct Bounds {
+struct ScriptBounds {
     slots: Slots,
     /// What its user may do; nothing if that is everything.
     grant: Option<Grant>,
@@ -39,29 +39,29 @@ struct Bounds {
     is_monitored: bool,
 }
 
-impl Bounds {
+impl ScriptBounds {
     /// Reads `slots`, or `slots|grant`; either may have a `!` before it.
-    fn of(text: &[u8]) -> Result<Bounds, ReplyError> {
+    fn of(text: &[u8]) -> Result<ScriptBounds, ReplyError> {
         let bare = text.strip_prefix(b"!");
         let (text, is_monitored) = (bare.unwrap_or(text), bare.is_some());
         let Some(bar) = text.iter().position(|byte| *byte == b'|') else {
-            return Ok(Bounds { slots: Slots::parse(text)?, grant: None, is_monitored });
+            return Ok(ScriptBounds { slots: Slots::parse(text)?, grant: None, is_monitored });
         };
         let grant = Grant::decode(&text[bar + 1..]).ok_or(ReplyError::INTERNAL_MALFORMED)?;
-        Ok(Bounds { slots: Slots::parse(&text[..bar])?, grant: Some(grant), is_monitored })
+        Ok(ScriptBounds { slots: Slots::parse(&text[..bar])?, grant: Some(grant), is_monitored })
     }
 }
 
 /// A call of a script or function: `bounds what numkeys key... arg...`.
-struct Parts<'a> {
-    bounds: Bounds,
+struct ScriptCallParts<'a> {
+    bounds: ScriptBounds,
     what: &'a [u8],
     keys: &'a [&'a [u8]],
     args: &'a [&'a [u8]],
 }
 
-impl<'a> Parts<'a> {
-    fn of(args: Args<'a>, no_number: ReplyError) -> Result<Parts<'a>, ReplyError> {
+impl<'a> ScriptCallParts<'a> {
+    fn of(args: Args<'a>, no_number: ReplyError) -> Result<ScriptCallParts<'a>, ReplyError> {
         let [bounds, what, count, rest @ ..] = args.as_slice() else {
             return Err(ReplyError::INTERNAL_MALFORMED);
         };
@@ -71,13 +71,13 @@ impl<'a> Parts<'a> {
         }
         let count = usize::try_from(count).map_err(|_| ReplyError::SCRIPT_KEYS_NEGATIVE)?;
         let (keys, args) = rest.split_at(count);
-        Ok(Parts { bounds: Bounds::of(bounds)?, what, keys, args })
+        Ok(ScriptCallParts { bounds: ScriptBounds::of(bounds)?, what, keys, args })
     }
 }
 
 /// The text of a script that is called by it. None if the call is refused before it becomes known.
 pub(super) fn text_of<'a>(args: &Args<'a>) -> Option<&'a [u8]> {
-    Parts::of(*args, ReplyError::NOT_AN_INTEGER).ok().map(|parts| parts.what)
+    ScriptCallParts::of(*args, ReplyError::NOT_AN_INTEGER).ok().map(|parts| parts.what)
 }
 
 /// The terms of a run: the settings, as far as the budget of the command allows.
@@ -152,7 +152,7 @@ fn by_text(
     reply: &mut ReplyWriter<'_>,
     only_reads: bool,
 ) -> Outcome {
-    let parts = Parts::of(args, ReplyError::NOT_AN_INTEGER)?;
+    let parts = ScriptCallParts::of(args, ReplyError::NOT_AN_INTEGER)?;
     let program = remember(writer, parts.what, false)?;
     script(writer, parts, &program, only_reads, reply)
 }
@@ -177,16 +177,16 @@ fn by_sha(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, 
 }
 
 /// What is no SHA-1 at all is not looked at further.
-fn sha_parts(args: Args<'_>) -> Result<Parts<'_>, ReplyError> {
+fn sha_parts(args: Args<'_>) -> Result<ScriptCallParts<'_>, ReplyError> {
     if args.get(1).is_none_or(|sha| sha.len() != 40) {
         return Err(ReplyError::NO_SCRIPT);
     }
-    Parts::of(args, ReplyError::NOT_AN_INTEGER)
+    ScriptCallParts::of(args, ReplyError::NOT_AN_INTEGER)
 }
 
 fn script(
     writer: &mut Writer<'_>,
-    parts: Parts<'_>,
+    parts: ScriptCallParts<'_>,
     program: &Program,
     only_reads: bool,
     reply: &mut ReplyWriter<'_>,
@@ -201,7 +201,7 @@ fn script(
 /// Runs something in the log, and leaves the writer where it was.
 fn in_log(
     writer: &mut Writer<'_>,
-    Bounds { slots, grant, is_monitored }: Bounds,
+    ScriptBounds { slots, grant, is_monitored }: ScriptBounds,
     may_write: bool,
     full: bool,
     run: impl FnOnce(&mut ShardHost<'_, '_>, &RunOptions) -> Outcome,
@@ -246,7 +246,7 @@ fn function(
     let found = writer.scripts().libraries().function(&name);
     let (info, library) = found.ok_or(ReplyError::FUNCTION_NOT_FOUND)?;
     let (flags, name, program) = (info.flags, info.name.clone(), Arc::clone(&library.program));
-    let parts = Parts::of(args, ReplyError::FUNCTION_KEYS)?;
+    let parts = ScriptCallParts::of(args, ReplyError::FUNCTION_KEYS)?;
     let read_only = admitted_function(flags, only_reads, reply.is_lenient())?;
     let full = refusal(writer, flags)?;
     let call = Call { program: &program, name: &name, keys: parts.keys, args: parts.args, read_only };
@@ -255,7 +255,7 @@ fn function(
 
 /// EVAL_RO outside the log: a script that is not known becomes so in it.
 pub(crate) fn eval_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let parts = Parts::of(args, ReplyError::NOT_AN_INTEGER)?;
+    let parts = ScriptCallParts::of(args, ReplyError::NOT_AN_INTEGER)?;
     let Some(program) = reader.scripts().and_then(|known| known.by_text(parts.what)) else {
         let program = compile(reader.meter(), parts.what, Program::script)?;
         if reader.replaces_log() {
@@ -276,7 +276,7 @@ pub(crate) fn evalsha_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyW
 
 fn script_outside(
     reader: &Reader<'_>,
-    parts: Parts<'_>,
+    parts: ScriptCallParts<'_>,
     program: &Program,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
@@ -289,7 +289,7 @@ pub(crate) fn fcall_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     let name = String::from_utf8_lossy(args.get(1).unwrap_or_default()).into_owned();
     let found = reader.scripts().and_then(|known| known.libraries().function(&name));
     let (info, library) = found.ok_or(ReplyError::FUNCTION_NOT_FOUND)?;
-    let parts = Parts::of(args, ReplyError::FUNCTION_KEYS)?;
+    let parts = ScriptCallParts::of(args, ReplyError::FUNCTION_KEYS)?;
     admitted_function(info.flags, true, reply.is_lenient())?;
     let (program, name) = (&library.program, info.name.as_str());
     let words = std::iter::once(&b"FCALL_RO"[..]).chain(args.from(1).iter()).map(<[u8]>::to_vec);
@@ -301,7 +301,7 @@ pub(crate) fn fcall_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
 /// Runs something outside the log, where it can be killed.
 fn outside(
     reader: &Reader<'_>,
-    Bounds { slots, grant, is_monitored }: Bounds,
+    ScriptBounds { slots, grant, is_monitored }: ScriptBounds,
     function: Option<FunctionCall>,
     run: impl FnOnce(&mut ShardHost<'_, '_>, &RunOptions) -> Outcome,
 ) -> Outcome {

@@ -10,33 +10,38 @@ use crate::{
     effect::EventClass,
     family::{Outcome, integer},
     keyspace::{Reader, Writer},
-    settings::Settings,
+    settings::EngineSettings,
     value::{Collection, Set},
 };
 
 /// How sets are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Operation {
+enum SetOperation {
     Intersection,
     Union,
     Difference,
 }
 
 pub(crate) fn sinter(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    answer(reader, args, reply, Operation::Intersection)
+    answer(reader, args, reply, SetOperation::Intersection)
 }
 
 pub(crate) fn sunion(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    answer(reader, args, reply, Operation::Union)
+    answer(reader, args, reply, SetOperation::Union)
 }
 
 pub(crate) fn sdiff(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    answer(reader, args, reply, Operation::Difference)
+    answer(reader, args, reply, SetOperation::Difference)
 }
 
-fn answer(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, operation: Operation) -> Outcome {
+fn answer(
+    reader: &Reader<'_>,
+    args: Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+    operation: SetOperation,
+) -> Outcome {
     let sets = sets(reader, args)?;
-    if operation == Operation::Union {
+    if operation == SetOperation::Union {
         let union = union(&sets, reader.settings());
         reply.set(union.len());
         for member in union.members() {
@@ -57,28 +62,28 @@ fn answer(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, oper
 }
 
 pub(crate) fn sinterstore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    store(writer, args, reply, Operation::Intersection, "sinterstore")
+    store(writer, args, reply, SetOperation::Intersection, "sinterstore")
 }
 
 pub(crate) fn sunionstore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    store(writer, args, reply, Operation::Union, "sunionstore")
+    store(writer, args, reply, SetOperation::Union, "sunionstore")
 }
 
 pub(crate) fn sdiffstore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    store(writer, args, reply, Operation::Difference, "sdiffstore")
+    store(writer, args, reply, SetOperation::Difference, "sdiffstore")
 }
 
 fn store(
     writer: &mut Writer<'_>,
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
-    operation: Operation,
+    operation: SetOperation,
     event: &'static str,
 ) -> Outcome {
     let target = writer.key(&args[0]);
     let result = writer.reading(|reader| {
         let sets = sets(reader, args.from(1))?;
-        Ok::<_, ReplyError>(if operation == Operation::Union {
+        Ok::<_, ReplyError>(if operation == SetOperation::Union {
             union(&sets, reader.settings())
         } else {
             let mut result = Set::default();
@@ -124,7 +129,7 @@ pub(crate) fn sintercard(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyW
     }
     let sets = sets(reader, keys)?;
     let mut found = 0;
-    walk(&sets, Operation::Intersection, |_| {
+    walk(&sets, SetOperation::Intersection, |_| {
         found += 1;
         found != limit
     });
@@ -139,7 +144,7 @@ fn sets<'a>(reader: &Reader<'a>, keys: Args<'_>) -> Result<Sets<'a>, ReplyError>
     keys.iter().map(|key| reader.collection::<Set>(key)).collect()
 }
 
-fn union(sets: &[Option<Cow<'_, Set>>], settings: &Settings) -> Set {
+fn union(sets: &[Option<Cow<'_, Set>>], settings: &EngineSettings) -> Set {
     let mut union = Set::default();
     for set in sets.iter().flatten() {
         for member in set.members() {
@@ -150,8 +155,8 @@ fn union(sets: &[Option<Cow<'_, Set>>], settings: &Settings) -> Set {
 }
 
 /// Walks what an intersection or difference yields, until `take` has enough.
-fn walk(sets: &[Option<Cow<'_, Set>>], operation: Operation, mut take: impl FnMut(&[u8]) -> bool) {
-    let (walked, others): (&Set, Vec<&Set>) = if operation == Operation::Difference {
+fn walk(sets: &[Option<Cow<'_, Set>>], operation: SetOperation, mut take: impl FnMut(&[u8]) -> bool) {
+    let (walked, others): (&Set, Vec<&Set>) = if operation == SetOperation::Difference {
         let [Some(first), others @ ..] = sets else { return };
         (first, others.iter().flatten().map(|set| &**set).collect())
     } else {
@@ -161,7 +166,7 @@ fn walk(sets: &[Option<Cow<'_, Set>>], operation: Operation, mut take: impl FnMu
         (smallest, others.to_vec())
     };
     for member in walked.members() {
-        let stays = if operation == Operation::Difference {
+        let stays = if operation == SetOperation::Difference {
             !others.iter().any(|set| set.contains(&member))
         } else {
             others.iter().all(|set| set.contains(&member))

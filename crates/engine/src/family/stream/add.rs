@@ -10,7 +10,7 @@ use crate::{
     effect::EventClass,
     family::{Outcome, integer},
     keyspace::Writer,
-    settings::Settings,
+    settings::EngineSettings,
     value::stream::{NewId, NodeLimits, NotAdded, References, Stream, StreamId, Trim, TrimBy},
 };
 
@@ -22,7 +22,7 @@ const TRIMMED_MAX: u64 = 1_000_000;
 
 /// What stands between the key and the fields of XADD, and behind the key of XTRIM.
 #[derive(Debug, Default)]
-struct Options<'a> {
+struct XaddOptions<'a> {
     sender: Option<Sender<'a>>,
     must_exist: bool,
     references: Option<References>,
@@ -31,15 +31,15 @@ struct Options<'a> {
     limit: Option<u64>,
 }
 
-impl<'a> Options<'a> {
+impl<'a> XaddOptions<'a> {
     /// Reads options; for XADD up to the id, of which it also returns the position.
     fn read(
         args: Args<'a>,
         adding: bool,
         is_legacy: bool,
         is_loading: bool,
-    ) -> Result<(Options<'a>, Option<(NewId, usize)>), ReplyError> {
-        let mut options = Options::default();
+    ) -> Result<(XaddOptions<'a>, Option<(NewId, usize)>), ReplyError> {
+        let mut options = XaddOptions::default();
         let (mut at, mut id) = (1, None);
         while let Some(option) = args.get(at) {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
@@ -112,7 +112,7 @@ impl<'a> Options<'a> {
     }
 
     /// How to trim, if at all.
-    fn trim(&self, settings: &Settings) -> Option<Trim> {
+    fn trim(&self, settings: &EngineSettings) -> Option<Trim> {
         let of_nodes = settings.stream_node_max_entries.saturating_mul(TRIMMED_NODES);
         let usual = match u64::try_from(of_nodes) {
             Ok(0) | Err(_) => TRIMMED_WITHOUT_LIMIT,
@@ -139,7 +139,7 @@ impl From<NotAdded> for ReplyError {
 }
 
 pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (options, id) = Options::read(args, true, reply.is_legacy(), writer.loading_at_ms().is_some())?;
+    let (options, id) = XaddOptions::read(args, true, reply.is_legacy(), writer.loading_at_ms().is_some())?;
     let arity = || ReplyError::wrong_arity(EngineCommand::Xadd.spec());
     let (id, at) = id.ok_or_else(arity)?;
     let (pairs, odd) = args.as_slice().get(at + 1..).unwrap_or_default().as_chunks::<2>();
@@ -188,7 +188,7 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
 }
 
 pub(crate) fn xtrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (options, _) = Options::read(args, false, reply.is_legacy(), false)?;
+    let (options, _) = XaddOptions::read(args, false, reply.is_legacy(), false)?;
     let key = writer.key(&args[0]);
     let removed = writer.change_if(key, |stream: &mut Box<Stream>, settings| {
         let removed = options.trim(settings).map_or(0, |trim| stream.trim(trim));

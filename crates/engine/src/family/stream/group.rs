@@ -7,19 +7,19 @@ use crate::{
     effect::EventClass,
     family::{Outcome, integer},
     keyspace::{Key, Writer},
-    value::stream::{Group, Stream, StreamId},
+    value::stream::{ConsumerGroup, Stream, StreamId},
 };
 
 /// What stands behind the id of CREATE and SETID.
 #[derive(Debug, Default)]
-struct Options {
+struct XgroupOptions {
     make_stream: bool,
     entries_read: Option<u64>,
 }
 
-impl Options {
-    fn read(args: Args<'_>, subcommand: &str) -> Result<Options, ReplyError> {
-        let mut options = Options::default();
+impl XgroupOptions {
+    fn read(args: Args<'_>, subcommand: &str) -> Result<XgroupOptions, ReplyError> {
+        let mut options = XgroupOptions::default();
         let creating = subcommand == "CREATE";
         let mut rest = args.iter();
         while let Some(option) = rest.next() {
@@ -70,7 +70,7 @@ fn group_id(text: &[u8], last: StreamId) -> Result<StreamId, ReplyError> {
 }
 
 pub(crate) fn create(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = Options::read(args.from(3), "CREATE")?;
+    let options = XgroupOptions::read(args.from(3), "CREATE")?;
     let (key, name) = (writer.key(&args[0]), &args[1]);
     let (last, added) = match writer.collection::<Box<Stream>>(key)? {
         Some(stream) => (Some(stream.last_id()), stream.entries_added()),
@@ -78,8 +78,10 @@ pub(crate) fn create(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         None => return Err(ReplyError::XGROUP_NO_KEY),
     };
     check_count(args.from(3), "CREATE")?;
-    let group =
-        Group::new(group_id(&args[2], last.unwrap_or(StreamId::MIN))?, options.entries_read(added, reply));
+    let group = ConsumerGroup::new(
+        group_id(&args[2], last.unwrap_or(StreamId::MIN))?,
+        options.entries_read(added, reply),
+    );
     let made = writer.change_or_make_if(key, |stream: &mut Box<Stream>, _| {
         let made = stream.make_group(name, group);
         (made, last.is_none())
@@ -94,7 +96,7 @@ pub(crate) fn create(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
 }
 
 pub(crate) fn setid(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = Options::read(args.from(3), "SETID")?;
+    let options = XgroupOptions::read(args.from(3), "SETID")?;
     let (key, name) = (writer.key(&args[0]), &args[1]);
     need_group(writer, key, name)?;
     check_count(args.from(3), "SETID")?;

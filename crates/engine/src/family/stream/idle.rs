@@ -5,14 +5,19 @@ use meridian_command::{ReplyError, ReplyWriter};
 use super::{change_beside, reply_fields, reply_id};
 use crate::{
     keyspace::Writer,
-    value::stream::{ConsumerId, Entry, Owner, Pending, Stream, StreamId},
+    value::stream::{ConsumerId, Owner, Pending, Stream, StreamEntry, StreamId},
 };
 
 /// Who waits for entries to become idle looks again after this, if none is waiting for an acknowledgement now.
 const RECHECK_DELAY_MS_MIN: u64 = 100;
 
 /// Writes an entry, how long it was idle in milliseconds, and how often it was delivered before.
-pub(super) fn reply_entry(entry: &Entry<'_>, idle_ms: u64, deliveries: u64, reply: &mut ReplyWriter<'_>) {
+pub(super) fn reply_entry(
+    entry: &StreamEntry<'_>,
+    idle_ms: u64,
+    deliveries: u64,
+    reply: &mut ReplyWriter<'_>,
+) {
     reply.array(4);
     reply_id(entry.id, reply);
     reply_fields(entry, reply);

@@ -6,7 +6,7 @@ use super::{reply_counted, reply_entries, reply_entry, reply_id};
 use crate::{
     family::{Outcome, integer},
     keyspace::Reader,
-    value::stream::{Entry, Group, Producers, Stream, StreamId},
+    value::stream::{ConsumerGroup, Producers, Stream, StreamEntry, StreamId},
 };
 
 /// Unless told, FULL shows so many entries of every list.
@@ -72,7 +72,7 @@ fn producers(producers: &Producers, now_ms: u64, reply: &mut ReplyWriter<'_>) {
 }
 
 fn ends(stream: &Stream, reply: &mut ReplyWriter<'_>) {
-    let entry = |reply: &mut ReplyWriter<'_>, entry: Option<Entry<'_>>| match entry {
+    let entry = |reply: &mut ReplyWriter<'_>, entry: Option<StreamEntry<'_>>| match entry {
         Some(entry) => reply_entry(&entry, reply),
         None => reply.null(),
     };
@@ -109,7 +109,7 @@ fn full(stream: &Stream, count: usize, reply: &mut ReplyWriter<'_>) {
     }
 }
 
-fn full_consumers(group: &Group, count: usize, reply: &mut ReplyWriter<'_>) {
+fn full_consumers(group: &ConsumerGroup, count: usize, reply: &mut ReplyWriter<'_>) {
     let consumers = group.consumers();
     name(reply, "consumers").array(consumers.len());
     for consumer in consumers {
@@ -134,7 +134,7 @@ fn full_consumers(group: &Group, count: usize, reply: &mut ReplyWriter<'_>) {
 }
 
 /// How far a group has read.
-fn progress(stream: &Stream, group: &Group, reply: &mut ReplyWriter<'_>) {
+fn progress(stream: &Stream, group: &ConsumerGroup, reply: &mut ReplyWriter<'_>) {
     reply_id(group.last_id, name(reply, "last-delivered-id"));
     integer_or_null(name(reply, "entries-read"), group.entries_read.map(|read| read as i64));
     let lag = stream.lag(group).map(|lag| if reply.is_legacy() { lag } else { lag.max(0) });

@@ -19,15 +19,15 @@ enum Count {
 }
 
 #[derive(Debug)]
-struct Options {
+struct XnackOptions {
     count: Count,
     ids: Vec<StreamId>,
     /// Entries that are not pending become so.
     force: bool,
 }
 
-impl Options {
-    fn read(mode: &[u8], mut rest: &[&[u8]]) -> Result<Options, ReplyError> {
+impl XnackOptions {
+    fn read(mode: &[u8], mut rest: &[&[u8]]) -> Result<XnackOptions, ReplyError> {
         let modes =
             [(&b"SILENT"[..], Count::Undone), (b"FAIL", Count::Kept), (b"FATAL", Count::Set(Pending::FATAL))];
         let (_, mut count) = modes
@@ -59,14 +59,14 @@ impl Options {
                 _ => return Err(ReplyError::xnack_option(option)),
             };
         }
-        Ok(Options { count, ids: syntax::ids(Args::new(ids.ok_or(ReplyError::XNACK_NO_IDS)?))?, force })
+        Ok(XnackOptions { count, ids: syntax::ids(Args::new(ids.ok_or(ReplyError::XNACK_NO_IDS)?))?, force })
     }
 }
 
 pub(crate) fn xnack(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (key, group) = (writer.key(&args[0]), &args[1]);
     need_group(writer, key, group)?;
-    let Options { count, ids, force } = Options::read(&args[2], args.from(3).as_slice())?;
+    let XnackOptions { count, ids, force } = XnackOptions::read(&args[2], args.from(3).as_slice())?;
     let released = change_beside(writer, key, |stream| {
         let mut release = |id: &&StreamId| {
             let may_force = force && stream.get(**id).is_some();

@@ -6,12 +6,12 @@ use super::{reply_counted, reply_id, syntax};
 use crate::{
     family::{Outcome, integer},
     keyspace::Reader,
-    value::stream::{Group, Pending, Stream, StreamId},
+    value::stream::{ConsumerGroup, Pending, Stream, StreamId},
 };
 
 /// Which entries are asked for.
 #[derive(Debug)]
-struct Filter<'a> {
+struct PendingFilter<'a> {
     idle_ms: u64,
     start: StreamId,
     end: StreamId,
@@ -19,8 +19,8 @@ struct Filter<'a> {
     consumer: Option<&'a [u8]>,
 }
 
-impl<'a> Filter<'a> {
-    fn read(args: Args<'a>) -> Result<Filter<'a>, ReplyError> {
+impl<'a> PendingFilter<'a> {
+    fn read(args: Args<'a>) -> Result<PendingFilter<'a>, ReplyError> {
         let (mut idle_ms, mut rest) = (0, args);
         if args[0].eq_ignore_ascii_case(b"IDLE") {
             idle_ms = u64::try_from(integer(&args[1])?).unwrap_or(0);
@@ -31,14 +31,14 @@ impl<'a> Filter<'a> {
         };
         let count = syntax::count(count)?;
         let (start, end) = (syntax::start(start)?, syntax::end(end)?);
-        Ok(Filter { idle_ms, start, end, count, consumer: rest.get(3) })
+        Ok(PendingFilter { idle_ms, start, end, count, consumer: rest.get(3) })
     }
 }
 
 pub(crate) fn xpending(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let filter = match args.len() {
         2 => None,
-        5..=8 => Some(Filter::read(args.from(2))?),
+        5..=8 => Some(PendingFilter::read(args.from(2))?),
         _ => return Err(ReplyError::SYNTAX),
     };
     let stream = reader.collection::<Box<Stream>>(&args[0])?;
@@ -51,7 +51,7 @@ pub(crate) fn xpending(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     Ok(())
 }
 
-fn summary(group: &Group, reply: &mut ReplyWriter<'_>) {
+fn summary(group: &ConsumerGroup, reply: &mut ReplyWriter<'_>) {
     reply.array(4);
     reply.integer(group.pending_count() as i64);
     let mut ids = group.pending_from(StreamId::MIN).map(|(id, _)| id);
@@ -74,7 +74,7 @@ fn summary(group: &Group, reply: &mut ReplyWriter<'_>) {
     });
 }
 
-fn list(group: &Group, filter: &Filter<'_>, now_ms: u64, reply: &mut ReplyWriter<'_>) {
+fn list(group: &ConsumerGroup, filter: &PendingFilter<'_>, now_ms: u64, reply: &mut ReplyWriter<'_>) {
     let write = |reply: &mut ReplyWriter<'_>, id: StreamId, pending: &Pending| {
         reply.array(4);
         reply_id(id, reply);

@@ -12,7 +12,7 @@ use crate::{
 
 /// What stands before the keys.
 #[derive(Debug)]
-struct Options<'a> {
+struct XreadOptions<'a> {
     count: usize,
     /// How long to wait for entries if there are none; 0 for as long as it takes.
     block_ms: Option<u64>,
@@ -35,8 +35,8 @@ enum From {
     New,
 }
 
-impl<'a> Options<'a> {
-    fn read(args: Args<'a>, command: EngineCommand, now_ms: u64) -> Result<Options<'a>, ReplyError> {
+impl<'a> XreadOptions<'a> {
+    fn read(args: Args<'a>, command: EngineCommand, now_ms: u64) -> Result<XreadOptions<'a>, ReplyError> {
         let grouped = command == EngineCommand::Xreadgroup;
         let (mut count, mut block_ms, mut group, mut no_ack, mut claim_ms) = (0, None, None, false, None);
         let mut at = 0;
@@ -85,7 +85,7 @@ impl<'a> Options<'a> {
         }
         let (keys, ids) = streams.split_at(streams.len() / 2);
         let count = if count == 0 { usize::MAX } else { count };
-        Ok(Options { count, block_ms, group, no_ack, claim_ms, keys, ids })
+        Ok(XreadOptions { count, block_ms, group, no_ack, claim_ms, keys, ids })
     }
 }
 
@@ -108,7 +108,7 @@ fn answer(count: usize, body: &[u8], reply: &mut ReplyWriter<'_>) {
 }
 
 pub(crate) fn xread(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = Options::read(args, EngineCommand::Xread, reader.now_ms())?;
+    let options = XreadOptions::read(args, EngineCommand::Xread, reader.now_ms())?;
     let (served, body) = read_all(reader, &options, reply)?;
     answer(served, &body, reply);
     Ok(())
@@ -120,7 +120,7 @@ pub(crate) fn xread_blocking(
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
-    let options = Options::read(args, EngineCommand::Xread, writer.time_ms())?;
+    let options = XreadOptions::read(args, EngineCommand::Xread, writer.time_ms())?;
     let (served, body) = writer.reading(|reader| read_all(reader, &options, reply))?;
     let Some(timeout_ms) = options.block_ms.filter(|_| served == 0) else {
         answer(served, &body, reply);
@@ -143,7 +143,7 @@ pub(crate) fn xread_blocking(
 /// What XREAD finds: in how many streams, and the replies of those.
 fn read_all(
     reader: &Reader<'_>,
-    options: &Options<'_>,
+    options: &XreadOptions<'_>,
     reply: &ReplyWriter<'_>,
 ) -> Result<(usize, Vec<u8>), ReplyError> {
     let mut wanted = Vec::with_capacity(options.keys.len());
@@ -177,7 +177,7 @@ fn read_all(
 }
 
 pub(crate) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = Options::read(args, EngineCommand::Xreadgroup, writer.time_ms())?;
+    let options = XreadOptions::read(args, EngineCommand::Xreadgroup, writer.time_ms())?;
     let (group, name) = options.group.ok_or(ReplyError::XREADGROUP_NO_GROUP)?;
     let mut wanted = Vec::with_capacity(options.keys.len());
     for (key, id) in options.keys.iter().zip(options.ids) {
@@ -227,7 +227,7 @@ fn deliver(
     key: &[u8],
     group: &[u8],
     consumer: ConsumerId,
-    options: &Options<'_>,
+    options: &XreadOptions<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Result<bool, ReplyError> {
     let now_ms = writer.time_ms();
@@ -268,7 +268,7 @@ fn again(
     group: &[u8],
     consumer: ConsumerId,
     behind: StreamId,
-    options: &Options<'_>,
+    options: &XreadOptions<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Result<bool, ReplyError> {
     let start = behind.next().unwrap_or(behind);

@@ -115,7 +115,7 @@ impl Number for Extended {
 }
 
 #[derive(Debug, Default)]
-struct Options<'a> {
+struct BoundedOptions<'a> {
     increment: Option<&'a [u8]>,
     is_float: bool,
     bounds: [Option<&'a [u8]>; 2],
@@ -126,9 +126,9 @@ struct Options<'a> {
     keeps_expiry: bool,
 }
 
-impl<'a> Options<'a> {
-    fn read(args: Args<'a>) -> Result<Options<'a>, ReplyError> {
-        let (mut options, mut rest) = (Options::default(), args.iter());
+impl<'a> BoundedOptions<'a> {
+    fn read(args: Args<'a>) -> Result<BoundedOptions<'a>, ReplyError> {
+        let (mut options, mut rest) = (BoundedOptions::default(), args.iter());
         while let Some(option) = rest.next() {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
             let mut value = || rest.next().ok_or(ReplyError::SYNTAX);
@@ -175,7 +175,7 @@ impl<'a> Options<'a> {
 }
 
 pub(crate) fn increx(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = Options::read(args.from(1))?;
+    let options = BoundedOptions::read(args.from(1))?;
     let add = if options.is_float { add::<Extended> } else { add::<i64> };
     add(writer, &args[0], &options, reply)
 }
@@ -183,7 +183,7 @@ pub(crate) fn increx(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
 fn add<N: Number>(
     writer: &mut Writer<'_>,
     key: &[u8],
-    options: &Options<'_>,
+    options: &BoundedOptions<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
     let (key, meter, now_ms) = (writer.key(key), writer.meter(), writer.time_ms());

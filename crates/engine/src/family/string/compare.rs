@@ -23,15 +23,15 @@ enum By {
 
 /// What a value must equal, or must not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Comparison<'a> {
+pub(super) struct ValueCondition<'a> {
     by: By,
     equal: bool,
     text: &'a [u8],
 }
 
-impl<'a> Comparison<'a> {
+impl<'a> ValueCondition<'a> {
     /// The comparison of an option's name with what follows it.
-    pub(super) fn of(option: &[u8], text: &'a [u8]) -> Option<Comparison<'a>> {
+    pub(super) fn of(option: &[u8], text: &'a [u8]) -> Option<ValueCondition<'a>> {
         const NAMES: [(&[u8], By, bool); 4] = [
             (b"IFEQ", By::Value, true),
             (b"IFNE", By::Value, false),
@@ -39,11 +39,11 @@ impl<'a> Comparison<'a> {
             (b"IFDNE", By::Digest, false),
         ];
         let found = NAMES.iter().find(|(name, ..)| name.eq_ignore_ascii_case(option));
-        found.map(|(_, by, equal)| Comparison { by: *by, equal: *equal, text })
+        found.map(|(_, by, equal)| ValueCondition { by: *by, equal: *equal, text })
     }
 
     /// Whether both are the same option.
-    pub(super) fn is_like(self, other: Comparison<'_>) -> bool {
+    pub(super) fn is_like(self, other: ValueCondition<'_>) -> bool {
         self.by == other.by && self.equal == other.equal
     }
 
@@ -108,6 +108,6 @@ fn holds_for(writer: &mut Writer<'_>, key: Key<'_>, option: &[u8], text: &[u8]) 
     match writer.string(key) {
         Err(_) => Err(ReplyError::DELEX_NO_STRING),
         Ok(None) => Ok(false),
-        Ok(Some(value)) => Comparison::of(option, text).ok_or(ReplyError::DELEX_CONDITION)?.holds(value),
+        Ok(Some(value)) => ValueCondition::of(option, text).ok_or(ReplyError::DELEX_CONDITION)?.holds(value),
     }
 }

@@ -58,12 +58,12 @@ pub(crate) fn incrbyfloat(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
 }
 
 /// A string and its expiry.
-type Found<'w> = (&'w [u8], Option<u64>);
+type StoredString<'w> = (&'w [u8], Option<u64>);
 
 pub(super) fn string_with_expiry<'w>(
     writer: &'w mut Writer<'_>,
     key: Key<'_>,
-) -> Result<Option<Found<'w>>, ReplyError> {
+) -> Result<Option<StoredString<'w>>, ReplyError> {
     let Some(record) = writer.find(key) else { return Ok(None) };
     match record.value() {
         ValueRef::Str { bytes, .. } => Ok(Some((bytes, record.expiry()))),

@@ -9,16 +9,16 @@ use crate::{
 };
 
 #[derive(Debug, Default)]
-struct Options {
+struct LcsOptions {
     length_only: bool,
     ranges: bool,
     range_length_min: usize,
     with_range_length: bool,
 }
 
-impl Options {
-    fn read(args: Args<'_>) -> Result<Options, ReplyError> {
-        let mut options = Options::default();
+impl LcsOptions {
+    fn read(args: Args<'_>) -> Result<LcsOptions, ReplyError> {
+        let mut options = LcsOptions::default();
         let mut rest = args.iter();
         while let Some(option) = rest.next() {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
@@ -46,7 +46,7 @@ impl Options {
 pub(crate) fn lcs(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let string = |key| reader.string(key).map_err(|_| ReplyError::LCS_NOT_STRINGS);
     let (one, other) = (string(&args[0])?.unwrap_or_default(), string(&args[1])?.unwrap_or_default());
-    let options = Options::read(args.from(2))?;
+    let options = LcsOptions::read(args.from(2))?;
     let cells = (one.len() as u128 + 1) * (other.len() as u128 + 1);
     // As in Redis, the table may take what a string may.
     if cells * size_of::<u32>() as u128 > longest_string(reader.settings()) as u128 {
@@ -59,7 +59,7 @@ pub(crate) fn lcs(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'
         return Ok(());
     }
     reader.meter().reserve(cells * size_of::<u32>())?;
-    let table = Table::new(one, other);
+    let table = LcsTable::new(one, other);
     if options.ranges {
         reply_ranges(&table, &options, reply);
     } else {
@@ -70,7 +70,7 @@ pub(crate) fn lcs(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'
     Ok(())
 }
 
-fn reply_ranges(table: &Table<'_>, options: &Options, reply: &mut ReplyWriter<'_>) {
+fn reply_ranges(table: &LcsTable<'_>, options: &LcsOptions, reply: &mut ReplyWriter<'_>) {
     let mut ranges = table.ranges();
     ranges.retain(|range| range.length >= options.range_length_min);
     reply.map(2);
@@ -100,14 +100,14 @@ struct Range {
 }
 
 /// The lengths of the common subsequences of all pairs of prefixes.
-struct Table<'a> {
+struct LcsTable<'a> {
     one: &'a [u8],
     other: &'a [u8],
     lengths: Vec<u32>,
 }
 
-impl<'a> Table<'a> {
-    fn new(one: &'a [u8], other: &'a [u8]) -> Table<'a> {
+impl<'a> LcsTable<'a> {
+    fn new(one: &'a [u8], other: &'a [u8]) -> LcsTable<'a> {
         let width = other.len() + 1;
         let mut lengths = vec![0_u32; (one.len() + 1) * width];
         for (i, byte) in one.iter().enumerate() {
@@ -116,7 +116,7 @@ impl<'a> Table<'a> {
                 row[j + 1] = if byte == candidate { above[j] + 1 } else { above[j + 1].max(row[j]) };
             }
         }
-        Table { one, other, lengths }
+        LcsTable { one, other, lengths }
     }
 
     fn at(&self, i: usize, j: usize) -> u32 {

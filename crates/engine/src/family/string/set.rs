@@ -3,7 +3,7 @@
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{compare::Comparison, expiry::Unit};
+use super::{compare::ValueCondition, expiry::Unit};
 use crate::{
     effect::EventClass,
     family::Outcome,
@@ -13,19 +13,19 @@ use crate::{
 
 /// What SET, GETEX and MSETEX can be told.
 #[derive(Debug, Default)]
-struct Options<'a> {
+struct StringSetOptions<'a> {
     not_if_exists: bool,
     only_if_exists: bool,
-    comparison: Option<Comparison<'a>>,
+    comparison: Option<ValueCondition<'a>>,
     get: bool,
     keep_expiry: bool,
     persist: bool,
     expiry: Option<(Unit, &'a [u8])>,
 }
 
-impl<'a> Options<'a> {
-    fn read(args: Args<'a>, command: EngineCommand) -> Result<Options<'a>, ReplyError> {
-        let mut options = Options::default();
+impl<'a> StringSetOptions<'a> {
+    fn read(args: Args<'a>, command: EngineCommand) -> Result<StringSetOptions<'a>, ReplyError> {
+        let mut options = StringSetOptions::default();
         let mut rest = args.iter();
         while let Some(option) = rest.next() {
             if !options.take_word(option, command)
@@ -66,7 +66,7 @@ impl<'a> Options<'a> {
             self.expiry = Some((unit, value));
             return fits;
         }
-        match Comparison::of(option, value) {
+        match ValueCondition::of(option, value) {
             Some(comparison) if command == EngineCommand::Set => {
                 let fits = !self.not_if_exists && !self.only_if_exists;
                 let fits = fits && self.comparison.is_none_or(|other| other.is_like(comparison));
@@ -89,7 +89,7 @@ pub(crate) fn set(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWrit
         reply.ok();
         return Ok(());
     }
-    let options = Options::read(args.from(2), EngineCommand::Set)?;
+    let options = StringSetOptions::read(args.from(2), EngineCommand::Set)?;
     let mut expiry = options.at_ms(writer.time_ms(), EngineCommand::Set)?;
     if options.get {
         reply_with_string(writer, key, reply)?;
@@ -114,7 +114,11 @@ pub(crate) fn set(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWrit
 }
 
 /// Whether the conditions of SET hold.
-fn may_set(writer: &mut Writer<'_>, key: Key<'_>, options: &Options<'_>) -> Result<bool, ReplyError> {
+fn may_set(
+    writer: &mut Writer<'_>,
+    key: Key<'_>,
+    options: &StringSetOptions<'_>,
+) -> Result<bool, ReplyError> {
     let refused = if writer.exists(key) { options.not_if_exists } else { options.only_if_exists };
     match options.comparison {
         Some(comparison) if !refused => match writer.string(key)? {
@@ -180,7 +184,7 @@ pub(crate) fn msetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let count = count.ok_or(ReplyError::MSETEX_COUNT)? as usize;
     let (pairs, _) = args.as_slice()[1..].as_chunks::<2>();
     let pairs = pairs.get(..count).ok_or(ReplyError::MSETEX_PAIRS)?;
-    let options = Options::read(args.from(1 + 2 * count), EngineCommand::Msetex)?;
+    let options = StringSetOptions::read(args.from(1 + 2 * count), EngineCommand::Msetex)?;
     let at_ms = options.at_ms(writer.time_ms(), EngineCommand::Msetex)?;
     let may_set = pairs.iter().all(|[key, _]| {
         let exists = (options.not_if_exists || options.only_if_exists) && writer.exists(writer.key(key));
@@ -231,7 +235,7 @@ pub(crate) fn getdel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
 }
 
 pub(crate) fn getex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = Options::read(args.from(1), EngineCommand::Getex)?;
+    let options = StringSetOptions::read(args.from(1), EngineCommand::Getex)?;
     let key = writer.key(&args[0]);
     if writer.string(key)?.is_none() {
         writer.missed(key);

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// A key that must not have changed since a moment.
-struct Condition<'a> {
+struct WatchCondition<'a> {
     db_index: u8,
     moment: u64,
     key: &'a [u8],
@@ -106,7 +106,7 @@ impl Queued {
     }
 }
 
-fn end_watches(writer: &mut Writer<'_>, conditions: &[Condition<'_>]) {
+fn end_watches(writer: &mut Writer<'_>, conditions: &[WatchCondition<'_>]) {
     for condition in conditions {
         let database = writer.database();
         writer.key_watch().watched.unwatch(database, condition.db_index, condition.key);
@@ -119,13 +119,13 @@ pub(super) fn pass_over(writer: &mut Writer<'_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-fn conditions(bytes: &[u8]) -> Result<Vec<Condition<'_>>, ReplyError> {
+fn conditions(bytes: &[u8]) -> Result<Vec<WatchCondition<'_>>, ReplyError> {
     let mut input = Input::new(bytes);
     let mut conditions = Vec::new();
     while !input.is_empty() {
         let mut next = || {
             let (db_index, moment) = (input.byte()?, input.varint()?);
-            Ok(Condition { db_index, moment, key: input.bytes()? })
+            Ok(WatchCondition { db_index, moment, key: input.bytes()? })
         };
         let condition = next().map_err(|_: crate::CorruptSnapshot| ReplyError::INTERNAL_MALFORMED)?;
         conditions.push(condition);

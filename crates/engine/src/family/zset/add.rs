@@ -7,7 +7,7 @@ use crate::{
     effect::EventClass,
     family::Outcome,
     keyspace::{Key, Writer},
-    settings::Settings,
+    settings::EngineSettings,
     value::SortedSet,
 };
 
@@ -24,7 +24,7 @@ pub(in crate::family) struct Options {
 
 /// What became of one member.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Done {
+enum AddOutcome {
     /// An option forbids it.
     Nothing,
     Same(f64),
@@ -86,30 +86,30 @@ impl Options {
         set: &mut SortedSet,
         member: &[u8],
         score: f64,
-        settings: &Settings,
-    ) -> Result<Done, ReplyError> {
+        settings: &EngineSettings,
+    ) -> Result<AddOutcome, ReplyError> {
         let Some(old) = set.score(member) else {
             if self.only_existing {
-                return Ok(Done::Nothing);
+                return Ok(AddOutcome::Nothing);
             }
             set.set(member, score, settings);
-            return Ok(Done::Added(score));
+            return Ok(AddOutcome::Added(score));
         };
         if self.only_new {
-            return Ok(Done::Nothing);
+            return Ok(AddOutcome::Nothing);
         }
         let score = if self.increment { old + score } else { score };
         if score.is_nan() {
             return Err(ReplyError::SCORE_NAN);
         }
         if self.only_less && score >= old || self.only_greater && score <= old {
-            return Ok(Done::Nothing);
+            return Ok(AddOutcome::Nothing);
         }
         if score == old {
-            return Ok(Done::Same(score));
+            return Ok(AddOutcome::Same(score));
         }
         set.set(member, score, settings);
-        Ok(Done::Changed(score))
+        Ok(AddOutcome::Changed(score))
     }
 }
 
@@ -148,14 +148,16 @@ pub(in crate::family) fn add(
     pairs: &[(f64, &[u8])],
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
-    let add_all = |set: &mut SortedSet, settings: &Settings| {
+    let add_all = |set: &mut SortedSet, settings: &EngineSettings| {
         let mut tally = Tally::default();
         for (score, member) in pairs {
             match options.set(set, member, *score, settings) {
-                Ok(Done::Nothing) => {}
-                Ok(Done::Same(score)) => tally.score = Some(score),
-                Ok(Done::Added(score)) => (tally.added, tally.score) = (tally.added + 1, Some(score)),
-                Ok(Done::Changed(score)) => (tally.changed, tally.score) = (tally.changed + 1, Some(score)),
+                Ok(AddOutcome::Nothing) => {}
+                Ok(AddOutcome::Same(score)) => tally.score = Some(score),
+                Ok(AddOutcome::Added(score)) => (tally.added, tally.score) = (tally.added + 1, Some(score)),
+                Ok(AddOutcome::Changed(score)) => {
+                    (tally.changed, tally.score) = (tally.changed + 1, Some(score))
+                }
                 Err(error) => return (Err(error), tally.added + tally.changed > 0),
             }
         }

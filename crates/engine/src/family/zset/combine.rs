@@ -18,7 +18,7 @@ use crate::{
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Operation {
+enum CombineOperation {
     Union,
     Intersection,
     Difference,
@@ -66,8 +66,8 @@ fn not_nan(score: f64) -> f64 {
 
 /// A call: what is put together, and how.
 #[derive(Debug)]
-struct Call<'a> {
-    operation: Operation,
+struct CombineCall<'a> {
+    operation: CombineOperation,
     sources: Vec<(Source<'a>, f64)>,
     aggregate: Aggregate,
     with_scores: bool,
@@ -78,19 +78,19 @@ struct Call<'a> {
 /// Members with the scores they come to.
 type Combined = BTreeMap<Vec<u8>, f64>;
 
-impl<'a> Call<'a> {
+impl<'a> CombineCall<'a> {
     /// `numkeys key... option...`
     fn read(
         reader: &Reader<'a>,
         args: Args<'_>,
         command: EngineCommand,
         is_legacy: bool,
-    ) -> Result<Call<'a>, ReplyError> {
+    ) -> Result<CombineCall<'a>, ReplyError> {
         use EngineCommand as C;
         let operation = match command {
-            C::Zunion | C::Zunionstore => Operation::Union,
-            C::Zdiff | C::Zdiffstore => Operation::Difference,
-            _ => Operation::Intersection,
+            C::Zunion | C::Zunionstore => CombineOperation::Union,
+            C::Zdiff | C::Zdiffstore => CombineOperation::Difference,
+            _ => CombineOperation::Intersection,
         };
         let count = integer(args.get(0).unwrap_or_default())?;
         if count < 1 {
@@ -102,9 +102,9 @@ impl<'a> Call<'a> {
         let sources: Result<Vec<_>, ReplyError> =
             keys.iter().map(|key| Ok((Source::find(reader, key)?, 1.0))).collect();
         let (aggregate, with_scores, limit) = (Aggregate::Sum, false, 0);
-        let mut call = Call { operation, sources: sources?, aggregate, with_scores, limit };
+        let mut call = CombineCall { operation, sources: sources?, aggregate, with_scores, limit };
         call.read_options(options, command, is_legacy)?;
-        if operation != Operation::Difference {
+        if operation != CombineOperation::Difference {
             call.sources.sort_by_key(|(source, _)| source.len());
         }
         Ok(call)
@@ -114,7 +114,7 @@ impl<'a> Call<'a> {
         use EngineCommand as C;
         let counts = command == C::Zintercard;
         let stores = matches!(command, C::Zunionstore | C::Zinterstore | C::Zdiffstore);
-        let weighs = self.operation != Operation::Difference && !counts;
+        let weighs = self.operation != CombineOperation::Difference && !counts;
         while let [option, after @ ..] = rest {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
             rest = if weighs && is(b"WEIGHTS") && after.len() >= self.sources.len() {
@@ -148,8 +148,8 @@ impl<'a> Call<'a> {
 
     fn combine(&self) -> Combined {
         match self.operation {
-            Operation::Union => self.union(),
-            Operation::Intersection => {
+            CombineOperation::Union => self.union(),
+            CombineOperation::Intersection => {
                 let mut result = Combined::new();
                 self.intersect(|member, score| {
                     result.insert(member.to_vec(), score);
@@ -157,7 +157,7 @@ impl<'a> Call<'a> {
                 });
                 result
             }
-            Operation::Difference => self.difference(),
+            CombineOperation::Difference => self.difference(),
         }
     }
 
@@ -216,7 +216,7 @@ fn answer(
     reply: &mut ReplyWriter<'_>,
     command: EngineCommand,
 ) -> Outcome {
-    let call = Call::read(reader, args, command, reply.is_legacy())?;
+    let call = CombineCall::read(reader, args, command, reply.is_legacy())?;
     let mut members: Vec<(Vec<u8>, f64)> = call.combine().into_iter().collect();
     // By member they are in order already; no score is NaN, and 0 is as much as -0.
     members.sort_by(|left, right| left.1.partial_cmp(&right.1).unwrap_or(Ordering::Equal));
@@ -236,7 +236,8 @@ fn answer_stored(
 ) -> Outcome {
     let result = writer.reading(|reader| {
         let mut result = SortedSet::default();
-        for (member, score) in Call::read(reader, args.from(1), command, reply.is_legacy())?.combine() {
+        for (member, score) in CombineCall::read(reader, args.from(1), command, reply.is_legacy())?.combine()
+        {
             result.set(&member, score, reader.settings());
         }
         Ok::<_, ReplyError>(result)
@@ -258,7 +259,7 @@ pub(crate) fn zdiff(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
 }
 
 pub(crate) fn zintercard(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let call = Call::read(reader, args, EngineCommand::Zintercard, reply.is_legacy())?;
+    let call = CombineCall::read(reader, args, EngineCommand::Zintercard, reply.is_legacy())?;
     let mut count = 0;
     call.intersect(|_, _| {
         count += 1;

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// What was taken out, with the scores.
-type Members = Vec<(Vec<u8>, f64)>;
+type PoppedMembers = Vec<(Vec<u8>, f64)>;
 
 /// Which end of a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,12 @@ impl Extreme {
     }
 
     /// Takes up to `count` members out.
-    fn pop(self, writer: &mut Writer<'_>, key: Key<'_>, count: usize) -> Result<Option<Members>, ReplyError> {
+    fn pop(
+        self,
+        writer: &mut Writer<'_>,
+        key: Key<'_>,
+        count: usize,
+    ) -> Result<Option<PoppedMembers>, ReplyError> {
         let popped = writer.change(key, |set: &mut SortedSet, _| {
             let len = set.len();
             let count = count.min(len);
@@ -79,20 +84,20 @@ fn pop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, fro
 
 /// `numkeys key... MIN|MAX [COUNT count]`.
 #[derive(Debug)]
-struct Options<'a> {
+struct ZmpopOptions<'a> {
     keys: &'a [&'a [u8]],
     from: Extreme,
     count: usize,
 }
 
-impl<'a> Options<'a> {
-    fn read(args: Args<'a>) -> Result<Options<'a>, ReplyError> {
+impl<'a> ZmpopOptions<'a> {
+    fn read(args: Args<'a>) -> Result<ZmpopOptions<'a>, ReplyError> {
         let extreme = |text: &[u8]| {
             let named = [(&b"MIN"[..], Extreme::Lowest), (b"MAX", Extreme::Highest)];
             named.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(text)).map(|(_, extreme)| extreme)
         };
         let Popped { keys, from, count } = Popped::read(args, extreme)?;
-        Ok(Options { keys, from, count: count.unwrap_or(1) })
+        Ok(ZmpopOptions { keys, from, count: count.unwrap_or(1) })
     }
 
     /// Pops from the first sorted set that is there; false if none is.
@@ -115,7 +120,7 @@ impl<'a> Options<'a> {
 }
 
 pub(crate) fn zmpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    if !Options::read(args)?.pop(writer, reply)? {
+    if !ZmpopOptions::read(args)?.pop(writer, reply)? {
         reply.null_array();
     }
     Ok(())
@@ -152,7 +157,7 @@ fn pop_or_wait(
 }
 
 pub(crate) fn bzmpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let options = Options::read(args.from(1))?;
+    let options = ZmpopOptions::read(args.from(1))?;
     let timeout_ms = timeout_ms(&args[0], writer.time_ms())?;
     if options.pop(writer, reply)? {
         return Ok(());

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::value::Variant;
 use crate::{
-    settings::Settings,
+    settings::EngineSettings,
     value::{End, FieldExpiry, Hash, List, Set, SortedSet},
 };
 
@@ -49,7 +49,7 @@ fn a_growing_string_keeps_key_and_expiry() {
     assert_eq!(&text(&record)[3..6], b"xyz");
     assert_eq!(&text(&record)[700..], b"\0\0\0\0\0end");
     record.set_string(b"1", StringForm::Auto, None);
-    assert!(matches!(record.body, Body::Blob(_)));
+    assert!(matches!(record.body, RecordBody::Blob(_)));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn follow<T: Collection + Default>(
         let seen = record.collection::<T>().unwrap().clone().into_value();
         prop_assert_eq!(encoded(&seen.as_ref()), encoded(&whole.as_ref()));
         let is_small = whole.small_parts().is_some_and(|(_, _, bytes)| bytes.len() <= SMALL_AGAIN_BYTES);
-        prop_assert!(!is_small || matches!(record.body, Body::Blob(_)), "small, and no blob");
+        prop_assert!(!is_small || matches!(record.body, RecordBody::Blob(_)), "small, and no blob");
         prop_assert_eq!((record.append(b"x"), record.string_mut(300).is_some()), (None, false));
     }
     Ok(())
@@ -157,7 +157,7 @@ fn follow<T: Collection + Default>(
 proptest! {
     #[test]
     fn a_hash_is_kept(steps in steps()) {
-        let settings = Settings::new(1);
+        let settings = EngineSettings::new(1);
         let add = |hash: &mut Hash, name: &[u8]| {
             let expiry = if name.starts_with(b"aa") { FieldExpiry::At(77) } else { FieldExpiry::Keep };
             hash.set(name, b"value", expiry, &settings);
@@ -167,13 +167,13 @@ proptest! {
 
     #[test]
     fn a_set_is_kept(steps in steps()) {
-        let settings = Settings::new(1);
+        let settings = EngineSettings::new(1);
         follow(steps, |set: &mut Set, member| { set.add(member, &settings); }, |set, member| { set.remove(member); })?;
     }
 
     #[test]
     fn a_set_of_integers_is_kept(numbers in prop::collection::vec(any::<i16>(), 1..90)) {
-        let settings = Settings::new(1);
+        let settings = EngineSettings::new(1);
         let mut model = Set::default();
         model.add(b"7", &settings);
         let mut record = Record::new(b"key", model.clone().into_value(), None);
@@ -189,7 +189,7 @@ proptest! {
 
     #[test]
     fn a_list_is_kept(steps in steps()) {
-        let settings = Settings::new(1);
+        let settings = EngineSettings::new(1);
         let add = |list: &mut List, text: &[u8]| {
             list.prepare(&[text], &settings);
             list.push(if text.len() > 5 { End::Front } else { End::Back }, text);
@@ -203,7 +203,7 @@ proptest! {
 
     #[test]
     fn a_sorted_set_is_kept(steps in steps()) {
-        let settings = Settings::new(1);
+        let settings = EngineSettings::new(1);
         let add = |set: &mut SortedSet, member: &[u8]| set.set(member, member.len() as f64 / 2.0, &settings);
         follow(steps, add, |set, member| { set.remove(member); })?;
     }
@@ -211,7 +211,7 @@ proptest! {
 
 #[test]
 fn another_type_is_left_alone() {
-    let settings = Settings::new(1);
+    let settings = EngineSettings::new(1);
     let mut set = Set::default();
     set.add(b"member", &settings);
     let mut record = Record::new(b"key", set.into_value(), None);

@@ -8,7 +8,9 @@ use crate::{
     entry::{FORMAT_OF_CONSISTENCY, FORMAT_OF_CONTENTS},
     idempotency::{IdempotencyKey, IdempotencyRecord},
     keyspace::{DB_COUNT, Keyspace, OwnSettings},
-    migration::{Change, Home, HostingState, Item, MigrationTail, bytes_left, encode_changes, memory_left},
+    migration::{
+        Change, Home, HostingState, MigrationItem, MigrationTail, bytes_left, encode_changes, memory_left,
+    },
     snapshot::{CorruptSnapshot, Input},
 };
 
@@ -66,10 +68,10 @@ impl Writer<'_> {
     }
 
     /// Puts in what has come from another shard. What stood in its places goes.
-    pub(crate) fn take_over(&mut self, items: Vec<Item>) {
+    pub(crate) fn take_over(&mut self, items: Vec<MigrationItem>) {
         for item in items {
             match item {
-                Item::Space { db_index } => {
+                MigrationItem::Space { db_index } => {
                     self.select(db_index);
                     match &self.database.home.standing {
                         HostingState::Importing(importing) if importing.joins => {
@@ -79,11 +81,11 @@ impl Writer<'_> {
                         _ => self.empty(),
                     }
                 }
-                Item::Place { db_index, place, records } => {
+                MigrationItem::Place { db_index, place, records } => {
                     self.select(db_index);
                     self.put_place(place, records);
                 }
-                Item::Answer(name, answer) => {
+                MigrationItem::Answer(name, answer) => {
                     let name = IdempotencyKey::new(self.database.id, name.key());
                     match self.format() >= FORMAT_OF_CONSISTENCY {
                         true => self.shared.answers.merge(name, answer, self.time_ms),
@@ -190,7 +192,7 @@ impl Writer<'_> {
     pub(crate) fn take_rest(
         &mut self,
         rest: &MigrationTail<'_>,
-        items: Vec<Item>,
+        items: Vec<MigrationItem>,
         joins: bool,
     ) -> Result<(), CorruptSnapshot> {
         let id = self.database.id;

@@ -17,23 +17,27 @@ const MERGE_STEPS: usize = 5;
 
 /// Registers that are alike.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Run {
+pub(crate) struct RegisterRun {
     pub(crate) len: usize,
     pub(crate) value: u8,
     /// In how many bytes it is written.
     pub(crate) bytes: usize,
 }
 
-impl Run {
-    fn read(bytes: &[u8]) -> Option<Run> {
+impl RegisterRun {
+    fn read(bytes: &[u8]) -> Option<RegisterRun> {
         match *bytes {
             [code, ..] if code & 0x80 != 0 => {
-                Some(Run { len: usize::from(code & 3) + 1, value: (code >> 2 & 31) + 1, bytes: 1 })
+                Some(RegisterRun { len: usize::from(code & 3) + 1, value: (code >> 2 & 31) + 1, bytes: 1 })
             }
-            [code, ..] if code & 0x40 == 0 => Some(Run { len: usize::from(code) + 1, value: 0, bytes: 1 }),
-            [code, low, ..] => {
-                Some(Run { len: usize::from(u16::from_be_bytes([code & 0x3F, low])) + 1, value: 0, bytes: 2 })
+            [code, ..] if code & 0x40 == 0 => {
+                Some(RegisterRun { len: usize::from(code) + 1, value: 0, bytes: 1 })
             }
+            [code, low, ..] => Some(RegisterRun {
+                len: usize::from(u16::from_be_bytes([code & 0x3F, low])) + 1,
+                value: 0,
+                bytes: 2,
+            }),
             _ => None,
         }
     }
@@ -50,9 +54,9 @@ fn write(out: &mut Vec<u8>, value: u8, len: usize) {
 }
 
 /// All runs, up to where they end or break off.
-pub(super) fn runs(mut bytes: &[u8]) -> impl Iterator<Item = Run> {
+pub(super) fn runs(mut bytes: &[u8]) -> impl Iterator<Item = RegisterRun> {
     std::iter::from_fn(move || {
-        let run = Run::read(bytes)?;
+        let run = RegisterRun::read(bytes)?;
         bytes = &bytes[run.bytes..];
         Some(run)
     })
@@ -86,7 +90,7 @@ pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, bytes_max: usi
     }
     let (mut at, mut first, mut before) = (HEADER_BYTES, 0, HEADER_BYTES);
     let run = loop {
-        let run = Run::read(&bytes[at..]).ok_or(Fault::Corrupt)?;
+        let run = RegisterRun::read(&bytes[at..]).ok_or(Fault::Corrupt)?;
         if index < first + run.len {
             break run;
         }
@@ -112,8 +116,8 @@ pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, bytes_max: usi
 /// Puts neighbours of the same value together, as far as Redis does.
 fn put_together(bytes: &mut Vec<u8>, mut at: usize) {
     for _ in 0..MERGE_STEPS {
-        let Some(run) = Run::read(&bytes[at..]) else { return };
-        let next = Run::read(&bytes[at + run.bytes..]);
+        let Some(run) = RegisterRun::read(&bytes[at..]) else { return };
+        let next = RegisterRun::read(&bytes[at + run.bytes..]);
         match next.filter(|next| run.value > 0 && next.value == run.value) {
             Some(next) if run.len + next.len <= VALUES_MAX => {
                 let mut joined = Vec::with_capacity(1);

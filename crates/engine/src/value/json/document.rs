@@ -2,10 +2,10 @@
 //!
 //! Sizes are counted where something changes, never over the whole document: a change costs what it touches.
 
-use super::{Arithmetic, DEPTH_MAX, Json, Location, Member, Object, Step, object::take_each};
+use super::{Arithmetic, DEPTH_MAX, Json, Location, LocationStep, Object, ObjectMember, object::take_each};
 use crate::{
     local::Footprint,
-    settings::Settings,
+    settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
     value::{Amount, Collection},
 };
@@ -39,8 +39,9 @@ impl Document {
         if is_flat {
             return locations.iter().filter(|location| change(self, location)).count();
         }
-        let names: Vec<Vec<Step>> = locations.iter().map(|location| self.root.steps_to(location)).collect();
-        let found = |document: &Document, steps: &[Step]| document.root.location_of(steps);
+        let names: Vec<Vec<LocationStep>> =
+            locations.iter().map(|location| self.root.steps_to(location)).collect();
+        let found = |document: &Document, steps: &[LocationStep]| document.root.location_of(steps);
         names.iter().filter(|steps| found(self, steps).is_some_and(|at| change(self, &at))).count()
     }
 
@@ -183,7 +184,7 @@ impl Collection for Document {
         Footprint::of(size_of::<Json>() + self.heap_size)
     }
 
-    fn encoding_name(&self, _: &Settings) -> &'static str {
+    fn encoding_name(&self, _: &EngineSettings) -> &'static str {
         "raw"
     }
 
@@ -271,7 +272,7 @@ fn decode(input: &mut Input<'_>, depth: usize) -> Result<Json, CorruptSnapshot> 
         OBJECT => {
             let mut members = Vec::new();
             for _ in 0..input.varint()? {
-                members.push(Member { name: text(input)?, value: decode(input, depth + 1)? });
+                members.push(ObjectMember { name: text(input)?, value: decode(input, depth + 1)? });
             }
             let count = members.len();
             let object = Object::from_members(members);

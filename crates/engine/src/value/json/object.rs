@@ -10,7 +10,7 @@ const SCANNED_MAX: usize = 16;
 
 /// A name with its value.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Member {
+pub(crate) struct ObjectMember {
     pub(crate) name: Box<str>,
     pub(crate) value: Json,
 }
@@ -18,7 +18,7 @@ pub(crate) struct Member {
 /// A JSON object that keeps its members in insertion order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Object {
-    members: Vec<Member>,
+    members: Vec<ObjectMember>,
     /// Positions in `members`, sorted by name; empty for a small object.
     index: Vec<u32>,
     /// Bytes of all names.
@@ -27,7 +27,7 @@ pub(crate) struct Object {
 
 impl Object {
     /// From members in order. Of those with one name the last value stays, in the place of the first.
-    pub(crate) fn from_members(members: Vec<Member>) -> Object {
+    pub(crate) fn from_members(members: Vec<ObjectMember>) -> Object {
         let mut order: Vec<u32> = (0..members.len() as u32).collect();
         order.sort_by(|a, b| members[*a as usize].name.cmp(&members[*b as usize].name));
         let is_double =
@@ -48,12 +48,12 @@ impl Object {
         self.members.is_empty()
     }
 
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Member> + Clone {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &ObjectMember> + Clone {
         self.members.iter()
     }
 
     /// The member at a position in the order of addition.
-    pub(crate) fn at(&self, position: usize) -> Option<&Member> {
+    pub(crate) fn at(&self, position: usize) -> Option<&ObjectMember> {
         self.members.get(position)
     }
 
@@ -91,14 +91,14 @@ impl Object {
             self.index.insert(rank, position);
         }
         self.name_bytes += name.len();
-        self.members.push(Member { name: name.into(), value });
+        self.members.push(ObjectMember { name: name.into(), value });
         if self.index.is_empty() && self.members.len() > SCANNED_MAX {
             *self = Object::from_members(std::mem::take(&mut self.members));
         }
     }
 
     /// Takes the member at a position out; the others keep their order.
-    pub(crate) fn remove(&mut self, position: usize) -> Option<Member> {
+    pub(crate) fn remove(&mut self, position: usize) -> Option<ObjectMember> {
         if position >= self.members.len() {
             return None;
         }
@@ -117,7 +117,7 @@ impl Object {
     }
 
     /// Takes the members at positions, which rise, out.
-    pub(crate) fn remove_each(&mut self, positions: &[u32]) -> Vec<Member> {
+    pub(crate) fn remove_each(&mut self, positions: &[u32]) -> Vec<ObjectMember> {
         if let [position] = positions {
             return self.remove(*position as usize).into_iter().collect();
         }
@@ -133,7 +133,7 @@ impl Object {
 
     /// Bytes of names and structure, without those of the values.
     pub(crate) fn own_size(&self) -> usize {
-        let members = self.members.capacity() * size_of::<Member>();
+        let members = self.members.capacity() * size_of::<ObjectMember>();
         members + self.index.capacity() * size_of::<u32>() + self.name_bytes
     }
 
@@ -162,7 +162,7 @@ impl PartialEq for Object {
 
 /// Drops all but the last of each name and moves it to the place of the first. `order` sorts the members by name, and
 /// those of one name by position.
-fn without_doubles(members: Vec<Member>, order: &[u32]) -> Vec<Member> {
+fn without_doubles(members: Vec<ObjectMember>, order: &[u32]) -> Vec<ObjectMember> {
     let mut source: Vec<Option<u32>> = vec![None; members.len()];
     let mut rest = order;
     while let Some((first, _)) = rest.split_first() {
@@ -171,7 +171,7 @@ fn without_doubles(members: Vec<Member>, order: &[u32]) -> Vec<Member> {
         source[*first as usize] = Some(rest[length - 1]);
         rest = &rest[length..];
     }
-    let mut members: Vec<Option<Member>> = members.into_iter().map(Some).collect();
+    let mut members: Vec<Option<ObjectMember>> = members.into_iter().map(Some).collect();
     source.into_iter().flatten().filter_map(|at| members[at as usize].take()).collect()
 }
 
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn the_last_of_equal_names_stays_in_the_place_of_the_first() {
-        let member = |name: &str, value| Member { name: name.into(), value: Json::Int(value) };
+        let member = |name: &str, value| ObjectMember { name: name.into(), value: Json::Int(value) };
         let object =
             Object::from_members(vec![member("b", 1), member("a", 2), member("b", 3), member("b", 4)]);
         assert_eq!(names(&object), ["b", "a"]);

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
-use super::{Json, Member, Object};
+use super::{Json, Object, ObjectMember};
 
 /// Reads a text that is one value; says what is wrong with it otherwise.
 pub(crate) fn parse(text: &[u8]) -> Result<Json, String> {
@@ -62,7 +62,7 @@ impl<'de> Visitor<'de> for Build {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Json, A::Error> {
         let mut members = Vec::new();
         while let Some((name, value)) = entries.next_entry::<Box<str>, Json>()? {
-            members.push(Member { name, value });
+            members.push(ObjectMember { name, value });
         }
         members.shrink_to_fit();
         Ok(Json::Object(Box::new(Object::from_members(members))))

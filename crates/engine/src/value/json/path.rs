@@ -22,14 +22,14 @@ const NESTING_MAX: usize = 64;
 /// A path that was read.
 #[derive(Debug)]
 pub(crate) struct Path {
-    steps: Vec<Step>,
+    steps: Vec<PathStep>,
     legacy: bool,
     text: String,
 }
 
 /// From each value that was found to the next ones.
 #[derive(Debug)]
-struct Step {
+struct PathStep {
     /// Not from the value alone but from everything in it.
     deep: bool,
     selector: Selector,
@@ -123,7 +123,7 @@ impl Path {
     /// The last step, if the path names one place whatever the document is; `None` if it does not.
     pub(crate) fn last(&self) -> Option<Last<'_>> {
         let is_single =
-            |step: &Step| !step.deep && matches!(step.selector, Selector::Name(_) | Selector::Index(_));
+            |step: &PathStep| !step.deep && matches!(step.selector, Selector::Name(_) | Selector::Index(_));
         if !self.steps.iter().all(is_single) {
             return None;
         }
@@ -137,7 +137,7 @@ impl Path {
     /// Where what its last step starts from stands.
     pub(crate) fn parents(&self, document: &Json, meter: &Meter) -> Result<Vec<Location>, ReplyError> {
         let walk = Walk::new(document, VISITS_LOCATED_MAX, meter);
-        let (_, steps) = self.steps.split_last().unwrap_or((&Step::ALL, &[]));
+        let (_, steps) = self.steps.split_last().unwrap_or((&PathStep::ALL, &[]));
         let found = walk.steps(steps, vec![(document, Location::new())])?;
         Ok(found.into_iter().map(|(_, location)| location).collect())
     }
@@ -147,8 +147,8 @@ impl Path {
     }
 }
 
-impl Step {
-    const ALL: Step = Step { deep: false, selector: Selector::All };
+impl PathStep {
+    const ALL: PathStep = PathStep { deep: false, selector: Selector::All };
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use super::{End, Item, Packed, listpack_entry_bytes};
 const NODE_BYTES_MAX: usize = 2048;
 
 #[derive(Clone, Debug, Default)]
-struct Node {
+struct ChainNode {
     items: Packed,
     count: usize,
 }
@@ -22,7 +22,7 @@ struct Node {
 #[derive(Clone, Debug)]
 pub(super) struct Chain {
     /// Shared with the snapshots that still need them.
-    nodes: VecDeque<CopyOnWrite<Node>>,
+    nodes: VecDeque<CopyOnWrite<ChainNode>>,
     len: usize,
     /// What all elements would take in Redis' listpack.
     entry_bytes: usize,
@@ -35,7 +35,7 @@ impl Chain {
     pub(super) fn of(items: Packed) -> Chain {
         let entry_bytes = items.items().map(listpack_entry_bytes).sum();
         let packed_bytes = items.bytes().len();
-        let node = Node { count: items.count(), items };
+        let node = ChainNode { count: items.count(), items };
         let len = node.count;
         let nodes = if len == 0 { VecDeque::new() } else { VecDeque::from([node.into()]) };
         Chain { nodes, len, entry_bytes, packed_bytes, is_listpack: true }
@@ -68,7 +68,7 @@ impl Chain {
     }
 
     pub(super) fn heap_size(&self) -> usize {
-        self.nodes.capacity() * size_of::<Node>() + self.packed_bytes
+        self.nodes.capacity() * size_of::<ChainNode>() + self.packed_bytes
     }
 
     /// Reads a byte at either end.
@@ -241,7 +241,7 @@ impl Chain {
     /// Whether what it counts is there.
     #[cfg(test)]
     pub(super) fn is_counted(&self) -> bool {
-        let sum = |of: fn(&Node) -> usize| self.nodes.iter().map(|node| of(node)).sum::<usize>();
+        let sum = |of: fn(&ChainNode) -> usize| self.nodes.iter().map(|node| of(node)).sum::<usize>();
         self.len == sum(|node| node.items.count())
             && self.len == sum(|node| node.count)
             && self.packed_bytes == sum(|node| node.items.bytes().len())
@@ -254,17 +254,17 @@ impl Chain {
         if node.items.bytes().len() <= NODE_BYTES_MAX || node.count == 1 {
             return;
         }
-        let mut parts = vec![Node::default()];
+        let mut parts = vec![ChainNode::default()];
         let mut items = node.items.items();
         let mut start = 0;
         while let Some(item) = items.next() {
             let entry = &node.items.bytes()[start..items.position()];
             start = items.position();
-            let full = |part: &Node| {
+            let full = |part: &ChainNode| {
                 part.count > 0 && part.items.bytes().len() + entry.len() > NODE_BYTES_MAX * 3 / 4
             };
             if parts.last().is_some_and(full) {
-                parts.push(Node::default());
+                parts.push(ChainNode::default());
             }
             if let Some(part) = parts.last_mut() {
                 part.items.push(&item.text());
@@ -288,13 +288,13 @@ impl Chain {
             }
             let bytes = [left.items.bytes(), right.items.bytes()].concat();
             let count = left.count + right.count;
-            self.nodes[at] = Node { items: Packed::from_bytes(bytes), count }.into();
+            self.nodes[at] = ChainNode { items: Packed::from_bytes(bytes), count }.into();
             self.nodes.remove(at + 1);
         }
     }
 }
 
-impl Node {
+impl ChainNode {
     /// Takes out elements; what they would take in Redis' listpack.
     fn cut(&mut self, index: usize, count: usize) -> usize {
         let position = self.items.position(index);

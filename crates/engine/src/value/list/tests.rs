@@ -26,7 +26,7 @@ fn check(list: &List, model: &VecDeque<Vec<u8>>) {
     let expected: usize = model.iter().map(|text| listpack_entry_bytes(Item::of(text))).sum();
     assert_eq!(list.listpack_bytes(), expected + LISTPACK_FRAME);
     assert!(list.listpack_bytes() <= list.listpack_bytes_most());
-    if let Body::Long(chain) = &list.0 {
+    if let ListBody::Long(chain) = &list.0 {
         assert!(chain.is_counted());
     }
 }
@@ -38,7 +38,7 @@ proptest! {
     fn a_list_is_a_list(
         steps in prop::collection::vec((0..9_u8, any::<prop::sample::Index>(), texts(), 1..40_usize), 1..80),
     ) {
-        let settings = Settings::new(1);
+        let settings = EngineSettings::new(1);
         let (mut list, mut model) = (List::default(), VecDeque::<Vec<u8>>::new());
         for (what, at, text, count) in steps {
             let index = at.index(model.len() + 1);
@@ -112,7 +112,7 @@ proptest! {
 
 #[test]
 fn the_encoding_changes_at_the_thresholds_of_redis() {
-    let settings = Settings::new(1);
+    let settings = EngineSettings::new(1);
     let mut list = List::default();
     let text = [b'x'; 100];
     let mut count = 0;

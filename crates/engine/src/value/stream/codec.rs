@@ -3,7 +3,7 @@
 //! Format 5 uses further bits of a byte in the head of a group, so that streams without its state have the bytes that earlier
 //! versions read. The producers stand behind the groups, with the head of one.
 
-use super::{Group, Owner, Pending, Producers, Stream, StreamId, node::Node};
+use super::{ConsumerGroup, Owner, Pending, Producers, Stream, StreamId, node::StreamNode};
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
 /// The group knows how many entries it has read.
@@ -59,7 +59,7 @@ impl Stream {
         };
         for _ in 0..input.varint()? {
             let first = id(input)?;
-            let node = Node::restore(first, input.bytes()?).ok_or(CorruptSnapshot::Malformed)?;
+            let node = StreamNode::restore(first, input.bytes()?).ok_or(CorruptSnapshot::Malformed)?;
             if stream.nodes.back().is_some_and(|before| before.last >= first) || node.last > stream.last_id {
                 return Err(CorruptSnapshot::Malformed);
             }
@@ -80,7 +80,7 @@ impl Stream {
     }
 }
 
-fn encode_group(out: &mut Vec<u8>, group: &Group) {
+fn encode_group(out: &mut Vec<u8>, group: &ConsumerGroup) {
     put_id(out, group.last_id);
     let has_released = group.released().len() > 0;
     out.push(u8::from(group.entries_read.is_some()) * HAS_READ + u8::from(has_released) * HAS_RELEASED);
@@ -137,8 +137,12 @@ fn decode_producers(input: &mut Input<'_>) -> Result<Producers, CorruptSnapshot>
     Ok(producers)
 }
 
-fn decode_group(input: &mut Input<'_>, last_id: StreamId, flags: u8) -> Result<Group, CorruptSnapshot> {
-    let mut group = Group::new(last_id, Some(input.varint()?).filter(|_| flags & HAS_READ != 0));
+fn decode_group(
+    input: &mut Input<'_>,
+    last_id: StreamId,
+    flags: u8,
+) -> Result<ConsumerGroup, CorruptSnapshot> {
+    let mut group = ConsumerGroup::new(last_id, Some(input.varint()?).filter(|_| flags & HAS_READ != 0));
     for _ in 0..input.varint()? {
         let name = input.bytes()?;
         let (owner, is_new) = group.find_or_make(name, input.varint()?);

@@ -15,7 +15,7 @@ const CONSUMER_BYTES: usize = size_of::<Consumer>() + 56;
 
 /// A group of consumers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Group {
+pub(crate) struct ConsumerGroup {
     /// The last entry that was delivered.
     pub(crate) last_id: StreamId,
     /// How many entries were ever added up to there; `None` if that is not known.
@@ -96,9 +96,9 @@ impl Consumer {
     }
 }
 
-impl Group {
-    pub(crate) fn new(last_id: StreamId, entries_read: Option<u64>) -> Group {
-        Group { last_id, entries_read, ..Group::default() }
+impl ConsumerGroup {
+    pub(crate) fn new(last_id: StreamId, entries_read: Option<u64>) -> ConsumerGroup {
+        ConsumerGroup { last_id, entries_read, ..ConsumerGroup::default() }
     }
 
     /// The consumers in the order of their names.

@@ -23,7 +23,7 @@ const LISTPACK_FRAME: usize = 7;
 
 /// Consecutive stream entries in one allocation.
 #[derive(Clone, Debug)]
-pub(super) struct Node {
+pub(super) struct StreamNode {
     /// The id of the first entry, deleted or not.
     pub(super) first: StreamId,
     /// The id of the last entry, deleted or not.
@@ -40,7 +40,7 @@ pub(super) struct Node {
 
 /// One entry of a node as it was found.
 #[derive(Clone, Debug)]
-pub(super) struct Found<'a> {
+pub(super) struct NodeEntry<'a> {
     pub(super) id: StreamId,
     pub(super) is_deleted: bool,
     pub(super) fields: Fields<'a>,
@@ -53,8 +53,8 @@ pub(super) struct Found<'a> {
 #[derive(Clone, Debug)]
 pub(crate) struct Fields<'a> {
     /// The names, if they stand apart from the values.
-    names: Option<Parts<'a>>,
-    parts: Parts<'a>,
+    names: Option<NodeReader<'a>>,
+    parts: NodeReader<'a>,
     left: usize,
 }
 
@@ -79,11 +79,11 @@ impl ExactSizeIterator for Fields<'_> {}
 
 /// Reads numbers and parts from the front. `None` at what is none: the bytes were checked when they came in.
 #[derive(Clone, Debug)]
-struct Parts<'a> {
+struct NodeReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Parts<'a> {
+impl<'a> NodeReader<'a> {
     fn number(&mut self) -> Option<u64> {
         let mut number = 0_u64;
         for shift in (0..64).step_by(7) {
@@ -109,9 +109,9 @@ impl<'a> Parts<'a> {
     }
 }
 
-impl Node {
+impl StreamNode {
     /// A node with its first entry. `pairs` are its fields and values in turn.
-    pub(super) fn new(id: StreamId, pairs: &[[&[u8]; 2]]) -> Node {
+    pub(super) fn new(id: StreamId, pairs: &[[&[u8]; 2]]) -> StreamNode {
         let mut bytes = Vec::new();
         put_number(&mut bytes, pairs.len() as u64);
         for [field, _] in pairs {
@@ -120,7 +120,7 @@ impl Node {
         let fields: usize = pairs.iter().map(|[field, _]| listpack_string(field)).sum();
         let listpack = LISTPACK_FRAME + listpack_integer(pairs.len() as i64) + fields + listpack_integer(0);
         let entries_at = bytes.len();
-        let mut node = Node { first: id, last: id, bytes, entries_at, live: 0, deleted: 0, listpack };
+        let mut node = StreamNode { first: id, last: id, bytes, entries_at, live: 0, deleted: 0, listpack };
         node.append(id, pairs);
         node
     }
@@ -161,8 +161,8 @@ impl Node {
     }
 
     /// The master fields and how many they are.
-    fn master(&self) -> (Parts<'_>, usize) {
-        let mut parts = Parts { rest: &self.bytes };
+    fn master(&self) -> (NodeReader<'_>, usize) {
+        let mut parts = NodeReader { rest: &self.bytes };
         let count = parts.number().and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
         (parts, count)
     }
@@ -187,15 +187,15 @@ impl Node {
     }
 
     /// The entry that begins there.
-    pub(super) fn entry_at(&self, at: usize) -> Option<Found<'_>> {
+    pub(super) fn entry_at(&self, at: usize) -> Option<NodeEntry<'_>> {
         let (names, count) = self.master();
         self.entry_of(at, &names, count)
     }
 
     /// As [`Node::entry_at`], with the master fields at hand.
-    fn entry_of<'a>(&'a self, at: usize, names: &Parts<'a>, count: usize) -> Option<Found<'a>> {
+    fn entry_of<'a>(&'a self, at: usize, names: &NodeReader<'a>, count: usize) -> Option<NodeEntry<'a>> {
         let (flags, rest) = self.bytes.get(at..)?.split_first()?;
-        let mut parts = Parts { rest };
+        let mut parts = NodeReader { rest };
         let (ms, seq) = (parts.number()?, parts.number()?);
         let id = if ms == 0 {
             StreamId::new(self.first.ms, self.first.seq.checked_add(seq)?)
@@ -210,11 +210,11 @@ impl Node {
         }
         let body = self.bytes.len() - parts.rest.len();
         let end = body + digits_of((body - at) as u64);
-        Some(Found { id, is_deleted: flags & DELETED != 0, fields, at, end })
+        Some(NodeEntry { id, is_deleted: flags & DELETED != 0, fields, at, end })
     }
 
     /// The entry that ends there.
-    pub(super) fn entry_before(&self, end: usize) -> Option<Found<'_>> {
+    pub(super) fn entry_before(&self, end: usize) -> Option<NodeEntry<'_>> {
         if end <= self.entries_at {
             return None;
         }
@@ -231,7 +231,7 @@ impl Node {
     }
 
     /// All entries, deleted ones included.
-    pub(super) fn iter(&self) -> impl Iterator<Item = Found<'_>> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = NodeEntry<'_>> {
         let (names, count) = self.master();
         let mut at = self.entries_at;
         std::iter::from_fn(move || {
@@ -273,8 +273,8 @@ impl Node {
     }
 
     /// A node from its bytes. `None` if they are none: everything is checked.
-    pub(super) fn restore(first: StreamId, bytes: &[u8]) -> Option<Node> {
-        let mut master = Parts { rest: bytes };
+    pub(super) fn restore(first: StreamId, bytes: &[u8]) -> Option<StreamNode> {
+        let mut master = NodeReader { rest: bytes };
         let count = usize::try_from(master.number()?).ok()?;
         let mut listpack = LISTPACK_FRAME + listpack_integer(count as i64) + listpack_integer(0);
         for _ in 0..count {
@@ -282,7 +282,7 @@ impl Node {
         }
         let entries_at = bytes.len() - master.rest.len();
         let bytes = bytes.to_vec();
-        let mut node = Node { first, last: first, bytes, entries_at, live: 0, deleted: 0, listpack };
+        let mut node = StreamNode { first, last: first, bytes, entries_at, live: 0, deleted: 0, listpack };
         let (mut last, mut live, mut deleted, mut at) = (None, 0, 0, entries_at);
         while at < node.bytes.len() {
             let found = node.entry_at(at)?;
@@ -304,7 +304,7 @@ impl Node {
     }
 
     /// Whether an entry has fields, known flags only, and its length at its end.
-    fn is_whole(&self, found: &Found<'_>) -> bool {
+    fn is_whole(&self, found: &NodeEntry<'_>) -> bool {
         let mut length = Vec::new();
         let known = self.bytes.get(found.at).is_some_and(|flags| flags & !(DELETED | SAME_FIELDS) == 0);
         let body = (found.at..found.end).len();

@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::StreamId;
-use crate::settings::Settings;
+use crate::settings::EngineSettings;
 
 /// Estimates for the places of an id, and of a producer, in their ordered maps.
 const ID_BYTES: usize = 160;
@@ -40,7 +40,7 @@ struct Producer {
 }
 
 impl Producers {
-    pub(crate) fn of(settings: &Settings) -> Producers {
+    pub(crate) fn of(settings: &EngineSettings) -> Producers {
         let (duration_s, size_max) =
             (settings.stream_idmp_duration.cast_unsigned(), settings.stream_idmp_maxsize.cast_unsigned());
         Producers { duration_s, size_max, ..Producers::default() }

@@ -1,10 +1,10 @@
 //! How far a group has read: Redis' rules, which answer only what deleted entries do not make doubtful.
 
-use super::{Group, Stream, StreamId};
+use super::{ConsumerGroup, Stream, StreamId};
 
 impl Stream {
     /// How many entries the group has not read yet; `None` if that cannot be told.
-    pub(crate) fn lag(&self, group: &Group) -> Option<i64> {
+    pub(crate) fn lag(&self, group: &ConsumerGroup) -> Option<i64> {
         let added = self.entries_added as i64;
         if self.entries_added == 0 || self.length == 0 {
             return Some(0);
@@ -20,7 +20,7 @@ impl Stream {
     }
 
     /// Notes that the group is given an entry that it had not got before.
-    pub(super) fn advance(&self, group: &mut Group, id: StreamId) {
+    pub(super) fn advance(&self, group: &mut ConsumerGroup, id: StreamId) {
         let is_next = self.first_id <= group.last_id && !self.has_deleted_from(group.last_id);
         group.entries_read = match group.entries_read {
             Some(read) if is_next => Some(read.wrapping_add(1)),

@@ -2,34 +2,38 @@
 
 use super::{
     Stream, StreamId,
-    node::{Fields, Found},
+    node::{Fields, NodeEntry},
 };
 
 /// An entry that is there.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry<'a> {
+pub(crate) struct StreamEntry<'a> {
     pub(crate) id: StreamId,
     pub(crate) fields: Fields<'a>,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> StreamEntry<'a> {
     /// Unless it was deleted.
-    fn of(found: Found<'a>) -> Option<Entry<'a>> {
-        (!found.is_deleted).then_some(Entry { id: found.id, fields: found.fields })
+    fn of(found: NodeEntry<'a>) -> Option<StreamEntry<'a>> {
+        (!found.is_deleted).then_some(StreamEntry { id: found.id, fields: found.fields })
     }
 }
 
 impl Stream {
     /// The entries from `start` to `end`, both included.
-    pub(crate) fn range(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = Entry<'_>> {
+    pub(crate) fn range(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
         let from = self.node_from(start);
         let nodes = self.nodes.range(from..).take_while(move |node| node.first <= end);
         let found = nodes.flat_map(|node| node.iter()).skip_while(move |found| found.id < start);
-        found.take_while(move |found| found.id <= end).filter_map(Entry::of)
+        found.take_while(move |found| found.id <= end).filter_map(StreamEntry::of)
     }
 
     /// The same entries, the last first.
-    pub(crate) fn range_backwards(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = Entry<'_>> {
+    pub(crate) fn range_backwards(
+        &self,
+        start: StreamId,
+        end: StreamId,
+    ) -> impl Iterator<Item = StreamEntry<'_>> {
         let behind = self.nodes.partition_point(|node| node.first <= end);
         let nodes = self.nodes.range(..behind).rev().take_while(move |node| node.last >= start);
         let found = nodes.flat_map(|node| {
@@ -43,16 +47,16 @@ impl Stream {
         found
             .skip_while(move |found| found.id > end)
             .take_while(move |found| found.id >= start)
-            .filter_map(Entry::of)
+            .filter_map(StreamEntry::of)
     }
 
     /// The entry of that id.
-    pub(crate) fn get(&self, id: StreamId) -> Option<Entry<'_>> {
+    pub(crate) fn get(&self, id: StreamId) -> Option<StreamEntry<'_>> {
         self.range(id, id).next()
     }
 
     /// The last entry.
-    pub(crate) fn last_entry(&self) -> Option<Entry<'_>> {
+    pub(crate) fn last_entry(&self) -> Option<StreamEntry<'_>> {
         self.range_backwards(StreamId::MIN, StreamId::MAX).next()
     }
 

@@ -45,8 +45,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn entries<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Vec<(StreamId, Vec<Pair>)> {
-    let owned = |entry: Entry<'_>| {
+fn entries<'a>(entries: impl Iterator<Item = StreamEntry<'a>>) -> Vec<(StreamId, Vec<Pair>)> {
+    let owned = |entry: StreamEntry<'_>| {
         (entry.id, entry.fields.map(|(field, value)| (field.to_vec(), value.to_vec())).collect())
     };
     entries.map(owned).collect()
@@ -138,7 +138,7 @@ fn stream_of(count: u64) -> Stream {
 #[test]
 fn what_a_group_needs_stays_if_it_is_to() {
     let mut stream = stream_of(20);
-    stream.make_group(b"g", Group::new(StreamId::MIN, None));
+    stream.make_group(b"g", ConsumerGroup::new(StreamId::MIN, None));
     let (owner, _) = stream.change_group(b"g", |group| group.find_or_make(b"c", 1)).expect("made");
     stream.deliver(b"g", owner, 12, Some(1), |_| {});
     // Read, but two of them not acknowledged.
@@ -156,13 +156,13 @@ fn what_a_group_needs_stays_if_it_is_to() {
     assert_eq!(left, [3, 9, 13, 14, 15, 16, 17, 18, 19, 20]);
     let trim = Trim { by: TrimBy::Id(StreamId::new(10, 0)), references: References::Delete, ..trim };
     assert_eq!(stream.trim(trim), 2);
-    assert_eq!(stream.group(b"g").map(Group::pending_count), Some(0));
+    assert_eq!(stream.group(b"g").map(ConsumerGroup::pending_count), Some(0));
 }
 
 #[test]
 fn entries_of_other_consumers_are_passed_on() {
     let mut stream = stream_of(4);
-    stream.make_group(b"g", Group::new(StreamId::MIN, Some(0)));
+    stream.make_group(b"g", ConsumerGroup::new(StreamId::MIN, Some(0)));
     let ids = stream
         .change_group(b"g", |group| [&b"one"[..], b"two", b"one"].map(|name| group.find_or_make(name, 1).0));
     let [one, two, same] = ids.expect("made");

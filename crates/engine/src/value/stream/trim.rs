@@ -1,6 +1,6 @@
 //! Taking entries away: single ones, and the oldest.
 
-use super::{Stream, StreamId, node::Node};
+use super::{Stream, StreamId, node::StreamNode};
 
 /// What becomes of the groups that still need an entry that is to go.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -123,7 +123,7 @@ impl Stream {
             TrimBy::Length(_) => StreamId::MAX,
             TrimBy::Id(id) => id,
         };
-        let goes = |node: &Node| -> Vec<(usize, StreamId)> {
+        let goes = |node: &StreamNode| -> Vec<(usize, StreamId)> {
             let live = node.iter().filter(|found| !found.is_deleted);
             let old = live.take_while(|found| found.id < below || matches!(trim.by, TrimBy::Length(_)));
             old.take(excess).map(|found| (found.at, found.id)).collect()

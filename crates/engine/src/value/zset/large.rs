@@ -7,12 +7,12 @@ use siphasher::sip::SipHasher13;
 use super::{
     chunks::Chunks,
     order,
-    table::{Cell, Table},
-    tree::{Entry, Tree},
+    table::{IndexCell, MemberIndex},
+    tree::{Tree, TreeEntry},
 };
 
 #[derive(Clone, Debug)]
-struct Member {
+struct ScoredMember {
     bytes: Box<[u8]>,
     score: f64,
 }
@@ -24,9 +24,9 @@ struct Member {
 #[derive(Clone, Debug)]
 pub(super) struct Large {
     seed: u64,
-    members: Chunks<Member>,
+    members: Chunks<ScoredMember>,
     member_bytes: usize,
-    table: Table,
+    table: MemberIndex,
     tree: Tree,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Large {
 #[derive(Clone, Debug)]
 pub(crate) struct Ranked {
     pub(in crate::value) seed: u64,
-    members: Chunks<Member>,
+    members: Chunks<ScoredMember>,
     tree: Tree,
 }
 
@@ -67,7 +67,7 @@ impl Large {
             seed,
             members: Chunks::new(),
             member_bytes: 0,
-            table: Table::default(),
+            table: MemberIndex::default(),
             tree: Tree::default(),
         }
     }
@@ -89,7 +89,7 @@ impl Large {
         ((hasher.hash(member) >> 32) as u32).max(1)
     }
 
-    fn member(&self, id: u32) -> &Member {
+    fn member(&self, id: u32) -> &ScoredMember {
         &self.members[id as usize]
     }
 
@@ -124,21 +124,21 @@ impl Large {
             }
             Err(position) => {
                 let id = self.add(member, score);
-                self.table.insert(position, Cell { hash, id });
+                self.table.insert(position, IndexCell { hash, id });
                 id
             }
         };
         let Large { members, tree, .. } = self;
-        let is_before = |entry: &Entry| {
+        let is_before = |entry: &TreeEntry| {
             let other = &members[entry.id as usize];
             order((entry.score, &other.bytes), (score, member)) == Ordering::Less
         };
-        tree.insert(Entry { score, id }, &is_before);
+        tree.insert(TreeEntry { score, id }, &is_before);
     }
 
     fn add(&mut self, member: &[u8], score: f64) -> u32 {
         self.member_bytes += member.len();
-        let member = Member { bytes: member.into(), score };
+        let member = ScoredMember { bytes: member.into(), score };
         let id = u32::try_from(self.members.len()).expect("four billion members do not fit in memory");
         self.members.push(member);
         id
@@ -159,7 +159,7 @@ impl Large {
     }
 
     fn remove_at(&mut self, rank: usize) {
-        let Some(Entry { id, .. }) = self.tree.remove(rank) else { return };
+        let Some(TreeEntry { id, .. }) = self.tree.remove(rank) else { return };
         let bytes = std::mem::take(&mut self.members[id as usize].bytes);
         // Its bytes are out: it is found by its number.
         if let Ok(position) = self.table.locate(self.hash(&bytes), |other| other == id) {
@@ -176,7 +176,7 @@ impl Large {
         if last == id {
             return;
         }
-        let Member { bytes, score } = self.member(last);
+        let ScoredMember { bytes, score } = self.member(last);
         let (rank, hash) = (self.rank(*score, bytes), self.hash(bytes));
         self.tree.renumber(rank, id);
         if let Ok(position) = self.table.locate(hash, |other| other == last) {

@@ -32,16 +32,16 @@ pub(super) struct MemberPosition {
     pub(super) others: usize,
 }
 
-type Entry = SmallVec<[u8; 64]>;
+type SmallEntry = SmallVec<[u8; 64]>;
 
 /// Walks members with their positions.
 #[derive(Clone, Debug)]
-pub(super) struct Members<'a> {
+pub(super) struct SmallMembers<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-impl<'a> Iterator for Members<'a> {
+impl<'a> Iterator for SmallMembers<'a> {
     type Item = (&'a [u8], f64);
 
     fn next(&mut self) -> Option<(&'a [u8], f64)> {
@@ -74,7 +74,7 @@ fn read_score(bytes: &[u8]) -> Option<(f64, usize)> {
     })
 }
 
-fn write_score(out: &mut Entry, score: f64) {
+fn write_score(out: &mut SmallEntry, score: f64) {
     let integer = score as i32;
     // The number, not the bits: as in Redis, a small set knows no -0.
     if f64::from(integer) != score {
@@ -91,8 +91,8 @@ fn write_score(out: &mut Entry, score: f64) {
     }
 }
 
-fn entry(member: &[u8], score: f64) -> Entry {
-    let mut entry = Entry::new();
+fn entry(member: &[u8], score: f64) -> SmallEntry {
+    let mut entry = SmallEntry::new();
     write_score(&mut entry, score);
     let mut length = member.len();
     while length >= 0x80 {
@@ -105,8 +105,8 @@ fn entry(member: &[u8], score: f64) -> Entry {
 }
 
 impl Small {
-    pub(super) fn iter(&self) -> Members<'_> {
-        Members { bytes: &self.bytes, at: 0 }
+    pub(super) fn iter(&self) -> SmallMembers<'_> {
+        SmallMembers { bytes: &self.bytes, at: 0 }
     }
 
     pub(super) fn bytes(&self) -> &[u8] {

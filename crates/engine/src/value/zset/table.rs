@@ -5,7 +5,7 @@ use crate::search::first_from;
 
 /// A hash, and the number of a member. A hash of 0 marks a vacant cell.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Cell {
+pub(super) struct IndexCell {
     pub(super) hash: u32,
     pub(super) id: u32,
 }
@@ -15,23 +15,23 @@ pub(super) struct Cell {
 /// A cell's home is monotone in its hash, no cell between a home and its cell is vacant, and the last
 /// cell always is.
 #[derive(Clone, Debug)]
-pub(super) struct Table {
-    cells: Vec<Cell>,
+pub(super) struct MemberIndex {
+    cells: Vec<IndexCell>,
     homes: usize,
     len: usize,
 }
 
 const HOMES_MIN: usize = 16;
 
-impl Default for Table {
-    fn default() -> Table {
-        Table { cells: vec![Cell::default(); HOMES_MIN + 1], homes: HOMES_MIN, len: 0 }
+impl Default for MemberIndex {
+    fn default() -> MemberIndex {
+        MemberIndex { cells: vec![IndexCell::default(); HOMES_MIN + 1], homes: HOMES_MIN, len: 0 }
     }
 }
 
-impl Table {
+impl MemberIndex {
     pub(super) fn heap_size(&self) -> usize {
-        self.cells.capacity() * size_of::<Cell>()
+        self.cells.capacity() * size_of::<IndexCell>()
     }
 
     fn home(&self, hash: u32) -> usize {
@@ -41,7 +41,7 @@ impl Table {
     /// The position of the member that `is_it` knows, or the position where it belongs.
     pub(super) fn locate(&self, hash: u32, is_it: impl Fn(u32) -> bool) -> Result<usize, usize> {
         // Behind a vacant cell there are only hashes whose home is behind it too.
-        let is_reached = |cell: &Cell| cell.hash >= hash || cell.hash == 0;
+        let is_reached = |cell: &IndexCell| cell.hash >= hash || cell.hash == 0;
         let mut at = first_from(self.home(hash), |at| self.cells.get(at).is_none_or(is_reached));
         while self.cells[at].hash == hash {
             if is_it(self.cells[at].id) {
@@ -63,14 +63,14 @@ impl Table {
     }
 
     /// Puts a member in where [`Table::locate`] said that it belongs.
-    pub(super) fn insert(&mut self, position: usize, cell: Cell) {
+    pub(super) fn insert(&mut self, position: usize, cell: IndexCell) {
         let vacant =
             self.cells[position..].iter().position(|cell| cell.hash == 0).map_or(0, |run| position + run);
         self.cells.copy_within(position..vacant, position + 1);
         self.cells[position] = cell;
         self.len += 1;
         if vacant + 1 == self.cells.len() {
-            self.cells.push(Cell::default());
+            self.cells.push(IndexCell::default());
         }
         if self.len > self.homes / 4 * 3 {
             self.rebuild(self.homes * 2);
@@ -84,7 +84,7 @@ impl Table {
             self.cells[at - 1] = self.cells[at];
             at += 1;
         }
-        self.cells[at - 1] = Cell::default();
+        self.cells[at - 1] = IndexCell::default();
         self.len -= 1;
         if self.homes > HOMES_MIN && self.len < self.homes / 8 {
             self.rebuild(self.homes / 2);
@@ -94,20 +94,20 @@ impl Table {
     fn rebuild(&mut self, homes: usize) {
         let old = std::mem::take(&mut self.cells);
         self.homes = homes;
-        self.cells = vec![Cell::default(); homes + 1];
+        self.cells = vec![IndexCell::default(); homes + 1];
         let mut next = 0;
         for cell in old.into_iter().filter(|cell| cell.hash != 0) {
             let at = self.home(cell.hash).max(next);
             next = at + 1;
             if next >= self.cells.len() {
-                self.cells.resize(next + 1, Cell::default());
+                self.cells.resize(next + 1, IndexCell::default());
             }
             self.cells[at] = cell;
         }
     }
 
     /// The members whose hash is at least `hash`, in the order of hashes.
-    pub(super) fn iter_from(&self, hash: u32) -> impl Iterator<Item = Cell> {
+    pub(super) fn iter_from(&self, hash: u32) -> impl Iterator<Item = IndexCell> {
         self.cells[self.home(hash)..].iter().copied().filter(move |cell| cell.hash != 0 && cell.hash >= hash)
     }
 }

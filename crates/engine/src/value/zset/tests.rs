@@ -64,7 +64,7 @@ proptest! {
         entries in 0..200_i64,
         steps in prop::collection::vec((0..8_u8, 0..600_u32, scores(), 0..90_usize), 1..800),
     ) {
-        let mut settings = Settings::new(7);
+        let mut settings = EngineSettings::new(7);
         settings.values_mut().zset_max_listpack_entries = entries;
         let (mut set, mut model) = (SortedSet::default(), Model::new());
         for (at, (what, number, score, count)) in steps.into_iter().enumerate() {
@@ -108,7 +108,7 @@ proptest! {
 
 #[test]
 fn a_large_set_keeps_ranks() {
-    let settings = Settings::new(3);
+    let settings = EngineSettings::new(3);
     let mut set = SortedSet::default();
     let count = 30_000_u32;
     for number in 0..count {

@@ -8,7 +8,7 @@ use meridian_topology::CopyOnWrite;
 
 /// A member in its place.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Entry {
+pub(super) struct TreeEntry {
     pub(super) score: f64,
     pub(super) id: u32,
 }
@@ -16,26 +16,26 @@ pub(super) struct Entry {
 /// A counted B-tree that orders the members of a large sorted set.
 #[derive(Clone, Debug)]
 pub(super) struct Tree {
-    root: Node,
+    root: TreeNode,
     len: usize,
     /// Bytes of all nodes on the heap.
     heap: usize,
 }
 
 #[derive(Clone, Debug)]
-enum Node {
+enum TreeNode {
     /// A copy of the tree shares it.
-    Leaf(CopyOnWrite<Vec<Entry>>),
+    Leaf(CopyOnWrite<Vec<TreeEntry>>),
     Inner(Vec<Branch>),
 }
 
 #[derive(Clone, Debug)]
 struct Branch {
     /// The first entry below.
-    first: Entry,
+    first: TreeEntry,
     /// How many entries are below.
     count: usize,
-    node: Node,
+    node: TreeNode,
 }
 
 const LEAF_MAX: usize = 64;
@@ -43,7 +43,7 @@ const INNER_MAX: usize = 32;
 
 impl Default for Tree {
     fn default() -> Tree {
-        Tree { root: Node::Leaf(CopyOnWrite::default()), len: 0, heap: 0 }
+        Tree { root: TreeNode::Leaf(CopyOnWrite::default()), len: 0, heap: 0 }
     }
 }
 
@@ -57,12 +57,12 @@ impl Tree {
     }
 
     /// How many entries `is_before` holds for; it must hold up to some entry and for none from there on.
-    pub(super) fn rank_where(&self, is_before: &impl Fn(&Entry) -> bool) -> usize {
+    pub(super) fn rank_where(&self, is_before: &impl Fn(&TreeEntry) -> bool) -> usize {
         let (mut node, mut rank) = (&self.root, 0);
         loop {
             match node {
-                Node::Leaf(entries) => return rank + entries.partition_point(is_before),
-                Node::Inner(branches) => {
+                TreeNode::Leaf(entries) => return rank + entries.partition_point(is_before),
+                TreeNode::Inner(branches) => {
                     let at = branch_of(branches, is_before);
                     rank += branches[..at].iter().map(|branch| branch.count).sum::<usize>();
                     node = &branches[at].node;
@@ -72,23 +72,23 @@ impl Tree {
     }
 
     /// Puts an entry in behind those that `is_before` holds for.
-    pub(super) fn insert(&mut self, entry: Entry, is_before: &impl Fn(&Entry) -> bool) {
+    pub(super) fn insert(&mut self, entry: TreeEntry, is_before: &impl Fn(&TreeEntry) -> bool) {
         self.len += 1;
         if let Some(right) = self.root.insert(entry, is_before, &mut self.heap) {
-            let left = std::mem::replace(&mut self.root, Node::Leaf(CopyOnWrite::default()));
-            self.root = Node::Inner([left, right].into_iter().filter_map(Branch::of).collect());
+            let left = std::mem::replace(&mut self.root, TreeNode::Leaf(CopyOnWrite::default()));
+            self.root = TreeNode::Inner([left, right].into_iter().filter_map(Branch::of).collect());
             self.heap += self.root.own_size();
         }
     }
 
     /// Takes out the entry of a rank.
-    pub(super) fn remove(&mut self, rank: usize) -> Option<Entry> {
+    pub(super) fn remove(&mut self, rank: usize) -> Option<TreeEntry> {
         let removed = self.root.remove(rank, &mut self.heap)?;
         self.len -= 1;
-        while let Node::Inner(branches) = &mut self.root
+        while let TreeNode::Inner(branches) = &mut self.root
             && branches.len() <= 1
         {
-            let below = branches.pop().map_or(Node::Leaf(CopyOnWrite::default()), |branch| branch.node);
+            let below = branches.pop().map_or(TreeNode::Leaf(CopyOnWrite::default()), |branch| branch.node);
             self.heap -= self.root.own_size();
             self.root = below;
         }
@@ -101,7 +101,7 @@ impl Tree {
     }
 
     /// Calls `each` with the entries of a range of ranks until it says false; the last first if `reverse`.
-    pub(super) fn visit(&self, range: Range<usize>, reverse: bool, each: &mut impl FnMut(Entry) -> bool) {
+    pub(super) fn visit(&self, range: Range<usize>, reverse: bool, each: &mut impl FnMut(TreeEntry) -> bool) {
         let range = range.start.min(self.len)..range.end.min(self.len);
         if !range.is_empty() {
             self.root.visit(range, reverse, each);
@@ -110,12 +110,12 @@ impl Tree {
 }
 
 /// The branch below which the first entry is that is not before, or behind whose last entry it would be.
-fn branch_of(branches: &[Branch], is_before: &impl Fn(&Entry) -> bool) -> usize {
+fn branch_of(branches: &[Branch], is_before: &impl Fn(&TreeEntry) -> bool) -> usize {
     branches.partition_point(|branch| is_before(&branch.first)).saturating_sub(1)
 }
 
 impl Branch {
-    fn of(node: Node) -> Option<Branch> {
+    fn of(node: TreeNode) -> Option<Branch> {
         Some(Branch { first: node.first()?, count: node.count(), node })
     }
 
@@ -126,49 +126,49 @@ impl Branch {
     }
 }
 
-impl Node {
-    fn first(&self) -> Option<Entry> {
+impl TreeNode {
+    fn first(&self) -> Option<TreeEntry> {
         match self {
-            Node::Leaf(entries) => entries.first().copied(),
-            Node::Inner(branches) => branches.first().map(|branch| branch.first),
+            TreeNode::Leaf(entries) => entries.first().copied(),
+            TreeNode::Inner(branches) => branches.first().map(|branch| branch.first),
         }
     }
 
     /// Gives a leaf entries of its own before it is changed. A copy has another capacity, which `heap` has to follow.
     fn unshare(&mut self, heap: &mut usize) {
-        if let Node::Leaf(entries) = self {
+        if let TreeNode::Leaf(entries) = self {
             let before = entries.capacity();
-            let own: &mut Vec<Entry> = entries;
-            *heap = *heap + own.capacity() * size_of::<Entry>() - before * size_of::<Entry>();
+            let own: &mut Vec<TreeEntry> = entries;
+            *heap = *heap + own.capacity() * size_of::<TreeEntry>() - before * size_of::<TreeEntry>();
         }
     }
 
     fn count(&self) -> usize {
         match self {
-            Node::Leaf(entries) => entries.len(),
-            Node::Inner(branches) => branches.iter().map(|branch| branch.count).sum(),
+            TreeNode::Leaf(entries) => entries.len(),
+            TreeNode::Inner(branches) => branches.iter().map(|branch| branch.count).sum(),
         }
     }
 
     /// Bytes on the heap, without those of the nodes below.
     fn own_size(&self) -> usize {
         match self {
-            Node::Leaf(entries) => entries.capacity() * size_of::<Entry>(),
-            Node::Inner(branches) => branches.capacity() * size_of::<Branch>(),
+            TreeNode::Leaf(entries) => entries.capacity() * size_of::<TreeEntry>(),
+            TreeNode::Inner(branches) => branches.capacity() * size_of::<Branch>(),
         }
     }
 
     /// Puts an entry in; what has to stand to the right of the node if it grew too large. `heap` follows.
     fn insert(
         &mut self,
-        entry: Entry,
-        is_before: &impl Fn(&Entry) -> bool,
+        entry: TreeEntry,
+        is_before: &impl Fn(&TreeEntry) -> bool,
         heap: &mut usize,
-    ) -> Option<Node> {
+    ) -> Option<TreeNode> {
         self.unshare(heap);
         let before = self.own_size();
         let right = match self {
-            Node::Leaf(entries) => {
+            TreeNode::Leaf(entries) => {
                 let entries = &mut **entries;
                 let at = entries.partition_point(is_before);
                 entries.insert(at, entry);
@@ -177,10 +177,10 @@ impl Node {
                     let middle = if at + 1 == entries.len() { LEAF_MAX * 7 / 8 } else { LEAF_MAX / 2 };
                     let right = entries.split_off(middle);
                     entries.shrink_to(LEAF_MAX);
-                    Node::Leaf(right.into())
+                    TreeNode::Leaf(right.into())
                 })
             }
-            Node::Inner(branches) => {
+            TreeNode::Inner(branches) => {
                 let at = branch_of(branches, is_before);
                 let branch = &mut branches[at];
                 let right = branch.node.insert(entry, is_before, heap);
@@ -188,18 +188,18 @@ impl Node {
                 if let Some(right) = right.and_then(Branch::of) {
                     branches.insert(at + 1, right);
                 }
-                (branches.len() > INNER_MAX).then(|| Node::Inner(branches.split_off(INNER_MAX / 2)))
+                (branches.len() > INNER_MAX).then(|| TreeNode::Inner(branches.split_off(INNER_MAX / 2)))
             }
         };
-        *heap = *heap - before + self.own_size() + right.as_ref().map_or(0, Node::own_size);
+        *heap = *heap - before + self.own_size() + right.as_ref().map_or(0, TreeNode::own_size);
         right
     }
 
-    fn remove(&mut self, mut rank: usize, heap: &mut usize) -> Option<Entry> {
+    fn remove(&mut self, mut rank: usize, heap: &mut usize) -> Option<TreeEntry> {
         self.unshare(heap);
         match self {
-            Node::Leaf(entries) => (rank < entries.len()).then(|| entries.remove(rank)),
-            Node::Inner(branches) => {
+            TreeNode::Leaf(entries) => (rank < entries.len()).then(|| entries.remove(rank)),
+            TreeNode::Inner(branches) => {
                 let mut at = 0;
                 while rank >= branches.get(at)?.count {
                     rank -= branches[at].count;
@@ -222,8 +222,8 @@ impl Node {
     fn renumber(&mut self, mut rank: usize, id: u32, heap: &mut usize) {
         self.unshare(heap);
         match self {
-            Node::Leaf(entries) => entries[rank].id = id,
-            Node::Inner(branches) => {
+            TreeNode::Leaf(entries) => entries[rank].id = id,
+            TreeNode::Inner(branches) => {
                 for branch in branches {
                     if rank < branch.count {
                         branch.node.renumber(rank, id, heap);
@@ -236,13 +236,13 @@ impl Node {
         }
     }
 
-    fn visit(&self, range: Range<usize>, reverse: bool, each: &mut impl FnMut(Entry) -> bool) -> bool {
+    fn visit(&self, range: Range<usize>, reverse: bool, each: &mut impl FnMut(TreeEntry) -> bool) -> bool {
         match self {
-            Node::Leaf(entries) => {
+            TreeNode::Leaf(entries) => {
                 let mut entries = entries[range].iter().copied();
                 if reverse { entries.rev().all(each) } else { entries.all(each) }
             }
-            Node::Inner(branches) => {
+            TreeNode::Inner(branches) => {
                 let mut before = 0;
                 let mut parts = Vec::new();
                 for branch in branches {
@@ -271,10 +271,10 @@ fn join(branches: &mut Vec<Branch>, at: usize, heap: &mut usize) {
     let Some([left, right]) = branches.get_mut(at..at + 2) else { return };
     let before = left.node.own_size() + right.node.own_size();
     match (&mut left.node, &mut right.node) {
-        (Node::Leaf(left), Node::Leaf(right)) if left.len() + right.len() <= LEAF_MAX / 2 => {
+        (TreeNode::Leaf(left), TreeNode::Leaf(right)) if left.len() + right.len() <= LEAF_MAX / 2 => {
             left.append(right)
         }
-        (Node::Inner(left), Node::Inner(right)) if left.len() + right.len() <= INNER_MAX / 2 => {
+        (TreeNode::Inner(left), TreeNode::Inner(right)) if left.len() + right.len() <= INNER_MAX / 2 => {
             left.append(right)
         }
         _ => return,
@@ -290,10 +290,10 @@ mod tests {
 
     use super::*;
 
-    fn heap(node: &Node) -> usize {
+    fn heap(node: &TreeNode) -> usize {
         let below = match node {
-            Node::Leaf(_) => 0,
-            Node::Inner(branches) => branches.iter().map(|branch| heap(&branch.node)).sum(),
+            TreeNode::Leaf(_) => 0,
+            TreeNode::Inner(branches) => branches.iter().map(|branch| heap(&branch.node)).sum(),
         };
         node.own_size() + below
     }
@@ -311,7 +311,7 @@ mod tests {
                         let at = model.partition_point(|(other, _)| *other <= score);
                         model.insert(at, (score, id));
                         tree.insert(
-                            Entry { score: f64::from(score), id },
+                            TreeEntry { score: f64::from(score), id },
                             &|entry| entry.score <= f64::from(score),
                         );
                     }

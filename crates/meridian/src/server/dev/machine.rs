@@ -16,9 +16,9 @@ use meridian_node::{
     ClientListeners, FaultHooks, LogLimits, Member, Node, NodeOptions, REBALANCE_AFTER, REPLACE_AFTER,
     Secrets, StopOrder,
 };
-use meridian_proxy::Settings as ClientSettings;
+use meridian_proxy::ProcessSettings as ClientSettings;
 use meridian_raft::Timing;
-use meridian_router::local::Replicas;
+use meridian_router::local::{LocalNode, Replicas};
 use meridian_rt::{
     disk::{RealDisk, SlowDisk},
     net::{Dialer, Partitions, TcpListener},
@@ -145,7 +145,7 @@ impl Machine {
             // A user who passes --bind wants remote clients to connect.
             settings: ClientSettings { protected_mode: Some(false), ..ClientSettings::default() },
             map: member.map(),
-            local: Some((member.id, shards)),
+            local: Some(LocalNode { id: member.id, replicas: shards }),
             dialer: self.dialer.clone(),
             command_timeout: COMMAND_TIMEOUT,
             config_file: String::new(),

@@ -30,7 +30,8 @@ fn without(map: &ClusterMap, lost: &[u64]) -> NodeFacts {
 
 /// The voters of a shard that are alive and have lost no data.
 fn alive(voters: &BTreeSet<NodeId>, shard: ShardId, known: &NodeFacts) -> BTreeSet<NodeId> {
-    let counts = |node: &&NodeId| known.present.contains(node) && !known.forgetful.contains(&(**node, shard));
+    let counts =
+        |node: &&NodeId| known.present.contains(node) && !known.lost_acked_data.contains(&(**node, shard));
     voters.iter().filter(counts).copied().collect()
 }
 
@@ -72,7 +73,7 @@ fn heal(map: &mut ClusterMap, known: &mut NodeFacts) {
             perform(map, step);
         }
         let placed = |(node, shard): &(NodeId, ShardId)| map.shards[shard].replicas.contains_key(node);
-        known.forgetful.retain(placed);
+        known.lost_acked_data.retain(placed);
         let gone = |node: &NodeInfo| {
             node.state == NodeState::Leaving
                 && !map.shards.values().any(|shard| shard.replicas.contains_key(&node.id))
@@ -161,19 +162,21 @@ fn a_replica_that_has_forgotten_something_goes_and_comes_anew() {
         let mut map = cluster(nodes, 1, replication);
         let mut known = without(&map, &[]);
         for shard in [ShardId::META, ShardId(1)] {
-            let forgetful = map.shards[&shard].voters().last().unwrap();
-            known.forgetful.insert((forgetful, shard));
+            let rolled_back = map.shards[&shard].voters().last().unwrap();
+            known.lost_acked_data.insert((rolled_back, shard));
             elect(&mut map, &known);
             let steps = known.plan(&map, &open(&map, &known.present));
             let changed = steps.iter().any(|step| match step {
-                Step::ChangeVoters { shard: of, voters, .. } => *of == shard && !voters.contains(&forgetful),
-                Step::Place { shard: of, nodes } => *of == shard && !nodes.contains(&forgetful),
+                Step::ChangeVoters { shard: of, voters, .. } => {
+                    *of == shard && !voters.contains(&rolled_back)
+                }
+                Step::Place { shard: of, nodes } => *of == shard && !nodes.contains(&rolled_back),
                 Step::Found { .. } | Step::MoveLeader { .. } => false,
             });
             assert!(changed, "{steps:?}");
         }
         heal(&mut map, &mut known);
-        assert_eq!(known.forgetful, BTreeSet::new());
+        assert_eq!(known.lost_acked_data, BTreeSet::new());
         assert_eq!(voters(&map, 1).len(), replication as usize);
     }
 }
@@ -191,7 +194,7 @@ proptest! {
         lost in vec(1_u64..8, 0..4),
         silent in vec(1_u64..8, 0..2),
         states in vec((1_u64..8, prop_oneof![Just(NodeState::Leaving), Just(NodeState::Drained)]), 0..3),
-        forgetful in vec((1_u64..8, 0_u32..6), 0..4),
+        lost_acked_data in vec((1_u64..8, 0_u32..6), 0..4),
         joining in 0_u64..4,
     ) {
         let mut map = cluster(nodes, shards, replication);
@@ -207,11 +210,11 @@ proptest! {
                 node.state = *state;
             }
         }
-        let replicas = forgetful.iter().map(|(node, shard)| (NodeId(*node), ShardId(*shard)));
+        let replicas = lost_acked_data.iter().map(|(node, shard)| (NodeId(*node), ShardId(*shard)));
         let votes = |(node, shard): &(NodeId, ShardId)| {
             map.shards.get(shard).is_some_and(|shard| shard.replicas.contains_key(node))
         };
-        known.forgetful = replicas.filter(votes).collect();
+        known.lost_acked_data = replicas.filter(votes).collect();
         let could_decide = |shard: &ShardId| {
             let voters = map.shards[shard].voters().collect::<BTreeSet<_>>();
             alive(&voters, *shard, &known).len() > voters.len() / 2

@@ -1,7 +1,7 @@
 //! Handles admin calls that create, change, move and list databases. Nodes forward them to the meta leader.
 
 use meridian_audit::Event;
-use meridian_meta::{control, state::Refused};
+use meridian_meta::{control, state::CommandRejection};
 use meridian_proto::{
     admin::{
         ChangeDatabaseRequest, ChangeDatabaseResponse, ListDatabasesRequest, ListDatabasesResponse,
@@ -84,7 +84,8 @@ pub(super) async fn change(
             Ok(answer.into_inner())
         }
         Err(control::Error::Refused(
-            Refused::Users(ChangeUsersError::Changed) | Refused::Databases(ChangeDatabaseError::Changed(_)),
+            CommandRejection::Users(ChangeUsersError::Changed)
+            | CommandRejection::Databases(ChangeDatabaseError::Changed(_)),
         )) => {
             let epoch = member.current_map.map().epoch.0;
             Ok(ChangeDatabaseResponse { epoch, conflict: true })
@@ -100,8 +101,8 @@ pub(super) async fn relocate(
 ) -> Result<MoveDatabaseResponse, Status> {
     check_cluster(member, &request.cluster)?;
     let result = match member.control() {
-        Some(control) if request.give_up => control.give_up_move(&request.name).await,
-        Some(control) => control.move_database(&request.name, ShardId(request.to)).await,
+        Some(control) if request.give_up => control.give_up_migration(&request.name).await,
+        Some(control) => control.migrate_database(&request.name, ShardId(request.to)).await,
         None => Err(control::Error::NotLeader(None)),
     };
     match result {

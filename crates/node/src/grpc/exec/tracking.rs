@@ -10,7 +10,7 @@ use std::{
 };
 
 use meridian_proto::exec::{ExecRequest, ExecResponse, ExecStatus, Touched as WireTouched, TrackingAsked};
-use meridian_router::local::{Outcome, Replica, TouchedKeys, Tracker};
+use meridian_router::local::{BatchOutcome, Replica, TouchedKeys, Tracker};
 use meridian_topology::ShardId;
 use tokio::sync::mpsc;
 
@@ -100,7 +100,7 @@ impl TrackedShards {
         }
         self.end(id);
         let Some(shard) = shards.get(ShardId(id)) else {
-            return Some(response(id, ticket, Outcome::NotLeader(None)));
+            return Some(response(id, ticket, BatchOutcome::NotLeader(None)));
         };
         let outlet = Arc::new(InvalidationSender {
             sender: sender.clone(),
@@ -111,10 +111,10 @@ impl TrackedShards {
         });
         // Invalidations cannot overtake this response: the stream drains its queue only afterwards.
         if let Err(leader) = shard.track(Arc::clone(&outlet) as _) {
-            return Some(response(id, ticket, Outcome::NotLeader(leader)));
+            return Some(response(id, ticket, BatchOutcome::NotLeader(leader)));
         }
         self.shards.insert(id, (Arc::downgrade(&shard), outlet));
-        Some(response(id, ticket, Outcome::Done(bytes::Bytes::new())))
+        Some(response(id, ticket, BatchOutcome::Done(bytes::Bytes::new())))
     }
 
     /// Accounts for a response that leaves the queue. Returns the size of its keys in bytes.

@@ -46,7 +46,7 @@ async fn bootstrap(local_replicas: &Arc<LocalReplicas>, shard: ShardId) -> io::R
     }
     // This replica has voted for a candidate, which will send the first entry unless it fails first.
     tokio::time::sleep(PREFERRED_VOTER_HEAD_START).await;
-    let _turn = local_replicas.turn.lock().await;
+    let _guard = local_replicas.open_close_lock.lock().await;
     let BootstrapAttempt::Voted(voters) = attempt(local_replicas, shard).await? else { return Ok(()) };
     let map = local_replicas.current_map.map();
     let Some(info) = map.shards.get(&shard) else { return Ok(()) };

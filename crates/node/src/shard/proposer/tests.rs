@@ -10,7 +10,7 @@ use super::*;
 struct Nobody;
 
 impl OutcomeSink for Nobody {
-    fn complete(self: Arc<Self>, _: u64, _: Outcome) {}
+    fn complete(self: Arc<Self>, _: u64, _: BatchOutcome) {}
 }
 
 fn batch(lane: u32, command: EngineCommand, args: &[&[u8]]) -> Batch {

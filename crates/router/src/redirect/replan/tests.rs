@@ -26,7 +26,7 @@ impl LeaderFinder for Nobody {
 const SHOP: DatabaseId = DatabaseId(3);
 
 /// A table with one database that is spread over `shards` shards.
-fn table(shards: u32) -> Table {
+fn table(shards: u32) -> RoutingTable {
     let shards: Vec<ShardId> = (1..=shards).map(ShardId).collect();
     let map = ClusterMap {
         shards: shards.iter().map(|shard| (*shard, ShardInfo::default())).collect(),
@@ -35,7 +35,7 @@ fn table(shards: u32) -> Table {
     };
     let links: BTreeMap<ShardId, Arc<Link>> =
         shards.iter().map(|shard| (*shard, Link::new(*shard, Arc::new(Nobody)))).collect();
-    Table::new(&map, &SlotOverrides::default(), &links, &Table::default())
+    RoutingTable::new(&map, &SlotOverrides::default(), &links, &RoutingTable::default())
 }
 
 fn record(command: EngineCommand, args: &[&[u8]]) -> Vec<u8> {

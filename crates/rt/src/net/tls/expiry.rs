@@ -19,7 +19,7 @@ const CLIENT_RETENTION: Duration = Duration::from_secs(25 * 3600);
 
 /// The role of a certificate in a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum CertificateRole {
     /// The certificate that the process presents.
     Own,
     /// An intermediate certificate, which follows the process's own in the same file.
@@ -30,14 +30,14 @@ pub enum Role {
     Client,
 }
 
-impl Role {
+impl CertificateRole {
     /// Its name in metrics, in the log and in `meridian status`.
     pub fn as_str(self) -> &'static str {
         match self {
-            Role::Own => "own",
-            Role::Chain => "chain",
-            Role::Authority => "authority",
-            Role::Client => "client",
+            CertificateRole::Own => "own",
+            CertificateRole::Chain => "chain",
+            CertificateRole::Authority => "authority",
+            CertificateRole::Client => "client",
         }
     }
 }
@@ -46,7 +46,7 @@ impl Role {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Expiry {
     /// Its role in the process.
-    pub role: Role,
+    pub role: CertificateRole,
     /// The path of its file; empty for a client's certificate.
     pub file: String,
     /// Its common name, or its whole subject if it has none.
@@ -56,7 +56,7 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    fn of(role: Role, file: &Path, certificate: &X509Certificate<'_>) -> Expiry {
+    fn of(role: CertificateRole, file: &Path, certificate: &X509Certificate<'_>) -> Expiry {
         let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
         Expiry {
             role,
@@ -67,7 +67,11 @@ impl Expiry {
     }
 
     /// The expiries of the certificates in a file. With the role `Own`, all but the first get the role `Chain`.
-    pub(super) fn in_file(role: Role, file: &Path, all: &[CertificateDer<'_>]) -> io::Result<Vec<Expiry>> {
+    pub(super) fn in_file(
+        role: CertificateRole,
+        file: &Path,
+        all: &[CertificateDer<'_>],
+    ) -> io::Result<Vec<Expiry>> {
         let parsed = all.iter().map(|der| pem::parse(file, der)).collect::<io::Result<Vec<_>>>()?;
         // An authority that was reissued with the same name and key lasts as long as its newest certificate.
         let is_superseded = |one: &X509Certificate<'_>| {
@@ -77,8 +81,8 @@ impl Expiry {
             })
         };
         let expiries = parsed.iter().enumerate().filter_map(|(index, one)| match role {
-            Role::Authority if is_superseded(one) => None,
-            Role::Own if index > 0 => Some(Expiry::of(Role::Chain, file, one)),
+            CertificateRole::Authority if is_superseded(one) => None,
+            CertificateRole::Own if index > 0 => Some(Expiry::of(CertificateRole::Chain, file, one)),
             role => Some(Expiry::of(role, file, one)),
         });
         Ok(expiries.collect())
@@ -105,7 +109,7 @@ impl Clients {
     /// subject.
     pub(super) fn note(&self, der: &[u8]) {
         let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else { return };
-        let expiry = Expiry::of(Role::Client, Path::new(""), &certificate);
+        let expiry = Expiry::of(CertificateRole::Client, Path::new(""), &certificate);
         let mut known = self.0.lock();
         if !expiry.is_near() {
             known.remove(&expiry.subject);

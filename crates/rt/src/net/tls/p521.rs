@@ -15,21 +15,21 @@ const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
 /// A private key. Its `Debug` hides the secret.
 #[derive(Clone, Debug)]
-pub(super) struct Key(SigningKey);
+pub(super) struct P521Key(SigningKey);
 
-impl Key {
+impl P521Key {
     /// Parses a key; `None` if it is not a P-521 key.
-    pub(super) fn parse(der: &PrivateKeyDer<'_>) -> Option<Key> {
+    pub(super) fn parse(der: &PrivateKeyDer<'_>) -> Option<P521Key> {
         let secret = match der {
             PrivateKeyDer::Pkcs8(der) => SecretKey::from_pkcs8_der(der.secret_pkcs8_der()).ok(),
             PrivateKeyDer::Sec1(der) => SecretKey::from_sec1_der(der.secret_sec1_der()).ok(),
             _ => None,
         };
-        secret.map(|secret| Key(secret.into()))
+        secret.map(|secret| P521Key(secret.into()))
     }
 }
 
-impl sign::SigningKey for Key {
+impl sign::SigningKey for P521Key {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
         offered.contains(&SCHEME).then(|| Box::new(self.clone()) as _)
     }
@@ -43,7 +43,7 @@ impl sign::SigningKey for Key {
     }
 }
 
-impl Signer for Key {
+impl Signer for P521Key {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rustls::Error> {
         let signature: Signature =
             self.0.try_sign(message).map_err(|error| rustls::Error::General(error.to_string()))?;

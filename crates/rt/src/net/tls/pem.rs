@@ -96,8 +96,8 @@ pub fn private_key(
     })?;
     let key = provider.key_provider.load_private_key(der.clone_key()).ok();
     #[cfg(feature = "p521")]
-    let key =
-        key.or_else(|| super::p521::Key::parse(&der).filter(|_| !for_peers).map(|key| Arc::new(key) as _));
+    let key = key
+        .or_else(|| super::p521::P521Key::parse(&der).filter(|_| !for_peers).map(|key| Arc::new(key) as _));
     let place = if for_peers { " between nodes" } else { "" };
     key.ok_or_else(|| {
         about(path, format!("this kind of key is not supported{place}: make a certificate with {USUAL_KEYS}"))

@@ -101,15 +101,15 @@ impl Connected for MaybeTls<KeepaliveStream> {
 
 impl MaybeTls<TcpStream> {
     /// Splits the stream, so that one task can read while others write.
-    pub fn into_split(self) -> (Reader, Writer) {
+    pub fn into_split(self) -> (ClientReader, ClientWriter) {
         match self {
             MaybeTls::Plain(stream) => {
                 let (reader, writer) = stream.into_split();
-                (Reader::Plain(reader), Writer::Plain(writer))
+                (ClientReader::Plain(reader), ClientWriter::Plain(writer))
             }
             MaybeTls::Tls(stream) => {
                 let (reader, writer) = tokio::io::split(stream);
-                (Reader::Tls(reader), Writer::Tls { writer, unsent: 0 })
+                (ClientReader::Tls(reader), ClientWriter::Tls { writer, unsent: 0 })
             }
         }
     }
@@ -117,14 +117,14 @@ impl MaybeTls<TcpStream> {
 
 /// The read half of a client connection.
 #[derive(Debug)]
-pub enum Reader {
+pub enum ClientReader {
     /// Unencrypted.
     Plain(ReadHalf),
     /// Encrypted.
     Tls(tokio::io::ReadHalf<Box<TlsStream<TcpStream>>>),
 }
 
-impl AsyncRead for Reader {
+impl AsyncRead for ClientReader {
     #[inline]
     fn poll_read(
         self: Pin<&mut Self>,
@@ -132,15 +132,15 @@ impl AsyncRead for Reader {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Reader::Plain(reader) => Pin::new(reader).poll_read(cx, buffer),
-            Reader::Tls(reader) => Pin::new(reader).poll_read(cx, buffer),
+            ClientReader::Plain(reader) => Pin::new(reader).poll_read(cx, buffer),
+            ClientReader::Tls(reader) => Pin::new(reader).poll_read(cx, buffer),
         }
     }
 }
 
 /// The write half of a client connection.
 #[derive(Debug)]
-pub enum Writer {
+pub enum ClientWriter {
     /// Unencrypted.
     Plain(WriteHalf),
     /// Encrypted.
@@ -152,7 +152,7 @@ pub enum Writer {
     },
 }
 
-impl Writer {
+impl ClientWriter {
     /// Writes a prefix of `bytes`, and returns its length once it is flushed to the socket. After `Pending`, the next
     /// call must begin with the same bytes; more may follow them.
     ///
@@ -161,8 +161,8 @@ impl Writer {
     #[inline]
     pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self {
-            Writer::Plain(writer) => Pin::new(writer).poll_write(cx, bytes),
-            Writer::Tls { writer, unsent } => {
+            ClientWriter::Plain(writer) => Pin::new(writer).poll_write(cx, bytes),
+            ClientWriter::Tls { writer, unsent } => {
                 if *unsent == 0 {
                     *unsent = ready!(Pin::new(&mut *writer).poll_write(cx, bytes))?;
                 }
@@ -178,8 +178,8 @@ impl Writer {
     /// If the connection is broken.
     pub fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Writer::Plain(writer) => Pin::new(writer).poll_shutdown(cx),
-            Writer::Tls { writer, .. } => Pin::new(writer).poll_shutdown(cx),
+            ClientWriter::Plain(writer) => Pin::new(writer).poll_shutdown(cx),
+            ClientWriter::Tls { writer, .. } => Pin::new(writer).poll_shutdown(cx),
         }
     }
 }

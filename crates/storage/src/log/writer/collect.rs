@@ -11,11 +11,11 @@ use std::{io, sync::atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 
-use super::Writer;
+use super::LogWriter;
 use crate::log::{
-    group::{Cell, RecordLocation},
+    group::{RecordLocation, SharedGroup},
     read::{self, PendingRead},
-    record::{Header, Kind, record_bytes},
+    record::{RecordHeader, RecordKind, record_bytes},
     usage::Markers,
 };
 
@@ -28,7 +28,7 @@ const SLACK_SEGMENTS: u64 = 4;
 
 /// A record to be repeated.
 pub(super) struct Moved {
-    pub(super) header: Header,
+    pub(super) header: RecordHeader,
     pub(super) payload: Bytes,
     /// Where an entry was, `None` for what is no entry.
     from: Option<RecordLocation>,
@@ -41,12 +41,12 @@ impl Moved {
         record_bytes(self.payload.len())
     }
 
-    fn marker(header: Header, payload: Bytes) -> Moved {
-        Moved { header: Header { moved: true, ..header }, payload, from: None, offset: 0 }
+    fn marker(header: RecordHeader, payload: Bytes) -> Moved {
+        Moved { header: RecordHeader { moved: true, ..header }, payload, from: None, offset: 0 }
     }
 }
 
-impl Writer {
+impl LogWriter {
     /// Chooses what to repeat with the next batch, usually nothing.
     pub(super) fn collect(&self) -> io::Result<Vec<Moved>> {
         let Some((generation, usage)) = self.usage.oldest() else { return Ok(Vec::new()) };
@@ -76,7 +76,7 @@ impl Writer {
 
     fn collect_entries(
         &self,
-        cell: &Cell,
+        cell: &SharedGroup,
         generation: u32,
         budget: u64,
         moved: &mut Vec<Moved>,
@@ -96,7 +96,7 @@ impl Writer {
         }
         read::load(cell.id, &self.segments, &mut wanted).map_err(|failed| failed.error)?;
         for wanted in wanted {
-            let mut header = Header::new(Kind::Entry, cell.id, wanted.term, wanted.index);
+            let mut header = RecordHeader::new(RecordKind::Entry, cell.id, wanted.term, wanted.index);
             header.entry_kind = wanted.kind;
             header.moved = true;
             let payload = wanted.payload.expect("written entries were loaded");
@@ -124,8 +124,8 @@ impl Writer {
                 _ => {
                     let markers = self.usage.markers.entry(group).or_default();
                     match moved.header.kind {
-                        Kind::Vote => markers.vote = Some((moved.payload, generation)),
-                        Kind::Committed => markers.committed = Some((moved.payload, generation)),
+                        RecordKind::Vote => markers.vote = Some((moved.payload, generation)),
+                        RecordKind::Committed => markers.committed = Some((moved.payload, generation)),
                         _ => {
                             if let Some((_, at)) = &mut markers.purged {
                                 *at = generation;
@@ -144,14 +144,17 @@ fn collect_markers(group: u32, markers: &Markers, generation: u32, moved: &mut V
         _ => None,
     };
     if let Some(vote) = in_segment(&markers.vote) {
-        moved.push(Moved::marker(Header::new(Kind::Vote, group, 0, 0), vote));
+        moved.push(Moved::marker(RecordHeader::new(RecordKind::Vote, group, 0, 0), vote));
     }
     if let Some(committed) = in_segment(&markers.committed) {
-        moved.push(Moved::marker(Header::new(Kind::Committed, group, 0, 0), committed));
+        moved.push(Moved::marker(RecordHeader::new(RecordKind::Committed, group, 0, 0), committed));
     }
     if let Some((upto, at)) = markers.purged
         && at == generation
     {
-        moved.push(Moved::marker(Header::new(Kind::Purge, group, upto.term, upto.index), Bytes::new()));
+        moved.push(Moved::marker(
+            RecordHeader::new(RecordKind::Purge, group, upto.term, upto.index),
+            Bytes::new(),
+        ));
     }
 }

@@ -5,17 +5,17 @@ use std::{io, path::Path, sync::Arc};
 use bytes::Bytes;
 use meridian_rt::{disk::Disk, random};
 
-use super::{Active, Writer};
+use super::{Active, LogWriter};
 use crate::log::{
-    batch::Batch,
+    batch::RecordBatch,
     head::{self, Head},
-    record::{Header, Kind, SEGMENT_HEADER, Stamp, encode_segment_header, record_bytes},
+    record::{RecordHeader, RecordKind, SEGMENT_HEADER, Stamp, encode_segment_header, record_bytes},
     segment::{Segment, Segments, segment_path},
     spare::Spares,
     usage::SegmentUsage,
 };
 
-impl Writer {
+impl LogWriter {
     /// Whether so many bytes, and the seal after them, fit into the active segment. An empty one takes anything.
     pub(super) fn fits(&self, bytes: u64) -> bool {
         let empty = self.active.offset == SEGMENT_HEADER as u64;
@@ -29,9 +29,9 @@ impl Writer {
 
     /// Seals the active segment, durably, and begins the next.
     pub(super) fn rotate(&mut self) -> io::Result<()> {
-        let mut seal = Batch::new();
+        let mut seal = RecordBatch::new();
         seal.start(self.active.segment.stamp, self.active.batch + 1, self.active.offset);
-        seal.push(Header::new(Kind::Seal, 0, 0, 0), &Bytes::new());
+        seal.push(RecordHeader::new(RecordKind::Seal, 0, 0, 0), &Bytes::new());
         seal.write(&*self.active.segment.file)?;
         self.active.segment.file.sync()?;
         let generation = self.active.generation() + 1;

@@ -77,7 +77,7 @@ impl Mover {
                 Stage::Lend
             }
             Stage::Lend => {
-                done(source, &MigrationOrder::Lend { version, to: SHARDS[1 - from], runs, have: 0 });
+                done(source, &MigrationOrder::TrackChanges { version, to: SHARDS[1 - from], runs, have: 0 });
                 Stage::Copy
             }
             Stage::Copy => self.copy(source, target),

@@ -4,7 +4,7 @@ use meridian_command::{ReplyError, number::parse_i64};
 
 /// The type of a field: `i1` to `i64`, `u1` to `u63`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Kind {
+pub(super) struct FieldType {
     pub(super) signed: bool,
     pub(super) width: u32,
 }
@@ -28,15 +28,15 @@ impl Overflow {
     }
 }
 
-impl Kind {
-    pub(super) fn parse(text: &[u8]) -> Option<Kind> {
+impl FieldType {
+    pub(super) fn parse(text: &[u8]) -> Option<FieldType> {
         let (signed, width, width_max) = match text {
             [b'i', width @ ..] => (true, width, 64),
             [b'u', width @ ..] => (false, width, 63),
             _ => return None,
         };
         let width = parse_i64(width).filter(|width| (1..=width_max).contains(width))?;
-        Some(Kind { signed, width: width as u32 })
+        Some(FieldType { signed, width: width as u32 })
     }
 
     /// The value of a field from its bits.
@@ -76,16 +76,16 @@ impl Kind {
 mod tests {
     use super::*;
 
-    const I8: Kind = Kind { signed: true, width: 8 };
-    const U8: Kind = Kind { signed: false, width: 8 };
-    const I64: Kind = Kind { signed: true, width: 64 };
+    const I8: FieldType = FieldType { signed: true, width: 8 };
+    const U8: FieldType = FieldType { signed: false, width: 8 };
+    const I64: FieldType = FieldType { signed: true, width: 64 };
 
     #[test]
     fn types_are_those_of_redis() {
-        assert_eq!(Kind::parse(b"i8"), Some(I8));
-        assert_eq!(Kind::parse(b"u63"), Some(Kind { signed: false, width: 63 }));
+        assert_eq!(FieldType::parse(b"i8"), Some(I8));
+        assert_eq!(FieldType::parse(b"u63"), Some(FieldType { signed: false, width: 63 }));
         for bad in [&b""[..], b"i", b"i0", b"u64", b"i65", b"I8", b"i08", b"x8", b"u-1"] {
-            assert_eq!(Kind::parse(bad), None);
+            assert_eq!(FieldType::parse(bad), None);
         }
     }
 

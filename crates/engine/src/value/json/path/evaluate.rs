@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use meridian_command::ReplyError;
 
-use super::{Selector, Step, filter::Filter};
+use super::{PathStep, Selector, filter::Filter};
 use crate::{
     budget::Meter,
     value::json::{Json, Location},
@@ -61,7 +61,7 @@ impl<'j> Walk<'j> {
     /// Follows the steps from each of `found`.
     pub(super) fn steps<T: Trail>(
         &self,
-        steps: &[Step],
+        steps: &[PathStep],
         mut found: Vec<(&'j Json, T)>,
     ) -> Result<Vec<(&'j Json, T)>, ReplyError> {
         for step in steps {

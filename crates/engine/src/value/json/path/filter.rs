@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use meridian_command::ReplyError;
 use regex::{Regex, RegexBuilder};
 
-use super::{Step, evaluate::Walk};
+use super::{PathStep, evaluate::Walk};
 use crate::{
     budget::cost::{regex_width, regex_work},
     value::json::Json,
@@ -25,13 +25,13 @@ pub(super) enum Filter {
     Not(Box<Filter>),
     /// There is such a value.
     Exists(Operand),
-    Compare(Operand, Comparison, Operand),
+    Compare(Operand, FilterOperator, Operand),
     Matches(Operand, Operand),
 }
 
 /// How two values are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Comparison {
+pub(super) enum FilterOperator {
     Equal,
     Unequal,
     Less,
@@ -45,9 +45,9 @@ pub(super) enum Comparison {
 pub(super) enum Operand {
     Literal(Json),
     /// From the value that is tested.
-    Here(Vec<Step>),
+    Here(Vec<PathStep>),
     /// From the root of the document.
-    Root(Vec<Step>),
+    Root(Vec<PathStep>),
     /// A text on the right of `=~`; without the pattern if it is none.
     Pattern(Option<Regex>),
 }
@@ -136,16 +136,16 @@ fn any_match(walk: &Walk<'_>, pattern: &Regex, values: &[&Json]) -> Result<bool,
     Ok(false)
 }
 
-impl Comparison {
+impl FilterOperator {
     fn holds(self, left: &Json, right: &Json) -> bool {
         let order = order(left, right);
         match self {
-            Comparison::Equal => order == Some(Ordering::Equal) || left == right,
-            Comparison::Unequal => order != Some(Ordering::Equal) && left != right,
-            Comparison::Less => order == Some(Ordering::Less),
-            Comparison::LessOrEqual => order.is_some_and(Ordering::is_le),
-            Comparison::Greater => order == Some(Ordering::Greater),
-            Comparison::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
+            FilterOperator::Equal => order == Some(Ordering::Equal) || left == right,
+            FilterOperator::Unequal => order != Some(Ordering::Equal) && left != right,
+            FilterOperator::Less => order == Some(Ordering::Less),
+            FilterOperator::LessOrEqual => order.is_some_and(Ordering::is_le),
+            FilterOperator::Greater => order == Some(Ordering::Greater),
+            FilterOperator::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
         }
     }
 }

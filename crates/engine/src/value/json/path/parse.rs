@@ -1,8 +1,8 @@
 //! Reads paths of the `$` syntax.
 
 use super::{
-    NESTING_MAX, Selector, Step,
-    filter::{Comparison, Filter, Operand, pattern},
+    NESTING_MAX, PathStep, Selector,
+    filter::{Filter, FilterOperator, Operand, pattern},
 };
 use crate::value::json::Json;
 
@@ -25,20 +25,20 @@ impl PathFault {
 }
 
 /// Reads a whole path that begins with `$`.
-pub(super) fn path(text: &str) -> Result<Vec<Step>, PathFault> {
-    let mut reader = Reader { text, at: 0, nesting: 0 };
+pub(super) fn path(text: &str) -> Result<Vec<PathStep>, PathFault> {
+    let mut reader = PathParser { text, at: 0, nesting: 0 };
     reader.expect("$", "'$'")?;
     let steps = reader.steps()?;
     if reader.rest().is_empty() { Ok(steps) } else { reader.fault("'.' or '['") }
 }
 
-struct Reader<'t> {
+struct PathParser<'t> {
     text: &'t str,
     at: usize,
     nesting: usize,
 }
 
-impl<'t> Reader<'t> {
+impl<'t> PathParser<'t> {
     fn rest(&self) -> &'t str {
         &self.text[self.at..]
     }
@@ -68,7 +68,7 @@ impl<'t> Reader<'t> {
     /// Runs `read` one level deeper.
     fn nested<T>(
         &mut self,
-        read: impl FnOnce(&mut Reader<'t>) -> Result<T, PathFault>,
+        read: impl FnOnce(&mut PathParser<'t>) -> Result<T, PathFault>,
     ) -> Result<T, PathFault> {
         if self.nesting >= NESTING_MAX {
             return self.fault("less nesting");
@@ -80,7 +80,7 @@ impl<'t> Reader<'t> {
     }
 
     /// As many steps as there are.
-    fn steps(&mut self) -> Result<Vec<Step>, PathFault> {
+    fn steps(&mut self) -> Result<Vec<PathStep>, PathFault> {
         let mut steps = Vec::new();
         loop {
             self.spaces();
@@ -88,7 +88,7 @@ impl<'t> Reader<'t> {
             let dotted = deep || self.take(".");
             self.spaces();
             let selector = if self.rest().starts_with('[') {
-                self.nested(Reader::bracket)?
+                self.nested(PathParser::bracket)?
             } else if !dotted {
                 return Ok(steps);
             } else if self.take("*") {
@@ -96,7 +96,7 @@ impl<'t> Reader<'t> {
             } else {
                 Selector::Name(self.name()?)
             };
-            steps.push(Step { deep, selector });
+            steps.push(PathStep { deep, selector });
         }
     }
 
@@ -277,13 +277,13 @@ impl<'t> Reader<'t> {
             };
             return Ok(Filter::Matches(left, right));
         }
-        const COMPARISONS: [(&str, Comparison); 6] = [
-            ("==", Comparison::Equal),
-            ("!=", Comparison::Unequal),
-            ("<=", Comparison::LessOrEqual),
-            (">=", Comparison::GreaterOrEqual),
-            ("<", Comparison::Less),
-            (">", Comparison::Greater),
+        const COMPARISONS: [(&str, FilterOperator); 6] = [
+            ("==", FilterOperator::Equal),
+            ("!=", FilterOperator::Unequal),
+            ("<=", FilterOperator::LessOrEqual),
+            (">=", FilterOperator::GreaterOrEqual),
+            ("<", FilterOperator::Less),
+            (">", FilterOperator::Greater),
         ];
         for (token, how) in COMPARISONS {
             if self.take(token) {
@@ -296,10 +296,10 @@ impl<'t> Reader<'t> {
 
     fn operand(&mut self) -> Result<Operand, PathFault> {
         if self.take("@") {
-            return Ok(Operand::Here(self.nested(Reader::steps)?));
+            return Ok(Operand::Here(self.nested(PathParser::steps)?));
         }
         if self.take("$") {
-            return Ok(Operand::Root(self.nested(Reader::steps)?));
+            return Ok(Operand::Root(self.nested(PathParser::steps)?));
         }
         if self.rest().starts_with(['"', '\'']) {
             return Ok(Operand::Literal(Json::Text(self.quoted()?.into_boxed_str())));

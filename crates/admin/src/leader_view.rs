@@ -13,7 +13,7 @@ pub type Reviewer = fn(&ClusterMap, &BTreeSet<NodeId>) -> Review;
 
 /// The meta leader's map, and its view of the nodes.
 #[derive(Clone, Debug)]
-pub struct Survey {
+pub struct LeaderView {
     /// The newest map.
     pub map: ClusterMap,
     /// One entry per node.
@@ -35,8 +35,8 @@ pub struct NodeLiveness {
     pub lost: bool,
 }
 
-impl Survey {
-    pub(crate) fn decode(answer: ListNodesResponse, address: &str) -> Result<Survey, Error> {
+impl LeaderView {
+    pub(crate) fn decode(answer: ListNodesResponse, address: &str) -> Result<LeaderView, Error> {
         let map = answer
             .map
             .ok_or_else(|| Error::NotApplied(format!("{address} does not know the cluster yet")))?;
@@ -46,7 +46,7 @@ impl Survey {
             unreached: node.unreached,
             lost: node.lost,
         });
-        Ok(Survey {
+        Ok(LeaderView {
             map: ClusterMap::try_from(map).map_err(Error::malformed)?,
             seen: seen.collect(),
             review: answer.review,
