@@ -1,5 +1,7 @@
 //! The table as a page for people: `docs/reference/commands.md`, which a test keeps equal to what is rendered here.
 
+mod wording;
+
 use std::collections::BTreeMap;
 
 use crate::{Access, CommandSpec, Route, introspect::syntax, table, table::rows};
@@ -32,10 +34,10 @@ const HEADER: &str = "\
 const COLUMNS: &str = "\
 ## All commands
 
-*Where* says who executes a command:
+*Where* is the component that executes a command:
 
-- **one shard**: the shard that has all its keys.
-- **split by key**: every shard executes the part about its own keys.
+- **one shard**: the shard that owns all of its keys.
+- **split by key**: each shard executes the command for the keys that it owns.
 - **all shards**: every shard executes it.
 - **process**: the process that the client is connected to.
 
@@ -76,8 +78,8 @@ fn line(spec: &CommandSpec) -> String {
         spec.docs.since,
         place(spec),
         if spec.access == Access::Write { "yes" } else { "" },
-        spec.docs.complexity.trim_end_matches('.'),
-        spec.docs.summary,
+        wording::complexity(spec),
+        wording::summary(spec),
         if spec.docs.differs.is_empty() { "" } else { "yes" },
     )
 }

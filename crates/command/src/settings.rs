@@ -45,9 +45,9 @@ pub struct Settings {
     pub list_max_listpack_size: i64,
     /// Bytes that the data on a node may take; 0 is no limit.
     pub maxmemory: i64,
-    /// Which keys go when there is no room: a place among [`eviction::WORDS`].
+    /// The eviction policy, as an index into [`eviction::WORDS`].
     pub maxmemory_policy: i64,
-    /// Keys that are looked at for one that goes.
+    /// The number of keys sampled for each eviction.
     pub maxmemory_samples: i64,
     /// Which keyspace events are published: bits of [`events`].
     pub notify_keyspace_events: i64,
@@ -120,12 +120,12 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Which keys go when there is no room; `None` if none does.
+    /// The eviction policy; `None` for `noeviction`.
     pub fn eviction(&self) -> Option<Policy> {
         Policy::of(self.maxmemory_policy)
     }
 
-    /// The name of the policy by which they go.
+    /// The name of the eviction policy.
     pub fn eviction_name(&self) -> &'static str {
         let place = usize::try_from(self.maxmemory_policy).ok();
         place.and_then(|place| eviction::WORDS.get(place)).copied().unwrap_or_default()
@@ -168,49 +168,49 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "batch-max-work",
         old_name: None,
-        summary: "Units of work after which the rest of a database's pipelines waits for the other databases of the shard.",
+        summary: "Work units after which a database's pipelines yield to the other databases on the shard.",
         kind: Kind::Number { least: 1, most: i64::MAX },
         field: |settings| &mut settings.batch_max_work,
     },
     Setting {
         name: "command-max-memory",
         old_name: None,
-        summary: "Bytes of the reply and of the temporary memory of one command, script or transaction; 32 MB at least.",
+        summary: "Maximum bytes of reply and temporary memory for one command, script or transaction; at least 32 MB.",
         kind: Kind::Memory,
         field: |settings| &mut settings.command_max_memory,
     },
     Setting {
         name: "command-max-work",
         old_name: None,
-        summary: "Units of work, about 10 ns each, of one command, transaction or script.",
+        summary: "Maximum work units, of about 10 ns each, for one command, script or transaction.",
         kind: Kind::Number { least: 1_000_000, most: i64::MAX },
         field: |settings| &mut settings.command_max_work,
     },
     Setting {
         name: "hash-max-listpack-entries",
         old_name: Some("hash-max-ziplist-entries"),
-        summary: "Fields of a hash that `OBJECT ENCODING` calls a listpack.",
+        summary: "Maximum number of fields for which `OBJECT ENCODING` reports a hash as `listpack`.",
         kind: COUNT,
         field: |settings| &mut settings.hash_max_listpack_entries,
     },
     Setting {
         name: "hash-max-listpack-value",
         old_name: Some("hash-max-ziplist-value"),
-        summary: "Bytes of a field or value in such a hash.",
+        summary: "Maximum size in bytes of a field or value in a `listpack` hash.",
         kind: Kind::Memory,
         field: |settings| &mut settings.hash_max_listpack_value,
     },
     Setting {
         name: "hll-sparse-max-bytes",
         old_name: None,
-        summary: "Bytes of a sparse HyperLogLog.",
+        summary: "Maximum size in bytes of a HyperLogLog in the sparse encoding.",
         kind: Kind::Memory,
         field: |settings| &mut settings.hll_sparse_max_bytes,
     },
     Setting {
         name: "lfu-decay-time",
         old_name: None,
-        summary: "Minutes after which the count of a key's uses is one lower; 0 is never.",
+        summary: "Idle minutes after which a key's LFU counter is decremented; 0 disables the decay.",
         kind: POSITIVE_INT,
         field: |settings| &mut settings.lfu_decay_time,
     },
@@ -224,42 +224,44 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "list-compress-depth",
         old_name: None,
-        summary: "Nodes at either end of a list that Redis would not compress. No effect: lists are not compressed.",
+        summary: "No effect: lists are not compressed. In Redis, the number of uncompressed nodes at each end of a \
+                  list.",
         kind: POSITIVE_INT,
         field: |settings| &mut settings.list_compress_depth,
     },
     Setting {
         name: "list-max-listpack-size",
         old_name: Some("list-max-ziplist-size"),
-        summary: "Elements of a list that `OBJECT ENCODING` calls a listpack, or (negative) the class of its bytes.",
+        summary: "Maximum number of elements for which `OBJECT ENCODING` reports a list as `listpack`. A negative \
+                  value selects a size limit instead, as in Redis.",
         kind: INT,
         field: |settings| &mut settings.list_max_listpack_size,
     },
     Setting {
         name: "maxmemory",
         old_name: None,
-        summary: "Bytes that the data on a node may take; 0 is no limit.",
+        summary: "Maximum size in bytes of the data on each node; 0 is no limit.",
         kind: Kind::Memory,
         field: |settings| &mut settings.maxmemory,
     },
     Setting {
         name: "maxmemory-policy",
         old_name: None,
-        summary: "Which keys go when there is no room.",
+        summary: "The [eviction policy](../operate/memory.md#eviction) that applies when `maxmemory` is reached.",
         kind: Kind::Word(eviction::WORDS),
         field: |settings| &mut settings.maxmemory_policy,
     },
     Setting {
         name: "maxmemory-samples",
         old_name: None,
-        summary: "Keys that are looked at for one that goes.",
+        summary: "The number of keys sampled to choose each key to evict.",
         kind: Kind::Number { least: 1, most: 64 },
         field: |settings| &mut settings.maxmemory_samples,
     },
     Setting {
         name: "notify-keyspace-events",
         old_name: None,
-        summary: "Which keyspace events are published, as letters.",
+        summary: "The classes of keyspace notifications to publish, as Redis' flag letters.",
         kind: Kind::Events,
         field: |settings| &mut settings.notify_keyspace_events,
     },
@@ -273,77 +275,78 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "script-max-instructions",
         old_name: None,
-        summary: "Instructions of Lua after which a script is ended.",
+        summary: "Maximum number of Lua instructions that a script may execute.",
         kind: COUNT,
         field: |settings| &mut settings.script_max_instructions,
     },
     Setting {
         name: "script-max-memory",
         old_name: None,
-        summary: "Bytes that a script's state may take.",
+        summary: "Maximum size in bytes of a script's Lua state.",
         kind: Kind::Memory,
         field: |settings| &mut settings.script_max_memory,
     },
     Setting {
         name: "set-max-intset-entries",
         old_name: None,
-        summary: "Members of a set that `OBJECT ENCODING` calls an intset.",
+        summary: "Maximum number of members for which `OBJECT ENCODING` reports a set of integers as `intset`.",
         kind: COUNT,
         field: |settings| &mut settings.set_max_intset_entries,
     },
     Setting {
         name: "set-max-listpack-entries",
         old_name: None,
-        summary: "Members of a set that `OBJECT ENCODING` calls a listpack.",
+        summary: "Maximum number of members for which `OBJECT ENCODING` reports a set as `listpack`.",
         kind: COUNT,
         field: |settings| &mut settings.set_max_listpack_entries,
     },
     Setting {
         name: "set-max-listpack-value",
         old_name: None,
-        summary: "Bytes of a member of such a set.",
+        summary: "Maximum size in bytes of a member of a `listpack` set.",
         kind: COUNT,
         field: |settings| &mut settings.set_max_listpack_value,
     },
     Setting {
         name: "stream-idmp-duration",
         old_name: None,
-        summary: "Seconds for which a stream remembers the ids of `XADD IDMP`, unless `XCFGSET` says otherwise.",
+        summary: "Seconds for which a stream retains the idempotency ids of `XADD IDMP`. `XCFGSET` overrides it per \
+                  stream.",
         kind: Kind::Number { least: 1, most: IDMP_DURATION_MAX },
         field: |settings| &mut settings.stream_idmp_duration,
     },
     Setting {
         name: "stream-idmp-maxsize",
         old_name: None,
-        summary: "How many of these ids it remembers for each producer.",
+        summary: "Maximum number of idempotency ids that a stream retains per producer.",
         kind: Kind::Number { least: 1, most: IDMP_SIZE_MAX },
         field: |settings| &mut settings.stream_idmp_maxsize,
     },
     Setting {
         name: "stream-node-max-bytes",
         old_name: None,
-        summary: "Bytes of a node of a stream.",
+        summary: "Maximum size in bytes of a stream node.",
         kind: Kind::Memory,
         field: |settings| &mut settings.stream_node_max_bytes,
     },
     Setting {
         name: "stream-node-max-entries",
         old_name: None,
-        summary: "Entries of a node of a stream.",
+        summary: "Maximum number of entries in a stream node.",
         kind: COUNT,
         field: |settings| &mut settings.stream_node_max_entries,
     },
     Setting {
         name: "zset-max-listpack-entries",
         old_name: Some("zset-max-ziplist-entries"),
-        summary: "Members of a sorted set that `OBJECT ENCODING` calls a listpack.",
+        summary: "Maximum number of members for which `OBJECT ENCODING` reports a sorted set as `listpack`.",
         kind: COUNT,
         field: |settings| &mut settings.zset_max_listpack_entries,
     },
     Setting {
         name: "zset-max-listpack-value",
         old_name: Some("zset-max-ziplist-value"),
-        summary: "Bytes of a member of such a sorted set.",
+        summary: "Maximum size in bytes of a member of a `listpack` sorted set.",
         kind: Kind::Memory,
         field: |settings| &mut settings.zset_max_listpack_value,
     },

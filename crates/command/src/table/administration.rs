@@ -8,10 +8,12 @@ use crate::{
 };
 
 /// What differs from Redis.
-const SAVED: &str = "Writes the data of all shards as of one moment to `dump.rdb`, in the data directory of the node that is asked (`CONFIG GET dir`). \
-     No data depends on that file: every write is on disk before its reply. For users of the database `default` only.";
+const SAVED: &str = "Writes a point-in-time snapshot of all shards to `dump.rdb` in the data directory (`CONFIG GET dir`) \
+     of the node that the caller is connected to. Durability does not depend on this file: every write is \
+     on disk before its reply. Only for users of the database `default`.";
 /// What differs from Redis.
-const SENT: &str = "For programs that fetch a snapshot, such as `redis-cli --rdb`. A server that wants to be a replica is refused.";
+const SENT: &str = "Supported only for fetching a snapshot, as `redis-cli --rdb` does. A server that tries to attach as \
+     a replica is refused.";
 /// What differs from Redis.
 const NO_FILE: &str = "Not supported: users are in the cluster map, not in a file.";
 
@@ -51,7 +53,7 @@ pub(super) const LASTSAVE: Row = Row::local("LASTSAVE", Server, Exactly(1))
     .family(Categories::ADMIN)
     .tips(&["nondeterministic_output"])
     .doc("1.0.0", "Returns when the last snapshot file was written.", "O(1)")
-    .differs("Tells of the process that is asked.");
+    .differs("Covers only saves by the process that the caller is connected to.");
 
 pub(super) const BGREWRITEAOF: Row = Row::local("BGREWRITEAOF", Server, Exactly(1))
     .flags(SAVES)
@@ -69,7 +71,7 @@ pub(super) const SHUTDOWN: Row = Row::local("SHUTDOWN", Server, AtLeast(1))
     .doc("1.0.0", "Stops the server.", "O(1)")
     .differs(ELSEWHERE);
 
-const NO_REPLICA: &str = "A cluster is no replica of another server: an address is refused.";
+const NO_REPLICA: &str = "Fails if given an address: a cluster cannot replicate from another server.";
 
 /// What `REPLICAOF` and its old name take.
 const MASTER: &[Arg] = &[Arg::one_of(
@@ -258,8 +260,8 @@ pub(super) const ACL_SETUSER: Row = Row::local("ACL|SETUSER", Server, AtLeast(3)
     .args(&[Arg::string("username"), Arg::string("rule").optional().multiple()])
     .doc("6.0.0", "Creates a user, or changes its permissions.", "O(1)")
     .differs(
-        "The rule `reads=session` says how new what the user reads has to be, at [these \
-         levels](../develop/follower-reads.md); `reads=` leaves that to the database.",
+        "The additional rule `reads=LEVEL`, such as `reads=session`, sets the user's [read consistency \
+         level](../develop/follower-reads.md). An empty `reads=` restores the database's level.",
     );
 
 pub(super) const ACL_DELUSER: Row = Row::local("ACL|DELUSER", Server, AtLeast(3))
@@ -280,7 +282,7 @@ pub(super) const ACL_GENPASS: Row = Row::local("ACL|GENPASS", Server, AtLeast(2)
 
 /// What is not in Redis, but in Upstash's.
 const TOKENS: &str =
-    "Redis does not have it. [Tokens](http-api.md#authentication) are for clients over HTTP.";
+    "Not in Redis. HTTP clients authenticate with these [tokens](http-api.md#authentication).";
 
 pub(super) const ACL_RESTTOKEN: Row = Row::local("ACL|RESTTOKEN", Server, Exactly(4))
     .flags(USERS.union(Flags::ADMIN))

@@ -176,5 +176,6 @@ pub(super) const ARINFO: Row = read("ARINFO", AtLeast(2))
         "O(N) with `FULL`, where N is the number of slices, otherwise O(1).",
     )
     .differs(
-        "Tells the layout that Redis would have if the elements had been written one by one and none deleted.",
+        "Reports the layout that Redis would have if the elements had been written one by one and none \
+         deleted.",
     );

@@ -197,7 +197,7 @@ pub(super) const ASKING: Row = Row::local("ASKING", Cluster, Exactly(1))
     .family(Categories::CONNECTION)
     .fast()
     .doc("3.0.0", "Announces that the next command follows an `ASK` redirection.", "O(1)")
-    .differs("Has no effect: slots are handed over at once, so nobody is sent elsewhere by `ASK`.");
+    .differs("Has no effect: slots change owner atomically, so clients never get an `ASK` redirection.");
 
 pub(super) const READONLY: Row = Row::local("READONLY", Cluster, Exactly(1))
     .family(Categories::CONNECTION)
@@ -205,8 +205,9 @@ pub(super) const READONLY: Row = Row::local("READONLY", Cluster, Exactly(1))
     .flags(SHOWS)
     .doc("3.0.0", "Allows reads from replicas.", "O(1)")
     .differs(
-        "Reads of all keys may then be answered near the process, at [the level](../develop/follower-reads.md) of \
-         the database, or at `session` if that is `linearizable` (`bounded` by a second for clients of Redis Cluster).",
+        "Enables [follower reads](../develop/follower-reads.md) for all keys, at the database's consistency \
+         level. If that level is `linearizable`, reads use `session` instead, or `bounded` with one second \
+         for Redis Cluster clients.",
     );
 
 pub(super) const READWRITE: Row = Row::local("READWRITE", Cluster, Exactly(1))
@@ -214,4 +215,4 @@ pub(super) const READWRITE: Row = Row::local("READWRITE", Cluster, Exactly(1))
     .fast()
     .flags(SHOWS)
     .doc("3.0.0", "Ends what `READONLY` allows.", "O(1)")
-    .differs("Reads return the newest value then, whatever the level of the database is.");
+    .differs("Makes the connection's reads linearizable, regardless of the database's consistency level.");

@@ -103,8 +103,8 @@ pub(super) const CLIENT_LIST: Row = Row::local("CLIENT|LIST", Connection, AtLeas
     ])
     .doc("2.4.0", "Describes all connections, or those chosen.", "O(N) where N is the number of connections.")
     .differs(
-        "`ID` finds clients of every process of the cluster. Otherwise those of the process are listed that the caller is \
-         connected to.",
+        "With `ID`, finds clients anywhere in the cluster. Without it, lists only the clients of the process \
+         that the caller is connected to.",
     );
 
 pub(super) const CLIENT_SETNAME: Row = Row::local("CLIENT|SETNAME", Connection, Exactly(3))
@@ -161,8 +161,8 @@ pub(super) const CLIENT_KILL: Row = Row::local("CLIENT|KILL", Connection, AtLeas
     )])
     .doc("2.4.0", "Closes connections.", "O(N) where N is the number of connections.")
     .differs(
-        "`ID` finds a client of any process of the cluster. The other filters, without `ID`, and an address mean clients of \
-         the process that the caller is connected to.",
+        "With `ID`, finds a client anywhere in the cluster. Without it, filters and addresses match only \
+         clients of the process that the caller is connected to.",
     );
 
 pub(super) const CLIENT_REPLY: Row = Row::local("CLIENT|REPLY", Connection, Exactly(3))
@@ -196,8 +196,8 @@ pub(super) const CLIENT_TRACKING: Row = Row::local("CLIENT|TRACKING", Connection
     ])
     .doc("6.0.0", "Chooses whether the client is told when keys that it may have cached change.", "O(1)")
     .differs(
-        "`REDIRECT` finds a connection to any process of the cluster. One to another process may get its messages behind \
-         the reply to the command that has changed the key.",
+        "`REDIRECT` accepts a connection to any process of the cluster. If that is another process, an \
+         invalidation may arrive after the reply to the command that changed the key.",
     );
 
 pub(super) const CLIENT_CACHING: Row = Row::local("CLIENT|CACHING", Connection, Exactly(3))
@@ -216,9 +216,9 @@ pub(super) const CLIENT_IDEMPOTENCY: Row = Row::local("CLIENT|IDEMPOTENCY", Conn
     .args(&[Arg::string("key")])
     .doc("none", "Has the next write executed once, however often it is sent under the same key.", "O(1)")
     .differs(
-        "Redis does not have it. It is for commands that are sent again because the reply was lost, also over another \
-         connection: [what holds for the header `Idempotency-Key`](../develop/retries.md) holds for the \
-         command behind it, and for the transaction if that is `MULTI`.",
+        "Not in Redis. Sets an [idempotency key](../develop/retries.md) for the next command, or for the \
+         whole transaction if that command is `MULTI`. After a lost reply, the command can be retried on any \
+         connection, with the same guarantees as the HTTP header `Idempotency-Key`.",
     );
 
 pub(super) const CLIENT_CONSISTENCY: Row = Row::local("CLIENT|CONSISTENCY", Connection, AtLeast(3))
@@ -235,11 +235,11 @@ pub(super) const CLIENT_CONSISTENCY: Row = Row::local("CLIENT|CONSISTENCY", Conn
     )])
     .doc("none", "Says how new what the connection reads has to be, and returns how new it was.", "O(1)")
     .differs(
-        "Redis does not have it. [The levels](../develop/follower-reads.md) hold for all reads that follow on \
-         the connection, and are answered with `OK`. `GET` answers a map (in RESP2 an array of names and values): `level`, \
-         `age-ms` (what was read last was the newest so many milliseconds ago, at the latest) and `token`. The token says what \
-         the connection has seen and written: given to `SESSION` on another connection, to any process, that one reads nothing \
-         older. It is the same as `Upstash-Sync-Token` over HTTP.",
+        "Not in Redis. Sets the [consistency level](../develop/follower-reads.md) of the connection's \
+         subsequent reads and replies `OK`. `GET` returns a map (in RESP2, an array of names and values) with \
+         `level`, `age-ms` (an upper bound on the staleness of the last read, in milliseconds) and `token`. \
+         The session token covers the connection's reads and writes: another connection, to any process, that \
+         passes it to `SESSION` reads nothing older. Over HTTP, the same token is `Upstash-Sync-Token`.",
     );
 
 pub(super) const CLIENT_MAINT_NOTIFICATIONS: Row =

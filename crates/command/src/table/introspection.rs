@@ -78,8 +78,9 @@ pub(super) const HOTKEYS_START: Row = Row::local("HOTKEYS|START", Server, AtLeas
     ])
     .doc("8.6.0", "Begins to count which keys are used most.", "O(1)")
     .differs(
-        "Covers the whole cluster. `CALLS` counts commands, which Redis does not. `CPU` is the time that shards take, without \
-         that of clients and logs. A node that restarts does not count until the next `HOTKEYS START`.",
+        "Covers the whole cluster. The additional metric `CALLS` counts commands. `CPU` is execution time in \
+         the shards, excluding client handling and logs. A node that restarts is left out until the next \
+         `HOTKEYS START`.",
     );
 
 pub(super) const HOTKEYS_STOP: Row = Row::local("HOTKEYS|STOP", Server, Exactly(2))

@@ -83,7 +83,8 @@ pub(super) const DEL: Row = Row::write("JSON.DEL", Json, AtLeast(2))
     .args(&[KEY, SOME_PATH])
     .doc("1.0.0", "Deletes the values at a path.", COST)
     .differs(
-        "Deletes everything that the path selects; RedisJSON leaves some if several are in one container.",
+        "Deletes every value that the path selects. RedisJSON misses some if several are in the same \
+         container.",
     );
 
 pub(super) const FORGET: Row = Row::write("JSON.FORGET", Json, AtLeast(2))

@@ -12,9 +12,11 @@ use crate::{
 };
 
 /// What differs from Redis.
-const BOUNDS: &str = "Runs on every replica, can use only keys of one shard, and ends with an error after `script-max-instructions`.";
+const BOUNDS: &str = "Runs on every replica, can use only keys of one shard, and fails when it exceeds \
+     `script-max-instructions`.";
 /// What differs from Redis.
-const KILLED: &str = "Ends only scripts that cannot write (the `_RO` forms, and EVAL with the flag `no-writes`). Other scripts end by themselves, within seconds.";
+const KILLED: &str = "Kills only read-only scripts (the `_RO` forms, and `EVAL` with the flag `no-writes`). Other scripts \
+     run until they finish or exceed their budget, which takes seconds at most.";
 
 const NOTES: &str = "We cannot tell how the keys will be used so we assume the worst, RW and UPDATE";
 const NOTES_RO: &str = "We cannot tell how the keys will be used so we assume the worst, RO and ACCESS";

@@ -70,7 +70,10 @@ pub(super) const INFO: Row = Row::local("INFO", Server, AtLeast(1))
     .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
     .args(&[Arg::string("section").optional().multiple()])
     .doc("1.0.0", "Describes the server and what it did.", "O(1)")
-    .differs("Keys and memory are those of the whole cluster; clients and commands are those of the process that the caller is connected to.");
+    .differs(
+        "Key and memory statistics cover the whole cluster. Client and command statistics cover the process \
+         that the caller is connected to.",
+    );
 
 pub(super) const TIME: Row = Row::local("TIME", Server, Exactly(1))
     .flags(Flags::ANYTIME)

@@ -225,7 +225,7 @@ pub(super) const XCFGSET: Row = Row::write("XCFGSET", Stream, AtLeast(2))
         Arg::integer("duration").token("IDMP-DURATION").optional(),
         Arg::integer("maxsize").token("IDMP-MAXSIZE").optional(),
     ])
-    .doc("8.6.0", "Sets how long a stream remembers the ids of its producers, and how many.", "O(1)");
+    .doc("8.6.0", "Sets the retention time and the maximum number of a stream's idempotency ids.", "O(1)");
 
 pub(super) const XIDMPRECORD: Row = Row::write("XIDMPRECORD", Stream, Exactly(5))
     .keys(UPDATED_KEY)
@@ -235,7 +235,7 @@ pub(super) const XIDMPRECORD: Row = Row::write("XIDMPRECORD", Stream, Exactly(5)
     .args(&[KEY, Arg::string("producer"), Arg::string("message"), Arg::string("id")])
     .doc(
         "8.6.2",
-        "Notes a producer's id for an entry, as append-only files do.",
+        "Records a producer's idempotency id for an existing entry. Used by append-only files.",
         "O(log N) where N is the number of entries.",
     );
 

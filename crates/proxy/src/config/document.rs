@@ -1,6 +1,6 @@
 //! Renders the settings reference, `docs/reference/settings.md`. A test checks that the file is up to date.
 
-use std::fmt::Write;
+use std::{collections::BTreeMap, fmt::Write};
 
 use meridian_command::settings;
 
@@ -15,44 +15,54 @@ const HEADER: &str = "\
 
 <!-- Generated from the tables of settings; do not edit. To update: MERIDIAN_BLESS=1 cargo test -p meridian-proxy document -->
 
-`CONFIG GET` knows every name that Redis 7.0 or 8.0 knows, and returns the current value. The configuration that a process is started with \
-is another matter: see [startup settings](startup-settings.md).
+`CONFIG GET` accepts every setting name of Redis 7.0 and 8.0, and returns the current value. For the configuration file and flags, \
+see [startup settings](startup-settings.md).
 
-## The process that the client is connected to
+## Per-process settings
 
-`CONFIG SET` changes them until the process ends.
+`CONFIG SET` changes these only in the process that the client is connected to, until it restarts.
 
 | setting | default | what it does | `CONFIG SET` |
 |---|---|---|---|
 ";
 
 const REPLICATED: &str = "
-## The whole cluster
+## Cluster-wide settings
 
-`CONFIG SET` changes them permanently on all shards. A name in parentheses is an older one.
+`CONFIG SET` stores these for the whole cluster, so they survive restarts. Names in parentheses are older aliases.
 
 | setting | default | what it does |
 |---|---|---|
 ";
 
 const WITHOUT_EFFECT: &str = "
-## Without effect
+## Settings without effect
 
 Clients and tools that set these get `OK`, and `CONFIG GET` shows what was set, but nothing changes. *Italics* mark the settings \
 whose value is fixed.
 ";
+
+/// The one setting of the process's table that is stored in the cluster map.
+const PASSWORD: &str = "requirepass";
 
 /// Renders the whole page as Markdown.
 pub fn page() -> String {
     let (own, listens) = (Settings::default(), ListenInfo::USUAL);
     let shown = |setting: &Setting| setting.value(&own, listens);
     let mut page = String::from(HEADER);
+    let mut cluster_rows = BTreeMap::new();
     for setting in SETTINGS {
         let Setting { name, summary, .. } = setting;
+        if *name == PASSWORD {
+            cluster_rows.insert(*name, format!("| `{name}` | {} | {summary} |\n", code(&shown(setting))));
+            continue;
+        }
         let (default, change) = match (setting.is_found(), setting.is_constant()) {
             (true, _) => (String::new(), "no"),
             (false, true) => (code(&shown(setting)), "no"),
-            (false, false) if setting.at_start(listens).is_some() => (code(&shown(setting)), "at the start"),
+            (false, false) if setting.at_start(listens).is_some() => {
+                (code(&shown(setting)), "at startup only")
+            }
             (false, false) => (code(&shown(setting)), "yes"),
         };
         // Writing to a String cannot fail.
@@ -65,8 +75,10 @@ pub fn page() -> String {
     {
         let older = setting.old_name.map_or_else(String::new, |name| format!(" (`{name}`)"));
         let default = code(&setting.text(&defaults));
-        let _ = writeln!(page, "| `{}`{older} | {default} | {} |", setting.name, setting.summary);
+        let row = format!("| `{}`{older} | {default} | {} |\n", setting.name, setting.summary);
+        cluster_rows.insert(setting.name, row);
     }
+    page.extend(cluster_rows.into_values());
     page += WITHOUT_EFFECT;
     for group in NO_EFFECT {
         let names = group.settings.iter().map(|setting| match setting.is_fixed() {

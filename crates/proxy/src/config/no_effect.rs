@@ -42,8 +42,8 @@ const MEMORY: ValueShape = ValueShape::Memory { least: 0 };
 /// All settings without effect.
 pub(super) const NO_EFFECT: &[Group] = &[
     Group {
-        why: "Every write is in a replicated log, and on the disks of a majority before it is answered. There is no \
-              append-only file beside it.",
+        why: "Every write is synced to the Raft log on a majority of replicas before it is acknowledged. There is \
+              no separate append-only file.",
         settings: &[
             stored("appendfsync", "always", ValueShape::Word(&["everysec", "always", "no"])),
             stored("appendonly", "yes", ValueShape::Bool),
@@ -60,7 +60,8 @@ pub(super) const NO_EFFECT: &[Group] = &[
         ],
     },
     Group {
-        why: "Persistence uses Raft snapshots, which follow the log's size and always have a checksum, not `dump.rdb`.",
+        why: "Persistence uses Raft snapshots instead of `dump.rdb`. They are triggered by the size of the log and \
+              always have a checksum.",
         settings: &[
             stored("save", "", ValueShape::SavePoints),
             constant("dbfilename", "dump.rdb"),
@@ -75,7 +76,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
         ],
     },
     Group {
-        why: "Eviction is part of the replicated log, and the memory of clients is limited one by one.",
+        why: "Evictions go through the Raft log, and client memory is limited per connection.",
         settings: &[
             stored("maxmemory-clients", "0", ValueShape::MemoryOrShare),
             stored("maxmemory-eviction-tenacity", "10", ValueShape::Number { least: 0, most: 100 }),
@@ -106,7 +107,7 @@ pub(super) const NO_EFFECT: &[Group] = &[
         ],
     },
     Group {
-        why: "The cluster itself places replicas, fills them and elects leaders.",
+        why: "Replica placement, replication and leader election are automatic.",
         settings: &[
             stored("masterauth", "", ValueShape::Text),
             stored("masteruser", "", ValueShape::Text),

@@ -67,7 +67,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "aclfile",
-        summary: "None: the cluster keeps its users.",
+        summary: "Always empty: users are stored in the cluster map.",
         kind: SettingKind::Constant(String::new),
     },
     Setting {
@@ -91,12 +91,12 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "client-query-buffer-limit",
-        summary: "Bytes that a request may have.",
+        summary: "Maximum size of a request, in bytes.",
         kind: SettingKind::Memory { least: MIB, field: |settings| &mut settings.query_buffer_limit },
     },
     Setting {
         name: "cluster-enabled",
-        summary: "Whether the client has connected to a listener for clients of Redis Cluster.",
+        summary: "`yes` on connections to a Redis Cluster listener.",
         kind: SettingKind::Constant(|| "no".to_owned()),
     },
     Setting {
@@ -106,7 +106,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "databases",
-        summary: "Numbered databases, for `SELECT`.",
+        summary: "The number of numbered databases, for `SELECT`.",
         kind: SettingKind::Constant(|| DB_COUNT.to_string()),
     },
     Setting {
@@ -126,7 +126,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "io-threads",
-        summary: "The threads that serve clients.",
+        summary: "The number of threads that serve clients.",
         kind: SettingKind::Found(|_| threads().to_string()),
     },
     Setting {
@@ -145,7 +145,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "latency-tracking",
-        summary: "Whether the latency of every command is counted.",
+        summary: "Whether per-command latency statistics are collected.",
         kind: SettingKind::Bool { field: |settings| &mut settings.latency_tracking },
     },
     Setting {
@@ -155,12 +155,12 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "logfile",
-        summary: "None: the log goes to standard error.",
+        summary: "Always empty: the log goes to standard error.",
         kind: SettingKind::Constant(String::new),
     },
     Setting {
         name: "maxclients",
-        summary: "Clients that may be connected at the same time.",
+        summary: "Maximum number of connected clients.",
         kind: SettingKind::Number {
             least: 1,
             most: u32::MAX as i64,
@@ -169,7 +169,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "port",
-        summary: "The port that clients without TLS connect to; 0: there is none.",
+        summary: "The plaintext client port; 0 if there is none.",
         kind: SettingKind::AtStart(|listens| listens.port.to_string()),
     },
     Setting {
@@ -180,29 +180,34 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "proto-max-bulk-len",
-        summary: "Bytes that one argument may have.",
+        summary: "Maximum size of one argument, in bytes. `CONFIG SET` also stores it on all shards, as the limit on \
+                  strings that commands such as `APPEND` build.",
         kind: SettingKind::Memory { least: MIB, field: |settings| &mut settings.max_bulk },
     },
     Setting {
         name: "replicaof",
-        summary: "None: no process as a whole is a replica of another.",
+        summary: "Always empty: replication is per shard, not per process.",
         kind: SettingKind::Constant(String::new),
     },
     Setting {
         name: "requirepass",
-        summary: "The password of the user `default`. Unlike the others, it is set permanently for the whole cluster.",
+        summary: "The password of the user `default`.",
         kind: SettingKind::Text { field: |settings| &mut settings.password },
     },
     Setting {
         name: "shutdown-timeout",
-        summary: "Seconds that clients get to finish when the process stops.",
+        summary: "Grace period in seconds for clients to finish at shutdown.",
         kind: SettingKind::Number {
             least: 0,
             most: INT_MAX,
             field: |settings| &mut settings.shutdown_timeout_seconds,
         },
     },
-    Setting { name: "slaveof", summary: "None, as `replicaof`.", kind: SettingKind::Constant(String::new) },
+    Setting {
+        name: "slaveof",
+        summary: "An alias of `replicaof`.",
+        kind: SettingKind::Constant(String::new),
+    },
     Setting {
         name: "slowlog-log-slower-than",
         summary: "Threshold in microseconds at which `SLOWLOG` records a call; -1 disables it.",
@@ -210,7 +215,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "slowlog-max-len",
-        summary: "Calls that `SLOWLOG` keeps.",
+        summary: "Maximum number of entries in `SLOWLOG`.",
         kind: SettingKind::Number {
             least: 0,
             most: i64::MAX,
@@ -219,7 +224,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "tcp-backlog",
-        summary: "Connections that may wait to be accepted.",
+        summary: "Maximum number of connections waiting to be accepted.",
         kind: SettingKind::Constant(|| "128".to_owned()),
     },
     Setting {
@@ -233,7 +238,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "timeout",
-        summary: "Seconds after which an idle client is closed; 0 is never.",
+        summary: "Idle seconds after which a client is disconnected; 0 disables the timeout.",
         kind: SettingKind::Number {
             least: 0,
             most: INT_MAX,
@@ -242,14 +247,14 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "tls-auth-clients",
-        summary: "Whether clients with TLS have to show a certificate.",
+        summary: "Whether TLS clients must present a certificate.",
         kind: SettingKind::AtStart(|listens| {
             if listens.asks_for_certificates { "yes" } else { "no" }.to_owned()
         }),
     },
     Setting {
         name: "tls-port",
-        summary: "The port that clients with TLS connect to; 0: there is none.",
+        summary: "The TLS client port; 0 if there is none.",
         kind: SettingKind::AtStart(|listens| listens.tls_port.to_string()),
     },
     Setting {
