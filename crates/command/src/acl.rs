@@ -1,9 +1,9 @@
-//! Who may do what: categories of commands, users, and the check of a call against a user's rules.
+//! Access control lists: command categories, users, and the check of a call against a user's rules.
 //!
-//! Pure: the proxy checks every call of a restricted user with it before the call is routed, and the engine checks with
-//! it what a script of such a user calls. A user is kept and shown as the text of its rules ([`User::describe`]); what
-//! travels to the shards is a [`Grant`], in which commands stand by their numbers, so that every replica decides alike
-//! whatever categories its version of the program knows.
+//! The module does no I/O. The proxy checks every call of a restricted user before routing it, and the engine checks
+//! the calls that such a user's scripts make. A user is stored and shown as the text of its rules
+//! ([`User::describe`]). Shards receive a [`Grant`] instead, which lists commands by id, so that every replica makes
+//! the same decision regardless of the categories that its version knows.
 
 mod categories;
 mod command_set;

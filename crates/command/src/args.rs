@@ -1,25 +1,25 @@
-//! The arguments of one command, borrowed from wherever its bytes lie.
+//! A borrowed view of one command's arguments.
 
 use std::ops::Index;
 
-/// The arguments after the command's name (and after its subcommand's, for `OBJECT ENCODING` and its like).
+/// The arguments after the command name, or after the subcommand name for commands such as `OBJECT ENCODING`.
 #[derive(Clone, Copy, Debug)]
 pub struct Args<'a> {
     parts: &'a [&'a [u8]],
 }
 
 impl<'a> Args<'a> {
-    /// Wraps the arguments; the name is not among them.
+    /// Wraps the arguments, which must not include the command name.
     pub fn new(parts: &'a [&'a [u8]]) -> Args<'a> {
         Args { parts }
     }
 
-    /// How many there are.
+    /// The number of arguments.
     pub fn len(&self) -> usize {
         self.parts.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no arguments.
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()
     }
@@ -29,12 +29,12 @@ impl<'a> Args<'a> {
         self.parts.get(index).copied()
     }
 
-    /// All of them in order.
+    /// Iterates over the arguments in order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone + use<'a> {
         self.parts.iter().copied()
     }
 
-    /// Those from `index` on; none if `index` is past the end.
+    /// The arguments from `index` on; empty if `index` is past the end.
     pub fn from(&self, index: usize) -> Args<'a> {
         Args { parts: self.parts.get(index..).unwrap_or_default() }
     }

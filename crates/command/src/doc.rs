@@ -1,28 +1,29 @@
-//! What `COMMAND DOCS` tells of a command: sentences and the grammar of its arguments. Nothing here drives behaviour.
+//! The data for `COMMAND DOCS`: a command's description and the grammar of its arguments. Only `complexity` affects
+//! behaviour, through `CommandSpec::grows`.
 
 use bitflags::bitflags;
 
-/// The documentation of a row.
+/// The documentation of one command.
 #[derive(Clone, Copy, Debug)]
 pub struct Docs {
-    /// One sentence, ours.
+    /// A one-sentence description. The text is not Redis'.
     pub summary: &'static str,
-    /// The version of Redis that brought it.
+    /// The Redis version that introduced the command.
     pub since: &'static str,
-    /// Order of growth, as in `O(N)`, with what N is.
+    /// The time complexity, such as `O(N)`, with the meaning of N.
     pub complexity: &'static str,
-    /// Since when it is deprecated, and what replaces it.
+    /// The Redis version that deprecated the command, and its replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
-    /// What differs from Redis on purpose, in a sentence; empty if nothing does.
+    /// The deliberate difference from Redis, in a sentence; empty if there is none.
     pub differs: &'static str,
-    /// For internal use.
+    /// Whether the command is for internal use (`syscmd`).
     pub system: bool,
     /// The grammar of its arguments.
     pub args: &'static [Arg],
 }
 
 impl Docs {
-    /// Nothing said yet.
+    /// Documentation with all fields empty.
     pub const EMPTY: Docs = Docs {
         summary: "",
         since: "",
@@ -34,22 +35,22 @@ impl Docs {
     };
 }
 
-/// The difference of commands whose work is done by the cluster itself, or by a program.
+/// The `differs` text of unsupported commands, whose job is done by the cluster itself or by a separate program.
 pub(crate) const ELSEWHERE: &str = "Not supported. The error says what to use instead.";
 
-/// What an argument is.
+/// The type of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArgKind {
     String,
     Integer,
     Double,
-    /// A key, of the row's key specification with that index.
+    /// A key, with the index of its key specification in the command's row.
     Key(u8),
     Pattern,
-    /// A pattern of keys, of the row's key specification with that index.
+    /// A key pattern, with the index of its key specification in the command's row.
     KeyPattern(u8),
     UnixTime,
-    /// A keyword alone.
+    /// A keyword without a value.
     PureToken,
     /// Exactly one of the parts.
     OneOf,
@@ -58,7 +59,7 @@ pub enum ArgKind {
 }
 
 impl ArgKind {
-    /// As `COMMAND DOCS` prints it.
+    /// The type's name in `COMMAND DOCS`.
     pub const fn redis(self) -> &'static str {
         match self {
             ArgKind::String => "string",
@@ -75,14 +76,14 @@ impl ArgKind {
 }
 
 bitflags! {
-    /// How often an argument may stand.
+    /// How often an argument may occur.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct ArgFlags: u8 {
-        /// May be missing.
+        /// The argument may be omitted.
         const OPTIONAL = 1 << 0;
-        /// May stand several times.
+        /// The argument may be repeated.
         const MULTIPLE = 1 << 1;
-        /// Its token is repeated with it.
+        /// The token is repeated with each occurrence.
         const MULTIPLE_TOKEN = 1 << 2;
     }
 }
@@ -104,14 +105,14 @@ impl ArgFlags {
 pub struct Arg {
     pub name: &'static str,
     pub kind: ArgKind,
-    /// The keyword before it.
+    /// The keyword that precedes the argument.
     pub token: Option<&'static str>,
-    /// The version of Redis that brought it, if later than the command.
+    /// The Redis version that introduced the argument, if it is newer than the command.
     pub since: Option<&'static str>,
-    /// Since when it is deprecated.
+    /// The Redis version that deprecated the argument.
     pub deprecated_since: Option<&'static str>,
     pub flags: ArgFlags,
-    /// Of a [`ArgKind::OneOf`] or [`ArgKind::Block`].
+    /// The nested arguments of a [`ArgKind::OneOf`] or [`ArgKind::Block`].
     pub parts: &'static [Arg],
 }
 
@@ -121,7 +122,7 @@ impl Arg {
         Arg { name, kind, token: None, since: None, deprecated_since: None, flags, parts: &[] }
     }
 
-    /// A text.
+    /// A string.
     pub const fn string(name: &'static str) -> Arg {
         Arg::new(name, ArgKind::String)
     }
@@ -141,22 +142,22 @@ impl Arg {
         Arg::new(name, ArgKind::Pattern)
     }
 
-    /// A pattern of keys of the row's key specification number `spec`.
+    /// A key pattern that belongs to the key specification at index `spec`.
     pub const fn key_pattern(name: &'static str, spec: u8) -> Arg {
         Arg::new(name, ArgKind::KeyPattern(spec))
     }
 
-    /// Seconds or milliseconds since 1970.
+    /// A Unix time in seconds or milliseconds.
     pub const fn unix_time(name: &'static str) -> Arg {
         Arg::new(name, ArgKind::UnixTime)
     }
 
-    /// A key of the row's key specification number `spec`.
+    /// A key that belongs to the key specification at index `spec`.
     pub const fn key(name: &'static str, spec: u8) -> Arg {
         Arg::new(name, ArgKind::Key(spec))
     }
 
-    /// A keyword alone.
+    /// A keyword without a value.
     pub const fn word(name: &'static str, token: &'static str) -> Arg {
         Arg::new(name, ArgKind::PureToken).token(token)
     }
@@ -175,37 +176,37 @@ impl Arg {
         arg
     }
 
-    /// After a keyword.
+    /// Sets the keyword that precedes the argument.
     pub const fn token(mut self, token: &'static str) -> Arg {
         self.token = Some(token);
         self
     }
 
-    /// Later than the command itself.
+    /// Sets the Redis version that introduced the argument, if it is newer than the command.
     pub const fn since(mut self, version: &'static str) -> Arg {
         self.since = Some(version);
         self
     }
 
-    /// Out of use since a version.
+    /// Sets the Redis version that deprecated the argument.
     pub const fn deprecated(mut self, version: &'static str) -> Arg {
         self.deprecated_since = Some(version);
         self
     }
 
-    /// May be missing.
+    /// Marks the argument as optional.
     pub const fn optional(mut self) -> Arg {
         self.flags = self.flags.union(ArgFlags::OPTIONAL);
         self
     }
 
-    /// May stand several times.
+    /// Marks the argument as repeatable.
     pub const fn multiple(mut self) -> Arg {
         self.flags = self.flags.union(ArgFlags::MULTIPLE);
         self
     }
 
-    /// Its token is repeated with it.
+    /// Marks the token as repeated with each occurrence.
     pub const fn multiple_token(mut self) -> Arg {
         self.flags = self.flags.union(ArgFlags::MULTIPLE_TOKEN);
         self

@@ -1,10 +1,12 @@
-//! The table as a page for people: `docs/reference/commands.md`, which a test keeps equal to what is rendered here.
+//! Renders the command table as `docs/reference/commands.md`. A test checks that the file is up to date.
+
+mod wording;
 
 use std::collections::BTreeMap;
 
 use crate::{Access, CommandSpec, Route, introspect::syntax, table, table::rows};
 
-/// The whole page: first what differs from Redis, then every command.
+/// Renders the page: the differences from Redis, then every command.
 pub fn page() -> String {
     let mut page = format!("{HEADER}\n{}\n{COLUMNS}", differences());
     let mut groups: Vec<_> = rows().map(|spec| spec.group).collect();
@@ -32,10 +34,10 @@ const HEADER: &str = "\
 const COLUMNS: &str = "\
 ## All commands
 
-*Where* says who executes a command:
+*Where* is the component that executes a command:
 
-- **one shard**: the shard that has all its keys.
-- **split by key**: every shard executes the part about its own keys.
+- **one shard**: the shard that owns all of its keys.
+- **split by key**: each shard executes the command for the keys that it owns.
 - **all shards**: every shard executes it.
 - **process**: the process that the client is connected to.
 
@@ -48,7 +50,7 @@ const TABLE_HEADER: &str = "\
 |---|---|---|---|---|---|---|
 ";
 
-/// The differences of single commands; those with the same one share a line.
+/// Lists the differences from Redis by command. Commands with the same difference share a line.
 fn differences() -> String {
     let mut lines: Vec<&str> = Vec::new();
     let mut commands: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -63,7 +65,7 @@ fn differences() -> String {
     format!("### Single commands\n\n{}", lines.iter().map(line).collect::<String>())
 }
 
-/// A name that cannot be called without a subcommand.
+/// Whether the row is a container that cannot be called without a subcommand.
 fn is_bare_container(spec: &CommandSpec) -> bool {
     table::Container::ALL.iter().any(|container| container.spec().name == spec.name)
 }
@@ -76,8 +78,8 @@ fn line(spec: &CommandSpec) -> String {
         spec.docs.since,
         place(spec),
         if spec.access == Access::Write { "yes" } else { "" },
-        spec.docs.complexity.trim_end_matches('.'),
-        spec.docs.summary,
+        wording::complexity(spec),
+        wording::summary(spec),
         if spec.docs.differs.is_empty() { "" } else { "yes" },
     )
 }

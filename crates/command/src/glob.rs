@@ -1,19 +1,20 @@
-//! Redis' glob patterns, for KEYS, SCAN, CONFIG GET, COMMAND LIST and subscriptions.
+//! Matches Redis' glob patterns, for KEYS, SCAN, CONFIG GET, COMMAND LIST and subscriptions.
 //!
-//! `*` any run, `?` one byte, `[a-c]` and `[^a-c]` one of a set, `\x` the byte itself. Malformed patterns match as in
-//! Redis: a set that is not closed reaches to the end of the pattern, a last `\` stands for itself.
+//! `*` matches any sequence, `?` one byte, `[a-c]` and `[^a-c]` one byte by a set, and `\x` the literal byte.
+//! Malformed patterns match as in Redis: an unclosed set extends to the end of the pattern, and a trailing `\` is a
+//! literal.
 //!
-//! Only the last `*` is ever gone back to, so the time is at most length of pattern × length of text. Both may be a
-//! client's, so matching counts its steps and stops at a limit.
+//! Matching backtracks only to the last `*`, so it takes at most pattern length × text length steps. A client may
+//! control both, so matching counts its steps and stops at a limit.
 
-/// Redis looks no further behind so many stars, because of patterns that would keep it busy for ever; so such a pattern
-/// matches nothing here either.
+/// Redis gives up after this many stars, to guard against patterns that would never finish. A pattern with more
+/// therefore matches nothing here either.
 const STARS_MAX: usize = 1000;
 
-/// The steps that a process spends on the patterns of one command or message outside a shard: about 10 ms.
+/// The step budget for the patterns of one command or message outside a shard: about 10 ms.
 const STEPS_MAX: u64 = 4_000_000;
 
-/// Steps that are left for matching. A step looks at one byte of a pattern, in a few nanoseconds.
+/// The remaining step budget for matching. A step examines one byte of a pattern, and takes a few nanoseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Steps(pub u64);
 
@@ -24,29 +25,28 @@ impl Default for Steps {
 }
 
 impl Steps {
-    /// Whether `text` as a whole matches `pattern`; `nocase` ignores the case of ASCII letters. Without steps left
-    /// nothing matches.
+    /// Whether all of `text` matches `pattern`. `nocase` ignores ASCII case. Returns false if the budget runs out.
     pub fn glob(&mut self, pattern: &[u8], text: &[u8], nocase: bool) -> bool {
         matches(pattern, text, nocase, &mut self.0)
     }
 
-    /// Whether two texts are equal, for one step.
+    /// Whether two strings are equal, at the cost of one step. Returns false if the budget runs out.
     pub fn equal(&mut self, one: &[u8], other: &[u8]) -> bool {
         self.0 = self.0.saturating_sub(1);
         self.0 > 0 && one == other
     }
 
-    /// The steps for checking a call of so many words against the patterns of a user.
+    /// The budget for checking a call of `words` words against a user's ACL patterns.
     pub fn for_call(words: usize) -> Steps {
         Steps(STEPS_MAX + 16 * words as u64)
     }
 
-    /// The steps for so many ordinary matches, and a few hard ones.
+    /// The budget for `count` ordinary matches and a few expensive ones.
     pub fn for_patterns(count: usize) -> Steps {
         Steps(STEPS_MAX + 128 * count as u64)
     }
 
-    /// Whether a match may have been missed for want of steps.
+    /// Whether the budget has run out, so that a match may have been missed.
     pub fn is_exhausted(self) -> bool {
         self.0 == 0
     }
@@ -60,11 +60,11 @@ pub fn glob_match(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
 fn matches(pattern: &[u8], text: &[u8], nocase: bool, steps: &mut u64) -> bool {
     *steps = steps.saturating_sub(1);
     if text.is_empty() {
-        // As in Redis, where KEYS and SCAN take a lone star for all keys without a look.
+        // As in Redis, not even `*` matches an empty text. KEYS and SCAN special-case a lone star instead.
         return pattern.is_empty();
     }
     let mut at = GlobPosition { pattern, text };
-    // Behind the last star, and the text from which it was last tried.
+    // The backtracking point: the pattern after the last star, and the text at which it was last tried.
     let mut retry: Option<GlobPosition<'_>> = None;
     let mut stars = 0;
     loop {
@@ -73,11 +73,11 @@ fn matches(pattern: &[u8], text: &[u8], nocase: bool, steps: &mut u64) -> bool {
             return false;
         }
         if let [b'*', after @ ..] = at.pattern {
-            // A star at the end takes the rest of the text at once.
+            // A trailing star matches the rest of the text.
             if after.is_empty() {
                 return true;
             }
-            // Several in a row are one. The last of all, and one that no text is left for, need no look behind them.
+            // Consecutive stars count as one. A trailing star, or one with no text left, does not count.
             if !matches!(after, [] | [b'*', ..]) && !at.text.is_empty() {
                 stars += 1;
                 if stars > STARS_MAX {
@@ -113,7 +113,8 @@ struct GlobPosition<'a> {
     text: &'a [u8],
 }
 
-/// What is left of the pattern if its first element, no star, takes `byte`.
+/// Matches the first element of the pattern, which is not a star, against `byte`. Returns the rest of the pattern on a
+/// match.
 fn match_one<'p>(pattern: &'p [u8], byte: u8, nocase: bool, steps: &mut u64) -> Option<&'p [u8]> {
     match pattern {
         [b'?', rest @ ..] => Some(rest),
@@ -123,7 +124,7 @@ fn match_one<'p>(pattern: &'p [u8], byte: u8, nocase: bool, steps: &mut u64) -> 
     }
 }
 
-/// The same for a set, behind its `[`.
+/// Like `match_one`, for a set. `set` starts after the `[`.
 fn match_set<'p>(set: &'p [u8], byte: u8, nocase: bool, steps: &mut u64) -> Option<&'p [u8]> {
     let (negated, mut rest) = match set {
         [b'^', rest @ ..] => (true, rest),
@@ -134,7 +135,7 @@ fn match_set<'p>(set: &'p [u8], byte: u8, nocase: bool, steps: &mut u64) -> Opti
         *steps = steps.checked_sub(1)?;
         rest = match rest {
             [b'\\', literal, after @ ..] => {
-                // Redis compares an escaped byte of a set with regard to case, always.
+                // In Redis, an escaped byte in a set is always compared case-sensitively.
                 found |= *literal == byte;
                 after
             }
@@ -200,7 +201,7 @@ mod tests {
             ("[abc", "b"),
             ("\\", "\\"),
             ("[a-", "-"),
-            // A range up to the bracket, and a set that is not closed.
+            // This is a range from `a` to `]` in an unclosed set.
             ("[a-]", "_"),
         ] {
             assert!(matches(pattern, text), "{pattern} {text}");

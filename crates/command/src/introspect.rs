@@ -1,9 +1,10 @@
-//! `COMMAND` and its subcommands, and every `HELP`: the table told to clients.
+//! Answers `COMMAND`, its subcommands and every `HELP` from the command table.
 //!
-//! All functions take the arguments after the subcommand's name and write one reply. The shapes are Redis' in
-//! either protocol; only the sentences are ours.
+//! The handlers take the arguments after the subcommand name and write one reply. Replies have Redis' structure in
+//! both protocols; only the descriptions differ.
 //!
-//! Scripts in log entries before format 5 may call them, and then see the table of that format's release.
+//! Scripts in log entries before format 5 may call these commands, and then see the table as it was in the release of
+//! that format.
 
 mod docs;
 mod help;
@@ -28,23 +29,23 @@ pub fn count(_: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError>
     Ok(())
 }
 
-/// Whether the release of a format had a command.
+/// Whether the command existed in the release of `format`.
 fn is_in(format: u8, spec: &CommandSpec) -> bool {
-    /// Commands of the connection that came with format 4. Their rows name no format, since no log has them.
+    /// Proxy commands that were added with format 4. Their rows name no format, because they never appear in a log.
     const SINCE_4: [&str; 5] =
         ["ACL|GENTOKEN", "ACL|RESTTOKEN", "CLIENT|CONSISTENCY", "CLIENT|IDEMPOTENCY", "HOTKEYS"];
     spec.format <= format && (format >= 4 || !SINCE_4.iter().any(|name| spec.name.starts_with(name)))
 }
 
-/// Whether the release of a format had the options that Redis has `since` this version.
+/// Whether the release of `format` had the options that Redis added in version `since`.
 fn has_options(format: u8, since: &str) -> bool {
     format >= 5 || history::numbers(since) < [8, 6, 0]
 }
 
-/// `COMMAND LIST`, all or filtered.
+/// `COMMAND LIST`, with an optional filter.
 ///
 /// # Errors
-/// If the filter is none.
+/// Fails if the filter is malformed.
 pub fn list(args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
     let format = reply.format();
     let filter = Filter::parse(args)?;
@@ -58,7 +59,7 @@ pub fn list(args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyErro
 
 enum Filter<'a> {
     All,
-    /// Of a module: there are none.
+    /// Matches no command: the filter is a module or an unknown category.
     None,
     Category(Categories),
     Pattern(&'a [u8]),
@@ -92,23 +93,23 @@ impl<'a> Filter<'a> {
     }
 }
 
-/// Rows that are no subcommands.
+/// The rows that are not subcommands.
 fn top_level(format: u8) -> impl Iterator<Item = &'static CommandSpec> + Clone {
     rows().filter(move |spec| spec.parent().is_none() && is_in(format, spec))
 }
 
-/// The subcommands of a row; none unless it is a container.
+/// The subcommands of a row; empty unless it is a container.
 fn subcommands(format: u8, spec: &CommandSpec) -> impl Iterator<Item = &'static CommandSpec> + Clone {
     let name = spec.name;
     rows().filter(move |sub| sub.parent() == Some(name) && is_in(format, sub))
 }
 
-/// The row of a name in any case, containers included.
+/// Looks up a command or container by its case-insensitive name.
 fn row(format: u8, name: &[u8]) -> Option<&'static CommandSpec> {
     find(name).map(|entry| entry.spec()).filter(|spec| is_in(format, spec))
 }
 
-/// Lower case, as Redis prints names.
+/// The command name in lower case, as Redis prints it.
 fn shown_name(spec: &CommandSpec) -> String {
     spec.name.to_ascii_lowercase()
 }

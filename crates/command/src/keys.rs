@@ -1,7 +1,7 @@
-//! Where the keys of a call stand: Redis' key specifications, and the positions that follow from them.
+//! Finds the keys of a call from Redis' key specifications.
 //!
-//! Positions count from 0 at the command's name, over the whole call (`OBJECT ENCODING key`: 2). Names are never
-//! compared to find keys: a row says where they are.
+//! Positions are indexes into the whole call, with the command name at 0: the key of `OBJECT ENCODING key` is at 2.
+//! Keys are always found from the command's row, never by comparing command names.
 
 use bitflags::bitflags;
 use smallvec::SmallVec;
@@ -9,30 +9,30 @@ use smallvec::SmallVec;
 use crate::{CommandSpec, ReplyError, number::parse_i64};
 
 bitflags! {
-    /// What a command does with a key. The order of the bits is the order in which Redis prints them.
+    /// How a command uses a key. The bits are in the order in which Redis prints them.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct KeyFlags: u16 {
         /// The value is not changed.
         const RO = 1 << 0;
         /// The value is read and changed.
         const RW = 1 << 1;
-        /// The value is overwritten without regard to what it was.
+        /// The value is overwritten without being read.
         const OW = 1 << 2;
         /// The key is removed.
         const RM = 1 << 3;
         /// User data is returned, copied or used.
         const ACCESS = 1 << 4;
-        /// User data is changed, perhaps by what it was.
+        /// User data is updated, possibly depending on its old value.
         const UPDATE = 1 << 5;
         /// User data is added.
         const INSERT = 1 << 6;
         /// User data is deleted explicitly.
         const DELETE = 1 << 7;
-        /// No key, though routed like one.
+        /// The argument is not a key, but is routed like one.
         const NOT_KEY = 1 << 8;
-        /// Not all keys are found by the specification.
+        /// The specification may miss some keys.
         const INCOMPLETE = 1 << 9;
-        /// What is done depends on the arguments.
+        /// The flags depend on the arguments.
         const VARIABLE = 1 << 10;
     }
 }
@@ -53,17 +53,17 @@ const FLAG_NAMES: [(KeyFlags, &str); 11] = [
 ];
 
 impl KeyFlags {
-    /// Looks at metadata only: STRLEN, EXISTS.
+    /// Reads only metadata: STRLEN, EXISTS.
     pub const METADATA: KeyFlags = KeyFlags::RO;
     /// Returns or copies the value: GET.
     pub const READ: KeyFlags = KeyFlags::RO.union(KeyFlags::ACCESS);
-    /// Changes the value and tells of it: INCR.
+    /// Changes the value and returns data from it: INCR.
     pub const READ_UPDATE: KeyFlags = KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE);
-    /// Changes the value without telling: SETRANGE.
+    /// Changes the value without returning data from it: SETRANGE.
     pub const UPDATES: KeyFlags = KeyFlags::RW.union(KeyFlags::UPDATE);
     /// Adds to the value: APPEND.
     pub const ADDS: KeyFlags = KeyFlags::RW.union(KeyFlags::INSERT);
-    /// Takes the value away: GETDEL.
+    /// Returns and deletes data: GETDEL.
     pub const TAKE: KeyFlags = KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE);
     /// Replaces the value: SETEX.
     pub const REPLACE: KeyFlags = KeyFlags::OW.union(KeyFlags::UPDATE);
@@ -85,55 +85,56 @@ impl KeyFlags {
 pub enum Begin {
     /// At a fixed position.
     Index(u16),
-    /// After a keyword, searched from a position on (from the end backwards if negative).
+    /// After a keyword, which is searched for from the given position (backwards from the end if negative).
     Keyword(&'static str, i16),
-    /// Nowhere that could be said.
+    /// The specification cannot express the position.
     Unknown,
 }
 
-/// Which arguments are keys, once the beginning is known.
+/// Which arguments are keys, relative to the position that `Begin` yields.
 #[derive(Clone, Copy, Debug)]
 pub enum Find {
-    /// Every `step`-th up to `last`: counted from the beginning, or from the end of the call if negative (-1 = the
-    /// last argument). With a negative `last`, a `limit` of 2 or more stops after that fraction of what is left.
+    /// Every `step`-th argument up to `last`, which is relative to the start position, or to the end of the call if
+    /// negative (-1 is the last argument). With a negative `last`, a `limit` of 2 or more restricts the range to the
+    /// first `1 / limit` of the remaining arguments.
     Range { last: i16, step: u16, limit: u16 },
-    /// A count at `count_at`, then the keys from `first` on; both counted from the beginning.
+    /// A key count at `count_at`, and the keys from `first` on. Both are relative to the start position.
     Counted { count_at: u16, first: u16, step: u16 },
-    /// By a function over the whole call, where no shape fits (SORT, MIGRATE).
+    /// A function finds the keys in the whole call, for commands that fit no other variant (SORT).
     Custom(fn(&[&[u8]]) -> KeyPositions),
-    /// None, but arguments that are patterns of keys (BY and GET of SORT). The keys are only known where the call is
+    /// The arguments are key patterns instead of keys (BY and GET of SORT). The keys are known only when the call is
     /// executed.
     Patterns {
-        /// The patterns: all keys of one must be in one place.
+        /// Finds the patterns. All keys that a pattern yields must be on one shard.
         find: fn(&[&[u8]]) -> KeyPositions,
-        /// The first option that only who may read all keys may use.
+        /// Finds the first option that requires permission to read all keys.
         restricted: fn(&[&[u8]]) -> Option<usize>,
     },
 }
 
-/// Finds keys as the command itself does; `None` for a call that the command refuses.
+/// Finds keys by parsing the call as the command does. Returns `None` for a call that the command rejects.
 pub type KeyParser = fn(&[&[u8]]) -> Option<KeyPositions>;
 
-/// What one call does with its keys.
+/// Computes the key flags of one specific call.
 pub type Narrow = fn(&[&[u8]]) -> KeyFlags;
 
-/// One set of keys of a command.
+/// A key specification: one group of a command's keys.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySpec {
     /// Where the search begins.
     pub begin: Begin,
-    /// Which arguments from there on.
+    /// Which arguments from that position on are keys.
     pub find: Find,
-    /// Finds them where `begin` and `find`, which clients are told, can be wrong: an option may stand twice, and a name may
-    /// equal a keyword.
+    /// Overrides `begin` and `find`, which are published to clients but can be wrong: an option may be given twice,
+    /// and a name may equal a keyword.
     pub parser: Option<KeyParser>,
-    /// What is done with them.
+    /// How the command uses the keys.
     pub flags: KeyFlags,
-    /// Narrows `flags` for one call; present exactly if they hold [`KeyFlags::VARIABLE`].
+    /// Narrows `flags` for one call. Present if and only if `flags` contains [`KeyFlags::VARIABLE`].
     pub narrow: Option<Narrow>,
     /// Shown by `COMMAND INFO`.
     pub notes: &'static str,
-    /// An empty argument in the place of the key is none: the keys stand elsewhere (MIGRATE).
+    /// An empty argument at the key's position is not a key, because the keys are given elsewhere (MIGRATE).
     pub unless_empty: bool,
 }
 
@@ -147,63 +148,63 @@ impl KeySpec {
         KeySpec::new(Begin::Index(position), Find::Range { last: 0, step: 1, limit: 0 }, flags)
     }
 
-    /// All arguments from `first` on that are a multiple of `step` away from it.
+    /// Every `step`-th argument from `first` to the end of the call.
     pub const fn rest(first: u16, step: u16, flags: KeyFlags) -> KeySpec {
         KeySpec::new(Begin::Index(first), Find::Range { last: -1, step, limit: 0 }, flags)
     }
 
-    /// All arguments from `first` on but the last.
+    /// All arguments from `first` on, except the last.
     pub const fn all_but_last(first: u16, flags: KeyFlags) -> KeySpec {
         KeySpec::new(Begin::Index(first), Find::Range { last: -2, step: 1, limit: 0 }, flags)
     }
 
-    /// Keys, or patterns of keys, that only a function finds.
+    /// Keys or key patterns that only a function can find.
     pub const fn found_by(find: Find, flags: KeyFlags) -> KeySpec {
         KeySpec::new(Begin::Unknown, find, flags)
     }
 
-    /// So many keys one after the other.
+    /// `count` consecutive keys, starting at `first`.
     pub const fn run(first: u16, count: u16, flags: KeyFlags) -> KeySpec {
         KeySpec::new(Begin::Index(first), Find::Range { last: count as i16 - 1, step: 1, limit: 0 }, flags)
     }
 
-    /// All arguments from `first` on but the last.
+    /// All arguments from `first` on, except the last.
     pub const fn before_last(first: u16, flags: KeyFlags) -> KeySpec {
         KeySpec::new(Begin::Index(first), Find::Range { last: -2, step: 1, limit: 0 }, flags)
     }
 
-    /// The argument after a keyword, which is searched from a position on.
+    /// The argument after `keyword`, which is searched for from position `from`.
     pub const fn after(keyword: &'static str, from: i16, flags: KeyFlags) -> KeySpec {
         KeySpec::new(Begin::Keyword(keyword, from), Find::Range { last: 0, step: 1, limit: 0 }, flags)
     }
 
-    /// All arguments behind a keyword, which is looked for from `from` on.
+    /// All arguments after `keyword`, which is searched for from position `from`.
     pub const fn all_after(keyword: &'static str, from: i16, flags: KeyFlags) -> KeySpec {
         KeySpec::new(Begin::Keyword(keyword, from), Find::Range { last: -1, step: 1, limit: 0 }, flags)
     }
 
-    /// A count at `count_at` and its keys right behind.
+    /// A count at `count_at`, followed by that many keys.
     pub const fn counted(count_at: u16, flags: KeyFlags) -> KeySpec {
         KeySpec::new(Begin::Index(count_at), Find::Counted { count_at: 0, first: 1, step: 1 }, flags)
     }
 
-    /// A count at `count_at` and so many keys right behind, each with its value.
+    /// A count at `count_at`, followed by that many key-value pairs.
     pub const fn counted_pairs(count_at: u16, flags: KeyFlags) -> KeySpec {
         KeySpec::new(Begin::Index(count_at), Find::Counted { count_at: 0, first: 1, step: 2 }, flags)
     }
 
-    /// As many arguments behind a keyword, which is looked for from `from` on, as there are others behind them.
+    /// The first half of the arguments after `keyword`, which is searched for from position `from`.
     pub const fn half_after(keyword: &'static str, from: i16, flags: KeyFlags) -> KeySpec {
         KeySpec::new(Begin::Keyword(keyword, from), Find::Range { last: -1, step: 1, limit: 2 }, flags)
     }
 
-    /// The command's own way to find them.
+    /// Sets a parser that finds the keys as the command does.
     pub const fn parsed_by(mut self, parser: KeyParser) -> KeySpec {
         self.parser = Some(parser);
         self
     }
 
-    /// What is done with the key depends on the call.
+    /// Makes the key flags depend on the call.
     pub const fn variable(mut self, narrow: Narrow) -> KeySpec {
         self.flags = self.flags.union(KeyFlags::VARIABLE);
         self.narrow = Some(narrow);
@@ -216,13 +217,13 @@ impl KeySpec {
         self
     }
 
-    /// An empty argument is no key.
+    /// Treats an empty argument as the absence of a key.
     pub const fn unless_empty(mut self) -> KeySpec {
         self.unless_empty = true;
         self
     }
 
-    /// What this call does with these keys.
+    /// The flags of these keys in `call`.
     pub fn flags_for(&self, call: &[&[u8]]) -> KeyFlags {
         self.narrow.map_or(self.flags, |narrow| narrow(call))
     }
@@ -230,7 +231,7 @@ impl KeySpec {
     /// Appends the positions of these keys in `call`.
     ///
     /// # Errors
-    /// If the call is too short or a count is none.
+    /// Fails if the call is too short or its key count is invalid.
     pub fn positions(&self, call: &[&[u8]], found: &mut KeyPositions) -> Result<(), ReplyError> {
         match self.parser.and_then(|parser| parser(call)) {
             Some(keys) => {
@@ -241,14 +242,14 @@ impl KeySpec {
         }
     }
 
-    /// As [`KeySpec::positions`], by what clients are told.
+    /// Like [`KeySpec::positions`], but uses only the specification that is published to clients.
     pub(crate) fn specified(&self, call: &[&[u8]], found: &mut KeyPositions) -> Result<(), ReplyError> {
         let Some(begin) = self.begin_in(call) else { return Ok(()) };
         if self.unless_empty && call.get(begin).is_some_and(|key| key.is_empty()) {
             return Ok(());
         }
         match self.find {
-            // Behind other keys there may be none (PFMERGE with its target alone).
+            // The range may be empty if other keys precede it (PFMERGE with only a destination).
             Find::Range { last: -1, .. } if begin == call.len() && !found.is_empty() => Ok(()),
             Find::Range { last, step, limit } => {
                 let last = last_of_range(call.len(), begin, last, limit);
@@ -284,7 +285,7 @@ impl KeySpec {
         let matches = |position: &usize| call[*position].eq_ignore_ascii_case(keyword.as_bytes());
         let offset = usize::from(start.unsigned_abs());
         let position = if start >= 0 {
-            // The last argument cannot be a keyword that has keys behind it.
+            // The last argument cannot be the keyword, because keys must follow it.
             (offset..call.len().saturating_sub(1)).find(matches)
         } else {
             (1..=call.len().saturating_sub(offset).min(call.len().saturating_sub(1))).rev().find(matches)
@@ -321,14 +322,14 @@ fn push_all(
     Ok(())
 }
 
-/// Positions of keys in a call; in place up to eight.
+/// The positions of keys in a call. Up to eight are stored inline.
 pub type KeyPositions = SmallVec<[usize; 8]>;
 
 impl CommandSpec {
-    /// The positions of all keys in a call whose first element is the command's name.
+    /// The positions of all keys in a call whose first element is the command name.
     ///
     /// # Errors
-    /// If the call is too short for its keys, or a number of keys is none.
+    /// Fails if the call is too short for its keys, or its key count is invalid.
     pub fn key_positions(&self, call: &[&[u8]]) -> Result<KeyPositions, ReplyError> {
         let mut found = KeyPositions::new();
         for spec in self.keys {
@@ -337,13 +338,14 @@ impl CommandSpec {
         Ok(found)
     }
 
-    /// The positions of all keys as the specifications tell them to clients. They can miss what an option names that stands
-    /// twice.
+    /// The positions of all keys according to the specifications that are published to clients. These can miss the key
+    /// of an option that is given twice.
     ///
-    /// What scripts call is judged by these: all replicas have to judge alike, also those of versions that know no others.
+    /// Calls from scripts are checked with these positions, because all replicas must decide alike, including those of
+    /// older versions that have no key parsers.
     ///
     /// # Errors
-    /// As [`CommandSpec::key_positions`].
+    /// Fails like [`CommandSpec::key_positions`].
     pub fn specified_key_positions(&self, call: &[&[u8]]) -> Result<KeyPositions, ReplyError> {
         let mut found = KeyPositions::new();
         for spec in self.keys {
@@ -352,7 +354,7 @@ impl CommandSpec {
         Ok(found)
     }
 
-    /// The positions of arguments that are patterns of keys.
+    /// The positions of the arguments that are key patterns.
     pub fn pattern_positions(&self, call: &[&[u8]]) -> KeyPositions {
         let patterns = self.keys.iter().filter_map(|spec| match spec.find {
             Find::Patterns { find, .. } => Some(find(call)),
@@ -370,7 +372,7 @@ impl CommandSpec {
         call.get(option?).copied()
     }
 
-    /// The position of the only key, for a row whose keys are always exactly one: what most commands are.
+    /// The position of the key, if the command always has exactly one, as most do.
     pub const fn single_key(&self) -> Option<usize> {
         match self.keys {
             [KeySpec { begin: Begin::Index(position), find: Find::Range { last: 0, .. }, .. }] => {
@@ -380,7 +382,8 @@ impl CommandSpec {
         }
     }
 
-    /// First, last and step as `COMMAND` prints them; the last counts from the end if negative. Zeroes without keys.
+    /// The first key, last key and step as `COMMAND` prints them. A negative last key counts from the end. All are 0
+    /// for a command without keys.
     pub fn legacy_key_range(&self) -> (i64, i64, i64) {
         if let [KeySpec { begin: Begin::Index(first), find: Find::Range { last, step, .. }, .. }] = self.keys
         {
@@ -394,7 +397,7 @@ impl CommandSpec {
             let (first, last) = (i64::from(first), absolute(first, last));
             range = match range {
                 None => Some((first, last)),
-                // Only runs that follow each other make one range.
+                // Only adjacent ranges are merged.
                 Some((from, to)) if to == first - 1 => Some((from, last)),
                 other => other,
             };

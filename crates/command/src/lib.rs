@@ -1,7 +1,7 @@
-//! The vocabulary of commands: what exists, how it is called, how it answers.
+//! Defines the Redis commands: which exist, their arguments, and the encodings of calls and replies.
 //!
-//! Pure data and codecs, no I/O. A command stands in one row of one table ([`table`]); lookup, arity check, key
-//! extraction, routing, ACL categories and `COMMAND`'s answers are derived from the row.
+//! The crate has only data and codecs, and does no I/O. Each command is one row of the command [`table`]. Lookup,
+//! arity check, key extraction, routing, ACL categories and the replies of `COMMAND` are derived from that row.
 
 pub mod acl;
 mod args;
@@ -35,5 +35,5 @@ pub use spec::{Access, Arity, CURSOR_HASH_BITS, Channels, CommandSpec, Flags, Gr
 pub use table::{Command, Container, EngineCommand, ProxyCommand, lookup, resolve, rows};
 pub use wait::Wait;
 
-/// The version of Redis that clients and scripts are told, because they choose by it what they may use.
+/// The Redis version reported to clients and scripts, which use it to detect features.
 pub const REDIS_VERSION: &str = "8.8.0";

@@ -1,8 +1,8 @@
-//! Modules of Redis whose commands are built in.
+//! Lists the Redis modules whose commands are built in.
 //!
-//! Clients and tools look for a module by its name before they use its commands.
+//! Clients and tools check for a module by name before they use its commands.
 
-/// A module, as `MODULE LIST`, `HELLO` and `INFO modules` tell of it.
+/// A module as `MODULE LIST`, `HELLO` and `INFO modules` report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Module {
     /// Its name.
@@ -11,8 +11,8 @@ pub struct Module {
     pub version: u32,
 }
 
-/// All of them.
+/// All built-in modules.
 pub const MODULES: &[Module] = &[
-    // The version that comes with the version of Redis that clients are told. It has the commands of the group `json`.
+    // Provides the commands of the group `json`. The version is the one that ships with the reported Redis version.
     Module { name: "ReJSON", version: 20_800 },
 ];

@@ -1,7 +1,7 @@
-//! Numbers as texts, by Redis' rules: the same for the engine and for whoever reads arguments.
+//! Parses and formats numbers by Redis' rules, for the engine and for all other code that reads arguments.
 //!
-//! Floats of strings (INCRBYFLOAT) are Redis' `long double`, which on its platforms is the 80-bit format of x87: see
-//! [`Extended`]. Scores and coordinates are doubles.
+//! Floats stored in strings (INCRBYFLOAT) are Redis' `long double`, the 80-bit x87 format: see [`Extended`]. Scores
+//! and coordinates are doubles.
 
 mod big;
 mod extended;
@@ -12,8 +12,8 @@ pub use extended::Extended;
 pub use memory::parse_memory;
 pub use shortest::shortest;
 
-/// Reads a 64-bit integer. Strict: no spaces, no `+`, no leading zeroes, nothing behind it; what [`parse_i64`] accepts
-/// is exactly what formatting an integer yields.
+/// Parses a 64-bit integer strictly: no spaces, `+`, leading zeroes or trailing bytes. [`parse_i64`] accepts exactly
+/// the strings that formatting an integer yields.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -26,7 +26,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     }
     let mut magnitude: u64 = 0;
     for digit in digits {
-        // At most 19 digits: below 10^19, which u64 holds.
+        // At most 19 digits stay below 10^19, so the u64 cannot overflow.
         magnitude = magnitude * 10 + decimal_digit(*digit)?;
     }
     if negative { 0_i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
@@ -42,7 +42,7 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     text.iter().try_fold(0_u64, |value, digit| value.checked_mul(10)?.checked_add(decimal_digit(*digit)?))
 }
 
-/// Reads a 64-bit unsigned integer as C does: with spaces, a plus sign and zeroes before it.
+/// Parses a 64-bit unsigned integer as C does, allowing leading whitespace, a plus sign and leading zeroes.
 pub fn parse_u64_as_c(text: &[u8]) -> Option<u64> {
     let start = text.iter().position(|byte| !matches!(byte, b' ' | b'\t'..=b'\r'))?;
     let digits = text[start..].strip_prefix(b"+").unwrap_or(&text[start..]);
@@ -56,8 +56,8 @@ fn decimal_digit(byte: u8) -> Option<u64> {
     byte.is_ascii_digit().then(|| u64::from(byte - b'0'))
 }
 
-/// Reads a double as C does: decimal or hexadecimal, or `inf` in any case and with a sign. No spaces, no NaN, and
-/// nothing that is too large for a double, or so small that it would be 0.
+/// Parses a double as C does: decimal, hexadecimal, or a case-insensitive `inf`, with an optional sign. Rejects
+/// spaces, NaN, and decimal values that overflow a double or underflow to 0.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     let bare = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -80,7 +80,7 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     (!lost).then_some(value)
 }
 
-/// Appends a double with 17 significant digits, as C's `%.17g` and so Redis 7.0.
+/// Appends a double with 17 significant digits, like C's `%.17g`, which Redis 7.0 uses.
 pub fn write_f64(buffer: &mut Vec<u8>, value: f64) {
     if !value.is_finite() {
         buffer.extend_from_slice(if value.is_nan() {
@@ -102,7 +102,7 @@ pub fn write_f64(buffer: &mut Vec<u8>, value: f64) {
     write_general(buffer, &digits, exponent);
 }
 
-/// Appends up to 17 digits, of which the first stands for so many powers of ten, as C's `%.17g`.
+/// Appends up to 17 digits in the layout of C's `%.17g`. `exponent` is the decimal exponent of the first digit.
 fn write_general(buffer: &mut Vec<u8>, digits: &[u8], exponent: i32) {
     const DIGITS: i32 = 17;
     let significant = digits.iter().rposition(|digit| *digit != b'0').map_or(1, |last| last + 1);

@@ -1,19 +1,19 @@
-//! Words of a line that a person typed, with the quotes and escapes that Redis knows.
+//! Splits a line into words by Redis' rules for quotes and escapes, and escapes text for display.
 
 use std::ops::Range;
 
-/// What may stand between words.
+/// Whether the byte is skipped between words.
 pub fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t'..=b'\r' | 0)
 }
 
-/// What ends a word without quotes: unlike [`is_space`], neither vertical tab nor form feed.
+/// Whether the byte ends an unquoted word. Unlike [`is_space`], this excludes vertical tab and form feed.
 pub fn ends_word(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0)
 }
 
-/// The words of a line without their quotes: their bytes, and in `ranges` where in these each stands. `None` if quotes do
-/// not match.
+/// Splits a line into words and removes their quotes. Returns the concatenated words, and appends the range of each to
+/// `ranges`. Returns `None` if quotes are unbalanced.
 pub fn unquote(line: &[u8], ranges: &mut Vec<Range<usize>>) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(line.len());
     let mut rest = line;
@@ -28,7 +28,8 @@ pub fn unquote(line: &[u8], ranges: &mut Vec<Range<usize>>) -> Option<Vec<u8>> {
     }
 }
 
-/// Appends one word; a quote may open anywhere in it, and ends it when it closes.
+/// Appends one word to `out`, and returns the rest of the line. A quote may open anywhere in the word, and the closing
+/// quote ends the word.
 fn word<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Option<&'a [u8]> {
     while let Some((byte, tail)) = rest.split_first() {
         match byte {
@@ -42,7 +43,7 @@ fn word<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Option<&'a [u8]> {
     Some(rest)
 }
 
-/// A closing quote is followed by a space or by nothing.
+/// Checks that a closing quote is followed by a space or the end of the line.
 fn closed(rest: &[u8]) -> Option<&[u8]> {
     match rest.first() {
         Some(byte) if !is_space(*byte) => None,
@@ -97,8 +98,8 @@ fn hex(digit: u8) -> u8 {
     }
 }
 
-/// A user's text for one line of a log, a table or a terminal. Control characters, characters that reorder or break lines,
-/// and bytes that are not UTF-8 are escaped; everything else stays as it is.
+/// Makes user-supplied text safe for one line of a log, a table or a terminal. Escapes control characters,
+/// bidirectional controls, line separators and invalid UTF-8, and leaves the rest unchanged.
 pub fn printable(text: &[u8]) -> String {
     let is_harmful = |letter: char| {
         letter.is_control()

@@ -44,7 +44,7 @@ pub fn put_length(out: &mut Vec<u8>, length: u64) {
     }
 }
 
-/// Appends an uncompressed string behind its length.
+/// Appends an uncompressed, length-prefixed string.
 pub fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     put_length(out, text.len() as u64);
     out.extend_from_slice(text);

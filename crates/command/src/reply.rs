@@ -1,6 +1,6 @@
-//! Replies are written once, as the bytes that the client reads.
+//! Writes replies directly as the RESP bytes that the client reads.
 //!
-//! A handler does not build a tree: it writes RESP2 or RESP3, whichever the connection speaks, into one buffer.
+//! A handler builds no intermediate tree: it writes RESP2 or RESP3, depending on the connection, into one buffer.
 //! Types that RESP2 lacks fall back as in Redis: maps to flat arrays, doubles to bulk strings, booleans to 0 and 1.
 
 use crate::ReplyError;
@@ -15,21 +15,21 @@ pub enum Protocol {
     Resp3,
 }
 
-/// Room for a string of more bytes is made at once.
+/// For a longer string, the buffer's capacity is reserved in one step.
 const LONG_BYTES: usize = 64 << 10;
 
-/// Writes one reply (or several, one after the other) in a protocol.
+/// Writes one or more consecutive replies in RESP2 or RESP3.
 #[derive(Debug)]
 pub struct ReplyWriter<'a> {
     buffer: &'a mut Vec<u8>,
     protocol: Protocol,
-    /// The buffer is not to grow to this length.
+    /// The buffer length at which the reply counts as too long.
     end: usize,
     /// At most `end`. `on_long` is called when the buffer grows to this length.
     long: usize,
     on_long: fn(),
     lenient: bool,
-    /// Of the log entry, if the command is in one.
+    /// The format of the command's log entry; `u8::MAX` outside the log.
     format: u8,
 }
 
@@ -39,24 +39,25 @@ impl<'a> ReplyWriter<'a> {
         ReplyWriter::bounded(buffer, protocol, usize::MAX)
     }
 
-    /// Appends less than so many bytes to `buffer`. What does not fit is left out, and [`ReplyWriter::is_over`] from
-    /// then on: what was written is no reply.
+    /// Creates a writer for fewer than `bytes` bytes. Output beyond the limit is dropped, and [`ReplyWriter::is_over`]
+    /// is then true: the written bytes are not a valid reply.
     pub fn bounded(buffer: &'a mut Vec<u8>, protocol: Protocol, bytes: usize) -> ReplyWriter<'a> {
         let end = buffer.len().saturating_add(bytes);
         ReplyWriter { buffer, protocol, end, long: end, on_long: || {}, lenient: false, format: u8::MAX }
     }
 
-    /// Has `on_long` called once, before the reply grows by `bytes` or more.
+    /// Arranges for `on_long` to be called once, before the reply grows by `bytes` or more.
     pub fn warn_after(&mut self, bytes: usize, on_long: fn()) {
         (self.long, self.on_long) = (self.buffer.len().saturating_add(bytes).min(self.end), on_long);
     }
 
-    /// Bytes that may still be written.
+    /// The remaining bytes before the limit.
     pub fn room(&self) -> usize {
         self.end.saturating_sub(self.buffer.len())
     }
 
-    /// Writes into a buffer of its own what will stand in this reply, and no more than there is room for here.
+    /// Creates a writer to a separate buffer, for output that will be copied into this reply. It has the same
+    /// settings, and is limited to the room left here.
     pub fn beside<'b>(&self, buffer: &'b mut Vec<u8>) -> ReplyWriter<'b> {
         let mut beside = ReplyWriter {
             lenient: self.lenient,
@@ -67,10 +68,10 @@ impl<'a> ReplyWriter<'a> {
         beside
     }
 
-    /// Makes room for so many bytes at once.
+    /// Reserves capacity for `bytes` more bytes.
     ///
     /// # Errors
-    /// If there is no room for so many.
+    /// Fails if they would reach the reply's size limit.
     pub fn reserve(&mut self, bytes: usize) -> Result<(), ReplyError> {
         if bytes >= self.end.saturating_sub(self.buffer.len()) {
             return Err(ReplyError::REPLY_TOO_LONG);
@@ -79,13 +80,13 @@ impl<'a> ReplyWriter<'a> {
         Ok(())
     }
 
-    /// Whether more was written than there was room for.
+    /// Whether the reply has reached its size limit.
     pub fn is_over(&self) -> bool {
         self.buffer.len() >= self.end
     }
 
-    /// Ends a reply that began at a position. An error takes the place of all that was written of it, and so does that it
-    /// was too long.
+    /// Finishes the reply that began at `start`. If the handler failed or the reply is too long, an error replaces the
+    /// written bytes.
     pub fn end(&mut self, start: usize, answered: Result<(), ReplyError>) {
         let answered = if self.is_over() { Err(ReplyError::REPLY_TOO_LONG) } else { answered };
         if let Err(error) = answered {
@@ -99,23 +100,24 @@ impl<'a> ReplyWriter<'a> {
         self.protocol
     }
 
-    /// The same buffer in another protocol.
+    /// A writer to the same buffer that uses another protocol.
     pub fn in_protocol(&mut self, protocol: Protocol) -> ReplyWriter<'_> {
         ReplyWriter { buffer: self.buffer, protocol, ..*self }
     }
 
-    /// Whether the client wants what [`ExecutionMode::lenient`](crate::wire::ExecutionMode::lenient) says.
+    /// Whether the client has asked for Upstash's behaviour
+    /// ([`ExecutionMode::lenient`](crate::wire::ExecutionMode::lenient)).
     pub fn is_lenient(&self) -> bool {
         self.lenient
     }
 
-    /// See [`ReplyWriter::is_lenient`]; not at first.
+    /// Sets [`ReplyWriter::is_lenient`], which is initially false.
     pub fn set_lenient(&mut self, lenient: bool) {
         self.lenient = lenient;
     }
 
-    /// Whether the command belongs to a log entry before format 5. It then has the options and the replies of that time, as
-    /// on replicas of earlier versions: doubles of 17 digits, and nothing that Redis 8.6 and 8.8 have added.
+    /// Whether the command is in a log entry before format 5. It must then behave as on replicas of older versions:
+    /// doubles have 17 digits, and the options and replies that Redis 8.6 and 8.8 added do not exist.
     pub fn is_legacy(&self) -> bool {
         self.format < 5
     }
@@ -125,17 +127,17 @@ impl<'a> ReplyWriter<'a> {
         self.format
     }
 
-    /// See [`ReplyWriter::format`].
+    /// Sets [`ReplyWriter::format`].
     pub fn set_format(&mut self, format: u8) {
         self.format = format;
     }
 
-    /// How many bytes the buffer holds; with [`ReplyWriter::rewind`] a half-written reply is taken back.
+    /// The length of the buffer. Pass it to [`ReplyWriter::rewind`] to discard a partly written reply.
     pub fn position(&self) -> usize {
         self.buffer.len()
     }
 
-    /// Drops what was written after `position`.
+    /// Discards the bytes after `position`.
     pub fn rewind(&mut self, position: usize) {
         self.buffer.truncate(position);
     }
@@ -158,7 +160,7 @@ impl<'a> ReplyWriter<'a> {
         if resp.len() < self.room() {
             self.buffer.extend_from_slice(resp);
         } else {
-            // Exactly: doubling would take twice the limit.
+            // Reserve an exact amount, because doubling the capacity could allocate twice the limit.
             self.buffer.reserve_exact(self.room().saturating_add(self.room().min(LONG_BYTES)));
             self.buffer.resize(self.end, 0);
         }
@@ -185,7 +187,7 @@ impl<'a> ReplyWriter<'a> {
         self.header(b':', value);
     }
 
-    /// An integer that may be too large for one of RESP: then a big number, in RESP2 a bulk string.
+    /// An unsigned integer. Above `i64::MAX` it is a big number, or a bulk string in RESP2.
     pub fn unsigned(&mut self, value: u64) {
         if let Ok(value) = i64::try_from(value) {
             return self.integer(value);
@@ -205,7 +207,7 @@ impl<'a> ReplyWriter<'a> {
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.length(b'$', bytes.len());
         if bytes.len() > LONG_BYTES && bytes.len() + 2 < self.end.saturating_sub(self.buffer.len()) {
-            // With its end: for that alone the buffer would grow to twice its size.
+            // Include the CRLF, which would otherwise double the buffer's capacity.
             self.buffer.reserve(bytes.len() + 2);
         }
         self.line(bytes);
@@ -224,7 +226,7 @@ impl<'a> ReplyWriter<'a> {
         self.bulk(itoa::Buffer::new().format(value).as_bytes());
     }
 
-    /// No value: `$-1` in RESP2, `_` in RESP3.
+    /// A null: `$-1` in RESP2, `_` in RESP3.
     pub fn null(&mut self) {
         match self.protocol {
             Protocol::Resp2 => self.raw(b"$-1\r\n"),
@@ -232,7 +234,7 @@ impl<'a> ReplyWriter<'a> {
         }
     }
 
-    /// No array: `*-1` in RESP2, `_` in RESP3.
+    /// A null array: `*-1` in RESP2, `_` in RESP3.
     pub fn null_array(&mut self) {
         match self.protocol {
             Protocol::Resp2 => self.raw(b"*-1\r\n"),

@@ -1,8 +1,8 @@
-//! Settings that are part of a shard's state: they travel in its log and stand in its snapshots, because what commands
-//! answer, or how values are kept, depends on them.
+//! Defines the replicated settings. They are part of a shard's log and snapshots, because replies or stored data
+//! depend on them.
 //!
-//! Names, bounds and errors are Redis'. `CONFIG SET` sends a change to every shard; a new shard has the defaults.
-//! A default never changes: snapshots keep only what differs from it.
+//! Names, bounds and errors are Redis'. `CONFIG SET` sends a change to every shard, and a new shard starts with the
+//! defaults. A default must never change, because snapshots store only the values that differ from it.
 
 pub mod events;
 pub mod eviction;
@@ -13,73 +13,74 @@ use crate::{
     number::{parse_i64, parse_memory},
 };
 
-/// The largest `stream-idmp-duration`, in seconds, and `stream-idmp-maxsize`.
+/// The largest `stream-idmp-duration`, in seconds.
 pub const IDMP_DURATION_MAX: i64 = 86_400;
-/// See [`IDMP_DURATION_MAX`].
+/// The largest `stream-idmp-maxsize`.
 pub const IDMP_SIZE_MAX: i64 = 10_000;
 /// The default of `script-max-instructions`.
 const USUAL_INSTRUCTIONS: i64 = 100_000_000;
 
-/// The values. All of them fit 64 bits with a sign.
+/// The values of all replicated settings, each as an `i64`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// Units of work after which a shard defers the remaining commands of a database to a later log entry or read batch.
     pub batch_max_work: i64,
-    /// Bytes of the reply and of the temporary memory of one command, script or transaction.
+    /// Maximum bytes of the reply and the temporary memory of one command, script or transaction.
     pub command_max_memory: i64,
-    /// Units of work of one command or transaction; a unit is an instruction of Lua, about 10 ns.
+    /// Maximum units of work of one command or transaction. A unit is one Lua instruction, about 10 ns.
     pub command_max_work: i64,
-    /// Fields of a hash that is called a listpack.
+    /// Maximum fields of a hash whose encoding is reported as `listpack`.
     pub hash_max_listpack_entries: i64,
-    /// Bytes of a field or value in such a hash.
+    /// Maximum bytes of a field or value in a `listpack` hash.
     pub hash_max_listpack_value: i64,
-    /// Bytes of a sparse HyperLogLog.
+    /// Maximum bytes of a sparse HyperLogLog.
     pub hll_sparse_max_bytes: i64,
-    /// Minutes after which the count of a key's uses is one lower; 0 is never.
+    /// Minutes after which a key's LFU counter is decremented; 0 disables the decay.
     pub lfu_decay_time: i64,
     /// Higher values make the logarithmic LFU counter of a key grow more slowly.
     pub lfu_log_factor: i64,
-    /// Nodes at either end of a list that Redis would not compress; no effect here.
+    /// The number of nodes at each end of a list that Redis leaves uncompressed. It has no effect here.
     pub list_compress_depth: i64,
-    /// Elements of a list that is called a listpack, or (negative) the class of its bytes.
+    /// Maximum elements of a list whose encoding is reported as `listpack`. A negative value selects a size class in
+    /// bytes instead.
     pub list_max_listpack_size: i64,
-    /// Bytes that the data on a node may take; 0 is no limit.
+    /// Maximum bytes of data on a node; 0 means no limit.
     pub maxmemory: i64,
-    /// Which keys go when there is no room: a place among [`eviction::WORDS`].
+    /// The eviction policy, as an index into [`eviction::WORDS`].
     pub maxmemory_policy: i64,
-    /// Keys that are looked at for one that goes.
+    /// The number of keys sampled for each eviction.
     pub maxmemory_samples: i64,
     /// Which keyspace events are published: bits of [`events`].
     pub notify_keyspace_events: i64,
-    /// Bytes of the longest string that APPEND and its like may make.
+    /// Maximum bytes of a string built by APPEND and similar commands.
     pub proto_max_bulk_len: i64,
-    /// Instructions of Lua after which a script is ended.
+    /// The number of Lua instructions after which a script is aborted.
     pub script_max_instructions: i64,
-    /// Bytes that a script's state may take.
+    /// Maximum bytes of a script's Lua state.
     pub script_max_memory: i64,
-    /// Members of a set that is called an intset.
+    /// Maximum members of a set whose encoding is reported as `intset`.
     pub set_max_intset_entries: i64,
-    /// Members of a set that is called a listpack.
+    /// Maximum members of a set whose encoding is reported as `listpack`.
     pub set_max_listpack_entries: i64,
-    /// Bytes of a member of such a set.
+    /// Maximum bytes of a member of a `listpack` set.
     pub set_max_listpack_value: i64,
     /// Seconds for which a stream remembers the ids of `XADD IDMP`.
     pub stream_idmp_duration: i64,
-    /// How many of them it remembers for each producer.
+    /// Maximum ids of `XADD IDMP` that a stream remembers per producer.
     pub stream_idmp_maxsize: i64,
-    /// Bytes of a node of a stream.
+    /// Maximum bytes of a stream node.
     pub stream_node_max_bytes: i64,
-    /// Entries of a node of a stream.
+    /// Maximum entries of a stream node.
     pub stream_node_max_entries: i64,
-    /// Members of a sorted set that is called a listpack.
+    /// Maximum members of a sorted set whose encoding is reported as `listpack`.
     pub zset_max_listpack_entries: i64,
-    /// Bytes of a member of such a sorted set.
+    /// Maximum bytes of a member of a `listpack` sorted set.
     pub zset_max_listpack_value: i64,
 }
 
 impl Settings {
-    /// Units of work of one command, transaction or script. A `script-max-instructions` above its default raises them: it was
-    /// the only limit of scripts before format 5.
+    /// The work limit of one command, transaction or script, in units of work. A `script-max-instructions` above its
+    /// default raises the limit, because it was the only limit on scripts before format 5.
     pub fn max_work(&self) -> u64 {
         let raised = Some(self.script_max_instructions).filter(|limit| *limit > USUAL_INSTRUCTIONS);
         self.command_max_work.max(raised.unwrap_or(0)).cast_unsigned()
@@ -120,26 +121,26 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Which keys go when there is no room; `None` if none does.
+    /// The eviction policy; `None` for `noeviction`.
     pub fn eviction(&self) -> Option<Policy> {
         Policy::of(self.maxmemory_policy)
     }
 
-    /// The name of the policy by which they go.
+    /// The name of the eviction policy.
     pub fn eviction_name(&self) -> &'static str {
         let place = usize::try_from(self.maxmemory_policy).ok();
         place.and_then(|place| eviction::WORDS.get(place)).copied().unwrap_or_default()
     }
 }
 
-/// One setting.
+/// The definition of one replicated setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Setting {
     /// Its name.
     pub name: &'static str,
-    /// What it was called when listpacks were ziplists.
+    /// Its older Redis name, with `ziplist` instead of `listpack`.
     pub old_name: Option<&'static str>,
-    /// What it does, for people.
+    /// A description for users.
     pub summary: &'static str,
     kind: SettingKind,
     field: fn(&mut Settings) -> &mut i64,
@@ -153,9 +154,9 @@ enum SettingKind {
     },
     /// An amount of memory.
     Memory,
-    /// Letters of keyspace events.
+    /// The class letters of keyspace notifications.
     Events,
-    /// One of these words; the value is its place.
+    /// One of these words, stored as its index.
     Word(&'static [&'static str]),
 }
 
@@ -163,54 +164,54 @@ const COUNT: SettingKind = SettingKind::Number { least: 0, most: i64::MAX };
 const INT: SettingKind = SettingKind::Number { least: i32::MIN as i64, most: i32::MAX as i64 };
 const POSITIVE_INT: SettingKind = SettingKind::Number { least: 0, most: i32::MAX as i64 };
 
-/// All of them, by name.
+/// All replicated settings, sorted by name.
 pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "batch-max-work",
         old_name: None,
-        summary: "Units of work after which the rest of a database's pipelines waits for the other databases of the shard.",
+        summary: "Work units after which a database's pipelines yield to the other databases on the shard.",
         kind: SettingKind::Number { least: 1, most: i64::MAX },
         field: |settings| &mut settings.batch_max_work,
     },
     Setting {
         name: "command-max-memory",
         old_name: None,
-        summary: "Bytes of the reply and of the temporary memory of one command, script or transaction; 32 MB at least.",
+        summary: "Maximum bytes of reply and temporary memory for one command, script or transaction; at least 32 MB.",
         kind: SettingKind::Memory,
         field: |settings| &mut settings.command_max_memory,
     },
     Setting {
         name: "command-max-work",
         old_name: None,
-        summary: "Units of work, about 10 ns each, of one command, transaction or script.",
+        summary: "Maximum work units, of about 10 ns each, for one command, script or transaction.",
         kind: SettingKind::Number { least: 1_000_000, most: i64::MAX },
         field: |settings| &mut settings.command_max_work,
     },
     Setting {
         name: "hash-max-listpack-entries",
         old_name: Some("hash-max-ziplist-entries"),
-        summary: "Fields of a hash that `OBJECT ENCODING` calls a listpack.",
+        summary: "Maximum number of fields for which `OBJECT ENCODING` reports a hash as `listpack`.",
         kind: COUNT,
         field: |settings| &mut settings.hash_max_listpack_entries,
     },
     Setting {
         name: "hash-max-listpack-value",
         old_name: Some("hash-max-ziplist-value"),
-        summary: "Bytes of a field or value in such a hash.",
+        summary: "Maximum size in bytes of a field or value in a `listpack` hash.",
         kind: SettingKind::Memory,
         field: |settings| &mut settings.hash_max_listpack_value,
     },
     Setting {
         name: "hll-sparse-max-bytes",
         old_name: None,
-        summary: "Bytes of a sparse HyperLogLog.",
+        summary: "Maximum size in bytes of a HyperLogLog in the sparse encoding.",
         kind: SettingKind::Memory,
         field: |settings| &mut settings.hll_sparse_max_bytes,
     },
     Setting {
         name: "lfu-decay-time",
         old_name: None,
-        summary: "Minutes after which the count of a key's uses is one lower; 0 is never.",
+        summary: "Idle minutes after which a key's LFU counter is decremented; 0 disables the decay.",
         kind: POSITIVE_INT,
         field: |settings| &mut settings.lfu_decay_time,
     },
@@ -224,42 +225,44 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "list-compress-depth",
         old_name: None,
-        summary: "Nodes at either end of a list that Redis would not compress. No effect: lists are not compressed.",
+        summary: "No effect: lists are not compressed. In Redis, the number of uncompressed nodes at each end of a \
+                  list.",
         kind: POSITIVE_INT,
         field: |settings| &mut settings.list_compress_depth,
     },
     Setting {
         name: "list-max-listpack-size",
         old_name: Some("list-max-ziplist-size"),
-        summary: "Elements of a list that `OBJECT ENCODING` calls a listpack, or (negative) the class of its bytes.",
+        summary: "Maximum number of elements for which `OBJECT ENCODING` reports a list as `listpack`. A negative \
+                  value selects a size limit instead, as in Redis.",
         kind: INT,
         field: |settings| &mut settings.list_max_listpack_size,
     },
     Setting {
         name: "maxmemory",
         old_name: None,
-        summary: "Bytes that the data on a node may take; 0 is no limit.",
+        summary: "Maximum size in bytes of the data on each node; 0 is no limit.",
         kind: SettingKind::Memory,
         field: |settings| &mut settings.maxmemory,
     },
     Setting {
         name: "maxmemory-policy",
         old_name: None,
-        summary: "Which keys go when there is no room.",
+        summary: "The [eviction policy](../operate/memory.md#eviction) that applies when `maxmemory` is reached.",
         kind: SettingKind::Word(eviction::WORDS),
         field: |settings| &mut settings.maxmemory_policy,
     },
     Setting {
         name: "maxmemory-samples",
         old_name: None,
-        summary: "Keys that are looked at for one that goes.",
+        summary: "The number of keys sampled to choose each key to evict.",
         kind: SettingKind::Number { least: 1, most: 64 },
         field: |settings| &mut settings.maxmemory_samples,
     },
     Setting {
         name: "notify-keyspace-events",
         old_name: None,
-        summary: "Which keyspace events are published, as letters.",
+        summary: "The classes of keyspace notifications to publish, as Redis' flag letters.",
         kind: SettingKind::Events,
         field: |settings| &mut settings.notify_keyspace_events,
     },
@@ -273,83 +276,84 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "script-max-instructions",
         old_name: None,
-        summary: "Instructions of Lua after which a script is ended.",
+        summary: "Maximum number of Lua instructions that a script may execute.",
         kind: COUNT,
         field: |settings| &mut settings.script_max_instructions,
     },
     Setting {
         name: "script-max-memory",
         old_name: None,
-        summary: "Bytes that a script's state may take.",
+        summary: "Maximum size in bytes of a script's Lua state.",
         kind: SettingKind::Memory,
         field: |settings| &mut settings.script_max_memory,
     },
     Setting {
         name: "set-max-intset-entries",
         old_name: None,
-        summary: "Members of a set that `OBJECT ENCODING` calls an intset.",
+        summary: "Maximum number of members for which `OBJECT ENCODING` reports a set of integers as `intset`.",
         kind: COUNT,
         field: |settings| &mut settings.set_max_intset_entries,
     },
     Setting {
         name: "set-max-listpack-entries",
         old_name: None,
-        summary: "Members of a set that `OBJECT ENCODING` calls a listpack.",
+        summary: "Maximum number of members for which `OBJECT ENCODING` reports a set as `listpack`.",
         kind: COUNT,
         field: |settings| &mut settings.set_max_listpack_entries,
     },
     Setting {
         name: "set-max-listpack-value",
         old_name: None,
-        summary: "Bytes of a member of such a set.",
+        summary: "Maximum size in bytes of a member of a `listpack` set.",
         kind: COUNT,
         field: |settings| &mut settings.set_max_listpack_value,
     },
     Setting {
         name: "stream-idmp-duration",
         old_name: None,
-        summary: "Seconds for which a stream remembers the ids of `XADD IDMP`, unless `XCFGSET` says otherwise.",
+        summary: "Seconds for which a stream retains the idempotency ids of `XADD IDMP`. `XCFGSET` overrides it per \
+                  stream.",
         kind: SettingKind::Number { least: 1, most: IDMP_DURATION_MAX },
         field: |settings| &mut settings.stream_idmp_duration,
     },
     Setting {
         name: "stream-idmp-maxsize",
         old_name: None,
-        summary: "How many of these ids it remembers for each producer.",
+        summary: "Maximum number of idempotency ids that a stream retains per producer.",
         kind: SettingKind::Number { least: 1, most: IDMP_SIZE_MAX },
         field: |settings| &mut settings.stream_idmp_maxsize,
     },
     Setting {
         name: "stream-node-max-bytes",
         old_name: None,
-        summary: "Bytes of a node of a stream.",
+        summary: "Maximum size in bytes of a stream node.",
         kind: SettingKind::Memory,
         field: |settings| &mut settings.stream_node_max_bytes,
     },
     Setting {
         name: "stream-node-max-entries",
         old_name: None,
-        summary: "Entries of a node of a stream.",
+        summary: "Maximum number of entries in a stream node.",
         kind: COUNT,
         field: |settings| &mut settings.stream_node_max_entries,
     },
     Setting {
         name: "zset-max-listpack-entries",
         old_name: Some("zset-max-ziplist-entries"),
-        summary: "Members of a sorted set that `OBJECT ENCODING` calls a listpack.",
+        summary: "Maximum number of members for which `OBJECT ENCODING` reports a sorted set as `listpack`.",
         kind: COUNT,
         field: |settings| &mut settings.zset_max_listpack_entries,
     },
     Setting {
         name: "zset-max-listpack-value",
         old_name: Some("zset-max-ziplist-value"),
-        summary: "Bytes of a member of such a sorted set.",
+        summary: "Maximum size in bytes of a member of a `listpack` sorted set.",
         kind: SettingKind::Memory,
         field: |settings| &mut settings.zset_max_listpack_value,
     },
 ];
 
-/// The setting of that name, old or new, in any case.
+/// Looks up a setting by its current or old name, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Setting> {
     SETTINGS.iter().find(|setting| setting.names().any(|known| known.as_bytes().eq_ignore_ascii_case(name)))
 }
@@ -360,12 +364,12 @@ impl Setting {
         [Some(self.name), self.old_name].into_iter().flatten()
     }
 
-    /// The value it has.
+    /// The setting's value in `settings`.
     pub fn get(&self, settings: &Settings) -> i64 {
         *(self.field)(&mut settings.clone())
     }
 
-    /// The value it has, as `CONFIG GET` shows it.
+    /// The setting's value as `CONFIG GET` shows it.
     pub fn text(&self, settings: &Settings) -> String {
         let value = self.get(settings);
         match self.kind {
@@ -393,7 +397,7 @@ impl Setting {
         if is_new { 5 } else { 1 }
     }
 
-    /// The first format whose replicas can have this value.
+    /// The first format whose replicas accept the value `text`.
     pub fn format_of(&self, text: &[u8]) -> u8 {
         match self.kind {
             SettingKind::Events if events::REPLACED.iter().any(|letter| text.contains(letter)) => 5,
@@ -402,7 +406,7 @@ impl Setting {
         }
     }
 
-    /// Gives it the value that [`Setting::get`] has answered; false if there is no such value.
+    /// Sets a raw value, as returned by [`Setting::get`]. Returns false and changes nothing if the value is invalid.
     pub fn put(&self, settings: &mut Settings, value: i64) -> bool {
         let fits = match self.kind {
             SettingKind::Number { least, most } => (least..=most).contains(&value),
@@ -416,10 +420,10 @@ impl Setting {
         fits
     }
 
-    /// Gives it the value of a text, or says in Redis' words what is wrong with that.
+    /// Parses `text` and sets the value.
     ///
     /// # Errors
-    /// A text that is no number, or out of bounds.
+    /// Returns Redis' message if the text is malformed or out of bounds.
     pub fn set(&self, settings: &mut Settings, text: &[u8]) -> Result<(), String> {
         let value = match self.kind {
             SettingKind::Number { least, most } => {

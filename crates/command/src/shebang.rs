@@ -1,4 +1,4 @@
-//! The first line of scripts and libraries: `#!lua name=... flags=...`.
+//! Parses the shebang line of scripts and libraries: `#!lua name=... flags=...`.
 
 use std::ops::Range;
 
@@ -6,22 +6,22 @@ use crate::{ReplyError, quotes::unquote};
 use bitflags::bitflags;
 
 bitflags! {
-    /// What a script says of itself.
+    /// The flags that a script declares.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct ScriptFlags: u8 {
-        /// It does not write.
+        /// The script does not write.
         const NO_WRITES = 1 << 0;
-        /// It may run when memory is full.
+        /// The script may run when memory is full.
         const ALLOW_OOM = 1 << 1;
-        /// It may run on a stale replica.
+        /// The script may run on a stale replica.
         const ALLOW_STALE = 1 << 2;
-        /// It does not run in a cluster.
+        /// The script must not run in cluster mode.
         const NO_CLUSTER = 1 << 3;
-        /// Its keys may be of several slots.
+        /// The script may use keys of several slots.
         const CROSS_SLOT = 1 << 4;
-        /// Upstash: it locks its keys only.
+        /// Upstash's flag for a script that locks only its own keys.
         const KEY_LOCKING = 1 << 5;
-        /// It has no shebang: the rules of old scripts hold.
+        /// The script has no shebang, so Redis' rules for scripts without flags apply.
         const COMPAT = 1 << 6;
     }
 }
@@ -48,19 +48,19 @@ impl ScriptFlags {
     }
 }
 
-/// A script without its first line.
+/// The parsed shebang of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScriptHead {
-    /// What it says of itself.
+    /// The flags that the script declares.
     pub flags: ScriptFlags,
-    /// Where its code begins: at the end of the first line, so that lines keep their numbers.
+    /// The offset of the code. It includes the shebang's newline, so that line numbers are preserved.
     pub code: usize,
 }
 
-/// Reads the head of a script.
+/// Parses a script's shebang, if it has one.
 ///
 /// # Errors
-/// If it has a shebang that is none.
+/// Fails if the shebang is invalid.
 pub fn script_head(text: &[u8]) -> Result<ScriptHead, ReplyError> {
     if !text.starts_with(b"#!") {
         return Ok(ScriptHead { flags: ScriptFlags::COMPAT, code: 0 });
@@ -82,19 +82,19 @@ pub fn script_head(text: &[u8]) -> Result<ScriptHead, ReplyError> {
     Ok(ScriptHead { flags, code: end })
 }
 
-/// A library without its first line.
+/// The parsed shebang of a library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LibraryHead {
-    /// Its name.
+    /// The library's name.
     pub name: String,
-    /// Where its code begins.
+    /// The offset of the code.
     pub code: usize,
 }
 
-/// Reads the head of a library.
+/// Parses a library's shebang.
 ///
 /// # Errors
-/// If it has none, or not a name.
+/// Fails if the shebang is missing or invalid, or has no valid name.
 pub fn library_head(text: &[u8]) -> Result<LibraryHead, ReplyError> {
     if !text.starts_with(b"#!") {
         return Err(ReplyError::LIBRARY_NO_METADATA);
@@ -120,7 +120,7 @@ pub fn library_head(text: &[u8]) -> Result<LibraryHead, ReplyError> {
     Ok(LibraryHead { name: String::from_utf8_lossy(name).into_owned(), code: end })
 }
 
-/// Whether libraries and functions may be called so.
+/// Whether `name` is a valid library or function name.
 pub fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(library("#!lua"), Err("ERR Library name was not given".into()));
         let flags = |text: &[u8]| script_head(text).map(|head| head.flags);
         assert_eq!(flags(b"#!lua \"flags=no-writes\"\nreturn 1"), Ok(ScriptFlags::NO_WRITES));
-        // Upstash's own.
+        // Only Upstash has `allow-key-locking`.
         let text = b"#!lua flags=allow-key-locking,allow-oom\nreturn 1";
         assert_eq!(flags(text), Ok(ScriptFlags::KEY_LOCKING | ScriptFlags::ALLOW_OOM));
         assert_eq!(flags(b"#!lua flags=\"no-writes\nreturn 1"), Err(ReplyError::SHEBANG_ENGINE_INVALID));

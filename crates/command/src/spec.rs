@@ -1,7 +1,7 @@
-//! One row per command: the vocabulary of the table.
+//! Defines `CommandSpec`, one row of the command table, and the types of its fields.
 //!
-//! A row is built by `const fn`s, so that a row that cannot be is no build. What can be computed from a row (ACL
-//! categories, Redis' legacy key positions, `COMMAND`'s flags) is computed and never typed.
+//! Rows are built by `const fn`s, so an invalid row fails to compile. Properties that follow from a row (ACL
+//! categories, Redis' legacy key positions, the flags of `COMMAND`) are computed instead of being listed in it.
 
 use bitflags::bitflags;
 
@@ -10,12 +10,12 @@ use crate::{
     doc::{Arg, Docs},
 };
 
-/// How many arguments a command takes, its name (and subcommand) included, as Redis counts.
+/// The number of words in a call, including the command and subcommand names, as Redis counts them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arity {
-    /// Exactly so many.
+    /// Exactly this many.
     Exactly(u16),
-    /// So many or more.
+    /// This many or more.
     AtLeast(u16),
 }
 
@@ -28,7 +28,7 @@ impl Arity {
         }
     }
 
-    /// As in `COMMAND`: negative for "at least".
+    /// The arity as `COMMAND` prints it: negative for "at least".
     pub const fn redis(self) -> i64 {
         match self {
             Arity::Exactly(count) => count as i64,
@@ -53,12 +53,12 @@ pub enum Access {
 pub enum Route {
     /// On the one shard that owns all its keys.
     Keys,
-    /// Cut into one call per shard, each with its share of the keys (MGET, MSET, DEL).
+    /// Split into one call per shard, each with that shard's keys (MGET, MSET, DEL).
     SplitKeys,
-    /// On the one shard that owns all its keys (any if it has none), which is told which slots it has: a script may
-    /// reach for keys that the call does not name.
+    /// On the shard that owns all its keys, or on any shard if it has none. The call carries the shard's slots,
+    /// because a script may access keys that it does not declare.
     Script,
-    /// On one shard of the database, the same for everybody: for what all shards have alike.
+    /// On one shard of the database, the same for all clients. This is for state that all shards have in common.
     FirstShard,
     /// On every shard of the database.
     AllShards,
@@ -66,43 +66,43 @@ pub enum Route {
     Cursor,
     /// On the shard of the slot that its first argument names.
     Slot,
-    /// On one shard, drawn with weight by its number of keys (RANDOMKEY).
+    /// On one random shard, weighted by its number of keys (RANDOMKEY).
     RandomShard,
     /// In the process the client is connected to.
     Local,
 }
 
 impl Route {
-    /// Whether the command concerns all keys of the database, on whichever shard they are.
+    /// Whether the command covers the database's whole keyspace, across all shards.
     pub fn is_about_all(self) -> bool {
         matches!(self, Route::AllShards | Route::RandomShard)
     }
 }
 
-/// A scan's cursor holds the slot above so many bits, and in them the hash of the first key that is not yet scanned. It
-/// stays below 2^53: clients may keep it as a floating point number.
+/// The number of low bits of a SCAN cursor that hold the hash of the next key to scan. The slot is above them. A
+/// cursor stays below 2^53, because clients may store it as a double.
 pub const CURSOR_HASH_BITS: u32 = 32;
 
-/// How the answers of several shards become one.
+/// How the replies of several shards are merged into one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {
-    /// There is only one answer.
+    /// There is only one reply.
     Single,
     /// Integers are added.
     Sum,
-    /// `+OK` if all say so, otherwise the first error.
+    /// `+OK` if all shards reply `+OK`, otherwise the first error.
     AllOk,
-    /// Arrays are put together in the order of the keys in the call (MGET).
+    /// Array elements are merged in the order of the keys in the call (MGET).
     ByKey,
-    /// Arrays are appended (KEYS).
+    /// Arrays are concatenated (KEYS).
     Concat,
-    /// The first answer that is no error, if there is one (SCRIPT KILL).
+    /// The first reply that is not an error, if there is one (SCRIPT KILL).
     AnyOk,
-    /// Arrays of 0 and 1: 1 where any has it (SCRIPT EXISTS).
+    /// Arrays of 0 and 1 are combined by element-wise OR (SCRIPT EXISTS).
     Either,
 }
 
-/// Which arguments of a command are channels that a user must be permitted to use.
+/// Which arguments of a command are channels that need ACL permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Channels {
     /// None.
@@ -116,7 +116,7 @@ pub enum Channels {
 }
 
 bitflags! {
-    /// Properties of a command that are not derived from elsewhere, as in Redis' `COMMAND` flags.
+    /// The command properties that cannot be derived from other fields. Most are Redis' `COMMAND` flags.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Flags: u32 {
         /// Constant or logarithmic time: category `@fast` instead of `@slow`.
@@ -127,11 +127,11 @@ bitflags! {
         const ADMIN = 1 << 2;
         /// May block the client.
         const BLOCKING = 1 << 3;
-        /// Not in scripts.
+        /// Not allowed in scripts.
         const NOSCRIPT = 1 << 4;
         /// Permitted before AUTH.
         const NO_AUTH = 1 << 5;
-        /// Permitted while data is loaded.
+        /// Permitted while data is being loaded.
         const LOADING = 1 << 6;
         /// Permitted on a stale replica.
         const STALE = 1 << 7;
@@ -141,9 +141,9 @@ bitflags! {
         const SKIP_SLOWLOG = 1 << 9;
         /// Publishes or subscribes.
         const PUBSUB = 1 << 10;
-        /// Not inside MULTI.
+        /// Not allowed inside MULTI.
         const NO_MULTI = 1 << 11;
-        /// Keys can only be found by looking at arguments.
+        /// The key positions depend on the arguments.
         const MOVABLE_KEYS = 1 << 12;
         /// Category `@dangerous` although not `ADMIN`.
         const DANGEROUS = 1 << 13;
@@ -153,23 +153,23 @@ bitflags! {
         const CONTAINER = 1 << 15;
         /// May be run while a script is busy.
         const ALLOW_BUSY = 1 << 16;
-        /// Not while a replica loads data in the background.
+        /// Not allowed while a replica loads data in the background.
         const NO_ASYNC_LOADING = 1 << 17;
         /// May be called without any key (EVAL).
         const NO_MANDATORY_KEYS = 1 << 18;
-        /// Sent before a command for a slot that is being imported.
+        /// Implies ASKING: allowed for a slot that is being imported.
         const ASKING = 1 << 19;
-        /// The cluster's own: no client can call it or see it.
+        /// Used only inside the cluster: clients can neither call nor see it.
         const INTERNAL = 1 << 20;
         /// Goes through the log although Redis does not call it a write (EVAL).
         const LOGGED = 1 << 21;
-        /// Changes the server for all its users, though Redis does not call it a command for administrators.
+        /// Affects all users of the server, although Redis does not mark it as an admin command.
         const FOR_ALL = 1 << 22;
     }
 }
 
 impl Flags {
-    /// What most administrative and connection commands share.
+    /// Allowed while loading and on a stale replica, like most administration and connection commands.
     pub const ANYTIME: Flags = Flags::LOADING.union(Flags::STALE);
 }
 
@@ -197,7 +197,7 @@ pub enum Group {
 }
 
 impl Group {
-    /// As `COMMAND DOCS` prints it.
+    /// The group's name in `COMMAND DOCS`.
     pub const fn redis(self) -> &'static str {
         match self {
             Group::Generic => "generic",
@@ -222,10 +222,10 @@ impl Group {
     }
 }
 
-/// One row of the table.
+/// The definition of one command: a row of the command table.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandSpec {
-    /// Upper case; a subcommand as `CLIENT|ID`.
+    /// The name in upper case. A subcommand is written as `CLIENT|ID`.
     pub name: &'static str,
     pub group: Group,
     pub arity: Arity,
@@ -235,13 +235,13 @@ pub struct CommandSpec {
     pub channels: Channels,
     pub route: Route,
     pub merge: Merge,
-    /// Categories that replace the one its group gives.
+    /// ACL categories that replace the one derived from `group`.
     pub family: Option<Categories>,
     /// Hints for clients, as in `COMMAND INFO`.
     pub tips: &'static [&'static str],
-    /// The first format of the cluster whose replicas know it.
+    /// The first cluster format whose replicas know the command.
     pub format: u8,
-    /// What `COMMAND DOCS` tells.
+    /// The data for `COMMAND DOCS`.
     pub docs: Docs,
 }
 
@@ -270,45 +270,45 @@ impl CommandSpec {
         }
     }
 
-    /// A command of the keyspace that changes nothing.
+    /// A read-only keyspace command.
     pub const fn read(name: &'static str, group: Group, arity: Arity) -> CommandSpec {
         CommandSpec::new(name, group, arity, Access::Read, Route::Keys)
     }
 
-    /// A command of the keyspace that may change data.
+    /// A keyspace command that may change data.
     pub const fn write(name: &'static str, group: Group, arity: Arity) -> CommandSpec {
         CommandSpec::new(name, group, arity, Access::Write, Route::Keys)
     }
 
-    /// A command that proxies send to shards and clients cannot call.
+    /// An internal command that proxies or leaders send to shards. Clients cannot call it.
     pub const fn internal(name: &'static str, arity: Arity) -> CommandSpec {
         CommandSpec::new(name, Group::Server, arity, Access::Write, Route::Keys)
             .flags(Flags::INTERNAL)
             .family(Categories::empty())
     }
 
-    /// A command that the process answers to which the client is connected.
+    /// A command that is answered by the process that the client is connected to.
     pub const fn local(name: &'static str, group: Group, arity: Arity) -> CommandSpec {
         CommandSpec::new(name, group, arity, Access::Neither, Route::Local)
     }
 
-    /// A command about scripts that shards execute.
+    /// A scripting command that shards execute.
     pub const fn scripting(name: &'static str, arity: Arity, access: Access) -> CommandSpec {
         CommandSpec::new(name, Group::Scripting, arity, access, Route::AllShards).flags(Flags::NOSCRIPT)
     }
 
-    /// The name before the `|` of subcommands; nothing by itself.
+    /// A container: the name before the `|` of subcommands, which cannot be called alone.
     pub const fn container(name: &'static str, group: Group) -> CommandSpec {
         CommandSpec::local(name, group, Arity::AtLeast(2)).flags(Flags::CONTAINER).family(Categories::empty())
     }
 
-    /// Where its keys stand.
+    /// Sets the key specifications.
     pub const fn keys(mut self, keys: &'static [KeySpec]) -> CommandSpec {
         self.keys = keys;
         self
     }
 
-    /// Which of its arguments are channels.
+    /// Sets which arguments are channels.
     pub const fn channels(mut self, channels: Channels) -> CommandSpec {
         self.channels = channels;
         self
@@ -320,53 +320,54 @@ impl CommandSpec {
         self
     }
 
-    /// Only reads, although the process answers itself.
+    /// Marks a local command as a read.
     pub const fn reads(mut self) -> CommandSpec {
         self.access = Access::Read;
         self
     }
 
-    /// Changes the server for all its users.
+    /// Marks the command as affecting all users of the server.
     pub const fn for_all(self) -> CommandSpec {
         self.flags(Flags::FOR_ALL)
     }
 
-    /// Constant or logarithmic time.
+    /// Marks the command as taking constant or logarithmic time.
     pub const fn fast(self) -> CommandSpec {
         self.flags(Flags::FAST)
     }
 
-    /// Refused when memory is full.
+    /// Marks the command as rejected when memory is full.
     pub const fn denyoom(self) -> CommandSpec {
         self.flags(Flags::DENYOOM)
     }
 
-    /// Where it runs and how several answers become one.
+    /// Sets where the command runs and how the replies of several shards are merged.
     pub const fn route(mut self, route: Route, merge: Merge) -> CommandSpec {
         self.route = route;
         self.merge = merge;
         self
     }
 
-    /// Replaces the ACL category that the group gives.
+    /// Replaces the ACL category derived from the group.
     pub const fn family(mut self, family: Categories) -> CommandSpec {
         self.family = Some(family);
         self
     }
 
-    /// Hints for clients.
+    /// Sets the hints for clients.
     pub const fn tips(mut self, tips: &'static [&'static str]) -> CommandSpec {
         self.tips = tips;
         self
     }
 
-    /// Replicas know it from this format of the cluster on: before that it is not executed.
+    /// Sets the first cluster format whose replicas know the command. It is rejected until the cluster has that
+    /// format.
     pub const fn since_format(mut self, format: u8) -> CommandSpec {
         self.format = format;
         self
     }
 
-    /// The version of Redis that brought it, one sentence on what it does, and its order of growth.
+    /// Sets the Redis version that introduced the command, a one-sentence summary, and the time complexity.
     pub const fn doc(
         mut self,
         since: &'static str,
@@ -379,25 +380,25 @@ impl CommandSpec {
         self
     }
 
-    /// The grammar of its arguments.
+    /// Sets the grammar of the arguments.
     pub const fn args(mut self, args: &'static [Arg]) -> CommandSpec {
         self.docs.args = args;
         self
     }
 
-    /// What differs from Redis on purpose, in a sentence.
+    /// Describes a deliberate difference from Redis, in a sentence.
     pub const fn differs(mut self, differs: &'static str) -> CommandSpec {
         self.docs.differs = differs;
         self
     }
 
-    /// For internal use; `COMMAND DOCS` says so.
+    /// Marks the command as for internal use in `COMMAND DOCS`.
     pub const fn system(mut self) -> CommandSpec {
         self.docs.system = true;
         self
     }
 
-    /// Deprecated since a version of Redis, and what replaces it.
+    /// Sets the Redis version that deprecated the command, and its replacement.
     pub const fn deprecated(mut self, since: &'static str, replaced_by: &'static str) -> CommandSpec {
         self.docs.deprecated = Some((since, replaced_by));
         self
@@ -408,45 +409,46 @@ impl CommandSpec {
         matches!(self.access, Access::Write) || self.flags.contains(Flags::LOGGED)
     }
 
-    /// Whether MONITOR shows it. It shows scripts before what they call, whatever their flags say.
+    /// Whether MONITOR shows the command. Scripts are shown regardless of their flags, before the commands that they
+    /// call.
     pub fn is_monitored(&self) -> bool {
         self.route == Route::Script || !self.flags.intersects(Flags::SKIP_MONITOR | Flags::ADMIN)
     }
 
-    /// Whether it is for administrators: the audit log always has it.
+    /// Whether this is an administration command, which the audit log always records.
     pub const fn is_administration(&self) -> bool {
         self.flags.intersects(Flags::ADMIN.union(Flags::FOR_ALL))
     }
 
-    /// Whether it has subcommands (and may or may not be called without).
+    /// Whether the command has subcommands. It may still be callable without one.
     pub const fn is_container(&self) -> bool {
         self.flags.contains(Flags::CONTAINER)
     }
 
-    /// Whether only proxies may send it.
+    /// Whether the command is internal, so that clients cannot call it.
     pub const fn is_internal(&self) -> bool {
         self.flags.contains(Flags::INTERNAL)
     }
 
-    /// Whether the time that a call takes grows with what its keys hold, or with the number of keys.
+    /// Whether a call's running time grows with the size of its keys' values, or with the number of keys.
     pub fn grows(&self) -> bool {
-        // What replaces or removes values (MSET, DEL) does not look at them.
+        // Commands that replace or remove values (MSET, DEL) do not read them.
         let looks = |keys: &KeySpec| keys.flags.intersects(KeyFlags::RO.union(KeyFlags::RW));
         !self.flags.contains(Flags::FAST)
             && !self.docs.complexity.starts_with("O(1)")
             && (self.keys.is_empty() || self.keys.iter().any(looks))
     }
 
-    /// Whether this call may wait for another client's command. `call` is the whole call, name first.
+    /// Whether this call may block. `call` is the whole call, name first.
     ///
-    /// Of the streams' commands only those with `BLOCK` do.
+    /// Stream commands block only with the `BLOCK` option.
     pub fn may_block(&self, call: &[&[u8]]) -> bool {
         self.flags.contains(Flags::BLOCKING)
             && (!matches!(self.group, Group::Stream) || crate::table::read_waits(call).next().is_some())
     }
 
-    /// Where a call of XREAD or XREADGROUP says for how many milliseconds it may wait; there is nothing for other commands.
-    /// `call` is the whole call, name first. It may end before such a position.
+    /// The positions of the `BLOCK` timeouts, in milliseconds, in a call of XREAD or XREADGROUP; empty for other
+    /// commands. `call` is the whole call, name first. A position may be past its end.
     pub fn waits_at(&self, call: &[&[u8]]) -> Vec<usize> {
         match self.flags.contains(Flags::BLOCKING) && matches!(self.group, Group::Stream) {
             true => crate::table::read_waits(call).collect(),
@@ -454,7 +456,7 @@ impl CommandSpec {
         }
     }
 
-    /// The container's name for a subcommand.
+    /// The name of the container, if this is a subcommand.
     pub fn parent(&self) -> Option<&'static str> {
         self.name.split_once('|').map(|(parent, _)| parent)
     }

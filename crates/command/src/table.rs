@@ -1,9 +1,9 @@
-//! The table: one row per command.
+//! The command table, which has one row per command.
 //!
-//! A row's text stands in the file of its family; here every command has a name in an enum and a number. The numbers
-//! are what travels and what the log keeps: append-only, never reused. Who executes a command is said by the enum it is
-//! in: [`EngineCommand`] by the shard's engine, [`ProxyCommand`] by the process the client is connected to. A
-//! [`Container`] is executed by nobody: it only holds subcommands.
+//! The rows are defined in one file per command group. This file gives each command an enum variant and an id. Ids
+//! appear on the wire and in the log, so they are append-only and never reused. The enum determines where a command
+//! runs: an [`EngineCommand`] in a shard's engine, and a [`ProxyCommand`] in the process that the client is connected
+//! to. A [`Container`] only groups subcommands, and is never executed.
 
 mod administration;
 mod array;
@@ -34,7 +34,7 @@ pub(crate) use stream::read_waits;
 
 use crate::CommandSpec;
 
-/// Turns `Variant = id => row` lines into an enum, its rows and the link between them.
+/// Generates an enum from `Variant = id => row` lines, with the mappings between variants, ids and rows.
 macro_rules! commands {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $id:literal => $row:expr),+ $(,)? }) => {
         $(#[$doc])*
@@ -43,7 +43,7 @@ macro_rules! commands {
         pub enum $name { $($variant = $id),+ }
 
         impl $name {
-            /// All of them, in the order of the table.
+            /// All variants, in table order.
             pub const ALL: &'static [$name] = &[$($name::$variant),+];
 
             /// The row of this command.
@@ -51,12 +51,12 @@ macro_rules! commands {
                 match self { $($name::$variant => { const ROW: CommandSpec = $row; &ROW }),+ }
             }
 
-            /// The number that stands for it on the wire and in the log; never reused.
+            /// The id that represents the command on the wire and in the log. It is never reused.
             pub const fn id(self) -> u16 {
                 self as u16
             }
 
-            /// The command of that number.
+            /// The command with this id, if there is one.
             pub const fn from_id(id: u16) -> Option<$name> {
                 match id { $($id => Some($name::$variant),)+ _ => None }
             }
@@ -315,7 +315,7 @@ commands!(
         Xcfgset = 495 => stream::XCFGSET,
         Xidmprecord = 496 => stream::XIDMPRECORD,
 
-        // Transactions and blocking: what proxies send to shards.
+        // Transactions and blocking: mostly internal commands that are sent to shards.
         ExecuteAll = 380 => transactions::EXECUTE_ALL,
         WatchKeys = 381 => transactions::WATCH_KEYS,
         UnwatchKeys = 382 => transactions::UNWATCH_KEYS,
@@ -325,7 +325,7 @@ commands!(
         EndWaiters = 386 => transactions::END_WAITERS,
         ExecuteOnce = 387 => transactions::EXECUTE_ONCE,
 
-        // Looking into the server.
+        // Introspection.
         MemoryUsage = 450 => introspection::MEMORY_USAGE,
         ClusterCountkeysinslot = 451 => cluster::CLUSTER_COUNTKEYSINSLOT,
         ClusterGetkeysinslot = 452 => cluster::CLUSTER_GETKEYSINSLOT,
@@ -372,7 +372,7 @@ commands!(
 );
 
 commands!(
-    /// Commands that the process answers to which the client is connected.
+    /// Commands that are answered by the process that the client is connected to.
     ProxyCommand {
         Ping = 1 => connection::PING,
         Hello = 2 => connection::HELLO,
@@ -416,7 +416,7 @@ commands!(
         ObjectHelp = 40 => generic::OBJECT_HELP,
         JsonDebugHelp = 190 => json::DEBUG_HELP,
 
-        // Channels.
+        // Pub/Sub.
         Subscribe = 80 => pubsub::SUBSCRIBE,
         Unsubscribe = 81 => pubsub::UNSUBSCRIBE,
         Psubscribe = 82 => pubsub::PSUBSCRIBE,
@@ -439,7 +439,7 @@ commands!(
         Watch = 63 => transactions::WATCH,
         Unwatch = 64 => transactions::UNWATCH,
         ClientUnblock = 65 => connection::CLIENT_UNBLOCK,
-        // Looking into the server.
+        // Introspection.
         SlowlogGet = 120 => introspection::SLOWLOG_GET,
         SlowlogLen = 121 => introspection::SLOWLOG_LEN,
         SlowlogReset = 122 => introspection::SLOWLOG_RESET,
@@ -488,7 +488,7 @@ commands!(
         FunctionHelp = 161 => scripting::FUNCTION_HELP,
         ScriptDebug = 162 => scripting::SCRIPT_DEBUG,
 
-        // Redis' cluster and its administration.
+        // Redis Cluster and its administration.
         ClusterMyshardid = 200 => cluster::CLUSTER_MYSHARDID,
         ClusterSlots = 201 => cluster::CLUSTER_SLOTS,
         ClusterShards = 202 => cluster::CLUSTER_SHARDS,
@@ -548,7 +548,7 @@ commands!(
 );
 
 commands!(
-    /// Names that only hold subcommands.
+    /// Names that only group subcommands, and cannot be called alone.
     Container {
         Object = 1 => generic::OBJECT,
         Client = 2 => connection::CLIENT,
@@ -580,7 +580,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Its row.
+    /// The command's row in the table.
     pub const fn spec(self) -> &'static CommandSpec {
         match self {
             Command::Engine(command) => command.spec(),

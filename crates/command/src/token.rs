@@ -1,7 +1,7 @@
-//! Tokens: a user's name and one of its passwords in one word.
+//! Encodes and decodes tokens, which combine a user name and one of its passwords in one word.
 //!
-//! A token is `name:password` in base64, so it says what `AUTH name password` says, and everything else follows from the
-//! user: what it may do, that it can have several passwords at a time, and that one which is taken away counts no more.
+//! A token is `name:password` in base64, and is equivalent to `AUTH name password`. It therefore has the user's
+//! permissions, a user can have several tokens at a time, and removing a password revokes its token.
 
 use base64::{
     Engine, alphabet,
@@ -13,14 +13,14 @@ const LENIENT: GeneralPurposeConfig =
 const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
 const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
 
-/// The token of a user, for one of its passwords. It needs no escaping in a URL.
+/// Encodes the token for a user and one of its passwords. It needs no escaping in a URL.
 pub fn encode(user: impl AsRef<[u8]>, password: impl AsRef<[u8]>) -> String {
     URL_SAFE_NO_PAD.encode([user.as_ref(), b":", password.as_ref()].concat())
 }
 
-/// The ways to read a token as a name and a password. There are several if either has a colon.
+/// Decodes a token into all possible pairs of name and password. There are several if either contains a colon.
 pub fn read(token: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
-    /// A name with more colons has no token.
+    /// The maximum number of colons tried as the separator. A name with this many colons has no usable token.
     const COLONS_MAX: usize = 16;
     let text = URL_SAFE.decode(token).or_else(|_| STANDARD.decode(token)).unwrap_or_default();
     let colons = text.iter().enumerate().filter(|(_, byte)| **byte == b':').take(COLONS_MAX);

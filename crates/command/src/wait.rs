@@ -1,30 +1,30 @@
-//! The arguments of WAIT and WAITAOF, which connections answer, and scripts.
+//! Parses the arguments of WAIT and WAITAOF, for both connections and scripts.
 
 use crate::{Args, ReplyError, number::parse_i64};
 
-/// What is waited for.
+/// The arguments of WAIT or WAITAOF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// How many replicas shall have it.
+    /// The number of replicas that must have the client's writes.
     pub replicas: i64,
-    /// For so long at most; 0 is for ever.
+    /// The timeout in milliseconds; 0 means no timeout.
     pub timeout_ms: u64,
 }
 
 impl Wait {
-    /// `numreplicas timeout`.
+    /// Parses the arguments of WAIT: `numreplicas timeout`.
     ///
     /// # Errors
-    /// As Redis.
+    /// Returns Redis' error if an argument is not an integer or the timeout is negative.
     pub fn of(args: &Args<'_>) -> Result<Wait, ReplyError> {
         let replicas = parse_i64(&args[0]).ok_or(ReplyError::NOT_AN_INTEGER)?;
         Ok(Wait { replicas, timeout_ms: timeout(&args[1])? })
     }
 
-    /// `numlocal numreplicas timeout`: of WAITAOF.
+    /// Parses the arguments of WAITAOF: `numlocal numreplicas timeout`.
     ///
     /// # Errors
-    /// As Redis.
+    /// Returns Redis' error if an argument is not an integer or is out of range.
     pub fn on_disk(args: &Args<'_>) -> Result<Wait, ReplyError> {
         let local = parse_i64(&args[0]).ok_or(ReplyError::NOT_AN_INTEGER)?;
         if !(0..=1).contains(&local) {

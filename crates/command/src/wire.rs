@@ -1,8 +1,8 @@
-//! How commands travel: from proxy to shard and in the Raft log, the same bytes.
+//! Encodes commands as records, which are the same bytes from proxy to shard and in the Raft log.
 //!
-//! A record is `length u32 | command u16 | flags u8 | db_index u8 | count u32 | (length u32, bytes)*`, little
-//! endian; `length` counts what follows it. Records of one batch lie one after the other. Nothing is allocated from a
-//! declared length, and a record that does not add up is [`Unreadable`], never a panic.
+//! A record is `length u32 | command u16 | flags u8 | db_index u8 | count u32 | (length u32, bytes)*`, little endian,
+//! where `length` counts the bytes after it. A batch is a concatenation of records. Decoding never allocates by a
+//! declared length, and reports a malformed record as [`Unreadable`] instead of panicking.
 
 mod call;
 pub mod deferred;
@@ -19,21 +19,21 @@ use smallvec::SmallVec;
 
 use crate::{Args, EngineCommand, Protocol, Route};
 
-/// Bit of a record's flags: answer in RESP3.
+/// Record flag: reply in RESP3.
 const RESP3: u8 = 1;
-/// Bit of a record's flags: see [`ExecutionMode::untouched`].
+/// Record flag for [`ExecutionMode::untouched`].
 const UNTOUCHED: u8 = 2;
-/// Bit of a record's flags: see [`ExecutionMode::lenient`].
+/// Record flag for [`ExecutionMode::lenient`].
 const LENIENT: u8 = 4;
-/// Where the flags stand in a record.
+/// The offset of the flags in a record.
 const FLAGS_AT: usize = 6;
 
-/// The bytes are no record that this build can read.
+/// Why this build cannot decode a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unreadable {
-    /// Cut short, or lengths that do not add up.
+    /// The record is truncated, or its lengths are inconsistent.
     Malformed,
-    /// It has the number of a command that this build does not know: a later version does.
+    /// The record has a command id that this build does not know, presumably from a later version.
     Command(u16),
 }
 
@@ -48,10 +48,10 @@ impl fmt::Display for Unreadable {
 
 impl std::error::Error for Unreadable {}
 
-/// Everything about a call but its arguments.
+/// The header of a record: the command and the context that it runs in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// Which command.
+    /// The command to execute.
     pub command: EngineCommand,
     /// The protocol its reply is written in.
     pub protocol: Protocol,
@@ -59,17 +59,17 @@ pub struct Head {
     pub db_index: u8,
 }
 
-/// How a client wants its commands to be executed, whichever they are.
+/// A client's options that apply to all its commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExecutionMode {
-    /// Keys that a command looks at do not count as used by it (`CLIENT NO-TOUCH`).
+    /// Commands do not update the LRU or LFU data of the keys that they access (`CLIENT NO-TOUCH`).
     pub untouched: bool,
-    /// Some calls are answered that Redis refuses, and Upstash does not: programs over HTTP are written for that.
+    /// Accept some calls that Redis rejects and Upstash accepts, because HTTP clients are written for Upstash.
     pub lenient: bool,
 }
 
 impl ExecutionMode {
-    /// Says so in an encoded record.
+    /// Sets the flags for this mode in an encoded record.
     pub fn note(self, record: &mut [u8]) {
         if let Some(flags) = record.get_mut(FLAGS_AT) {
             *flags |= if self.untouched { UNTOUCHED } else { 0 } | if self.lenient { LENIENT } else { 0 };
@@ -81,7 +81,7 @@ impl ExecutionMode {
     }
 }
 
-/// The record of a command that the cluster itself gives.
+/// Encodes a command that the cluster itself issues, with RESP2 and numbered database 0.
 pub fn record(command: EngineCommand, args: &[&[u8]]) -> Bytes {
     let mut record = Vec::new();
     encode(&mut record, Head { command, protocol: Protocol::Resp2, db_index: 0 }, args.iter().copied());
@@ -103,13 +103,13 @@ pub fn encode<'a>(buffer: &mut Vec<u8>, head: Head, args: impl ExactSizeIterator
     }
 }
 
-/// Puts the record that ends `buffer` and begins at `start` under an idempotency key: it is executed once within so many
-/// milliseconds.
+/// Wraps the last record of `buffer`, which begins at `start`, with an idempotency key, so that it is executed only
+/// once within `keep_ms` milliseconds.
 pub fn put_under_key(buffer: &mut Vec<u8>, start: usize, key: &[u8], keep_ms: u64) {
     Once { key, keep_ms, whole: None }.put(buffer, start);
 }
 
-/// The record that [`put_under_key`] has put under a key; otherwise the record itself.
+/// Unwraps a record that [`put_under_key`] has wrapped. Returns any other record unchanged.
 pub fn without_key(record: Record<'_>) -> Record<'_> {
     if record.head.command != EngineCommand::ExecuteOnce {
         return record;
@@ -129,13 +129,13 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// The arguments, the name not among them.
+    /// The arguments, without the command name.
     pub fn args(&self) -> Args<'_> {
         Args::new(&self.parts)
     }
 }
 
-/// The commands of a batch, without a look at their arguments; ends where it is malformed.
+/// Iterates over the commands of a batch without decoding their arguments. Stops at the first malformed record.
 pub fn commands(batch: &[u8]) -> impl Iterator<Item = EngineCommand> {
     let mut rest = batch;
     std::iter::from_fn(move || {
@@ -157,7 +157,7 @@ pub fn bytes_of_first(batch: &[u8], count: u32) -> usize {
     batch.len() - rest.len()
 }
 
-/// The first format of the cluster whose replicas know all commands of a batch, those inside of others included.
+/// The first cluster format whose replicas know all commands of a batch, including nested ones.
 pub fn format(batch: &[u8]) -> u8 {
     let inner = |record: &Record<'_>| {
         let place = match record.head.command {
@@ -172,11 +172,12 @@ pub fn format(batch: &[u8]) -> u8 {
     formats.max().unwrap_or(1)
 }
 
-/// What a script's record has before its keys: its slots, the script, how many keys there are.
+/// The number of arguments before the keys in a script's record: the slots, the script and `numkeys`.
 const BEFORE_SCRIPT_KEYS: u32 = 3;
 
-/// The numbered database and what is mostly the first key of the commands of a batch, as far as they have arguments; ends
-/// where it is malformed.
+/// Iterates over the numbered database and the first argument of each command of a batch, which is usually its first
+/// key. For scripts, it yields the argument after `numkeys`. Skips commands without such an argument, and stops at the
+/// first malformed record.
 pub fn first_keys(batch: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     let mut rest = batch;
     let next = move || {
@@ -251,7 +252,7 @@ fn decode<'a>(rest: &mut &'a [u8]) -> Option<Record<'a>> {
     body.is_empty().then_some(Record { head, manner, parts, bytes })
 }
 
-/// Why the first record cannot be read.
+/// Determines why the first record of a batch cannot be decoded.
 fn why(mut batch: &[u8]) -> Unreadable {
     let id = take_u32(&mut batch).and_then(|_| batch.first_chunk()).map(|id| u16::from_le_bytes(*id));
     match id {

@@ -1,8 +1,8 @@
-//! The budget of one command: its work, its reply and temporary memory, and the data that it adds.
+//! Enforces the budget of one command: its work, its reply and temporary memory, and the data that it adds.
 //!
-//! A transaction or a script is one command. All measures are logical (elements, bytes of data), so they are equal on all
-//! replicas. A command is refused *before* it changes anything; in a transaction or script that is a runtime error of the
-//! inner command. [`cost`] prices commands, [`throttle`] bounds a whole log entry.
+//! A transaction or a script counts as one command. All measures are logical (elements, bytes of data), so they are
+//! equal on all replicas. A command is rejected *before* it changes anything; in a transaction or script, that is a
+//! runtime error of the inner command. [`cost`] prices commands, and [`throttle`] bounds a whole log entry.
 
 pub(crate) mod cost;
 pub(crate) mod throttle;
@@ -11,42 +11,43 @@ use std::cell::Cell;
 
 use meridian_command::{ReplyError, Steps, settings::Settings};
 
-/// The longest reply: the largest value there may be, and its frame.
+/// Maximum size of a reply in bytes: the largest possible value plus its RESP framing.
 pub(crate) const REPLY_BYTES_MAX: usize = (512 << 20) + 1024;
-/// Replies of one database in one log entry or read batch, in bytes. The command that crosses this is the last one.
+/// Reply bytes that one database may produce in one log entry or read batch. The command that crosses this limit is
+/// the last one to run.
 pub(crate) const BATCH_REPLY_BYTES: usize = 8 << 20;
-/// A command may always use this much memory, however small its database is.
+/// Bytes of memory that a command may always use, however small its database is.
 const MEMORY_MIN: usize = 32 << 20;
-/// A command may add this much more than the memory limit of its database.
+/// Bytes by which the data that one command adds may exceed its database's memory limit.
 const GROWTH_BEYOND_QUOTA: usize = 4 << 20;
-/// A log entry may add this share of a memory limit, and at least [`BATCH_GROWTH_MIN`] bytes.
+/// A log entry may add the memory limit divided by this number, and at least [`BATCH_GROWTH_MIN`] bytes.
 const BATCH_GROWTH_SHARE: usize = 16;
 const BATCH_GROWTH_MIN: usize = 256 << 10;
-/// The work that a thread with other tasks may do without a break: about 5 ms.
+/// Units of work that a thread with other tasks may do without yielding: about 5 ms.
 const QUICK_WORK: u64 = 500_000;
-/// The same for a read, of which many may be queued on that thread.
+/// The corresponding limit for a read. It is lower because many reads may be queued on that thread.
 const QUICK_READ_WORK: u64 = 150_000;
-/// The work of a read that has not been admitted as a long one: about 0.1 s.
+/// Units of work for a read that has not yet been admitted as a long read: about 0.1 s.
 const TRIAL_WORK: u64 = 10_000_000;
-/// Steps of a pattern in a unit of work.
+/// Pattern-matching steps per unit of work.
 const STEPS_PER_UNIT: u64 = 2;
 
-/// The limits of a database's commands. They follow from replicated settings alone.
+/// The limits of a database's commands. They depend only on replicated settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CommandLimits {
-    /// Units of work of a command; a unit is an instruction of Lua, about 10 ns.
+    /// Units of work per command. A unit is one Lua instruction, about 10 ns.
     pub(crate) work: u64,
-    /// Bytes of its reply, and of its temporary memory.
+    /// Bytes of a command's reply, and of its temporary memory.
     pub(crate) memory: usize,
-    /// Bytes of data that it adds.
+    /// Bytes of data that a command may add.
     pub(crate) growth: usize,
-    /// Work and added bytes of the database in one log entry or read batch.
+    /// Units of work, and added bytes, that the database may use in one log entry or read batch.
     pub(crate) batch_work: u64,
     pub(crate) batch_growth: usize,
 }
 
 impl CommandLimits {
-    /// For log entries of the formats before budgets, and for the cluster's own commands.
+    /// No limits: for log entries whose format predates budgets, and for internal commands.
     pub(crate) const NONE: CommandLimits = CommandLimits {
         work: u64::MAX,
         memory: usize::MAX,
@@ -55,7 +56,7 @@ impl CommandLimits {
         batch_growth: usize::MAX,
     };
 
-    /// The limits of a database with a memory limit of `quota` bytes; 0 is none.
+    /// The limits of a database with a memory limit of `quota` bytes; 0 means no limit.
     pub(crate) fn of(settings: &Settings, quota: i64) -> CommandLimits {
         let bytes = |value: i64| usize::try_from(value).ok().filter(|bytes| *bytes > 0);
         let (quota, node) = (bytes(quota), bytes(settings.maxmemory));
@@ -89,20 +90,20 @@ impl CommandLimits {
 /// The part of its budget that a read may use. A read that needs more ends with [`ReadError::Long`](crate::ReadError::Long).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Allowance {
-    /// A few milliseconds, for a thread that has other tasks.
+    /// A few milliseconds, for a read on a thread that has other tasks.
     Quick,
-    /// A tenth of a second, while a heavy write of the same database may be waiting for the read.
+    /// A tenth of a second, because an expensive write to the same database may be waiting for the read.
     Trial,
-    /// All of it.
+    /// The whole budget.
     #[default]
     Full,
 }
 
-/// The use of a budget.
+/// The amount of a budget that has been used.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Spent {
     pub(crate) work: u64,
-    /// Bytes of replies, and of messages that wait for the end of the entry.
+    /// Bytes of replies, and of messages that are buffered until the end of the entry.
     pub(crate) replied: usize,
     pub(crate) grown: usize,
 }
@@ -114,30 +115,30 @@ impl Spent {
         self.grown = self.grown.saturating_add(other.grown);
     }
 
-    /// Whether a database that has spent this in one entry or read batch has to let the others go first.
+    /// Whether a database that has spent this much in one entry or read batch must yield to other databases.
     pub(crate) fn overruns(&self, limits: &CommandLimits) -> bool {
         self.work >= limits.batch_work || self.grown >= limits.batch_growth
     }
 
-    /// Whether its next command belongs in a later entry or read batch.
+    /// Whether the database's next command must be deferred to a later entry or read batch.
     pub(crate) fn fills_batch(&self, limits: &CommandLimits) -> bool {
         self.overruns(limits) || self.replied >= BATCH_REPLY_BYTES
     }
 }
 
-/// Counts what the commands of a log entry or read batch use, one command at a time.
+/// Measures the resources that the commands of a log entry or read batch use, one command at a time.
 #[derive(Debug)]
 pub(crate) struct Meter {
     limits: Cell<CommandLimits>,
     work: Cell<u64>,
     replied: Cell<usize>,
     grown: Cell<usize>,
-    /// Temporary memory of the innermost command.
+    /// Bytes of temporary memory of the innermost command.
     scratch: Cell<usize>,
-    /// The work of the commands before this one.
+    /// Units of work of the commands before the current one.
     earlier: Cell<u64>,
     refused: Cell<bool>,
-    /// Called once, when the work passes [`QUICK_WORK`]. It has no influence on any result.
+    /// Called once, when the total work exceeds [`QUICK_WORK`]. It does not affect any result.
     on_long: Cell<Option<fn()>>,
 }
 
@@ -155,7 +156,7 @@ impl Meter {
         }
     }
 
-    /// A meter that refuses nothing.
+    /// A meter without limits.
     pub(crate) fn unlimited() -> Meter {
         Meter::new(CommandLimits::NONE, None)
     }
@@ -168,34 +169,34 @@ impl Meter {
         self.limits.set(limits);
     }
 
-    /// Whether there are limits at all. Without them no price has to be found out.
+    /// Whether any limits apply. Without limits, prices need not be calculated.
     pub(crate) fn is_enforced(&self) -> bool {
         self.limits().work != u64::MAX
     }
 
-    /// The callback for long work, unless it was called already.
+    /// The callback for long-running work, unless it has already been called.
     pub(crate) fn on_long(&self) -> Option<fn()> {
         self.on_long.get()
     }
 
-    /// Ends a command: its use. The next one has a whole budget.
+    /// Ends the current command and returns its usage. The next command starts with a full budget.
     pub(crate) fn take(&self) -> Spent {
         let spent = Spent { work: self.work.take(), replied: self.replied.take(), grown: self.grown.take() };
         self.earlier.set(self.earlier.get().saturating_add(spent.work));
         spent
     }
 
-    /// Whether any command was refused or cut short.
+    /// Whether any command was rejected or aborted for exceeding its budget.
     pub(crate) fn has_refused(&self) -> bool {
         self.refused.get()
     }
 
-    /// Units of work of the command so far.
+    /// Units of work that the current command has used so far.
     pub(crate) fn work(&self) -> u64 {
         self.work.get()
     }
 
-    /// Whether work was refused while there was memory left.
+    /// Whether the work budget is exhausted while temporary memory is still within its limit.
     pub(crate) fn is_out_of_work(&self) -> bool {
         self.left() == 0 && self.scratch.get() <= self.limits().memory
     }
@@ -205,7 +206,7 @@ impl Meter {
         self.limits().work.saturating_sub(self.work.get())
     }
 
-    /// Counts work that is done, or cannot be refused.
+    /// Charges work that is already done or cannot be rejected.
     #[inline]
     pub(crate) fn note(&self, units: u64) {
         let work = self.work.get().saturating_add(units);
@@ -217,10 +218,11 @@ impl Meter {
         }
     }
 
-    /// Counts work that is about to be done.
+    /// Charges work before it is done.
     ///
     /// # Errors
-    /// If it does not fit. The budget is used up then: finding the price may have been work too.
+    /// Fails if the work exceeds the remaining budget. The budget is then exhausted, because calculating the price may
+    /// itself have been work.
     #[inline]
     pub(crate) fn spend(&self, units: usize) -> Result<(), ReplyError> {
         if units as u64 >= self.left() && self.is_enforced() {
@@ -230,8 +232,8 @@ impl Meter {
         Ok(())
     }
 
-    /// Like [`Meter::spend`], with a reserve of half the limit: the light commands of a transaction still run after a heavy
-    /// one has failed, as they would in Redis.
+    /// Like [`Meter::spend`], but may exceed the limit by half, so that the cheap commands of a transaction still run
+    /// after an expensive one has failed, as they would in Redis.
     #[inline]
     fn spend_reserve(&self, units: usize) -> Result<(), ReplyError> {
         let limit = self.limits().work;
@@ -242,7 +244,7 @@ impl Meter {
         Ok(())
     }
 
-    /// Uses up the work that is left. Returns the error that says so.
+    /// Uses up the remaining work budget, and returns the error for too much work.
     #[cold]
     pub(crate) fn exhaust(&self) -> ReplyError {
         self.refused.set(true);
@@ -250,19 +252,19 @@ impl Meter {
         ReplyError::too_much_work(self.limits().work)
     }
 
-    /// Counts temporary memory that is about to be allocated.
+    /// Charges temporary memory before it is allocated.
     ///
     /// # Errors
-    /// If it does not fit.
+    /// Fails if the command's temporary memory would exceed the limit.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<(), ReplyError> {
         self.scratch.set(self.scratch.get().saturating_add(bytes));
         if self.scratch.get() > self.limits().memory { Err(self.out_of_memory()) } else { Ok(()) }
     }
 
-    /// Counts memory that stays until the end of the entry, like a reply.
+    /// Charges memory that is held until the end of the entry, like a reply.
     ///
     /// # Errors
-    /// If the replies have used up the budget.
+    /// Fails if replies have already used up the memory budget.
     pub(crate) fn hold(&self, bytes: usize) -> Result<(), ReplyError> {
         if self.replied.get() >= self.limits().memory {
             return Err(self.out_of_memory());
@@ -271,19 +273,19 @@ impl Meter {
         Ok(())
     }
 
-    /// A reply or temporary memory has outgrown the limit. Returns the error that says so.
+    /// Records that a reply or temporary memory has exceeded the limit, and returns the error for it.
     #[cold]
     pub(crate) fn out_of_memory(&self) -> ReplyError {
-        // The work that went into it is unknown.
+        // The work done so far is unknown, so charge the whole budget.
         self.exhaust();
         self.replied.set(self.replied.get().max(self.limits().memory));
         ReplyError::too_much_memory(self.limits().memory)
     }
 
-    /// Counts data that is about to be added, and the work of writing it.
+    /// Charges data before it is added, and the work of writing it.
     ///
     /// # Errors
-    /// If it does not fit.
+    /// Fails if the command would add more data than its limit allows.
     #[inline]
     pub(crate) fn grow(&self, bytes: usize) -> Result<(), ReplyError> {
         let limit = self.limits().growth;
@@ -294,17 +296,17 @@ impl Meter {
         Ok(())
     }
 
-    /// Counts data that was added.
+    /// Charges data that has already been added.
     #[inline]
     pub(crate) fn note_growth(&self, bytes: usize) {
         self.grown.set(self.grown.get().saturating_add(bytes));
         self.note(bytes as u64 / 8);
     }
 
-    /// Runs something that matches patterns, and counts its steps.
+    /// Runs a closure that matches patterns, and charges its steps.
     ///
     /// # Errors
-    /// If the steps have run out: its result is meaningless then.
+    /// Fails if the steps run out, in which case the closure's result is meaningless.
     pub(crate) fn matching<R>(&self, run: impl FnOnce(&mut Steps) -> R) -> Result<R, ReplyError> {
         let before = self.left().saturating_mul(STEPS_PER_UNIT);
         let mut steps = Steps(before);
@@ -316,7 +318,7 @@ impl Meter {
     /// Whether `text` matches a glob pattern.
     ///
     /// # Errors
-    /// If finding that out exceeds the budget.
+    /// Fails if matching exceeds the budget.
     pub(crate) fn glob(&self, pattern: &[u8], text: &[u8], nocase: bool) -> Result<bool, ReplyError> {
         if pattern.len().saturating_mul(text.len()) as u64 > QUICK_WORK
             && let Some(on_long) = self.on_long.take()

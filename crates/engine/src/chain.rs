@@ -1,8 +1,9 @@
-//! A rolling hash over the outcome of every entry: replicas that have the same at an index have done the same up to there.
+//! Keeps a rolling hash over the outcome of every entry. Replicas with the same hash at an index have behaved
+//! identically up to that index.
 //!
-//! It covers replies, the places that change, the arguments of the writes of scripts, the work that commands are charged, the
-//! random numbers drawn, and the steps of moves. It begins with the first entry of format 5, and anew at every `CHECK`. It
-//! is replicated state, and part of snapshots.
+//! The hash covers replies, the locations of changed keys, the arguments of scripts' writes, the work charged to
+//! commands, the random numbers drawn, and the steps of slot migrations. It starts with the first entry of format 5,
+//! and restarts at every `CHECK`. It is replicated state, and part of snapshots.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -14,19 +15,19 @@ const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 /// The rolling hash over the outcomes of log entries.
 #[derive(Debug, Default)]
 pub(crate) struct Chain {
-    /// Between entries, 0 if the hash has not begun.
+    /// The current hash. Between entries, 0 means that hashing has not started.
     state: u64,
-    /// The reply to the command under way differs between replicas.
+    /// The reply to the current command differs between replicas.
     has_local_reply: bool,
 }
 
 impl Chain {
-    /// Continues from a value.
+    /// Resumes from a saved hash.
     pub(crate) fn at(state: u64) -> Chain {
         Chain { state, has_local_reply: false }
     }
 
-    /// The hash as of the last entry, if it has begun.
+    /// The hash as of the last entry, or `None` if hashing has not started.
     pub(crate) fn get(&self) -> Option<u64> {
         (self.state != 0).then_some(self.state)
     }
@@ -41,7 +42,7 @@ impl Chain {
         self.state = xxh3_64_with_seed(bytes, self.state);
     }
 
-    /// The keys of a place are about to change.
+    /// Records that the keys at a location are about to change.
     #[inline]
     pub(crate) fn add_change(&mut self, db_index: u8, place: KeyLocation) {
         self.add_number(
@@ -49,12 +50,12 @@ impl Chain {
         );
     }
 
-    /// Leaves the reply to the command under way out.
+    /// Excludes the current command's reply from the hash.
     pub(crate) fn skip_reply(&mut self) {
         self.has_local_reply = true;
     }
 
-    /// Ends a command.
+    /// Ends a command by hashing its reply, unless that was excluded.
     #[inline]
     pub(crate) fn add_reply(&mut self, reply: &[u8]) {
         if !std::mem::take(&mut self.has_local_reply) {
@@ -62,7 +63,7 @@ impl Chain {
         }
     }
 
-    /// Ends an entry.
+    /// Ends an entry by hashing its index. The hash is nonzero afterwards.
     pub(crate) fn end_entry(&mut self, index: u64) {
         self.add_number(index);
         self.state = self.state.max(1);

@@ -1,10 +1,10 @@
-//! The digest of the whole logical state: equal on replicas that applied the same entries, whether they saw the whole
-//! log or started from a snapshot.
+//! Computes a digest of the whole logical state. It is equal on replicas that applied the same entries, whether they
+//! replayed the whole log or started from a snapshot.
 //!
-//! Covers time, settings, keys with their expiry, form and value, where databases are, who watches and waits, answers under
-//! idempotency keys, and sessions with what they have executed. Does not cover how records and tables lie in memory, when keys
-//! were last used (each replica has its own measure of that), nor the bytes of remembered replies (one may tell the former).
-//! Adds up a hash of every part, so that no order matters.
+//! It covers the time, settings, keys with their expiry, encoding and value, migration state, watches and blocked
+//! clients, replies stored under idempotency keys, and the progress of sessions. It omits the memory layout of records
+//! and tables, the access times of keys (each replica tracks its own), and the bytes of cached replies (which may
+//! reveal such replica-local facts). The digest is the sum of the hashes of all parts, so their order does not matter.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,17 +24,17 @@ use crate::{
     },
 };
 
-/// A digest has one sum for every so many slots of a database.
+/// Number of consecutive slots of a database that share one sum in a digest.
 pub const RUN_SLOTS: u16 = 64;
-/// A digest has the sums of no more single keys: those that come first.
+/// Maximum number of per-key sums in a digest. The keys that sort first are kept.
 const KEYS_MAX: usize = 100_000;
-/// Of a longer key only so many bytes name its sum.
+/// A per-key sum is identified by at most this many leading bytes of the key.
 const KEY_BYTES_MAX: usize = 256;
 
-/// A part of the state with a sum of its own.
+/// A part of the state that has its own sum.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DigestPart {
-    /// State besides keys, by its name.
+    /// State other than keys, identified by name.
     Other(String),
     /// The keys of a database in [`RUN_SLOTS`] slots.
     Slots {
@@ -43,28 +43,28 @@ pub enum DigestPart {
         /// The first of the slots.
         first: u16,
     },
-    /// One key. It counts in its slots too.
+    /// A single key. It is also included in the sum of its slots.
     Key {
         /// The database.
         database: DatabaseId,
-        /// 0 to 15.
+        /// The numbered database, 0 to 15.
         db_index: u8,
-        /// Its first bytes.
+        /// The leading bytes of the key.
         key: Vec<u8>,
     },
 }
 
-/// The sums of a state as of one entry. See [`Engine::begin_digest`](crate::Engine::begin_digest).
+/// The hash sums of the state as of one entry. See [`Engine::begin_digest`](crate::Engine::begin_digest).
 #[derive(Debug, Default)]
 pub struct Digest {
-    /// Parts that are empty are missing.
+    /// The sum of each part. Empty parts are omitted.
     pub sums: BTreeMap<DigestPart, u128>,
-    /// Keys behind the last one in `sums` were left out.
+    /// Whether keys after the last one in `sums` were omitted.
     pub is_cut: bool,
-    /// The runs of slots whose keys get sums of their own, by database and first slot.
+    /// The runs of slots whose keys get individual sums, by database and first slot.
     detail: BTreeSet<(DatabaseId, u16)>,
     keys: usize,
-    /// The large record that is being hashed, with the place of its next piece.
+    /// The large record that is being hashed, with the cursor of its next piece.
     large: Option<(LargeRecord, u64, SipHasher13)>,
 }
 
@@ -72,7 +72,7 @@ fn hasher() -> SipHasher13 {
     SipHasher13::new_with_keys(0x6d65_7269_6469_616e, 0x6469_6765_7374)
 }
 
-/// Takes the bytes of a record next.
+/// A hasher that is seeded with a record's database, ready for the record's bytes.
 fn record_hasher(database: u32, db_index: u8) -> SipHasher13 {
     let mut hasher = hasher();
     hasher.write(b"k");
@@ -82,7 +82,7 @@ fn record_hasher(database: u32, db_index: u8) -> SipHasher13 {
 }
 
 impl Digest {
-    /// Has the sums of all but keys.
+    /// Starts a digest with the sums of all state except keys.
     pub(crate) fn begin(
         store: &Store,
         sessions: &Sessions,
@@ -104,10 +104,11 @@ impl Digest {
         parts.fold(0, |total, (_, sum)| total.wrapping_add(*sum))
     }
 
-    /// Adds the next piece of a part of the walk, and returns its bytes; `None` after the last. Needs no access to the engine.
+    /// Hashes the next piece of `copied`, and returns its size in bytes; `None` after the last. Needs no access to the
+    /// engine.
     ///
     /// # Errors
-    /// If a record in memory is so damaged that it cannot be read back.
+    /// Fails if a record in memory is so corrupt that its encoding cannot be decoded.
     pub fn add_next(&mut self, copied: &mut ExportChunk) -> Result<Option<usize>, CorruptSnapshot> {
         let chunk = copied.take_chunk();
         if !chunk.is_empty() {
@@ -168,7 +169,7 @@ impl Digest {
     }
 }
 
-/// The [total](Digest::total) in one go.
+/// Computes the [total](Digest::total) in one pass.
 pub(crate) fn digest(store: &Store, sessions: &Sessions, time_ms: u64) -> u128 {
     let (mut sum, mut bytes) = (0_u128, Vec::new());
     other_parts(store, sessions, time_ms, |_, bytes| sum = sum.wrapping_add(hasher().hash(bytes).as_u128()));
@@ -184,7 +185,7 @@ pub(crate) fn digest(store: &Store, sessions: &Sessions, time_ms: u64) -> u128 {
     sum
 }
 
-/// Calls `each` with the name and the bytes of all state besides keys. Parts that are empty are left out.
+/// Calls `each` with the name and the encoding of every part of the state other than keys. Empty parts are skipped.
 fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl FnMut(&'static str, &[u8])) {
     let (shared, mut bytes) = (&store.shared, Vec::new());
     let mut part = |name: &'static str, encode: &dyn Fn(&mut Vec<u8>)| {

@@ -1,4 +1,4 @@
-//! Which function executes which command: one exhaustive match.
+//! Maps each command to its handler, in one exhaustive match.
 
 use meridian_command::{Args, EngineCommand, ReplyWriter};
 
@@ -11,23 +11,23 @@ use crate::{
     local,
 };
 
-/// A command that only reads: may be answered outside the log.
+/// Handler of a read-only command, which may be answered outside the log.
 type Read = fn(&Reader<'_>, Args<'_>, &mut ReplyWriter<'_>) -> Outcome;
 
-/// A command that reads facts of this replica.
+/// Handler of a command that reads replica-local facts.
 type ReadLocal = fn(local::Local, &Reader<'_>, Args<'_>, &mut ReplyWriter<'_>) -> Outcome;
 
-/// A command that may write: only inside an entry.
+/// Handler of a command that may write, which runs only in a log entry.
 type Write = fn(&mut Writer<'_>, Args<'_>, &mut ReplyWriter<'_>) -> Outcome;
 
-/// How a command is executed. The number of its arguments has been checked against its row.
+/// How a command is executed. Its arity has already been checked against the command table.
 pub(crate) enum Handler {
     Read(Read),
-    /// Its reply differs between replicas: nothing replicated may follow from it.
+    /// The reply differs between replicas, so no replicated state may depend on it.
     Local(ReadLocal),
     Write(Write),
-    /// Reads outside the log unless it is to block (XREAD BLOCK), to learn (EVAL_RO) or to keep what it found
-    /// out (PFCOUNT), which only the second may.
+    /// A read with a second handler for log entries. Only the second may block (XREAD BLOCK), cache a script (EVAL_RO)
+    /// or cache its result (PFCOUNT).
     ReadOrBlock(Read, Write),
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn is_local(command: EngineCommand) -> bool {
     matches!(handler(command), Handler::Local(_))
 }
 
-/// Answers a [`Handler::Local`].
+/// Runs a [`Handler::Local`].
 #[expect(
     clippy::disallowed_methods,
     reason = "the reply is not charged, hashed, kept or shown to a script that writes"
@@ -57,8 +57,7 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
     use EngineCommand as C;
     use Handler::{Local, Read, ReadOrBlock, Write};
     match command {
-        // Scripts and functions.
-        // From leaders.
+        // Internal commands, followed by scripts and functions.
         C::Evict => Write(internal::evict),
         C::MemoryFull => Write(internal::memory_full),
         C::Throttle => Write(internal::throttle),

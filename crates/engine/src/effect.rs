@@ -1,17 +1,18 @@
-//! What apply did, as data: blocked clients, keyspace events, client tracking and WATCH are built on it by the node.
+//! Describes the effects of applying an entry, as data. The node builds blocked clients, keyspace events, client
+//! tracking and WATCH on them.
 
 use meridian_command::settings::events;
 use meridian_topology::DatabaseId;
 
-/// One change that somebody outside may have to hear of.
+/// One effect that may have to be reported outside the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// What follows was done by this command of a session (until the next one), if effects are collected. What stands
-    /// before the first was done by nobody.
+    /// Attributes the following effects, up to the next `By`, to a command of a session. It is emitted only if effects
+    /// are collected. Effects before the first `By` were not caused by a command.
     By {
-        /// 0 if it came through none.
+        /// The command's session, or 0 if it has none.
         session: u64,
-        /// Its sequence in the session.
+        /// The command's sequence number in the session.
         sequence: u64,
     },
     /// A script has read the key.
@@ -20,31 +21,31 @@ pub enum Effect {
     Changed(KeyAt),
     /// A command removed the key.
     Removed(KeyAt),
-    /// The key's time had come.
+    /// The key expired.
     Expired(KeyAt),
-    /// All keys of a numbered database are gone.
+    /// A numbered database was flushed.
     Flushed {
-        /// The database it is part of.
+        /// The database that contains the numbered database.
         database: DatabaseId,
-        /// 0 to 15.
+        /// The numbered database, 0 to 15.
         db_index: u8,
     },
-    /// A keyspace event, as Redis would notify of it.
+    /// A keyspace event, as Redis would publish it.
     Event {
-        /// Its class.
+        /// The event's class.
         class: EventClass,
-        /// Its name.
+        /// The event's name.
         name: &'static str,
-        /// Where it happened.
+        /// The affected key.
         key: KeyAt,
-        /// What `notify-keyspace-events` says for the users of the database.
+        /// The database's `notify-keyspace-events` flags.
         wanted: i64,
     },
     /// A script has published a message.
     Published {
-        /// The database whose users hear of it.
+        /// The database whose subscribers receive the message.
         database: DatabaseId,
-        /// On a shard channel (SPUBLISH).
+        /// Whether the channel is a shard channel (SPUBLISH).
         shard: bool,
         /// The channel.
         channel: Box<[u8]>,
@@ -89,7 +90,7 @@ pub enum EventClass {
 }
 
 impl EventClass {
-    /// The letter that stands for it.
+    /// The letter of this class in `notify-keyspace-events`.
     pub const fn letter(self) -> char {
         match self {
             EventClass::Generic => 'g',
@@ -111,32 +112,32 @@ impl EventClass {
     }
 }
 
-/// A key with the keyspace it is in.
+/// A key together with its database and numbered database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyAt {
     /// The database.
     pub database: DatabaseId,
-    /// 0 to 15.
+    /// The numbered database, 0 to 15.
     pub db_index: u8,
     /// The key.
     pub key: Box<[u8]>,
 }
 
-/// Whether events of a class go anywhere, where `notify-keyspace-events` says this.
+/// Whether the `notify-keyspace-events` flags `wanted` enable events of this class.
 pub(crate) fn is_wanted(wanted: i64, class: EventClass) -> bool {
-    // Nothing is wanted most of the time.
+    // Fast path: notifications are usually off.
     wanted != 0
         && wanted & (events::KEYSPACE | events::KEYEVENT) != 0
         && events::selects(wanted, class.letter())
 }
 
-/// Gathers the effects of one entry, or nothing where nobody asked for them.
+/// Collects the effects of one entry, as far as they are enabled.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     wanted: bool,
-    /// Bits of `notify-keyspace-events` for the database that is written to.
+    /// The `notify-keyspace-events` flags of the database that is being written.
     events_wanted: i64,
-    /// What changes now changes for nobody.
+    /// While set, changes produce no effects or events.
     muted: bool,
     gathered: Vec<Effect>,
 }
@@ -146,17 +147,17 @@ impl Effects {
         self.wanted = wanted;
     }
 
-    /// Which events are gathered from now on: what `notify-keyspace-events` says.
+    /// Sets the `notify-keyspace-events` flags that select events from now on.
     pub(crate) fn want_events(&mut self, wanted: i64) {
         self.events_wanted = wanted;
     }
 
-    /// Says whether what changes from now on changes for nobody.
+    /// Suppresses or resumes the reporting of changes and events.
     pub(crate) fn mute(&mut self, muted: bool) {
         self.muted = muted;
     }
 
-    /// Whether changes are gathered.
+    /// Whether changes are collected.
     pub(crate) fn is_wanted(&self) -> bool {
         self.wanted
     }
@@ -177,7 +178,7 @@ impl Effects {
         }
     }
 
-    /// Whether events of that class go anywhere.
+    /// Whether events of this class are enabled.
     pub(crate) fn wants_event(&self, class: EventClass) -> bool {
         is_wanted(self.events_wanted, class)
     }

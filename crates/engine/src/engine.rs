@@ -1,4 +1,4 @@
-//! The only doors into a shard's state: [`Engine::apply`] changes it, [`Engine::read`] looks at it.
+//! Defines the entry points to a shard's state: [`Engine::apply`] changes it, and [`Engine::read`] reads it.
 
 pub(crate) mod call;
 mod cost;
@@ -40,10 +40,10 @@ use crate::{
 };
 use section::EntryRun;
 
-/// How many keys and parts of values that are due an entry reclaims at most, for every millisecond since the last: so
-/// reclaiming takes a part of the time whose length is known, whether entries come all the time or seldom.
+/// Maximum number of expired keys and parts of values that an entry reclaims per millisecond since the previous entry.
+/// Reclaiming therefore takes a bounded share of the time, whether entries are frequent or rare.
 const RECLAIM_PER_MS: u64 = 300;
-/// The most that one entry reclaims: commands behind it wait meanwhile.
+/// Maximum that one entry reclaims, because its commands wait meanwhile.
 const RECLAIM_PER_ENTRY: u64 = 1000;
 
 /// The state of one shard.
@@ -53,74 +53,75 @@ pub struct Engine {
     sessions: Sessions,
     time_ms: u64,
     index: u64,
-    /// Seeds randomness of reads outside the log, which need not be the same anywhere.
+    /// Seeds the random numbers of reads outside the log, which need not match across replicas.
     reads: AtomicU64,
     seed: u128,
     observer: Option<Arc<dyn Observer>>,
-    /// See [`Engine::on_long`].
+    /// Called when an entry runs long; set by [`Engine::on_long`].
     on_long: Option<fn()>,
 }
 
-/// What an entry did.
+/// The outcome of applying an entry.
 #[derive(Debug, Default)]
 pub struct Applied {
     /// One result per section, in order.
     pub sections: Vec<SectionResult>,
-    /// What changed, if effects are collected.
+    /// Keyspace events, and the other effects if they are collected.
     pub effects: Vec<Effect>,
-    /// What blocked clients got, in order.
+    /// Replies to blocked clients that the entry served, in order.
     pub late: Vec<LateReply>,
-    /// What takes a while to free.
+    /// Removed data that is slow to free, for the caller to drop on another thread.
     pub lazy_free: LazyFree,
-    /// A database has overrun its budget. Its heavy commands are deferred until an entry admits them again.
+    /// Whether a database has overrun its budget. Its expensive commands are deferred until an entry readmits them.
     pub overrun: bool,
-    /// The id of the consistency check whose digest is to be of the state after this entry.
+    /// The id of a consistency check that must digest the state as of this entry.
     pub check: Option<u64>,
 }
 
-/// The reply to a command that had to wait.
+/// The reply to a command that had blocked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LateReply {
     /// The session of the client's proxy.
     pub session: u64,
-    /// The command's sequence in it.
+    /// The command's sequence number in that session.
     pub sequence: u64,
-    /// The reply with its length (u32, little endian).
+    /// The reply, prefixed with its length (u32, little endian).
     pub reply: Bytes,
 }
 
-/// What became of a command that had to wait.
+/// The state of a command that had blocked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waiting {
-    /// It still waits.
+    /// The command is still blocked.
     Still,
-    /// It has this reply, with its length (u32, little endian).
+    /// The command has this reply, prefixed with its length (u32, little endian).
     Answered(Bytes),
-    /// It does not wait, and its reply (if it had one) is forgotten.
+    /// The command is not blocked, and its reply (if it had one) has been discarded.
     Unknown,
 }
 
-/// What became of a section.
+/// The outcome of a section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SectionResult {
-    /// For every command the length of its reply (u32, little endian) and the reply as RESP.
+    /// For every command, the length of its reply (u32, little endian) followed by the reply in RESP.
     Done(Bytes),
-    /// Nothing was executed: commands from `expected` on are missing.
+    /// Nothing was executed: the commands from sequence number `expected` on are missing.
     Gap {
-        /// The sequence that has to come next.
+        /// The sequence number that must come next.
         expected: u64,
     },
-    /// Nothing was executed: the session is not, or no longer, known.
+    /// Nothing was executed: the session is unknown or has expired.
     SessionExpired,
-    /// Nothing was executed: the command that it had to come before is.
+    /// Nothing was executed: a command that had to follow this section has already been executed.
     Overtaken,
-    /// Nothing was executed: the database is served elsewhere, or was when the commands were planned. Sent again they get the
+    /// Nothing was executed: another shard serves the slots, or did when the commands were planned. A retry gets the
     /// same answer.
     Moved(SlotOwner),
 }
 
 impl Engine {
-    /// An empty state. The seed orders keys inside a slot: the same on all replicas, unknown to clients.
+    /// Creates an empty state. The seed determines the order of keys within a slot; it must be the same on all
+    /// replicas, and unknown to clients.
     pub fn new(hash_seed: u128) -> Engine {
         Engine::restored(hash_seed, Store::new(hash_seed), Sessions::default(), 0, 0)
     }
@@ -137,10 +138,11 @@ impl Engine {
         Engine { store, sessions, time_ms, index, reads, seed, observer: None, on_long: None }
     }
 
-    /// Applies the entry of log index `index`.
+    /// Applies the entry at log index `index`.
     ///
-    /// An error says that the log is damaged or from the future: the state may then be half changed, and the replica
-    /// must stop. What the leader proposes must have passed [`crate::entry::check_commands`].
+    /// An error means that the entry is corrupt or was written by a newer version. The state may then be partially
+    /// changed, and the replica must stop. Commands that the leader proposes must have passed
+    /// [`crate::entry::check_commands`].
     pub fn apply(&mut self, index: u64, entry: &[u8]) -> Result<Applied, CorruptEntry> {
         let entry = Entry::parse(entry)?;
         let last_ms = self.time_ms;
@@ -189,7 +191,7 @@ impl Engine {
         Ok(applied)
     }
 
-    /// Looks at the keys of all sections at once: most have few commands.
+    /// Prefetches the keys of all sections together, because most sections have few commands.
     fn look_ahead_in(&self, entry: &Entry<'_>) {
         let mut sections = entry.sections();
         let sections = std::iter::from_fn(move || sections.next().ok().flatten());
@@ -198,56 +200,56 @@ impl Engine {
         prefetch_keys(&self.store.shared.placing, keys);
     }
 
-    /// Whether a batch calls a script by a text that is not known yet: it becomes so in the log.
+    /// Whether a batch runs a script whose source is not cached yet. Only a log entry can cache it.
     pub fn has_new_script(&self, database: DatabaseId, commands: &[u8]) -> bool {
         let known = self.store.shared.scripts.of(database.0);
         any_text(commands, |text| known.is_none_or(|known| known.by_text(text).is_none()))
     }
 
-    /// The scripts that run outside the log.
+    /// The scripts that are running outside the log.
     pub fn running_scripts(&self) -> &Arc<RunningScripts> {
         &self.store.shared.scripts.running
     }
 
-    /// Takes the place of another engine: what runs in that can still be ended.
+    /// Adopts the running scripts of the engine that this one replaces, so that they can still be killed.
     pub fn take_over_scripts(&mut self, running: Arc<RunningScripts>) {
         self.store.shared.scripts.running = running;
     }
 
-    /// Has somebody told of every command that is executed from now on.
+    /// Sets the observer that is notified of every command executed from now on.
     pub fn observe(&mut self, observer: Option<Arc<dyn Observer>>) {
         self.observer = observer;
     }
 
-    /// Makes this an engine that replays an append-only file of Redis at the real time `now_ms`, with entries of an early time so
-    /// that no key expires. Consumers of streams get the real time, and `XADD IDMP` has the id that Redis has logged.
+    /// Configures this engine to replay a Redis append-only file at the real time `now_ms`, in entries with an early
+    /// time so that no key expires. Stream consumers get the real time, and `XADD IDMP` uses the id that Redis logged.
     pub fn load_foreign_log(&mut self, now_ms: u64) {
         self.store.shared.loading_at_ms = Some(now_ms);
     }
 
-    /// Has `on_long` called when an entry turns out to take milliseconds, on the thread that applies it.
+    /// Sets a callback that runs on the applying thread when an entry turns out to take milliseconds.
     pub fn on_long(&mut self, on_long: fn()) {
         self.on_long = Some(on_long);
     }
 
-    /// Tells this replica what the cluster map says of a database: its name for the log of the process, and the bytes of
-    /// its users, which count against its memory limit. Neither is replicated state.
+    /// Passes this replica a database's details from the cluster map: its name, for log messages, and the size of its
+    /// users in bytes, which counts against its memory limit. Neither is replicated state.
     pub fn describe(&mut self, database: DatabaseId, name: &str, user_bytes: usize) {
         self.store.describe(database.0, name, user_bytes);
     }
 
-    /// Takes over from the engine that this one replaces the state that is not replicated: observer and descriptions.
+    /// Copies the non-replicated state (observer and database descriptions) from the engine that this one replaces.
     pub fn succeed(&mut self, earlier: &Engine) {
         self.observer.clone_from(&earlier.observer);
         self.store.describe_like(&earlier.store);
     }
 
-    /// Who is told of the commands that are executed.
+    /// The observer that is notified of executed commands.
     pub fn observer(&self) -> Option<&Arc<dyn Observer>> {
         self.observer.as_ref()
     }
 
-    /// The time of the last entry. Never runs back.
+    /// The time of the last entry. It never decreases.
     pub fn time_ms(&self) -> u64 {
         self.time_ms
     }
@@ -257,34 +259,34 @@ impl Engine {
         self.index
     }
 
-    /// The seed that the engine was made with.
+    /// The hash seed with which the engine was created.
     pub fn hash_seed(&self) -> u128 {
         self.seed
     }
 
-    /// From when on an entry does something by itself: reclaims what is due, or serves who waits for time to pass. Then the
-    /// leader proposes one.
+    /// The earliest time at which even an empty entry has work: reclaiming expired data, or retrying a blocked client
+    /// that has a timer. The leader proposes an entry then.
     pub fn next_due_ms(&self) -> Option<u64> {
         let expiries = self.store.shared.expiries.iter().filter_map(ExpiryIndex::next_ms);
         expiries.chain(self.store.shared.key_watch.waiters.next_look_ms()).min()
     }
 
-    /// Whether something may be due at that time that no entry has reclaimed; certainly not if nothing may.
+    /// Whether data that no entry has reclaimed may have expired by `now_ms`. A `false` is certain.
     pub fn may_be_due(&self, now_ms: u64) -> bool {
         self.store.shared.expiries.iter().any(|index| index.may_be_due(now_ms))
     }
 
-    /// The last sequence of a session that was executed; `None` for an unknown session.
+    /// The last executed sequence number of a session; `None` for an unknown session.
     pub fn session_sequence(&self, session: u64) -> Option<u64> {
         self.sessions.last(session)
     }
 
-    /// Bytes of what clients have put in, that is, of what counts against `maxmemory`. Takes no time.
+    /// Bytes of client data, which count against `maxmemory`. Takes constant time.
     pub fn data_bytes(&self) -> usize {
         self.store.size().bytes
     }
 
-    /// What `maxmemory` and its like say.
+    /// The shard's `maxmemory` and eviction settings.
     pub fn memory_limit(&self) -> MemoryLimit {
         let settings = &self.store.shared.settings;
         let bytes = usize::try_from(settings.maxmemory).unwrap_or(usize::MAX);
@@ -297,13 +299,13 @@ impl Engine {
         (keys, expiring)
     }
 
-    /// What each database holds. Takes hardly any time.
+    /// The size of each database. Cheap: it does not iterate over keys.
     pub fn sizes(&self) -> impl Iterator<Item = (DatabaseId, Size)> {
         self.store.sizes().keys().map(|id| (DatabaseId(*id), self.store.served_size(*id)))
     }
 
-    /// What a database takes on the disk of this replica, in bytes: its keys in the last snapshot, and its commands in the log
-    /// behind that. Takes no time.
+    /// A database's disk usage on this replica, in bytes: its keys in the last snapshot, plus its commands in the log
+    /// since then. Reads only counters.
     pub fn storage_bytes(&self, database: DatabaseId) -> u64 {
         self.store.databases.get(&database.0).map_or(0, |database| database.storage.bytes())
     }
@@ -313,7 +315,7 @@ impl Engine {
         self.store.over().iter().map(|id| DatabaseId(*id))
     }
 
-    /// What `maxmemory` and its like say for a database besides the first.
+    /// The `maxmemory` and eviction settings of a database other than the default one.
     pub fn memory_limit_of(&self, database: DatabaseId) -> MemoryLimit {
         let own = self.store.databases.get(&database.0).and_then(Database::own_settings).unwrap_or_default();
         let bytes = usize::try_from(own.maxmemory).unwrap_or(usize::MAX);
@@ -328,13 +330,13 @@ impl Engine {
         keys || scripts || settings.is_some()
     }
 
-    /// Chooses keys to evict, so many at most, until `bytes` would be free. None where the policy lets none go, nor of
-    /// databases that have a limit of their own.
+    /// Chooses up to `count_max` keys to evict in order to free `bytes`. Chooses none if the policy forbids eviction,
+    /// and none from databases that have their own limit.
     pub fn victims(&self, evictor: &mut Evictor, now_ms: u64, bytes: usize, count_max: usize) -> Vec<Victim> {
         evictor.choose(&self.store, None, now_ms.max(self.time_ms), bytes, count_max)
     }
 
-    /// The same for a database that has its own `maxmemory`.
+    /// Chooses keys to evict from one database that has its own `maxmemory`.
     pub fn victims_of(
         &self,
         database: DatabaseId,
@@ -346,7 +348,7 @@ impl Engine {
         evictor.choose(&self.store, Some(database), now_ms.max(self.time_ms), bytes, count_max)
     }
 
-    /// The digest of the whole logical state. Walks all keys.
+    /// The digest of the whole logical state. Iterates over all keys.
     pub fn digest(&self) -> u128 {
         digest(&self.store, &self.sessions, self.time_ms)
     }
@@ -361,17 +363,17 @@ impl Engine {
         &self.store.shared.verdict
     }
 
-    /// Numbers for `INFO` and metrics. Walks all tables, but no keys.
+    /// Statistics for `INFO` and metrics. Iterates over all tables, but not over keys.
     pub fn stats(&self) -> Stats {
         stats(&self.store, &self.sessions)
     }
 
-    /// Whether [`Applied::effects`] are gathered. Off at first.
+    /// Sets whether [`Applied::effects`] are collected. Off by default.
     pub fn collect_effects(&mut self, wanted: bool) {
         self.store.shared.effects.want(wanted);
     }
 
-    /// What became of a command that had to wait.
+    /// The state of the blocked command with this session and sequence number.
     pub fn waiting(&self, session: u64, sequence: u64) -> Waiting {
         let waiters = &self.store.shared.key_watch.waiters;
         let origin = Origin { session, sequence };
@@ -382,13 +384,13 @@ impl Engine {
         }
     }
 
-    /// Those who wait: session, sequence, and the time of the log when they began to.
+    /// The blocked commands: session, sequence number, and the log time at which each blocked.
     pub fn waiters(&self) -> impl ExactSizeIterator<Item = (u64, u64, u64)> {
         let waiters = self.store.shared.key_watch.waiters.iter();
         waiters.map(|waiter| (waiter.origin.session, waiter.origin.sequence, waiter.since_ms))
     }
 
-    /// Begins a snapshot of the state as it is now; one that was under way is abandoned.
+    /// Begins a snapshot of the current state, abandoning any snapshot in progress.
     pub fn begin_snapshot(&mut self) {
         self.store.begin_snapshot();
         let walk =
@@ -397,8 +399,8 @@ impl Engine {
         self.store.shared.walks.begin_whole(walk);
     }
 
-    /// The next chunk of the snapshot under way, of about `budget` bytes; `None` after the last, or without one.
-    /// Entries may be applied between chunks.
+    /// The next chunk of the snapshot in progress, of about `budget` bytes; `None` after the last chunk, or if there
+    /// is no snapshot. Entries may be applied between chunks.
     pub fn snapshot_chunk(&mut self, budget: usize) -> Option<Vec<u8>> {
         let walk = self.store.shared.walks.get(WHOLE)?;
         let chunk = walk.chunk(&self.store.databases, budget);
@@ -411,13 +413,13 @@ impl Engine {
         chunk
     }
 
-    /// Gives the snapshot under way up.
+    /// Abandons the snapshot in progress.
     pub fn abandon_snapshot(&mut self) {
         self.store.shared.walks.end(WHOLE);
     }
 }
 
-/// The keys that the commands of a batch name first, each with its numbered database.
+/// The first key of each command in a batch, with its numbered database.
 fn keys_of<'a>(
     database: Option<&'a Database>,
     commands: &'a [u8],
@@ -425,9 +427,9 @@ fn keys_of<'a>(
     first_keys(commands).filter_map(move |(db_index, key)| Some((database?.keyspace(db_index)?, key)))
 }
 
-/// What an entry may reclaim whose time is so much later than that of the last.
+/// How much an entry may reclaim, `elapsed_ms` of log time after the previous entry.
 fn reclaim_budget(elapsed_ms: u64) -> usize {
-    // Time stands still while the clock of a new leader is behind: its ticks must not be for nothing.
+    // Log time stands still while a new leader's clock is behind, but its ticks must still make progress.
     let budget = elapsed_ms.max(1).saturating_mul(RECLAIM_PER_MS).min(RECLAIM_PER_ENTRY);
     usize::try_from(budget).expect("it is small")
 }

@@ -1,104 +1,104 @@
-//! The bytes of one Raft log entry: a header and sections of command records.
+//! Encodes and parses a Raft log entry: a header followed by sections of command records.
 //!
-//! Layout, little endian: `format u8 | time_ms u64 | seed u64 | admitted u64`, then per section `database u32 | session u64 |
-//! first_sequence u64 | watermark u64 | count u32 | slot version u64 | lane u32 | length u32 | command records`; format 1
-//! has no slot version and no lane, and formats 1 to 4 have no `admitted` (see [`Builder::admit`]).
-//! An entry without sections is a tick: it only moves time. The bytes are made once, by
-//! the leader, and are the same on disk and on every replica.
+//! Layout, little endian: `format u8 | time_ms u64 | seed u64 | admitted u64`, then per section `database u32 |
+//! session u64 | first_sequence u64 | watermark u64 | count u32 | slot version u64 | lane u32 | length u32 | command
+//! records`. Format 1 has no slot version and no lane, and formats 1 to 4 have no `admitted` (see [`Builder::admit`]).
+//! An entry without sections is a tick: it only advances time. The leader encodes an entry once, and the bytes are the
+//! same on disk and on every replica.
 //!
-//! The format is that of the cluster when the entry was proposed. It also decides how the entry is applied wherever that
-//! has changed: a replica that replays an old entry comes to the state that the others have.
+//! The format is the cluster's format when the entry was proposed. It also selects the semantics of apply wherever
+//! they have changed, so a replica that replays an old entry reaches the same state as the others.
 
 use bytes::Bytes;
 use meridian_command::{EngineCommand, wire::Records};
 use meridian_topology::{DatabaseId, Format};
 
-/// From this format on scripts are charged for all that they do, and may call `MEMORY USAGE`.
+/// From this format on, scripts are charged for all their work, and may call `MEMORY USAGE`.
 pub(crate) const FORMAT_OF_WORK: u8 = 2;
 
-/// That of the entries which this version writes where all others read them.
+/// The newest format, which this version writes once all nodes can read it.
 pub(crate) const NEWEST: u8 = Format::NEWEST.0 as u8;
 
-/// From this format on there are arrays, and payloads of the versions of Redis that have them.
+/// From this format on, arrays exist, and DUMP payloads of the Redis versions that have them are accepted.
 pub(crate) const FORMAT_OF_ARRAYS: u8 = EngineCommand::Arset.spec().format;
 
-/// From this format on commands have a budget.
+/// From this format on, commands have a budget.
 pub(crate) const FORMAT_OF_BUDGETS: u8 = Format::BUDGETS.0 as u8;
 
-/// From this format on, a shard executes no command for a slot that it has handed over.
+/// From this format on, a shard executes no command for a slot that has migrated away.
 pub(crate) const FORMAT_OF_OWNERSHIP: u8 = FORMAT_OF_BUDGETS;
 
-/// From this format on, moves and ranges by name do not depend on how a replica has laid out its memory.
+/// From this format on, migrations and lexicographic ranges do not depend on a replica's memory layout.
 pub(crate) const FORMAT_OF_CONTENTS: u8 = FORMAT_OF_BUDGETS;
 
-/// From this format on, commands and replies are those of Redis 8.8; before, see `ReplyWriter::is_legacy`.
+/// From this format on, commands and replies are those of Redis 8.8. For older formats, see `ReplyWriter::is_legacy`.
 pub(crate) const FORMAT_OF_REDIS_8: u8 = Format::REDIS_8.0 as u8;
 
-/// From this format on there is a rolling hash, and every command has random numbers of its own.
+/// From this format on, the engine keeps a rolling hash, and every command has its own random numbers.
 pub(crate) const FORMAT_OF_CONSISTENCY: u8 = Format::CONSISTENCY.0 as u8;
 
 /// Bytes of format, time and seed: the same in every format.
 const HEADER_BYTES: usize = 17;
 
-/// Bytes in front of the first section.
+/// Size of the header in bytes, up to the first section.
 fn header_bytes(format: u8) -> usize {
     if format >= FORMAT_OF_BUDGETS { HEADER_BYTES + 8 } else { HEADER_BYTES }
 }
 
-/// Why the bytes are no entry that this build can apply.
+/// Why this build cannot apply an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CorruptEntry {
-    /// Cut short, or lengths that do not add up.
+    /// The entry is truncated, or its lengths are inconsistent.
     #[error("malformed log entry")]
     Malformed,
-    /// Written by a later version.
+    /// The entry was written by a newer version.
     #[error("log entry of format {0}, but this version reads at most format {newest}", newest = Format::NEWEST)]
     Format(u8),
-    /// Holds a command that a later version knows.
+    /// The entry contains a command that only a newer version knows.
     #[error(
         "log entry of format {format} with the unknown command {command}; this version reads at most format {newest}",
         newest = Format::NEWEST
     )]
     Command {
-        /// The entry's.
+        /// The entry's format.
         format: u8,
         /// The command's number.
         command: u16,
     },
 }
 
-/// What the leader stamps on an entry: the only time and randomness that apply knows.
+/// The values that the leader stamps on an entry. They are apply's only source of time and randomness.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
-    /// The leader's clock, milliseconds since 1970.
+    /// The leader's time, in Unix milliseconds.
     pub time_ms: u64,
-    /// Seeds everything random that the entry's commands do.
+    /// Seeds all random numbers of the entry's commands.
     pub seed: u64,
 }
 
-/// What stands before the commands of one section.
+/// The header of one section, which precedes its commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SectionHead {
-    /// The database of all its commands.
+    /// The database of all commands in the section.
     pub database: DatabaseId,
-    /// The session of the proxy on this shard; 0 for none (no exactly-once).
+    /// The proxy's session on this shard; 0 for none, in which case retries are not deduplicated.
     pub session: u64,
-    /// The sequence of the first command; the others follow. Sequences start at 1.
+    /// The sequence number of the first command; the others follow consecutively. Sequence numbers start at 1.
     ///
-    /// Without a session: if it is not 0, nothing is executed once the session `watermark` has executed this sequence.
-    /// So a read that is sent again never sees what was sent behind it.
+    /// Without a session, a nonzero value is a guard: nothing is executed if the session with the id `watermark` has
+    /// already executed this sequence number. A retried read therefore never sees the writes that were sent after it.
     pub first_sequence: u64,
-    /// Replies up to this sequence have reached the proxy.
+    /// The proxy has received the replies up to this sequence number.
     pub watermark: u64,
     /// How many commands the section holds.
     pub count: u32,
-    /// Version of the database's slot map with which the commands were planned; 0 where it is not known.
+    /// The database's slot version with which the commands were planned; 0 if unknown.
     pub slot_version: u64,
-    /// Sections of one connection have the same lane; 0 for none. Since format 5 a section with a lane may be deferred.
+    /// Identifies the client connection; 0 for none. From format 5 on, a section with a lane may be deferred.
     pub lane: u32,
 }
 
-/// Puts an entry together.
+/// Builds a log entry.
 #[derive(Debug)]
 pub struct Builder {
     bytes: Vec<u8>,
@@ -106,12 +106,12 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// An entry without sections yet, in the newest format.
+    /// Starts an empty entry in the newest format.
     pub fn new(header: Header) -> Builder {
         Builder::with_format(Format::NEWEST, header)
     }
 
-    /// An entry without sections yet, in the format that the cluster writes.
+    /// Starts an empty entry in `format`, the format that the cluster writes.
     pub fn with_format(format: Format, header: Header) -> Builder {
         let format = u8::try_from(format.0).expect("formats are counted by releases");
         let mut bytes = Vec::with_capacity(header_bytes(format));
@@ -127,16 +127,16 @@ impl Builder {
         Format(self.format.into())
     }
 
-    /// Admits the heavy commands of databases again that have overrun their budget in entries up to this index. Without
-    /// this call the entry admits all.
+    /// Readmits the expensive commands of databases that overran their budget in entries up to `index`. Without this
+    /// call, the entry readmits all databases.
     pub fn admit(&mut self, index: u64) {
         if self.format >= FORMAT_OF_BUDGETS {
             self.bytes[HEADER_BYTES..HEADER_BYTES + 8].copy_from_slice(&index.to_le_bytes());
         }
     }
 
-    /// Makes room for so many sections with so many bytes of commands, and no more: a log keeps its newest entries in memory,
-    /// with all that they have room for.
+    /// Reserves room for exactly this many sections and bytes of commands. The log keeps its newest entries in memory,
+    /// including any spare capacity.
     pub fn reserve(&mut self, sections: usize, commands: usize) {
         self.bytes.reserve_exact(sections * SectionHead::bytes(self.format) + commands);
     }
@@ -169,13 +169,13 @@ impl Builder {
         is_tick(&self.bytes)
     }
 
-    /// The entry.
+    /// Returns the encoded entry.
     pub fn finish(self) -> Bytes {
         Bytes::from(self.bytes)
     }
 }
 
-/// Whether an entry is a tick: it has no sections, so nobody waits for its reply.
+/// Whether an entry is a tick: it has no sections, so no client waits for its reply.
 pub fn is_tick(entry: &[u8]) -> bool {
     entry.first().is_some_and(|format| entry.len() == header_bytes(*format))
 }
@@ -186,7 +186,8 @@ pub fn seed(entry: &[u8]) -> Option<u64> {
     seed.try_into().ok().map(u64::from_le_bytes)
 }
 
-/// The first distinct commands of an entry with their databases, for the log of the process: `database 3: SET, database 5: EVAL`.
+/// Lists an entry's first distinct commands with their databases, for log messages: `database 3: SET, database 5:
+/// EVAL`.
 pub fn describe(entry: &[u8]) -> String {
     const NAMED: usize = 8;
     let Ok(entry) = Entry::parse(entry) else { return String::new() };
@@ -204,7 +205,7 @@ pub fn describe(entry: &[u8]) -> String {
 
 /// Whether `commands` are exactly `count` well-formed records.
 ///
-/// The leader asks this before it proposes what came over the network: an entry that holds anything else would stop
+/// The leader checks this before it proposes commands received over the network, because a malformed entry would stop
 /// every replica.
 pub fn check_commands(commands: &[u8], count: u32) -> bool {
     let mut seen = 0_u64;
@@ -218,25 +219,25 @@ pub fn check_commands(commands: &[u8], count: u32) -> bool {
 const WITH_LANES: u8 = 2;
 
 impl SectionHead {
-    /// Encoded size, the length of the commands included.
+    /// Encoded size of a section's header in bytes, including the field for the commands' length.
     fn bytes(format: u8) -> usize {
         if format >= WITH_LANES { 48 } else { 36 }
     }
 }
 
-/// A parsed entry. Its sections are known to be framed correctly; their commands are not looked at yet.
+/// A parsed entry. The framing of its sections has been validated, but their commands have not.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry<'a> {
-    /// What has changed since an earlier format is done as that format had it.
+    /// The entry's format. Where behaviour has changed between formats, the entry is applied by the rules of this one.
     pub(crate) format: u8,
     pub(crate) header: Header,
-    /// See [`Builder::admit`].
+    /// The log index up to which overruns are cleared; set by [`Builder::admit`].
     pub(crate) admitted: u64,
     sections: &'a [u8],
 }
 
 impl<'a> Entry<'a> {
-    /// Reads the header and checks the frames of all sections, so that a damaged entry changes nothing.
+    /// Parses the header and validates the framing of all sections, so that a damaged entry changes nothing.
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Entry<'a>, CorruptEntry> {
         let mut rest = bytes;
         let format = u8::from_le_bytes(take(&mut rest)?);
@@ -255,13 +256,13 @@ impl<'a> Entry<'a> {
         Ok(entry)
     }
 
-    /// Walks the sections.
+    /// Iterates over the sections.
     pub(crate) fn sections(&self) -> Sections<'a> {
         Sections { format: self.format, rest: self.sections }
     }
 }
 
-/// Walks the sections of an entry.
+/// Iterates over the sections of an entry.
 #[derive(Debug)]
 pub(crate) struct Sections<'a> {
     format: u8,

@@ -1,13 +1,13 @@
-//! Chooses which keys go when there is no room.
+//! Chooses the keys to evict when memory is full.
 //!
-//! That is the leader's affair and depends on what it alone knows (when keys were used, what it has looked at before):
-//! the keys that it names travel in the log, and every replica takes out those (`EVICT`).
+//! Only the leader chooses, because the choice depends on state that only it has (access times and earlier samples).
+//! The chosen keys are written to the log, and every replica removes exactly those (`EVICT`).
 //!
-//! As in Redis the choice is an estimate. For every key that goes, a few more are looked at; the best of those seen so
-//! far stand in a small pool, and the first of them goes. Keys are looked at in two places: where a hand that goes
-//! round the keyspace has come to, so that all have their turn however they lie in slots, and at a random slot, so
-//! that keys that lie together and are used together do not go together. Where few keys have an expiry, those are found
-//! by the index of expiries. That index also knows exactly which key expires first.
+//! As in Redis, the choice is approximate. For every evicted key, a few more are sampled. The best candidates so far
+//! are kept in a small pool, and the best of these is evicted. Samples come from two places: a clock hand that sweeps
+//! the keyspace, so that every key gets its turn however the keys are spread over slots, and a random slot, so that
+//! neighbouring keys that are used together are not evicted together. If few keys have an expiry, they are found
+//! through the expiry index, which also knows exactly which key expires first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,41 +20,41 @@ use crate::{
     random::Random,
 };
 
-/// How many keys the pool holds.
+/// Number of candidates that the pool holds.
 const POOL_SIZE: usize = 16;
 
-/// Keys that are looked at for one that may go; beyond, the index of expiries is asked.
+/// Keys examined per requested sample. If that finds too few evictable keys, the expiry index is used.
 const LOOKS_PER_SAMPLE: usize = 16;
 
-/// How often the pool is filled in vain before there is nothing to evict for now.
+/// Number of unsuccessful sampling rounds after which nothing is evicted for now.
 const TRIES: usize = 8;
 
-/// Bytes of a key's place in a table.
+/// Bytes of a key's entry in a table.
 const PLACE_BYTES: usize = size_of::<Record>();
 
-/// What `maxmemory` and `maxmemory-policy` say.
+/// The values of `maxmemory` and `maxmemory-policy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryLimit {
-    /// The most that data may take on a node, if there is a limit.
+    /// Maximum bytes of data on a node, if there is a limit.
     pub bytes: Option<usize>,
-    /// Which keys go when it is reached; none do without one.
+    /// Which keys are evicted at the limit; `None` disables eviction.
     pub policy: Option<Policy>,
 }
 
-/// A key that is to go.
+/// A key that was chosen for eviction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Victim {
-    /// The database it is in.
+    /// The key's database.
     pub database: DatabaseId,
-    /// 0 to 15.
+    /// The numbered database, 0 to 15.
     pub db_index: u8,
     /// The key.
     pub key: Box<[u8]>,
-    /// About how much is free without it.
+    /// Approximate number of bytes that evicting the key frees.
     pub bytes: usize,
 }
 
-/// A key as the choice knows it.
+/// Identifies a key across databases.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Name {
     database: u32,
@@ -64,29 +64,29 @@ struct Name {
 
 #[derive(Clone, Debug)]
 struct Candidate {
-    /// The higher, the sooner it goes.
+    /// Higher scores are evicted first.
     score: u64,
     name: Name,
 }
 
-/// What a leader remembers between choices.
+/// The sampling state that a leader keeps between evictions.
 #[derive(Debug)]
 pub struct Evictor {
-    /// Ordered by score, the highest last.
+    /// The best candidates, ordered by ascending score.
     pool: Vec<Candidate>,
-    /// The policy that the scores follow.
+    /// The policy under which the pool was scored.
     policy: Option<Policy>,
-    /// The only database whose keys may go; `None`: those of all that have no limit of their own.
+    /// The only database whose keys may be evicted; `None` means all databases without their own limit.
     scope: Option<u32>,
-    /// How far the hand has come in each numbered database.
+    /// The position of the clock hand in each numbered database.
     hands: BTreeMap<(u32, u8), Hand>,
-    /// What was chosen and is not gone yet.
+    /// Keys that were chosen but are not evicted yet.
     in_flight: BTreeSet<Name>,
     in_flight_bytes: usize,
     random: Random,
 }
 
-/// A place in a keyspace, by slot and hash.
+/// A position in a keyspace, by slot and hash.
 type Hand = (Slot, u32);
 
 /// The numbered database from which eviction candidates are sampled, and how they are scored.
@@ -100,7 +100,7 @@ struct Sampling<'a> {
 }
 
 impl Evictor {
-    /// One that has not seen anything; `seed` is for its draws.
+    /// Creates an evictor without samples; `seed` seeds its random choices.
     pub fn new(seed: u64) -> Evictor {
         Evictor {
             pool: Vec::new(),
@@ -113,17 +113,17 @@ impl Evictor {
         }
     }
 
-    /// About how much will be free once all that was chosen is gone.
+    /// Approximate bytes that will be freed once all chosen keys are evicted.
     pub fn in_flight_bytes(&self) -> usize {
         self.in_flight_bytes
     }
 
-    /// Whether all that was chosen is gone.
+    /// Whether no eviction is in flight.
     pub fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
 
-    /// Says that these are gone, or will not go.
+    /// Marks these victims as no longer in flight, whether or not they were evicted.
     pub fn settled(&mut self, victims: Vec<Victim>) {
         for Victim { database, db_index, key, bytes } in victims {
             if self.in_flight.remove(&Name { database: database.0, db_index, key }) {
@@ -156,7 +156,7 @@ impl Evictor {
         let mut dues = store.shared.expiries[KEYS].iter();
         while freed < bytes && victims.len() < count_max {
             let next = match policy.order {
-                // The index has the keys of all databases: for one of them it is asked as for the other policies.
+                // The expiry index covers all databases, so a single database is sampled as under the other policies.
                 Order::Ttl if scope.is_none() => self.next_due(store, &mut dues),
                 Order::Random => self.next_random(store, policy, now_ms),
                 Order::Lru | Order::Lfu | Order::Ttl => self.next_pooled(store, policy, now_ms),
@@ -178,7 +178,7 @@ impl Evictor {
                 return None;
             }
             let table = keyspace(store, due.database, due.db_index)?.table(due.place.slot)?;
-            // Keys of one hash may expire at the same time.
+            // Keys with the same hash value may also have the same expiry time.
             let expires = |record: &&Record| record.expiry() == Some(due.at_ms);
             let mut found = table.iter_equal(due.place.hash).filter(expires).map(|record| {
                 (
@@ -218,7 +218,7 @@ impl Evictor {
         None
     }
 
-    /// The size of a candidate, if it is still there and has not been used since.
+    /// The size of a candidate in bytes, if it still exists and has not been accessed since it was sampled.
     fn still_there(
         &self,
         store: &Store,
@@ -235,9 +235,9 @@ impl Evictor {
         as_it_was.then(|| size_of_key(store, record))
     }
 
-    /// Whether keys of a database may go for whom room is made.
+    /// Whether keys of a database may be evicted in the current scope.
     fn may_take_from(&self, store: &Store, database: u32) -> bool {
-        // What comes from another shard, or was handed over, is not this one's to choose from.
+        // Keys that are being imported, or have migrated away, are not this shard's to evict.
         if !store.databases.get(&database).is_none_or(|database| database.home.is_served()) {
             return false;
         }
@@ -247,7 +247,7 @@ impl Evictor {
         }
     }
 
-    /// Looks at some more keys of every numbered database.
+    /// Samples more keys from every numbered database.
     fn look(&mut self, store: &Store, policy: Policy, samples: usize, now_ms: u64) {
         for (database, db_index, keyspace) in store.keyspaces() {
             if !self.may_take_from(store, database) {
@@ -269,7 +269,7 @@ impl Evictor {
         }
     }
 
-    /// Looks at keys where the hand is, and at a random slot. How many of them may go.
+    /// Samples keys at the clock hand and at a random slot. Returns how many of them are evictable.
     fn look_around(&mut self, sampling: Sampling<'_>, keyspace: &Keyspace, samples: usize) -> usize {
         let Sampling { policy, database, db_index, .. } = sampling;
         let by_hand = samples.div_ceil(2);
@@ -293,7 +293,7 @@ impl Evictor {
         seen
     }
 
-    /// Looks at keys that have an expiry, by the index.
+    /// Samples keys that have an expiry, through the expiry index.
     fn look_at_expiring(&mut self, sampling: Sampling<'_>, samples: usize) {
         let Sampling { store, policy, database, db_index, .. } = sampling;
         let Some(keyspace) = keyspace(store, database, db_index) else { return };
@@ -314,8 +314,8 @@ impl Evictor {
         }
     }
 
-    /// Puts a key into the pool if it is better than the worst there. Whether it was one to look at: not chosen, and
-    /// not in the pool already.
+    /// Adds a key to the pool if it is a better candidate than the worst there. Returns whether it counts as a sample,
+    /// which a key does not if it is found to be hidden, already chosen or already in the pool.
     fn offer(&mut self, sampling: Sampling<'_>, record: &Record) -> bool {
         let Sampling { store, policy, database, db_index, now_ms } = sampling;
         let hidden = store.databases.get(&database).map_or(&[][..], |database| database.home.hidden());
@@ -351,7 +351,7 @@ fn may_go(record: &Record, policy: Policy) -> bool {
     !policy.volatile || record.expiry().is_some()
 }
 
-/// The higher, the sooner the key goes.
+/// The eviction score of a key. Higher scores are evicted first.
 fn score(store: &Store, policy: Policy, database: u32, record: &Record, now_ms: u64) -> u64 {
     let access = store.access_of(database);
     match policy.order {
@@ -362,17 +362,18 @@ fn score(store: &Store, policy: Policy, database: u32, record: &Record, now_ms: 
     }
 }
 
-/// Bytes that are free without a key.
+/// Bytes that evicting a key frees.
 fn size_of_key(store: &Store, record: &Record) -> usize {
     record.heap_size().bytes(Local::of(store)) + PLACE_BYTES
 }
 
-/// Shows keys from a place on, round the keyspace, until `each` says no or so many were shown; returns where it stopped.
+/// Visits keys from a position on, wrapping around the keyspace, until `each` returns false or `looks_max` keys were
+/// visited. Returns the position at which it stopped.
 fn walk(keyspace: &Keyspace, from: Hand, looks_max: usize, mut each: impl FnMut(&Record) -> bool) -> Hand {
     let mut looks = 0;
     let mut goes_on = looks_max > 0;
     let (mut first, mut first_hash) = from;
-    // Round the end once.
+    // Wrap around at most once.
     for _ in 0..2 {
         for (slot, table) in keyspace.tables_from(first) {
             let start = if slot == first { first_hash } else { 0 };

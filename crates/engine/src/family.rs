@@ -1,4 +1,5 @@
-//! The commands, by family: their syntax and their replies. How data lies in memory is not known here.
+//! Command handlers, grouped by family. They parse arguments and write replies, and do not depend on how data is laid
+//! out in memory.
 
 pub(crate) mod array;
 pub(crate) mod bitmap;
@@ -24,15 +25,15 @@ use std::ops::Range;
 
 use meridian_command::{Args, ReplyError, number::parse_i64};
 
-/// What a handler answers with where it does not write a reply.
+/// The result of a command handler: `Ok` if it has written its reply, otherwise the error to send to the client.
 pub(crate) type Outcome = Result<(), ReplyError>;
 
-/// An argument that must be an integer.
+/// Parses an integer argument.
 fn integer(text: &[u8]) -> Result<i64, ReplyError> {
     parse_i64(text).ok_or(ReplyError::NOT_AN_INTEGER)
 }
 
-/// An argument that must be the number of a numbered database. `out_of_range` is what the command says otherwise.
+/// Parses the index of a numbered database. Fails with `out_of_range` for a 32-bit integer that is not a valid index.
 fn parse_db_index(text: &[u8], out_of_range: ReplyError) -> Result<u8, ReplyError> {
     let number = integer(text)?;
     if i32::try_from(number).is_err() {
@@ -41,12 +42,13 @@ fn parse_db_index(text: &[u8], out_of_range: ReplyError) -> Result<u8, ReplyErro
     u8::try_from(number).ok().filter(|number| *number < crate::keyspace::DB_COUNT).ok_or(out_of_range)
 }
 
-/// An argument that must be a number of things.
+/// Parses a count argument, which may be zero but not negative.
 fn positive(text: &[u8]) -> Result<usize, ReplyError> {
     parse_i64(text).and_then(|count| usize::try_from(count).ok()).ok_or(ReplyError::NOT_POSITIVE)
 }
 
-/// What `start` to `end`, both included, is of so many elements; negative indexes count from the end.
+/// Converts the inclusive indexes `start` and `end` to a range within `len` elements. Negative indexes count from the
+/// end.
 fn index_range(start: i64, end: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let from_front = |index: i64| if index < 0 { index + len } else { index };
@@ -54,7 +56,7 @@ fn index_range(start: i64, end: i64, len: usize) -> Range<usize> {
     if start > end { 0..0 } else { start as usize..end as usize + 1 }
 }
 
-/// `numkeys key... from [COUNT count]`: how LMPOP and ZMPOP are called.
+/// The arguments of LMPOP and ZMPOP: `numkeys key... from [COUNT count]`.
 #[derive(Debug)]
 struct Popped<'a, F> {
     keys: &'a [&'a [u8]],
@@ -63,7 +65,7 @@ struct Popped<'a, F> {
 }
 
 impl<'a, F> Popped<'a, F> {
-    /// `from` knows the ends that there are.
+    /// Parses the arguments. `from` parses the keyword that selects the end to pop from, such as `LEFT` or `MIN`.
     fn read(args: Args<'a>, from: fn(&[u8]) -> Option<F>) -> Result<Popped<'a, F>, ReplyError> {
         let parts = args.as_slice();
         let keys = parts.first().and_then(|count| parse_i64(count)).filter(|count| *count > 0);

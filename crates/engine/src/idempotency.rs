@@ -1,12 +1,14 @@
-//! What commands under an idempotency key were answered, so that one that is sent again is answered and not repeated.
+//! Stores the replies to commands with an idempotency key, so that a retry gets the same reply and is not executed
+//! again.
 //!
-//! A session (`session`) does the same between a proxy and the shard, for seconds. A key is the client's own: it holds
-//! through another proxy, and for as long as the command said. It belongs to a database, not to a user or a numbered
-//! database. All of it is replicated state: it depends on the log only, and is part of snapshots.
+//! A session (`session`) deduplicates retries between a proxy and the shard, for seconds. An idempotency key is chosen
+//! by the client: it works through any proxy, for as long as the command specifies. It belongs to a database, not to a
+//! user or a numbered database. The records are replicated state: they depend only on the log, and are part of
+//! snapshots.
 //!
-//! Answers go when their time is over, by the time of the log. If a database has more than [`COUNT_MAX`] or [`BYTES_MAX`], its
-//! oldest go before, but none within [`SURE_MS`]: then it gets no further keys. Before format 5 the databases of a shard shared
-//! these limits.
+//! Records expire by log time. If a database exceeds [`COUNT_MAX`] or [`BYTES_MAX`], its oldest records are evicted
+//! early, but none within [`SURE_MS`]; new idempotency keys are then rejected instead. Before format 5, the databases
+//! of a shard shared these limits.
 
 mod key_results;
 
@@ -22,20 +24,21 @@ use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
 pub(crate) use key_results::KeyResults;
 
-/// So many are kept at most.
+/// Maximum number of records.
 const COUNT_MAX: usize = 200_000;
-/// So many bytes of them, and one answer more.
+/// Maximum bytes of records. The last record added may exceed it.
 const BYTES_MAX: usize = 64 << 20;
-/// A database with a memory limit keeps this share of it at most, or [`BYTES_MIN`].
+/// A database with a memory limit keeps records of at most that limit divided by this number, but may always keep
+/// [`BYTES_MIN`].
 const QUOTA_SHARE: usize = 4;
 const BYTES_MIN: usize = 256 << 10;
-/// For so long an answer is kept whatever else comes, unless its own time is shorter.
+/// A record is never evicted within this time, although it may expire sooner.
 const SURE_MS: u64 = 60_000;
-/// Of a longer reply it is only kept that there was one.
+/// Maximum bytes of a stored reply. For a longer one, the record says only that the command was executed.
 pub(crate) const REPLY_MAX: usize = 1 << 20;
-/// What an answer takes besides key and reply.
+/// Overhead of a record in bytes, besides its key and reply.
 const FRAME: usize = 160;
-/// Answers that an entry forgets at most because their time is over: commands behind it wait meanwhile.
+/// Maximum number of expired records that one entry removes, because its commands wait meanwhile.
 const FORGOTTEN_PER_ENTRY: usize = 1000;
 
 /// An idempotency key in its database.
@@ -61,17 +64,17 @@ impl IdempotencyKey {
     }
 }
 
-/// What one command was answered.
+/// The stored outcome of one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct IdempotencyRecord {
-    /// Which command it was.
+    /// A hash that identifies the command.
     pub(crate) fingerprint: u128,
-    /// The log's time when it was executed, and until when it counts.
+    /// The log times at which the command was executed, and at which the record expires.
     pub(crate) since_ms: u64,
     pub(crate) until_ms: u64,
-    /// What the reply is written in.
+    /// The RESP version of the reply.
     pub(crate) protocol: Protocol,
-    /// `None`: it was longer than [`REPLY_MAX`].
+    /// `None` if the reply was longer than [`REPLY_MAX`].
     pub(crate) reply: Option<Bytes>,
 }
 
@@ -85,33 +88,33 @@ impl IdempotencyRecord {
     }
 }
 
-/// All answers of a shard.
+/// All idempotency records of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct IdempotencyRecords {
     known: BTreeMap<IdempotencyKey, (u64, IdempotencyRecord)>,
-    /// The oldest first, by the number that each has in `known`.
+    /// The keys by the number that each has in `known`, oldest first.
     order: BTreeMap<u64, IdempotencyKey>,
     next: u64,
     bytes: usize,
     shares: BTreeMap<u32, DatabaseRecords>,
 }
 
-/// The answers of one database.
+/// The idempotency records of one database.
 #[derive(Debug, Default)]
 struct DatabaseRecords {
-    /// Their numbers, the oldest first.
+    /// The records' numbers, oldest first.
     order: BTreeSet<u64>,
     bytes: usize,
 }
 
 impl IdempotencyRecords {
-    /// The answer under a name, if it still counts.
+    /// The record under a key, unless it has expired.
     pub(crate) fn get(&self, name: &IdempotencyKey, now_ms: u64) -> Option<&IdempotencyRecord> {
         self.known.get(name).map(|(_, answer)| answer).filter(|answer| answer.until_ms > now_ms)
     }
 
-    /// Sees to it that a database can keep another one; false if it has too many that must stay. `quota` is its memory limit
-    /// in bytes, 0 for none.
+    /// Evicts records until the database has room for another. Returns false if too many are too recent to evict.
+    /// `quota` is the database's memory limit in bytes, 0 for none.
     pub(crate) fn make_room_in(&mut self, database: u32, quota: usize, now_ms: u64) -> bool {
         let bytes_max =
             if quota == 0 { BYTES_MAX } else { (quota / QUOTA_SHARE).clamp(BYTES_MIN, BYTES_MAX) };
@@ -127,7 +130,8 @@ impl IdempotencyRecords {
         true
     }
 
-    /// The same for the whole shard, as entries before format 5 do it.
+    /// Makes room under limits for the whole shard, as entries before format 5 do. Returns false if that is not
+    /// possible.
     pub(crate) fn make_room(&mut self, now_ms: u64) -> bool {
         while self.known.len() >= COUNT_MAX || self.bytes >= BYTES_MAX {
             let Some((_, oldest)) = self.oldest() else { return true };
@@ -139,9 +143,9 @@ impl IdempotencyRecords {
         true
     }
 
-    /// Keeps an answer.
+    /// Stores a record.
     pub(crate) fn keep(&mut self, name: IdempotencyKey, answer: IdempotencyRecord) {
-        // One whose time is over may still be there.
+        // An expired record may still exist under this key.
         self.remove(&name);
         let (bytes, share) = (answer.bytes(&name), self.shares.entry(name.database).or_default());
         self.bytes += bytes;
@@ -152,7 +156,8 @@ impl IdempotencyRecords {
         self.next += 1;
     }
 
-    /// Keeps an answer that comes from another shard. Both shards may have executed shares of the same command.
+    /// Stores a record that is migrating in from another shard, merging it with a local one. Both shards may have
+    /// executed parts of the same command.
     pub(crate) fn merge(&mut self, name: IdempotencyKey, mut answer: IdempotencyRecord, now_ms: u64) {
         let results = |answer: &IdempotencyRecord| KeyResults::decode(answer.reply.as_ref()?);
         if let Some(own) = self.get(&name, now_ms) {
@@ -184,7 +189,8 @@ impl IdempotencyRecords {
         }
     }
 
-    /// Forgets answers from the oldest on whose time is over. Returns the databases that had them.
+    /// Removes expired records from the oldest on, up to the first that has not expired. Returns the affected
+    /// databases.
     pub(crate) fn sweep(&mut self, now_ms: u64) -> BTreeSet<u32> {
         let mut databases = BTreeSet::new();
         for _ in 0..FORGOTTEN_PER_ENTRY {
@@ -208,28 +214,28 @@ impl IdempotencyRecords {
         }
     }
 
-    /// Bytes that those of a database take, about.
+    /// Approximate bytes of a database's records.
     pub(crate) fn bytes_of(&self, database: u32) -> usize {
         self.shares.get(&database).map_or(0, |share| share.bytes)
     }
 
-    /// Bytes that they take, about.
+    /// Approximate bytes of all records.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// All of them, the oldest first.
+    /// All records, oldest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&IdempotencyKey, &IdempotencyRecord)> {
         self.order.values().filter_map(|name| Some((name, &self.known.get(name)?.1)))
     }
 
-    /// The answer under a key of a database, whether or not it still counts.
+    /// The record under a key of a database, even if it has expired.
     pub(crate) fn of(&self, database: u32, key: &Bytes) -> Option<(&IdempotencyKey, &IdempotencyRecord)> {
         let found = self.known.get_key_value(&IdempotencyKey { database, key: key.clone() });
         found.map(|(name, (_, answer))| (name, answer))
     }
 
-    /// The answers of a database whose keys come after this one, in the order of their keys.
+    /// The records of a database whose keys sort after `key`, in key order.
     pub(crate) fn behind(
         &self,
         database: u32,
@@ -242,7 +248,7 @@ impl IdempotencyRecords {
             .map(|(name, (_, answer))| (name, answer))
     }
 
-    /// Forgets all answers of a database.
+    /// Removes all records of a database.
     pub(crate) fn forget(&mut self, database: u32) {
         self.shares.remove(&database);
         let all = IdempotencyKey::new(database, b"")..;
@@ -252,7 +258,7 @@ impl IdempotencyRecords {
         }
     }
 
-    /// Reads an answer that [`encode`] has written, and keeps it.
+    /// Decodes a record that [`encode`] wrote, and stores it.
     pub(crate) fn decode(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
         let (name, answer) = decode(input)?;
         self.keep(name, answer);
@@ -260,7 +266,7 @@ impl IdempotencyRecords {
     }
 }
 
-/// Reads an answer that [`encode`] has written.
+/// Decodes a record that [`encode`] wrote.
 pub(crate) fn decode(input: &mut Input<'_>) -> Result<(IdempotencyKey, IdempotencyRecord), CorruptSnapshot> {
     let database = u32::from_le_bytes(input.array()?);
     let name = IdempotencyKey::new(database, input.bytes()?);
@@ -278,7 +284,8 @@ pub(crate) fn decode(input: &mut Input<'_>) -> Result<(IdempotencyKey, Idempoten
     Ok((name, IdempotencyRecord { fingerprint, since_ms, until_ms, protocol, reply }))
 }
 
-/// Appends one answer: `database u32 | key | fingerprint u128 | since u64 | until u64 | protocol u8 | has reply u8 | reply`.
+/// Appends one record: `database u32 | key | fingerprint u128 | since u64 | until u64 | protocol u8 | has reply u8 |
+/// reply`.
 pub(crate) fn encode(out: &mut Vec<u8>, name: &IdempotencyKey, answer: &IdempotencyRecord) {
     out.extend_from_slice(&name.database.to_le_bytes());
     put_bytes(out, &name.key);
@@ -292,14 +299,14 @@ pub(crate) fn encode(out: &mut Vec<u8>, name: &IdempotencyKey, answer: &Idempote
     }
 }
 
-/// Answers on their way into a snapshot, as they were at its beginning.
+/// The records that a snapshot has yet to write, as they were when it began.
 #[derive(Debug, Default)]
 pub(crate) struct RecordsSnapshot {
     rest: std::vec::IntoIter<(IdempotencyKey, IdempotencyRecord)>,
 }
 
 impl RecordsSnapshot {
-    /// Copies no replies: they are shared.
+    /// Captures the current records. Replies are shared, not copied.
     pub(crate) fn begin(answers: &IdempotencyRecords) -> RecordsSnapshot {
         let all: Vec<_> = answers.iter().map(|(name, answer)| (name.clone(), answer.clone())).collect();
         RecordsSnapshot { rest: all.into_iter() }
@@ -309,7 +316,7 @@ impl RecordsSnapshot {
         self.rest.len() == 0
     }
 
-    /// Appends `count` (LEB128) and so many answers, one at least, until there are about `budget` bytes.
+    /// Appends a count (LEB128) and that many records, at least one, until `out` has about `budget` bytes.
     pub(crate) fn chunk(&mut self, out: &mut Vec<u8>, budget: usize) {
         let (mut run, mut count) = (Vec::new(), 0);
         while (count == 0 || out.len() + run.len() < budget)

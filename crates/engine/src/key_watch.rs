@@ -1,7 +1,8 @@
-//! Who has to hear of which keys inside the shard: WATCH and blocked clients.
+//! Tracks the clients that depend on a shard's keys: those that WATCH them and those that are blocked on them.
 //!
-//! Replicated state, kept by snapshots: both must hold across a change of leader. [`KeyWatch::touched`] is called for
-//! every key that changes, comes or goes, and costs nothing while nobody watches or waits.
+//! This is replicated state and part of snapshots, because both must survive a failover. [`KeyWatch::touched`] is
+//! called for every key that is created, changed or removed, and costs nothing while there are no watchers or blocked
+//! clients.
 
 mod names;
 mod rank;
@@ -22,13 +23,13 @@ pub(crate) struct KeyWatch {
 }
 
 impl KeyWatch {
-    /// Notes that a key has changed, come or gone.
+    /// Records that a key was created, changed or removed.
     pub(crate) fn touched(&mut self, database: u32, db_index: u8, key: &[u8]) {
         self.watched.touched(database, db_index, key);
         self.waiters.touched(database, db_index, key);
     }
 
-    /// Notes the same of all keys of a numbered database of which `concerned` says so.
+    /// Records a change to every watched or awaited key of a numbered database for which `concerned` is true.
     pub(crate) fn touched_all(&mut self, database: u32, db_index: u8, concerned: impl Fn(&[u8]) -> bool) {
         let mut keys = self.watched.keys_in(database, db_index);
         keys.extend(self.waiters.keys_in(database, db_index));
@@ -38,7 +39,7 @@ impl KeyWatch {
         }
     }
 
-    /// Forgets what nobody has cared for in a long time, when time moves past a sweep.
+    /// Removes stale watches and late replies, whenever log time crosses a minute boundary.
     pub(crate) fn sweep(&mut self, last_ms: u64, now_ms: u64) {
         const SWEEP_MS: u64 = 60_000;
         if last_ms / SWEEP_MS != now_ms / SWEEP_MS {
@@ -47,31 +48,31 @@ impl KeyWatch {
         }
     }
 
-    /// Forgets who watches and waits in a database. No watch that was begun up to `moment`, here or in another shard, holds any
-    /// more.
+    /// Removes the watches and blocked clients of a database. Every watch begun up to `moment`, in this or another
+    /// shard, becomes invalid.
     pub(crate) fn forget(&mut self, database: u32, moment: u64) {
         self.watched.forget(database, moment);
         self.waiters.end_all(database);
     }
 
-    /// Forgets who watches and waits for some keys of a database.
+    /// Removes the watches and blocked clients for the matching keys of a database.
     pub(crate) fn end_some(&mut self, format: u8, database: u32, are_concerned: impl Fn(&[u8]) -> bool) {
         self.watched.forget_some(database, &are_concerned);
         self.waiters.end_some(format, database, &are_concerned);
     }
 
-    /// Whether there is nothing that a snapshot would have to keep.
+    /// Whether there is no state for a snapshot to store.
     pub(crate) fn is_empty(&self) -> bool {
         self.watched.is_pristine() && self.waiters.is_pristine()
     }
 
-    /// Appends all of it, in an order that depends on the contents only.
+    /// Appends the whole state, in an order that depends only on its contents.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         self.watched.encode(out);
         self.waiters.encode(out);
     }
 
-    /// Reads what [`KeyWatch::encode`] wrote.
+    /// Decodes the output of [`KeyWatch::encode`].
     pub(crate) fn decode(input: &mut Input<'_>) -> Result<KeyWatch, CorruptSnapshot> {
         Ok(KeyWatch { watched: Watched::decode(input)?, waiters: Waiters::decode(input)? })
     }

@@ -1,8 +1,8 @@
-//! The keys of the shard: per database, numbered database and slot.
+//! Stores the keys of the shard, by database, numbered database and slot.
 //!
-//! [`Store`] owns them; [`Reader`] and [`Writer`] are how commands see one numbered database: with expiry being
-//! logical, with the expiry index, the counters, the snapshot and the effects kept in step. Handlers never touch a
-//! [`Table`] themselves.
+//! [`Store`] owns the keys. Commands access one numbered database through [`Reader`] and [`Writer`], which hide
+//! expired keys and keep the expiry index, counters, snapshots and effects up to date. Handlers never access a
+//! [`Table`] directly.
 
 mod access;
 mod expiry;
@@ -61,14 +61,14 @@ use crate::{
     verdict::Verdict,
 };
 
-/// How many numbered databases `SELECT` knows.
+/// Number of numbered databases that `SELECT` accepts.
 pub(crate) const DB_COUNT: u8 = 16;
 
-/// Slots per leaf: tables are found in two steps, and only those that hold keys are there. So a small database does not pay
-/// for 16384 slots.
+/// Slots per leaf. Tables are found through a two-level index and exist only for slots that hold keys, so a small
+/// database does not pay for 16384 slots.
 const LEAF_SLOTS: usize = u64::BITS as usize;
 
-/// All databases of the shard and what they share.
+/// All databases of the shard, and their shared state.
 #[derive(Debug)]
 pub(crate) struct Store {
     pub(crate) databases: BTreeMap<u32, Database>,
@@ -76,51 +76,53 @@ pub(crate) struct Store {
     sizes: Sizes,
 }
 
-/// What all databases share.
+/// The state that all databases of the shard share.
 #[derive(Debug)]
 pub(crate) struct StoreContext {
     pub(crate) placing: Placing,
-    /// Which keys fall due when: [`KEYS`] and [`PARTS`].
+    /// The expiry indexes: [`KEYS`] and [`PARTS`].
     pub(crate) expiries: [ExpiryIndex; 2],
-    /// The snapshots being taken.
+    /// The snapshots and exports in progress.
     pub(crate) walks: Walks,
     pub(crate) effects: Effects,
-    /// What `CONFIG SET` has sent through the log.
+    /// The replicated settings, which `CONFIG SET` changes through the log.
     pub(crate) settings: EngineSettings,
-    /// How uses of keys are noted, in databases that do not say so themselves.
+    /// How key accesses are recorded in databases without their own policy.
     pub(crate) access: Arc<Access>,
-    /// Who has to hear of which keys inside the shard.
+    /// The watched keys and blocked clients.
     pub(crate) key_watch: KeyWatch,
-    /// The scripts and functions that are known.
+    /// The cached scripts and loaded functions.
     pub(crate) scripts: Scripts,
-    /// What commands under idempotency keys were answered.
+    /// The stored replies to commands with idempotency keys.
     pub(crate) answers: IdempotencyRecords,
     /// The databases and sessions whose commands are deferred.
     pub(crate) throttle: Throttle,
     pub(crate) chain: Chain,
     pub(crate) verdict: Verdict,
-    /// The consistency check that the entry under way begins.
+    /// The id of the consistency check that the current entry starts.
     pub(crate) check: Option<u64>,
-    /// See [`Engine::load_foreign_log`](crate::Engine::load_foreign_log). No replica has it.
+    /// The real time while an append-only file is replayed
+    /// ([`Engine::load_foreign_log`](crate::Engine::load_foreign_log)). Never set on a replica.
     pub(crate) loading_at_ms: Option<u64>,
-    /// Memory is full for the rest of the entry, as its leader says: what needs more is refused.
+    /// The leader has declared memory full for the rest of the entry, so commands that need more are rejected.
     pub(crate) full: bool,
-    /// The same for some databases only.
+    /// The databases whose own memory limit is declared reached for the rest of the entry.
     pub(crate) full_databases: Vec<u32>,
-    /// That of the entry under way.
+    /// The format of the current entry.
     pub(crate) format: u8,
-    /// The command under way has changed something.
+    /// Whether the current command has changed anything.
     pub(crate) changed: bool,
-    /// The shard's time is at least this from the command on that has said so: what had expired elsewhere stays gone.
+    /// A lower bound on the shard's time, from the command that set it on, so that keys that had expired on another
+    /// shard stay expired.
     pub(crate) time_min_ms: u64,
-    /// Databases that were written to since their sizes were last looked at.
+    /// Databases that were written to since their sizes were last updated.
     written: Vec<u32>,
-    /// What was taken out and is to be freed.
+    /// Removed data that has yet to be freed.
     pub(crate) lazy_free: LazyFree,
 }
 
-/// How often keys that commands looked for were there. On cache lines of its own: every read writes here, and others find their
-/// keys by what would stand beside it.
+/// Counts keyspace hits and misses. It has its own cache lines to avoid false sharing: every read writes here, and
+/// other threads need the neighbouring fields to find keys.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct Lookups {
@@ -134,14 +136,14 @@ impl Lookups {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Found and not found.
+    /// The numbers of hits and misses.
     pub(crate) fn counts(&self) -> (u64, u64) {
         (self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed))
     }
 }
 
 impl StoreContext {
-    /// Puts into force what follows from the settings.
+    /// Updates the state that is derived from the settings.
     pub(crate) fn follow_settings(&mut self) {
         self.effects.want_events(self.settings.notify_keyspace_events);
         let mut access = Access::new(self.settings.table_seed());
@@ -155,7 +157,7 @@ impl StoreContext {
         CommandLimits::of(&self.settings, quota)
     }
 
-    /// Notes that a database may be written to.
+    /// Records that a database may be written to.
     fn note_writer(&mut self, database: u32) {
         if !self.written.contains(&database) {
             self.written.push(database);
@@ -188,12 +190,12 @@ impl Store {
             written: Vec::new(),
             lazy_free: LazyFree::default(),
         };
-        // The first is always there, so that what is looked for in vain is counted for it.
+        // The default database always exists, so that its misses are counted.
         let databases = [(0, Database::new(0))].into();
         Store { databases, shared, sizes: Sizes::default() }
     }
 
-    /// Puts a record in that a snapshot held. False if its key belongs elsewhere or is there already.
+    /// Inserts a record from a snapshot. Returns false if its key belongs to another slot or already exists.
     pub(crate) fn restore(
         &mut self,
         id: u32,
@@ -234,25 +236,25 @@ impl Store {
 pub(crate) enum Fill {
     Room,
     Full,
-    /// Twice the limit or more.
+    /// At least twice the limit.
     FarOver,
 }
 
-/// One database: its 16 numbered ones.
+/// One database, with its 16 numbered databases.
 #[derive(Debug)]
 pub(crate) struct Database {
     id: u32,
     keyspaces: [Option<Box<Keyspace>>; DB_COUNT as usize],
     settings: Option<OwnSettings>,
-    /// How uses of its keys are noted, if not as in the shard.
+    /// How accesses to its keys are recorded, if that differs from the shard's policy.
     access: Option<Arc<Access>>,
-    /// Its memory for the rest of the entry, as the leader says.
+    /// The memory state that the leader has declared for the rest of the entry.
     fill: Fill,
     /// Bytes of its users in the cluster map. Local to this replica, like all sizes.
     user_bytes: usize,
     script_log: Arc<LogLimit>,
     pub(crate) counts: Counts,
-    /// Whether it is served here.
+    /// Its migration state: which slots this shard serves.
     pub(crate) home: Home,
     pub(crate) storage: Storage,
 }
@@ -273,12 +275,13 @@ impl Database {
         }
     }
 
-    /// Its number.
+    /// The database's id.
     pub(crate) fn id(&self) -> u32 {
         self.id
     }
 
-    /// The numbered database, if it holds a key. A replica that began with a snapshot lacks those that were emptied before.
+    /// The numbered database, if it holds any key. An empty one counts as absent, because a replica restored from a
+    /// snapshot lacks those that were emptied earlier.
     pub(crate) fn keyspace(&self, db_index: u8) -> Option<&Keyspace> {
         self.keyspaces.get(usize::from(db_index))?.as_deref().filter(|keyspace| keyspace.keys > 0)
     }
@@ -287,17 +290,17 @@ impl Database {
         self.keyspaces.get_mut(usize::from(db_index))?.as_deref_mut()
     }
 
-    /// How many keys of a numbered database stand in slots that are not served here.
+    /// Number of keys of a numbered database in hidden slots, which this shard does not serve.
     pub(crate) fn hidden_keys(&self, db_index: u8) -> usize {
         let (keyspace, hidden) = (self.keyspace(db_index), self.home.hidden());
-        // Hardly ever there are any.
+        // Fast path: hidden slots are rare.
         if hidden.is_empty() { 0 } else { keyspace.map_or(0, |keyspace| keyspace.keys_in(hidden)) }
     }
 
-    /// The numbered database, made if need be.
+    /// The numbered database, created if necessary.
     ///
     /// # Panics
-    /// From [`DB_COUNT`] on; the executor has refused such calls.
+    /// Panics if `db_index` is [`DB_COUNT`] or more. The executor rejects such calls earlier.
     fn keyspace_or_new(&mut self, db_index: u8) -> &mut Keyspace {
         self.keyspaces[usize::from(db_index)].get_or_insert_default()
     }
@@ -309,18 +312,18 @@ pub(crate) struct Keyspace {
     leaves: Vec<Option<Box<Leaf>>>,
     keys: usize,
     expiring: usize,
-    /// Their times, added up.
+    /// The sum of all keys' expiry times.
     expiry_sum_ms: u128,
-    /// Keys of whose values parts expire.
+    /// Number of keys whose values have expiring parts, such as hash fields.
     expiring_parts: usize,
-    /// Keys that no Redis before 8.8 can read.
+    /// Number of keys that Redis versions before 8.8 cannot read.
     of_redis_8: usize,
     record_bytes: Footprint,
     /// Bytes of leaves and their tables.
     leaf_bytes: usize,
 }
 
-/// The tables of some slots that hold keys, in slot order.
+/// The tables of the non-empty slots in one range of slots, in slot order.
 #[derive(Debug, Default)]
 struct Leaf {
     /// A bit for every slot that has a table.
@@ -331,14 +334,14 @@ struct Leaf {
 
 #[expect(clippy::disallowed_methods, reason = "a leaf measures and trims its own buffer")]
 impl Leaf {
-    /// Where the table of a slot stands, or belongs.
+    /// The index of a slot's table, or the index at which to insert it.
     #[inline]
     fn find(&self, at: usize) -> Result<usize, usize> {
         let before = (self.slots & ((1 << at) - 1)).count_ones() as usize;
         if self.slots >> at & 1 == 1 { Ok(before) } else { Err(before) }
     }
 
-    /// The table of a slot, made if need be.
+    /// The table of a slot, created if necessary.
     fn table_or_new(&mut self, at: usize) -> &mut Table {
         let place = self.find(at).unwrap_or_else(|place| {
             if self.tables.len() == self.tables.capacity() {
@@ -352,7 +355,7 @@ impl Leaf {
         &mut self.tables[place]
     }
 
-    /// Takes away an empty table.
+    /// Removes an empty table.
     fn remove_table(&mut self, at: usize, place: usize) {
         self.tables.remove(place);
         self.slots &= !(1 << at);
@@ -372,7 +375,7 @@ impl Leaf {
         })
     }
 
-    /// Bytes that it takes, but for what its tables have on the heap.
+    /// The leaf's size in bytes, excluding its tables' heap allocations.
     fn size(&self) -> usize {
         size_of::<Leaf>() + self.tables.capacity() * size_of::<Table>()
     }
@@ -395,28 +398,28 @@ impl Default for Keyspace {
 }
 
 impl Keyspace {
-    /// How many keys there are, those included that are due but not yet reclaimed.
+    /// Number of keys, including those that have expired but are not yet reclaimed.
     pub(crate) fn keys(&self) -> usize {
         self.keys
     }
 
-    /// How many of them have an expiry.
+    /// Number of keys that have an expiry.
     pub(crate) fn expiring(&self) -> usize {
         self.expiring
     }
 
-    /// When they expire, on average; 0 if none does.
+    /// The average expiry time of those keys; 0 if there are none.
     pub(crate) fn average_expiry_ms(&self) -> u64 {
         let average = self.expiry_sum_ms.checked_div(self.expiring as u128).unwrap_or_default();
         u64::try_from(average).expect("an average is no more than the largest")
     }
 
-    /// How many of them have a value of which parts expire.
+    /// Number of keys whose values have expiring parts.
     pub(crate) fn expiring_parts(&self) -> usize {
         self.expiring_parts
     }
 
-    /// The least version of Redis' snapshot files that can hold all keys.
+    /// The lowest RDB version that can represent all keys.
     pub(crate) fn rdb_version(&self) -> u16 {
         match (self.of_redis_8, self.expiring_parts) {
             (0, 0) => rdb::VERSION,
@@ -436,7 +439,7 @@ impl Keyspace {
         leaf.find(at).ok().map(|place| &leaf.tables[place])
     }
 
-    /// The tables from a slot on that hold keys, in slot order.
+    /// The non-empty tables from slot `first` on, in slot order.
     pub(crate) fn tables_from(&self, first: Slot) -> impl Iterator<Item = (Slot, &Table)> {
         let (leaf, at) = split(first);
         let leaves = self.leaves.iter().enumerate().skip(leaf);
@@ -472,7 +475,7 @@ impl Keyspace {
         keys
     }
 
-    /// The slot in which the key of that rank stands (in slot order), and its rank there.
+    /// The slot that holds the key with this rank (in slot order), and the key's rank within that slot.
     pub(crate) fn slot_of_rank(&self, rank: usize) -> Option<(Slot, usize)> {
         let mut rest = rank;
         for (n, leaf) in self.leaves.iter().enumerate() {
@@ -503,7 +506,7 @@ impl Keyspace {
         leaf.find(at).ok().map(|place| &mut leaf.tables[place])
     }
 
-    /// Takes a key out of its table, and the table and the leaf away with their last keys.
+    /// Removes a key from its table, and drops the table and the leaf if they become empty.
     fn take(&mut self, slot: Slot, position: Position) -> Option<Record> {
         let (leaf, at) = split(slot);
         let place = &mut self.leaves[leaf];
@@ -531,7 +534,7 @@ impl Keyspace {
         Some(record)
     }
 
-    /// Puts a key in that its table did not find.
+    /// Inserts a new key at the position that a failed lookup returned.
     fn put(&mut self, place: KeyLocation, position: Position, mut record: Record) {
         self.keys += 1;
         self.expiring += usize::from(record.expiry().is_some());

@@ -1,7 +1,7 @@
-//! What is large and no part of the state any more.
+//! Collects large removed values, so that they can be freed outside apply.
 //!
-//! Freeing a collection of a million elements takes as long as a hundred thousand commands. So what is taken out of the
-//! state leaves [`crate::Engine::apply`] as a whole, and who applies entries drops it where nobody waits for it.
+//! Freeing a collection of a million elements takes as long as a hundred thousand commands. [`crate::Engine::apply`]
+//! therefore returns such values intact, and the caller drops them on a thread where that delays no command.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +11,11 @@ use crate::{
     value::Frozen,
 };
 
-/// Large values that were removed from the state.
-///
-/// Dropping it frees it.
+/// Large values that were removed from the state. Dropping this frees them.
 #[derive(Debug, Default)]
 pub struct LazyFree {
     records: Vec<Record>,
-    /// A snapshot has written them, and may have been their last holder.
+    /// Values that a snapshot has written, and of which it may have held the last reference.
     frozen: Vec<Frozen>,
     #[expect(clippy::vec_box, reason = "they come in boxes; unpacking would copy them")]
     keyspaces: Vec<Box<Keyspace>>,
@@ -33,12 +31,12 @@ impl LazyFree {
             && self.expiries.is_empty()
     }
 
-    /// Values in it, as many as keys had them.
+    /// Number of keys whose values are waiting to be freed.
     pub fn values(&self) -> usize {
         self.records.len() + self.keyspaces.iter().map(|keyspace| keyspace.keys()).sum::<usize>()
     }
 
-    /// Takes a record: one that is small is freed at once.
+    /// Adds a record if it is large; a small one is freed immediately.
     pub(crate) fn add(&mut self, record: Record) {
         if record.is_large(LazyFree::local()) {
             self.records.push(record);
@@ -69,7 +67,7 @@ impl LazyFree {
         self.expiries.push(expiries);
     }
 
-    /// Takes all of it out.
+    /// Takes all collected values, and leaves this empty.
     pub(crate) fn take(&mut self) -> LazyFree {
         std::mem::take(self)
     }

@@ -1,8 +1,9 @@
 //! The deterministic keyspace of one shard: log entries in, replies and effects out.
 //!
-//! Pure and synchronous: no I/O, no clock, no randomness of its own. State after entry *n* is a function of entries
-//! 1 to *n*; time and randomness come from an entry's header. `value` knows data, `family` knows syntax and replies,
-//! `keyspace` keeps both apart and everything else (expiry, counters, snapshot, effects) in step.
+//! The crate is pure and synchronous: it has no I/O, no clock and no randomness of its own. The state after entry *n*
+//! is a function of entries 1 to *n*; time and randomness come from an entry's header. `value` implements the data
+//! types, and `family` the commands' syntax and replies. `keyspace` sits between them, and keeps expiry, counters,
+//! snapshots and effects consistent.
 
 mod budget;
 mod chain;

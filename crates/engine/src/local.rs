@@ -1,7 +1,8 @@
-//! Facts that differ between replicas of the same state: memory, access times, and scripts that run outside the log.
+//! Restricts access to facts that differ between replicas of the same state: memory usage, access times, and scripts
+//! that run outside the log.
 //!
-//! Reading one takes a [`Local`]. A command gets it only as a `Handler::Local`, which cannot write, and whose reply goes to
-//! the client alone. So apply cannot decide anything by such a fact.
+//! Reading such a fact requires a [`Local`]. A command gets one only as a `Handler::Local`, which cannot write, and
+//! whose reply goes only to the client. Apply therefore cannot depend on these facts.
 
 use std::{
     iter::Sum,
@@ -10,17 +11,18 @@ use std::{
 
 use crate::keyspace::Store;
 
-/// The right to read the facts of this replica.
+/// A token that permits reading replica-local facts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Local(());
 
 impl Local {
-    /// For code that sees the whole store, which no command does: statistics, and the choice of keys to evict.
+    /// A token for code that sees the whole store, which no command does: statistics and the choice of keys to evict.
     pub(crate) fn of(_: &Store) -> Local {
         Local(())
     }
 
-    /// For a decision that changes neither state nor replies. Clippy asks each caller for its reason.
+    /// A token for a decision that affects neither state nor replies. A Clippy lint makes each caller state its
+    /// reason.
     pub(crate) fn unobservable() -> Local {
         Local(())
     }

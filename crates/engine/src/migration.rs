@@ -1,15 +1,17 @@
-//! Slots of databases that come and go: which the shard serves, and what it takes over or hands on.
+//! Tracks slot migration: which slots of a database the shard serves, imports and exports.
 //!
-//! What the log says counts, not the cluster map: a command for slots that are elsewhere is refused when it is applied
-//! ([`Home::refusal`]). A move is a row of [`MigrationOrder`]s in the logs of two shards. The one that is to have the slots *expects* them
-//! and *takes* them bit by bit; the other *lends* them, which means that it notes what changes ([`ChangeLog`]), *closes* them, and
-//! *drops* them in the end. Between the last two only the log of the first decides: it *opens* the slots or *refuses* them,
-//! whichever comes first, and only then the other may *reopen* them. Every order may come twice.
+//! The shard's log is authoritative, not the cluster map: a command for slots that another shard serves is rejected
+//! when it is applied ([`Home::refusal`]). A migration is a sequence of [`MigrationOrder`]s in the logs of two shards.
+//! The target *expects* the slots and *takes* them chunk by chunk. The source *lends* them, which starts a
+//! [`ChangeLog`], then *closes* them, and finally *drops* them. Between close and drop only the target's log decides:
+//! it *opens* or *refuses* the slots, whichever comes first, and the source may *reopen* them only after a refusal.
+//! Every order is idempotent, because it may be delivered twice.
 //!
-//! Slots are all of a database, or runs of them. Then both shards go on to serve what else they have of it: what is closed or
-//! still coming stands beside that and is hidden ([`Home::hides`]). Shards free it in small steps if they do not keep it.
+//! A migration covers all slots of a database, or ranges of them. With ranges, both shards keep serving their other
+//! slots of the database. Keys of closed or incoming slots are stored alongside those, but hidden ([`Home::hides`]). A
+//! shard frees hidden keys incrementally if it does not keep them.
 //!
-//! All of this is replicated state: part of snapshots and of the digest.
+//! All of this is replicated state, and part of snapshots and of the digest.
 
 mod change_log;
 mod home;

@@ -1,23 +1,23 @@
-//! Who is told what a replica executes: for `HOTKEYS`. The engine has no clock, so whoever wants to know how long something takes
-//! looks at one when it is told.
+//! Defines the hook that reports executed commands, for `HOTKEYS`. The engine has no clock, so an observer that
+//! measures durations reads its own clock in the callbacks.
 
 use std::fmt::Debug;
 
 use meridian_command::wire::Record;
 use meridian_topology::DatabaseId;
 
-/// Is told of commands when they are done. It has no say in what they do, and no replica needs one.
+/// Receives commands after they were executed. It cannot affect them, and is optional on every replica.
 pub trait Observer: Send + Sync + Debug {
-    /// Begins a batch of commands; `None` if nobody wants to know of them. `logged`: they stand in the log, so every replica
-    /// executes them.
+    /// Begins a batch of commands; `None` if the batch is not to be observed. `logged` is true if the commands are in
+    /// the log, so that every replica executes them.
     fn begin(&self, database: DatabaseId, logged: bool) -> Option<Box<dyn Observed + '_>>;
 }
 
-/// A batch of which somebody wants to know.
+/// A batch that is being observed.
 pub trait Observed {
-    /// The next command was executed, with this reply.
+    /// Reports the next executed command and its reply.
     fn executed(&mut self, call: &Record<'_>, reply: &[u8]);
 
-    /// The replies count. Without this call they are dropped, and the commands are executed again.
+    /// Confirms the batch. Without this call, the replies were discarded and the commands will be executed again.
     fn end(self: Box<Self>);
 }

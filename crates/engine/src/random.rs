@@ -1,4 +1,5 @@
-//! Randomness that is a function of a seed: in apply of the entry's, so that every replica draws the same.
+//! Generates deterministic random numbers from a seed. Apply uses the entry's seed, so every replica draws the same
+//! numbers.
 
 use std::cell::Cell;
 
@@ -13,12 +14,13 @@ impl Random {
         Random { state: Cell::new(seed) }
     }
 
-    /// Begins the numbers of the command at a position of an entry: they do not depend on what others have drawn.
+    /// Reseeds for the command at `position` in an entry, so that its numbers do not depend on the draws of other
+    /// commands.
     pub(crate) fn begin(&self, seed: u64, position: u64) {
         self.state.set(seed ^ position.wrapping_mul(0xd134_2543_de82_ef95));
     }
 
-    /// Differs for different numbers of draws.
+    /// The generator's state, which changes with every draw.
     pub(crate) fn state(&self) -> u64 {
         self.state.get()
     }
@@ -31,7 +33,7 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// Below `bound`, which must not be 0.
+    /// A random number below `bound`, which must not be 0.
     pub(crate) fn below(&self, bound: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }

@@ -1,8 +1,8 @@
-//! Values in the format of Redis' snapshots, as DUMP gives and RESTORE takes them.
+//! Reads and writes values in Redis' RDB format, for DUMP, RESTORE and RDB files.
 //!
-//! A payload is `type | value | version (2 bytes) | CRC-64 (8 bytes)`. All encodings that Redis up to 8.8 and Valkey 9
-//! write are read into a [`Plain`] value that knows none of them; the plainest one that can hold it is written. Nothing is
-//! allocated from a length that a payload declares, and what does not add up is [`Corrupt`].
+//! A payload is `type | value | version (2 bytes) | CRC-64 (8 bytes)`. Every encoding of Redis up to 8.8 and of Valkey
+//! 9 is read into an encoding-independent [`Plain`] value. Values are written in the simplest encoding that can hold
+//! them. No memory is allocated based on a length that a payload declares, and inconsistent data is [`Corrupt`].
 
 mod array;
 mod export;
@@ -26,42 +26,42 @@ pub use stream::{PlainConsumer, PlainGroup, PlainPending, PlainProducers, PlainS
 pub(crate) use value::{NotRestored, extend, plain, restored};
 pub(crate) use write::write;
 
-/// The newest version that is read: that of Redis 8.8.
+/// The newest RDB version that is accepted: that of Redis 8.8.
 const VERSION_MAX: u16 = 14;
 
-/// The newest that replicas read who know no arrays: that of Redis 7.4 and 8.0.
+/// The newest RDB version that is accepted in formats without arrays: that of Redis 7.4 and 8.0.
 const VERSION_MAX_BEFORE_ARRAYS: u16 = 12;
 
-/// What is written: the version of Redis 7.0.
+/// The RDB version that is written by default: that of Redis 7.0.
 pub(crate) const VERSION: u16 = 10;
 
-/// What is written where fields of a hash have expiries, which no earlier Redis than 7.4 knows.
+/// The RDB version for hashes with field expiries, which need Redis 7.4 or later.
 pub(crate) const VERSION_FIELD_EXPIRY: u16 = 12;
 
-/// The version for arrays and for streams with producers or released entries, which no earlier Redis than 8.8 knows.
+/// The RDB version for arrays, and for streams with producers or released entries, which need Redis 8.8 or later.
 pub(crate) const VERSION_ARRAY: u16 = 14;
 
-/// The version of Valkey 9.
+/// The RDB version of Valkey 9.
 const VERSION_VALKEY: u16 = 80;
 
-/// Bytes behind the value.
+/// The size of the version and checksum after the value, in bytes.
 const FOOTER: usize = 10;
 
-/// A payload that cannot be a value.
+/// The reason why a payload cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Corrupt {
-    /// It is of a version that is not known, or its checksum is not that of its bytes.
+    /// The version is unknown, or the checksum does not match.
     Footer,
-    /// What it holds does not add up.
+    /// The encoded value is malformed or inconsistent.
     Value,
-    /// Reading it exceeds the budget of its command.
+    /// Decoding the payload exceeds the command's budget.
     TooLarge,
 }
 
-/// A field of a hash: name, value, and when it expires.
+/// A hash field: its name, its value, and its expiry as a Unix time in milliseconds.
 pub type PlainField = (Vec<u8>, Vec<u8>, Option<u64>);
 
-/// A value without any encoding. Members and fields are distinct, and no collection is empty but a stream.
+/// A value independent of any RDB encoding. Members and fields are distinct, and only a stream may be empty.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Plain {
     /// A string.
@@ -85,13 +85,13 @@ pub enum Plain {
 /// An array.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlainArray {
-    /// Where the next text is put that names no index.
+    /// The insertion cursor: the index at which ARINSERT stores the next element.
     pub next: u64,
-    /// Indexes with their texts.
+    /// The elements, each with its index.
     pub elements: Vec<(u64, Vec<u8>)>,
 }
 
-/// The types of values, by the number in front of them.
+/// The RDB type codes, which precede each value.
 mod kind {
     pub(super) const STRING: u8 = 0;
     pub(super) const LIST: u8 = 1;
@@ -113,7 +113,8 @@ mod kind {
     pub(super) const STREAM_LISTPACKS_2: u8 = 19;
     pub(super) const SET_LISTPACK: u8 = 20;
     pub(super) const STREAM_LISTPACKS_3: u8 = 21;
-    /// Hashes with expiring fields of the release candidates of Redis 7.4. Valkey has its own under the first number.
+    /// Hashes with expiring fields, as written by the release candidates of Redis 7.4. Valkey uses code 22 for its own
+    /// format.
     pub(super) const HASH_METADATA_EARLY: u8 = 22;
     pub(super) const HASH_LISTPACK_EX_EARLY: u8 = 23;
     pub(super) const HASH_VALKEY: u8 = 22;
@@ -124,24 +125,25 @@ mod kind {
     pub(super) const ARRAY: u8 = 28;
 }
 
-/// Of RedisJSON's values: nine letters of six bits each and the version of their form.
+/// The RDB encoding of module values, as used by RedisJSON. A module id consists of nine 6-bit characters and an
+/// encoding version.
 mod module {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     const NAME: &[u8; 9] = b"ReJSON-RL";
 
-    /// The version that is written: the text of the value.
+    /// The RedisJSON encoding version that is written, which holds only the JSON text.
     pub(super) const FORM: u64 = 3;
-    /// In front of each part of a module's value.
+    /// The opcode that ends a module value. `UNSIGNED` and `STRING` each precede a part of that type.
     pub(super) const END: u64 = 0;
     pub(super) const UNSIGNED: u64 = 2;
     pub(super) const STRING: u64 = 5;
 
-    /// The name of the module that a number stands for.
+    /// Decodes the module name from a module id.
     pub(super) fn name(id: u64) -> String {
         (0..NAME.len()).map(|at| char::from(LETTERS[(id >> (58 - 6 * at) & 63) as usize])).collect()
     }
 
-    /// The number that stands for RedisJSON and a version of its form.
+    /// Returns the module id of RedisJSON for an encoding version.
     pub(super) const fn json(form: u64) -> u64 {
         let mut id = 0;
         let mut at = 0;

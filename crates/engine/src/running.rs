@@ -1,4 +1,4 @@
-//! The scripts that run outside the log: they can be ended, by whoever has this, while others wait for the state.
+//! Tracks the scripts that run outside the log, so that they can be killed without waiting for the engine lock.
 
 use std::sync::{
     Arc, Mutex, PoisonError,
@@ -11,26 +11,26 @@ use meridian_topology::DatabaseId;
 #[derive(Debug, Default)]
 pub struct RunningScripts {
     runs: Mutex<Vec<Run>>,
-    /// How often all of them were given up.
+    /// Number of times that all scripts were aborted.
     given_up: AtomicU64,
 }
 
 #[derive(Clone, Debug)]
 struct Run {
     database: u32,
-    /// There if it is a function.
+    /// The call, if this is a function rather than a script.
     call: Option<FunctionCall>,
     kill: Arc<AtomicBool>,
 }
 
-/// A call of a function that runs.
+/// A running function call.
 #[derive(Clone, Debug)]
 pub(crate) struct FunctionCall {
     pub(crate) words: Vec<Vec<u8>>,
     pub(crate) began_ms: u64,
 }
 
-/// Takes its run out of those that run when it is dropped.
+/// Unregisters its running script when it is dropped.
 #[derive(Debug)]
 pub(crate) struct RunGuard<'a> {
     running: &'a RunningScripts,
@@ -45,24 +45,26 @@ impl RunningScripts {
         RunGuard { running: self, kill }
     }
 
-    /// Ends all that run in a database, functions or scripts, as SCRIPT KILL and FUNCTION KILL do; whether there are any.
+    /// Kills a database's running functions or scripts, as FUNCTION KILL and SCRIPT KILL do. Returns whether there
+    /// were any.
     pub fn kill(&self, database: DatabaseId, functions: bool) -> bool {
         self.end(|run| run.database == database.0 && run.call.is_some() == functions)
     }
 
-    /// Ends all because nobody can use their replies. Whoever runs one learns of it by [`RunningScripts::given_up`]: the
-    /// reply says that a user has ended the script, which is not true.
+    /// Aborts all scripts because their replies can no longer be used. The caller of a script must detect this with
+    /// [`RunningScripts::given_up`], because the reply wrongly says that a user killed it.
     pub fn give_up(&self) {
         self.given_up.fetch_add(1, Ordering::AcqRel);
         self.end(|_| true);
     }
 
-    /// How often all were given up. A reply counts only if this is the same before the script begins and after its end.
+    /// Number of times that all scripts were aborted. A reply is valid only if this is the same before and after the
+    /// script runs.
     pub fn given_up(&self) -> u64 {
         self.given_up.load(Ordering::Acquire)
     }
 
-    /// Whether nothing runs.
+    /// Whether no script is running.
     pub fn is_idle(&self) -> bool {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
@@ -73,7 +75,7 @@ impl RunningScripts {
         meant.map(|run| run.kill.store(true, Ordering::Relaxed)).count() > 0
     }
 
-    /// A function that runs.
+    /// A function call that is running in this database, if any.
     pub(crate) fn function(&self, database: u32) -> Option<FunctionCall> {
         let runs = self.runs.lock().unwrap_or_else(PoisonError::into_inner);
         runs.iter().filter(|run| run.database == database).find_map(|run| run.call.clone())
@@ -81,7 +83,7 @@ impl RunningScripts {
 }
 
 impl RunGuard<'_> {
-    /// Whether somebody has ended the run.
+    /// Whether the script was killed.
     pub(crate) fn is_killed(&self) -> bool {
         self.kill.load(Ordering::Relaxed)
     }

@@ -1,7 +1,8 @@
-//! Which scripts and libraries of functions the databases of the shard know. All of it is replicated state.
+//! Stores the scripts and function libraries of the shard's databases, as replicated state.
 //!
-//! A script that was only run is forgotten when [`RUN_ONLY_MAX`] others were run after it; one that was loaded by name
-//! stays until SCRIPT FLUSH. A library is kept as its text, with what it registered.
+//! A script that was only run, not loaded, is evicted once [`RUN_ONLY_MAX`] other such scripts have run after it. One
+//! loaded by SCRIPT LOAD stays until SCRIPT FLUSH. A library is stored as its source code, with the functions that it
+//! registered.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,33 +14,33 @@ use crate::{
     stats::ScriptStats,
 };
 
-/// As many scripts as Redis keeps that were run but not loaded.
+/// Maximum number of cached scripts that were run but not loaded, as in Redis.
 const RUN_ONLY_MAX: usize = 500;
 
-/// Bytes that a script or a function takes besides its text.
+/// Overhead of a script or function in bytes, besides its source code.
 const FRAME_BYTES: usize = 256;
 
-/// By database.
+/// The scripts and functions of all databases.
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
     databases: BTreeMap<u32, DatabaseScripts>,
-    /// Of this replica, and no state.
+    /// The running scripts. They are replica-local, not replicated state.
     pub(crate) running: Arc<RunningScripts>,
 }
 
-/// What one database knows.
+/// The scripts and functions of one database.
 #[derive(Debug, Default)]
 pub(crate) struct DatabaseScripts {
     scripts: BTreeMap<String, Script>,
-    /// The one of them that was learned last. It is mostly the next one too, and to compare texts is quicker than to
-    /// hash them.
+    /// The most recently loaded or run script. It is usually the next one too, and comparing source code is faster
+    /// than hashing it.
     latest: Option<Arc<Program>>,
     libraries: Libraries,
-    /// Counts runs of scripts by their text.
+    /// Counts the runs of scripts that were given as source code.
     runs: u64,
-    /// The scripts that were only run, by their last run. All others were loaded.
+    /// The scripts that were only run, keyed by the number of their last run. All others were loaded.
     run_only: BTreeMap<u64, String>,
-    /// Bytes of the texts of all scripts.
+    /// Bytes of source code of all scripts.
     script_bytes: usize,
 }
 
@@ -48,7 +49,7 @@ struct Script {
     program: Arc<Program>,
     /// Loaded by SCRIPT LOAD.
     loaded: bool,
-    /// The run in which it was last run by its text.
+    /// The number of the last run in which the script was given as source code.
     run: u64,
 }
 
@@ -56,9 +57,9 @@ struct Script {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Libraries {
     by_name: BTreeMap<String, Library>,
-    /// From function to library. Functions are found in any case, and are known here by their names in lower case.
+    /// Maps function names to library names. Lookups are case-insensitive, so the keys are in lower case.
     functions: BTreeMap<String, String>,
-    /// Bytes of their texts.
+    /// Bytes of source code of all libraries.
     text_bytes: usize,
 }
 
@@ -74,7 +75,7 @@ impl Libraries {
         self.by_name.contains_key(name)
     }
 
-    /// All of them, by name.
+    /// All libraries, ordered by name.
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &Library)> {
         self.by_name.iter().map(|(name, library)| (name.as_str(), library))
     }
@@ -83,14 +84,15 @@ impl Libraries {
         self.functions.len()
     }
 
-    /// A function, by its name in any case, and the library it is in.
+    /// Finds a function and its library by case-insensitive name.
     pub(crate) fn function(&self, name: &str) -> Option<(&FunctionInfo, &Library)> {
         let library = self.by_name.get(self.functions.get(&name.to_ascii_lowercase())?)?;
         let function = library.functions.iter().find(|function| function.name.eq_ignore_ascii_case(name))?;
         Some((function, library))
     }
 
-    /// Takes a library in, instead of one of the same name; the name of a function that another library has.
+    /// Adds a library, replacing one of the same name. Fails with the name of a function that another library already
+    /// defines.
     pub(crate) fn insert(&mut self, program: Arc<Program>, info: LibraryInfo) -> Result<(), String> {
         let known = |name: &str| self.functions.get(&name.to_ascii_lowercase());
         let taken = info
@@ -134,18 +136,18 @@ impl DatabaseScripts {
         &mut self.libraries
     }
 
-    /// A script by its SHA-1 in any case.
+    /// Finds a script by its SHA-1, ignoring case.
     pub(crate) fn script(&self, sha: &[u8]) -> Option<&Arc<Program>> {
         self.known(sha).map(|script| &script.program)
     }
 
-    /// A script by its text.
+    /// Finds a script by its source code.
     pub(crate) fn by_text(&self, text: &[u8]) -> Option<&Arc<Program>> {
         let latest = self.latest.as_ref().filter(|latest| latest.text() == text);
         latest.or_else(|| self.scripts.get(&sha1_hex(text)).map(|script| &script.program))
     }
 
-    /// Whether a script was loaded, and its text, by its SHA-1 in any case.
+    /// Whether a script was loaded, and its source code, by its SHA-1, ignoring case.
     pub(crate) fn source_of(&self, sha: &[u8]) -> Option<(bool, &[u8])> {
         self.known(sha).map(|script| (script.loaded, script.program.text()))
     }
@@ -154,7 +156,7 @@ impl DatabaseScripts {
         self.scripts.get(&std::str::from_utf8(sha).ok()?.to_ascii_lowercase())
     }
 
-    /// Notes that a script was loaded, or run by its text.
+    /// Caches a script that was loaded, or run from its source code.
     pub(crate) fn learn(&mut self, program: &Arc<Program>, loaded: bool) {
         self.runs += u64::from(!loaded);
         let run = self.runs;
@@ -179,7 +181,7 @@ impl DatabaseScripts {
         self.latest = Some(Arc::clone(program));
     }
 
-    /// Adds a script that is not known yet.
+    /// Adds a script that is not cached yet.
     fn insert(&mut self, script: Script) {
         let sha = script.program.sha();
         if !script.loaded {
@@ -198,7 +200,7 @@ impl DatabaseScripts {
         }
     }
 
-    /// Whether it knows nothing.
+    /// Whether there are no scripts and no libraries.
     pub(crate) fn is_empty(&self) -> bool {
         self.scripts.is_empty() && self.libraries.by_name.is_empty()
     }
@@ -232,7 +234,7 @@ impl DatabaseScripts {
         }
     }
 
-    /// Adds what [`DatabaseScripts::encode`] wrote.
+    /// Decodes and adds the output of [`DatabaseScripts::encode`].
     fn decode(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
         self.runs = input.varint()?;
         for _ in 0..input.varint()? {
@@ -261,7 +263,7 @@ impl DatabaseScripts {
 }
 
 impl Scripts {
-    /// What a database knows, if it ever learned something.
+    /// A database's scripts and functions, if it has ever had any.
     pub(crate) fn of(&self, database: u32) -> Option<&DatabaseScripts> {
         self.databases.get(&database)
     }
@@ -270,7 +272,7 @@ impl Scripts {
         self.databases.entry(database).or_default()
     }
 
-    /// What a database knows, counted.
+    /// Statistics of a database's scripts and functions.
     pub(crate) fn stats(&self, database: u32) -> ScriptStats {
         let mut stats = ScriptStats::default();
         if let Some(known) = self.databases.get(&database) {
@@ -300,14 +302,14 @@ impl Scripts {
         }
     }
 
-    /// Appends what one database knows; nothing if it never learned anything.
+    /// Appends one database's scripts and functions; nothing if it has never had any.
     pub(crate) fn encode_of(&self, database: u32, out: &mut Vec<u8>) {
         if let Some(known) = self.databases.get(&database) {
             known.encode(out);
         }
     }
 
-    /// Takes over what [`Scripts::encode_of`] wrote, in place of what the database knows here.
+    /// Replaces a database's scripts and functions with the output of [`Scripts::encode_of`].
     pub(crate) fn decode_of(&mut self, database: u32, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
         self.forget(database);
         if !input.is_empty() {
@@ -316,7 +318,7 @@ impl Scripts {
         Ok(())
     }
 
-    /// Adds the scripts that [`Scripts::encode_of`] wrote to those that the database knows here.
+    /// Adds the scripts that [`Scripts::encode_of`] wrote to the database's existing ones.
     pub(crate) fn merge_of(&mut self, database: u32, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
         if input.is_empty() {
             return Ok(());
@@ -330,7 +332,7 @@ impl Scripts {
         Ok(())
     }
 
-    /// Forgets what a database knows.
+    /// Removes a database's scripts and functions.
     pub(crate) fn forget(&mut self, database: u32) {
         self.databases.remove(&database);
     }

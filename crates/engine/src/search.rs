@@ -1,12 +1,13 @@
-//! Searching what is in order from where it probably is.
+//! Implements a galloping search of sorted data, starting from the likely position.
 
-/// So many places are looked at one by one before the steps grow.
+/// Number of positions probed one by one before the steps grow.
 const LINEAR_PROBES: usize = 8;
 
-/// The first place from `start` on at which `is_reached` holds, which then holds at all behind it.
+/// The first position from `start` on at which `is_reached` is true. The predicate must stay true at all later
+/// positions.
 ///
-/// It takes the logarithm of the distance: a table that is filled in the order of its hashes has all it holds in one run
-/// while it grows.
+/// The time is logarithmic in the distance. That matters because a table that is filled in hash order has all its
+/// records in one probe run while it grows.
 #[inline]
 pub(crate) fn first_from(start: usize, is_reached: impl Fn(usize) -> bool) -> usize {
     if let Some(near) = (start..start + LINEAR_PROBES).find(|at| is_reached(*at)) {

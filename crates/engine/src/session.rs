@@ -1,10 +1,10 @@
-//! Exactly-once between proxies and the shard.
+//! Provides exactly-once execution between proxies and the shard.
 //!
-//! A proxy that gets no reply cannot know whether its command was executed, so it sends the command again.
-//! A session's commands carry contiguous sequences from 1 on. The shard remembers the last sequence it executed and
-//! the replies that the proxy may not have received yet, so that what is sent again is answered and not repeated.
-//! Replies are remembered as the blocks in which they were made, one allocation per section. All of it is replicated
-//! state: it depends on the log only, and is part of snapshots.
+//! A proxy that gets no reply cannot know whether its command was executed, so it retries. A session's commands carry
+//! contiguous sequence numbers from 1 on. The shard stores the last sequence number that it executed, and caches the
+//! replies that the proxy may not have received yet, so a retry is answered from the cache instead of being executed
+//! again. Replies are cached in the blocks in which they were produced, with one allocation per section. All of this
+//! is replicated state: it depends only on the log, and is part of snapshots.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,23 +13,23 @@ use meridian_command::ReplyError;
 
 use crate::entry::SectionHead;
 
-/// A session is forgotten when it has been idle for so long, by the time of the log.
+/// A session expires after being idle for this long, in log time.
 const IDLE_MS_MAX: u64 = 15 * 60 * 1000;
 
-/// So many forgotten sessions leave a trace, the last ones: their first command must not begin them again when it is sent
-/// again. Time may have jumped since it was sent first, or its proxy have stood still.
+/// Number of most recently expired sessions that leave a tombstone, so that a retry of a session's first command does
+/// not start it again. Time may have jumped since the first attempt, or the proxy may have been paused.
 const TRACES: usize = 1000;
 
-/// The last sequence of a session that was forgotten; none gets so far.
+/// The last sequence number of an expired session's tombstone. No real session reaches it.
 const FORGOTTEN: u64 = u64::MAX;
 
-/// The first format of entries that leave traces.
+/// The first entry format in which expired sessions leave tombstones.
 const WITH_TRACES: u8 = 2;
 
-/// Idle sessions are looked for when the log's time passes a multiple of this.
+/// Idle sessions are swept whenever log time crosses a multiple of this.
 const SWEEP_MS: u64 = 60 * 1000;
 
-/// Answered for a sequence whose reply the proxy itself had declared received.
+/// The reply to a retried command whose reply the proxy had already acknowledged.
 const REPLY_FORGOTTEN: ReplyError =
     ReplyError::new("ERR the reply was already acknowledged and is forgotten");
 
@@ -42,7 +42,7 @@ pub(crate) struct Block {
 }
 
 impl Session {
-    /// Only a trace is left.
+    /// Whether the session has expired, and is only a tombstone.
     fn is_forgotten(&self) -> bool {
         self.last == FORGOTTEN
     }
@@ -53,7 +53,7 @@ impl Block {
         self.first + u64::from(self.count)
     }
 
-    /// The reply to `sequence`, with its length.
+    /// The reply to `sequence`, with its length prefix.
     fn reply(&self, sequence: u64) -> Option<&[u8]> {
         let mut rest = &self.replies[..];
         for _ in self.first..sequence {
@@ -63,18 +63,18 @@ impl Block {
     }
 }
 
-/// The length of the first reply in `replies` with its own four bytes of length.
+/// The size of the first reply in `replies`, including its four-byte length prefix.
 fn framed_len(replies: &[u8]) -> Option<usize> {
     let length = u32::from_le_bytes(*replies.first_chunk::<4>()?) as usize;
     Some(length.checked_add(4)?).filter(|framed| *framed <= replies.len())
 }
 
-/// What is known of one session.
+/// The state of one session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Session {
-    /// The last sequence that was executed.
+    /// The last executed sequence number.
     pub(crate) last: u64,
-    /// The log's time when it was last used.
+    /// The log time at which the session was last used.
     pub(crate) used_ms: u64,
     /// Replies not yet acknowledged, in order.
     pub(crate) blocks: VecDeque<Block>,
@@ -83,13 +83,13 @@ pub(crate) struct Session {
 /// How a section is to be treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// Answer the first so many commands from memory, execute the others.
+    /// Answer the first `remembered` commands from the reply cache, and execute the others.
     Execute { remembered: u32 },
     /// Earlier commands are missing.
     Gap { expected: u64 },
-    /// The session is unknown and this is not its beginning, or it is known to be forgotten.
+    /// The session has expired, or is unknown and this is not its first command.
     Expired,
-    /// What must not be executed before it is.
+    /// A command that had to follow this section has already been executed.
     Overtaken,
 }
 
@@ -100,7 +100,7 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    /// Forgets idle sessions when time moves past a sweep, by an entry of this format.
+    /// Expires idle sessions whenever log time crosses a sweep boundary. `format` is that of the current entry.
     pub(crate) fn sweep(&mut self, last_ms: u64, now_ms: u64, format: u8) {
         if last_ms / SWEEP_MS == now_ms / SWEEP_MS {
             return;
@@ -121,10 +121,11 @@ impl Sessions {
         }
     }
 
-    /// Decides about a section, drops what its watermark acknowledges, and notes that the session is used.
+    /// Decides how to treat a section, drops the replies that its watermark acknowledges, and marks the session as
+    /// used.
     pub(crate) fn admit(&mut self, head: &SectionHead, now_ms: u64) -> Admission {
         if head.session == 0 {
-            // How far a forgotten session came is not known.
+            // The progress of an expired session is unknown, so its tombstone counts as having overtaken the read.
             let before = self.known.get(&head.watermark).filter(|_| head.first_sequence != 0);
             let overtaken = before.is_some_and(|session| session.last >= head.first_sequence);
             return if overtaken { Admission::Overtaken } else { Admission::Execute { remembered: 0 } };
@@ -146,7 +147,7 @@ impl Sessions {
         Admission::Execute { remembered }
     }
 
-    /// Appends the framed reply to an already executed sequence.
+    /// Appends the cached reply, with its length prefix, for an already executed sequence number.
     pub(crate) fn answer(&self, session: u64, sequence: u64, replies: &mut Vec<u8>) {
         let found = self.known.get(&session).and_then(|session| {
             let at = session.blocks.partition_point(|block| block.end() <= sequence);
@@ -164,7 +165,7 @@ impl Sessions {
         }
     }
 
-    /// Remembers the replies of a section that was executed from sequence `first` on.
+    /// Caches the replies of a section that was executed from sequence number `first` on.
     pub(crate) fn remember(&mut self, session: u64, block: Block) {
         if let Some(session) = self.known.get_mut(&session).filter(|_| block.count > 0) {
             session.last = block.end() - 1;
@@ -172,7 +173,7 @@ impl Sessions {
         }
     }
 
-    /// The last executed sequence of a session.
+    /// The last executed sequence number of a session.
     pub(crate) fn last(&self, session: u64) -> Option<u64> {
         self.known.get(&session).filter(|session| !session.is_forgotten()).map(|session| session.last)
     }
@@ -181,17 +182,17 @@ impl Sessions {
         self.known.values().filter(|session| !session.is_forgotten()).count()
     }
 
-    /// Bytes of all remembered replies.
+    /// Bytes of all cached replies.
     pub(crate) fn remembered_bytes(&self) -> usize {
         self.known.values().flat_map(|session| &session.blocks).map(|block| block.replies.len()).sum()
     }
 
-    /// All sessions in order of their numbers, and the traces of those that are forgotten.
+    /// All sessions in id order, including the tombstones of expired ones.
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (u64, &Session)> {
         self.known.iter().map(|(id, session)| (*id, session))
     }
 
-    /// Puts a session in that a snapshot held.
+    /// Inserts a session from a snapshot.
     pub(crate) fn restore(&mut self, id: u64, session: Session) {
         self.known.insert(id, session);
     }
@@ -268,7 +269,7 @@ mod tests {
         assert_eq!(sessions.len(), 1);
         sessions.sweep(IDLE_MS_MAX, IDLE_MS_MAX + SWEEP_MS, WITH_TRACES);
         assert_eq!((sessions.last(7), sessions.len()), (None, 0));
-        // Its first command, sent again, does not begin it anew.
+        // A retry of the first command must not start the session again.
         assert_eq!(sessions.admit(&head(1, 1, 0), IDLE_MS_MAX), Admission::Expired);
         let read = SectionHead { first_sequence: 2, watermark: 7, count: 1, ..SectionHead::default() };
         assert_eq!(sessions.admit(&read, IDLE_MS_MAX), Admission::Overtaken);

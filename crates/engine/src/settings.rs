@@ -1,7 +1,7 @@
-//! The replicated settings as values see them: with the seed that orders large tables.
+//! Holds the replicated settings together with the seed that orders the tables of large values.
 //!
-//! Encoded as count, then name and value of every setting that is not at its default: so a setting that a later build
-//! adds changes no bytes.
+//! The encoding is a count, then the name and value of every setting that is not at its default. Adding a setting in a
+//! later version therefore does not change the bytes.
 
 use std::ops::Deref;
 
@@ -13,7 +13,7 @@ use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 #[derive(Clone, Debug)]
 pub(crate) struct EngineSettings {
     values: Values,
-    /// Of the shard: orders what large tables hold, unknown to clients.
+    /// The shard's seed, which determines the order within large tables. Clients do not know it.
     seed: u128,
 }
 
@@ -30,7 +30,7 @@ impl EngineSettings {
         EngineSettings { values: Values::default(), seed }
     }
 
-    /// The seed for the tables of values that are made now.
+    /// The seed for the tables of newly created values.
     pub(crate) fn table_seed(&self) -> u64 {
         self.seed as u64
     }
@@ -49,7 +49,7 @@ impl EngineSettings {
         }
     }
 
-    /// Puts the settings in place of these that [`Settings::encode`] wrote.
+    /// Replaces all settings with the output of [`EngineSettings::encode`].
     pub(crate) fn replace(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
         self.values = Values::default();
         self.decode(input)

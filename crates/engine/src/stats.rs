@@ -1,4 +1,4 @@
-//! Numbers for `INFO` and metrics.
+//! Gathers the engine's statistics for `INFO` and metrics.
 
 use std::{
     collections::BTreeMap,
@@ -14,42 +14,42 @@ use crate::{
     session::Sessions,
 };
 
-/// What an engine holds. What is counted is that of the first database.
+/// The statistics of an engine. The counters are those of the default database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Every numbered database that holds keys, in order.
     pub keyspaces: Vec<KeyspaceStats>,
-    /// An estimate of all memory, in bytes; what the allocator adds is not in it.
+    /// Estimated total memory in bytes, without allocator overhead.
     pub memory_bytes: usize,
-    /// Keys reclaimed because their time had come, since this replica started.
+    /// Expired keys reclaimed since this replica started.
     pub expired_keys: u64,
-    /// Fields of hashes reclaimed because their time had come, since this replica started.
+    /// Expired hash fields reclaimed since this replica started.
     pub expired_fields: u64,
-    /// Bytes of what clients have put in: that part of it which counts against `maxmemory`.
+    /// Bytes of client data: the part of memory that counts against `maxmemory`.
     pub data_bytes: usize,
-    /// Keys that had to go for want of memory, since this replica started.
+    /// Keys evicted since this replica started.
     pub evicted_keys: u64,
-    /// What `maxmemory` says, 0 for no limit.
+    /// The value of `maxmemory`; 0 means no limit.
     pub maxmemory: u64,
-    /// What `maxmemory-policy` says.
+    /// The value of `maxmemory-policy`.
     pub maxmemory_policy: &'static str,
-    /// Keys that were looked for and there, since this replica started.
+    /// Keyspace hits since this replica started.
     pub hits: u64,
-    /// Keys that were looked for and not there, since this replica started.
+    /// Keyspace misses since this replica started.
     pub misses: u64,
-    /// Commands that changed something, since this replica started: those in EXEC and in scripts each for itself.
+    /// Commands that changed data since this replica started. Commands in EXEC and in scripts count individually.
     pub changes: u64,
-    /// Sessions of proxies.
+    /// Number of proxy sessions.
     pub sessions: usize,
-    /// Scripts and functions that are known.
+    /// The cached scripts and loaded functions.
     pub scripts: ScriptStats,
-    /// What scripts have called, by the name of the command, since this replica started.
+    /// Commands called by scripts since this replica started, by command name.
     pub script_calls: BTreeMap<&'static str, CallCount>,
-    /// The databases besides the first that ever held something.
+    /// The databases other than the default one that have ever held data.
     pub others: Vec<DatabaseStats>,
 }
 
-/// What is counted for one of several databases, as in [`Stats`].
+/// The statistics of one database, with the same meanings as in [`Stats`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "they are those of Stats")]
 pub struct DatabaseStats {
@@ -66,20 +66,20 @@ pub struct DatabaseStats {
     pub script_calls: BTreeMap<&'static str, CallCount>,
 }
 
-/// What is known of scripts.
+/// Statistics of scripts and functions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScriptStats {
-    /// Scripts that were loaded: every shard has them.
+    /// Scripts loaded by SCRIPT LOAD, which every shard has.
     pub loaded: usize,
-    /// Scripts that were only run, here.
+    /// Scripts that were run on this shard but not loaded.
     pub run: usize,
-    /// Libraries of functions: every shard has them.
+    /// Function libraries, which every shard has.
     pub libraries: usize,
-    /// Their functions.
+    /// Functions in those libraries.
     pub functions: usize,
-    /// Bytes of the scripts' texts.
+    /// Bytes of the scripts' source code.
     pub script_bytes: usize,
-    /// Bytes of the libraries' texts.
+    /// Bytes of the libraries' source code.
     pub library_bytes: usize,
 }
 
@@ -88,11 +88,11 @@ pub struct ScriptStats {
 pub struct CallCount {
     /// All calls.
     pub calls: u64,
-    /// Those that were answered by an error.
+    /// Calls that returned an error.
     pub failed: u64,
 }
 
-/// Counts what scripts call. Reads of several threads may do so at a time.
+/// Counts the commands that scripts call. Reads on several threads may update it concurrently.
 #[derive(Debug, Default)]
 pub(crate) struct ScriptCalls(Mutex<BTreeMap<&'static str, CallCount>>);
 
@@ -109,24 +109,24 @@ impl ScriptCalls {
     }
 }
 
-/// What one numbered database holds.
+/// The statistics of one numbered database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceStats {
-    /// The database it is part of.
+    /// The database that contains the numbered database.
     pub database: DatabaseId,
-    /// 0 to 15.
+    /// The numbered database, 0 to 15.
     pub db_index: u8,
-    /// Its keys.
+    /// Number of keys.
     pub keys: usize,
-    /// Those of them that have an expiry.
+    /// Number of keys that have an expiry.
     pub expiring: usize,
-    /// When these expire, on average; 0 if there are none.
+    /// The average expiry time of those keys; 0 if there are none.
     pub average_expiry_ms: u64,
-    /// Those of them of whose values parts expire.
+    /// Number of keys whose values have expiring parts, such as hash fields.
     pub expiring_parts: usize,
-    /// Bytes of the tables in which its keys are found.
+    /// Bytes of the tables that hold the keys.
     pub table_bytes: usize,
-    /// Bytes of the indexes that say when they expire.
+    /// Bytes of the keys' entries in the expiry indexes.
     pub expiry_bytes: usize,
 }
 
@@ -162,7 +162,7 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions) -> Stats {
                 database: DatabaseId(database),
                 db_index,
                 keys,
-                // Those of slots that are on their way are among them.
+                // The count of expiring keys includes hidden keys of migrating slots, so cap it.
                 expiring: keyspace.expiring().min(keys),
                 average_expiry_ms: keyspace.average_expiry_ms(),
                 expiring_parts: keyspace.expiring_parts(),
@@ -176,7 +176,7 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions) -> Stats {
 
 fn of_database(store: &Store, id: u32, counts: &Counts) -> DatabaseStats {
     let (hits, misses) = counts.lookups.counts();
-    // What is served elsewhere is counted there.
+    // A database that another shard serves is counted there.
     let is_served = store.databases.get(&id).is_none_or(|database| database.home.is_served());
     let size = if is_served { store.served_size(id) } else { Size::default() };
     DatabaseStats {

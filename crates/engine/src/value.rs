@@ -1,7 +1,7 @@
-//! What a key can hold. Data only: no syntax, no replies.
+//! The value types that a key can hold. These are data structures only: command syntax and replies live elsewhere.
 //!
-//! A type is a file below `value/` that implements [`Collection`], and one line in `collections!` below; type name,
-//! copy, snapshot, digest and size follow.
+//! To add a type, implement [`Collection`] in a file under `value/` and add one line to `collections!` below. The
+//! macro generates the dispatch for type name, copying, snapshots, digest and size.
 
 pub(crate) mod array;
 mod dictionary;
@@ -34,84 +34,87 @@ use crate::{
     snapshot::{CorruptSnapshot, Input},
 };
 
-/// The logical size of a value: it follows from the contents, so it is equal on all replicas.
+/// The logical size of a value. It depends only on the contents, so it is equal on all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Amount {
     pub(crate) elements: usize,
-    /// Bytes of their texts, about.
+    /// Approximate total length of the elements, in bytes.
     pub(crate) bytes: usize,
 }
 
 impl Amount {
-    /// About the bytes that a keyspace needs for it.
+    /// Estimates the bytes that the keyspace needs to store the value.
     pub(crate) fn stored_bytes(self) -> usize {
         self.bytes + self.elements * 16
     }
 }
 
-/// A value that is no string.
+/// A value of any type other than string.
 pub(crate) trait Collection: Variant + Clone + Debug {
-    /// Whether it holds nothing: its key is then removed.
+    /// Whether the collection is empty, in which case its key is removed.
     fn is_empty(&self) -> bool;
 
     /// Bytes on the heap.
     fn heap_size(&self) -> Footprint;
 
-    /// Its logical size, without a walk. Types that need a walk for their bytes leave them out.
+    /// The logical size, computed without traversing the elements. A type that would need a traversal to count its
+    /// bytes omits them.
     fn amount(&self) -> Amount;
 
-    /// Its logical size, even if that takes a walk.
+    /// The complete logical size, even if computing it takes a traversal.
     fn whole_amount(&self) -> Amount {
         self.amount()
     }
 
-    /// As `OBJECT ENCODING` names it.
+    /// The name that `OBJECT ENCODING` reports.
     fn encoding_name(&self, settings: &EngineSettings) -> &'static str;
 
-    /// Appends all of its state, independent of how it lies in memory: for snapshots and the digest.
+    /// Appends the complete state to `out`, for snapshots and the digest. The bytes do not depend on the memory
+    /// layout.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Reads what [`Collection::encode`] wrote. Trusts nothing, and never makes an empty value.
+    /// Decodes the output of [`Collection::encode`]. Treats the input as untrusted, and never returns an empty
+    /// collection.
     fn decode(input: &mut Input<'_>) -> Result<Self, CorruptSnapshot>;
 
-    /// Its form and bytes, if it is plain enough to lie in its record's own allocation while it is small. Nothing of it
-    /// expires then.
+    /// The encoding tag and the bytes, if the encoding is flat enough to be stored inline in the record's allocation
+    /// while it is small. Such a collection has no expiring elements.
     fn small_parts(&self) -> Option<(u8, &[u8])> {
         None
     }
 
-    /// A copy of the collection whose parts [`Collection::small_parts`] gave.
+    /// Rebuilds a collection by copying the parts that [`Collection::small_parts`] returned.
     fn from_small_parts(_form: u8, _bytes: &[u8]) -> Option<Self> {
         None
     }
 
-    /// Reads a byte where a command is likely to begin, for the processor to have it by then.
+    /// Prefetches the collection into the CPU cache by reading a byte that a command is likely to access first.
     fn look_inside(&self) -> Option<u8> {
         self.small_parts()?.1.first().copied()
     }
 
-    /// When the first of its parts falls due, of those that do later than `after_ms`. None does at 0.
+    /// The earliest expiry time of an element that is later than `after_ms`. No element expires at time 0.
     fn next_due(&self, _after_ms: u64) -> Option<u64> {
         None
     }
 
-    /// Whether anything of it is left at that time.
+    /// Whether any element is still unexpired at `at_ms`.
     fn is_visible(&self, _at_ms: u64) -> bool {
         true
     }
 
-    /// Takes out parts that are due, so many at most; how many it took.
+    /// Removes up to `count_max` expired elements, and returns how many it removed.
     fn reclaim(&mut self, _now_ms: u64, _count_max: usize) -> usize {
         0
     }
 }
 
-/// What `collections!` says of a type.
+/// The items that `collections!` generates for each collection type.
 pub(crate) trait Variant: Sized {
-    /// The number that stands for it in snapshots; never reused.
+    /// The type's number in snapshots. Numbers are never reused.
     const KIND: u8;
 
-    /// A collection to look at.
+    /// The read-only view of this type.
     type CollectionRef<'a>: CollectionRef<'a, Self>
     where
         Self: 'a;
@@ -119,17 +122,17 @@ pub(crate) trait Variant: Sized {
     /// The value, if it is of this type.
     fn of(value: &Value) -> Option<&Self>;
 
-    /// As [`Variant::of`], to change it.
+    /// The mutable version of [`Variant::of`].
     fn of_mut(value: &mut Value) -> Option<&mut Self>;
 
     fn into_value(self) -> Value;
 }
 
-/// A collection to look at: where it lies, or a copy of one that lies in a record's own allocation.
+/// A read-only view of a collection: a reference, or a copy if the collection is stored inline in its record.
 pub(crate) trait CollectionRef<'a, T: 'a>: Deref<Target = T> {
     fn borrowed(collection: &'a T) -> Self;
 
-    /// `None` for a type that never lies in a record's own allocation.
+    /// Wraps a copy. Returns `None` for a type that is never stored inline.
     fn copied(collection: T) -> Option<Self>
     where
         Self: Sized;
@@ -155,17 +158,18 @@ impl<'a, T: Clone> CollectionRef<'a, T> for Cow<'a, T> {
     }
 }
 
-/// The [`CollectionRef`] of a type that never lies in a record's own allocation.
+/// The [`CollectionRef`] of a type that is never stored inline in its record.
 type Borrowed<'a, T> = &'a T;
 
-/// Turns `Variant(type) seen as = kind in snapshots, name in TYPE` lines into [`Value`] and all that is said of each type.
+/// Generates [`Value`] and its per-type dispatch from lines of the form `Variant(type) view = snapshot kind, name in
+/// TYPE`.
 macro_rules! collections {
     ($($variant:ident($type:ty) $seen:ident = $kind:literal, $name:literal;)+) => {
-        /// A value that is owned, outside or inside an object.
+        /// An owned value, either free-standing or stored under a key.
         #[derive(Debug)]
         pub(crate) enum Value { Str(StringValue), $($variant($type)),+ }
 
-        /// A value to look at, wherever its bytes lie.
+        /// A read-only view of a value, whether it is stored inline or in its own allocation.
         #[derive(Debug)]
         pub(crate) enum ValueRef<'a> {
             Str { bytes: &'a [u8], form: StringForm },
@@ -180,7 +184,7 @@ macro_rules! collections {
                 }
             }
 
-            /// Kind, form and bytes; see [`Collection::small_parts`].
+            /// The snapshot kind, encoding tag and bytes; see [`Collection::small_parts`].
             pub(crate) fn small_parts(&self) -> Option<(u8, u8, &[u8])> {
                 match self {
                     Value::Str(_) => None,
@@ -222,7 +226,7 @@ macro_rules! collections {
                 }
             }
 
-            /// See [`Collection::reclaim`]; and whether nothing is left.
+            /// Like [`Collection::reclaim`], but also returns whether the collection is now empty.
             pub(crate) fn reclaim(&mut self, now_ms: u64, count_max: usize) -> (usize, bool) {
                 match self {
                     Value::Str(_) => (0, false),
@@ -233,7 +237,7 @@ macro_rules! collections {
                 }
             }
 
-            /// Reads a collection of that kind.
+            /// Decodes a collection whose snapshot kind is `kind`.
             pub(crate) fn decode(kind: u8, input: &mut Input<'_>) -> Result<Value, CorruptSnapshot> {
                 match kind {
                     $($kind => <$type as Collection>::decode(input).map(Variant::into_value),)+
@@ -243,7 +247,7 @@ macro_rules! collections {
         }
 
         impl<'a> ValueRef<'a> {
-            /// A copy of the collection whose parts [`Value::small_parts`] gave.
+            /// Rebuilds a collection by copying the parts that [`Value::small_parts`] returned.
             pub(crate) fn from_small_parts(kind: u8, form: u8, bytes: &[u8]) -> Option<ValueRef<'a>> {
                 match kind {
                     $($kind => <$type>::from_small_parts(form, bytes).and_then(CollectionRef::copied).map(ValueRef::$variant),)+
@@ -267,7 +271,7 @@ macro_rules! collections {
                 }
             }
 
-            /// As `TYPE` names it.
+            /// The name that `TYPE` reports.
             pub(crate) fn type_name(&self) -> &'static str {
                 match self {
                     ValueRef::Str { .. } => "string",
@@ -275,7 +279,7 @@ macro_rules! collections {
                 }
             }
 
-            /// As `OBJECT ENCODING` names it.
+            /// The name that `OBJECT ENCODING` reports.
             pub(crate) fn encoding_name(&self, settings: &EngineSettings) -> &'static str {
                 match self {
                     ValueRef::Str { bytes, form } => form.encoding_name(bytes),
@@ -283,7 +287,7 @@ macro_rules! collections {
                 }
             }
 
-            /// The number that stands for its type in snapshots; never reused.
+            /// The number of the value's type in snapshots. Numbers are never reused.
             pub(crate) fn kind(&self) -> u8 {
                 match self {
                     ValueRef::Str { .. } => STRING_KIND,
@@ -291,7 +295,7 @@ macro_rules! collections {
                 }
             }
 
-            /// Appends all of the value's state.
+            /// Appends the value's complete state to `out`.
             pub(crate) fn encode(&self, out: &mut Vec<u8>) {
                 match self {
                     ValueRef::Str { bytes, form } => {
@@ -302,7 +306,7 @@ macro_rules! collections {
                 }
             }
 
-            /// A copy that is owned.
+            /// Copies the value into an owned one.
             pub(crate) fn into_value(self) -> Value {
                 match self {
                     ValueRef::Str { bytes, form } => Value::Str(StringValue::new(bytes.to_vec(), form)),
@@ -333,7 +337,7 @@ macro_rules! collections {
     };
 }
 
-/// The kind of strings in snapshots.
+/// The number of the string type in snapshots.
 pub(crate) const STRING_KIND: u8 = 1;
 
 collections! {
@@ -346,5 +350,5 @@ collections! {
     Array(Box<array::Array>) Borrowed = 8, "array";
 }
 
-/// Objects of all types are as large as the largest: what is larger belongs behind a pointer of its own.
+/// Every value is as large as the largest variant, so a larger type must be boxed.
 const _: () = assert!(size_of::<Value>() <= 32);

@@ -1,4 +1,4 @@
-//! The result of the consistency checks of a shard. The leader decides it; the log makes it known to all replicas and keeps it.
+//! Holds the result of a shard's consistency checks. The leader decides it, and the log replicates and persists it.
 
 use std::collections::BTreeSet;
 
@@ -6,22 +6,23 @@ use meridian_topology::NodeId;
 
 use crate::snapshot::{CorruptSnapshot, Input, put_varint};
 
-/// The result of the checks of a shard. Times are the shard's, in milliseconds since 1970; 0 stands for never.
+/// The result of a shard's consistency checks. Times are the shard's, in Unix milliseconds; 0 means never.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// The state comes from entries of a format without a rolling hash, and not all replicas were found equal since.
+    /// The state stems from entries of a format without a rolling hash, and no check has found all replicas equal
+    /// since.
     pub inherited: bool,
     /// The replicas that were equal in the last check.
     pub compared: BTreeSet<NodeId>,
-    /// When that check was.
+    /// The time of that check.
     pub checked_ms: u64,
-    /// The term of its leader.
+    /// The term of the leader that ran that check.
     pub checked_term: u64,
     /// When all replicas were last found equal.
     pub passed_ms: u64,
-    /// Replicas that differ, or are suspected to. They answer no reads, and lead only if no other can.
+    /// Replicas that have diverged, or are suspected to. They serve no reads, and lead only if no other replica can.
     pub fenced: BTreeSet<NodeId>,
-    /// Another check has to decide about the fenced replicas.
+    /// Whether another check must decide about the fenced replicas.
     pub recheck: bool,
     /// The fenced replicas that are to be rebuilt, one at a time.
     pub pending: BTreeSet<NodeId>,
@@ -29,24 +30,24 @@ pub struct Verdict {
     pub rebuilding: Option<NodeId>,
     /// When a rebuild was last decided.
     pub rebuilt_ms: u64,
-    /// The number of voters at that time. A rebuild begins only while there are as many.
+    /// The number of voters at that time. A rebuild begins only while there are that many.
     pub voters: u64,
-    /// Replicas that are not fenced replace their log up to this index by a snapshot, so that nobody replays it.
+    /// Unfenced replicas replace their log up to this index with a snapshot, so that no replica replays those entries.
     pub snapshot_index: u64,
 }
 
 impl Verdict {
-    /// Whether the replicas may differ.
+    /// Whether the replicas may have diverged.
     pub fn is_suspect(&self) -> bool {
         self.inherited || !self.fenced.is_empty()
     }
 
-    /// Whether replicas are being rebuilt, or wait for it.
+    /// Whether any replica is being rebuilt, or is waiting to be.
     pub fn is_repairing(&self) -> bool {
         self.rebuilding.is_some() || !self.pending.is_empty()
     }
 
-    /// The argument of `VERDICT`.
+    /// Encodes the verdict as the argument of `VERDICT`.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![u8::from(self.inherited), u8::from(self.recheck)];
         let rebuilding = self.rebuilding.map_or(0, |node| node.0);

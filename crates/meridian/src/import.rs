@@ -105,7 +105,7 @@ fn parse_url(origin: &str, text: &str) -> Result<RedisUrl, Failure> {
 fn summary(counts: &ImportCounts) -> String {
     let mut line = format!("{} keys imported", counts.written);
     for (count, text) in [
-        (counts.libraries, "function libraries"),
+        (counts.libraries, "libraries"),
         (counts.expired, "had expired"),
         (counts.existing, "exist already and were kept (--replace overwrites them)"),
     ] {

@@ -1,7 +1,7 @@
-//! Conversions between messages and the words of the workspace, one file per message.
+//! Conversions between protobuf messages and the workspace's domain types, in one file per message.
 //!
-//! Into a message always succeeds. Out of a message fails with [`Error`] where a field holds what it must not: nothing
-//! that came over a socket or from a disk is trusted.
+//! Converting to a message always succeeds. Converting from one fails with [`Error`] if a field is invalid, because
+//! data from the network or a disk is never trusted.
 
 mod access;
 mod cluster_map;
@@ -14,7 +14,7 @@ mod shard;
 pub use cluster_map::{bytes_of_u128, u128_of_bytes};
 pub use database::{range_of, run_of, runs_of};
 
-/// A message holds what it must not.
+/// A field of a protobuf message has an invalid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Error {
     /// The field, as `message.field`.

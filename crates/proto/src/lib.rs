@@ -1,4 +1,5 @@
-//! Types and services generated from `/proto`, and conversions to the words of the workspace.
+//! The protobuf types and gRPC services generated from `/proto`, and their conversions to and from the workspace's
+//! domain types.
 
 #![allow(
     missing_docs,
@@ -12,11 +13,11 @@
 
 pub mod convert;
 
-/// Header of every call of the exec service: the cluster that the caller means, as 32 hexadecimal digits. An address
-/// may have passed to a node of another cluster.
+/// The header that every call of the exec service carries: the id of the intended cluster, as 32 hexadecimal digits.
+/// It guards against an address that has been reassigned to a node of another cluster.
 pub const CLUSTER_HEADER: &str = "meridian-cluster";
 
-/// Commands between proxies and shards.
+/// Command execution between proxies and shards.
 pub mod exec {
     pub use v1::*;
 
@@ -43,17 +44,17 @@ pub mod admin {
     }
 }
 
-/// Between the replicas of a shard.
+/// Raft messages between the replicas of a shard.
 pub mod raft {
     tonic::include_proto!("meridian.raft.v1");
 }
 
-/// Messages on channels, between processes.
+/// Pub/Sub messages between processes.
 pub mod pubsub {
     tonic::include_proto!("meridian.pubsub.v1");
 }
 
-/// Comparisons of replicas.
+/// Consistency checks between the replicas of a shard.
 pub mod consistency {
     pub use v1::*;
 
@@ -62,7 +63,7 @@ pub mod consistency {
     }
 }
 
-/// Copies of databases.
+/// Consistent exports of databases.
 pub mod copies {
     pub use v1::*;
 
@@ -71,7 +72,7 @@ pub mod copies {
     }
 }
 
-/// Between the leaders of two shards of which one takes slots over from the other.
+/// Slot migration between the leaders of the source shard and the target shard.
 pub mod slots {
     pub use v1::*;
 

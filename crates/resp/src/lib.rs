@@ -1,10 +1,10 @@
-//! Bytes to requests, and replies back to values. Sans-IO: the caller owns the buffers and the sockets.
+//! Parses RESP requests and replies. The crate is sans-IO: the caller owns the buffers and the sockets.
 //!
-//! The server's side is [`RequestParser`], written by hand because it runs for every command: it resumes where it
-//! stopped, yields ranges instead of copies, allocates nothing from a declared length and cannot recurse. The client's
-//! side is [`Value`], decoded by `redis-protocol` after [`ReplyScanner`] has checked length and depth (its decoder
-//! recurses, and would overflow the stack on a hostile reply). Replies are written by
-//! [`meridian_command::ReplyWriter`].
+//! The server side is [`RequestParser`], which is hand-written because it runs for every command. It resumes where it
+//! stopped, yields ranges instead of copies, never allocates based on a declared length, and does not recurse. The
+//! client side is [`Value`]. [`ReplyScanner`] first checks that a reply is complete, and `redis-protocol` then decodes
+//! only its leaves, because that library's decoder recurses and would overflow the stack on a hostile reply. Replies
+//! are written by [`meridian_command::ReplyWriter`].
 
 mod number;
 mod reply;

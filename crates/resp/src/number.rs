@@ -1,4 +1,4 @@
-//! The integers of RESP headers.
+//! Parses the integers in RESP headers.
 
 /// Reads an integer as strictly as Redis does: no plus sign, no leading zeroes, no spaces, within 64 bits.
 pub(crate) fn strict_i64(text: &[u8]) -> Option<i64> {
@@ -17,14 +17,15 @@ pub(crate) fn strict_i64(text: &[u8]) -> Option<i64> {
         if digit > 9 {
             return None;
         }
-        // Counted downwards, because the smallest integer has no positive counterpart.
+        // Accumulated as a negative number, because `i64::MIN` has no positive counterpart.
         value = value.checked_mul(10)?.checked_sub(i64::from(digit))?;
     }
     if negative { Some(value) } else { value.checked_neg() }
 }
 
-/// Reads the short, ordinary header: one to nine digits without a leading zero, CR, and one byte more (the LF, which
-/// Redis does not look at either). Yields the number and the length with the line end. `None` means: look closer.
+/// The fast path for a typical header: one to nine digits without a leading zero, CR, and one more byte (the LF, which
+/// Redis does not check either). Returns the number and the length including the line end. On `None`, the caller must
+/// use the general parser.
 #[inline]
 pub(crate) fn short(line: &[u8]) -> Option<(usize, usize)> {
     let first = line.first()?.wrapping_sub(b'0');

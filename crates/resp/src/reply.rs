@@ -1,12 +1,12 @@
-//! Finds where replies end and where the elements of an aggregate lie, without decoding them.
+//! Finds the boundaries of RESP replies and of an aggregate's elements, without decoding them.
 //!
-//! No recursion and no allocation: what is still to come inside nested aggregates is one number.
+//! Scanning neither recurses nor allocates: one counter tracks the values outstanding in all nested aggregates.
 
 use std::fmt;
 
 use crate::number;
 
-/// The bytes are no RESP reply.
+/// The bytes are not a valid RESP reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
@@ -18,10 +18,10 @@ impl fmt::Display for Malformed {
 
 impl std::error::Error for Malformed {}
 
-/// Follows one reply through a growing buffer and remembers where it stands.
+/// Incrementally finds the end of one reply in a growing buffer.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplyScanner {
-    /// Where the next header begins.
+    /// The offset of the next header.
     cursor: usize,
     /// How many values are still to come; the reply is complete at zero.
     outstanding: u64,
@@ -34,21 +34,22 @@ impl Default for ReplyScanner {
 }
 
 impl ReplyScanner {
-    /// At the beginning of a reply.
+    /// Creates a scanner positioned at the start of a reply.
     pub fn new() -> ReplyScanner {
         ReplyScanner::default()
     }
 
-    /// Goes on in `buffer`, which begins where the reply does; yields its length once it is complete.
+    /// Continues scanning `buffer`, which must start at the reply's first byte. Returns the reply's length once it is
+    /// complete.
     ///
     /// # Errors
-    /// If the bytes are no reply.
+    /// Fails if the bytes are not a valid reply.
     pub fn scan(&mut self, buffer: &[u8]) -> Result<Option<usize>, Malformed> {
         while self.outstanding > 0 {
             let Some(rest) = buffer.get(self.cursor..) else { return Ok(None) };
             let Some(header) = ReplyHeader::read(rest)? else { return Ok(None) };
             self.cursor = self.cursor.checked_add(header.length).ok_or(Malformed)?;
-            // An attribute stands before the value it describes, so it does not count as one.
+            // An attribute precedes the value that it describes, so it does not count as a value.
             let done = u64::from(!header.attribute);
             self.outstanding = (self.outstanding - done).checked_add(header.children).ok_or(Malformed)?;
         }
@@ -56,16 +57,16 @@ impl ReplyScanner {
     }
 }
 
-/// The length of the reply that `buffer` begins with, or `None` if it is not complete.
+/// The length of the reply at the start of `buffer`, or `None` if it is incomplete.
 ///
 /// # Errors
-/// If the bytes are no reply.
+/// Fails if the bytes are not a valid reply.
 pub fn reply_length(buffer: &[u8]) -> Result<Option<usize>, Malformed> {
     ReplyScanner::new().scan(buffer)
 }
 
-/// The elements of a complete array, set, push or map (keys and values in turn), as the bytes of each. `None` if the
-/// reply is anything else, null included.
+/// Iterates over the raw bytes of each element of a complete array, set, push or map (alternating keys and values).
+/// Returns `None` for any other reply, including null.
 pub fn elements(reply: &[u8]) -> Option<Elements<'_>> {
     let header = ReplyHeader::read(reply).ok()??;
     if !matches!(reply.first(), Some(b'*' | b'~' | b'>' | b'%')) || header.null {
@@ -82,7 +83,7 @@ pub struct Elements<'a> {
 }
 
 impl Elements<'_> {
-    /// How many elements the aggregate says are left.
+    /// The number of remaining elements, according to the aggregate's header.
     pub fn left(&self) -> u64 {
         self.left
     }
@@ -103,11 +104,11 @@ impl<'a> Iterator for Elements<'a> {
     }
 }
 
-/// What one header line says.
+/// A parsed RESP header line.
 pub(crate) struct ReplyHeader {
-    /// Bytes of the line, and of the blob after it.
+    /// The length in bytes of the line plus any blob that follows it.
     length: usize,
-    /// How many values follow inside.
+    /// The number of values that the aggregate directly contains.
     children: u64,
     attribute: bool,
     /// `$-1` or `*-1`.

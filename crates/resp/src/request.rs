@@ -1,9 +1,9 @@
-//! Requests: multibulk and inline, one command after the other out of a buffer that the caller owns.
+//! Parses multibulk and inline requests, one command at a time, from a buffer that the caller owns.
 //!
-//! The parser remembers where it stands inside an incomplete command, so nothing is read twice when more bytes come:
-//! a command costs time linear in its length however it is cut. Arguments are ranges into the buffer; only an inline
-//! command with quotes is copied, because its escapes must be undone. What Redis accepts is accepted and what it
-//! refuses is refused with its text; like Redis, the parser does not look at the two bytes that end a bulk string.
+//! The parser keeps its position within an incomplete command, so parsing takes linear time however the command is
+//! split across reads. Arguments are ranges into the buffer. Only an inline command with quotes is copied, because it
+//! must be unescaped. The parser accepts the same input as Redis, and rejects the rest with Redis' error messages.
+//! Like Redis, it does not check the two bytes that terminate a bulk string.
 
 mod inline;
 
@@ -14,23 +14,23 @@ use thiserror::Error;
 
 use crate::number;
 
-/// After a command with more arguments than this, the memory that held their ranges is given back.
+/// After a command with more arguments than this, the vector of argument ranges is freed instead of reused.
 const KEPT_SPANS: usize = 1024;
-/// Before authentication a command has at most so many arguments,
+/// The maximum number of arguments of a command before authentication.
 const UNAUTHENTICATED_ARGS: i64 = 10;
-/// and each at most so many bytes.
+/// The maximum length in bytes of an argument before authentication.
 const UNAUTHENTICATED_BULK: i64 = 16 * 1024;
 
-/// What a connection may send.
+/// Size limits on a connection's requests.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestLimits {
-    /// Bytes of one argument (`proto-max-bulk-len`).
+    /// The maximum length in bytes of one argument (`proto-max-bulk-len`).
     pub bulk: usize,
-    /// Arguments of one command.
+    /// The maximum number of arguments of one command.
     pub args: usize,
-    /// Bytes of an inline command, or of a header line.
+    /// The maximum length in bytes of an inline command or a header line.
     pub line: usize,
-    /// Whether the connection may use them all: before AUTH they are far smaller.
+    /// Whether the connection is authenticated. Before AUTH, much lower limits apply.
     pub authenticated: bool,
 }
 
@@ -40,7 +40,7 @@ impl Default for RequestLimits {
     }
 }
 
-/// The client does not speak RESP; it gets the error and the connection is closed.
+/// A request that is malformed or exceeds a limit. The client gets the error, and the connection is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ProtocolError {
     #[error("too big inline request")]
@@ -67,7 +67,7 @@ impl ProtocolError {
     /// The reply that the client gets.
     pub fn reply(self) -> ReplyError {
         match self {
-            // The byte as it came, whatever it is.
+            // Echoes the raw byte, without escaping it.
             ProtocolError::ExpectedBulk(byte) => ReplyError::from_bytes(
                 [b"ERR Protocol error: expected '$', got '", &[byte][..], b"'"].concat(),
             ),
@@ -76,7 +76,7 @@ impl ProtocolError {
     }
 }
 
-/// How far [`RequestParser::parse`] came.
+/// The outcome of [`RequestParser::parse`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// A command is complete; its arguments can be read until the next call.
@@ -94,49 +94,49 @@ enum Stage {
     Count,
     /// In an inline command.
     Inline,
-    /// In the line `$n`, with so many arguments still to come, this one included.
+    /// In the line `$n`. `missing` counts the remaining arguments, including this one.
     BulkLine { missing: usize },
     /// In an argument of `length` bytes.
     Bulk { missing: usize, length: usize },
-    /// The command was handed out.
+    /// The command has been reported to the caller.
     Complete,
 }
 
-/// Where an argument lies: relative to its command's first byte, or in `unescaped`.
+/// The byte range of an argument, relative to its command's first byte or to `unescaped`.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     start: usize,
     length: usize,
 }
 
-/// Reads the requests of one connection.
+/// Parses the requests of one connection.
 ///
-/// Call [`RequestParser::parse`] until it is [`Progress::Incomplete`], then drop [`RequestParser::take_consumed`] bytes
-/// from the front of the buffer and append what the socket has.
+/// Call [`RequestParser::parse`] until it returns [`Progress::Incomplete`]. Then drop [`RequestParser::take_consumed`]
+/// bytes from the front of the buffer, and append new bytes from the socket.
 #[derive(Clone, Debug, Default)]
 pub struct RequestParser {
     stage: Stage,
-    /// Offset of the command at hand in the buffer.
+    /// The offset of the current command in the buffer.
     start: usize,
-    /// How much of it is understood.
+    /// The number of bytes of the current command that have been parsed.
     cursor: usize,
     /// How many bytes after `cursor` are known to hold no line end.
     searched: usize,
     spans: Vec<Span>,
-    /// Arguments of an inline command with quotes.
+    /// The unescaped arguments of an inline command with quotes.
     unescaped: Option<Vec<u8>>,
 }
 
 impl RequestParser {
-    /// A parser at the beginning of a connection.
+    /// Creates a parser for a new connection.
     pub fn new() -> RequestParser {
         RequestParser::default()
     }
 
-    /// Goes on to the end of the next command.
+    /// Parses up to the end of the next command.
     ///
     /// # Errors
-    /// If the client does not speak RESP or exceeds `limits`. Later calls give the same error.
+    /// Fails if the input is not valid RESP or exceeds `limits`. Later calls return the same error.
     pub fn parse(&mut self, buffer: &[u8], limits: &RequestLimits) -> Result<Progress, ProtocolError> {
         if self.stage == Stage::Complete {
             self.next_command();
@@ -178,7 +178,8 @@ impl RequestParser {
         self.spans.is_empty()
     }
 
-    /// The arguments of the command that [`Progress::Command`] announced, name first. `buffer` is what was parsed.
+    /// The arguments of the command that [`Progress::Command`] reported, name first. `buffer` must be the buffer that
+    /// was parsed.
     pub fn args<'a>(&'a self, buffer: &'a [u8]) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         let bytes = match &self.unescaped {
             Some(unescaped) => unescaped,
@@ -187,12 +188,13 @@ impl RequestParser {
         self.spans.iter().map(|span| &bytes[span.start..span.start + span.length])
     }
 
-    /// Where the whole command lies in the buffer, headers included.
+    /// The byte range of the whole command in the buffer, including its headers.
     pub fn span(&self) -> Range<usize> {
         self.start..self.start + self.cursor
     }
 
-    /// How many bytes at least are missing to the end of the argument or line at hand: a hint for the next read.
+    /// The minimum number of bytes still needed to complete the current argument or line, as a size hint for the next
+    /// read.
     pub fn wanted(&self, buffer: &[u8]) -> usize {
         let present = buffer.len().saturating_sub(self.start + self.cursor);
         match self.stage {
@@ -201,7 +203,7 @@ impl RequestParser {
         }
     }
 
-    /// How many bytes at the front of the buffer are done with. The caller must drop exactly these.
+    /// Returns the number of fully processed bytes at the front of the buffer. The caller must drop exactly that many.
     pub fn take_consumed(&mut self) -> usize {
         if self.stage == Stage::Complete {
             self.next_command();
@@ -319,7 +321,8 @@ impl RequestParser {
         Ok(true)
     }
 
-    /// Finds the CR of a header line, if a byte follows it. `before` is how much of the line stands before `line`.
+    /// Finds the CR that ends a header line, once a byte follows it. `before` is the number of the line's bytes that
+    /// precede `line`.
     fn line(
         &mut self,
         line: &[u8],

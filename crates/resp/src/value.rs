@@ -1,7 +1,7 @@
-//! Replies as values, for whoever is a client: tests, tools, the status command.
+//! Decodes replies into values, for code that acts as a Redis client: tests, tools and the status command.
 //!
-//! `redis-protocol` decodes the leaves. Aggregates are opened here, because its decoder recurses without a limit and
-//! loses the order of a map. A reply of either protocol is understood.
+//! `redis-protocol` decodes the leaves. Aggregates are decoded here, because that library recurses without a limit and
+//! loses the order of maps. Both RESP2 and RESP3 are supported.
 
 use bytes::{Buf, Bytes};
 use redis_protocol::resp3::{decode::complete::decode_bytes, types::BytesFrame};
@@ -11,7 +11,7 @@ use crate::{
     reply::{ReplyHeader, reply_length},
 };
 
-/// Replies of Redis nest at most a handful deep.
+/// The nesting limit. Real Redis replies are only a few levels deep.
 const DEPTH_MAX: usize = 64;
 
 /// A decoded reply.
@@ -62,17 +62,17 @@ impl Value {
     }
 }
 
-/// Decodes the reply that `buffer` begins with, and says how long it is; `None` if it is not complete.
+/// Decodes the reply at the start of `buffer`, and returns it with its length. Returns `None` if it is incomplete.
 ///
 /// # Errors
-/// If the bytes are no reply, or one that is nested absurdly deep.
+/// Fails if the bytes are not a valid reply, or are nested more than 64 levels deep.
 pub fn decode(buffer: &Bytes) -> Result<Option<(Value, usize)>, Malformed> {
     let Some(length) = reply_length(buffer)? else { return Ok(None) };
     let mut rest = buffer.slice(..length);
     Ok(Some((take(&mut rest, 0)?, length)))
 }
 
-/// Appends a request as clients send it.
+/// Appends a command as a multibulk request.
 pub fn write_command<'a>(buffer: &mut Vec<u8>, args: impl ExactSizeIterator<Item = &'a [u8]>) {
     buffer.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
     for arg in args {
@@ -118,7 +118,7 @@ fn take(rest: &mut Bytes, depth: usize) -> Result<Value, Malformed> {
             }
             Value::Map(pairs)
         }
-        // An attribute: what it says is dropped, the value it describes follows.
+        // An attribute is discarded, and the value that follows it is returned.
         _ => take(rest, depth + 1)?,
     })
 }

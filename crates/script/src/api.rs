@@ -1,4 +1,4 @@
-//! The table `redis`.
+//! Builds the `redis` table that scripts use: `redis.call`, `redis.log`, the reply helpers and the constants.
 
 use std::rc::Rc;
 
@@ -11,7 +11,8 @@ use crate::{
     order, raise, work,
 };
 
-/// The version of Redis whose functions for scripts there are. Scripts in old log entries can read it, so it stays.
+/// The Redis version whose scripting API is implemented. It must not change, because scripts in old log entries can
+/// read it.
 const REDIS_VERSION: &str = "7.4.0";
 /// Levels of `redis.log`.
 const LEVELS: [(&str, i64); 4] =
@@ -20,10 +21,10 @@ const LEVELS: [(&str, i64); 4] =
 const REPLICATION: [(&str, i64); 5] =
     [("REPL_NONE", 0), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_AOF", 1), ("REPL_ALL", 3)];
 
-/// What a line in the log of the process takes.
+/// The cost of one `redis.log` line, in instructions.
 const LOG_INSTRUCTIONS: usize = 1000;
 
-/// Makes the table.
+/// Creates the `redis` table.
 pub(crate) fn table(lua: &Lua, gate: &Rc<Gate>) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     for (name, value) in LEVELS.into_iter().chain(REPLICATION) {
@@ -37,7 +38,7 @@ pub(crate) fn table(lua: &Lua, gate: &Rc<Gate>) -> mlua::Result<Table> {
     let own = Rc::clone(gate);
     table.raw_set("log", lua.create_function(move |lua, args| log(lua, &own, &args))?)?;
     table.raw_set("set_repl", lua.create_function(set_repl)?)?;
-    // Every replica executes the script: there is nothing to choose.
+    // A no-op: every replica executes the script, so there is no replication mode to choose.
     table.raw_set("replicate_commands", lua.create_function(|_, ()| Ok(true))?)?;
     table.raw_set("breakpoint", lua.create_function(|_, ()| Ok(false))?)?;
     table.raw_set("debug", lua.create_function(|_, _: MultiValue| Ok(()))?)?;
@@ -52,7 +53,7 @@ pub(crate) fn table(lua: &Lua, gate: &Rc<Gate>) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// `1.2.3` as 0x010203.
+/// Encodes the version `1.2.3` as 0x010203.
 fn version_number(version: &str) -> i64 {
     version
         .split('.')
@@ -141,7 +142,7 @@ fn log(lua: &Lua, gate: &Gate, args: &MultiValue) -> mlua::Result<()> {
             if !line.is_empty() {
                 line.push(b' ');
             }
-            // One byte more than is shown, so that the line is known to be cut.
+            // Keeps one byte more than is logged, so that the log can mark the line as truncated.
             line.extend(text.iter().take((LINE_BYTES + 1).saturating_sub(line.len())));
         }
     }

@@ -1,10 +1,10 @@
-//! The library `bit`: 32-bit integers.
+//! The Lua library `bit`: bitwise operations on 32-bit integers.
 
 use mlua::{Lua, MultiValue, Table, Value};
 
 use crate::{order, raise::positioned, work};
 
-/// Makes the library.
+/// Creates the library's table.
 pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     let unary = |name: &'static str, f: fn(u32) -> u32| -> mlua::Result<()> {
@@ -62,7 +62,7 @@ fn argument(lua: &Lua, args: &MultiValue, index: usize, name: &str) -> mlua::Res
     let value = args.get(index).unwrap_or(&Value::Nil);
     let plain = order::number(value);
     if let Some(number) = plain.map_or_else(|| lua.coerce_number(value.clone()), |plain| Ok(Some(plain)))? {
-        // As the reference implementation: the low 32 bits after rounding to even.
+        // As in the reference implementation: rounds to even and takes the low 32 bits.
         return Ok(((number + 6_755_399_441_055_744.0).to_bits() & 0xffff_ffff) as u32);
     }
     let given = args.get(index).map_or("no value", Value::type_name);

@@ -1,5 +1,5 @@
-//! How long a script may run: counted in instructions and in what else it does ([`work`]), so that it ends at the same
-//! instruction on every replica.
+//! Limits how long a script may run. The limit counts Lua instructions and other work ([`work`]) instead of time, so
+//! that a script stops at the same instruction on every replica.
 #![expect(
     unsafe_code,
     reason = "the binding can only put a new hook there: the benchmark EVAL of the engine"
@@ -19,45 +19,45 @@ use mlua::{HookTriggers, Lua, VmState, ffi};
 
 use crate::{RunOptions, raise::table, work};
 
-/// Instructions between two looks.
+/// The number of instructions between two calls of the hook that checks the budget.
 const STEP: u32 = 4096;
 
-/// Makes the next look come after a whole step, wherever the last run has ended.
+/// Resets the hook's countdown to a full step, so that the next check does not depend on where the previous run ended.
 ///
 /// # Safety
 /// The state must have a hook.
 pub(crate) unsafe fn begin_step(state: *mut ffi::lua_State) {
-    // SAFETY: this sets what is there already.
+    // SAFETY: this reinstalls the state's existing hook and mask.
     unsafe { ffi::lua_sethook(state, ffi::lua_gethook(state), ffi::lua_gethookmask(state), STEP as c_int) };
 }
 
-/// Instructions per second of `os.clock`, which has no other clock.
+/// Instructions per second of `os.clock`, which is derived from the instruction count instead of a real clock.
 const PER_SECOND: f64 = 100_000_000.0;
 
-/// A log entry of the first format was executed by programs that counted hardly more than instructions, however long those
-/// took. It ends where it ended there, unless it did so much that no replica can have come to its end: this many times what
-/// the limit allows today, and the usual limit at least.
+/// Versions that wrote log entries of format 1 counted little besides instructions, however long those took. A script
+/// in such an entry must stop at the same instruction as it did there, unless it does so much work that no replica can
+/// have finished it. That bound is this factor times the run's limit, or times the default limit if that is larger.
 const FIRST_FORMAT_TIMES: u64 = 300;
 const USUAL_LIMIT: u64 = 100_000_000;
 
-/// What can be killed looks whether it is meant after so much.
+/// A script that can be killed checks the kill flag after at most this much work, in instructions.
 const KILL_CHECK_WORK: u64 = 5_000_000;
 
 thread_local! {
     static TEXT_MAX: Cell<usize> = const { Cell::new(0) };
 }
 
-/// [`RunOptions::text_bytes`] of the run on this thread.
+/// The [`RunOptions::text_bytes`] of the current run on this thread.
 pub(crate) fn text_max() -> usize {
     TEXT_MAX.get()
 }
 
-/// What a run has used of its budget.
+/// The instruction budget of a run, and how much of it is used. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Budget {
-    /// See [`RunOptions::format`](crate::RunOptions::format).
+    /// The format of the run's log entry: [`RunOptions::format`](crate::RunOptions::format).
     format: Rc<Cell<u8>>,
-    /// As the first format counts. The other count is that of [`work`].
+    /// The instructions used, by the counting rules of format 1. Later formats use the counter in [`work`].
     used: Rc<Cell<u64>>,
     limit: Rc<Cell<u64>>,
     over: Rc<Cell<bool>>,
@@ -65,11 +65,12 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// Counts from now on what a state does.
+    /// Installs the hook that charges a Lua state's instructions to this budget and checks the kill flag.
     pub(crate) fn watch(&self, lua: &Lua) -> mlua::Result<()> {
         let budget = self.clone();
         lua.set_global_hook(HookTriggers::new().every_nth_instruction(STEP), move |_, _| {
-            // The main thread has the hook too, and its countdown runs on over all scripts of this OS thread.
+            // Lua's main thread has the hook too. Its countdown carries over between all scripts of this OS thread, so
+            // it must not be charged.
             if !work::is_running() {
                 return Ok(VmState::Continue);
             }
@@ -83,7 +84,7 @@ impl Budget {
         })
     }
 
-    /// Readies it for a run.
+    /// Resets the budget for a new run.
     pub(crate) fn begin(&self, terms: &RunOptions) {
         self.format.set(terms.format);
         work::price_for(terms.format);
@@ -94,7 +95,7 @@ impl Budget {
         TEXT_MAX.set(terms.text_bytes);
     }
 
-    /// Begins to count: the code of the script comes next.
+    /// Starts counting work. Call it immediately before the script's code runs.
     pub(crate) fn start(&self) {
         work::begin();
         self.choose_stop();
@@ -106,13 +107,13 @@ impl Budget {
         work::stop_at(if is_mortal { end.min(work::done() + KILL_CHECK_WORK) } else { end });
     }
 
-    /// How much may be done, as [`work`] counts.
+    /// The run's limit on the counter in [`work`].
     fn most(&self) -> u64 {
         let limit = self.limit.get();
         if self.format.get() > 1 { limit } else { limit.max(USUAL_LIMIT).saturating_mul(FIRST_FORMAT_TIMES) }
     }
 
-    /// Counts work that Lua does not count, as so many instructions.
+    /// Charges `instructions` for work that Lua does not count. Fails if that exceeds the budget.
     pub(crate) fn charge(&self, instructions: u64) -> mlua::Result<()> {
         self.used.set(self.used.get().saturating_add(instructions));
         work::add(usize::try_from(instructions).unwrap_or(usize::MAX));
@@ -125,19 +126,19 @@ impl Budget {
         Ok(())
     }
 
-    /// How many instructions there are left.
+    /// The number of instructions left.
     pub(crate) fn left(&self) -> u64 {
         let left = self.most().saturating_sub(work::done());
         let first = self.limit.get().saturating_sub(self.used.get());
         if self.format.get() > 1 { left } else { left.min(first) }
     }
 
-    /// Whether the script has to end.
+    /// Whether the script must stop, because it exceeded its limit or was killed.
     pub(crate) fn is_over(&self) -> bool {
         self.over.get()
     }
 
-    /// Seconds of a processor of a fixed speed.
+    /// The value of `os.clock`: the work done, in seconds of a processor with a fixed speed.
     pub(crate) fn clock(&self) -> f64 {
         let used = if self.format.get() > 1 { work::done() } else { self.used.get() };
         used as f64 / PER_SECOND

@@ -1,12 +1,14 @@
-//! Compiled code without what only debuggers want, which Lua 5.1 cannot leave out itself.
+//! Strips debug information from compiled Lua code, which Lua 5.1 cannot do itself.
 //!
-//! The format is that of `ldump.c`: numbers are those of the machine, which has made the code.
+//! The format is that of `ldump.c`. Numbers have the native size and byte order, because the code was compiled on this
+//! machine.
 
 const HEADER: usize = 12;
 const NUMBER: u8 = 3;
 const TEXT: u8 = 4;
 
-/// Takes out lines and the names of sources, variables and upvalues; `None` if it is no code.
+/// Removes line numbers and the names of sources, variables and upvalues. Returns `None` if `code` is not valid
+/// bytecode.
 pub(crate) fn stripped(code: &[u8]) -> Option<Vec<u8>> {
     let mut copy = Copy { rest: code, out: Vec::with_capacity(code.len()) };
     copy.keep(HEADER)?;
@@ -32,7 +34,7 @@ impl<'a> Copy<'a> {
         Some(kept)
     }
 
-    /// A list of values of so many bytes each.
+    /// Copies a length-prefixed list whose elements have `bytes` bytes each.
     fn keep_list(&mut self, bytes: usize) -> Option<()> {
         let count = int(self.keep(size_of::<i32>())?)?;
         self.keep(count.checked_mul(bytes)?).map(drop)
@@ -52,7 +54,8 @@ impl<'a> Copy<'a> {
     fn function(&mut self) -> Option<()> {
         self.drop_text()?;
         self.out.extend_from_slice(&0_usize.to_ne_bytes());
-        // Two lines, and the numbers of upvalues, parameters and registers.
+        // The first and last line numbers, then four bytes: the upvalue count, parameter count, vararg flag and
+        // register count.
         self.keep(2 * size_of::<i32>() + 4)?;
         self.keep_list(size_of::<u32>())?;
         for _ in 0..int(self.keep(size_of::<i32>())?)? {

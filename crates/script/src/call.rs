@@ -1,8 +1,8 @@
-//! `redis.call` and `redis.pcall`: from arguments in Lua to a command and back.
+//! Implements `redis.call` and `redis.pcall`: converts Lua arguments to a command, and its reply to a Lua value.
 //!
-//! Nearly all scripts spend their time here, so it goes past the safe binding, which copies every value and keeps an
-//! account of it: what Lua hands over is read on its own stack, and a plain reply is put there ([`Scalar`]). All else
-//! is left to the binding ([`Gate::finish`]).
+//! Nearly all scripts spend most of their time here, so this module bypasses the safe `mlua` API, which copies and
+//! tracks every value. Arguments are read directly from the Lua stack, and a scalar reply is pushed onto it
+//! ([`Scalar`]). Other replies and errors go through `mlua` ([`Gate::finish`]).
 #![expect(unsafe_code, reason = "see above, and the benchmark EVAL of the engine")]
 
 use std::{
@@ -24,63 +24,64 @@ use crate::{
     budget::Budget,
     float, order, raise,
     reply::{self, Scalar},
-    stage::{string_at, push_text},
+    stage::{push_text, string_at},
     work,
 };
 
-/// What a call takes besides what grows with its size. Measured: 1 to 2 µs, where an instruction takes 10 ns.
+/// The fixed cost of a call, in instructions. A call was measured at 1 to 2 µs, and an instruction at 10 ns.
 const CALL_INSTRUCTIONS: u64 = 150;
-/// An error becomes a table by way of the safe binding.
+/// The cost of converting an error to a table through the safe `mlua` API.
 const ERROR_INSTRUCTIONS: usize = 200;
-/// To take one word from Lua's stack.
+/// The cost of reading one argument from the Lua stack.
 const WORD_INSTRUCTIONS: usize = 3;
-/// Words are copied, and a reply becomes values of Lua.
+/// Bytes of arguments and replies that cost one instruction: arguments are copied, and replies are converted to Lua
+/// values.
 const BYTES_PER_INSTRUCTION: usize = 4;
 
 scoped_thread_local! {
-    /// The host of the run on this thread. What scripts call outlives every host, so it looks here.
+    /// The host of the current run on this thread. The Lua callbacks outlive every host, so they cannot capture it.
     pub(crate) static mut HOST: for<'h> &'h mut (dyn Host + 'h)
 }
 
-/// Most calls have no more words than this.
+/// The inline capacity for a command's words, which is enough for most calls.
 const FEW: usize = 6;
 
 type CallWords<'a> = SmallVec<[Cow<'a, [u8]>; FEW]>;
 
-/// How scripts reach their host.
+/// The state through which a script's commands reach the host.
 #[derive(Default)]
 pub(crate) struct Gate {
-    /// See [`RunOptions::log`](crate::RunOptions::log).
+    /// The destination of `redis.log`: [`RunOptions::log`](crate::RunOptions::log).
     pub(crate) log: std::cell::RefCell<Option<crate::ScriptLog>>,
-    /// What `redis.setresp` chose.
+    /// The protocol selected by `redis.setresp`.
     pub(crate) protocol: Cell<Protocol>,
     read_only: Cell<bool>,
-    /// The host executes a command.
+    /// Set while the host's code is running, so that a panic can be attributed to it.
     host_runs: Cell<bool>,
     budget: Budget,
-    /// The reply of the last call, with room for the next.
+    /// The reply to the last call. The buffer is reused for the next one.
     reply: Cell<Vec<u8>>,
-    /// What the last call has come to instead of a reply.
+    /// The failure of the last call, if it produced no reply.
     failure: Cell<Option<CallFailure>>,
 }
 
-/// Why there is no reply.
+/// The reason why a call produced no reply.
 enum CallFailure {
-    /// The command was refused: code first.
+    /// The command was rejected with this error message, which starts with the error code.
     Refused(Vec<u8>),
-    /// The script has to end.
+    /// The script exceeded its budget and must stop.
     Ended(mlua::Error),
     Panicked(Box<dyn Any + Send>),
 }
 
-/// No arguments at all.
+/// The error for a call without arguments.
 pub(crate) const NO_ARGUMENTS: &str = "ERR Please specify at least one argument for this redis lib call";
 const BAD_ARGUMENT: &str = "ERR Lua redis lib command arguments must be strings or integers";
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 const WRONG_ARITY: &str = "ERR Wrong number of args calling Redis command from script";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
-/// A longer reply gives its memory back when the run ends.
+/// A reply buffer with more capacity than this, in bytes, is freed when the run ends.
 const REPLY_KEPT: usize = 64 << 10;
 const MALFORMED: &str = "ERR the reply of the command is malformed";
 
@@ -89,14 +90,14 @@ impl Gate {
         Gate { budget: budget.clone(), ..Gate::default() }
     }
 
-    /// Begins a run.
+    /// Resets the state for a new run.
     pub(crate) fn begin(&self, read_only: bool) {
         self.protocol.set(Protocol::Resp2);
         self.read_only.set(read_only);
         self.host_runs.set(false);
     }
 
-    /// Ends a run.
+    /// Ends a run, and frees the reply buffer if it is oversized.
     pub(crate) fn end(&self) {
         let reply = self.reply.take();
         if reply.capacity() <= REPLY_KEPT {
@@ -104,7 +105,7 @@ impl Gate {
         }
     }
 
-    /// Whether the host was executing a command when the run ended.
+    /// Whether the host's code was running when the run ended.
     pub(crate) fn host_runs(&self) -> bool {
         self.host_runs.get()
     }
@@ -116,7 +117,7 @@ impl Gate {
         answer
     }
 
-    /// Executes a command: whether there is a reply.
+    /// Executes a command and charges for it. Returns true if it produced a reply; otherwise `failure` is set.
     fn call(&self, words: Option<CallWords<'_>>) -> bool {
         let mut reply = self.reply.take();
         reply.clear();
@@ -133,8 +134,8 @@ impl Gate {
         false
     }
 
-    /// Makes a value or an error of what a call has come to. An error of the command is raised, or returned as a table
-    /// if `protected`.
+    /// Converts the outcome of the last call to a Lua value or error. A command's error is raised, or returned as a
+    /// table if `protected`.
     fn finish(&self, lua: &Lua, protected: bool) -> mlua::Result<Value> {
         let failed = match self.failure.take() {
             Some(CallFailure::Panicked(payload)) => panic::resume_unwind(payload),
@@ -158,7 +159,7 @@ impl Gate {
         Err(raise::table(failed))
     }
 
-    /// Adds what it takes to `work`.
+    /// Checks and executes a command, and adds its cost in instructions to `work`.
     fn execute(
         &self,
         words: Option<CallWords<'_>>,
@@ -186,12 +187,12 @@ impl Gate {
     }
 }
 
-/// `redis.call`, or `redis.pcall` if `protected`.
+/// Creates `redis.call`, or `redis.pcall` if `protected`.
 pub(crate) fn function(lua: &Lua, gate: &Rc<Gate>, protected: bool) -> mlua::Result<Function> {
     let own = Rc::clone(gate);
     let finish = lua.create_function(move |lua, ()| own.finish(lua, protected))?;
     let gate = Rc::as_ptr(gate);
-    // SAFETY: it leaves the function alone on the stack, and what it captures need not be dropped.
+    // SAFETY: the closure leaves only the new function on the stack, and captures nothing that needs to be dropped.
     unsafe {
         lua.exec_raw(finish, |state| {
             ffi::lua_pushlightuserdata(state, gate.cast_mut().cast());
@@ -200,19 +201,20 @@ pub(crate) fn function(lua: &Lua, gate: &Rc<Gate>, protected: bool) -> mlua::Res
     }
 }
 
-/// Called by Lua with the words of a command. Its upvalues are a function that calls [`Gate::finish`], and the gate.
+/// The C function behind `redis.call` and `redis.pcall`. Its upvalues are a function that calls [`Gate::finish`], and
+/// the gate.
 ///
 /// # Safety
-/// Lua leaves functions that fail by a jump, which must not cross anything that has to be dropped. So all that Rust
-/// owns is gone when [`Gate::call_from`] returns, and only then functions are called that can fail, those that need
-/// memory.
+/// Lua raises errors with `longjmp`, which must not cross a value that needs to be dropped. All values that Rust owns
+/// are therefore dropped by the time [`Gate::call_from`] returns. Lua functions that can fail, such as those that
+/// allocate, are called only after that.
 unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the first upvalue owns the gate, and lives as long as this function. A function of C has room for 20
-    // values on its stack.
+    // SAFETY: the first upvalue owns the gate, and lives as long as this function. A C function has stack space for 20
+    // values.
     unsafe {
         let gate: *const Gate = ffi::lua_touserdata(state, ffi::lua_upvalueindex(2)).cast();
         if (*gate).call_from(state) {
-            // Nobody touches the reply before the next call.
+            // The reply buffer is not modified before the next call.
             let reply: &[u8] = &*(*gate).reply.as_ptr();
             if let Some(scalar) = Scalar::take(&mut &*reply, (*gate).protocol.get()) {
                 push(state, scalar);
@@ -225,12 +227,12 @@ unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
-/// Puts a plain reply on the stack.
+/// Pushes a scalar reply onto the stack.
 ///
 /// # Safety
-/// There must be room for three values, and Lua may leave this by a jump.
+/// The stack must have room for three values. Lua may exit this function with `longjmp`.
 unsafe fn push(state: *mut ffi::lua_State, scalar: Scalar<'_>) {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees the stack space, and nothing here needs to be dropped.
     unsafe {
         match scalar {
             Scalar::Number(number) => ffi::lua_pushnumber(state, number),
@@ -247,13 +249,13 @@ unsafe fn push(state: *mut ffi::lua_State, scalar: Scalar<'_>) {
 }
 
 impl Gate {
-    /// Executes the command whose words are all that is on the stack: whether there is a reply.
+    /// Executes the command whose words are the values on the stack. Returns true if it produced a reply.
     ///
     /// # Safety
     /// The stack must be that of a function that Lua has called.
     unsafe fn call_from(&self, state: *mut ffi::lua_State) -> bool {
         let executed = panic::catch_unwind(AssertUnwindSafe(|| {
-            // SAFETY: Lua keeps the texts as long as they are on its stack.
+            // SAFETY: Lua keeps the strings alive while they are on its stack.
             let words = unsafe { (1..=ffi::lua_gettop(state)).map(|at| word_at(state, at)).collect() };
             self.call(words)
         }));
@@ -264,12 +266,12 @@ impl Gate {
     }
 }
 
-/// One argument of a call.
+/// Reads one argument of a call. Returns `None` unless it is a string or a number.
 ///
 /// # Safety
-/// There must be one at `index`, and it must stay there while the answer is used.
+/// There must be a value at `index`, and it must stay there while the result is in use.
 unsafe fn word_at<'a>(state: *mut ffi::lua_State, index: c_int) -> Option<Cow<'a, [u8]>> {
-    // SAFETY: of a text, none of these needs memory, so none can fail.
+    // SAFETY: none of these calls allocates for a value of the checked type, so none can fail.
     unsafe {
         match ffi::lua_type(state, index) {
             ffi::LUA_TSTRING => Some(Cow::Borrowed(string_at(state, index))),
@@ -294,7 +296,8 @@ fn number(number: f64) -> Vec<u8> {
 }
 
 impl Gate {
-    /// The command meant, and how many words its name has.
+    /// Resolves a command and checks that scripts may call it. Returns the command and the number of words in its
+    /// name.
     fn checked(&self, words: &[&[u8]]) -> Result<(Command, usize), Vec<u8>> {
         if words.is_empty() {
             return Err(NO_ARGUMENTS.into());
@@ -315,12 +318,12 @@ impl Gate {
     }
 
     fn knows(&self, command: Command) -> bool {
-        // Most are as old as scripts.
+        // Most commands exist since format 1, so the host need not be asked.
         command.spec().format == 1 || self.ask(|host| host.knows(command))
     }
 }
 
-/// Whether the user of the script may run a command.
+/// Implements `redis.acl_check_cmd`: whether the script's user may run a command.
 pub(crate) fn acl_check(gate: &Gate, args: &MultiValue) -> Result<bool, Vec<u8>> {
     if args.is_empty() {
         return Err(NO_ARGUMENTS.into());
@@ -336,7 +339,7 @@ pub(crate) fn acl_check(gate: &Gate, args: &MultiValue) -> Result<bool, Vec<u8>>
 
 const INVALID: &[u8] = b"ERR Invalid command passed to redis.acl_check_cmd()";
 
-/// The command that a call with the wrong number of arguments means, and how many words its name has.
+/// Looks up a command by name, ignoring its arity. Returns the command and the number of words in its name.
 fn meant(words: &[&[u8]]) -> Option<(Command, usize)> {
     let name = words.first()?;
     let sub = words.get(1).and_then(|sub| lookup(&[name, &b"|"[..], sub].concat()));

@@ -1,6 +1,8 @@
-//! Every function that scripts have, in an endless loop on large values: what counts how much is chosen by this.
+//! Tests that the instruction limit bounds CPU time, by calling every function available to scripts in an endless loop
+//! on large values. The costs of operations are calibrated with these tests.
 //!
-//! `cargo nextest run -p meridian-script ends_soon --no-capture` tells what an instruction stands for in each.
+//! `cargo nextest run -p meridian-script ends_soon --no-capture` prints the time per counted instruction for each
+//! loop.
 
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use crate::{
     tests::{run_with, terms},
 };
 
-/// A name, what is made first, and what is repeated.
+/// The loops, each as a name, setup code and a loop body.
 const ENDLESS: &[(&str, &str, &str)] = &[
     ("nothing", "", ""),
     ("for", "", "for i = 1, 1e9 do end"),
@@ -206,29 +208,29 @@ const ENDLESS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// What this thread has taken of a processor.
+/// The CPU time that this thread has used.
 #[expect(
     unsafe_code,
     reason = "the standard library has no clock for it, and others keep the processor busy"
 )]
 fn processor_time() -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: it writes the time.
+    // SAFETY: the call only writes to `time`, which is a valid `timespec`.
     assert_eq!(unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) }, 0);
     Duration::new(time.tv_sec.cast_unsigned(), time.tv_nsec as u32)
 }
 
-/// A tenth of the usual limit, which is to last for a second or two. This profile optimizes little.
+/// A tenth of the default limit, which is meant to last a second or two. The test profile is only lightly optimized.
 const INSTRUCTIONS: u64 = 10_000_000;
 
-/// How much longer than an empty loop any other may take for as many instructions. It is no fixed time, because
-/// machines differ in speed, and one of them differs from hour to hour.
+/// How many times longer than an empty loop another loop may take for the same instruction count. The bound is
+/// relative, because speed varies between machines and over time on one machine.
 const TIMES_LONGER_MAX: u32 = 20;
 
-/// The loops are shared out among so many tests, which run side by side.
+/// The loops are split among this many tests, which run in parallel.
 const PARTS: usize = 4;
 
-/// What the script takes of a processor until it is ended.
+/// The CPU time that a loop takes until the instruction limit stops it.
 fn time_until_ended(name: &str, before: &str, repeated: &str) -> Duration {
     let terms = RunOptions { instructions: INSTRUCTIONS, memory_bytes: 128 << 20, ..terms() };
     let started = processor_time();
@@ -242,7 +244,8 @@ fn end_soon(part: usize) {
     for (name, before, repeated) in ENDLESS.iter().skip(part).step_by(PARTS) {
         let mut took = time_until_ended(name, before, repeated);
         let mut time_max = time_until_ended("empty", "", "") * TIMES_LONGER_MAX;
-        // What shares the core or its caches makes either slower, and never faster.
+        // Contention for the core or its caches can only slow a measurement down, so a failed comparison is measured
+        // again.
         for _ in 0..2 {
             if took > time_max {
                 took = took.min(time_until_ended(name, before, repeated));

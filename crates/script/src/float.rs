@@ -1,10 +1,11 @@
-//! Numbers as texts.
+//! Formats floating-point numbers and converts them to integers, as C does.
 
 use meridian_command::number::shortest;
 
 use crate::work;
 
-/// A text that reads back as the same number. Its shortest form has come with the same format as the full prices.
+/// Formats a number so that it parses back to the same value. Formats with full prices (5 and later) use the shortest
+/// such text, and earlier formats use 17 significant digits.
 pub(crate) fn exact(value: f64) -> String {
     if work::has_full_prices() { shortest(value) } else { general(value, 17) }
 }
@@ -30,7 +31,7 @@ pub(crate) fn general(value: f64, precision: usize) -> String {
     without_zeros(&format!("{value:.decimals$}")).to_owned()
 }
 
-/// The integer that a number is, if it is one of 64 bits.
+/// Converts a number to `i64`, if it is an integer in that range.
 pub(crate) fn integer(value: f64) -> Option<i64> {
     // 2^63 itself does not fit; -2^63 does.
     let fits = value.trunc() == value
@@ -38,7 +39,7 @@ pub(crate) fn integer(value: f64) -> Option<i64> {
     fits.then_some(value as i64)
 }
 
-/// A number as a C program casts it: what does not fit becomes the smallest integer.
+/// Truncates a number like a C cast on x86-64: NaN and values out of range become `i64::MIN`.
 pub(crate) fn truncated(value: f64) -> i64 {
     integer(value.trunc()).unwrap_or(i64::MIN)
 }

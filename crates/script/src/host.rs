@@ -1,39 +1,39 @@
-//! What a script can reach outside itself.
+//! Defines the interface through which a script executes commands, its only access to data outside the sandbox.
 
 use meridian_command::{Command, Protocol};
 
 /// Why the host did not execute a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// The command exists, but not for scripts.
+    /// The command exists, but scripts may not call it.
     NotFromScripts,
-    /// This error, code first, without `-`.
+    /// The command failed with this error message, which starts with the error code and has no leading `-`.
     Error(Vec<u8>),
 }
 
 /// Executes the commands of one script.
 pub trait Host {
-    /// Whether the command exists for the script. One that came later is unknown to replicas of earlier versions, and so to
-    /// all while there may be such.
+    /// Whether the command exists for this script. Replicas of older versions do not know newer commands, so all
+    /// replicas must treat those as unknown while the cluster may contain such a replica.
     fn knows(&mut self, _command: Command) -> bool {
         true
     }
 
-    /// Whether the script's user may have a command executed that was found and may stand in scripts. `asked`: the script
-    /// only wants to know (`redis.acl_check_cmd`).
+    /// Checks that the script's user may run a command, which has already been resolved. `asked` is true if the script
+    /// only queries the permission (`redis.acl_check_cmd`).
     ///
     /// # Errors
-    /// The error that the script gets if not, code first, without `-`.
+    /// The error message for the script if permission is denied. It starts with the error code and has no leading `-`.
     fn permit(&mut self, command: Command, words: &[&[u8]], name: usize, asked: bool) -> Result<(), Vec<u8>>;
 
-    /// Executes a command that was checked (it exists, its arity fits, it may stand in scripts) and appends its reply,
-    /// or an error reply, to `reply`. The first `name` of the words are its name.
+    /// Executes a command and appends its reply, which may be an error reply, to `reply`. The caller has checked that
+    /// the command exists, has the right arity and is allowed in scripts. The first `name` words are its name.
     ///
-    /// Answers what the command's own work counts, in instructions of Lua, on every replica the same: words and reply are
-    /// counted by their size already.
+    /// Returns the cost of the command's own work in Lua instructions, which must be equal on every replica. The
+    /// caller already charges for the size of the words and of the reply.
     ///
     /// # Errors
-    /// If it is not executed at all.
+    /// If the command is not executed at all.
     fn execute(
         &mut self,
         command: Command,

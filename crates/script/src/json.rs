@@ -1,4 +1,4 @@
-//! The library `cjson`, with the settings that scripts can change.
+//! The Lua library `cjson`, including the settings that scripts can change.
 
 mod decode;
 mod encode;
@@ -9,10 +9,11 @@ use mlua::{Lua, MultiValue, Table, Value};
 
 use crate::{float, raise::positioned, work};
 
-/// Whatever a script sets, no value is nested deeper: the stack has an end, as Lua's has in Redis.
+/// The nesting limit, regardless of a script's settings. It protects the native stack; in Redis, the size of the Lua
+/// stack sets the bound.
 const NESTED_MAX: i64 = 1000;
 
-/// What to do with numbers that JSON does not have.
+/// How to encode NaN and infinities, which JSON cannot represent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Invalid {
     Refuse,
@@ -52,13 +53,13 @@ impl Default for Config {
     }
 }
 
-/// The settings of one table of functions.
+/// The settings shared by the functions of one `cjson` instance.
 pub(crate) type SharedConfig = Rc<Cell<Config>>;
 
-/// What it takes to make the library.
+/// The cost of `cjson.new`, in instructions.
 const LIBRARY_INSTRUCTIONS: usize = 2000;
 
-/// Makes the library.
+/// Creates the library's table.
 pub(crate) fn library(lua: &Lua, config: &SharedConfig) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("_NAME", "cjson")?;

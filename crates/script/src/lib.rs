@@ -1,10 +1,12 @@
-//! Lua scripts and libraries of functions: a sandbox around one call-back, [`Host`].
+//! Runs Lua scripts and function libraries in a deterministic sandbox with a single callback, [`Host`].
 //!
-//! Every replica runs every script, so a run is a function of the script, its arguments, what the host answers, and
-//! the [`RunOptions`] (time, seed, limits): each gets a Lua state that is as good as new (`sandbox.rs`). That also keeps the
-//! tenants of a shard apart. Addresses, clocks and the order in which Lua keeps a table are out of reach of scripts. Owns
-//! conversion between Lua and RESP, `redis.*`, `cjson`, `cmsgpack`, `struct`, `bit`. Does not own which scripts exist, nor
-//! the keyspace.
+//! Every replica runs every script, so a run depends only on the script, its arguments, the host's replies and the
+//! [`RunOptions`] (time, seed, limits). Each run gets a Lua state that is indistinguishable from a new one
+//! (`sandbox.rs`), which also isolates the tenants of a shard. Scripts cannot observe addresses, clocks or Lua's
+//! internal table order.
+//!
+//! This crate owns the conversion between Lua and RESP, and the libraries `redis`, `cjson`, `cmsgpack`, `struct` and
+//! `bit`. It does not store scripts or own the keyspace.
 
 mod api;
 mod bits;
@@ -30,12 +32,12 @@ mod run;
 mod sandbox;
 mod stage;
 mod structs;
-/// The work of the last run on this thread, in instructions of Lua. Equal on all replicas.
+/// The work of the last run on this thread, in Lua instructions. It is equal on all replicas.
 pub fn last_run_work() -> u64 {
     work::done()
 }
 
-/// Counts work of the host against the run on this thread, in instructions of Lua.
+/// Charges work done by the host to the current run on this thread, in Lua instructions.
 pub fn charge_run(instructions: u64) {
     work::add(usize::try_from(instructions).unwrap_or(usize::MAX));
 }
@@ -53,7 +55,7 @@ pub use program::Program;
 pub use run::{Call, RunOptions, call_function, eval};
 pub use sandbox::RunBatch;
 
-/// See [`Program::sha`].
+/// The SHA-1 of `text` in lowercase hexadecimal, as in [`Program::sha`].
 pub fn sha1_hex(text: &[u8]) -> String {
     sha1_smol::Sha1::from(text).digest().to_string()
 }

@@ -1,4 +1,4 @@
-//! Libraries: code that registers functions.
+//! Loads function libraries (`FUNCTION LOAD`): runs their code and collects the functions that it registers.
 
 use std::{cell::RefCell, rc::Rc};
 
@@ -16,37 +16,38 @@ use crate::{
     sandbox::{Sandbox, contained},
 };
 
-/// What is known of a library.
+/// The metadata of a library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LibraryInfo {
-    /// Its name.
+    /// The library's name.
     pub name: String,
-    /// Its functions, in the order of their names.
+    /// The library's functions, sorted by name.
     pub functions: Vec<FunctionInfo>,
 }
 
-/// What is known of a function.
+/// The metadata of a function.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FunctionInfo {
-    /// Its name.
+    /// The function's name.
     pub name: String,
-    /// What it is good for.
+    /// The description given at registration.
     pub description: Option<Vec<u8>>,
-    /// What it says of itself.
+    /// The flags given at registration, such as `no-writes`.
     pub flags: ScriptFlags,
 }
 
-/// A function that can be called.
+/// A registered function with its Lua callback.
 #[derive(Clone, Debug)]
 pub(crate) struct Registered {
     pub(crate) info: FunctionInfo,
     pub(crate) callback: Function,
 }
 
-/// Runs a library's code to see what it registers.
+/// Runs a library's code and returns the metadata of the functions that it registers.
 ///
 /// # Errors
-/// What is wrong with its head, its code, or what it registers.
+/// If the shebang line is invalid, the code fails to compile or run, a registration is invalid, or no function is
+/// registered.
 pub fn load_library(library: &Program, terms: &RunOptions) -> Result<LibraryInfo, ReplyError> {
     crate::work::begin();
     let head = library_head(library.text())?;
@@ -74,7 +75,7 @@ fn registering(text: &[u8]) -> ReplyError {
     ReplyError::from_bytes([b"ERR Error registering functions: ", text].concat())
 }
 
-/// Runs a library's code: what it has registered.
+/// Runs a library's code and returns the functions that it registered.
 pub(crate) fn register(
     sandbox: &mut Sandbox,
     library: &Program,
@@ -89,7 +90,7 @@ pub(crate) fn register(
     }))
 }
 
-/// What libraries register, while their code runs.
+/// Collects the functions that a library registers. It is open only while the library's code runs.
 #[derive(Debug, Default)]
 pub(crate) struct Registry(RefCell<Option<Vec<Registered>>>);
 
@@ -98,14 +99,14 @@ impl Registry {
         self.0.replace(Some(Vec::new()));
     }
 
-    /// Ends registering: what was registered.
+    /// Closes the registry and returns the registered functions.
     pub(crate) fn take(&self) -> Vec<Registered> {
         self.0.take().unwrap_or_default()
     }
 
     fn add(&self, function: Registered) -> Result<(), &'static str> {
         let mut functions = self.0.borrow_mut();
-        // A library may still hold what it registered with.
+        // A library may have kept a reference to `redis.register_function` and call it after loading.
         let functions = functions
             .as_mut()
             .ok_or("ERR redis.register_function can only be called on FUNCTION LOAD command")?;
@@ -117,7 +118,7 @@ impl Registry {
     }
 }
 
-/// `redis.register_function`.
+/// Creates `redis.register_function`.
 pub(crate) fn register_function(lua: &Lua, registry: &Rc<Registry>) -> mlua::Result<Function> {
     let registry = Rc::clone(registry);
     lua.create_function(move |lua, args: MultiValue| {

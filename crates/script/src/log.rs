@@ -1,4 +1,5 @@
-//! The lines of `redis.log` in the log of the process: short, escaped, named by their database, and rate-limited.
+//! Writes the lines of `redis.log` to the process log: truncated, escaped, labelled with their database, and
+//! rate-limited.
 //!
 //! A script cannot tell whether its line was written, so the rate limit is local to each replica.
 
@@ -6,9 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use meridian_command::quotes::printable;
 
-/// Longer lines are cut.
+/// Lines are truncated to this many bytes.
 pub(crate) const LINE_BYTES: usize = 1024;
-/// A database may write one line per interval on average, in milliseconds, and this many at once.
+/// A database may log one line per `INTERVAL_MS` milliseconds on average, in bursts of up to `BURST` lines.
 const INTERVAL_MS: u64 = 100;
 const BURST: u64 = 100;
 
@@ -19,23 +20,24 @@ pub struct LogLimit(Mutex<LogState>);
 #[derive(Debug, Default)]
 struct LogState {
     name: String,
-    /// When the burst is available in full again, in milliseconds since 1970.
+    /// The time at which the full burst is available again, in Unix milliseconds.
     refilled_ms: u64,
     dropped: u64,
 }
 
 impl LogLimit {
-    /// Sets the name that the lines carry.
+    /// Sets the database name that labels the lines.
     pub fn set_name(&self, name: &str) {
         name.clone_into(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner).name);
     }
 
-    /// The name that the lines carry; empty until it is set.
+    /// The database name that labels the lines; empty until it is set.
     pub fn name(&self) -> String {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).name.clone()
     }
 
-    /// Admits a line: the database's name, and how many lines were dropped since the last one.
+    /// Applies the rate limit to one line. If the line is admitted, returns the database's name and the number of
+    /// lines dropped since the last admitted one.
     fn admit(&self, now_ms: u64) -> Option<(String, u64)> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let refilled_ms = state.refilled_ms.max(now_ms) + INTERVAL_MS;
@@ -48,21 +50,21 @@ impl LogLimit {
     }
 }
 
-/// The log of one run.
+/// The destination of `redis.log` for one run.
 #[derive(Clone, Debug)]
 pub struct ScriptLog {
     /// The number of the script's database, shown while its name is unknown.
     pub database: u32,
-    /// The limit of that database.
+    /// The rate limit of that database.
     pub limit: Arc<LogLimit>,
-    /// The time of the run, in milliseconds since 1970.
+    /// The time of the run, in Unix milliseconds.
     pub now_ms: u64,
 }
 
 impl ScriptLog {
     /// Writes a line at one of Redis' levels, 0 to 3.
     pub(crate) fn write(&self, level: u8, line: &[u8]) {
-        // Lines that nobody sees must not use up the rate.
+        // Lines that the log level filters out must not count against the rate limit.
         let is_shown = match level {
             0 => tracing::enabled!(target: "script", tracing::Level::TRACE),
             1 => tracing::enabled!(target: "script", tracing::Level::DEBUG),

@@ -1,8 +1,8 @@
-//! What Lua takes from C's library of mathematics: `math.*` and `^`.
+//! Replaces the C math functions behind Lua's `math.*` and `^` with deterministic ones.
 //!
-//! Every replica must get the same bits, but the C library of a system chooses its code by the processor it runs on, and the
-//! last digit of some results with it. So these stand in its place in the whole program. What Lua uses besides
-//! (`floor`, `ceil`, `sqrt`, `fmod`, `modf`, `frexp`, `ldexp`) is exact everywhere.
+//! Every replica must compute the same bits, but the system's C library selects its implementation by processor, which
+//! changes the last digit of some results. These definitions therefore override the C library's in the whole program.
+//! The other functions that Lua uses (`floor`, `ceil`, `sqrt`, `fmod`, `modf`, `frexp`, `ldexp`) are exact everywhere.
 #![expect(
     unsafe_code,
     reason = "a name of C's library can only be taken by a function without a mangled name"
@@ -11,7 +11,7 @@
 macro_rules! functions {
     ($($name:ident($($argument:ident),+)),+ $(,)?) => {
         $(
-            /// As in C, whose signature and meaning it has: whoever calls it gets what they expect.
+            /// Has the signature and semantics of the C function that it overrides, so it is correct for every caller.
             #[unsafe(no_mangle)]
             extern "C" fn $name($($argument: f64),+) -> f64 {
                 libm::$name($($argument),+)
@@ -29,7 +29,7 @@ functions! {
 mod tests {
     use mlua::Lua;
 
-    /// Of so many results at least one differs with any other library.
+    /// Enough samples that any other math library differs in at least one result.
     const VALUES: u32 = 20_000;
 
     #[test]

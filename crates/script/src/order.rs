@@ -1,7 +1,7 @@
-//! Tables in the order of their keys: numbers, strings, booleans.
+//! Sorts table keys into a deterministic order: numbers, then strings, then booleans.
 //!
-//! Keys are taken out of Lua, and values looked at one by one: the binding has room for a few thousand references to
-//! Lua's values at a time, and a table may have any number of them.
+//! Keys are copied out of Lua, and values are fetched one at a time, because `mlua` can hold only a few thousand
+//! references to Lua values at once, while a table may be of any size.
 
 use std::cmp::Ordering;
 
@@ -9,7 +9,7 @@ use mlua::{IntoLua, Lua, Table, Value};
 
 use crate::work;
 
-/// A key that has an order.
+/// A table key of a type that can be sorted.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum OrderedKey {
     Number(f64),
@@ -63,7 +63,7 @@ impl IntoLua for &OrderedKey {
     }
 }
 
-/// All keys of a table in their order; `None` if one has none.
+/// Returns a table's keys in sorted order, or `None` if one of them has a type that cannot be sorted.
 pub(crate) fn sorted_keys(table: &Table) -> mlua::Result<Option<Vec<OrderedKey>>> {
     let mut keys = Some(Vec::new());
     table.for_each(|key: Value, _: Value| {
@@ -75,14 +75,14 @@ pub(crate) fn sorted_keys(table: &Table) -> mlua::Result<Option<Vec<OrderedKey>>
         Ok(())
     })?;
     if let Some(keys) = &mut keys {
-        // Each is compared with about so many others.
+        // Sorting compares each key with about log2(n) others.
         work::add(keys.len() * (keys.len().checked_ilog2().unwrap_or(0) as usize + 1));
         keys.sort_by(OrderedKey::compare);
     }
     Ok(keys)
 }
 
-/// A number of Lua, however the binding hands it over.
+/// The value of a Lua number, whether `mlua` represents it as an integer or as a float.
 pub(crate) fn number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(integer) => Some(*integer as f64),

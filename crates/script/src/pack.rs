@@ -1,4 +1,4 @@
-//! The library `cmsgpack`: MessagePack.
+//! The Lua library `cmsgpack`: encodes and decodes MessagePack.
 
 use mlua::{IntoLua, Lua, MultiValue, Table, Value};
 
@@ -10,12 +10,12 @@ use crate::{
     work,
 };
 
-/// Deeper tables are packed as nil.
+/// Tables nested deeper than this are packed as nil.
 const DEPTH_MAX: usize = 16;
-/// Deeper input is refused.
+/// Input nested deeper than this is rejected.
 const UNPACK_DEPTH_MAX: usize = 1000;
 
-/// Makes the library.
+/// Creates the library's table.
 pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("_NAME", "cmsgpack")?;
@@ -159,7 +159,8 @@ fn put_number(out: &mut Vec<u8>, number: f64) {
     }
 }
 
-/// Unpacks all values, or at most `limit`; with a limit the first result is where to go on, -1 at the end.
+/// Unpacks all values from `offset` on, or at most `limit`. With a nonzero limit, the first result is the offset to
+/// continue from, or -1 at the end of the data.
 fn unpack_some(lua: &Lua, data: &[u8], limit: Option<i64>, offset: i64) -> mlua::Result<MultiValue> {
     let length = data.len();
     if limit.is_some_and(|limit| limit < 0) || offset < 0 {

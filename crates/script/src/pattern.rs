@@ -1,8 +1,8 @@
-//! What a search for a pattern will take, found out before Lua's own library searches.
+//! Computes the cost of a pattern search before Lua's string library performs it.
 //!
-//! That library cannot be interrupted, so its steps are counted here, and it calls itself for every item of a pattern
-//! that may match or not: a long enough pattern would overflow the stack, on every replica. This is its matcher
-//! (`lstrlib.c` of Lua 5.1) without the results.
+//! That library cannot be interrupted, so its steps are counted here. It also recurses for every optional or repeated
+//! item of a pattern, so a long enough pattern would overflow the stack on every replica. This module is a port of its
+//! matcher (`lstrlib.c` of Lua 5.1) that produces no results.
 
 use std::borrow::Cow;
 
@@ -10,20 +10,20 @@ use mlua::{Function, Lua, MultiValue, Table, Value};
 
 use crate::{budget::Budget, raise::positioned, sandbox::outside, work};
 
-/// As in later versions of Lua.
+/// The matcher's recursion limit, as in later versions of Lua.
 const NESTED_MAX: usize = 200;
 const CAPTURES_MAX: usize = 32;
 
-/// What makes a pattern of a text.
+/// The characters that distinguish a pattern from a plain string.
 const SPECIALS: &[u8] = b"^$*+?.([%-";
-/// Bytes that are looked at in the time of an instruction where there is no pattern.
+/// Bytes that a plain substring search scans for the cost of one instruction.
 const BYTES_PER_STEP: usize = 16;
-/// The price of a search besides its steps: its arguments and results pass two functions.
+/// The fixed cost of a search, in instructions: its arguments and results pass through two functions.
 const CALL: usize = 100;
 
 type Guarded = (Function, Function, Function, Function);
 
-/// `rep`, `find`, `match` and `gmatch`, each charged for what it will take.
+/// Wraps `rep`, `find`, `match` and `gmatch` so that each is charged before it runs.
 pub(crate) fn guarded(lua: &Lua, budget: &Budget, strings: &Table) -> mlua::Result<Guarded> {
     let repeat: Function = strings.raw_get("rep")?;
     let own = budget.clone();
@@ -34,7 +34,7 @@ pub(crate) fn guarded(lua: &Lua, budget: &Budget, strings: &Table) -> mlua::Resu
             return Err(wrong(lua, None, &args, 2, "number"));
         }
         own.charge(1)?;
-        // Lua would add nothing as often as it is told, which may take for ever.
+        // Lua would append the empty string the requested number of times, which can take arbitrarily long.
         if text.as_bytes().is_empty() {
             return Ok(Value::String(text));
         }
@@ -50,12 +50,13 @@ pub(crate) fn guarded(lua: &Lua, budget: &Budget, strings: &Table) -> mlua::Resu
     Ok((repeat, search("find")?, search("match")?, search("gmatch")?))
 }
 
-/// An error of a function of this library: of its caller, or if the prelude stands between, of who has called that.
+/// Creates an error at the position of the calling script. `name` is set if the call came through a wrapper in the
+/// prelude, whose frame is skipped.
 fn problem(lua: &Lua, name: Option<&str>, text: &str) -> mlua::Error {
     if name.is_some() { outside(lua, text.as_bytes()) } else { positioned(lua, text) }
 }
 
-/// What Lua says of an argument that is not what a function wants.
+/// Creates Lua's standard error for an argument of the wrong type.
 fn wrong(lua: &Lua, name: Option<&str>, args: &MultiValue, position: usize, wanted: &str) -> mlua::Error {
     let given = match args.get(position - 1) {
         None => "no value",
@@ -108,7 +109,7 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
             PatternSearch::First(first.max(0.0) as usize)
         }
     };
-    // Every step is taken twice: here, and by Lua.
+    // Every step is executed twice: here, and by Lua.
     let price = if work::has_full_prices() { 2 } else { 1 };
     match steps(&text, &pattern, search, budget.left() / price) {
         Ok(steps) => budget.charge(steps * price),
@@ -117,27 +118,27 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
     }
 }
 
-/// How a pattern is searched for.
+/// The kind of search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PatternSearch {
     /// The first match from an offset on: `find` and `match`.
     First(usize),
-    /// Every match, at most so many: `gsub`.
+    /// Every match, up to this many: `gsub`.
     Every(usize),
-    /// Every match, and `^` stands for itself: `gmatch`.
+    /// Every match, with `^` as a literal instead of an anchor: `gmatch`.
     EveryPlain,
 }
 
-/// Why there is no search.
+/// The reason why a search is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Refusal {
-    /// What Lua would say of the pattern.
+    /// The pattern is invalid or too complex, with Lua's error message.
     Pattern(&'static str),
-    /// It takes more steps than the script has left.
+    /// The search needs more steps than the script has left.
     Steps,
 }
 
-/// How many steps a search takes: about the comparisons of a character.
+/// Counts the steps of a search. A step is roughly one character comparison.
 fn steps(text: &[u8], pattern: &[u8], search: PatternSearch, steps_max: u64) -> Result<u64, Refusal> {
     let anchored = pattern.first() == Some(&b'^') && search != PatternSearch::EveryPlain;
     let pattern = if anchored { &pattern[1..] } else { pattern };
@@ -173,7 +174,7 @@ enum Capture {
 
 struct Matching<'t> {
     text: &'t [u8],
-    /// Ends at its first zero byte.
+    /// The pattern ends at its first zero byte, as in Lua 5.1.
     pattern: &'t [u8],
     captures: Vec<Capture>,
     nested: usize,
@@ -193,7 +194,8 @@ impl Matching<'_> {
         if self.steps > self.steps_max { Err(Refusal::Steps) } else { Ok(()) }
     }
 
-    /// Where a match ends that begins at `at`, of the pattern from `item` on.
+    /// Matches the pattern from offset `item` against the text from offset `at`. Returns the end of the match, if
+    /// there is one.
     fn matches(&mut self, at: usize, item: usize) -> CaptureEnd {
         self.nested += 1;
         if self.nested > NESTED_MAX {
@@ -335,7 +337,7 @@ impl Matching<'_> {
         Ok(None)
     }
 
-    /// Behind the set of a frontier, if one is here.
+    /// Matches a frontier (`%f[set]`) at `at`. Returns the pattern offset after the set if it matches.
     fn frontier(&mut self, at: usize, item: usize) -> CaptureEnd {
         if self.item(item) != b'[' {
             return Err(Refusal::Pattern("missing '[' after '%f' in pattern"));
@@ -347,7 +349,7 @@ impl Matching<'_> {
         Ok(is_here.then_some(behind))
     }
 
-    /// Behind a class of characters.
+    /// The pattern offset after the character class that starts at `item`.
     fn class_end(&self, item: usize) -> Result<usize, Refusal> {
         match self.item(item) {
             b'%' if self.item(item + 1) == 0 => Err(Refusal::Pattern("malformed pattern (ends with '%')")),
@@ -370,7 +372,7 @@ impl Matching<'_> {
         }
     }
 
-    /// Whether the character at `at` is of the class that stands from `item` to `behind`.
+    /// Whether the character at `at` belongs to the class at the pattern offsets `item..behind`.
     fn fits(&self, at: usize, item: usize, behind: usize) -> bool {
         let Some(&byte) = self.text.get(at) else { return false };
         match self.item(item) {
@@ -381,7 +383,7 @@ impl Matching<'_> {
         }
     }
 
-    /// Whether a set has a character; `last` is its bracket.
+    /// Whether the set that starts at `item` contains `byte`. `last` is the offset of its closing bracket.
     fn in_set(&self, byte: u8, item: usize, last: usize) -> bool {
         let inverted = self.item(item + 1) == b'^';
         let mut at = item + 1 + usize::from(inverted);
@@ -405,13 +407,13 @@ impl Matching<'_> {
     }
 }
 
-/// Steps do not tell how long the sets are that characters are compared with.
+/// Charges for scanning a long character set, whose length the step count ignores.
 fn look_at_set(item: usize, behind: usize) -> Result<(), Refusal> {
     let length = behind - item;
     if length > 8 { work::spend(length / 2).map_err(|_| Refusal::Steps) } else { Ok(()) }
 }
 
-/// Whether a character is of a class such as `%a`.
+/// Whether a character belongs to a class such as `%a`.
 fn is_of(byte: u8, class: u8) -> bool {
     let is = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),
@@ -445,7 +447,7 @@ mod tests {
     }
 
     proptest! {
-        /// Finds what Lua finds, and refuses what it refuses.
+        /// The port finds the same matches as Lua, and rejects the same patterns.
         #[test]
         fn matches_as_lua_does(
             text in "[ab(1. ]{0,12}", pattern in "([ab.1]|%[ab1dfswW%]|[*+?-]|[()^$]|\\[[a^]?[b1-]{1,3}\\]){0,8}",
@@ -465,7 +467,7 @@ mod tests {
             match found {
                 None => prop_assert!(done && start.is_nil()),
                 Some(Err(refusal)) => prop_assert!(!done, "{refusal:?}"),
-                // Lua finds out at the end.
+                // Lua reports an unfinished capture only after the match.
                 Some(Ok(_)) if matching.captures.iter().any(|capture| matches!(capture, Capture::Open(_))) => {
                     prop_assert!(!done);
                 }

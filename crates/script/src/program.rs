@@ -1,4 +1,4 @@
-//! Scripts and libraries, compiled once for all their runs.
+//! Compiles scripts and libraries, once for all their runs.
 
 use std::sync::OnceLock;
 
@@ -10,19 +10,19 @@ use mlua::{ChunkMode, Lua, LuaOptions, StdLib};
 
 use crate::{raise, run::with_stack, sha1_hex, work};
 
-/// The compiler gives up after this much work, about a second: some texts take time that grows with their square.
+/// The compiler aborts after this much work, about a second, because some sources take quadratic time.
 const COMPILE_WORK_MAX: u64 = 100_000_000;
 
-/// The text of a script or of a library.
+/// The source of a script or library, with its cached bytecode.
 ///
-/// It is compiled when that is first needed, outside of every run. So a run takes the same memory whether it is the first
-/// or not, and a long script costs little more than a short one.
+/// It is compiled on first use, outside any run. The first run therefore needs the same memory as later ones, and a
+/// long script costs little more than a short one.
 #[derive(Debug)]
 pub struct Program {
     text: Box<[u8]>,
     sha: String,
     kind: ProgramKind,
-    /// With the work that it took.
+    /// The result of compilation, and its cost in instructions.
     compiled: OnceLock<(Result<Compiled, ReplyError>, u64)>,
 }
 
@@ -35,17 +35,17 @@ enum ProgramKind {
 #[derive(Debug)]
 struct Compiled {
     flags: ScriptFlags,
-    /// What Lua's own `string.dump` makes, with all that errors tell.
+    /// The bytecode as Lua's `string.dump` produces it, including the debug information for error messages.
     code: Vec<u8>,
 }
 
 impl Program {
-    /// A script. Whether it can be run, [`Program::flags`] tells.
+    /// Creates a script without checking it. [`Program::flags`] reports whether it can be run.
     pub fn script(text: &[u8]) -> Program {
         Program::of(ProgramKind::Script, text)
     }
 
-    /// A library of functions.
+    /// Creates a function library without checking it.
     pub fn library(text: &[u8]) -> Program {
         Program::of(ProgramKind::Library, text)
     }
@@ -54,30 +54,30 @@ impl Program {
         Program { text: text.into(), sha: sha1_hex(text), kind, compiled: OnceLock::new() }
     }
 
-    /// As it was given.
+    /// The source, unchanged.
     pub fn text(&self) -> &[u8] {
         &self.text
     }
 
-    /// The name by which a script is known: the SHA-1 of its text in hexadecimal, in lower case.
+    /// The script's identifier: the SHA-1 of its source in lowercase hexadecimal.
     pub fn sha(&self) -> &str {
         &self.sha
     }
 
-    /// What a script says of itself; nothing of a library.
+    /// The flags in a script's shebang line; empty for a library.
     ///
     /// # Errors
-    /// What is wrong with its first line or its syntax: it cannot be run.
+    /// If the shebang line or the syntax is invalid, so that the program cannot be run.
     pub fn flags(&self) -> Result<ScriptFlags, ReplyError> {
         self.compiled().map(|compiled| compiled.flags)
     }
 
-    /// For Lua to load.
+    /// The bytecode for Lua to load.
     pub(crate) fn code(&self) -> Result<&[u8], ReplyError> {
         self.compiled().map(|compiled| &compiled.code[..])
     }
 
-    /// The work of compiling it, in instructions of Lua. Follows from the text alone.
+    /// The cost of compilation, in Lua instructions. It depends only on the source.
     pub fn compile_work(&self) -> u64 {
         self.outcome().1
     }

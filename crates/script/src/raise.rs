@@ -1,20 +1,20 @@
-//! Errors on their way through Lua.
+//! Carries errors between Rust and Lua.
 //!
-//! What Rust raises travels as an error of this module; where a script catches it, it becomes what Redis would have
-//! raised: a text with the position of the caller, or a table with a field `err`.
+//! An error raised in Rust passes through Lua as this module's error type. When a script catches it, it is converted
+//! to the value that Redis would have raised: a string with the caller's position, or a table with the field `err`.
 
 use std::fmt;
 
 use mlua::{Error, Lua, Value};
 
-/// A function would return more values than it can.
+/// The error of a function that would return too many values.
 pub(crate) const TOO_MANY_RESULTS: &str = "too many results to unpack";
 
-/// Raised by what scripts call.
+/// An error raised by a Rust function that scripts call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Raised {
     pub(crate) text: Vec<u8>,
-    /// Whether scripts see a table.
+    /// Whether scripts see the error as a table instead of a string.
     pub(crate) table: bool,
 }
 
@@ -26,12 +26,12 @@ impl fmt::Display for Raised {
 
 impl std::error::Error for Raised {}
 
-/// An error whose text begins with where the caller stands, as Lua's own libraries raise it.
+/// Creates an error whose message starts with the caller's source position, as Lua's own libraries do.
 pub(crate) fn positioned(lua: &Lua, text: impl AsRef<[u8]>) -> Error {
     positioned_at(lua, 1, text)
 }
 
-/// The same, for a caller further out.
+/// Creates an error whose message starts with the source position of the caller at stack level `level`.
 pub(crate) fn positioned_at(lua: &Lua, level: usize, text: impl AsRef<[u8]>) -> Error {
     let mut whole = Vec::new();
     lua.inspect_stack(level, |caller| {
@@ -44,12 +44,12 @@ pub(crate) fn positioned_at(lua: &Lua, level: usize, text: impl AsRef<[u8]>) -> 
     Error::external(Raised { text: whole, table: false })
 }
 
-/// An error that scripts see as a table.
+/// Creates an error that scripts see as a table.
 pub(crate) fn table(text: impl Into<Vec<u8>>) -> Error {
     Error::external(Raised { text: text.into(), table: true })
 }
 
-/// What was raised, if it was raised here.
+/// Extracts this module's error from an `mlua` error, if it contains one.
 pub(crate) fn raised(error: &Error) -> Option<&Raised> {
     match error {
         Error::CallbackError { cause, .. } => raised(cause),
@@ -59,7 +59,7 @@ pub(crate) fn raised(error: &Error) -> Option<&Raised> {
     }
 }
 
-/// The text of any error.
+/// The message of any error.
 pub(crate) fn text_of(error: &Error) -> Vec<u8> {
     if let Some(raised) = raised(error) {
         return raised.text.clone();
@@ -72,7 +72,7 @@ pub(crate) fn text_of(error: &Error) -> Vec<u8> {
     }
 }
 
-/// What a script sees of a caught problem.
+/// Converts a caught error to the value that the script sees.
 pub(crate) fn plain(lua: &Lua, problem: Value) -> mlua::Result<Value> {
     let Value::Error(error) = problem else { return Ok(problem) };
     let text = lua.create_string(text_of(&error))?;
@@ -82,7 +82,7 @@ pub(crate) fn plain(lua: &Lua, problem: Value) -> mlua::Result<Value> {
     }
 }
 
-/// `{err = text}` with the mark that Redis puts on errors of commands.
+/// Creates `{err = text}`, with the marker field that Redis sets on command errors.
 pub(crate) fn error_table(lua: &Lua, text: mlua::String) -> mlua::Result<Value> {
     let table = lua.create_table()?;
     table.raw_set("err", text)?;

@@ -1,4 +1,4 @@
-//! Replies of commands as Lua values, and what a script returns as a reply.
+//! Converts command replies to Lua values, and a script's return value to a reply.
 
 use meridian_command::{Protocol, ReplyError, ReplyWriter};
 use mlua::{Lua, Table, Value};
@@ -9,13 +9,13 @@ use crate::{
     raise, work,
 };
 
-/// Deeper values are cut off with an error, as Redis does when its Lua stack is full.
+/// Values nested deeper than this are replaced by an error, as in Redis when its Lua stack is full.
 const DEPTH_MAX: usize = 1000;
 
-/// To make a table of a reply, or to find out which reply a table stands for, in units of [`work`].
+/// The cost of converting a reply to a table, or of determining a table's reply type, in units of [`work`].
 const TABLE_WORK: usize = 10 * work::VALUE;
 
-/// Lua's `null`s: what RESP2 calls nil is `false`.
+/// The Lua value of a null reply: `false` in RESP2, `nil` in RESP3.
 fn nil(protocol: Protocol) -> Value {
     match protocol {
         Protocol::Resp2 => Value::Boolean(false),
@@ -23,19 +23,19 @@ fn nil(protocol: Protocol) -> Value {
     }
 }
 
-/// A reply that is one short value, as nearly all of writes are.
+/// A reply that is a single value, as nearly all replies to writes are.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Scalar<'a> {
     Number(f64),
     Text(&'a [u8]),
-    /// A table with a field `ok`.
+    /// A status reply, which becomes a table with the field `ok`.
     Status(&'a [u8]),
-    /// RESP2's nil.
+    /// RESP2's null, which becomes `false`.
     False,
 }
 
 impl<'a> Scalar<'a> {
-    /// Takes it from the front of `resp`, if that is one.
+    /// Consumes the first reply in `resp` if it is a scalar. Otherwise `resp` is unchanged.
     pub(crate) fn take(resp: &mut &'a [u8], protocol: Protocol) -> Option<Scalar<'a>> {
         let kind = *resp.first()?;
         if !matches!(kind, b'+' | b':' | b'$') {
@@ -66,7 +66,7 @@ impl<'a> Scalar<'a> {
     }
 }
 
-/// Converts one reply from the front of `resp`. `None` if the bytes are none.
+/// Consumes the first reply in `resp` and converts it. Returns `None` if it is malformed.
 pub(crate) fn to_lua(lua: &Lua, resp: &mut &[u8], protocol: Protocol) -> mlua::Result<Option<Value>> {
     work::spend(work::VALUE)?;
     let is_table = matches!(resp.first(), Some(b'*' | b'%' | b'~' | b'+'));
@@ -160,7 +160,7 @@ fn take_bulk<'a>(resp: &mut &'a [u8], line: &[u8]) -> Option<Option<&'a [u8]>> {
     Some(Some(bytes))
 }
 
-/// The error that a value stands for, if it does.
+/// The error reply that a value represents, if it is a table with a string field `err`.
 pub(crate) fn error_of(value: &Value) -> mlua::Result<Option<ReplyError>> {
     let Value::Table(table) = value else { return Ok(None) };
     Ok(match table.raw_get("err")? {
@@ -169,7 +169,7 @@ pub(crate) fn error_of(value: &Value) -> mlua::Result<Option<ReplyError>> {
     })
 }
 
-/// Writes what a script returned. `spoken` is the protocol that it chose with `redis.setresp`.
+/// Writes a script's return value as a reply. `spoken` is the protocol that the script selected with `redis.setresp`.
 pub(crate) fn from_lua(value: &Value, spoken: Protocol, out: &mut ReplyWriter<'_>) -> mlua::Result<()> {
     write(value, spoken, out, 0)
 }
@@ -177,7 +177,8 @@ pub(crate) fn from_lua(value: &Value, spoken: Protocol, out: &mut ReplyWriter<'_
 fn write(value: &Value, spoken: Protocol, out: &mut ReplyWriter<'_>, depth: usize) -> mlua::Result<()> {
     work::spend(work::VALUE)?;
     if out.is_over() {
-        // A table that holds another twice, and so on, stands for more than anybody can write.
+        // Tables that repeatedly share subtables expand exponentially, so the traversal stops at the reply's size
+        // limit.
         return Ok(());
     }
     match value {
@@ -231,7 +232,7 @@ fn write_table(table: &Table, spoken: Protocol, out: &mut ReplyWriter<'_>, depth
         out.verbatim(&format!("{three:<3}")[..3], &text.as_bytes());
         return Ok(());
     }
-    // Counted first: not all elements can be held at once.
+    // The elements are counted first, because `mlua` cannot hold references to all of them at once.
     let mut length = 0;
     while !table.raw_get::<Value>(length + 1)?.is_nil() {
         length += 1;

@@ -1,4 +1,4 @@
-//! One run of a script or of a function.
+//! Runs a script or a function, and writes its reply.
 
 use std::{
     rc::Rc,
@@ -16,32 +16,33 @@ use crate::{
     work,
 };
 
-/// Lua may nest C calls 200 deep, some with buffers of 8 KiB: so much must be free, or is put aside.
+/// Lua may nest C calls 200 deep, some with 8 KiB buffers. If fewer than `STACK_FREE` bytes of stack are free, a new
+/// stack of `STACK_NEW` bytes is allocated.
 const STACK_FREE: usize = 3 << 20;
 const STACK_NEW: usize = 8 << 20;
 
-/// What a run is given besides the script: on every replica the same.
+/// The parameters of a run besides the script. Those that affect its result must be equal on every replica.
 #[derive(Clone, Debug)]
 pub struct RunOptions {
-    /// The format of the log entry that runs it: how its instructions are counted depends on it. What runs outside the log
-    /// takes the newest.
+    /// The format of the log entry that contains the run, which selects how instructions are counted. Runs outside the
+    /// log use the newest format.
     pub format: u8,
     /// Seeds `math.random`.
     pub seed: u64,
-    /// The script ends with an error after so many instructions of Lua.
+    /// The script fails after this many Lua instructions.
     pub instructions: u64,
-    /// And when its state needs more memory than this.
+    /// The script fails if its Lua state needs more than this many bytes.
     pub memory_bytes: usize,
-    /// The longest text that is made from tables: a table that holds another twice, and so on, or a sparse array, stands for
+    /// The maximum length in bytes of a string encoded from tables. Shared subtables and sparse arrays can expand to
     /// any length.
     pub text_bytes: usize,
-    /// Takes the lines of `redis.log`; without it they are dropped.
+    /// Receives the lines of `redis.log`. If `None`, they are dropped.
     pub log: Option<ScriptLog>,
-    /// Set by somebody else to end the script. Only for scripts that do not write.
+    /// A flag that another thread sets to stop the script (`SCRIPT KILL`). Only for scripts that do not write.
     pub kill: Option<Arc<AtomicBool>>,
 }
 
-/// What is called, and how.
+/// The script or function to call, and its arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct Call<'a> {
     /// The script or library.
@@ -52,14 +53,14 @@ pub struct Call<'a> {
     pub keys: &'a [&'a [u8]],
     /// `ARGV`.
     pub args: &'a [&'a [u8]],
-    /// Commands that write are refused.
+    /// Whether write commands are rejected.
     pub read_only: bool,
 }
 
 /// Runs a script and writes its reply.
 ///
 /// # Errors
-/// The error that is the reply.
+/// The error reply, if the script fails or returns an error.
 pub fn eval(
     host: &mut dyn Host,
     terms: &RunOptions,
@@ -74,7 +75,7 @@ pub fn eval(
 /// Runs a function of a library and writes its reply.
 ///
 /// # Errors
-/// The error that is the reply.
+/// The error reply, if the function does not exist, fails or returns an error.
 pub fn call_function(
     host: &mut dyn Host,
     terms: &RunOptions,
@@ -121,7 +122,7 @@ fn run(
     })
 }
 
-/// Runs what goes deep into Lua on a stack that is large enough.
+/// Calls `run` on a stack that is large enough for Lua's deepest recursion.
 pub(crate) fn with_stack<T>(run: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(STACK_FREE, STACK_NEW, run)
 }

@@ -1,4 +1,4 @@
-//! A Lua state for one run.
+//! Creates the sandboxed Lua state in which scripts run, and resets it for reuse between runs.
 
 use std::{
     any::Any,
@@ -39,15 +39,18 @@ fn prelude_text(lua: &Lua) -> mlua::Result<Function> {
 
 const PRELUDE_NAME: &str = "=prelude";
 
-/// Objects of a run are numbered from here on, above those of a new state.
+/// The first serial number of objects created by a run, above those of a new state's objects.
 const FIRST_SERIAL_OF_RUN: u32 = 1 << 16;
 
-/// So many values may be held outside Lua at once; the binding has room for somewhat more.
+/// The maximum number of Lua values referenced from Rust at once. `mlua` has room for slightly more.
 pub(crate) const VALUES_MAX: usize = 7000;
 
-/// Runs what works with a state, which is gone afterwards. The binding panics when more values are held outside Lua than
-/// it has room for; a script can bring that about (`bit.bor(unpack(t))`), on every replica alike, and gets an error. Any
-/// other panic goes on: `is_binding` says whether none of the host's code was running.
+/// Runs `body`, which uses a Lua state, and converts `mlua`'s reference exhaustion to an error. A panic discards the
+/// state.
+///
+/// `mlua` panics when Rust holds more references to Lua values than it has room for. A script can cause that
+/// (`bit.bor(unpack(t))`), identically on every replica, and gets an error reply. Any other panic is propagated.
+/// `is_binding` returns whether the panic came from outside the host's code.
 pub(crate) fn contained<T>(
     body: impl FnOnce() -> mlua::Result<Result<T, ReplyError>>,
     is_binding: impl FnOnce() -> bool,
@@ -59,54 +62,58 @@ pub(crate) fn contained<T>(
     }
 }
 
-/// Whether the binding had no room for another value.
+/// Whether a panic is `mlua` running out of references.
 fn is_exhaustion(payload: &dyn Any) -> bool {
     payload.downcast_ref::<String>().is_some_and(|text| text.starts_with("cannot create a Lua reference"))
 }
 
-/// After a run that has made much, one collection is not enough: what has a destructor goes with the second, and buffers
-/// halve with each. To make another state takes as long as twenty.
+/// The maximum number of garbage collections to reset a state. One is not enough after a run that allocated a lot:
+/// objects with finalizers need two, and buffers only halve with each. Creating a new state takes as long as twenty.
 const COLLECTIONS: usize = 8;
 
-/// The collector's next run begins when a script needs so many percent of what was left after the last.
+/// The garbage collector's pause: a collection starts when memory use reaches this percentage of its level after the
+/// previous one.
 const PAUSE: i32 = 200;
 
-/// The same for the first in a batch: what short scripts leave is collected at the batch's end.
+/// The pause before the first collection in a batch. It is long, so that the garbage of short scripts is collected
+/// only at the batch's end.
 const PAUSE_IDLE: i32 = 1000;
 
-/// A state has room from the beginning for so many values that are held outside Lua at once: what is made later stays.
+/// A new state reserves room for this many references from Rust, because room that is added later is never freed.
 const VALUES_HELD: usize = 256;
 
-/// Within a batch, a run that leaves more garbage than this is cleaned up after at once: the limit of memory counts it.
+/// Within a batch, more garbage than this is collected immediately after the run, because it counts against the next
+/// run's memory limit.
 const GARBAGE_BYTES: usize = 256 << 10;
 
 thread_local! {
-    /// What the last run on this thread has left.
+    /// The state of the last run on this thread, kept for reuse.
     static IDLE: Cell<Option<Box<Sandbox>>> = const { Cell::new(None) };
-    /// The batch under way, if there is one.
+    /// The current batch on this thread, if any.
     static BATCH: Cell<Option<Runs>> = const { Cell::new(None) };
 }
 
-/// Whether anything has run in a batch.
+/// Whether any run of the batch has left garbage to collect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Runs {
     None,
     Some,
 }
 
-/// Runs that happen one after the other on every replica, from the first to the last: those of one log entry.
+/// A guard for a sequence of runs that every replica executes in full and in the same order: those of one log entry.
 ///
-/// They clean up together, at the end of the batch, which is half the time that a short script takes. A run finds the
-/// garbage of those before it then, and where the collector's next step is follows from it; that is the same on every
-/// replica only if all of them begin with the same run. Outside a batch every run cleans up after itself.
+/// Their garbage is collected once, at the end of the batch, because a collection takes half the time of a short
+/// script. Each run then inherits the garbage of its predecessors, which determines when the collector runs next. That
+/// is deterministic only if all replicas start the batch with the same run. Outside a batch, garbage is collected
+/// after every run.
 #[derive(Debug)]
 pub struct RunBatch {
-    /// It belongs to its thread.
+    /// Ties the batch to its thread, by making it `!Send`.
     _here: PhantomData<Rc<()>>,
 }
 
 impl RunBatch {
-    /// Begins a batch on this thread. There must be none under way.
+    /// Begins a batch on this thread. Batches must not be nested.
     pub fn begin() -> RunBatch {
         BATCH.set(Some(Runs::None));
         RunBatch { _here: PhantomData }
@@ -123,12 +130,12 @@ impl Drop for RunBatch {
     }
 }
 
-/// A Lua state, during a run and between runs. To make one takes ten times as long as a short script does.
+/// A Lua state that is reused across runs, because creating one takes ten times as long as a short script.
 ///
-/// Every run must find the same state, whatever ran in it before: a script can change nothing that outlasts its run, and the
-/// garbage of the last run is collected before the next. Where that does not lead back to the very number of bytes with
-/// which the state was new, as the collector's next steps and the limit of memory follow from it, the state is not used
-/// again.
+/// Every run must find the same state, regardless of earlier runs: a script can change nothing that outlasts its run,
+/// and its garbage is collected before the next run or batch. The collector's schedule and the memory limit depend on
+/// the allocated bytes, so the state is discarded if collection does not restore exactly the byte count of a new
+/// state.
 pub(crate) struct Sandbox {
     pub(crate) lua: Lua,
     pub(crate) gate: Rc<Gate>,
@@ -137,33 +144,33 @@ pub(crate) struct Sandbox {
     json: json::SharedConfig,
     registry: Rc<Registry>,
     prelude: Prelude,
-    /// Where runs happen until the state rests.
+    /// The coroutine in which scripts run. It is dropped when the state is reset.
     stage: Option<Stage>,
-    /// The script that is chosen there, by its SHA-1. In a batch it is mostly the next one too, and need not be loaded again:
-    /// nothing that runs can change it.
+    /// The SHA-1 of the script loaded in the stage. Within a batch the next script is usually the same, and need not
+    /// be reloaded, because no run can modify it.
     loaded: String,
-    /// What it takes after a collection, as long as it is as good as new.
+    /// The memory use of a new state after garbage collection, in bytes.
     new_bytes: usize,
-    /// What the run may take. It counts from when the script's own code begins: until then nothing can fail for want of
-    /// memory, which the binding need not watch for.
+    /// The run's memory limit, in bytes. It takes effect only when the script's own code starts, so no allocation
+    /// fails before then and `mlua` need not guard against that.
     memory_bytes: usize,
 }
 
-/// What the prelude gives.
+/// The values that `prelude.lua` returns.
 struct Prelude {
     script_env: Table,
-    /// Makes a coroutine for runs, and what is to stand at the bottom of its stack.
+    /// Creates the coroutine for runs, and returns it with the values for the bottom of its stack.
     stage: Function,
     library_env: Table,
-    /// Chooses what libraries see, until `leave`.
+    /// Selects the globals that library code sees, until `leave` is called.
     enter: Function,
     leave: Function,
-    /// Lets go of what belongs to the last run.
+    /// Releases the prelude's references to values of the last run.
     rest: Function,
 }
 
 impl Sandbox {
-    /// A state made ready for one run.
+    /// Takes this thread's idle state, or creates one, and prepares it for a run.
     pub(crate) fn ready(terms: &RunOptions) -> mlua::Result<Box<Sandbox>> {
         let mut sandbox = match IDLE.take() {
             Some(sandbox) => sandbox,
@@ -179,12 +186,13 @@ impl Sandbox {
     }
 
     fn new() -> mlua::Result<Sandbox> {
-        // Once per process, and not in the middle of the objects that are numbered here.
+        // Compiles the prelude first. That happens once per process, and must not consume the serial numbers of this
+        // state's objects.
         LazyLock::force(&PRELUDE);
         work::number_objects_from(0);
         let options = LuaOptions::new().catch_rust_panics(false);
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, options)?;
-        // Every collection goes to its end: one in steps keeps an account over all runs of how far behind it is.
+        // Makes every collection a full cycle. An incremental collector would carry its debt over from run to run.
         lua.gc_set_step_multiplier(0);
         let budget = Budget::default();
         let gate = Rc::new(Gate::new(&budget));
@@ -230,18 +238,19 @@ impl Sandbox {
         work::forget_crowd();
         self.prelude.rest.call::<()>(())?;
         self.lua.gc_set_pause(PAUSE_IDLE);
-        // One step is a whole collection, as the multiplier says. `gc_collect` would sweep everything twice.
+        // With a step multiplier of 0, one step is a full collection. `gc_collect` would sweep everything twice.
         let collected = self.lua.gc_step().map(drop);
         self.lua.gc_set_pause(PAUSE);
         collected
     }
 
-    /// Ends a run. Whether the state can be used again must not change what came of it.
+    /// Ends a run, and keeps the state for reuse if possible. Whether it can be reused must not affect the run's
+    /// result.
     pub(crate) fn end(self: Box<Self>) {
         work::end();
         self.gate.end();
         self.registry.take();
-        // What readies the state for the next run has no limit.
+        // Resetting the state is not subject to the memory limit.
         if let Err(error) = self.lua.set_memory_limit(0) {
             tracing::debug!(%error, "a Lua state is given up");
             return;
@@ -255,7 +264,7 @@ impl Sandbox {
         }
     }
 
-    /// Collects what runs have left, and keeps the state for the next if that finds it as new.
+    /// Collects the garbage of earlier runs, and keeps the state for reuse if it is then equivalent to a new one.
     fn rest(mut self: Box<Self>) {
         match self.clean() {
             Ok(true) => IDLE.set(Some(self)),
@@ -264,7 +273,7 @@ impl Sandbox {
         }
     }
 
-    /// Whether the state is as good as new.
+    /// Collects garbage, and returns whether memory use is back at that of a new state.
     fn clean(&mut self) -> mlua::Result<bool> {
         for _ in 0..COLLECTIONS {
             self.collect()?;
@@ -280,7 +289,7 @@ impl Sandbox {
         chunk.set_environment(env.clone()).into_function()
     }
 
-    /// Runs a script, named by its SHA-1: what it returned first, or its error.
+    /// Runs a script, identified by its SHA-1. Returns its first result or its error.
     pub(crate) fn run_script(
         &mut self,
         sha: &str,
@@ -297,7 +306,7 @@ impl Sandbox {
         self.run(Given::AsGlobals(keys, args))
     }
 
-    /// Runs the code of a library: what it has registered, or its error.
+    /// Runs a library's code. Returns the functions that it registered, or its error.
     pub(crate) fn run_library(
         &mut self,
         code: &[u8],
@@ -309,7 +318,7 @@ impl Sandbox {
         Ok(ran.map(|_| self.registry.take()))
     }
 
-    /// Calls a function of the library that was run: what it returned first, or its error.
+    /// Calls a function of the library that was just run. Returns its first result or its error.
     pub(crate) fn run_function(
         &mut self,
         function: Function,
@@ -332,7 +341,7 @@ impl Sandbox {
         Ok(ran)
     }
 
-    /// Chooses what runs, on a stage that is made for it if there is none.
+    /// Sets the function to run, and creates the stage first if there is none.
     fn choose(&mut self, function: Function) -> mlua::Result<()> {
         self.loaded.clear();
         if self.stage.is_none() {
@@ -342,7 +351,7 @@ impl Sandbox {
         self.stage.as_ref().map_or(Ok(()), |stage| stage.set_function(&self.lua, function))
     }
 
-    /// Runs what was chosen. Its code may take as much memory as the terms say.
+    /// Runs the selected function under the run's memory limit.
     fn run(&self, given: Given<'_>) -> mlua::Result<Ran> {
         let Some(stage) = &self.stage else { return Err(mlua::Error::runtime("there is nothing to run")) };
         self.lua.set_memory_limit(self.memory_bytes)?;
@@ -350,15 +359,15 @@ impl Sandbox {
     }
 }
 
-/// What became of a run.
+/// The outcome of a run.
 pub(crate) type Ran = Result<Returned, ScriptFailure>;
 
-/// Why a script ended.
+/// The error that ended a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ScriptFailure {
-    /// Code first.
+    /// The message, starting with the error code.
     pub(crate) text: Vec<u8>,
-    /// Source and line.
+    /// The source name and line number of the error.
     pub(crate) place: Option<(String, i64)>,
 }
 
@@ -388,7 +397,7 @@ fn with_code(text: Vec<u8>) -> Vec<u8> {
     [b"ERR ", &text[..]].concat()
 }
 
-/// What the prelude takes its parts from.
+/// Builds the table of Rust functions and libraries that is passed to the prelude.
 fn native(
     lua: &Lua,
     budget: &Budget,
@@ -427,21 +436,22 @@ fn native(
         Err(positioned(lua, text))
     };
     table.raw_set("missing", lua.create_function(missing)?)?;
-    // Called by functions of the prelude for their own callers.
+    // Prelude functions call this to raise an error at their caller's position.
     let bad = |lua: &Lua, text: mlua::String| -> mlua::Result<()> { Err(outside(lua, &text.as_bytes())) };
     table.raw_set("bad", lua.create_function(bad)?)?;
     Ok(table)
 }
 
-/// An error positioned at the innermost function that is not the prelude's.
+/// Creates an error at the position of the innermost Lua function outside the prelude.
 pub(crate) fn outside(lua: &Lua, text: &[u8]) -> mlua::Error {
-    // A call in the place of a return leaves nothing of its caller.
+    // A tail call removes the caller's frame, so there may be no position to report.
     let nowhere = i32::MAX as usize;
     let level = (1..).take(8).find(|level| place(lua, *level).is_some_and(|place| place.is_some()));
     positioned_at(lua, level.unwrap_or(nowhere), text)
 }
 
-/// Where a level of the stack stands: `None` past its end, `Some(None)` in C, in the prelude, or nowhere.
+/// The source and line of a stack level. Returns `None` past the end of the stack, and `Some(None)` for a frame in C,
+/// in the prelude or without a position.
 fn place(lua: &Lua, level: usize) -> Option<Option<(String, i64)>> {
     lua.inspect_stack(level, |frame| {
         let source = frame.source();
@@ -452,7 +462,7 @@ fn place(lua: &Lua, level: usize) -> Option<Option<(String, i64)>> {
     })
 }
 
-/// Makes the table that Redis makes of an error that ends a script: its text and where it happened.
+/// Converts an error that ends a script to a table with its message, source and line, as Redis does.
 fn describe(lua: &Lua, problem: Value) -> mlua::Result<Value> {
     let table = match raise::plain(lua, problem)? {
         Value::Table(table) => table,
@@ -480,7 +490,7 @@ fn describe(lua: &Lua, problem: Value) -> mlua::Result<Value> {
     Ok(Value::Table(table))
 }
 
-/// `math.random` and `math.randomseed`.
+/// Creates `math.random` and `math.randomseed`.
 fn maths(lua: &Lua, random: &Rc<Random>) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     let own = Rc::clone(random);
@@ -546,7 +556,8 @@ mod tests {
         format!("{answer} after {done}")
     }
 
-    /// Scripts that leave much behind, and scripts that tell where memory ends or when the collector ran.
+    /// Scripts that leave much garbage, and scripts whose results reveal the available memory or the collector's
+    /// timing.
     const TEXTS: [&str; 12] = [
         "return 1",
         "return nothing",

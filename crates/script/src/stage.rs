@@ -1,8 +1,9 @@
-//! Where scripts run: a coroutine of the state, for as long as the state does not rest.
+//! Provides the stage: the coroutine in which scripts run, which lives until the Lua state is reset.
 //!
-//! Its stack goes with it; that of the state would keep a size that a run has given it. What every run needs stands at
-//! its bottom, and is used without the safe binding, which would take longer than a short script does: it keeps an
-//! account of every value that it hands out, and protects every step by itself, where one protected call is enough.
+//! A coroutine's stack is freed with it, whereas the main stack would keep the size to which a run has grown it. The
+//! values that every run needs stay at the bottom of the coroutine's stack, and are used through Lua's C API. The safe
+//! `mlua` API would take longer than a short script: it tracks every value that it returns and protects every
+//! operation separately, where one protected call is enough.
 #![expect(unsafe_code, reason = "scripts take a third less time: the benchmark EVAL of the engine")]
 
 use std::{ffi::c_int, ptr, slice};
@@ -11,35 +12,36 @@ use mlua::{Function, Lua, Table, Thread, Value, ffi};
 
 use crate::{budget::begin_step, work};
 
-/// What stands at the bottom of the stack, above a function that is never called.
+/// Indexes of the values at the bottom of the stack. Index 1 holds the coroutine's own function, which is never
+/// called.
 const START: c_int = 2;
 const DESCRIBE: c_int = 3;
 const GLOBALS: c_int = 4;
 const FUNCTION: c_int = 5;
 
-/// Longer texts are not copied out of Lua.
+/// Returned strings longer than this many bytes are not copied out of Lua.
 const TEXT_COPIED: usize = 4096;
 
-/// The coroutine.
+/// The coroutine in which scripts run.
 #[derive(Debug)]
 pub(crate) struct Stage {
-    /// Keeps what `state` points to.
+    /// Keeps the coroutine that `state` points to alive.
     thread: Thread,
     state: *mut ffi::lua_State,
 }
 
-/// `KEYS` and `ARGV`.
+/// How a run receives its keys and arguments.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Given<'a> {
-    /// To a script.
+    /// As the globals `KEYS` and `ARGV`, for a script.
     AsGlobals(&'a [&'a [u8]], &'a [&'a [u8]]),
-    /// To a function.
+    /// As two arguments, for a function.
     AsArguments(&'a [&'a [u8]], &'a [&'a [u8]]),
-    /// A library gets neither.
+    /// Not at all, for a library's own code.
     Nothing,
 }
 
-/// What a run has returned, or the error that ended it.
+/// The value that a run returned.
 #[derive(Debug)]
 pub(crate) enum Returned {
     Number(f64),
@@ -48,12 +50,13 @@ pub(crate) enum Returned {
 }
 
 impl Stage {
-    /// Makes a stage of a new coroutine. `describe` is asked what errors are to say, and `globals` is what scripts see.
+    /// Creates a stage from a new coroutine. `describe` is the error handler, and `globals` is the table of globals
+    /// that scripts see.
     pub(crate) fn new(lua: &Lua, thread: Thread, describe: Function, globals: Table) -> mlua::Result<Stage> {
         let mut state = ptr::null_mut();
         let found = &raw mut state;
-        // SAFETY: a new coroutine has room for 40 values. What is captured need not be dropped if Lua leaves this by a
-        // jump.
+        // SAFETY: a new coroutine has stack space for 40 values. The closure captures nothing that needs to be dropped
+        // if Lua exits it with `longjmp`.
         unsafe {
             lua.exec_raw::<()>((&thread, describe, globals), |state| {
                 let stage = ffi::lua_tothread(state, 1);
@@ -70,9 +73,9 @@ impl Stage {
         Ok(Stage { thread, state })
     }
 
-    /// Chooses what runs.
+    /// Sets the function to run.
     pub(crate) fn set_function(&self, lua: &Lua, function: Function) -> mlua::Result<()> {
-        // SAFETY: the value moves to where there is room for it, and takes the place of another.
+        // SAFETY: the coroutine's stack has room for the moved value, which then replaces an existing one.
         unsafe {
             lua.exec_raw((&self.thread, function), |state| {
                 let stage = ffi::lua_tothread(state, 1);
@@ -82,11 +85,11 @@ impl Stage {
         }
     }
 
-    /// Runs what was chosen: what it returned first, or what `describe` made of its error.
+    /// Runs the selected function. Returns its first result, or its error as converted by `describe`.
     pub(crate) fn run(&self, lua: &Lua, given: Given<'_>) -> mlua::Result<Result<Returned, Value>> {
         let stage = self.state;
-        // SAFETY: the coroutine lives as long as `thread`. Until the protected call nothing needs memory, so nothing can
-        // fail there, and `given` outlives it. Nothing within has to be dropped.
+        // SAFETY: the coroutine lives as long as `thread`. Nothing allocates before the protected call, so nothing can
+        // fail there, and `given` outlives that call. Nothing inside it needs to be dropped.
         let (ended, returned) = unsafe {
             begin_step(stage);
             ffi::lua_pushvalue(stage, START);
@@ -98,11 +101,11 @@ impl Stage {
         if ended == ffi::LUA_OK
             && let Some(returned) = returned
         {
-            // SAFETY: the result stood above it.
+            // SAFETY: this pops only the result, which is above `FUNCTION`.
             unsafe { ffi::lua_settop(stage, FUNCTION) };
             return Ok(Ok(returned));
         }
-        // SAFETY: as in `set_function`.
+        // SAFETY: as in `set_function`, the target stack has room for the moved value.
         let value: Value = unsafe {
             lua.exec_raw(&self.thread, |state| {
                 ffi::lua_xmove(ffi::lua_tothread(state, 1), state, 1);
@@ -113,12 +116,12 @@ impl Stage {
     }
 }
 
-/// What is on the top of the stack, if it is a number or a short text.
+/// Copies the value at the top of the stack, if it is a number or a short string.
 ///
 /// # Safety
-/// There must be something.
+/// The stack must not be empty.
 unsafe fn plain(state: *mut ffi::lua_State) -> Option<Returned> {
-    // SAFETY: `string_at` is asked for a text.
+    // SAFETY: the stack is not empty, and the value is read as a string only if it is one.
     unsafe {
         match ffi::lua_type(state, -1) {
             ffi::LUA_TNUMBER => Some(Returned::Number(ffi::lua_tonumber(state, -1))),
@@ -131,12 +134,13 @@ unsafe fn plain(state: *mut ffi::lua_State) -> Option<Returned> {
     }
 }
 
-/// Called with globals, a function, and where [`Given`] is: runs the function.
+/// Runs a function with its keys and arguments. Lua calls it with the globals, the function, and a pointer to a
+/// [`Given`].
 ///
 /// # Safety
-/// Lua may leave it by a jump at any time: nothing in it has to be dropped.
+/// Lua may exit it with `longjmp` at any time, so it must hold nothing that needs to be dropped.
 unsafe extern "C-unwind" fn start(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: see `Stage::run`. A function of C has room for 20 values.
+    // SAFETY: `Stage::run` passes a pointer that outlives this call. A C function has stack space for 20 values.
     unsafe {
         let given: Given<'_> = *ffi::lua_touserdata(state, 3).cast();
         ffi::lua_settop(state, 2);
@@ -161,13 +165,14 @@ unsafe extern "C-unwind" fn start(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
-/// Called with an error where it happens: asks the function in its upvalue what the error is to say. That may fail
-/// itself, and must not be asked again then.
+/// The error handler of a run, which converts the error with the function in its upvalue. That call is protected,
+/// because if it fails, the handler must not be invoked again.
 ///
 /// # Safety
-/// Lua may leave it by a jump at any time: nothing in it has to be dropped.
+/// Lua may exit it with `longjmp` at any time, so it must hold nothing that needs to be dropped.
 unsafe extern "C-unwind" fn describe_safely(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: a function of C has room for 20 values. What is left on the stack is an error in any case.
+    // SAFETY: a C function has stack space for 20 values. The call leaves one error value on the stack, whether it
+    // succeeds or fails.
     unsafe {
         ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
         ffi::lua_insert(state, 1);
@@ -176,13 +181,13 @@ unsafe extern "C-unwind" fn describe_safely(state: *mut ffi::lua_State) -> c_int
     }
 }
 
-/// Puts a table of words on the stack.
+/// Pushes an array of strings onto the stack.
 ///
 /// # Safety
-/// There must be room for two values, and Lua may leave this by a jump.
+/// The stack must have room for two values. Lua may exit this function with `longjmp`.
 unsafe fn push_list(state: *mut ffi::lua_State, words: &[&[u8]]) {
     let length = c_int::try_from(words.len()).unwrap_or(c_int::MAX);
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees the stack space, and nothing here needs to be dropped.
     unsafe {
         ffi::lua_createtable(state, length, 0);
         for (word, index) in words.iter().zip(1..) {
@@ -192,22 +197,23 @@ unsafe fn push_list(state: *mut ffi::lua_State, words: &[&[u8]]) {
     }
 }
 
-/// Puts a text on the stack.
+/// Pushes a string onto the stack.
 ///
 /// # Safety
-/// There must be room for a value, and Lua may leave this by a jump.
+/// The stack must have room for one value. Lua may exit this function with `longjmp`.
 pub(crate) unsafe fn push_text(state: *mut ffi::lua_State, text: &[u8]) {
-    // SAFETY: as above.
+    // SAFETY: the caller guarantees the stack space, and Lua copies the bytes.
     unsafe { ffi::lua_pushlstring(state, text.as_ptr().cast(), text.len()) };
 }
 
-/// A text on the stack.
+/// Borrows the string at a stack index.
 ///
 /// # Safety
-/// There must be one, and it must stay there while the answer is used.
+/// There must be a string at `index`, and it must stay there while the result is in use.
 pub(crate) unsafe fn string_at<'a>(state: *mut ffi::lua_State, index: c_int) -> &'a [u8] {
     let mut length = 0;
-    // SAFETY: as above. Of a text this needs no memory, so it cannot fail.
+    // SAFETY: the caller guarantees that the value is a string. Reading it then needs no allocation, so it cannot
+    // fail.
     unsafe {
         let start = ffi::lua_tolstring(state, index, &raw mut length);
         slice::from_raw_parts(start.cast(), length)

@@ -1,4 +1,4 @@
-//! The library `struct`: values as C lays them out.
+//! The Lua library `struct`: packs and unpacks values in C's binary layouts.
 
 use mlua::{Lua, MultiValue, Table, Value};
 
@@ -9,12 +9,12 @@ use crate::{
     work,
 };
 
-/// Widest integer.
+/// The maximum size of an integer, in bytes.
 const INTEGER_MAX: usize = 32;
-/// What `!` stands for without a number.
+/// The alignment that `!` selects without a number, in bytes.
 const ALIGNMENT: usize = 8;
 
-/// Makes the library.
+/// Creates the library's table.
 pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("pack", lua.create_function(|lua, args: MultiValue| pack(lua, &args))?)?;
@@ -23,12 +23,12 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// Reads a format: byte order and alignment as they stand, and the next item.
+/// A parser for a format string, which tracks the current byte order and alignment.
 struct FormatReader<'f> {
     rest: &'f [u8],
     little: bool,
     align: usize,
-    /// The function it is an argument of.
+    /// The name of the calling function, for error messages.
     name: &'static str,
 }
 
@@ -98,7 +98,7 @@ impl<'f> FormatReader<'f> {
         Ok(Some(FormatItem { kind: *kind, size }))
     }
 
-    /// Bytes to skip so that an item of that size is aligned.
+    /// The number of padding bytes that aligns `item` at `position`.
     fn padding(&self, item: FormatItem, position: usize) -> usize {
         if item.size == 0 || item.kind == b'c' {
             return 0;
@@ -135,6 +135,10 @@ fn pack(lua: &Lua, args: &MultiValue) -> mlua::Result<mlua::String> {
     let mut out = Vec::new();
     let mut at = 1;
     while let Some(item) = format.next().map_err(|text| positioned(lua, text))? {
+        // `out` is not part of the Lua state, so the memory limit does not bound it. Older log entries keep their results.
+        if work::has_full_prices() && out.len() > crate::budget::text_max() {
+            return Err(positioned(lua, "the values are too large to be packed"));
+        }
         let padding = format.padding(item, out.len());
         out.resize(out.len() + padding, 0);
         match item.kind {
@@ -203,7 +207,7 @@ fn unpack(lua: &Lua, args: &MultiValue) -> mlua::Result<MultiValue> {
     if first == 0 {
         return Err(positioned(lua, "bad argument #3 to 'unpack' (offset must be 1 or greater)"));
     }
-    // Redis takes what is negative for a large offset.
+    // Redis treats a negative offset as a very large one.
     let Some(mut at) = first.checked_sub(1).and_then(|at| usize::try_from(at).ok()) else {
         return Err(positioned(lua, "bad argument #2 to 'unpack' (data string too short)"));
     };

@@ -1,4 +1,4 @@
-//! Tests of the whole crate, with a host that keeps a few keys.
+//! Tests the whole crate, with a host that stores a few keys.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ struct Keys {
 }
 
 impl Host for Keys {
-    /// Everything is permitted but STRLEN.
+    /// Permits every command except STRLEN.
     fn permit(&mut self, command: Command, _: &[&[u8]], _: usize, _: bool) -> Result<(), Vec<u8>> {
         match command {
             Command::Engine(EngineCommand::Strlen) => Err(b"ERR not for you".to_vec()),
@@ -79,7 +79,7 @@ fn run(text: &str) -> String {
     run_with(&terms(), text, false)
 }
 
-/// Runs what never ends, with a limit that it comes to soon.
+/// Runs an endless script under a low instruction limit, and asserts that the limit stops it.
 fn run_endless(text: &str) {
     let terms = RunOptions { instructions: 5_000_000, ..terms() };
     let ended = run_with(&terms, text, false);
@@ -307,7 +307,7 @@ fn what_a_library_has_kept_registers_no_more() {
     assert_eq!(call("plain"), Ok("$40\r\n356a192b7913b04c54574d18c28d46e6395428ab\r\n".to_owned()));
 }
 
-/// Calls of commands with any number of words.
+/// A host that accepts any command and records its number of words.
 #[derive(Default)]
 struct Counts(Vec<usize>);
 
@@ -368,7 +368,7 @@ fn a_command_gets_as_many_words_as_lua_can_hand_over() {
 
 const TOO_MANY: &str = "too many values in one call";
 
-/// All replicas execute a script: one that exhausts the binding must not end them.
+/// Every replica executes a script, so one that exhausts `mlua`'s references must not crash the process.
 #[test]
 fn more_values_than_there_is_room_for_are_an_error() {
     for (text, problem) in [
@@ -476,8 +476,8 @@ fn an_old_entry_keeps_its_count() {
     );
 }
 
-/// Replicas of the first release and of this one apply the same entry: what a script has written when it is ended must be the
-/// same. The figures are those of the first release.
+/// Replicas of the first release and of this one apply the same entry, so a script must have made the same writes on
+/// both when the limit stops it. The expected counts are those of the first release.
 #[test]
 fn an_old_entry_ends_where_it_ended() {
     for (count, repeated) in [
@@ -498,4 +498,12 @@ fn an_old_entry_ends_where_it_ended() {
         assert!(ended.is_err());
         assert_eq!(keys.keys[&b"x"[..]], count.to_string().as_bytes(), "{repeated}");
     }
+}
+
+#[test]
+fn struct_pack_cannot_exceed_the_text_limit_by_repeating_a_string() {
+    let script = "local s = ('x'):rep(1000) return #struct.pack('ssss', s, s, s, s)";
+    let options = |format| RunOptions { format, text_bytes: 2000, ..terms() };
+    assert!(run_with(&options(5), script, false).contains("too large to be packed"));
+    assert_eq!(run_with(&options(4), script, false), ":4004\r\n");
 }

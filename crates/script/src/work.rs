@@ -1,10 +1,11 @@
-//! What scripts do that Lua's instructions do not tell, counted in instructions.
+//! Counts the work of a script that Lua's instruction count misses, in units of instructions.
 //!
-//! One instruction may keep a processor for a second: `s:upper()` of a large text, a sort, a look-up among keys that were
-//! chosen to collide. Lua counts its own part (`../lua/lwork.h`), functions of this crate count theirs here. What is
-//! counted follows from what a script does alone, so it is the same on every replica. A unit stands for about 10 ns.
+//! A single instruction can take a second of CPU time: `s:upper()` of a large string, a sort, or a lookup among keys
+//! chosen to collide. The patched Lua counts its own work (`../lua/lwork.h`), and this crate's functions count theirs
+//! here. The count depends only on the script's actions, so it is equal on every replica. One unit corresponds to
+//! about 10 ns.
 //!
-//! The count belongs to the thread, as a run does.
+//! The counter is thread-local, because a run stays on one thread.
 #![expect(unsafe_code, reason = "Lua's count is reached by calls of C")]
 
 use std::{
@@ -33,15 +34,17 @@ unsafe extern "C" {
     fn luai_endcompile() -> c_ulonglong;
 }
 
-/// What a call of a function of this crate takes for every value that it is given or gives.
+/// The cost of passing one value to or from a function of this crate.
 pub(crate) const VALUE: usize = 12;
 
-/// Earlier formats pay less for numbers as texts, for comparing and searching texts, and for replies and results.
+/// The first format with full prices. Earlier formats charge less for conversions between numbers and strings, for
+/// comparing and searching strings, and for replies and results.
 const FORMAT_OF_FULL_PRICES: u8 = 5;
-/// To write a number in digits.
+/// The cost of formatting a number.
 pub(crate) const NUMBER: usize = 40;
 
-/// The run has no time left. Whatever a function makes of it, the script ends before its next instruction.
+/// The run has exhausted its budget. However the caller handles this error, the script stops before its next
+/// instruction.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Over;
 
@@ -59,9 +62,9 @@ impl From<Over> for mlua::Error {
     }
 }
 
-/// Counts from 0. `end` must follow.
+/// Resets the counter to 0. A call of `end` must follow.
 pub(crate) fn begin() {
-    // SAFETY: this and all below touch what belongs to this thread alone.
+    // SAFETY: this call, like all those below, accesses only thread-local state.
     unsafe { luai_beginwork() };
 }
 
@@ -69,7 +72,7 @@ thread_local! {
     static FULL_PRICES: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether the run belongs to an entry of a format with full prices.
+/// Whether the run's log entry has a format with full prices.
 pub(crate) fn has_full_prices() -> bool {
     FULL_PRICES.get()
 }
@@ -77,7 +80,7 @@ pub(crate) fn has_full_prices() -> bool {
 /// Like [`spend`], for work that earlier formats do not count.
 ///
 /// # Errors
-/// If the run has no time left.
+/// If the run has exhausted its budget.
 pub(crate) fn spend_if_full_prices(count: usize) -> Result<(), Over> {
     if FULL_PRICES.get() { spend(count) } else { Ok(()) }
 }
@@ -89,29 +92,29 @@ pub(crate) fn add_if_full_prices(count: usize) {
     }
 }
 
-/// Counts at the prices of a format from now on.
+/// Selects the prices of a log entry format for all following work.
 pub(crate) fn price_for(format: u8) {
     FULL_PRICES.set(format >= FORMAT_OF_FULL_PRICES);
     // SAFETY: see `begin`.
     unsafe { luai_setfullprices(c_int::from(format >= FORMAT_OF_FULL_PRICES)) };
 }
 
-/// Nothing is ended any more.
+/// Removes the limit at the end of a run, so that further work stops nothing.
 pub(crate) fn end() {
     // SAFETY: see `begin`.
     unsafe { luai_endwork() };
 }
 
-/// Chooses at which count the hook of what runs is called before its next instruction.
+/// Sets the count at which the running coroutine's hook is called before its next instruction.
 pub(crate) fn stop_at(stop: u64) {
     // SAFETY: see `begin`.
     unsafe { luai_stopat(stop) };
 }
 
-/// Runs something in a coroutine, whose hook is called when it has to end.
+/// Calls `run` with `state` registered as the running coroutine, whose hook is called when the limit is reached.
 ///
 /// # Safety
-/// The state must live, and have a hook.
+/// The state must stay alive during the call, and must have a hook.
 pub(crate) unsafe fn run_in<T>(state: *mut lua_State, run: impl FnOnce() -> T) -> T {
     struct Left;
     impl Drop for Left {
@@ -121,34 +124,34 @@ pub(crate) unsafe fn run_in<T>(state: *mut lua_State, run: impl FnOnce() -> T) -
         }
     }
     let _left = Left;
-    // SAFETY: as above, until it is left.
+    // SAFETY: the caller keeps the state alive, and the guard unregisters it when this function exits.
     unsafe { luai_runin(state) };
     run()
 }
 
-/// Counts.
+/// Adds work to the counter.
 pub(crate) fn add(count: usize) {
     // SAFETY: see `begin`.
     unsafe { luai_addwork(count as c_ulonglong) };
 }
 
-/// Counts in a loop that may be long.
+/// Adds work to the counter and checks the limit, for loops that may run long.
 ///
 /// # Errors
-/// If the run has no time left.
+/// If the run has exhausted its budget.
 pub(crate) fn spend(count: usize) -> Result<(), Over> {
     add(count);
     // SAFETY: see `begin`.
     if unsafe { luai_workover() } == 0 { Ok(()) } else { Err(Over) }
 }
 
-/// What is counted since `begin`.
+/// The work counted since `begin`.
 pub(crate) fn done() -> u64 {
     // SAFETY: see `begin`.
     unsafe { luai_workdone() }
 }
 
-/// A state is as good as new.
+/// Resets the lookup surcharge for hash collisions among interned strings. Called when a Lua state is reset.
 pub(crate) fn forget_crowd() {
     // SAFETY: see `begin`.
     unsafe { luai_forgetcrowd() };
@@ -160,13 +163,13 @@ pub(crate) fn is_running() -> bool {
     unsafe { luai_isrunning() != 0 }
 }
 
-/// Numbers the Lua objects that are created from now on, starting with `first`.
+/// Sets the serial number of the next Lua object. Objects are hashed by serial number instead of by address.
 pub(crate) fn number_objects_from(first: u32) {
     // SAFETY: see `begin`.
     unsafe { luai_setserial(first) };
 }
 
-/// Runs the compiler with a count of its own, which ends it at `limit`. Returns the work that was counted.
+/// Runs the compiler with a separate counter, and aborts it at `limit`. Returns its result and the counted work.
 pub(crate) fn compiling<T>(limit: u64, compile: impl FnOnce() -> T) -> (T, u64) {
     // SAFETY: see `begin`. The compiler runs no script, so calls do not nest.
     unsafe { luai_begincompile(limit) };

@@ -1,7 +1,9 @@
-//! A node's data directory: held by one process at a time, and by one node of one cluster for ever.
+//! Opens a node's data directory, which one process holds at a time and which belongs permanently to one node of one
+//! cluster.
 //!
-//! `lock` is held while the process lives. `identity` says whose directory it is; it is written once, when the node
-//! joins, and is text so that an operator can read it. `log/` and `snapshots/` belong to the other modules.
+//! The file `lock` is held while the process lives. The file `identity` names the cluster, the node and the
+//! directory's format. It is created when the node joins, and is text so that an operator can read it. `log/` and
+//! `snapshots/` belong to the other modules.
 
 use std::{
     io,
@@ -16,10 +18,10 @@ use crate::OpenError;
 /// Format of a new data directory.
 const FIRST_FORMAT: u32 = 1;
 const TITLE: &str = "meridian data directory, format ";
-/// No identity file is longer.
+/// The maximum size of an identity file, in bytes.
 const IDENTITY_BYTES: usize = 512;
 
-/// What a process may have in its data directory, and a file system at its root.
+/// The entries that a process may create in its data directory, and the one that a file system creates at its root.
 const OWN_ENTRIES: [&str; 13] = [
     "applying",
     "lock",
@@ -36,8 +38,8 @@ const OWN_ENTRIES: [&str; 13] = [
     "lost+found",
 ];
 
-/// Lets only its owner look into a data directory that others could read so far, as earlier versions made it. One that holds
-/// other files too stays as it is: only what is written there from now on is closed to others.
+/// Restricts a data directory to its owner, because earlier versions created it readable by others. A directory that
+/// also holds unrelated files is left unchanged, and only files written from now on are private.
 pub fn make_private(disk: &dyn Disk, path: &Path) {
     match disk.make_private(path, &OWN_ENTRIES) {
         Ok(true) => {
@@ -50,7 +52,7 @@ pub fn make_private(disk: &dyn Disk, path: &Path) {
     }
 }
 
-/// Whose directory it is.
+/// The node and cluster that own a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's id.
@@ -64,17 +66,18 @@ pub struct DataDir {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     identity: Option<Identity>,
-    /// Versions that do not know it must leave the directory alone.
+    /// The directory's format. Versions that do not support it must refuse to open the directory.
     format: u32,
     _lock: Box<dyn Lock>,
 }
 
 impl DataDir {
-    /// Opens a directory, which is created if it is missing, for this process alone. `newest` is the newest format that
-    /// this version reads.
+    /// Opens and locks a data directory, and creates it if it is missing. `newest` is the newest format that this
+    /// version can read.
     ///
     /// # Errors
-    /// If another process has it, a newer version has written it, its identity is damaged, or the disk fails.
+    /// If another process holds the lock, the directory has a newer format, its identity file is corrupt, or the disk
+    /// fails.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, newest: u32) -> Result<DataDir, OpenError> {
         disk.create_dir_all(path).map_err(OpenError::io(path))?;
         let lock_path = path.join("lock");
@@ -90,15 +93,15 @@ impl DataDir {
         Ok(DataDir { disk, path: path.to_owned(), identity, format, _lock: lock })
     }
 
-    /// Whose directory it is; `None` if it was never claimed.
+    /// The directory's owner, or `None` if it was never claimed.
     pub fn identity(&self) -> Option<Identity> {
         self.identity
     }
 
-    /// Makes the directory that of a node for ever, durably; nothing happens if it is so already.
+    /// Durably and permanently assigns the directory to a node. Idempotent.
     ///
     /// # Errors
-    /// If it is another's, or the disk fails.
+    /// If the directory belongs to another node, or the disk fails.
     pub fn claim(&mut self, wanted: Identity) -> Result<(), OpenError> {
         match self.identity {
             Some(found) if found == wanted => Ok(()),
@@ -111,11 +114,11 @@ impl DataDir {
         }
     }
 
-    /// Closes the directory, durably, to versions that do not know this format. Returns whether it was open to them: it is not
-    /// if it has the format already, or belongs to nobody.
+    /// Durably raises the directory's format, so that versions without support for it refuse the directory. Returns
+    /// false and does nothing if the directory already has this format or a newer one, or is unclaimed.
     ///
     /// # Errors
-    /// If the disk fails; the directory has its earlier format then.
+    /// If the disk fails. The directory then keeps its earlier format.
     pub fn raise_format(&mut self, format: u32) -> Result<bool, OpenError> {
         let Some(identity) = self.identity.filter(|_| format > self.format) else { return Ok(false) };
         self.write_identity(identity, format)?;
@@ -123,17 +126,17 @@ impl DataDir {
         Ok(true)
     }
 
-    /// The directory itself.
+    /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Where the log is.
+    /// The directory of the write-ahead log.
     pub fn log(&self) -> PathBuf {
         self.path.join("log")
     }
 
-    /// Where the snapshots are.
+    /// The directory of the snapshots.
     pub fn snapshots(&self) -> PathBuf {
         self.path.join("snapshots")
     }
@@ -254,7 +257,7 @@ mod tests {
         assert!(matches!(open(&disk, 1), Err(OpenError::NewerFormat { found: 2, known: 1, .. })));
         let mut directory = open(&disk, 2).unwrap();
         assert_eq!(directory.identity(), Some(MINE));
-        // It never falls.
+        // The format is never lowered.
         assert!(!directory.raise_format(1).unwrap());
         drop(directory);
         assert!(open(&disk, 1).is_err());

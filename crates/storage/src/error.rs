@@ -1,4 +1,4 @@
-//! Why something on disk is not opened. Every message is one line and names the file.
+//! Defines the errors of opening on-disk state. Every message is one line and names the file.
 
 use std::{
     io,
@@ -7,7 +7,7 @@ use std::{
 
 use crate::Identity;
 
-/// Why a log, a snapshot store or a data directory is refused.
+/// The reason why a log, a snapshot store or a data directory cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The disk failed.
@@ -15,32 +15,32 @@ pub enum OpenError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The file does not hold what was once written and acknowledged.
+    /// The file no longer holds the data that was written and acknowledged.
     #[error("{}: damaged at offset {offset}: {what}", path.display())]
     Corrupt {
         /// The file.
         path: PathBuf,
-        /// Where the damage begins.
+        /// The byte offset at which the corruption begins.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         what: String,
     },
-    /// A file between others is gone.
+    /// A log segment between two existing ones is missing.
     #[error("{}: missing, though later segments of the log exist", path.display())]
     Missing {
         /// The file.
         path: PathBuf,
     },
-    /// The first or last segment is gone.
+    /// The first or last segment is missing from a log that is the only copy of its data.
     #[error("{}: missing, and no other node has a copy of its data", path.display())]
     Lost {
         /// The file.
         path: PathBuf,
     },
-    /// A later version of meridian wrote it.
+    /// A newer version of meridian wrote the file.
     #[error("{}: has format {found}, but this version reads at most format {known}", path.display())]
     NewerFormat {
         /// The file.
@@ -50,13 +50,13 @@ pub enum OpenError {
         /// The newest format that this version reads.
         known: u32,
     },
-    /// Another process has the directory.
+    /// Another process holds the directory's lock.
     #[error("{}: in use by another process", path.display())]
     InUse {
         /// The directory.
         path: PathBuf,
     },
-    /// The directory is another node's.
+    /// The directory belongs to another node.
     #[error(
         "{}: belongs to node {} of cluster {:032x}, not to node {} of cluster {:032x}",
         path.display(), found.node, found.cluster, wanted.node, wanted.cluster
@@ -64,9 +64,9 @@ pub enum OpenError {
     Foreign {
         /// The directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The directory's actual owner.
         found: Identity,
-        /// Whose it was expected to be.
+        /// The expected owner.
         wanted: Identity,
     },
 }

@@ -1,7 +1,8 @@
-//! What a node keeps on disk: the write-ahead log that all its groups share, snapshot files, and the data directory.
+//! Stores a node's on-disk state: the write-ahead log that all its groups share, snapshot files, and the data
+//! directory.
 //!
-//! Nothing here knows Raft: a group is a number, an entry is bytes with a term and an index. Nothing found on disk is
-//! trusted before its checksum was verified, and nothing is acknowledged before it is durable.
+//! The crate is independent of Raft: a group is a number, and an entry is bytes with a term and an index. Data read
+//! from disk is trusted only after its checksum is verified, and a write is acknowledged only after it is durable.
 
 mod directory;
 mod error;

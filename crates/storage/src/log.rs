@@ -1,10 +1,11 @@
 //! The write-ahead log that all groups of a node share.
 //!
-//! One worker takes whatever all groups have queued, writes it at once and syncs once ([`writer`]). Each group sees its
-//! own changes immediately, and is told when they are durable. The log is a row of segment files; old ones are recycled
-//! when nothing in them matters any more. Opening a log reads it once and checks every byte that counts ([`recover`]).
+//! One worker takes the queued operations of all groups, and makes them durable with one write and one sync
+//! ([`writer`]). Each group sees its own changes immediately, and gets a callback when they are durable. The log is a
+//! sequence of segment files, which are recycled once they hold no live records. Opening a log reads it once and
+//! verifies every record ([`recover`]).
 //!
-//! Invariant: what was reported durable is there after any crash, or opening is refused.
+//! Invariant: data that was reported durable survives any crash, or else opening the log fails.
 
 mod batch;
 mod cache;
@@ -57,9 +58,9 @@ use crate::OpenError;
 pub struct LogEntry {
     /// Position in the group's log.
     pub index: u64,
-    /// Term of the leader that made it.
+    /// The term of the leader that created the entry.
     pub term: u64,
-    /// What the data is, in the words of the log's user.
+    /// The type of the payload. Its meaning is up to the log's user.
     pub kind: u8,
     /// The payload, at most [`ENTRY_BYTES_MAX`].
     pub data: Bytes,
@@ -74,8 +75,8 @@ pub struct LogPosition {
     pub index: u64,
 }
 
-/// How much of a log is durable: it grows with every sync, over restarts too. A log that opens with a lower mark than it had
-/// before has lost something, or is an older copy.
+/// A log's durable position, which grows with every sync, also across restarts. A log that opens with a lower mark
+/// than it had before has lost data, or is an older copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark(pub u64);
 
@@ -88,22 +89,24 @@ impl Mark {
 /// Called once with the outcome, when an operation is durable or the log has failed.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// The outcomes of everything that one sync covered.
+/// The callbacks, with their results, of operations that one sync covered.
 pub struct Completions(Vec<(Done, io::Result<()>)>);
 
-/// Decides where [`Completions::run`] is called.
+/// An executor that chooses where [`Completions::run`] is called.
 pub type Runner = Arc<dyn Fn(Completions) + Send + Sync>;
 
-/// How a log is kept.
+/// The configuration of a log.
 #[derive(Clone)]
 pub struct LogOptions {
     /// Size of a segment file, once the log has grown; at most 1 GiB.
     pub segment_bytes: u64,
-    /// Payloads of written entries that stay in memory, over all groups.
+    /// The size in bytes of the cache of written entries, shared by all groups.
     pub cache_bytes: u64,
-    /// Where completions run; `None`: on the log's own thread, which suits those that only wake someone.
+    /// The executor for completions. With `None` they run on the log's own thread, which suits callbacks that only
+    /// wake a task.
     pub runner: Option<Runner>,
-    /// No other node could tell that this log has lost its first or last segment, or the end of one: opening refuses it then.
+    /// Whether no other node holds this data. No peer could then detect a lost first or last segment, or a truncated
+    /// one, so opening checks for such a loss and fails.
     pub is_only_copy: bool,
 }
 
@@ -113,15 +116,16 @@ impl Default for LogOptions {
     }
 }
 
-/// A segment takes at most one part of the disk in so many, unless that is less than so many bytes: two of them are there
-/// whatever the log holds.
+/// A segment is limited to 1/`SEGMENT_PARTS` of the disk, but the limit is never below `SEGMENT_BYTES_MIN`. Two
+/// segment files exist even when the log is empty.
 const SEGMENT_PARTS: u64 = 32;
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 
-/// A group that does not exist. The number after it belongs to the node itself.
+/// An id that no group has. The next id, `u32::MAX`, is reserved for the node's own records.
 const NOBODY: u32 = u32::MAX - 1;
 
-/// A node's log; clones are the same log. It is closed when the last clone and the last [`GroupLog`] are gone.
+/// A handle to a node's log; clones share it. The log is closed when the last clone and the last [`GroupLog`] are
+/// dropped.
 #[derive(Clone)]
 pub struct Log(Arc<LogState>);
 
@@ -137,7 +141,7 @@ impl Log {
     /// Opens the log in a directory, which is created if it is missing, and recovers all groups.
     ///
     /// # Errors
-    /// If the disk fails, or the log does not hold what it has acknowledged; the error names the file.
+    /// If the disk fails, or acknowledged data is corrupt or missing. The error names the file.
     pub fn open(disk: Arc<dyn Disk>, directory: &Path, options: LogOptions) -> Result<Log, OpenError> {
         let mut options = options;
         options.segment_bytes = options.segment_bytes.clamp(4 << 10, 1 << 30);
@@ -185,7 +189,7 @@ impl Log {
             active,
             usage,
         });
-        // Remains of a torn batch must never come to stand behind new records.
+        // Starts a new segment if a torn batch left records behind, because they must never follow new records.
         writer.start(rotate).map_err(failed())?;
         let queue = worker::spawn("log", writer).map_err(failed())?;
         Ok(Log(Arc::new(LogState { groups, segments, counters, spares, queue })))
@@ -196,13 +200,13 @@ impl Log {
         GroupLog { cell: self.0.groups.get_or_create(group), shared: self.0.clone() }
     }
 
-    /// The groups of which anything is saved, in order.
+    /// The ids of the groups that have any stored state, in ascending order.
     pub fn groups(&self) -> Vec<u32> {
         let cells = self.0.groups.all();
         cells.into_iter().filter(|cell| !cell.memory.lock().is_empty()).map(|cell| cell.id).collect()
     }
 
-    /// Forgets everything about a group, but for a vote that is saved in the same moment.
+    /// Removes all state of a group. If `vote` is given, it is saved atomically with the removal.
     pub fn remove_group(&self, group: u32, vote: Option<Bytes>, done: Done) {
         let group = self.group(group);
         let mut memory = group.cell.memory.lock();
@@ -211,40 +215,40 @@ impl Log {
         group.queue(memory, Op::Remove { group: group.cell.id, vote, freed, done });
     }
 
-    /// How much is durable by now. What an operation has reported as done is covered.
+    /// The current durable position. It covers every operation that has been reported as done.
     pub fn durable(&self) -> Mark {
         Mark(self.0.counters.durable.load(Acquire))
     }
 
-    /// False while the disk has no room for one more segment beside what is left to snapshots: the time to refuse writes
-    /// and to free space. Asking again lets the log try again.
+    /// Whether the disk has room for another segment besides the reserve for snapshots. If not, the caller should
+    /// reject writes and free space. Each call also lets the log retry a failed preallocation.
     pub fn has_room(&self) -> bool {
         self.0.spares.has_room()
     }
 
-    /// Whether so little of the disk is free that the logs of groups have to be shortened early.
+    /// Whether free disk space is so low that groups must compact their logs early.
     pub fn is_cramped(&self) -> bool {
         self.0.spares.is_cramped()
     }
 
-    /// How much it takes before a write is refused for want of room, as far as is known: the rest of its segment, and what
-    /// is free on the disk.
+    /// An estimate of the bytes that the log can accept before a write fails for lack of space: the rest of the active
+    /// segment plus the free disk space.
     pub fn left_bytes(&self) -> u64 {
         self.0.counters.left_bytes.load(Relaxed).saturating_add(self.0.spares.free_bytes())
     }
 
-    /// Writes a record that changes nothing. Segments are given up when something is written, and where writes are refused
-    /// for want of room nothing is.
+    /// Writes a no-op record to trigger the release of segments. They are released only after a write, and there are
+    /// no other writes while the node rejects them for lack of space.
     pub fn tidy(&self) {
         self.remove_group(NOBODY, None, Box::new(|_| {}));
     }
 
-    /// Whether the disk has refused a write or a sync: then nothing more is accepted until the log is opened again.
+    /// Whether a write or sync has failed. The log then rejects all operations until it is reopened.
     pub fn has_failed(&self) -> bool {
         self.0.counters.failed.load(Relaxed)
     }
 
-    /// Numbers about the log.
+    /// The log's current statistics.
     pub fn stats(&self) -> LogStats {
         let bytes = |cell: Arc<SharedGroup>| {
             let memory = cell.memory.lock();
@@ -254,17 +258,17 @@ impl Log {
         LogStats { groups, ..self.0.counters.read() }
     }
 
-    /// How long its syncs have taken since it was opened.
+    /// The histogram of sync latencies since the log was opened.
     pub fn sync_latency(&self) -> Latency {
         self.0.counters.syncs.latency()
     }
 
-    /// How long batches took to be written since it was opened, and how long it then took until they were on disk.
+    /// The durations of batch writes and of their syncs, in that order, since the log was opened.
     pub fn times(&self) -> [&Times; 2] {
         [&self.0.counters.writes, &self.0.counters.syncs]
     }
 
-    /// Makes everything durable that was asked for, and lets all that comes later fail.
+    /// Makes all queued operations durable, and fails all later ones.
     ///
     /// # Errors
     /// If the log has failed.
@@ -288,23 +292,23 @@ fn send(queue: &Sender<Op>, op: Op) {
     }
 }
 
-/// One group's part of the log; clones are the same.
+/// A handle to one group's part of the log; clones share it.
 #[derive(Clone)]
 pub struct GroupLog {
     cell: Arc<SharedGroup>,
     shared: Arc<LogState>,
 }
 
-/// What a group's log holds.
+/// A summary of a group's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
-    /// What was last given to [`GroupLog::save_vote`].
+    /// The last value passed to [`GroupLog::save_vote`].
     pub vote: Option<Bytes>,
-    /// What was last given to [`GroupLog::save_committed`], or before it if the log was opened since.
+    /// The last value passed to [`GroupLog::save_committed`]. After a restart it may be an earlier one.
     pub committed: Option<Bytes>,
     /// The last entry that was purged.
     pub purged: Option<LogPosition>,
-    /// The last entry; the purged one if none is left.
+    /// The last entry, or the last purged entry if the log is empty.
     pub last: Option<LogPosition>,
     /// Index of the first entry, if there is one.
     pub first_index: Option<u64>,
@@ -318,7 +322,7 @@ impl GroupLog {
         self.cell.id
     }
 
-    /// What the log holds, durable or not yet.
+    /// The group's current state, including changes that are not yet durable.
     pub fn state(&self) -> GroupState {
         let memory = self.cell.memory.lock();
         GroupState {
@@ -336,16 +340,16 @@ impl GroupLog {
         self.cell.memory.lock().bytes
     }
 
-    /// Appends entries. They are readable at once, and durable when `done` is called.
+    /// Appends entries. They are readable immediately, and durable when `done` is called.
     ///
-    /// They must continue the log: entries that they replace have to be truncated before. Otherwise `done` gets
+    /// Their indexes must continue the log, so conflicting entries must be truncated first. Otherwise `done` gets
     /// [`io::ErrorKind::InvalidInput`] and nothing is appended.
     pub fn append(&self, entries: Vec<LogEntry>, done: Done) {
         self.append_within(entries, Duration::ZERO, done);
     }
 
-    /// The same, but the disk may be left alone for as long as `patience`: the entries are written together with whatever
-    /// else is to be written meanwhile.
+    /// Appends entries, but allows the write to be delayed by up to `patience`, so that it can share a sync with other
+    /// operations.
     pub fn append_within(&self, entries: Vec<LogEntry>, patience: Duration, done: Done) {
         let mut memory = self.cell.memory.lock();
         if let Err(error) = check(&memory, &entries) {
@@ -363,11 +367,11 @@ impl GroupLog {
         self.queue(memory, Op::Vote { group: self.cell.id, vote, done });
     }
 
-    /// Saves how far the log is committed, together with whatever is written next.
+    /// Saves the commit position lazily, with the next write.
     pub fn save_committed(&self, committed: Bytes) {
         let mut memory = self.cell.memory.lock();
         memory.committed = Some(committed.clone());
-        // If the worker has ended, the next operation says so.
+        // If the worker has exited, the next operation reports it.
         let _ = self.shared.queue.push_lazy(Op::Committed { group: self.cell.id, committed });
     }
 
@@ -378,24 +382,25 @@ impl GroupLog {
         self.queue(memory, Op::Truncate { group: self.cell.id, after: index, freed, done });
     }
 
-    /// Removes the entries up to `upto`, which need not exist: then the log continues behind it.
+    /// Removes the entries up to and including `upto`. That entry need not exist; the log then continues after it.
     pub fn purge(&self, upto: LogPosition, done: Done) {
         let mut memory = self.cell.memory.lock();
         let freed = memory.purge(upto);
-        // An older position than the last leaves that one, on disk too.
+        // The purge position never moves backwards, in memory or on disk.
         let upto = memory.purged.unwrap_or(upto);
         self.queue(memory, Op::Purge { group: self.cell.id, upto, freed, done });
     }
 
-    /// Reads the entries in `range` that exist, in order: as many as `max_bytes` allow, but at least one.
+    /// Reads the existing entries in `range`, in order: as many as fit in `max_bytes`, but at least one.
     ///
     /// # Errors
-    /// If the disk fails or no longer holds what was written.
+    /// If the disk fails or an entry on it is corrupt.
     pub fn entries(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
         read::entries(&self.cell, &self.shared.segments, &range, max_bytes)
     }
 
-    /// Queues under the group's lock, so that the writer sees the order of memory.
+    /// Queues an operation under the group's lock, so that the writer sees operations in the order in which they
+    /// changed memory.
     fn queue(&self, memory: MutexGuard<'_, Memory>, op: Op) {
         self.queue_within(memory, op, Duration::ZERO);
     }
@@ -403,7 +408,7 @@ impl GroupLog {
     fn queue_within(&self, memory: MutexGuard<'_, Memory>, op: Op, patience: Duration) {
         let is_append = matches!(op, Op::Append { .. });
         let refused = match patience.is_zero() && is_append {
-            // Followers can write it at the same time, once they have it.
+            // Lets the replication tasks send the entries first, so that followers write them in parallel.
             true => self.shared.queue.push_behind_tasks(op),
             false => self.shared.queue.push_within(op, patience),
         };

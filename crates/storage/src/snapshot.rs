@@ -1,10 +1,10 @@
-//! Snapshot files: of each group the newest, and those that are being written or received.
+//! Stores snapshot files: the newest of each group, and those being built or received.
 //!
-//! A file gets its final name only when it is whole and durable. What supersedes it removes it, but not before the
-//! last handle is gone: a transfer to a follower reads on undisturbed.
+//! A file gets its final name only when it is complete and durable. A superseded file is deleted when its last handle
+//! is dropped, so a transfer to a follower can finish reading it.
 //!
-//! `0000000003-0000000000000012.snapshot` is the 12th of group 3. `….partial` is being received: it outlives the
-//! process, and the transfer of the same snapshot continues in it. `….tmp` is being built, and worthless after a crash.
+//! `0000000003-0000000000000012.snapshot` is the 12th snapshot of group 3. `….partial` is being received; it survives
+//! a restart, and a transfer of the same snapshot resumes in it. `….tmp` is being built, and is deleted after a crash.
 
 mod format;
 mod read;
@@ -31,7 +31,7 @@ use self::format::{SnapshotHeader, Trailer};
 pub use self::{read::SnapshotReader, write::SnapshotWriter};
 use crate::OpenError;
 
-/// A node's snapshots; clones are the same.
+/// A handle to a node's snapshot store; clones share it.
 #[derive(Clone)]
 pub struct Snapshots(Arc<Store>);
 
@@ -45,18 +45,19 @@ struct Store {
 /// Where the state in a snapshot comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Origin {
-    /// From the replica here. `newest` was the group's newest snapshot when the replica had that state.
+    /// Built from the local replica. `newest` is the id of the group's newest snapshot at the time when the state was
+    /// captured.
     Built { newest: Option<u128> },
-    /// From another node.
+    /// Received from another node.
     Received,
 }
 
 #[derive(Default)]
 struct StoreState {
     latest: BTreeMap<u32, Numbered>,
-    /// Newest snapshots that cannot be opened, each with its file and the reason.
+    /// The path and the error of each group's newest snapshot, if that cannot be opened.
     damaged: BTreeMap<u32, (PathBuf, String)>,
-    /// Partial files that someone writes to.
+    /// The partial files that currently have a writer.
     receiving: BTreeSet<PathBuf>,
 }
 
@@ -69,12 +70,13 @@ impl Snapshots {
     /// Opens the snapshots in a directory, which is created if it is missing.
     ///
     /// # Errors
-    /// If the disk fails, or a group's newest snapshot is not whole; the error names the file.
+    /// If the disk fails, or a group's newest snapshot is incomplete or corrupt. The error names the file.
     pub fn open(disk: Arc<dyn Disk>, directory: &Path) -> Result<Snapshots, OpenError> {
         Snapshots::open_with(disk, directory, |_| false)
     }
 
-    /// The same, but a damaged snapshot of a group that `has_other_copies` is only [noted](Snapshots::damage).
+    /// Opens the snapshots in a directory. If `has_other_copies` is true for a group, its corrupt snapshot is only
+    /// [recorded](Snapshots::damage) instead of being an error.
     ///
     /// # Errors
     /// As [`Snapshots::open`].
@@ -100,7 +102,7 @@ impl Snapshots {
         for path in obsolete {
             disk.remove(&path).map_err(OpenError::io(&path))?;
         }
-        // What a killed process has renamed is relied on from now on.
+        // A killed process may have left an unsynced rename, which the node relies on from now on.
         disk.sync_dir(directory).map_err(OpenError::io(directory))?;
         let mut state = StoreState::default();
         for (group, number) in newest {
@@ -137,13 +139,13 @@ impl Snapshots {
             .collect()
     }
 
-    /// Why the newest snapshot of a group could not be opened, if it could not.
+    /// The error message if a group's newest snapshot is corrupt and could not be opened.
     pub fn damage(&self, group: u32) -> Option<String> {
         self.0.state.lock().damaged.get(&group).map(|(_, why)| why.clone())
     }
 
-    /// Begins a snapshot of a group; `meta` is whatever its reader needs to know first, `newest` the id of the group's newest
-    /// snapshot when the replica had the state that is to be written.
+    /// Begins to build a snapshot of a group. `meta` is opaque metadata for the file's header. `newest` is the id of
+    /// the group's newest snapshot at the time when the state to be written was captured.
     ///
     /// # Errors
     /// If the disk fails.
@@ -158,10 +160,11 @@ impl Snapshots {
         )
     }
 
-    /// Begins or continues to receive the snapshot `id` of another node: [`SnapshotWriter::bytes`] says from where.
+    /// Begins or resumes receiving the snapshot `id` from another node. [`SnapshotWriter::bytes`] returns the offset
+    /// to resume from.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] while another writer receives the same one; or if the disk fails.
+    /// [`io::ErrorKind::WouldBlock`] while another writer is receiving the same snapshot; or if the disk fails.
     pub fn receive(&self, group: u32, id: u128, meta: Bytes) -> io::Result<SnapshotWriter> {
         let path = self.0.directory.join(format!("{group:010}-{id:032x}.partial"));
         if !self.0.state.lock().receiving.insert(path.clone()) {
@@ -174,7 +177,7 @@ impl Snapshots {
         writer
     }
 
-    /// Forgets a group's snapshots.
+    /// Deletes a group's snapshots. A file that is being read is deleted when its last handle is dropped.
     ///
     /// # Errors
     /// If the disk fails.
@@ -192,10 +195,10 @@ impl Snapshots {
         self.0.disk.sync_dir(&self.0.directory)
     }
 
-    /// Gives a whole and durable file its name, and supersedes the group's older snapshot.
+    /// Gives a complete, durable file its final name, and supersedes the group's older snapshot.
     ///
-    /// One that was built here is given up if another has become the newest meanwhile: that was received, and a replica
-    /// receives only what is ahead of it. The newest is returned in either case.
+    /// A locally built snapshot is discarded if another was installed meanwhile: that one was received, and a replica
+    /// only receives snapshots that are ahead of its own state. Returns the group's newest snapshot in either case.
     fn install(&self, written: &Path, group: u32, origin: Origin) -> io::Result<SnapshotFile> {
         let mut state = self.0.state.lock();
         let newest = state.latest.get(&group).map(|latest| &latest.file);
@@ -228,7 +231,7 @@ impl Snapshots {
 }
 
 impl Store {
-    /// Removes what was received of a group's other snapshots and is of no use any more.
+    /// Deletes a group's partial files that have no writer.
     fn remove_partials(&self, state: &StoreState, group: u32) -> io::Result<()> {
         for name in self.disk.list(&self.directory)? {
             let path = self.directory.join(&name);
@@ -242,7 +245,7 @@ impl Store {
     }
 }
 
-/// A whole snapshot; clones are the same file, which stays as long as one of them.
+/// A handle to a complete snapshot. Clones share the file, which is not deleted while any of them exists.
 #[derive(Clone)]
 pub struct SnapshotFile(Arc<Opened>);
 
@@ -252,13 +255,13 @@ struct Opened {
     file: Box<dyn File>,
     header: SnapshotHeader,
     trailer: Trailer,
-    /// Where the trailer begins.
+    /// The offset of the trailer.
     end: u64,
     superseded: AtomicBool,
 }
 
 impl SnapshotFile {
-    /// The group whose state it is.
+    /// The group that the snapshot belongs to.
     pub fn group(&self) -> u32 {
         self.0.header.group
     }
@@ -268,25 +271,25 @@ impl SnapshotFile {
         self.0.header.id
     }
 
-    /// What its writer gave for the reader to know first.
+    /// The metadata that the snapshot's creator stored in its header.
     pub fn meta(&self) -> &Bytes {
         &self.0.header.meta
     }
 
-    /// Bytes of all chunks.
+    /// The total size of the chunks, in bytes.
     pub fn bytes(&self) -> u64 {
         self.0.trailer.bytes
     }
 
-    /// Reads the chunks as they were written, each verified.
+    /// Returns a reader that yields the chunks as they were written, and verifies each checksum.
     pub fn reader(&self) -> SnapshotReader {
         SnapshotReader::new(self.clone())
     }
 
-    /// Reads the chunks behind the first `bytes` bytes of chunks.
+    /// Returns a reader that starts after the first `bytes` bytes of chunk data, to resume a transfer.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidInput`] if no chunk begins there; or if the disk fails.
+    /// [`io::ErrorKind::InvalidInput`] if that is not a chunk boundary; or if the disk fails.
     pub fn reader_at(&self, bytes: u64) -> io::Result<SnapshotReader> {
         let mut reader = self.reader();
         reader.skip_to(bytes)?;

@@ -1,4 +1,4 @@
-//! ACL categories: computed from a row, never typed into it.
+//! ACL categories, which are derived from a command's row in the command table instead of being listed in it.
 
 use bitflags::bitflags;
 
@@ -34,7 +34,7 @@ bitflags! {
     }
 }
 
-/// Names without `@`, in the order of the bits.
+/// Category names without `@`, in bit order.
 const NAMES: [(Categories, &str); 23] = [
     (Categories::KEYSPACE, "keyspace"),
     (Categories::READ, "read"),
@@ -62,7 +62,7 @@ const NAMES: [(Categories, &str); 23] = [
 ];
 
 impl Categories {
-    /// The category of that name (without `@`, any case).
+    /// Looks up a category by its case-insensitive name, without `@`.
     pub fn named(name: &[u8]) -> Option<Categories> {
         let same = |(_, known): &&(Categories, &str)| known.as_bytes().eq_ignore_ascii_case(name);
         NAMES.iter().find(same).map(|(category, _)| *category)
@@ -73,7 +73,7 @@ impl Categories {
         NAMES.iter().filter(move |(category, _)| self.contains(*category)).map(|(_, name)| *name)
     }
 
-    /// Those of a command: by its group, access and flags.
+    /// Derives a command's categories from its group, access and flags.
     pub(crate) fn of(spec: &CommandSpec) -> Categories {
         let mut all = spec.family.unwrap_or_else(|| Categories::of_group(spec.group, spec.access));
         all |= match spec.access {
@@ -113,7 +113,7 @@ impl Categories {
             Group::Transactions => Categories::TRANSACTION,
             Group::Scripting => Categories::SCRIPTING,
             Group::Connection => Categories::CONNECTION,
-            // DBSIZE and FLUSHDB stand among the server's commands, but work on the keyspace.
+            // DBSIZE and FLUSHDB are in the server group, but operate on the keyspace.
             Group::Server if access != Access::Neither => Categories::KEYSPACE,
             Group::Server | Group::Cluster => Categories::empty(),
         }

@@ -1,18 +1,18 @@
-//! A set of commands, by their numbers.
+//! A bit set of commands, indexed by command id.
 
 use crate::{Command, Container, EngineCommand, ProxyCommand, table::IndexEntry};
 
-/// Numbers of engine commands come first, those of proxy commands here.
+/// The first bit for proxy commands. Engine commands use the bits below it.
 const PROXY_AT: usize = 1024;
 const CONTAINER_AT: usize = 1536;
 const BITS: usize = 1600;
 const WORDS: usize = BITS / 64;
 
-/// Which commands, subcommands and containers are in it.
+/// A set of commands, subcommands and containers, with one bit each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CommandSet([u64; WORDS]);
 
-/// The place of a command or container.
+/// The bit index of a command or container.
 pub(super) fn place(entry: IndexEntry) -> usize {
     match entry {
         IndexEntry::Command(command) => place_of(command),
@@ -20,7 +20,7 @@ pub(super) fn place(entry: IndexEntry) -> usize {
     }
 }
 
-/// The place of a command.
+/// The bit index of a command.
 pub(super) fn place_of(command: Command) -> usize {
     match command {
         Command::Engine(command) => usize::from(command.id()),
@@ -28,7 +28,7 @@ pub(super) fn place_of(command: Command) -> usize {
     }
 }
 
-/// Every number fits into its share of the places.
+/// Checks at compile time that every id fits into the bit range of its kind.
 const _: () = {
     let mut at = 0;
     while at < EngineCommand::ALL.len() {
@@ -48,9 +48,9 @@ const _: () = {
 };
 
 impl CommandSet {
-    /// No command.
+    /// The empty set.
     pub(super) const NONE: CommandSet = CommandSet([0; WORDS]);
-    /// All there are and will be.
+    /// All commands, including those that later versions add.
     pub(super) const ALL: CommandSet = CommandSet([u64::MAX; WORDS]);
 
     pub(super) fn contains(&self, place: usize) -> bool {
@@ -66,7 +66,7 @@ impl CommandSet {
         }
     }
 
-    /// The places as bytes; only commands, without what is zero at the end.
+    /// Encodes the bits of the commands, without containers and without trailing zero bytes.
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         let commands = &self.0[..CONTAINER_AT / 64];
         let mut bytes: Vec<u8> = commands.iter().flat_map(|word| word.to_le_bytes()).collect();
@@ -76,7 +76,7 @@ impl CommandSet {
         bytes
     }
 
-    /// The set that [`CommandSet::to_bytes`] wrote; `None` if it is longer than one can be.
+    /// Decodes the output of [`CommandSet::to_bytes`]. Returns `None` if `bytes` is too long.
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<CommandSet> {
         let mut set = CommandSet::NONE;
         if bytes.len() > CONTAINER_AT / 8 {

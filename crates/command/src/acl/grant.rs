@@ -1,7 +1,7 @@
-//! What a restricted user may do, as it travels with the calls of scripts to the shards.
+//! A restricted user's permissions, in the form that is sent to shards with the user's script calls.
 //!
-//! `version u8 | name | count u32 | selectors`, where a text is `length u32 | bytes`. A selector is
-//! `flags u8 | commands | first arguments | key patterns | channels`. Commands stand by their numbers.
+//! The encoding is `version u8 | name | count u32 | selectors`, where a string is `length u32 | bytes`. A selector is
+//! `flags u8 | commands | first arguments | key patterns | channels`. Commands are identified by id.
 
 use super::{
     Denial,
@@ -25,10 +25,10 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// Whether a call is permitted; the first `name` of its words are its name.
+    /// Checks that a call is permitted. `name` is the number of leading `words` that form the command name.
     ///
     /// # Errors
-    /// What of it is not permitted.
+    /// Returns the part of the call that is denied.
     pub fn check(
         &self,
         command: Command,
@@ -39,12 +39,12 @@ impl Grant {
         check(self.selectors.iter(), command, words, name, Caller::Script, steps)
     }
 
-    /// Whether a call that reads keys which it does not name may do so.
+    /// Whether the call may read keys that it does not name (BY and GET of SORT).
     pub fn reads_all_keys(&self, command: Command, words: &[&[u8]], name: usize) -> bool {
         reads_all_keys(self.selectors.iter(), command, words, name)
     }
 
-    /// What a user may do, as bytes; [`Grant::decode`] reads them.
+    /// Encodes a user's name and permissions for [`Grant::decode`].
     pub fn encode(name: &[u8], user: &User) -> Vec<u8> {
         let mut bytes = vec![VERSION];
         put(&mut bytes, name);
@@ -74,7 +74,7 @@ impl Grant {
         bytes
     }
 
-    /// Reads what [`Grant::encode`] wrote; `None` if it is nothing of the kind.
+    /// Decodes the output of [`Grant::encode`]. Returns `None` if it is malformed or has an unknown version.
     pub fn decode(bytes: &[u8]) -> Option<Grant> {
         let (version, mut rest) = bytes.split_first()?;
         if *version != VERSION {

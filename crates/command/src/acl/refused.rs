@@ -1,8 +1,9 @@
-//! What a user may not do, and how that is said.
+//! ACL denials and their error messages.
 
 use crate::{CommandSpec, ReplyError};
 
-/// What of a call is not permitted. The order is that of how much it tells: what is last is reported.
+/// The part of a call that is denied, from the least to the most specific. If selectors deny a call for different
+/// reasons, the most specific one is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AclDenial {
     /// The command itself.
@@ -13,17 +14,17 @@ pub enum AclDenial {
     Channel,
 }
 
-/// A call is not permitted.
+/// The result of a failed ACL check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denial {
-    /// What of it is not.
+    /// The part of the call that is denied.
     pub reason: AclDenial,
-    /// Which of its words that is.
+    /// The position of the denied word in the call.
     pub at: usize,
 }
 
 impl AclDenial {
-    /// As `ACL LOG` calls it.
+    /// The reason as `ACL LOG` shows it.
     pub const fn name(self) -> &'static str {
         match self {
             AclDenial::Command => "command",
@@ -32,7 +33,7 @@ impl AclDenial {
         }
     }
 
-    /// As EXEC says it of a transaction whose user was changed meanwhile.
+    /// The reason as EXEC reports it if the user's rules changed after the command was queued.
     const fn at_exec(self) -> &'static str {
         match self {
             AclDenial::Command => "no permission to execute the command or subcommand",
@@ -45,7 +46,7 @@ impl AclDenial {
 }
 
 impl Denial {
-    /// What `ACL LOG` calls the object: the command's name, the key, or the channel.
+    /// The `object` field of `ACL LOG`: the command name, the key, or the channel.
     pub fn object(self, spec: &CommandSpec, words: &[&[u8]]) -> Vec<u8> {
         match self.reason {
             AclDenial::Command => spec.name.to_ascii_lowercase().into_bytes(),
@@ -53,8 +54,8 @@ impl Denial {
         }
     }
 
-    /// What the client is told, without a code. Keys and channels are not named: whoever may not use them need not
-    /// learn more than that.
+    /// The message for the client, without an error code. It does not name the key or channel, so that it reveals
+    /// nothing but the denial.
     pub fn text(self, user: &[u8], spec: &CommandSpec) -> Vec<u8> {
         match self.reason {
             AclDenial::Command => command_text(user, spec),
@@ -63,7 +64,7 @@ impl Denial {
         }
     }
 
-    /// What `ACL DRYRUN` answers: names keys and channels too.
+    /// The reply of `ACL DRYRUN`, which also names the key or channel.
     pub fn full_text(self, user: &[u8], spec: &CommandSpec, words: &[&[u8]]) -> Vec<u8> {
         let kind = match self.reason {
             AclDenial::Command => return command_text(user, spec),
@@ -74,12 +75,12 @@ impl Denial {
         [b"User ", user, b" has no permissions to access the '", object.as_slice(), kind].concat()
     }
 
-    /// What a script is told.
+    /// The error for a call that a script made.
     pub fn script_text(self, user: &[u8], spec: &CommandSpec) -> Vec<u8> {
         [b"ERR ACL failure in script: ", self.text(user, spec).as_slice()].concat()
     }
 
-    /// What EXEC answers instead of a command that was queued while it was permitted.
+    /// The error that EXEC returns for a command that was permitted when it was queued, but no longer is.
     pub fn exec_error(self) -> ReplyError {
         ReplyError::from_text(format!(
             "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
@@ -88,7 +89,7 @@ impl Denial {
         ))
     }
 
-    /// The reply to the call.
+    /// The `NOPERM` reply to the call.
     pub fn error(self, user: &[u8], spec: &CommandSpec) -> ReplyError {
         ReplyError::from_bytes([b"NOPERM ", self.text(user, spec).as_slice()].concat())
     }

@@ -1,4 +1,5 @@
-//! The rules of selectors, one by one: `+get`, `-@write`, `~key*`, `&channel`, and their words.
+//! Parses the rules of an ACL selector and applies them: `+get`, `-@write`, `~key*`, `&channel`, and keywords such as
+//! `allkeys`.
 
 use super::{
     Categories,
@@ -7,27 +8,27 @@ use super::{
 };
 use crate::table::{IndexEntry, find, visible};
 
-/// Why a rule is none.
+/// Why an ACL rule is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleError {
-    /// It names a command or category that there is not.
+    /// The rule names an unknown command or category.
     Unknown,
-    /// It is nothing that there is.
+    /// The rule is malformed.
     Syntax,
-    /// A pattern of keys where all keys are permitted.
+    /// The rule adds a key pattern although all keys are already permitted.
     KeysAfterAll,
-    /// A channel where all are permitted.
+    /// The rule adds a channel although all channels are already permitted.
     ChannelsAfterAll,
-    /// A password to be removed that the user does not have.
+    /// The rule removes a password that the user does not have.
     NoSuchPassword,
-    /// A hash that is none.
+    /// The password hash is not 64 lowercase hexadecimal digits.
     Hash,
-    /// A first argument of a subcommand.
+    /// The rule permits a first argument of a subcommand, which is not supported.
     ArgumentOfSubcommand,
 }
 
 impl RuleError {
-    /// In Redis' words.
+    /// Redis' message for this error.
     pub const fn text(self) -> &'static str {
         match self {
             RuleError::Unknown => "Unknown command or category name in ACL",
@@ -50,10 +51,10 @@ impl RuleError {
 }
 
 impl Selector {
-    /// Takes one rule.
+    /// Applies one rule.
     ///
     /// # Errors
-    /// If it is none; nothing has changed then.
+    /// Fails if the rule is invalid, and leaves the selector unchanged.
     pub fn set(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         match rule.to_ascii_lowercase().as_slice() {
             b"allkeys" | b"~*" => self.choose_keys(true),
@@ -83,11 +84,11 @@ impl Selector {
         Ok(())
     }
 
-    /// Takes a rule that was kept, perhaps by another version of the program. What is permitted beyond what this one knows
-    /// is left out; where more is denied than it knows, everything is.
+    /// Applies a stored rule, which another version may have written. A rule that names an unknown command or permits
+    /// an unknown category is ignored. A rule that denies an unknown category denies all commands.
     ///
     /// # Errors
-    /// If it is of a kind that this version does not know.
+    /// Fails if this version does not know the kind of the rule.
     pub(super) fn set_kept(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         match self.set(rule) {
             Err(RuleError::Unknown) => {
@@ -155,7 +156,7 @@ impl Selector {
         Ok(())
     }
 
-    /// `+command`, `+container|subcommand`, or `+command|argument`.
+    /// Applies `+command`, `+container|subcommand`, or `+command|argument`.
     fn permit(&mut self, name: &[u8]) -> Result<(), RuleError> {
         let Some(bar) = name.iter().rposition(|byte| *byte == b'|') else {
             let entry = find(name).ok_or(RuleError::Unknown)?;
@@ -169,7 +170,7 @@ impl Selector {
         if spec.parent().is_some() {
             return Err(RuleError::ArgumentOfSubcommand);
         }
-        // What is no word of a text cannot be kept as one.
+        // Command rules are stored as space-separated text, so each must be a single UTF-8 word.
         let name = std::str::from_utf8(name).map_err(|_| RuleError::Syntax)?;
         if argument.is_empty() || has_space(argument) {
             return Err(RuleError::Syntax);
@@ -187,7 +188,7 @@ impl Selector {
         Ok(())
     }
 
-    /// Permits or forbids a command, and with a container all that it holds.
+    /// Permits or denies a command, or a container with all its subcommands.
     fn change(&mut self, entry: IndexEntry, on: bool) {
         self.all_commands &= on;
         let own = place(entry);
@@ -201,7 +202,7 @@ impl Selector {
         }
     }
 
-    /// Writes a rule down behind the others, and strikes those out that it makes superfluous.
+    /// Appends a rule to `command_rules`, and removes the earlier rules that it supersedes.
     fn note(&mut self, rule: &str, on: bool) {
         let rule = rule.to_ascii_lowercase();
         self.command_rules.retain(|known| {
@@ -212,7 +213,7 @@ impl Selector {
     }
 }
 
-/// Reads the `RW~` of `%RW~pattern`, and what follows.
+/// Parses the part of `%RW~pattern` after the `%` into the access and the pattern.
 fn key_access(rest: &[u8]) -> Result<(KeyAccess, &[u8]), RuleError> {
     let mut access = KeyAccess::empty();
     for (at, byte) in rest.iter().enumerate() {
@@ -231,7 +232,7 @@ fn key_access(rest: &[u8]) -> Result<(KeyAccess, &[u8]), RuleError> {
     if access.is_empty() { Err(RuleError::Syntax) } else { Ok((access, &[])) }
 }
 
-/// Whether a text has white space or a zero in it.
+/// Whether `text` contains whitespace or a NUL byte.
 pub(super) fn has_space(text: &[u8]) -> bool {
     text.iter().any(|byte| byte.is_ascii_whitespace() || matches!(byte, 0 | 0x0B))
 }

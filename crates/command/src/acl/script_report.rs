@@ -1,9 +1,10 @@
-//! What a shard tells the proxy of calls of scripts: those that it has refused to a restricted user, the errors that no
-//! client gets, and where the proxy has asked for them, those that were executed.
+//! A shard's report to the proxy on the calls that scripts made: calls denied to a restricted user, errors that did
+//! not reach the client and, if the proxy asked for them, executed calls.
 //!
-//! It stands before the reply: `2 u8 | length u32 | user | (kind u8, count u32, object)*`, where a text is
-//! `length u32 | bytes`; `length` counts what follows it. Of what was executed the count is the numbered database, and the
-//! object the words, as texts; of errors the object is their code. No reply begins with that byte, and where there is nothing to tell it is not there.
+//! The report precedes the reply as `2 u8 | length u32 | user | (kind u8, count u32, object)*`, where a string is
+//! `length u32 | bytes` and `length` counts the bytes after it. For an executed call, `count` is the numbered database
+//! and `object` holds the call's words as strings. For errors, `object` is the error code. No reply begins with the
+//! byte 2, and an empty report is omitted.
 
 use std::collections::BTreeMap;
 
@@ -12,34 +13,34 @@ use super::{
     grant::{put, put_count, take, take_byte, take_count},
 };
 
-/// First byte of a reply that has this before it.
+/// The first byte of a reply that is preceded by a report.
 const MARK: u8 = 2;
-/// So many different ones are told of one command at most.
+/// The maximum number of distinct denials, and of distinct error codes, reported for one command.
 const REPORTED_MAX: usize = 64;
-/// Of what was executed so many bytes are told, about: whoever looks on needs no more.
+/// The approximate maximum bytes of executed calls in a report. They are only for observers, which need no more.
 const EXECUTED_BYTES: usize = 1 << 20;
-/// Stands for a call that was executed.
+/// The kind byte of an executed call.
 const EXECUTED: u8 = 3;
-/// Stands for errors.
+/// The kind byte of an error count.
 const FAILED: u8 = 4;
 
-/// Calls of one command's scripts.
+/// A report on the calls that the scripts of one command made.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScriptReport {
-    /// Whose scripts they were.
+    /// The user that ran the scripts.
     pub user: Vec<u8>,
-    /// What was refused, to what, and how often.
+    /// The denied calls: reason, object (command, key or channel) and count.
     pub refused: Vec<(AclDenial, Vec<u8>, u32)>,
-    /// What was executed, in order: the numbered database, and the words.
+    /// The executed calls in order: the numbered database and the call's words.
     pub executed: Vec<(u8, Vec<Vec<u8>>)>,
-    /// How often calls were answered by an error of each code, if no client gets it.
+    /// The number of errors that did not reach the client, by error code.
     pub errors: BTreeMap<String, u32>,
-    /// Bytes of what was executed.
+    /// Total bytes of the executed calls, including those dropped over the limit.
     bytes: usize,
 }
 
 impl ScriptReport {
-    /// Notes that something was refused, so many times.
+    /// Records `count` denials.
     pub fn add(&mut self, user: &[u8], reason: AclDenial, object: Vec<u8>, count: u32) {
         if self.refused.is_empty() {
             self.user = user.to_vec();
@@ -52,7 +53,7 @@ impl ScriptReport {
         }
     }
 
-    /// Notes that something was executed.
+    /// Records an executed call, unless the size limit is exceeded.
     pub fn add_executed(&mut self, db_index: u8, words: &[&[u8]]) {
         self.bytes += words.iter().map(|word| word.len() + 4).sum::<usize>();
         if self.bytes <= EXECUTED_BYTES {
@@ -60,7 +61,7 @@ impl ScriptReport {
         }
     }
 
-    /// Notes that calls were answered by errors of that code.
+    /// Records `count` errors with the given code.
     pub fn add_errors(&mut self, code: &str, count: u32) {
         if let Some(known) = self.errors.get_mut(code) {
             *known = known.saturating_add(count);
@@ -69,7 +70,7 @@ impl ScriptReport {
         }
     }
 
-    /// Adds what else there is to tell.
+    /// Adds the contents of another report.
     pub fn merge(&mut self, other: ScriptReport) {
         for (db_index, words) in other.executed {
             self.add_executed(db_index, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
@@ -82,12 +83,12 @@ impl ScriptReport {
         }
     }
 
-    /// Whether there is nothing to tell.
+    /// Whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
         self.refused.is_empty() && self.executed.is_empty() && self.errors.is_empty()
     }
 
-    /// The bytes that go before the reply.
+    /// Encodes the report as the prefix of a reply.
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
         put(&mut body, &self.user);
@@ -117,7 +118,7 @@ impl ScriptReport {
         bytes
     }
 
-    /// Takes what is told off a reply; `None` if nothing is.
+    /// Splits the report off the front of a reply. Returns `None` if there is no well-formed report.
     pub fn split(reply: &[u8]) -> Option<(ScriptReport, &[u8])> {
         let mut rest = reply.strip_prefix(&[MARK])?;
         let mut body = take(&mut rest)?;

@@ -1,4 +1,5 @@
-//! A set of permissions: commands, keys and channels. A user has one, and may have others beside it.
+//! ACL selectors: sets of permitted commands, keys and channels. A user has a root selector and may have additional
+//! ones.
 
 use bitflags::bitflags;
 
@@ -9,18 +10,19 @@ use super::{
 use crate::{Channels, Command, CommandSpec, KeyFlags, KeyPositions, Steps};
 
 bitflags! {
-    /// What may be done with keys.
+    /// The permitted kinds of access to a key.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct KeyAccess: u8 {
-        /// Their values may be told.
+        /// The value may be read.
         const READ = 1;
-        /// They may be changed.
+        /// The key may be modified.
         const WRITE = 2;
     }
 }
 
 impl KeyAccess {
-    /// What a command needs that does this with a key. Looking at a key without its value needs nothing but the name.
+    /// The access that a command with these key flags needs. Reading only metadata needs neither kind, just a matching
+    /// pattern.
     pub fn needed(flags: KeyFlags) -> KeyAccess {
         let writes = KeyFlags::INSERT.union(KeyFlags::DELETE).union(KeyFlags::UPDATE);
         let mut access = KeyAccess::empty();
@@ -30,17 +32,17 @@ impl KeyAccess {
     }
 }
 
-/// Keys that a pattern matches, and what may be done with them.
+/// A key pattern and the access that it permits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPattern {
-    /// What may be done.
+    /// The access permitted to matching keys.
     pub access: KeyAccess,
-    /// The pattern, as of `KEYS`.
+    /// A glob pattern, as in `KEYS`.
     pub pattern: Vec<u8>,
 }
 
 impl KeyPattern {
-    /// As it was given.
+    /// The pattern as an ACL rule, such as `%R~key*`.
     fn rule(&self) -> Vec<u8> {
         let prefix: &[u8] = match self.access {
             KeyAccess::READ => b"%R~",
@@ -51,7 +53,8 @@ impl KeyPattern {
     }
 }
 
-/// Permissions that hold together: one selector must permit all of a call.
+/// A set of permissions. A call is permitted only if a single selector permits its command and all its keys and
+/// channels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selector {
     pub(super) all_keys: bool,
@@ -60,12 +63,13 @@ pub struct Selector {
     pub(super) channels: Vec<Vec<u8>>,
     /// No command is excluded.
     pub(super) all_commands: bool,
-    /// It began with all commands, so that it has those of later versions too.
+    /// The command rules start from `+@all`, so commands that later versions add are permitted too.
     pub(super) begins_with_all: bool,
     pub(super) commands: CommandSet,
-    /// First arguments with which a command is permitted that is not in `commands`.
+    /// Pairs of a command's bit index and a first argument with which the command is permitted although it is not in
+    /// `commands`.
     pub(super) first_args: Vec<(usize, Vec<u8>)>,
-    /// How the commands were chosen: `+get`, `-@write`, in order.
+    /// The command rules in the order in which they apply, such as `+get` and `-@write`.
     pub(super) command_rules: Vec<String>,
 }
 
@@ -85,18 +89,18 @@ impl Default for Selector {
     }
 }
 
-/// The positions of a call's keys and what is done with each; found once for all selectors.
+/// The positions of a call's keys and the access that each needs, computed once for all selectors.
 #[derive(Debug)]
 pub(super) struct Keys {
     found: Option<Vec<(usize, KeyAccess)>>,
     caller: Caller,
 }
 
-/// Who makes a call, which decides how its keys are found.
+/// The origin of a call, which determines how its keys are found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Caller {
     Client,
-    /// See [`CommandSpec::specified_key_positions`].
+    /// Keys are found as by [`CommandSpec::specified_key_positions`].
     Script,
 }
 
@@ -112,7 +116,7 @@ impl Keys {
             let real = spec.keys.iter().filter(|keys| !keys.flags.contains(KeyFlags::NOT_KEY));
             for keys in real {
                 let mut found = KeyPositions::new();
-                // A call without the keys that it announces is refused by the command itself.
+                // If the call lacks the keys that it declares, the command itself rejects it.
                 let positions = match caller {
                     Caller::Client => keys.positions(words, &mut found),
                     Caller::Script => keys.specified(words, &mut found),
@@ -129,12 +133,12 @@ impl Keys {
 }
 
 impl Selector {
-    /// Whether there is nothing that it refuses.
+    /// Whether the selector permits all commands, keys and channels.
     pub fn is_unrestricted(&self) -> bool {
         self.all_commands && self.all_keys && self.all_channels
     }
 
-    /// Whether a call is permitted; the first `name` of its words are its name.
+    /// Checks that a call is permitted. `name` is the number of leading `words` that form the command name.
     pub(super) fn check(
         &self,
         command: Command,
@@ -185,7 +189,7 @@ impl Selector {
         self.all_keys || self.keys.iter().any(fits)
     }
 
-    /// Whether every key there may be can be read.
+    /// Whether the selector permits reading every possible key.
     pub(super) fn reads_all_keys(&self) -> bool {
         self.permits_all(KeyAccess::READ)
     }
@@ -194,7 +198,8 @@ impl Selector {
         self.all_keys || self.keys.iter().any(|keys| keys.access.contains(access) && keys.pattern == b"*")
     }
 
-    /// Whether a channel is permitted; a pattern only if it is one of the selector's own, to the letter.
+    /// Whether a channel is permitted. A pattern is permitted only if it literally equals one of the selector's
+    /// patterns.
     pub(super) fn permits_channel(&self, channel: &[u8], is_pattern: bool, steps: &mut Steps) -> bool {
         let fits = |own: &Vec<u8>| match is_pattern {
             true => steps.equal(own, channel),
@@ -203,7 +208,7 @@ impl Selector {
         self.all_channels || self.channels.iter().any(fits)
     }
 
-    /// The rule of the commands as `ACL GETUSER` shows it.
+    /// The command rules as `ACL GETUSER` shows them.
     pub fn commands_text(&self) -> String {
         self.commands_rules().collect::<Vec<_>>().join(" ")
     }
@@ -213,7 +218,7 @@ impl Selector {
         std::iter::once(first).chain(self.command_rules.iter().map(String::as_str))
     }
 
-    /// The patterns of keys as `ACL GETUSER` shows them.
+    /// The key patterns as `ACL GETUSER` shows them.
     pub fn keys_text(&self) -> Vec<u8> {
         if self.all_keys {
             return b"~*".to_vec();
@@ -230,7 +235,7 @@ impl Selector {
         shown.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// All rules; [`Selector::set`] takes them back.
+    /// The rules from which [`Selector::set`] rebuilds this selector.
     pub(super) fn rules(&self) -> Vec<Vec<u8>> {
         let mut rules: Vec<Vec<u8>> = match self.all_keys {
             true => vec![b"~*".to_vec()],
@@ -247,7 +252,7 @@ impl Selector {
         rules
     }
 
-    /// Everything, as `ACL LIST` shows it.
+    /// All rules as `ACL LIST` shows them.
     pub fn describe(&self) -> Vec<u8> {
         self.rules().join(&b' ')
     }

@@ -1,4 +1,4 @@
-//! A user: whether and how one becomes it, and what it may do then.
+//! An ACL user: its passwords, flags and permissions.
 
 use sha2::{Digest as _, Sha256};
 
@@ -9,10 +9,10 @@ use super::{
 };
 use crate::{Command, Steps};
 
-/// Hexadecimal digits of a password's hash.
+/// The length of a password hash in hexadecimal digits.
 const HASH_DIGITS: usize = 64;
 
-/// Before the level in the rule that says how new what a user reads has to be.
+/// The prefix of the rule that sets a user's read consistency level.
 const READS: &[u8] = b"reads=";
 
 /// A user and its rules.
@@ -20,17 +20,18 @@ const READS: &[u8] = b"reads=";
 pub struct User {
     enabled: bool,
     no_password: bool,
-    /// Whether RESTORE is to look twice at what this user gives it. It always does here; the flag is only kept.
+    /// Whether RESTORE should deeply validate this user's payloads. Payloads are always validated, so the flag is only
+    /// stored.
     sanitize: bool,
-    /// Hashes, in hexadecimal digits.
+    /// SHA-256 hashes in hexadecimal.
     passwords: Vec<String>,
-    /// How new what it reads has to be, in words that are not known here.
+    /// The name of the user's read consistency level, which this crate does not interpret.
     reads: Option<String>,
     root: Selector,
     selectors: Vec<Selector>,
 }
 
-/// What a user without rules is: off, without a password and permissions.
+/// A user without rules is disabled, and has no password and no permissions.
 impl Default for User {
     fn default() -> User {
         User {
@@ -45,25 +46,25 @@ impl Default for User {
     }
 }
 
-/// The hash of a password, as it is kept.
+/// The stored form of a password: its SHA-256 hash in hexadecimal.
 pub fn password_hash(password: &[u8]) -> String {
     Sha256::digest(password).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Whether a text may be a user's name.
+/// Whether `name` is a valid user name: it has no whitespace and no NUL byte.
 pub fn is_word(name: &[u8]) -> bool {
     !has_space(name)
 }
 
 impl User {
-    /// A user as it is before its first rule.
+    /// A user without rules. `all_channels` is the value of `acl-pubsub-default`.
     pub fn new(all_channels: bool) -> User {
         let mut user = User::default();
         user.root.all_channels = all_channels;
         user
     }
 
-    /// The user `default` before anybody has changed it: may do all, without a password unless there is one.
+    /// The initial `default` user, which has all permissions. It needs no password unless `password` is given.
     pub fn all_powerful(password: Option<&[u8]>) -> User {
         let mut user = User { enabled: true, ..User::default() };
         for rule in [&b"~*"[..], b"&*", b"+@all"] {
@@ -73,17 +74,17 @@ impl User {
         user
     }
 
-    /// Makes this the only password; none: every password will do.
+    /// Replaces all passwords with `password`. With `None`, any password is accepted (`nopass`).
     pub fn set_password(&mut self, password: Option<&[u8]>) {
         self.passwords = password.map(password_hash).into_iter().collect();
         self.no_password = password.is_none();
     }
 
-    /// Takes rules, all or none of them; a selector may be spread over several. `all_channels` is what
-    /// `acl-pubsub-default` says.
+    /// Applies all rules or none. A selector may span several arguments. `all_channels` is the value of
+    /// `acl-pubsub-default`.
     ///
     /// # Errors
-    /// Redis' text: which rule is none, and why.
+    /// Returns Redis' message, which names the invalid rule and the reason.
     pub fn set_all(&mut self, rules: &[&[u8]], all_channels: bool) -> Result<(), Vec<u8>> {
         let mut changed = self.clone();
         for rule in whole_selectors(rules)? {
@@ -96,10 +97,10 @@ impl User {
         Ok(())
     }
 
-    /// Takes one rule.
+    /// Applies one rule.
     ///
     /// # Errors
-    /// If it is none.
+    /// Fails if the rule is invalid.
     pub fn set(&mut self, rule: &[u8], all_channels: bool) -> Result<(), RuleError> {
         match rule.to_ascii_lowercase().as_slice() {
             b"" => {}
@@ -150,7 +151,7 @@ impl User {
         Ok(())
     }
 
-    /// The words that `ACL GETUSER` calls flags.
+    /// The `flags` field of `ACL GETUSER`.
     pub fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.enabled { "on" } else { "off" }];
         if self.no_password {
@@ -165,22 +166,22 @@ impl User {
         &self.passwords
     }
 
-    /// What the rule `reads=LEVEL` says, if there is one.
+    /// The level of the rule `reads=LEVEL`, if the user has one.
     pub fn reads(&self) -> Option<&str> {
         self.reads.as_deref()
     }
 
-    /// The permissions that are not in parentheses.
+    /// The root selector: the permissions outside parentheses.
     pub fn root(&self) -> &Selector {
         &self.root
     }
 
-    /// Those that are.
+    /// The additional selectors, which are written in parentheses.
     pub fn selectors(&self) -> &[Selector] {
         &self.selectors
     }
 
-    /// All rules; a selector in parentheses is one. [`User::of_rules`] takes them back.
+    /// The rules from which [`User::of_rules`] rebuilds this user. A selector in parentheses is a single rule.
     pub fn rules(&self) -> Vec<Vec<u8>> {
         let flags = self.flags().into_iter().map(|flag| flag.as_bytes().to_vec());
         let hashes = self.passwords.iter().map(|hash| format!("#{hash}").into_bytes());
@@ -194,11 +195,11 @@ impl User {
         self.rules().join(&b' ')
     }
 
-    /// The user whose [`User::rules`] these are, perhaps of another version of the program: commands that this one does
-    /// not know are left out, and who is denied a category that it does not know may call nothing.
+    /// Rebuilds a user from its [`User::rules`], which another version may have written. Unknown commands are ignored.
+    /// A rule that denies an unknown category denies all commands.
     ///
     /// # Errors
-    /// If a rule is of a kind that this version does not know.
+    /// Fails if this version does not know the kind of a rule.
     pub fn of_rules<'a>(rules: impl Iterator<Item = &'a [u8]>) -> Result<User, RuleError> {
         let mut user = User::default();
         for rule in rules {
@@ -219,17 +220,17 @@ impl User {
         Ok(user)
     }
 
-    /// Whether one becomes this user without a password.
+    /// Whether the user is enabled and needs no password.
     pub fn needs_no_password(&self) -> bool {
         self.enabled && self.no_password
     }
 
-    /// Whether every password will do.
+    /// Whether the user has `nopass`, so that any password is accepted.
     pub fn takes_any_password(&self) -> bool {
         self.no_password
     }
 
-    /// Whether one becomes this user with that password. Takes the same time wherever a wrong one differs.
+    /// Whether `password` authenticates this user. The hashes are compared in constant time.
     pub fn admits(&self, password: &[u8]) -> bool {
         if !self.enabled {
             return false;
@@ -246,25 +247,25 @@ impl User {
         std::iter::once(&self.root).chain(&self.selectors)
     }
 
-    /// Whether there is nothing that this user may not do.
+    /// Whether the user may use all commands, keys and channels.
     pub fn is_unrestricted(&self) -> bool {
         self.all_selectors().any(Selector::is_unrestricted)
     }
 
-    /// Whether a call is permitted; the first `name` of its words are its name.
+    /// Checks that a call is permitted. `name` is the number of leading `words` that form the command name.
     ///
     /// # Errors
-    /// What of it is not permitted.
+    /// Returns the part of the call that is denied.
     pub fn check(&self, command: Command, words: &[&[u8]], name: usize) -> Result<(), Denial> {
         check(self.all_selectors(), command, words, name, Caller::Client, &mut Steps::for_call(words.len()))
     }
 
-    /// Whether a call that reads keys which it does not name (BY and GET of SORT) may do so.
+    /// Whether the call may read keys that it does not name (BY and GET of SORT).
     pub fn reads_all_keys(&self, command: Command, words: &[&[u8]], name: usize) -> bool {
         reads_all_keys(self.all_selectors(), command, words, name)
     }
 
-    /// Whether a client of this user may listen to something that it may not listen to with the rules of `next`.
+    /// Whether replacing this user's rules with those of `next` may revoke access to a channel.
     pub fn narrows_channels(&self, next: &User) -> bool {
         let has_all = |user: &User| user.all_selectors().any(|selector| selector.all_channels);
         let has =
@@ -273,14 +274,14 @@ impl User {
             && (has_all(self) || !self.all_selectors().flat_map(|selector| &selector.channels).all(has))
     }
 
-    /// Whether a client that has become this user may go on listening to a channel.
+    /// Whether a client of this user may stay subscribed to a channel or pattern.
     pub fn permits_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         let mut steps = Steps::default();
         self.all_selectors().any(|selector| selector.permits_channel(channel, is_pattern, &mut steps))
     }
 }
 
-/// Whether one of the selectors permits a call. Once the steps have run out the call is denied.
+/// Checks that one of the selectors permits a call. The call is denied if pattern matching runs out of steps.
 pub(super) fn check<'a>(
     selectors: impl Iterator<Item = &'a Selector>,
     command: Command,
@@ -301,7 +302,7 @@ pub(super) fn check<'a>(
     Err(strongest)
 }
 
-/// Whether one of the selectors permits a call and the reading of all keys.
+/// Whether a single selector permits both the call and reading all keys.
 pub(super) fn reads_all_keys<'a>(
     selectors: impl Iterator<Item = &'a Selector>,
     command: Command,
@@ -327,7 +328,7 @@ fn checked_hash(hash: &[u8]) -> Result<String, RuleError> {
     }
 }
 
-/// Puts selectors that are spread over several arguments together.
+/// Joins each selector that spans several arguments into one rule.
 fn whole_selectors(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, Vec<u8>> {
     let mut whole: Vec<Vec<u8>> = Vec::new();
     let mut open: Option<(&[u8], Vec<u8>)> = None;

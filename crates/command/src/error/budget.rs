@@ -1,4 +1,4 @@
-//! Errors of commands that exceed their budget. Each names the limit.
+//! Error replies of commands that exceed their budget. Each names the limit.
 
 use crate::ReplyError;
 
@@ -29,7 +29,7 @@ impl ReplyError {
         ))
     }
 
-    /// A transaction is refused whole, because its commands alone would take more than `limit` units of work.
+    /// A whole transaction is rejected, because its commands alone would take more than `limit` units of work.
     pub fn transaction_too_large(limit: u64) -> ReplyError {
         ReplyError::from_text(format!(
             "EXECABORT Transaction discarded because of: it exceeds the limit of {limit} units of work (command-max-work)"

@@ -1,18 +1,18 @@
-//! Errors of the options around `FIELDS`.
+//! Error replies of the hash commands that take `FIELDS`.
 
 use super::ReplyError;
 
 impl ReplyError {
-    /// Two lists of fields.
+    /// `FIELDS` is given twice.
     pub const FIELDS_TWICE: ReplyError = ReplyError::new("ERR FIELDS keyword specified multiple times");
-    /// No list of fields.
+    /// `FIELDS` is missing.
     pub const FIELDS_ABSENT: ReplyError = ReplyError::new("ERR missing FIELDS argument");
-    /// `FIELDS` at the end.
+    /// `FIELDS` is not followed by a count and a field.
     pub const FIELDS_EMPTY: ReplyError =
         ReplyError::new("ERR FIELDS requires at least numfields and one field argument");
-    /// Fewer fields than their count says.
+    /// There are fewer fields than `numfields`.
     pub const FIELDS_TOO_FEW: ReplyError = ReplyError::new("ERR wrong number of arguments");
-    /// An expiry option at the end.
+    /// An expiry option lacks its time.
     pub const FIELDS_NO_TIME: ReplyError = ReplyError::new("ERR missing expire time");
     /// More than one of NX, XX, GT and LT.
     pub const FIELDS_CONDITIONS: ReplyError = ReplyError::new("ERR Multiple condition flags specified");

@@ -1,4 +1,4 @@
-//! What an error says of a command that writes: whether any of it was applied.
+//! Error replies that tell whether a write was applied fully, in part, or not at all.
 
 use crate::ReplyError;
 
@@ -10,32 +10,32 @@ macro_rules! not_applied {
     };
 }
 
-/// Every error ends so that promises that nothing was applied.
+/// The suffix of every error that guarantees that nothing was applied.
 const NOTHING_APPLIED: &[u8] = not_applied!("").as_bytes();
 
 impl ReplyError {
-    /// A command for all shards is begun, and not every shard has executed it in time.
+    /// A command for all shards has started, but not every shard has applied it before the deadline.
     pub const NOT_EVERYWHERE_YET: ReplyError = ReplyError::new(
         "TIMEOUT Not every shard has applied the command in time, it goes on until all of them have",
     );
 
-    /// A command that no log entry has room for.
+    /// The command is too large for a log entry.
     pub const TOO_LARGE: ReplyError =
         ReplyError::new(not_applied!("ERR the command is longer than 1 GB with all its arguments"));
 
-    /// Whether it promises that nothing was applied, so that the command can be sent again.
+    /// Whether the error guarantees that nothing was applied, so that a retry is safe.
     pub fn is_not_applied(&self) -> bool {
         self.line().ends_with(NOTHING_APPLIED)
     }
 
-    /// The password is set, and the other settings of the same call are not.
+    /// CONFIG SET has set the password, but not the other settings of the same call.
     pub fn partly_set(reason: &ReplyError) -> ReplyError {
         let text = b"TIMEOUT Only the password is set, the other settings are not: ";
         ReplyError::from_bytes([text, reason.without_promise()].concat())
     }
 
-    /// Some shards have executed their part of a command, and others have not, or may not have: `reason` is the error of
-    /// one of those.
+    /// Only `applied` of `shards` shards are known to have applied their part of a command. `reason` is the error of
+    /// one of the others.
     pub fn partly_applied(applied: usize, shards: usize, reason: &ReplyError) -> ReplyError {
         let text =
             format!("TIMEOUT Only {applied} of {shards} shards are known to have applied the command: ");

@@ -1,12 +1,12 @@
-//! What is said about users: who may become one, who may change them, and what they may not do.
+//! Error replies of authentication, user changes and permission checks.
 
 use super::ReplyError;
 
-/// Users.
+/// Errors of users.
 impl ReplyError {
     /// Not authenticated.
     pub const NO_AUTH: ReplyError = ReplyError::new("NOAUTH Authentication required.");
-    /// To whoever connects from another machine while nobody needs a password.
+    /// Protected mode rejects a client from another host while the default user has no password.
     pub const PROTECTED: ReplyError = ReplyError::new(
         "DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default \
          user. In this mode connections are only accepted from the loopback interface. If you want to connect from external \
@@ -31,23 +31,23 @@ impl ReplyError {
         "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
          configuration is correct?",
     );
-    /// The meta group could not be asked to change users.
+    /// The change to the users could not be sent to the meta group, and was not applied.
     pub const USERS_NOT_CHANGED: ReplyError =
         ReplyError::new(not_applied!("CLUSTERDOWN The cluster's users cannot be changed now"));
-    /// The meta group was asked to change users and did not answer in time.
+    /// The meta group did not answer in time, so the change to the users may or may not have been applied.
     pub const USERS_UNKNOWN: ReplyError =
         ReplyError::new("TIMEOUT No answer in time, the users may or may not be changed");
-    /// Users are changed, but this process has not heard of it in time.
+    /// The change to the users is applied, but did not reach this process in time.
     pub const USERS_NOT_HERE: ReplyError =
         ReplyError::new("TIMEOUT The users are changed, but this process does not know of it yet");
 
-    /// What somebody does must be written down, and cannot be.
+    /// The command must be audited, but the audit log cannot be written.
     pub fn unaudited(reason: &str) -> ReplyError {
         let rest = "Commands that must be in it are refused until it can be";
         ReplyError::from_text(format!("MISCONF {reason}. {rest}"))
     }
 
-    /// A user that may not read all keys may not have SORT look for others.
+    /// BY or GET of SORT is denied, because the user may not read all keys.
     pub fn pattern_denied(option: &[u8]) -> ReplyError {
         let option = option.to_ascii_uppercase();
         let rest = b" option of SORT denied due to insufficient ACL permissions.";

@@ -1,4 +1,4 @@
-//! `COMMAND DOCS`.
+//! Writes the reply of `COMMAND DOCS`.
 
 use super::{
     has_options, history::history, integer_pair, key, row, shown_name, simple_set, subcommands, text_pair,
@@ -9,7 +9,7 @@ use crate::{
     doc::{Arg, ArgFlags, ArgKind},
 };
 
-/// `COMMAND DOCS`: of the rows that are named, or of all. Unknown names are left out.
+/// `COMMAND DOCS` for the named commands, or for all if none is named. Unknown names are skipped.
 pub fn docs(names: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
     let format = reply.format();
     if names.is_empty() {

@@ -1,4 +1,4 @@
-//! `HELP` of every container: its subcommands with the grammar of their arguments.
+//! Writes the `HELP` reply of a container: its subcommands with their syntax.
 
 use super::subcommands;
 use crate::{
@@ -6,10 +6,10 @@ use crate::{
     doc::{Arg, ArgFlags, ArgKind},
 };
 
-/// Writes the help of the container that has `help` (the row of `CLIENT|HELP` and its like) among its subcommands.
+/// Writes the help of a container. `help` is the row of its HELP subcommand, such as `CLIENT|HELP`.
 ///
 /// # Panics
-/// If the row is no subcommand.
+/// Panics if the row is not a subcommand.
 pub fn help(help: &CommandSpec, reply: &mut ReplyWriter<'_>) {
     let container = help.parent().expect("HELP is a subcommand");
     let header = format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
@@ -29,7 +29,7 @@ pub fn help(help: &CommandSpec, reply: &mut ReplyWriter<'_>) {
     }
 }
 
-/// The grammar of a call: `SETNAME <connection-name>`.
+/// The syntax of a call, such as `SETNAME <connection-name>`.
 pub(crate) fn syntax(name: &str, args: &[Arg]) -> String {
     let args = args.iter().map(one);
     std::iter::once(name.to_owned()).chain(args).collect::<Vec<_>>().join(" ")

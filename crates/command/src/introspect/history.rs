@@ -1,20 +1,21 @@
-//! What was added to a command after it came: told by the versions that its arguments name.
+//! Derives the `history` field of `COMMAND DOCS` from the versions of a command's arguments.
 
 use std::collections::BTreeMap;
 
 use crate::doc::{Arg, Docs};
 
-/// Versions, the oldest first, each with a sentence on what it brought.
+/// The versions that added options, oldest first, each with a sentence that lists them.
 pub(super) fn history(docs: &Docs) -> Vec<(&'static str, String)> {
     let mut added = BTreeMap::new();
     gather(docs.args, docs.since, docs.since, &mut added);
     added.into_values().map(|(since, names)| (since, sentence(&names))).collect()
 }
 
-/// By version, in its numbers: how it is written, and what it brought.
+/// Maps a parsed version to its text and the options that it added.
 type Added = BTreeMap<[u32; 3], (&'static str, Vec<&'static str>)>;
 
-/// Notes all options that came later than the command; those without a version of their own came with what they are part of.
+/// Collects the options that are newer than the command's version `came`. An option without a version inherits `with`,
+/// the version of its enclosing argument.
 fn gather(args: &[Arg], came: &'static str, with: &'static str, added: &mut Added) {
     for arg in args {
         let since = arg.since.unwrap_or(with);

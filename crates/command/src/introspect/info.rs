@@ -1,9 +1,9 @@
-//! `COMMAND` and `COMMAND INFO`.
+//! Writes the replies of `COMMAND` and `COMMAND INFO`.
 
 use super::{integer_pair, key, row, shown_name, simple_set, subcommands, text_pair, top_level};
 use crate::{Access, Args, Begin, CommandSpec, Find, Flags, KeySpec, ReplyError, ReplyWriter};
 
-/// `COMMAND`: all rows.
+/// `COMMAND`: describes all commands.
 pub fn all(_: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
     reply.array(top_level(reply.format()).count());
     for spec in top_level(reply.format()) {
@@ -12,7 +12,7 @@ pub fn all(_: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
     Ok(())
 }
 
-/// `COMMAND INFO`: the rows that are named, or all.
+/// `COMMAND INFO`: describes the named commands, or all if none is named.
 pub fn info(names: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
     if names.is_empty() {
         return all(names, reply);
@@ -63,7 +63,7 @@ fn write_categories(reply: &mut ReplyWriter<'_>, spec: &CommandSpec) {
     }
 }
 
-/// In Redis' order.
+/// The command's flag names, in Redis' order.
 fn flag_names(spec: &CommandSpec) -> impl Iterator<Item = &'static str> + Clone {
     const NAMES: [(Flags, &str); 16] = [
         (Flags::DENYOOM, "denyoom"),

@@ -1,4 +1,4 @@
-//! `COMMAND GETKEYS` and `COMMAND GETKEYSANDFLAGS`: the arguments are a whole call.
+//! Answers `COMMAND GETKEYS` and `COMMAND GETKEYSANDFLAGS`, whose arguments are a complete call.
 
 use super::{is_in, simple_set};
 use crate::{Args, Flags, KeyPositions, KeySpec, ReplyError, ReplyWriter, table::named};
@@ -6,7 +6,7 @@ use crate::{Args, Flags, KeyPositions, KeySpec, ReplyError, ReplyWriter, table::
 /// `COMMAND GETKEYS`.
 ///
 /// # Errors
-/// If the call is none, or has no keys.
+/// Fails if the call is invalid or has no keys.
 pub fn keys(call: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
     let found = keys_of(reply.format(), call.as_slice())?;
     reply.array(found.len());
@@ -19,7 +19,7 @@ pub fn keys(call: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyErro
 /// `COMMAND GETKEYSANDFLAGS`.
 ///
 /// # Errors
-/// If the call is none, or has no keys.
+/// Fails if the call is invalid or has no keys.
 pub fn keys_and_flags(call: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
     let found = keys_of(reply.format(), call.as_slice())?;
     reply.array(found.len());

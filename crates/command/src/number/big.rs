@@ -1,4 +1,4 @@
-//! Whole numbers of any size, with the few operations that reading and writing a float needs.
+//! Arbitrary-precision unsigned integers, with the few operations needed to parse and format floats.
 
 /// A natural number; little endian, no leading zero words.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -7,7 +7,7 @@ pub(super) struct Big {
 }
 
 impl Big {
-    /// From 64 bits.
+    /// Converts a `u64`.
     pub(super) fn new(value: u64) -> Big {
         let mut big = Big { words: vec![value as u32, (value >> 32) as u32] };
         big.trim();
@@ -19,7 +19,7 @@ impl Big {
         self.words.is_empty()
     }
 
-    /// How many bits it has, the highest of them set.
+    /// The number of significant bits.
     pub(super) fn bits(&self) -> usize {
         self.words.last().map_or(0, |top| self.words.len() * 32 - top.leading_zeros() as usize)
     }
@@ -59,8 +59,8 @@ impl Big {
         self.words.splice(0..0, std::iter::repeat_n(0, bits / 32));
     }
 
-    /// The highest 128 bits (fewer if it has fewer), how far they stand from the right, and whether anything set was
-    /// left out.
+    /// Returns the highest 128 bits (or all, if there are fewer), the number of bits below them, and whether any of
+    /// those is set.
     pub(super) fn top(&self) -> (u128, usize, bool) {
         let shift = self.bits().saturating_sub(128);
         let (skipped, offset) = (shift / 32, shift % 32);

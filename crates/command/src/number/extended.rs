@@ -1,31 +1,32 @@
-//! The `long double` of Redis' platforms: 64 bits of mantissa, 15 of exponent, in whole numbers.
+//! A software implementation of Redis' `long double`, with a 64-bit mantissa and a 15-bit exponent, in integer
+//! arithmetic.
 //!
-//! INCRBYFLOAT adds in this format and prints with `%.17Lf`, so `0.1 + 0.2` is `0.3`, which no arithmetic in doubles
-//! yields. The state of a shard must not depend on the processor that applies the log, and replies are compared with
-//! Redis' byte by byte; so reading, adding and writing are done here exactly, each rounded once to nearest, ties to even.
+//! INCRBYFLOAT adds in this format and prints with `%.17Lf`, so `0.1 + 0.2` is `0.3`, unlike with doubles. A shard's
+//! state must not depend on the CPU that applies the log, and replies must equal Redis' byte for byte. Parsing,
+//! addition and formatting are therefore computed exactly and rounded once, to nearest with ties to even.
 
 mod general;
 
 use super::big::Big;
 
-/// Texts this long or longer are no numbers, as in Redis.
+/// Strings of this length or longer are rejected, as in Redis.
 const TEXT_MAX: usize = 5 * 1024;
-/// Of the lowest bit: that of the smallest number, and of the largest.
+/// The exponent of the mantissa's lowest bit in the smallest number, and in the largest.
 const EXPONENT_MIN: i32 = -16445;
 const EXPONENT_MAX: i32 = 16320;
-/// Decimal orders beyond which a text is infinite or 0 whatever its digits are.
+/// Beyond this decimal order of magnitude, a number overflows or underflows regardless of its digits.
 const ORDER_MAX: i64 = 5000;
-/// The largest powers of five and ten in 32 bits.
+/// The largest powers of five and ten that fit in 32 bits.
 const FIVE_TO_13: u32 = 1_220_703_125;
 const TEN_TO_9: u32 = 1_000_000_000;
-/// More hexadecimal digits than these do not fit into 128 bits.
+/// The number of leading hexadecimal digits that are parsed exactly. They more than fill 128 bits.
 const HEX_DIGITS_EXACT: usize = 40;
-/// How many decimals are written.
+/// The number of decimal places that are written.
 const DECIMALS: u32 = 17;
 
 /// A finite number, `mantissa * 2^exponent`, or an infinity.
 ///
-/// Invariant: the mantissa's highest bit is set, unless the exponent is the least, or the number is 0.
+/// Invariant: the mantissa's highest bit is set, unless the exponent is the minimum or the number is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extended {
     negative: bool,
@@ -45,8 +46,8 @@ impl Extended {
     const ZERO: Extended =
         Extended { negative: false, size: Magnitude::Finite { mantissa: 0, exponent: EXPONENT_MIN } };
 
-    /// Reads what C's `strtold` reads, if it is all of the text: decimal or `0x` hexadecimal, `inf`, no NaN. A number
-    /// that is too large, or rounds to 0 without being it, is none.
+    /// Parses the whole text like C's `strtold`: decimal, `0x` hexadecimal or `inf`. Returns `None` for malformed
+    /// text, NaN, and numbers that overflow or underflow to 0.
     pub fn parse(text: &[u8]) -> Option<Extended> {
         if text.is_empty() || text.len() >= TEXT_MAX {
             return None;
@@ -66,8 +67,8 @@ impl Extended {
         (size != Magnitude::Infinite).then_some(Extended { negative, size })
     }
 
-    /// Units of work to read a text and to write a number of its size: they grow with the square of its digits and its exponent.
-    /// 0 for numbers of usual sizes.
+    /// The units of work to parse `text` and to format a number of its size. They grow quadratically with the sum of
+    /// its length and its exponent, and are 0 for ordinary numbers.
     pub fn work(text: &[u8]) -> usize {
         if !matches!(text.first(), Some(b'0'..=b'9' | b'+' | b'-' | b'.')) || text.len() >= TEXT_MAX {
             return 0;
@@ -80,7 +81,8 @@ impl Extended {
         }
     }
 
-    /// The nearest double of a number without a fraction.
+    /// Converts to the nearest double. Returns `None` unless the number is finite with a non-negative binary exponent,
+    /// and thus an integer.
     pub(super) fn whole_to_f64(self) -> Option<f64> {
         let Magnitude::Finite { mantissa, exponent: exponent @ 0.. } = self.size else { return None };
         let scale =
@@ -88,7 +90,7 @@ impl Extended {
         Some(mantissa as f64 * if self.negative { -scale } else { scale })
     }
 
-    /// The same with the other sign.
+    /// The number with the opposite sign.
     #[must_use]
     pub const fn negated(self) -> Extended {
         Extended { negative: !self.negative, ..self }
@@ -99,24 +101,24 @@ impl Extended {
         self.size == Magnitude::Infinite
     }
 
-    /// Whether it is 0, and not only written as 0.
+    /// Whether the number is exactly 0, as opposed to so small that it is printed as 0.
     pub fn is_zero(self) -> bool {
         matches!(self.size, Magnitude::Finite { mantissa: 0, .. })
     }
 
-    /// From an integer, exactly.
+    /// Converts an integer exactly.
     pub fn from_i64(value: i64) -> Extended {
         Extended { negative: value < 0, size: round(u128::from(value.unsigned_abs()), 0, false) }
     }
 
-    /// The sum, rounded to nearest; `None` if it is no finite number.
+    /// The sum, rounded to nearest. Returns `None` if it is not finite.
     pub fn checked_add(self, other: Extended) -> Option<Extended> {
         let (Magnitude::Finite { mantissa: a, exponent: p }, Magnitude::Finite { mantissa: b, exponent: q }) =
             (self.size, other.size)
         else {
             return None;
         };
-        // The larger exponent first, so that the other one is shifted to the right.
+        // Put the operand with the larger exponent first, so that the other one is shifted right.
         let (big, small) = if p >= q { ((self, a, p), (other, b, q)) } else { ((other, b, q), (self, a, p)) };
         let ((left, a, exponent), (right, b, q)) = (big, small);
         let a = u128::from(a) << 62;
@@ -133,7 +135,7 @@ impl Extended {
         (size != Magnitude::Infinite).then_some(Extended { negative, size })
     }
 
-    /// Appends it with up to 17 decimals and no zeroes at their end, as `%.17Lf` and then cut.
+    /// Appends the number like `%.17Lf`, without trailing zeroes in the fraction.
     pub fn write(self, buffer: &mut Vec<u8>) {
         let Magnitude::Finite { mantissa, exponent } = self.size else {
             buffer.extend_from_slice(if self.negative { b"-inf" } else { b"inf" });
@@ -161,7 +163,7 @@ impl Extended {
     }
 }
 
-/// `digits [. digits] [e exponent]`.
+/// Parses `digits [. digits] [e exponent]`.
 fn decimal(text: &[u8]) -> Option<Magnitude> {
     let (digits, order) = split_exponent(text, |byte| byte | 0x20 == b'e')?;
     let (digits, decimals) = join_digits(digits, |byte| byte.is_ascii_digit())?;
@@ -189,7 +191,7 @@ fn decimal(text: &[u8]) -> Option<Magnitude> {
         let (top, shift, lost) = value.top();
         return Some(round(top, shift as i32, lost));
     }
-    // value / 10^k = value / 5^k / 2^k: shifted first so that the quotient keeps more bits than the mantissa has.
+    // value / 10^k = value / 5^k / 2^k. Shift left first, so that the quotient has more bits than the mantissa.
     let down = exponent.unsigned_abs();
     let shift = 130 + down as usize * 7 / 3;
     value.shift_left(shift);
@@ -200,7 +202,7 @@ fn decimal(text: &[u8]) -> Option<Magnitude> {
     nonzero(size)
 }
 
-/// Applies `step` with `base^count`, in factors of `chunk = base^width`.
+/// Calls `step` with factors whose product is `base^count`, using `chunk = base^width` as often as possible.
 fn scale(
     value: &mut Big,
     count: u64,
@@ -215,12 +217,12 @@ fn scale(
     step(value, base.pow((count % width) as u32));
 }
 
-/// The same in base 16 behind `0x`, with `p` and a power of two.
+/// Parses the hexadecimal digits after `0x`, with an optional point and an optional binary exponent after `p`.
 fn hexadecimal(text: &[u8]) -> Option<Magnitude> {
     let (digits, order) = split_exponent(text, |byte| byte | 0x20 == b'p')?;
     let (digits, decimals) = join_digits(digits, |byte| byte.is_ascii_hexdigit())?;
     let mut value = Big::default();
-    // Of further digits it only matters whether they are all 0.
+    // For the remaining digits, rounding only needs to know whether any is non-zero.
     let zeroes = digits.iter().take_while(|digit| **digit == b'0').count();
     let (leading, further) = digits[zeroes..].split_at(HEX_DIGITS_EXACT.min(digits.len() - zeroes));
     for digit in leading {
@@ -237,12 +239,12 @@ fn hexadecimal(text: &[u8]) -> Option<Magnitude> {
     nonzero(round(top, exponent, lost))
 }
 
-/// A number that became 0 by rounding is none.
+/// Rejects a number that has underflowed to 0.
 fn nonzero(size: Magnitude) -> Option<Magnitude> {
     (!matches!(size, Magnitude::Finite { mantissa: 0, .. })).then_some(size)
 }
 
-/// Splits off an exponent; 0 without one.
+/// Splits the text into its digits and its exponent, which is 0 if absent.
 fn split_exponent(text: &[u8], is_mark: fn(&u8) -> bool) -> Option<(&[u8], i64)> {
     let Some(mark) = text.iter().position(is_mark) else { return Some((text, 0)) };
     let (negative, digits) = match &text[mark + 1..] {
@@ -253,12 +255,12 @@ fn split_exponent(text: &[u8], is_mark: fn(&u8) -> bool) -> Option<(&[u8], i64)>
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
-    // Far beyond what matters it need not be exact.
+    // The exponent saturates far outside the representable range, where its exact value is irrelevant.
     let value = digits.iter().fold(0_i64, |value, digit| (value * 10 + i64::from(digit - b'0')).min(1 << 40));
     Some((&text[..mark], if negative { -value } else { value }))
 }
 
-/// Takes out the point: all digits, and how many stood behind it.
+/// Removes the point. Returns all digits and the number of them that followed it.
 fn join_digits(text: &[u8], is_digit: fn(&u8) -> bool) -> Option<(Vec<u8>, usize)> {
     let point = text.iter().position(|byte| *byte == b'.');
     let digits: Vec<u8> = match point {
@@ -269,18 +271,19 @@ fn join_digits(text: &[u8], is_digit: fn(&u8) -> bool) -> Option<(Vec<u8>, usize
     (!digits.is_empty() && digits.iter().all(is_digit)).then_some((digits, decimals))
 }
 
-/// `value * 2^exponent`, of which something smaller may be `lost`, to the nearest number.
+/// Rounds `value * 2^exponent` to the nearest representable number. `lost` says that non-zero bits below `value` were
+/// dropped.
 fn round(value: u128, exponent: i32, lost: bool) -> Magnitude {
     if value == 0 {
         return Magnitude::Finite { mantissa: 0, exponent: EXPONENT_MIN };
     }
     let bits = 128 - value.leading_zeros() as i32;
-    // Of the result's lowest bit: 64 bits below the highest one, but not below the smallest number's.
+    // The exponent of the result's lowest bit: keep 64 bits, but do not go below the minimum exponent.
     let lowest = (exponent + bits - 64).max(EXPONENT_MIN);
     let mantissa = if lowest <= exponent {
         value << (exponent - lowest)
     } else {
-        // What was lost lies below the bits that are kept or judged: it only breaks a tie.
+        // The lost bits are below all bits of `value`, so they can only break a tie.
         round_shift_right_sticky(value, lowest.abs_diff(exponent), lost)
     };
     let (mantissa, exponent) = match u64::try_from(mantissa) {
@@ -290,7 +293,7 @@ fn round(value: u128, exponent: i32, lost: bool) -> Magnitude {
     if exponent > EXPONENT_MAX { Magnitude::Infinite } else { Magnitude::Finite { mantissa, exponent } }
 }
 
-/// Shifts right; the lowest bit of the result is set if anything was shifted out.
+/// Shifts right, and sets the lowest bit of the result if any set bit was shifted out.
 fn shift_right_sticky(value: u128, by: u32) -> u128 {
     if by == 0 {
         value
@@ -305,7 +308,8 @@ fn round_shift_right(value: u128, by: u32) -> u128 {
     round_shift_right_sticky(value, by, false)
 }
 
-/// Shifts right and rounds to nearest, ties to even, where `lost` says that something smaller is missing already.
+/// Shifts right and rounds to nearest, ties to even. `lost` says that non-zero bits below `value` were already
+/// dropped.
 fn round_shift_right_sticky(value: u128, by: u32, lost: bool) -> u128 {
     if by == 0 {
         return value;

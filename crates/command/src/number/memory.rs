@@ -1,4 +1,4 @@
-//! Amounts of memory as texts: `64mb`, `1g`, `1048576`.
+//! Parses memory sizes such as `64mb`, `1g` and `1048576`.
 
 /// Units and their sizes: those with `b` are powers of 1024.
 const UNITS: &[(&str, u64)] = &[
@@ -12,7 +12,7 @@ const UNITS: &[(&str, u64)] = &[
     ("gb", 1 << 30),
 ];
 
-/// Reads an amount of bytes; `None` if it is none, or more than 64 bits hold.
+/// Parses a size in bytes. Returns `None` if it is malformed or overflows 64 bits.
 pub fn parse_memory(text: &str) -> Option<u64> {
     let digits = text.len() - text.trim_start_matches(|letter: char| letter.is_ascii_digit()).len();
     let (number, unit) = text.split_at(digits);

@@ -1,13 +1,14 @@
-//! Doubles in the shortest form that reads back as the same number, laid out as by Redis since 7.2.
+//! Formats doubles in the shortest form that round-trips, in the layout that Redis uses since 7.2.
 
-/// Whole numbers up to this size are written with all their digits.
+/// Integers up to this magnitude are written with all their digits.
 const INTEGER_MAX: f64 = (i64::MAX / 2) as f64;
-/// More zeroes behind the digits, or more decimals in a number far from 1, make an exponent.
+/// Scientific notation is used for more trailing zeroes than `ZEROES_MAX`, and for more decimal places than
+/// `DECIMALS_MAX` unless the decimal exponent is within `NEAR_ONE` of 0.
 const ZEROES_MAX: i32 = 7;
 const DECIMALS_MAX: i32 = 6;
 const NEAR_ONE: i32 = 3;
 
-/// The text of a double: `4.7`, `1e+300`, `-inf`.
+/// Formats a double: `4.7`, `1e+300`, `-inf`.
 pub fn shortest(value: f64) -> String {
     if value.is_nan() {
         return "nan".to_owned();

@@ -1,4 +1,4 @@
-//! The checksum of Redis' snapshots.
+//! Computes the checksum of RDB files and payloads.
 
 use std::{
     fmt,
@@ -14,7 +14,7 @@ pub fn crc64(bytes: &[u8]) -> u64 {
     REDIS.checksum(bytes)
 }
 
-/// An input with the checksum of all that was read from it.
+/// A reader that computes the checksum of all bytes read through it.
 pub struct ChecksumReader<R> {
     from: R,
     sum: Digest<'static, u64>,

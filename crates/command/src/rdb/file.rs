@@ -1,13 +1,13 @@
-//! The header and the trailer of an RDB file.
+//! Writes the header and the trailer of an RDB file.
 
 use bytes::Bytes;
 use crc::Digest;
 
 use super::{checksum::REDIS, opcode};
 
-/// The version of files that Redis 7.0 reads.
+/// The RDB version of Redis 7.0, which is the lowest that is written.
 const VERSION_MIN: u32 = 10;
-/// From this version on, files are those of Valkey.
+/// RDB versions from this one on are Valkey's.
 const VALKEY: u32 = 80;
 
 /// Writes the header and the trailer of a file, and keeps the checksum of the bytes between them.
@@ -17,12 +17,13 @@ pub struct RdbWriter {
 }
 
 impl RdbWriter {
-    /// For a file whose keys need this version.
+    /// Creates a writer for a file whose values need RDB version `version`.
     pub fn new(version: u32) -> RdbWriter {
         RdbWriter { version: version.max(VERSION_MIN), sum: REDIS.digest() }
     }
 
-    /// The beginning of a file that is made at a time, in seconds since 1970: with the version of Redis, and libraries of functions.
+    /// Returns the start of the file: the header, the Redis `version`, the creation time `now_s` in Unix seconds, and
+    /// the function libraries.
     pub fn begin(&mut self, now_s: u64, version: &str, libraries: &[Bytes]) -> Vec<u8> {
         let number = self.version;
         let mut out =
@@ -46,7 +47,7 @@ impl RdbWriter {
         self.sum.update(bytes);
     }
 
-    /// The end of the file.
+    /// Returns the trailer: the end opcode and the checksum.
     pub fn end(mut self) -> Vec<u8> {
         let mut out = vec![opcode::END];
         self.add(&out);
@@ -55,7 +56,7 @@ impl RdbWriter {
     }
 }
 
-/// A text behind its length, in the longest of Redis' forms.
+/// Appends a string with a length prefix in RDB's 64-bit form.
 fn put_wide_text(out: &mut Vec<u8>, text: &[u8]) {
     out.push(0x81);
     out.extend((text.len() as u64).to_be_bytes());

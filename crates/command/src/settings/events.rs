@@ -1,26 +1,26 @@
-//! The letters of `notify-keyspace-events`, as bits.
+//! Converts between the letters of `notify-keyspace-events` and a bit mask.
 
 /// Publish to `__keyspace@N__:KEY`.
 pub const KEYSPACE: i64 = 1;
 /// Publish to `__keyevent@N__:EVENT`.
 pub const KEYEVENT: i64 = 1 << 1;
 
-/// Letters of classes that `A` stands for, in the order in which they are shown; their bits follow those above.
+/// The class letters that `A` expands to, in display order. Their bits follow the two above.
 const ALL: &str = "g$lshzxetd";
-/// Those that have no place among its bits. `A` stands for [`ARRAYS`] all the same.
+/// The classes whose bits `A` does not set. `A` still selects [`ARRAYS`].
 const OTHERS: &str = "nmaoc";
-/// The class of arrays. It came later than `A`, so whoever has that in their settings has no bit of this one.
+/// The class of array events. It is newer than `A`, so a stored `A` lacks its bit.
 pub(super) const ARRAYS: u8 = b'a';
-/// The classes of keys that are overwritten, and that change their type.
+/// The classes for overwritten keys and for keys whose type changes.
 pub(super) const REPLACED: [u8; 2] = *b"oc";
 
-/// What is said of a text with a letter that means nothing.
+/// The error message for an unknown class letter.
 pub const UNKNOWN_CLASS: &str = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
 
-/// All bits that mean something.
+/// The mask of all valid bits.
 pub const KNOWN: i64 = (1 << (2 + ALL.len() + OTHERS.len())) - 1;
 
-/// The bit of a class by its letter; 0 if there is none.
+/// The bit of a class letter; 0 if the letter is unknown.
 pub fn class(letter: char) -> i64 {
     let mut classes = ALL.chars().chain(OTHERS.chars());
     classes.position(|known| known == letter).map_or(0, |place| 1 << (place + 2))
@@ -35,7 +35,7 @@ fn all() -> i64 {
     ALL.chars().map(class).sum()
 }
 
-/// The bits of a text; `None` if a letter means nothing.
+/// Parses letters into bits. Returns `None` if a letter is unknown.
 pub(super) fn parse(text: &[u8]) -> Option<i64> {
     text.iter().try_fold(0, |bits, letter| {
         let next = match char::from(*letter) {
@@ -48,7 +48,7 @@ pub(super) fn parse(text: &[u8]) -> Option<i64> {
     })
 }
 
-/// The text of bits, in Redis' order.
+/// Formats bits as letters, in Redis' order.
 pub(super) fn text(bits: i64) -> String {
     let mut text = String::new();
     if bits & all() == all() {

@@ -1,6 +1,6 @@
-//! What `maxmemory-policy` can say.
+//! The eviction policies of `maxmemory-policy`.
 
-/// The names of the policies, in Redis' order. Their places travel in the log: append-only.
+/// The policy names, in Redis' order. Their indexes appear in the log, so the list is append-only.
 pub const WORDS: &[&str] = &[
     "volatile-lru",
     "volatile-lfu",
@@ -12,33 +12,33 @@ pub const WORDS: &[&str] = &[
     "noeviction",
 ];
 
-/// The place of the policy by which no key goes.
+/// The index of `noeviction`.
 pub(super) const NONE: i64 = 7;
 
-/// Which of the keys that may go goes first.
+/// Which of the eligible keys is evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// The one not used for the longest time.
+    /// The least recently used key.
     Lru,
-    /// The one used the least.
+    /// The least frequently used key.
     Lfu,
-    /// Any.
+    /// A random key.
     Random,
-    /// The one whose time comes first.
+    /// The key that expires first.
     Ttl,
 }
 
-/// Which keys go when there is no room.
+/// An eviction policy: which keys are evicted when memory is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Which goes first.
+    /// Which key is evicted first.
     pub order: Order,
-    /// Only keys that have an expiry go.
+    /// Whether only keys with an expiry are evicted.
     pub volatile: bool,
 }
 
 impl Policy {
-    /// The policy of that place among [`WORDS`]; `None` if no key goes.
+    /// The policy at index `place` of [`WORDS`]; `None` for `noeviction`.
     pub const fn of(place: i64) -> Option<Policy> {
         let (order, volatile) = match place {
             0 => (Order::Lru, true),

@@ -1,4 +1,4 @@
-//! Rows of the commands of administrators. Some are not supported, and their errors say what to use instead.
+//! Rows of the administration commands. Some are not supported, and their errors name an alternative.
 
 use crate::{
     Arity::{AtLeast, Exactly},
@@ -7,12 +7,14 @@ use crate::{
     spec::Group::{Generic, Server},
 };
 
-/// What differs from Redis.
-const SAVED: &str = "Writes the data of all shards as of one moment to `dump.rdb`, in the data directory of the node that is asked (`CONFIG GET dir`). \
-     No data depends on that file: every write is on disk before its reply. For users of the database `default` only.";
-/// What differs from Redis.
-const SENT: &str = "For programs that fetch a snapshot, such as `redis-cli --rdb`. A server that wants to be a replica is refused.";
-/// What differs from Redis.
+/// How SAVE and BGSAVE differ from Redis.
+const SAVED: &str = "Writes a point-in-time snapshot of all shards to `dump.rdb` in the data directory (`CONFIG GET dir`) \
+     of the node that the caller is connected to. Durability does not depend on this file: every write is \
+     on disk before its reply. Only for users of the database `default`.";
+/// How SYNC and REPLCONF differ from Redis.
+const SENT: &str = "Supported only for fetching a snapshot, as `redis-cli --rdb` does. A server that tries to attach as \
+     a replica is refused.";
+/// How ACL LOAD and ACL SAVE differ from Redis.
 const NO_FILE: &str = "Not supported: users are in the cluster map, not in a file.";
 
 const ADMIN: Flags = Flags::ADMIN.union(Flags::NOSCRIPT);
@@ -51,7 +53,7 @@ pub(super) const LASTSAVE: Row = Row::local("LASTSAVE", Server, Exactly(1))
     .family(Categories::ADMIN)
     .tips(&["nondeterministic_output"])
     .doc("1.0.0", "Returns when the last snapshot file was written.", "O(1)")
-    .differs("Tells of the process that is asked.");
+    .differs("Covers only saves by the process that the caller is connected to.");
 
 pub(super) const BGREWRITEAOF: Row = Row::local("BGREWRITEAOF", Server, Exactly(1))
     .flags(SAVES)
@@ -69,9 +71,9 @@ pub(super) const SHUTDOWN: Row = Row::local("SHUTDOWN", Server, AtLeast(1))
     .doc("1.0.0", "Stops the server.", "O(1)")
     .differs(ELSEWHERE);
 
-const NO_REPLICA: &str = "A cluster is no replica of another server: an address is refused.";
+const NO_REPLICA: &str = "Fails if given an address: a cluster cannot replicate from another server.";
 
-/// What `REPLICAOF` and its old name take.
+/// The arguments of `REPLICAOF` and `SLAVEOF`.
 const MASTER: &[Arg] = &[Arg::one_of(
     "args",
     &[
@@ -153,7 +155,7 @@ pub(super) const REPLCONF: Row = Row::local("REPLCONF", Server, AtLeast(1))
     .doc("3.0.0", "Says how `SYNC` is to answer.", "O(1)")
     .differs(SENT);
 
-/// What `MIGRATE` and `RESTORE-ASKING` belong to.
+/// The ACL categories of `MIGRATE` and `RESTORE-ASKING`.
 const MOVES: Categories = Categories::KEYSPACE.union(Categories::WRITE).union(Categories::DANGEROUS);
 
 pub(super) const MIGRATE: Row = Row::local("MIGRATE", Generic, AtLeast(6))
@@ -258,8 +260,8 @@ pub(super) const ACL_SETUSER: Row = Row::local("ACL|SETUSER", Server, AtLeast(3)
     .args(&[Arg::string("username"), Arg::string("rule").optional().multiple()])
     .doc("6.0.0", "Creates a user, or changes its permissions.", "O(1)")
     .differs(
-        "The rule `reads=session` says how new what the user reads has to be, at [these \
-         levels](../develop/follower-reads.md); `reads=` leaves that to the database.",
+        "The additional rule `reads=LEVEL`, such as `reads=session`, sets the user's [read consistency \
+         level](../develop/follower-reads.md). An empty `reads=` restores the database's level.",
     );
 
 pub(super) const ACL_DELUSER: Row = Row::local("ACL|DELUSER", Server, AtLeast(3))
@@ -278,9 +280,9 @@ pub(super) const ACL_GENPASS: Row = Row::local("ACL|GENPASS", Server, AtLeast(2)
     .args(&[Arg::integer("bits").optional()])
     .doc("6.0.0", "Generates a password.", "O(1)");
 
-/// What is not in Redis, but in Upstash's.
+/// The `differs` text of the token commands, which Upstash has and Redis does not.
 const TOKENS: &str =
-    "Redis does not have it. [Tokens](http-api.md#authentication) are for clients over HTTP.";
+    "Not in Redis. HTTP clients authenticate with these [tokens](http-api.md#authentication).";
 
 pub(super) const ACL_RESTTOKEN: Row = Row::local("ACL|RESTTOKEN", Server, Exactly(4))
     .flags(USERS.union(Flags::ADMIN))

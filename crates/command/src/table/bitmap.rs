@@ -1,4 +1,4 @@
-//! Rows of the commands that see a string as bits.
+//! Rows of the bitmap commands.
 
 use crate::{
     Arity::{AtLeast, Exactly},
@@ -15,7 +15,7 @@ const UNIT: Arg = Arg::one_of("index_unit", &[Arg::word("byte", "BYTE"), Arg::wo
     .since("7.0.0")
     .optional();
 
-/// BITFIELD with nothing but GETs only reads.
+/// The key flags of a BITFIELD call, which is a read if all its operations are GET.
 fn bitfield_flags(call: &[&[u8]]) -> KeyFlags {
     let mut rest = call.get(2..).unwrap_or_default();
     while let [operation, after @ ..] = rest {

@@ -1,4 +1,4 @@
-//! Rows of the commands about slots and nodes.
+//! Rows of the Redis Cluster commands.
 
 use crate::{
     Arity::{AtLeast, Exactly},
@@ -8,7 +8,7 @@ use crate::{
 };
 
 const ADMIN: Flags = Flags::ADMIN.union(Flags::STALE);
-/// What changes slots or nodes in Redis.
+/// The flags of the commands that change slots or nodes in Redis.
 const CHANGES: Flags = ADMIN.union(Flags::NO_ASYNC_LOADING);
 const SHOWS: Flags = Flags::LOADING.union(Flags::STALE);
 const SEEN: &[&str] = &["nondeterministic_output"];
@@ -140,7 +140,7 @@ pub(super) const CLUSTER_SLOT_STATS: Row = Row::local("CLUSTER|SLOT-STATS", Clus
     .doc("8.2.0", "Returns how many keys each slot of the node has.", "O(N) where N is the number of slots")
     .differs("The only metric is `key-count`, as in a Redis without `cluster-slot-stats-enabled`.");
 
-/// A command of Redis' cluster administration. Its error says what does that work here.
+/// An unsupported administration command of Redis Cluster. Its error names the alternative.
 const fn elsewhere(name: &'static str, arity: crate::Arity, since: &'static str) -> Row {
     Row::local(name, Cluster, arity)
         .flags(CHANGES)
@@ -197,7 +197,7 @@ pub(super) const ASKING: Row = Row::local("ASKING", Cluster, Exactly(1))
     .family(Categories::CONNECTION)
     .fast()
     .doc("3.0.0", "Announces that the next command follows an `ASK` redirection.", "O(1)")
-    .differs("Has no effect: slots are handed over at once, so nobody is sent elsewhere by `ASK`.");
+    .differs("Has no effect: slots change owner atomically, so clients never get an `ASK` redirection.");
 
 pub(super) const READONLY: Row = Row::local("READONLY", Cluster, Exactly(1))
     .family(Categories::CONNECTION)
@@ -205,8 +205,9 @@ pub(super) const READONLY: Row = Row::local("READONLY", Cluster, Exactly(1))
     .flags(SHOWS)
     .doc("3.0.0", "Allows reads from replicas.", "O(1)")
     .differs(
-        "Reads of all keys may then be answered near the process, at [the level](../develop/follower-reads.md) of \
-         the database, or at `session` if that is `linearizable` (`bounded` by a second for clients of Redis Cluster).",
+        "Enables [follower reads](../develop/follower-reads.md) for all keys, at the database's consistency \
+         level. If that level is `linearizable`, reads use `session` instead, or `bounded` with one second \
+         for Redis Cluster clients.",
     );
 
 pub(super) const READWRITE: Row = Row::local("READWRITE", Cluster, Exactly(1))
@@ -214,4 +215,4 @@ pub(super) const READWRITE: Row = Row::local("READWRITE", Cluster, Exactly(1))
     .fast()
     .flags(SHOWS)
     .doc("3.0.0", "Ends what `READONLY` allows.", "O(1)")
-    .differs("Reads return the newest value then, whatever the level of the database is.");
+    .differs("Makes the connection's reads linearizable, regardless of the database's consistency level.");

@@ -262,19 +262,19 @@ pub(super) const RESTORE: Row = Row::write("RESTORE", Generic, AtLeast(4))
         "O(N) where N is the size of the value, times log(N) for sorted sets.",
     );
 
-/// The destination of STORE; the last one counts.
+/// The position of the STORE destination. If there are several, the last one applies.
 fn sort_destination(call: &[&[u8]]) -> KeyPositions {
     sort_options(call, &[b"STORE"]).into_iter().next_back().into_iter().collect()
 }
 
-/// The patterns of BY and GET that name keys.
+/// The positions of the BY and GET patterns that refer to keys, that is, contain a `*`.
 fn sort_patterns(call: &[&[u8]]) -> KeyPositions {
     let names_keys = |at: &usize| call[*at].contains(&b'*');
     sort_options(call, &[b"BY", b"GET"]).into_iter().filter(names_keys).collect()
 }
 
-/// The first option by which a user learns of other keys, whatever GET names. What stands behind a fault is not looked
-/// at: the command refuses the call for that.
+/// The position of the first option that could reveal other keys: BY with a `*`, or GET with any pattern. The search
+/// stops at a syntax error, because the command rejects such a call anyway.
 fn sort_restricted(call: &[&[u8]]) -> Option<usize> {
     let stores = !call[0].eq_ignore_ascii_case(b"SORT_RO");
     let mut at = 2;
@@ -295,7 +295,7 @@ fn sort_restricted(call: &[&[u8]]) -> Option<usize> {
     }
 }
 
-/// The positions behind keywords among the options of SORT.
+/// The positions of the arguments that follow any of `keywords` among the options of SORT.
 fn sort_options(call: &[&[u8]], keywords: &[&[u8]]) -> KeyPositions {
     let mut found = KeyPositions::new();
     let mut at = 2;

@@ -4,7 +4,8 @@ use crate::{
     Arity::AtLeast, CommandSpec as Row, Flags, KeyFlags, KeyPositions, KeySpec, doc::Arg, spec::Group::Geo,
 };
 
-/// The key that STORE or STOREDIST names: of several the last one counts. The options begin at `at`.
+/// The position of the STORE or STOREDIST destination. If there are several, the last one applies. The options begin
+/// at `at`.
 fn destination(call: &[&[u8]], mut at: usize) -> KeyPositions {
     let mut found = None;
     while let Some(option) = call.get(at) {

@@ -1,17 +1,17 @@
-//! Names to rows: an open hash table that is built when the program is compiled.
+//! Looks up commands by name, in an open-addressing hash table that is built at compile time.
 //!
-//! A lookup allocates nothing and does not go over the name byte by byte until there is one row to compare it with.
-//! Subcommands are in the same table, under their own word and the row of their container.
+//! A lookup allocates nothing, and reads the whole name only to compare it with a candidate row. Subcommands are in
+//! the same table, keyed by their own name and their container's row.
 
 use super::{Command, Container, EngineCommand, ProxyCommand};
 use crate::{CommandSpec, Flags, ReplyError};
 
-/// What a name stands for.
+/// The result of a name lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IndexEntry {
-    /// Something that can be called.
+    /// A callable command.
     Command(Command),
-    /// Only a container.
+    /// A container that cannot be called without a subcommand.
     Container(Container),
 }
 
@@ -25,20 +25,20 @@ impl IndexEntry {
 }
 
 const COUNT: usize = EngineCommand::ALL.len() + ProxyCommand::ALL.len() + Container::ALL.len();
-/// Four times the rows at least: probes are short.
+/// At least four buckets per row, which keeps probe sequences short.
 const BUCKETS: usize = (COUNT * 4).next_power_of_two();
-/// No row: an empty bucket, or the container of what is no subcommand.
+/// The row index of an empty bucket, and the `parent` of a top-level command.
 const NONE: u16 = u16::MAX;
 
 static ROWS: [Row; COUNT] = table();
 static INDEX: [u16; BUCKETS] = index();
 
-/// A row as lookups need it.
+/// The fields of a row that a lookup needs.
 #[derive(Clone, Copy)]
 struct Row {
-    /// The name; of a subcommand what stands behind the `|`.
+    /// The name, or for a subcommand the part after the `|`.
     word: &'static [u8],
-    /// The number of its container's row.
+    /// The index of the container's row, or `NONE`.
     parent: u16,
     has_subcommands: bool,
     is_internal: bool,
@@ -101,7 +101,7 @@ const fn number_of(entries: &[IndexEntry; COUNT], name: &[u8]) -> u16 {
     panic!("a subcommand whose container has no row")
 }
 
-/// Where the `|` of a subcommand's name stands.
+/// The position of the `|` in a subcommand's name.
 const fn bar(name: &[u8]) -> Option<usize> {
     let mut at = 0;
     while at < name.len() {
@@ -128,9 +128,9 @@ const fn index() -> [u16; BUCKETS] {
     index
 }
 
-/// Mixes length, beginning and end of a word and its container; blind to the case of letters.
+/// Hashes a word's length, first and last bytes, and container to a bucket, ignoring case.
 const fn bucket(parent: u16, word: &[u8]) -> usize {
-    // The case bit is cleared everywhere: that other bytes then look alike too only costs a comparison.
+    // Clearing the case bit of every byte also makes some non-letters collide, which only costs a comparison.
     const NO_CASE: u64 = 0xDFDF_DFDF_DFDF_DFDF;
     let (head, tail) = ends(word);
     let ends = (head & NO_CASE) ^ (tail & NO_CASE).rotate_left(29);
@@ -138,7 +138,7 @@ const fn bucket(parent: u16, word: &[u8]) -> usize {
     (mixed >> (u64::BITS - BUCKETS.trailing_zeros())) as usize
 }
 
-/// The first and last bytes of a word, eight at most; the two may overlap.
+/// The first and the last bytes of a word, up to eight each. They may overlap.
 const fn ends(word: &[u8]) -> (u64, u64) {
     if let (Some(head), Some(tail)) = (word.first_chunk(), word.last_chunk()) {
         (u64::from_le_bytes(*head), u64::from_le_bytes(*tail))
@@ -153,7 +153,8 @@ const fn ends(word: &[u8]) -> (u64, u64) {
     }
 }
 
-/// The row of a word below a container, or of a name that is no subcommand's.
+/// Finds the subcommand `word` of the container `parent`, or a top-level name if `parent` is `NONE`. Internal commands
+/// are never found.
 fn row(parent: u16, word: &[u8]) -> Option<(u16, &'static Row)> {
     let mut bucket = bucket(parent, word);
     loop {
@@ -166,7 +167,7 @@ fn row(parent: u16, word: &[u8]) -> Option<(u16, &'static Row)> {
     }
 }
 
-/// What a whole name (`GET`, `client|id`) stands for.
+/// Looks up a full name such as `GET` or `client|id`.
 pub(crate) fn find(name: &[u8]) -> Option<IndexEntry> {
     if let Some((_, row)) = row(NONE, name) {
         return Some(row.entry);
@@ -176,10 +177,11 @@ pub(crate) fn find(name: &[u8]) -> Option<IndexEntry> {
     row(container, &name[bar + 1..]).map(|(_, row)| row.entry)
 }
 
-/// What the leading words of a call stand for, and how many they are. A container without a subcommand is itself.
+/// Looks up the leading words of a call, and returns the entry and the number of words in its name. A container
+/// without a subcommand yields its own entry.
 ///
 /// # Errors
-/// If there is no such command, or the container has no such subcommand.
+/// Fails if the command or subcommand is unknown.
 pub(crate) fn named(call: &[&[u8]]) -> Result<(IndexEntry, usize), ReplyError> {
     let name = call.first().copied().unwrap_or_default();
     let (number, found) = row(NONE, name).ok_or_else(|| ReplyError::unknown_command(call))?;
@@ -192,17 +194,18 @@ pub(crate) fn named(call: &[&[u8]]) -> Result<(IndexEntry, usize), ReplyError> {
     }
 }
 
-/// All rows that clients may know: commands, subcommands and containers.
+/// The rows that are visible to clients: commands, subcommands and containers.
 pub fn rows() -> impl Iterator<Item = &'static CommandSpec> + Clone {
     ROWS.iter().filter(|row| !row.is_internal).map(|row| row.entry.spec())
 }
 
-/// All that clients may know: commands, subcommands and containers.
+/// The entries that are visible to clients: commands, subcommands and containers.
 pub(crate) fn visible() -> impl Iterator<Item = IndexEntry> {
     ROWS.iter().filter(|row| !row.is_internal).map(|row| row.entry)
 }
 
-/// Finds a command by its whole name in any case; a subcommand as `CLIENT|ID`. Containers are not commands.
+/// Finds a command by its full, case-insensitive name, with subcommands written as `CLIENT|ID`. Returns `None` for a
+/// container.
 pub fn lookup(name: &[u8]) -> Option<Command> {
     match find(name)? {
         IndexEntry::Command(command) => Some(command),
@@ -210,10 +213,10 @@ pub fn lookup(name: &[u8]) -> Option<Command> {
     }
 }
 
-/// Finds the command that a call names, and how many leading arguments are its name (1, or 2 with a subcommand).
+/// Finds the command that a call names, and the number of words in its name (1, or 2 with a subcommand).
 ///
 /// # Errors
-/// Redis' own: unknown command, unknown subcommand, wrong number of arguments.
+/// Returns Redis' errors for an unknown command, an unknown subcommand or a wrong number of arguments.
 pub fn resolve(call: &[&[u8]]) -> Result<(Command, usize), ReplyError> {
     let (entry, name_len) = named(call)?;
     let spec = entry.spec();

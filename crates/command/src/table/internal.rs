@@ -1,4 +1,4 @@
-//! Rows of commands that the cluster sends itself. No client can call or see them.
+//! Rows of the cluster's internal commands, which clients can neither call nor see.
 
 use crate::{
     Arity::{AtLeast, Exactly},
@@ -16,39 +16,45 @@ pub(super) const SETTINGS: Row = Row::read("SETTINGS", Server, Exactly(1))
     .route(Route::AllShards, Merge::Concat)
     .doc("7.0.0", "Returns all replicated settings.", "O(1)");
 
-/// Takes keys out for want of memory: `key...`. Leaders put it into entries; each replica takes out what it names.
+/// Evicts keys to free memory: `key...`. The leader chooses the keys and adds the command to a log entry, so that all
+/// replicas evict the same ones.
 pub(super) const EVICT: Row = Row::internal("EVICT", AtLeast(2));
 
-/// Says that memory is full for the rest of the entry: commands that may need more are refused. From leaders.
-/// With an argument, since format 5: the database holds twice its limit, and scripts lose their exemptions too.
+/// Marks memory as full for the rest of the log entry, so that commands that may need more are rejected. Added by the
+/// leader. With an argument (since format 5), the database holds twice its limit, and scripts lose their exemptions
+/// too.
 pub(super) const MEMORY_FULL: Row = Row::internal("MEMORY-FULL", AtLeast(1));
 
-/// Defers the heavy commands of the database for the rest of the entry: one of its long reads holds the leader. From leaders.
+/// Defers the database's expensive commands for the rest of the log entry, because one of its long reads occupies the
+/// leader. Added by the leader.
 pub(super) const THROTTLE: Row = Row::internal("THROTTLE", Exactly(1)).since_format(5);
 
-/// Marks the entry as of which replicas compute a digest, and resets their rolling hash: `id`, a u64 (little endian). From leaders.
+/// Marks the log entry at which replicas compute a digest, and resets their rolling hash: `id`, a u64 (little endian).
+/// Proposed by the leader.
 pub(super) const CHECK: Row = Row::internal("CHECK", Exactly(2)).since_format(5);
 
-/// Records the result of consistency checks: `verdict`, see `Verdict` of the engine. From leaders.
+/// Records the result of consistency checks: `verdict`, the engine's `Verdict`. Proposed by the leader.
 pub(super) const VERDICT: Row = Row::internal("VERDICT", Exactly(2)).since_format(5);
 
-/// A step of slots on their way to another shard: `order`, see `Order` of the engine. From leaders.
+/// Performs one step of a slot migration: `order`, the engine's `MigrationOrder`. Proposed by the leader.
 pub(super) const MOVE_SLOTS: Row = Row::internal("MOVE-SLOTS", Exactly(2));
 
-/// Answers what the shard knows of where the slots of the database are: since which version of them it is so, and then for every
-/// run that it does not serve the first slot, the last, the shard, and since which version that has them. Shard 0 stands for
-/// this one: it will serve them.
+/// Returns the shard's view of who owns the database's slots. The reply is the slot map version of the last change,
+/// and then for each range that the shard does not serve: first slot, last slot, owning shard, and the version since
+/// which that shard owns it. Shard 0 means that this shard is about to serve the range.
 pub(super) const WHERE_SLOTS: Row = Row::read("WHERE-SLOTS", Server, Exactly(1))
     .flags(Flags::INTERNAL)
     .route(Route::FirstShard, Merge::Single)
     .doc("7.0.0", "Returns the slots that the shard does not serve.", "O(1)");
 
-/// Has the shard hand no slots of the database over while a command for all shards is under way: `version token milliseconds`,
-/// each a u64 (little endian). Refused if its slots have changed since that version. No time at all ends it.
+/// Keeps the shard from handing over the database's slots while a command for all shards is in flight: `version token
+/// milliseconds`, each a u64 (little endian). Fails if the shard's slots have changed since `version`. A duration of 0
+/// releases the hold.
 pub(super) const HOLD_SLOTS: Row = Row::internal("HOLD-SLOTS", Exactly(4));
 
-/// Adds a piece of a large value to a staging key, which expires unless it is renamed: `key payload length`. The length is the
-/// reply to the piece before, or 0. Replies with the number of elements that the key holds. From `meridian backup restore`.
+/// Adds a piece of a large value to a staging key, which expires unless it is renamed: `key payload length`. `length`
+/// is the reply to the previous piece, or 0. Replies with the number of elements that the key holds. Sent by `meridian
+/// backup restore`.
 pub(super) const RESTORE_PIECE: Row = Row::internal("RESTORE-PIECE", Exactly(4))
     .keys(&[KeySpec::at(1, KeyFlags::REPLACE)])
     .denyoom()

@@ -1,4 +1,4 @@
-//! Rows of the JSON commands: those of RedisJSON, whose versions they tell.
+//! Rows of the JSON commands. They are RedisJSON's commands, so their `since` versions are RedisJSON's.
 
 use crate::{
     Arity::{AtLeast, Exactly},
@@ -7,7 +7,7 @@ use crate::{
     spec::Group::Json,
 };
 
-/// What differs from Redis.
+/// How JSON.NUMINCRBY and JSON.NUMMULTBY differ from RedisJSON.
 const OVERFLOW: &str = "An integer that would overflow becomes a float; in RedisJSON it wraps around.";
 
 const KEY: Arg = Arg::key("key", 0);
@@ -83,7 +83,8 @@ pub(super) const DEL: Row = Row::write("JSON.DEL", Json, AtLeast(2))
     .args(&[KEY, SOME_PATH])
     .doc("1.0.0", "Deletes the values at a path.", COST)
     .differs(
-        "Deletes everything that the path selects; RedisJSON leaves some if several are in one container.",
+        "Deletes every value that the path selects. RedisJSON misses some if several are in the same \
+         container.",
     );
 
 pub(super) const FORGET: Row = Row::write("JSON.FORGET", Json, AtLeast(2))

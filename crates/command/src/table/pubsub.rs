@@ -1,4 +1,4 @@
-//! Rows of the commands about channels.
+//! Rows of the Pub/Sub commands.
 
 use crate::{
     Arity::{AtLeast, Exactly},
@@ -10,7 +10,7 @@ use crate::{
 const SUBSCRIBES: Flags = Flags::PUBSUB.union(Flags::NOSCRIPT).union(Flags::ANYTIME);
 const PUBLISHES: Flags = Flags::PUBSUB.union(Flags::ANYTIME).union(Flags::FAST).union(Flags::MAY_REPLICATE);
 const ASKS: Flags = Flags::PUBSUB.union(Flags::ANYTIME);
-/// No keys, but a client that knows slots sends the command where they would be.
+/// Shard channels are not keys, but cluster clients route them by slot like keys.
 const SHARD_CHANNELS: &[KeySpec] = &[KeySpec::rest(1, 1, KeyFlags::NOT_KEY)];
 
 pub(super) const SUBSCRIBE: Row = Row::local("SUBSCRIBE", PubSub, AtLeast(2))

@@ -1,7 +1,7 @@
-//! Rows of scripts and functions.
+//! Rows of the script and function commands.
 //!
-//! Scripts that may write go through the log, as whatever they call would. So does the first call of a script that only
-//! reads: it becomes known on the way.
+//! Scripts that may write go through the log, like the commands that they call. So does the first call of a read-only
+//! script, which adds it to the script cache.
 
 use crate::{
     Access::{Neither, Read, Write},
@@ -11,10 +11,12 @@ use crate::{
     spec::Group::Scripting,
 };
 
-/// What differs from Redis.
-const BOUNDS: &str = "Runs on every replica, can use only keys of one shard, and ends with an error after `script-max-instructions`.";
-/// What differs from Redis.
-const KILLED: &str = "Ends only scripts that cannot write (the `_RO` forms, and EVAL with the flag `no-writes`). Other scripts end by themselves, within seconds.";
+/// How EVAL, EVALSHA and FCALL differ from Redis.
+const BOUNDS: &str = "Runs on every replica, can use only keys of one shard, and fails when it exceeds \
+     `script-max-instructions`.";
+/// How SCRIPT KILL and FUNCTION KILL differ from Redis.
+const KILLED: &str = "Kills only read-only scripts (the `_RO` forms, and `EVAL` with the flag `no-writes`). Other scripts \
+     run until they finish or exceed their budget, which takes seconds at most.";
 
 const NOTES: &str = "We cannot tell how the keys will be used so we assume the worst, RW and UPDATE";
 const NOTES_RO: &str = "We cannot tell how the keys will be used so we assume the worst, RO and ACCESS";
@@ -134,12 +136,13 @@ pub(super) const SCRIPT_HELP: Row = Row::local("SCRIPT|HELP", Scripting, Exactly
     .flags(Flags::ANYTIME)
     .doc("5.0.0", "Lists the subcommands of SCRIPT.", "O(1)");
 
-/// For a shard that misses a script: whether it was loaded, and its text, by its SHA-1.
+/// Looks up a script by SHA-1 for a shard that lacks it. Returns whether it was loaded with SCRIPT LOAD, and its
+/// source.
 pub(super) const SCRIPT_TEXT: Row = Row::scripting("SCRIPT-TEXT", Exactly(2), Read)
     .flags(Flags::INTERNAL)
     .doc("7.0.0", "Returns the text of a script by its SHA-1.", "O(1)");
 
-/// What SCRIPT-TEXT of another shard said: `loaded text`.
+/// Caches a script from another shard's reply to SCRIPT-TEXT: `loaded text`.
 pub(super) const SCRIPT_LEARN: Row = Row::internal("SCRIPT-LEARN", Exactly(3));
 
 pub(super) const FUNCTION: Row = Row::container("FUNCTION", Scripting).doc(

@@ -1,4 +1,4 @@
-//! Rows of the commands that concern the server: `COMMAND`, `CONFIG`, `INFO` and their like.
+//! Rows of the server commands, such as `COMMAND`, `CONFIG` and `INFO`.
 
 use crate::{
     Arity::{AtLeast, Exactly},
@@ -7,13 +7,13 @@ use crate::{
     spec::Group::{Generic, Server},
 };
 
-/// Where the settings are listed.
+/// The `differs` text of CONFIG GET, which links to the list of settings.
 const SETTINGS: &str = "[`settings.md`](settings.md) lists the settings, and which of them have no effect.";
 const ADMIN: Flags = Flags::ANYTIME.union(Flags::NOSCRIPT).union(Flags::ADMIN);
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];
 const NAMES: &[Arg] = &[Arg::string("command-name").optional().multiple()];
 
-/// `COMMAND` and its subcommands: documented with the server's, but in the category of connections.
+/// A row for `COMMAND` or one of its subcommands, which are in the server group but in the ACL category `@connection`.
 const fn about_commands(name: &'static str, arity: crate::Arity) -> Row {
     Row::local(name, Server, arity).flags(Flags::ANYTIME).family(Categories::CONNECTION)
 }
@@ -70,7 +70,10 @@ pub(super) const INFO: Row = Row::local("INFO", Server, AtLeast(1))
     .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
     .args(&[Arg::string("section").optional().multiple()])
     .doc("1.0.0", "Describes the server and what it did.", "O(1)")
-    .differs("Keys and memory are those of the whole cluster; clients and commands are those of the process that the caller is connected to.");
+    .differs(
+        "Key and memory statistics cover the whole cluster. Client and command statistics cover the process \
+         that the caller is connected to.",
+    );
 
 pub(super) const TIME: Row = Row::local("TIME", Server, Exactly(1))
     .flags(Flags::ANYTIME)

@@ -27,7 +27,7 @@ const TRIM: Arg = Arg::block(
         Arg::integer("count").token("LIMIT").since("6.2.0").optional(),
     ],
 );
-/// What becomes of references to entries that go.
+/// The option that decides how consumer groups' references to deleted entries are handled.
 const REFERENCES: Arg = Arg::one_of(
     "condition",
     &[Arg::word("keepref", "KEEPREF"), Arg::word("delref", "DELREF"), Arg::word("acked", "ACKED")],
@@ -43,12 +43,12 @@ const GROUP_TAKES_KEY: &[KeySpec] = &[KeySpec::at(2, KeyFlags::RW.union(KeyFlags
 const INFO_KEY: &[KeySpec] = &[KeySpec::at(2, KeyFlags::READ)];
 const VARYING: &[&str] = &["nondeterministic_output"];
 
-/// Keys behind STREAMS, as many as ids behind them.
+/// The keys after STREAMS, which are followed by the same number of ids.
 const fn streams(from: i16) -> KeySpec {
     KeySpec::half_after("STREAMS", from, KeyFlags::READ).parsed_by(read_keys)
 }
 
-/// The keys of XREAD and XREADGROUP. A group or a consumer may be called `streams`.
+/// Finds the keys of XREAD and XREADGROUP by parsing the options, because a group or consumer may be named `streams`.
 fn read_keys(call: &[&[u8]]) -> Option<KeyPositions> {
     let first =
         read_options(call).find_map(|(option, at)| (option == ReadOption::Streams).then_some(at + 1))?;
@@ -56,7 +56,7 @@ fn read_keys(call: &[&[u8]]) -> Option<KeyPositions> {
     (behind > 0 && behind.is_multiple_of(2)).then(|| (first..first + behind / 2).collect())
 }
 
-/// Where a call of XREAD or XREADGROUP says how long it may wait for entries: behind every BLOCK. The last one counts.
+/// The positions of the timeouts after each BLOCK in a call of XREAD or XREADGROUP. The last one applies.
 pub(crate) fn read_waits(call: &[&[u8]]) -> impl Iterator<Item = usize> {
     read_options(call).filter_map(|(option, at)| (option == ReadOption::Block).then_some(at + 1))
 }
@@ -68,7 +68,7 @@ enum ReadOption {
     Other,
 }
 
-/// The options of XREAD and XREADGROUP with their positions, up to STREAMS or to what is no option.
+/// The options of XREAD and XREADGROUP with their positions, up to STREAMS or the first unknown word.
 fn read_options(call: &[&[u8]]) -> impl Iterator<Item = (ReadOption, usize)> {
     const OPTIONS: [(&[u8], ReadOption, usize); 6] = [
         (b"BLOCK", ReadOption::Block, 2),
@@ -225,7 +225,7 @@ pub(super) const XCFGSET: Row = Row::write("XCFGSET", Stream, AtLeast(2))
         Arg::integer("duration").token("IDMP-DURATION").optional(),
         Arg::integer("maxsize").token("IDMP-MAXSIZE").optional(),
     ])
-    .doc("8.6.0", "Sets how long a stream remembers the ids of its producers, and how many.", "O(1)");
+    .doc("8.6.0", "Sets the retention time and the maximum number of a stream's idempotency ids.", "O(1)");
 
 pub(super) const XIDMPRECORD: Row = Row::write("XIDMPRECORD", Stream, Exactly(5))
     .keys(UPDATED_KEY)
@@ -235,7 +235,7 @@ pub(super) const XIDMPRECORD: Row = Row::write("XIDMPRECORD", Stream, Exactly(5)
     .args(&[KEY, Arg::string("producer"), Arg::string("message"), Arg::string("id")])
     .doc(
         "8.6.2",
-        "Notes a producer's id for an entry, as append-only files do.",
+        "Records a producer's idempotency id for an existing entry. Used by append-only files.",
         "O(log N) where N is the number of entries.",
     );
 

@@ -14,7 +14,7 @@ const READ_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::READ)];
 const REPLACED_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::REPLACE)];
 const COUNTER_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::READ_UPDATE)];
 
-/// What is compared with the value before it is set or deleted.
+/// The conditions that compare the current value before it is set or deleted.
 const COMPARISONS: [&str; 4] = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
 
 /// SET reads the old value only with `GET` or to compare it.
@@ -24,7 +24,7 @@ fn set_flags(call: &[&[u8]]) -> KeyFlags {
     if call.iter().skip(3).any(reads) { KeyFlags::READ_UPDATE } else { KeyFlags::REPLACE }
 }
 
-/// DELEX looks at the value only to compare it.
+/// DELEX reads the value only if it has a condition.
 fn delex_flags(call: &[&[u8]]) -> KeyFlags {
     if call.len() > 2 { COMPARED_AND_DELETED } else { KeyFlags::REMOVE }
 }

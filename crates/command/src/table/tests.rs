@@ -28,7 +28,7 @@ fn ids_are_frozen() {
         text += &format!("proxy {} {}\n", command.id(), command.spec().name);
         assert_eq!(ProxyCommand::from_id(command.id()), Some(*command));
     }
-    // A number that was given out stands for its command for ever: lines may only be added to this file.
+    // An id is assigned to its command permanently, so lines may only be added to this file.
     assert_eq!(text, include_str!("ids.txt"));
 }
 
@@ -74,7 +74,7 @@ fn routes_fit_accesses_and_keys() {
     }
     for command in ProxyCommand::ALL {
         assert_eq!(command.spec().route, Route::Local);
-        // LOLWUT says that it reads, as in Redis.
+        // LOLWUT is flagged as a read, as in Redis.
         let reads = *command == ProxyCommand::Lolwut && command.spec().access == Access::Read;
         assert!(reads || command.spec().access == Access::Neither, "{}", command.spec().name);
     }
@@ -82,7 +82,7 @@ fn routes_fit_accesses_and_keys() {
 
 #[test]
 fn a_name_may_equal_a_keyword_and_an_option_stand_twice() {
-    // Of several destinations the last one counts.
+    // The last of several destinations applies.
     assert_eq!(keys("georadius k 1 1 9 km store a store b"), [1, 9]);
     assert_eq!(keys("georadius k 1 1 9 km storedist a asc store b count 3"), [1, 10]);
     assert_eq!(keys("georadius k 1 1 9 km store storedist asc"), [1, 7]);
@@ -141,7 +141,7 @@ fn keys_stand_where_the_row_says() {
     assert_eq!(keys("lcs a b LEN"), [1, 2]);
     assert_eq!(keys("dbsize"), [0; 0]);
     assert_eq!(keys("migrate host 1 k 0 1"), [3]);
-    // The key's place is empty where several are named.
+    // With KEYS, the single-key argument is empty.
     assert_eq!(keys("migrate host 1  0 1 keys a b"), [7, 8]);
     assert_eq!(EngineCommand::Get.spec().single_key(), Some(1));
     assert_eq!(EngineCommand::ObjectFreq.spec().single_key(), Some(2));

@@ -1,4 +1,4 @@
-//! Rows of transactions and of blocked clients: what clients call, and what proxies then send to shards.
+//! Rows of the transaction commands, and of the internal commands that implement transactions and blocking on shards.
 
 use crate::{
     Arity::{AtLeast, Exactly},
@@ -7,10 +7,10 @@ use crate::{
     spec::Group::{Server, Transactions},
 };
 
-/// What differs from Redis.
+/// How EXEC and WATCH differ from Redis.
 const ONE_SHARD: &str = "Keys of several shards are refused with `CROSSSLOT`.";
 
-/// What MULTI and its like share.
+/// The flags of MULTI, DISCARD, WATCH and UNWATCH.
 const ANYTIME: Flags = Flags::ANYTIME.union(Flags::NOSCRIPT).union(Flags::ALLOW_BUSY);
 
 pub(super) const MULTI: Row = Row::local("MULTI", Transactions, Exactly(1)).flags(ANYTIME).fast().doc(
@@ -57,24 +57,24 @@ pub(super) const SWAPDB: Row = Row::write("SWAPDB", Server, Exactly(3))
         "O(N) where N is the number of keys with an expiry.",
     );
 
-/// Executes records in a row if nothing watched has changed: `conditions records`.
+/// Executes a transaction's records in order, unless a watched key has changed: `conditions records`.
 pub(super) const EXECUTE_ALL: Row = Row::internal("EXECUTE-ALL", Exactly(3));
 
-/// Executes a record unless that was done before under the same idempotency key: `key time record`. The answer counts for so
-/// many milliseconds (u64, little endian).
+/// Executes a record unless it was already executed under the same idempotency key: `key time record`. `time` is how
+/// long the reply is kept, in milliseconds (u64, little endian).
 pub(super) const EXECUTE_ONCE: Row = Row::internal("EXECUTE-ONCE", Exactly(4)).since_format(3);
 
-/// Begins to note changes of keys: `key...`. Answers the version from which on they are noted.
+/// Starts tracking changes to keys for WATCH: `key...`. Returns the version from which changes are tracked.
 pub(super) const WATCH_KEYS: Row = Row::internal("WATCH-KEYS", AtLeast(2));
 
-/// Ends what WATCH-KEYS began: `key...`.
+/// Releases the watches that WATCH-KEYS created: `key...`.
 pub(super) const UNWATCH_KEYS: Row = Row::internal("UNWATCH-KEYS", AtLeast(2));
 
-/// Ends a client's waiting: `session sequence reason`. Answers what the client is to get.
+/// Unblocks a client: `session sequence reason`. Returns the reply for that client.
 pub(super) const CANCEL_WAITER: Row = Row::internal("CANCEL-WAITER", Exactly(4));
 
-/// Says which late replies have arrived or are wanted no more: `waiting done`. The first says nothing any more.
+/// Acknowledges late replies that the proxy has received or no longer needs: `waiting done`. `waiting` is ignored.
 pub(super) const RENEW_WAITERS: Row = Row::internal("RENEW-WAITERS", Exactly(3));
 
-/// Says for which waiting clients nobody asks.
+/// Unblocks abandoned clients, which no proxy polls for any more. Proposed by the leader.
 pub(super) const END_WAITERS: Row = Row::internal("END-WAITERS", Exactly(2));

@@ -1,15 +1,15 @@
-//! What a client has called, read from the record that came of it.
+//! Reconstructs a client's call, and its keys, from a record.
 
 use smallvec::SmallVec;
 
 use super::{Record, Records, without_key};
 use crate::{Begin, EngineCommand, Find, KeySpec, Route};
 
-/// A call, its name first.
+/// The words of a call, command name first.
 pub type Call<'a> = SmallVec<[&'a [u8]; 8]>;
 
 impl<'a> Record<'a> {
-    /// The call, and how many of its words are the name. What routers put in front of the arguments is left out.
+    /// Returns the call and the number of words in its name. Arguments that the router prepended are left out.
     pub fn call(&self) -> (Call<'a>, usize) {
         let spec = self.head.command.spec();
         let mut call: Call<'a> = spec.name.split('|').map(str::as_bytes).collect();
@@ -18,12 +18,12 @@ impl<'a> Record<'a> {
         (call, name)
     }
 
-    /// How many arguments a router has put in front of those of the client.
+    /// The number of arguments that the router prepended to the client's.
     pub fn added(&self) -> usize {
         usize::from(matches!(self.head.command.spec().route, Route::Cursor | Route::Script))
     }
 
-    /// The records that it holds, if it is a transaction or under an idempotency key; otherwise itself.
+    /// The records nested in a transaction or an idempotency wrapper; otherwise the record itself.
     pub fn inner(&self) -> impl Iterator<Item = Record<'a>> {
         let whole = without_key(self.clone());
         let records = (whole.head.command == EngineCommand::ExecuteAll).then(|| whole.parts.get(1).copied());
@@ -32,7 +32,7 @@ impl<'a> Record<'a> {
         itself.into_iter().chain(inner)
     }
 
-    /// The keys that it names; those of a transaction are those of its commands, not those that it watches.
+    /// The keys that the record names. For a transaction, these are the keys of its commands, not the watched keys.
     pub fn keys(&self) -> Vec<&'a [u8]> {
         let mut keys = Vec::new();
         for record in self.inner() {
@@ -59,7 +59,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Whether it is about a database as a whole: it is to be executed by every shard, or by one that is drawn among all.
+    /// Whether the record has a command for the whole database: one that runs on all shards, or on a random one.
     pub fn is_about_all(&self) -> bool {
         self.inner().any(|record| record.head.command.spec().route.is_about_all())
     }

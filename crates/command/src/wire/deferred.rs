@@ -1,8 +1,9 @@
-//! The reply by which a shard defers a command: it was not executed, and its proxy sends it again.
+//! The internal reply by which a shard defers a command: it was not executed, and the proxy must resend it.
 //!
-//! A shard defers the rest of a batch when the budget of a log entry or read batch is used up. No client gets this reply.
+//! A shard defers the rest of a batch when the budget of a log entry or read batch is used up. Clients never see this
+//! reply.
 
-/// The reply with its length (u32, little endian). No other reply is this byte alone.
+/// The reply with its length prefix (u32, little endian). No other reply consists of this single byte.
 const DEFERRED: [u8; 5] = [1, 0, 0, 0, 5];
 
 /// Appends the replies of `count` deferred commands.
@@ -13,15 +14,16 @@ pub fn put(replies: &mut Vec<u8>, count: usize) {
 /// The commands of a batch that were executed before the first deferred one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Executed {
-    /// How many they are.
+    /// The number of executed commands.
     pub count: u32,
-    /// Bytes of their replies, with lengths.
+    /// The total bytes of their replies, including length prefixes.
     pub bytes: usize,
 }
 
 /// Finds the first deferred command among the replies to a batch; `None` if all were executed.
 pub fn find(replies: &[u8]) -> Option<Executed> {
-    // Only the end of a batch is deferred. The reply of a blocked command may end in the same bytes, hence the walk.
+    // Deferred commands are always at the end of a batch. The reply of a blocked command may end in the same bytes, so
+    // a match must be confirmed by iterating over the replies.
     if !replies.ends_with(&DEFERRED) {
         return None;
     }

@@ -1,7 +1,8 @@
-//! The record around a command that has an idempotency key: `key terms record`.
+//! Encodes the record that wraps a command with an idempotency key: `key terms record`.
 //!
-//! The terms are the time for which the reply is kept (u64, little endian). A share of a command that is split by key has the
-//! fingerprint of the whole command behind that (u128), so that a retry is recognised however it is split.
+//! `terms` is the time for which the reply is kept (u64, little endian). In one shard's share of a command that is
+//! split by key, the fingerprint of the whole command follows (u128), so that a retry is recognised even if it is
+//! split differently.
 
 use std::hash::Hasher;
 
@@ -10,19 +11,19 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 use super::{Head, Record, Records, encode};
 use crate::EngineCommand;
 
-/// The idempotency key of a command, and how long its answer is kept.
+/// The idempotency key of a command, and how long its reply is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Once<'a> {
     /// The idempotency key.
     pub key: &'a [u8],
     /// For how long the reply is kept, in milliseconds.
     pub keep_ms: u64,
-    /// The [`fingerprint`] of the command of which the record is a share. Since format 5.
+    /// The [`fingerprint`] of the whole command, if the record is one shard's share of it. Since format 5.
     pub whole: Option<u128>,
 }
 
 impl<'a> Once<'a> {
-    /// The key and terms of a record; `None` if it has none, or malformed ones.
+    /// Reads the idempotency key and terms of a record. Returns `None` if they are absent or malformed.
     pub fn of(record: &Record<'a>) -> Option<Once<'a>> {
         let (EngineCommand::ExecuteOnce, [key, terms, _]) = (record.head.command, &record.parts[..]) else {
             return None;
@@ -30,14 +31,14 @@ impl<'a> Once<'a> {
         Once::read(key, terms)
     }
 
-    /// Reads the first two arguments of such a record.
+    /// Decodes the first two arguments of an `EXECUTE-ONCE` record.
     pub fn read(key: &'a [u8], terms: &[u8]) -> Option<Once<'a>> {
         let (keep_ms, whole) = terms.split_first_chunk()?;
         let whole = if whole.is_empty() { None } else { Some(u128::from_le_bytes(whole.try_into().ok()?)) };
         Some(Once { key, keep_ms: u64::from_le_bytes(*keep_ms), whole })
     }
 
-    /// Puts the record that begins at `start` and ends `buffer` under the key.
+    /// Wraps the last record of `buffer`, which begins at `start`, with the idempotency key.
     pub fn put(&self, buffer: &mut Vec<u8>, start: usize) {
         let record = buffer.split_off(start);
         let Some(Ok(call)) = Records::new(&record).next() else { return };
@@ -48,7 +49,8 @@ impl<'a> Once<'a> {
     }
 }
 
-/// Identifies a command that can be split by key, whatever protocol it is answered in. Part of format 5.
+/// Hashes a command that can be split by key, independently of its reply protocol. The hash function is part of format 5.
+///
 pub fn fingerprint(head: Head, args: &[&[u8]]) -> u128 {
     let mut hasher = SipHasher13::new_with_keys(0x7368_6172_6573, 0x0077_686f_6c65);
     hasher.write(&head.command.id().to_le_bytes());

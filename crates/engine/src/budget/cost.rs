@@ -1,8 +1,9 @@
-//! The price of commands in units of work, about 10 ns each, and the room for their replies.
+//! Prices commands in units of work (about 10 ns each), and limits the size of their replies.
 //!
-//! Every command pays for its arguments before it runs, and for its reply afterwards. A command that walks its keys pays for
-//! that here, in advance. Where only the handler knows the amount (patterns, paths, ranges), the handler pays.
-//! A price need not be exact, but it must be equal on all replicas and in all later versions.
+//! Every command is charged for its arguments before it runs, and for its reply afterwards. A command that iterates
+//! over the values of its keys is charged for that here, in advance. Where only the handler knows the amount
+//! (patterns, paths, ranges), the handler charges it. A price need not be exact, but it must be equal on all replicas
+//! and in all later versions.
 
 use meridian_command::{
     Access, Args, EngineCommand, EngineCommand as C, Flags, Group, ReplyError,
@@ -19,31 +20,31 @@ use crate::{
     },
 };
 
-/// To find a key and to dispatch.
+/// Base price of a command: dispatch and one key lookup.
 const COMMAND: usize = 50;
-/// To add an element to a set or a hash, or to remove one.
+/// Price of adding or removing one element of a set or a hash.
 pub(crate) const ELEMENT: usize = 25;
-/// The same for a sorted set.
+/// Price of adding or removing one element of a sorted set.
 pub(crate) const RANKED: usize = 60;
-/// Bytes that an element takes besides its text, in a keyspace or in temporary memory.
+/// Overhead of an element in bytes, besides its contents, in a keyspace or in temporary memory.
 pub(crate) const ELEMENT_BYTES: usize = 32;
-/// Collections of up to this many elements may be searched from their beginning.
+/// Collections of up to this many elements may need a linear search.
 const PACKED_MAX: usize = 512;
-/// Bytes of a stream's node that a look-up passes in a unit of work.
+/// Bytes of a stream node that a lookup scans per unit of work.
 const NODE_BYTES_PER_UNIT: usize = 8;
-/// To read and to write a decimal number exactly.
+/// Price of parsing and formatting a decimal number exactly.
 const FLOAT: usize = 200;
-/// A HyperLogLog of up to this many bytes is sparse, and is searched from its beginning for each element.
+/// A HyperLogLog of up to this many bytes is sparse, and needs a linear search for each element.
 const SPARSE_BYTES_MAX: usize = 3000;
-/// Larger regular expressions do not compile.
+/// Regular expressions with more states do not compile.
 const REGEX_STATES_MAX: usize = 50_000;
-/// Room for the reply of a read once replies have used up the budget.
+/// Bytes that a read's reply may take once earlier replies have used up the budget.
 const SMALL_REPLY: usize = 1024;
-/// The bytes of an error that may have been formatted; the rest is copied.
+/// Up to this many bytes of an error are priced as formatted text, and the rest as copied.
 const ERROR_BYTES: usize = 1024;
-/// The arguments of XADD and XTRIM up to the last option.
+/// Number of leading arguments of XADD and XTRIM that can be options.
 const XADD_OPTIONS: usize = 11;
-/// To turn a reply into a value of Lua, besides its bytes.
+/// Fixed price of converting a reply to a Lua value, in addition to the price per byte.
 const SCRIPT_REPLY: usize = 40;
 
 /// Whether a command takes no longer than reading its arguments and writing its reply.
@@ -73,10 +74,10 @@ fn bytes_of(args: Args<'_>) -> usize {
     args.iter().map(<[u8]>::len).sum()
 }
 
-/// Charges a command before it runs. `is_nested`: it is part of a transaction or script.
+/// Charges a command before it runs. `is_nested` is true for a command in a transaction or script.
 ///
 /// # Errors
-/// If it does not fit into the budget: it must not run.
+/// Fails if the command exceeds the budget, in which case it must not run.
 #[inline]
 pub(crate) fn admit<'r>(
     meter: &Meter,
@@ -109,7 +110,8 @@ pub(crate) fn admit<'r>(
     if spec.flags.contains(Flags::DENYOOM) && spec.group != Group::Scripting {
         meter.grow(bytes_of(args) + args.len() * 8)?;
     }
-    // Alone such a command takes microseconds, and the size of an entry bounds their number.
+    // On its own such a command takes microseconds, and the size of an entry bounds how many there are. Linear
+    // searches therefore need a price only in nested commands, or with many arguments.
     let searches =
         matches!(spec.group, Group::Hash | Group::Set | Group::SortedSet) && (is_nested || args.len() > 64);
     if is_light && !searches && !may_walk(command, args) {
@@ -126,7 +128,7 @@ pub(crate) fn admit<'r>(
     }
 }
 
-/// Whether a command that Redis calls fast may yet walk its key, with these arguments.
+/// Whether a command that Redis flags as fast may still iterate over its key's value, given these arguments.
 #[inline]
 fn may_walk(command: EngineCommand, args: Args<'_>) -> bool {
     match command {
@@ -154,7 +156,7 @@ fn amount(reader: &Reader<'_>, key: Option<&[u8]>) -> Amount {
     key.and_then(|key| reader.peek(key)).map_or_else(Amount::default, |record| record.value().amount())
 }
 
-/// The amounts of the keys behind a count at position `at`.
+/// The amounts of the keys that follow the key count at position `at`.
 fn counted(reader: &Reader<'_>, args: Args<'_>, at: usize) -> Vec<Amount> {
     amounts(reader, args.iter().skip(at + 1).take(number(args.get(at))))
 }
@@ -163,7 +165,7 @@ fn amounts<'k>(reader: &Reader<'_>, keys: impl Iterator<Item = &'k [u8]>) -> Vec
     keys.map(|key| amount(reader, Some(key))).collect()
 }
 
-/// The magnitude of an integer argument; 0 if it is none, which its handler reports.
+/// The absolute value of an integer argument; 0 if it is not an integer, which the handler will report.
 fn number(arg: Option<&[u8]>) -> usize {
     arg.and_then(parse_i64).map_or(0, |number| usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX))
 }
@@ -174,7 +176,8 @@ fn option(args: Args<'_>, name: &[u8]) -> Option<usize> {
     pairs.map(|pair| number(Some(pair[1]))).max()
 }
 
-/// How many places lie between two indexes, if both count from the same end.
+/// Number of positions in the inclusive range between two indexes, if both count from the same end; otherwise
+/// `usize::MAX`.
 fn width(from: Option<&[u8]>, to: Option<&[u8]>) -> usize {
     match (from.and_then(parse_i64), to.and_then(parse_i64)) {
         (Some(from), Some(to)) if (from < 0) == (to < 0) => {
@@ -184,7 +187,7 @@ fn width(from: Option<&[u8]>, to: Option<&[u8]>) -> usize {
     }
 }
 
-/// The price of the data that a command walks.
+/// The price of the stored data that a command iterates over.
 fn of_data(meter: &Meter, reader: &Reader<'_>, command: C, args: Args<'_>) -> Result<usize, ReplyError> {
     let first = || amount(reader, args.get(0));
     let keys = || reader.keyspace().map_or(0, Keyspace::keys);
@@ -217,7 +220,7 @@ fn of_data(meter: &Meter, reader: &Reader<'_>, command: C, args: Args<'_>) -> Re
             } else {
                 meter.reserve(whole.bytes)?
             }
-            // The fields of a stream's entries are no elements, but are encoded one by one.
+            // The fields of a stream's entries do not count as elements, but are encoded one by one.
             let is_stream = |record: &Record| matches!(record.value(), ValueRef::Stream(_));
             let has_fields =
                 command == C::Dump && args.get(0).and_then(|key| reader.peek(key)).is_some_and(is_stream);
@@ -246,7 +249,7 @@ fn of_data(meter: &Meter, reader: &Reader<'_>, command: C, args: Args<'_>) -> Re
     })
 }
 
-/// The amount of a key of any type. That of a stream or a document takes a walk.
+/// The amount of a key of any type. For a stream or a JSON document, this iterates over the value.
 pub(crate) fn whole(reader: &Reader<'_>, key: Option<&[u8]>) -> Amount {
     key.and_then(|key| reader.peek(key)).map_or_else(Amount::default, |record| record.value().whole_amount())
 }
@@ -328,7 +331,7 @@ fn of_array(reader: &Reader<'_>, command: C, args: Args<'_>) -> usize {
     }
 }
 
-/// Charges the parsing of values and paths. A value takes far more memory than its text.
+/// Charges for parsing JSON values and paths. A parsed value takes far more memory than its text.
 fn pay_json_arguments(meter: &Meter, args: Args<'_>) -> Result<(), ReplyError> {
     for text in args.iter().skip(1) {
         meter.spend(text.len() / 2)?;
@@ -343,10 +346,10 @@ fn pay_json_arguments(meter: &Meter, args: Args<'_>) -> Result<(), ReplyError> {
     Ok(())
 }
 
-/// Charges the reading of texts as [`Extended`] numbers.
+/// Charges for parsing `texts` as [`Extended`] numbers.
 ///
 /// # Errors
-/// If that exceeds the budget.
+/// Fails if that exceeds the budget.
 pub(crate) fn pay_floats<'t>(
     meter: &Meter,
     texts: impl IntoIterator<Item = &'t [u8]>,
@@ -357,7 +360,7 @@ pub(crate) fn pay_floats<'t>(
     }
 }
 
-/// An upper bound of the states that a regular expression has at once: its length, times its counts of repetition.
+/// An upper bound on the simultaneously active states of a regular expression: its length times its repetition counts.
 pub(crate) fn regex_width(pattern: &[u8]) -> usize {
     let counts = pattern.split(|byte| *byte == b'{').skip(1).map(|behind| {
         let count = behind.split(|byte| *byte == b'}').next().unwrap_or_default();
@@ -366,10 +369,10 @@ pub(crate) fn regex_width(pattern: &[u8]) -> usize {
     counts.fold(pattern.len(), usize::saturating_mul).min(REGEX_STATES_MAX)
 }
 
-/// Charges the compiling of a regular expression.
+/// Charges for compiling a regular expression.
 ///
 /// # Errors
-/// If that exceeds the budget.
+/// Fails if that exceeds the budget.
 pub(crate) fn pay_regex(meter: &Meter, pattern: &[u8]) -> Result<(), ReplyError> {
     meter.spend(regex_work(pattern))?;
     meter.reserve(16_384 + regex_states(pattern) * 64)
@@ -380,7 +383,8 @@ pub(crate) fn regex_work(pattern: &[u8]) -> usize {
     5000 + regex_states(pattern) * 50 + pattern.len()
 }
 
-/// Classes of Unicode make even a short one large, and repeated ones as large as it may be.
+/// Estimates the states of a compiled regular expression. Unicode classes make even a short pattern large, and
+/// repeated classes take it to the size limit.
 fn regex_states(pattern: &[u8]) -> usize {
     let width = regex_width(pattern);
     width + if pattern.contains(&b'\\') { (width * 100).clamp(2000, 10_000) } else { 0 }
@@ -389,11 +393,11 @@ fn regex_states(pattern: &[u8]) -> usize {
 /// The relation of a command's reply to the stored data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reply {
-    /// It is the only copy of data that the command removes, and must never be dropped.
+    /// The reply is the only copy of data that the command removes, so it must never be dropped.
     Removed,
-    /// It is one stored value, which can always be read.
+    /// The reply is one stored value, which must always be readable.
     OneValue,
-    /// It is a write that returns stored data.
+    /// The command is a write that returns stored data.
     Stored,
     Other,
 }
@@ -419,7 +423,7 @@ pub(crate) fn room(meter: &Meter, command: C) -> usize {
     }
     let (spec, limits) = (command.spec(), meter.limits());
     match reply_of(command) {
-        // Their inner commands are bounded, and the sum of the replies by twice the largest.
+        // Each inner command is bounded separately, and the sum of their replies by twice the maximum reply size.
         _ if matches!(command, C::ExecuteAll | C::ExecuteOnce) => 3 * REPLY_BYTES_MAX,
         _ if spec.is_internal() => REPLY_BYTES_MAX,
         Reply::Removed => REPLY_BYTES_MAX,
@@ -429,10 +433,12 @@ pub(crate) fn room(meter: &Meter, command: C) -> usize {
     }
 }
 
-/// Charges a command for its reply. `is_kept`: the reply goes to the client, not to a script.
+/// Charges a command for its reply. `is_kept` is true if the reply goes to the client, and false if it goes to a
+/// script.
 #[inline]
 pub(crate) fn replied(meter: &Meter, command: C, reply: &[u8], is_kept: bool) {
-    // The inner commands have paid. The others answer differently on each replica.
+    // Inner commands have already been charged. Replica-local replies differ between replicas, so they must not affect
+    // the budget.
     if matches!(command, C::ExecuteAll | C::ExecuteOnce) || is_local(command) {
         return;
     }
@@ -455,7 +461,7 @@ fn of_reply(command: C, reply: &[u8], is_kept: bool) -> usize {
         _ if reply.first() == Some(&b'-') => bytes / 4 + bytes.min(ERROR_BYTES) * 3,
         Group::Json => bytes,
         _ if is_bulk => bytes / 32,
-        // Scores and coordinates are formatted.
+        // Scores and coordinates must be formatted as decimals.
         Group::SortedSet | Group::Geo => bytes,
         _ => bytes / 4,
     };
@@ -466,7 +472,7 @@ fn of_reply(command: C, reply: &[u8], is_kept: bool) -> usize {
     }
 }
 
-/// The error of a command whose reply has outgrown `room`.
+/// The error for a command whose reply has exceeded `room` bytes.
 pub(crate) fn overflow(meter: &Meter, room: usize) -> ReplyError {
     if !meter.is_enforced() {
         return ReplyError::REPLY_TOO_LONG;

@@ -1,13 +1,15 @@
-//! Decides which commands of a log entry are deferred. Replicated state: it follows from the log, and is part of snapshots.
+//! Decides which commands of a log entry are deferred. This is replicated state: it is derived from the log, and is
+//! part of snapshots.
 //!
-//! A deferred command is not executed. It uses up its sequence, and its proxy sends it again. Three rules defer:
+//! A deferred command is not executed. It consumes its sequence number, and its proxy resends it. There are three
+//! reasons to defer:
 //!
-//! - **The budget of the entry.** A database that has used it up waits for a later entry.
-//! - **Overruns.** Several entries are in flight, and each may hold a heavy command of the same database. So after an overrun
-//!   the heavy commands of that database are deferred, until the leader admits them again in the header of an entry.
-//!   The leader also throttles a database while one of its reads takes long (`THROTTLE`).
-//! - **Order and backpressure.** Behind a deferred command everything of its client is deferred, until the proxy acknowledges
-//!   the deferral. A whole session is deferred while the shard remembers too many of its replies.
+//! - **Entry budget.** A database that has used up its share of an entry waits for a later entry.
+//! - **Overruns.** Several entries are in flight, and each may hold an expensive command of the same database. After
+//!   an overrun, that database's expensive commands are therefore deferred until the leader readmits them in the
+//!   header of an entry. The leader also throttles a database while one of its reads is running long (`THROTTLE`).
+//! - **Ordering and backpressure.** After a deferred command, all later commands of the same client are deferred until
+//!   the proxy acknowledges the deferral. A whole session is deferred while the shard caches too many of its replies.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,56 +21,57 @@ use crate::{
     snapshot::{CorruptSnapshot, Input, put_varint},
 };
 
-/// Replies of a section count against its session from this many bytes on.
+/// A section's replies count against its session if they total at least this many bytes.
 const NOTABLE_BYTES: usize = 64 << 10;
-/// Bytes of unacknowledged replies from which on a session is deferred.
+/// A session is deferred once its unacknowledged replies reach this many bytes.
 const SESSION_BYTES: u64 = 32 << 20;
 
-/// The state behind the rules.
+/// The replicated state that decides which commands are deferred.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
-    /// The index of the entry in which a database has last overrun its budget.
+    /// For each throttled database, the index of the entry in which it last overran its budget.
     overruns: BTreeMap<u32, u64>,
-    /// Sections that were deferred or had large replies, by session and in order.
+    /// Unacknowledged sections that were deferred or had large replies, per session and in order.
     unacknowledged: BTreeMap<u64, VecDeque<Section>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Section {
-    /// The sequence of its last command.
+    /// The sequence number of the section's last command.
     last: u64,
-    /// Its lane if its end was deferred; otherwise 0.
+    /// The section's lane if its last commands were deferred; otherwise 0.
     deferred: u32,
     reply_bytes: u64,
 }
 
-/// Whether a command still runs while its database is throttled: it neither takes long nor adds data.
+/// Whether a command still runs while its database is throttled, because it is cheap and adds no data.
 pub(crate) fn passes(call: &Call<'_>) -> bool {
     is_light(call.head.command) && !call.head.command.spec().flags.contains(Flags::DENYOOM)
 }
 
 impl Throttle {
-    /// Forgets the overruns up to this index.
+    /// Clears the overruns of entries up to and including `index`.
     pub(crate) fn admit(&mut self, index: u64) {
         self.overruns.retain(|_, overrun| *overrun > index);
     }
 
-    /// Notes that a database has overrun its budget in the entry of that index.
+    /// Records that a database has overrun its budget in the entry at `index`.
     pub(crate) fn note_overrun(&mut self, database: u32, index: u64) {
         self.overruns.insert(database, index);
     }
 
-    /// Throttles a database until the next entry, which forgives the index 0 in any case.
+    /// Throttles a database until the next entry. It is recorded as an overrun at index 0, which every entry clears.
     pub(crate) fn note_long_read(&mut self, database: u32) {
         self.overruns.entry(database).or_insert(0);
     }
 
-    /// Whether the heavy commands of a database are deferred.
+    /// Whether a database's expensive commands are deferred.
     pub(crate) fn is_throttled(&self, database: u32) -> bool {
         self.overruns.contains_key(&database)
     }
 
-    /// Drops what the section's watermark acknowledges. Returns whether all of the section has to be deferred.
+    /// Drops the sections that this section's watermark acknowledges. Returns whether the whole section must be
+    /// deferred.
     pub(crate) fn holds_back(&mut self, head: &SectionHead) -> bool {
         let Some(sections) = self.unacknowledged.get_mut(&head.session) else { return false };
         while sections.pop_front_if(|section| section.last <= head.watermark).is_some() {}
@@ -80,7 +83,7 @@ impl Throttle {
             || sections.iter().map(|section| section.reply_bytes).sum::<u64>() >= SESSION_BYTES
     }
 
-    /// Notes the outcome of a section.
+    /// Records a section that was deferred or had large replies, until the proxy acknowledges it.
     pub(crate) fn note_section(&mut self, head: &SectionHead, is_deferred: bool, reply_bytes: usize) {
         if head.session != 0 && (is_deferred || reply_bytes >= NOTABLE_BYTES) {
             let last = head.first_sequence + u64::from(head.count) - 1;
@@ -90,7 +93,7 @@ impl Throttle {
         }
     }
 
-    /// Forgets the sessions that the shard has forgotten.
+    /// Drops the state of sessions that the shard no longer knows.
     pub(crate) fn retain_sessions(&mut self, is_known: impl Fn(u64) -> bool) {
         self.unacknowledged.retain(|session, _| is_known(*session));
     }

@@ -13,14 +13,14 @@ use crate::{
     keyspace::{DB_COUNT, Reader, Writer},
 };
 
-/// Whether memory is full and a command may need more. What scripts and transactions hold is looked at by themselves;
-/// those who wait are served in any case, as in Redis.
+/// Whether a command is rejected because memory is full and it may need more. Commands inside scripts and transactions
+/// are checked separately. Blocked clients are always served, as in Redis.
 pub(super) fn refuses(writer: &Writer<'_>, call: &Call<'_>) -> bool {
     writer.is_full() && call.head.command.spec().flags.contains(Flags::DENYOOM)
 }
 
-/// Whether a command is refused because its database holds far more than its limit. Redis lets these commands through when
-/// memory is full, although they can add data.
+/// Whether a command is rejected because its database is far over its memory limit. This includes commands that Redis
+/// allows when memory is full, although they can add data.
 pub(crate) fn exceeds_quota(writer: &Writer<'_>, command: EngineCommand, args: &[&[u8]]) -> bool {
     use EngineCommand as C;
     writer.is_far_over_quota()
@@ -31,7 +31,7 @@ pub(crate) fn exceeds_quota(writer: &Writer<'_>, command: EngineCommand, args: &
         }
 }
 
-/// Executes one command of an entry. With an origin it may block.
+/// Executes one command of an entry. The command may block only if it has an `origin`.
 pub(super) fn execute(
     writer: &mut Writer<'_>,
     call: &Call<'_>,
@@ -46,7 +46,7 @@ pub(super) fn execute(
     let waiters = &mut writer.key_watch().waiters;
     (waiters.may_park, waiters.rank) = (origin, ranked.as_ref().map(|(rank, _)| *rank));
     let start = replies.len();
-    // Clients that wait are woken together, like the commands of a transaction.
+    // Blocked clients that are woken together share a budget, like the commands of a transaction.
     let is_nested = writer.meter().work() > 0;
     framed(writer.meter(), call, replies, |reply| handle(writer, call, is_nested, reply));
     tell(&writer.take_script_report(), start, replies);
@@ -54,7 +54,7 @@ pub(super) fn execute(
     writer.key_watch().waiters.may_park = None;
 }
 
-/// Puts what was refused to scripts before the reply, whose length stands at `start`.
+/// Inserts the report of scripts' ACL denials before the reply whose length prefix is at `start`.
 pub(super) fn tell(report: &ScriptReport, start: usize, replies: &mut Vec<u8>) {
     if report.is_empty() {
         return;
@@ -65,8 +65,8 @@ pub(super) fn tell(report: &ScriptReport, start: usize, replies: &mut Vec<u8>) {
     replies[start..at].copy_from_slice(&length.to_le_bytes());
 }
 
-/// Executes a command inside another (EXEC, a script), which must have seen to it that nobody blocks, and appends its
-/// reply without a length.
+/// Executes a command inside another (EXEC or a script), and appends its reply without a length prefix. The caller
+/// must have disabled blocking.
 pub(crate) fn nested(writer: &mut Writer<'_>, call: &Call<'_>, replies: &mut Vec<u8>) {
     let start = replies.len();
     framed(writer.meter(), call, replies, |reply| handle(writer, call, true, reply));
@@ -82,10 +82,10 @@ fn handle(
     let (command, args) = (call.head.command, call.args());
     writer.select(call.head.db_index);
     writer.leave_untouched(untouched(call));
-    // Earlier versions do not know of it, and apply the same entries.
+    // Older versions have no lenient mode, and must get the same results from entries of older formats.
     reply.set_lenient(call.manner.lenient && u32::from(writer.format()) >= Format::LENIENCE.0);
     reply.set_format(writer.format());
-    // A client that waits is served in any case.
+    // Blocking commands that add data are exempt here, so that a blocked client is always served.
     if !command.spec().flags.contains(Flags::BLOCKING | Flags::DENYOOM)
         && exceeds_quota(writer, command, args.as_slice())
     {
@@ -106,7 +106,8 @@ fn handle(
     Ok(())
 }
 
-/// Answers a read outside the log, behind its length. False if the command may write: nothing is appended then.
+/// Answers a read outside the log, and appends the reply with its length prefix. Returns false, and appends nothing,
+/// if the command may write.
 #[inline]
 pub(crate) fn answer_read(
     reader: &mut Reader<'_>,
@@ -132,12 +133,12 @@ pub(crate) fn answer_read(
     true
 }
 
-/// Whether keys that a call looks at do not count as used: TOUCH uses them whatever its client wants.
+/// Whether a command leaves the access times of its keys unchanged (`CLIENT NO-TOUCH`). TOUCH always updates them.
 fn untouched(call: &Call<'_>) -> bool {
     call.manner.untouched && call.head.command != EngineCommand::Touch
 }
 
-/// Writes a reply behind its length. An error replaces whatever was written of the reply.
+/// Appends a reply with its length prefix. An error replaces any partial reply.
 #[inline]
 pub(super) fn framed(
     meter: &Meter,
@@ -154,7 +155,7 @@ pub(super) fn framed(
     replies[start - 4..start].copy_from_slice(&length.to_le_bytes());
 }
 
-/// Appends the reply of a command, or its error, within the room that the budget leaves.
+/// Appends the reply of a command, or its error, within the size that the budget allows.
 #[inline]
 pub(crate) fn bounded(
     meter: &Meter,
@@ -179,7 +180,7 @@ pub(crate) fn bounded(
     }
 }
 
-/// How many words of a call are the command's name, by the command's number.
+/// Number of words in each command's name, indexed by command number.
 const NAME_WORDS: [usize; NAME_WORDS_COUNT] = {
     let mut words = [1; NAME_WORDS_COUNT];
     let mut n = 0;
@@ -197,7 +198,7 @@ const NAME_WORDS: [usize; NAME_WORDS_COUNT] = {
     words
 };
 
-/// One more than the largest number.
+/// One more than the largest command number.
 const NAME_WORDS_COUNT: usize = {
     let mut count = 0;
     let mut n = 0;
@@ -211,7 +212,8 @@ const NAME_WORDS_COUNT: usize = {
     count
 };
 
-/// Refuses what handlers may rely on not to happen: the proxy has checked it, but proxies can be wrong.
+/// Checks the database number and the arity, on which handlers rely. The proxy has checked them too, but a proxy can
+/// be wrong.
 fn check(call: &Call<'_>) -> Result<(), ReplyError> {
     if call.head.db_index >= DB_COUNT {
         return Err(ReplyError::DB_OUT_OF_RANGE);

@@ -1,8 +1,8 @@
-//! Which commands may keep a thread for milliseconds, told before they are executed.
+//! Predicts, before execution, which commands may occupy a thread for milliseconds.
 //!
-//! Most take microseconds whatever they find. Those whose time grows with what their keys hold, or with the number of
-//! keys, are looked at more closely. A wrong guess costs little: the budget's meter notices long work
-//! while it happens (`Engine::on_long`, `Allowance::Quick`).
+//! Most commands take microseconds regardless of the data. Only those whose time grows with the size of their values,
+//! or with the number of keys, are examined. A wrong prediction costs little, because the budget's meter detects long
+//! work while it runs (`Engine::on_long`, `Allowance::Quick`).
 
 use meridian_command::{
     EngineCommand, Group,
@@ -20,24 +20,24 @@ use crate::{
     random::Random,
 };
 
-/// To walk a value of so many bytes takes some milliseconds.
+/// Iterating over a value of this many bytes takes a few milliseconds.
 const LONG_BYTES: usize = 1 << 20;
-/// So does a walk over so many keys.
+/// Iterating over this many keys takes a few milliseconds.
 const LONG_KEYS: usize = 50_000;
 
-/// What is expected of commands.
+/// The predicted running time of commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ExpectedCost {
     /// Less than a few milliseconds.
     Short,
-    /// Nobody knows before it has run.
+    /// A script, whose running time is unknown until it has run.
     Script,
-    /// Some milliseconds, or many.
+    /// A few milliseconds or more.
     Long,
 }
 
 impl Engine {
-    /// What is expected of the most laborious command of an entry.
+    /// The expected cost of an entry's most expensive command.
     pub fn effort_of_entry(&self, entry: &[u8]) -> ExpectedCost {
         let Ok(entry) = Entry::parse(entry) else { return ExpectedCost::Short };
         let (mut sections, mut effort) = (entry.sections(), ExpectedCost::Short);
@@ -47,7 +47,7 @@ impl Engine {
         effort
     }
 
-    /// What is expected of the most laborious of some command records.
+    /// The expected cost of the most expensive command in `commands`.
     pub fn effort(&self, database: DatabaseId, commands: &[u8]) -> ExpectedCost {
         if !wire::commands(commands).any(grows) {
             return ExpectedCost::Short;
@@ -73,18 +73,18 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> ExpectedCos
         EngineCommand::ExecuteOnce => {
             return call.args().get(2).map_or(ExpectedCost::Short, |one| most(local, reader, one));
         }
-        // Grows with the product of two lengths.
+        // The cost grows with the product of the two lengths.
         EngineCommand::Lcs => true,
         EngineCommand::MoveSlots => call.args().iter().any(|order| {
             order.len() > LONG_BYTES
                 || empties(order) && reader.keyspace().is_some_and(|keyspace| keyspace.keys() > LONG_KEYS)
         }),
-        // Counts a hundred thousand elements, whatever there is.
+        // PFSELFTEST counts a hundred thousand elements, regardless of the stored data.
         EngineCommand::Pfselftest | EngineCommand::RestorePiece => true,
         _ if spec.is_internal() => false,
         _ if spec.group == Group::Scripting => return ExpectedCost::Script,
         _ if spec.keys.is_empty() => reader.keyspace().is_some_and(|keyspace| keyspace.keys() > LONG_KEYS),
-        // What is not a key is hardly ever the name of one.
+        // Treat every argument as a key: other arguments rarely match a key's name.
         _ => call
             .args()
             .iter()
@@ -94,7 +94,7 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> ExpectedCos
     if is_long { ExpectedCost::Long } else { ExpectedCost::Short }
 }
 
-/// Whether the command's time grows with what it finds.
+/// Whether the command's running time grows with the stored data.
 fn grows(command: EngineCommand) -> bool {
     matches!(command, EngineCommand::MoveSlots | EngineCommand::RestorePiece) || command.spec().grows()
 }

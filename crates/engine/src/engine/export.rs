@@ -1,4 +1,4 @@
-//! Copies of single databases, as snapshot files of Redis have them, while commands go on.
+//! Exports point-in-time copies of single databases in Redis' RDB format, while commands continue to run.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,30 +13,30 @@ use crate::{
     snapshot::{CorruptSnapshot, LargeRecord, Walk},
 };
 
-/// A copy that was begun.
+/// Identifies an export in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportHandle {
-    /// For [`Engine::copied`].
+    /// The export's number, by which [`Engine::copied`] finds it.
     pub number: u64,
-    /// The shard's time when it began, in milliseconds since 1970. What has expired by then is left out.
+    /// The shard's time when the export began, in Unix milliseconds. Data that had expired by then is omitted.
     pub time_ms: u64,
-    /// The texts of the database's libraries of functions.
+    /// The source code of the database's function libraries.
     pub libraries: Vec<Vec<u8>>,
-    /// The least version of Redis' snapshot files that can hold its keys.
+    /// The lowest RDB version that can represent the database's keys.
     pub rdb_version: u16,
 }
 
-/// A part of a copy.
+/// One chunk of an export.
 #[derive(Debug)]
 pub struct ExportChunk {
     time_ms: u64,
     chunk: Vec<u8>,
     large: VecDeque<LargeRecord>,
-    /// The large record whose pieces are being taken.
+    /// The large record that is being encoded piece by piece.
     export: Option<rdb::Export>,
 }
 
-/// The replica has taken over another state since the copy began, so the rest of the copy is gone.
+/// The export cannot continue, because the replica's state has been replaced since it began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the copy is no longer under way")]
 pub struct ExportLost;
@@ -50,11 +50,11 @@ impl ExportChunk {
         self.large.pop_front()
     }
 
-    /// The next bytes of a snapshot file with the keys of these slots, and how many keys begin in them; `None` after the
+    /// The next RDB bytes for the keys in `slots`, and the number of keys that begin in those bytes; `None` after the
     /// last. A large key comes in several pieces. Needs no access to the engine.
     ///
     /// # Errors
-    /// Never, unless this build does not read what it has written.
+    /// Fails only if this build cannot decode its own output.
     pub fn next_items(&mut self, slots: &BTreeSet<Slot>) -> Option<Result<(Vec<u8>, u64), CorruptSnapshot>> {
         if !self.chunk.is_empty() {
             let chunk = std::mem::take(&mut self.chunk);
@@ -78,9 +78,9 @@ impl ExportChunk {
 }
 
 impl Engine {
-    /// Begins to copy these slots of a database as they are now. `None` if commands about them that are planned with this
-    /// version of the slots are not served here. `number` names the copy; no copy of this or an earlier engine of the
-    /// replica may have had it.
+    /// Begins to export the current contents of these slots of a database. Returns `None` if this shard would not
+    /// serve commands for them that were planned with `slot_version`. `number` identifies the export, and must not
+    /// have been used by this or an earlier engine of the replica.
     pub fn begin_copy(
         &mut self,
         database: DatabaseId,
@@ -108,8 +108,8 @@ impl Engine {
         })
     }
 
-    /// Begins to copy the keys of a database as they are now, also those of slots that are not served here. `number` is as for
-    /// [`Engine::begin_copy`]; `None` if it is taken.
+    /// Begins to export the current keys of a database, including those in slots that this shard does not serve.
+    /// `number` is as for [`Engine::begin_copy`]; returns `None` if it is in use.
     pub fn begin_export(&mut self, database: DatabaseId, number: u64) -> Option<ExportHandle> {
         let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
         is_begun.then_some(ExportHandle {
@@ -126,8 +126,9 @@ impl Engine {
         keyspaces.map(Keyspace::rdb_version).fold(rdb::VERSION, u16::max)
     }
 
-    /// Begins a digest of the state as it is now, with a sum for each key in the runs of slots of `detail`. It is complete once
-    /// all parts of the copy are [added](Digest::add_next). `number` is as for [`Engine::begin_copy`]; `None` if it is taken.
+    /// Begins a digest of the current state, with a sum for each key in the runs of slots in `detail`. The digest is
+    /// complete once all chunks of the export are [added](Digest::add_next). `number` is as for
+    /// [`Engine::begin_copy`]; returns `None` if it is in use.
     pub fn begin_digest(
         &mut self,
         number: u64,
@@ -139,11 +140,11 @@ impl Engine {
         is_begun.then(|| (copying, Digest::begin(&self.store, &self.sessions, self.time_ms, detail)))
     }
 
-    /// The next part of a copy, of about `budget` bytes; `None` after the last. Entries may be applied between parts, until the
-    /// copy [ends](Engine::end_copy).
+    /// The next chunk of an export, of about `budget` bytes; `None` after the last. Entries may be applied between
+    /// chunks, until the export [ends](Engine::end_copy).
     ///
     /// # Errors
-    /// If this engine has no such copy.
+    /// Fails if this engine has no such export.
     pub fn copied(
         &mut self,
         copying: &ExportHandle,
@@ -159,7 +160,7 @@ impl Engine {
         }))
     }
 
-    /// Gives a copy up.
+    /// Ends an export and releases its state, whether or not it is complete.
     pub fn end_copy(&mut self, number: u64) {
         self.store.shared.walks.end(number);
     }

@@ -1,4 +1,4 @@
-//! What leaders ask about slots on their way to another shard.
+//! Answers leaders' queries about slot migrations.
 
 use meridian_topology::{DatabaseId, Slot, SlotOwner, SlotRange};
 
@@ -9,41 +9,41 @@ use crate::{
     migration::{HostingState, MigrationChunk, NoSuchMigration},
 };
 
-/// What has become of a move in the log of the shard that is to have the slots.
+/// The state of a migration according to the target shard's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImportState {
-    /// Nothing yet.
+    /// The log has no record of the migration yet.
     Unknown,
-    /// It is being copied.
+    /// The slots are being imported.
     Importing {
-        /// For [`Engine::migration_chunk`] of the other shard.
+        /// The cursor to pass to [`Engine::migration_chunk`] at the source shard.
         position: Vec<u8>,
-        /// All changes with lower numbers are here.
+        /// All changes with lower numbers have been imported.
         have: u64,
-        /// Everything is here but for changes.
+        /// Whether the initial copy is complete, so that only changes remain.
         is_whole: bool,
     },
-    /// The slots are served here.
+    /// This shard serves the slots.
     Arrived,
-    /// They never will be by this move.
+    /// The migration was refused, and will never bring the slots here.
     Refused,
 }
 
-/// What a shard has to do with a move that is under way.
+/// A shard's current step in a migration in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MigrationStep {
-    /// It is to have slots, and copies them.
+    /// The shard is the target, and imports the slots.
     Importing,
-    /// It is the source, and logs the changes to the slots.
+    /// The shard is the source, and logs the changes to the slots.
     Migrating,
-    /// It has closed them.
+    /// The shard is the source, and has closed the slots for the cutover.
     Closed,
-    /// It frees what is left of them.
+    /// The shard is the source, and frees the migrated keys.
     Freeing,
 }
 
 impl Engine {
-    /// How far a move is of which the log of this shard knows.
+    /// The current step of a database's migration according to this shard's log; `None` if none is in progress.
     pub fn migration_step(&self, database: DatabaseId) -> Option<MigrationStep> {
         match &self.store.databases.get(&database.0)?.home.standing {
             HostingState::Importing(_) => Some(MigrationStep::Importing),
@@ -54,7 +54,7 @@ impl Engine {
         }
     }
 
-    /// What has become here of a move to this shard.
+    /// The state of the migration to this shard that has slot version `version`.
     pub fn arrival(&self, database: DatabaseId, version: u64) -> ImportState {
         let Some(home) = self.store.databases.get(&database.0).map(|database| &database.home) else {
             return ImportState::Unknown;
@@ -71,11 +71,12 @@ impl Engine {
         }
     }
 
-    /// Reads on, behind a position of [`ImportState::Importing`], in a database that this shard lends: about `budget` bytes. Any
-    /// replica may answer: what it does not know yet has a number that is still to be read.
+    /// Reads about `budget` bytes of a database that this shard is migrating away, resuming from a position of
+    /// [`ImportState::Importing`]. Any replica may answer, because changes that it has not applied yet will get
+    /// numbers that are still to be read.
     ///
     /// # Errors
-    /// If the shard does not lend the database by this move, or does no more.
+    /// Fails if the shard is not, or is no longer, the source of this migration.
     pub fn migration_chunk(
         &self,
         database: DatabaseId,
@@ -86,7 +87,7 @@ impl Engine {
         self.store.migration_chunk(database.0, version, position, budget)
     }
 
-    /// The slots of databases that were closed for another shard, and are not dropped yet.
+    /// The slots that were closed for a cutover and are not dropped yet, with their database and target.
     pub fn closed(&self) -> impl Iterator<Item = (DatabaseId, SlotOwner, &[SlotRange])> {
         self.store.databases.iter().filter_map(|(id, database)| match &database.home.standing {
             HostingState::Closed(change_log) => Some((DatabaseId(*id), change_log.to, &change_log.runs[..])),
@@ -94,7 +95,7 @@ impl Engine {
         })
     }
 
-    /// The databases that have keys here in slots which the shard has no more.
+    /// The databases that still have keys to free in slots that have migrated away.
     pub fn freeing(&self) -> impl Iterator<Item = DatabaseId> {
         let databases = self.store.databases.iter();
         let freeing =
@@ -102,8 +103,8 @@ impl Engine {
         freeing.map(|(id, _)| DatabaseId(*id))
     }
 
-    /// The databases with stray keys, each with the slots that other shards have. Before format 5, a proxy with an old map could
-    /// write to such slots.
+    /// The databases with stray keys, each with the slots that other shards serve. Before format 5, a proxy with a
+    /// stale map could write to such slots.
     pub fn strays(&self) -> impl Iterator<Item = (DatabaseId, Vec<SlotRange>)> {
         self.store.databases.iter().filter_map(|(id, database)| {
             let away = Some(database.home.settled_away()).filter(|away| !away.is_empty())?;
@@ -112,8 +113,8 @@ impl Engine {
         })
     }
 
-    /// Why these commands have to go through the log: the shard does not serve all of their slots, or has not since the version
-    /// with which they were planned.
+    /// Whether these commands must go through the log to be redirected: the shard does not serve all of their slots,
+    /// or its slots have changed since the version with which they were planned.
     pub fn sends_away(&self, database: DatabaseId, slot_version: u64, commands: &[u8]) -> bool {
         let home = self.store.databases.get(&database.0).map(|database| &database.home);
         home.is_some_and(|home| {
@@ -122,8 +123,8 @@ impl Engine {
         })
     }
 
-    /// Whether this shard serves a database since this version of its slots, or since a later one: a replica that lags behind
-    /// may not know yet that a database has come, and would take it for empty.
+    /// Whether this shard serves a database at this slot version or a later one. A lagging replica may not know yet
+    /// that a database has migrated here, and would treat it as empty.
     pub fn serves_since(&self, database: DatabaseId, version: u64) -> bool {
         match self.store.databases.get(&database.0) {
             Some(database) => database.home.is_served() && database.home.changed.max(1) >= version,
@@ -131,7 +132,7 @@ impl Engine {
         }
     }
 
-    /// Whether this shard serves a slot of a database, as far as its log says.
+    /// Whether this shard serves a slot of a database, according to its log.
     pub fn serves(&self, database: DatabaseId, slot: Slot) -> bool {
         self.store.databases.get(&database.0).is_none_or(|database| !database.home.lacks(slot))
     }

@@ -1,4 +1,4 @@
-//! Reads outside the log, within the budget of a read batch.
+//! Serves reads outside the log, within the budget of a read batch.
 
 use std::sync::atomic::Ordering;
 
@@ -22,9 +22,9 @@ use crate::{
 /// The results of a read besides its replies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadOutcome {
-    /// Events of keys that were not there.
+    /// Keyspace events for key misses.
     pub effects: Vec<Effect>,
-    /// A script was ended by [`RunningScripts`](crate::RunningScripts), and its reply says so.
+    /// Whether a script was killed through [`RunningScripts`](crate::RunningScripts). Its reply reports that.
     pub killed: bool,
 }
 
@@ -33,45 +33,45 @@ pub struct ReadOutcome {
 pub struct ReadMode {
     /// The part of the budget that each command may use.
     pub allowance: Allowance,
-    /// The sender sends deferred commands again, so the batch ends when its budget is used up.
+    /// Whether the sender resends deferred commands. If so, the batch stops when its budget is used up.
     pub may_defer: bool,
 }
 
-/// As of when a read looks, in milliseconds since 1970.
+/// The time as of which a read sees the state, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// Now: a read that meets a key that has fallen due since the last entry is not answered.
+    /// The current time. A read that finds a key that has expired since the last entry is not answered.
     Now(u64),
-    /// As if an entry of that time had been applied: what is due by then is gone. The answer counts only once there is such
-    /// an entry, or a key could come back.
+    /// As if an entry with this time had been applied: data that expires by then is hidden. The reply is valid only
+    /// once such an entry exists, or an expired key could reappear.
     Ahead(u64),
-    /// As the last entry has left the state, in the place of a command of that entry.
+    /// The state as the last entry left it, for a read that stands in for a command of that entry.
     LastEntry,
 }
 
 /// Why a read was not answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// It met a key that expires between the last entry and now: apply an entry of a later time and read again.
+    /// The read found a key that has expired since the last entry. Apply an entry with a later time, and retry.
     #[error("a key falls due: an entry must move time first")]
     NeedsTick,
-    /// The bytes are no command records.
+    /// The bytes are not valid command records.
     #[error("malformed command record")]
     Malformed,
-    /// It holds a command that may write.
+    /// The batch contains a command that may write.
     #[error("not a read")]
     NotARead,
-    /// The database is served by another shard, which the log tells whoever asks there.
+    /// Another shard serves the database. Sending the commands through the log yields the redirect.
     #[error("the database is served by another shard")]
     Moved,
-    /// It exceeds its [`Allowance`].
+    /// The read exceeds its [`Allowance`].
     #[error("the read needs a larger allowance")]
     Long,
 }
 
 impl Engine {
-    /// Answers command records that only read, at the leader's clock `now_ms`. Appends for every command the length of
-    /// its reply (u32, little endian) and the reply; after an error nothing is appended.
+    /// Answers read-only command records at the leader's time `now_ms`. For every command, appends the length of its
+    /// reply (u32, little endian) and the reply. On an error, nothing is appended.
     pub fn read(
         &self,
         database: DatabaseId,
@@ -83,7 +83,7 @@ impl Engine {
             .map(drop)
     }
 
-    /// As [`Engine::read`]; tells what else came of it.
+    /// Like [`Engine::read`], but with a choice of time and budget, and also returns the read's effects.
     pub fn read_with_effects(
         &self,
         database: DatabaseId,

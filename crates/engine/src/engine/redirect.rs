@@ -1,15 +1,17 @@
-//! How the shard says, and remembers, that commands have to go to another one: a reply that no client gets.
+//! Encodes the internal reply that redirects commands to another shard. It is cached like other replies, but never
+//! reaches a client.
 
 use meridian_command::{EngineCommand, wire};
 use meridian_topology::{DatabaseId, ShardId, SlotOwner};
 
 use crate::{entry::FORMAT_OF_OWNERSHIP, migration::Home};
 
-/// First byte of such a reply. No reply to a client begins with it.
+/// First byte of a redirect. No reply to a client begins with it.
 const MARK: u8 = 3;
 
-/// Whether commands belong where the slots of their database are. Others are about the shard: who waits there, what moves, and its
-/// settings. Those are the first database's as long as that has slots here, and stay when it has gone.
+/// Whether commands must run on the shard that serves their database's slots, and so can be redirected. Other commands
+/// address this shard itself: its blocked clients, migrations and settings. The shard's settings belong to the default
+/// database while that has slots here, and stay with the shard after it has migrated away.
 pub(super) fn is_bound(format: u8, database: u32, home: &Home, commands: &[u8]) -> bool {
     use EngineCommand as C;
     let has_settings = database == DatabaseId::DEFAULT.0 && home.is_gone();
@@ -20,11 +22,11 @@ pub(super) fn is_bound(format: u8, database: u32, home: &Home, commands: &[u8]) 
         _ => false,
     };
     let mut commands = wire::commands(commands);
-    // Earlier formats go by the first command alone.
+    // Older formats decide by the first command alone.
     !(commands.next().is_some_and(of_shard) && (format < FORMAT_OF_OWNERSHIP || commands.all(of_shard)))
 }
 
-/// Appends the reply to one command, with its length.
+/// Appends the redirect for one command, with its length prefix.
 pub(super) fn put(place: SlotOwner, replies: &mut Vec<u8>) {
     replies.extend_from_slice(&13_u32.to_le_bytes());
     replies.push(MARK);
@@ -32,7 +34,7 @@ pub(super) fn put(place: SlotOwner, replies: &mut Vec<u8>) {
     replies.extend_from_slice(&place.version.to_le_bytes());
 }
 
-/// Where the first of these replies says that the commands have to go, if it does.
+/// The redirect's target, if the first of these replies is a redirect.
 pub(super) fn read(replies: &[u8]) -> Option<SlotOwner> {
     let rest = replies.get(4..)?.strip_prefix(&[MARK])?;
     let (shard, rest) = rest.split_first_chunk()?;

@@ -21,23 +21,23 @@ use crate::{
     session::{Admission, Block},
 };
 
-/// Bytes to reserve for a reply: most are shorter.
+/// Bytes to reserve per reply; most replies are shorter.
 const REPLY_BYTES_GUESS: usize = 16;
 
 /// The state of one entry while it is applied.
 pub(super) struct EntryRun {
     format: u8,
     seed: u64,
-    /// How many commands were executed.
+    /// Number of commands executed so far.
     position: u64,
     pub(super) random: Random,
     pub(super) meter: Meter,
     databases: SmallVec<[Account; 4]>,
-    /// The work of all databases.
+    /// Units of work of all databases together.
     work: u64,
 }
 
-/// One database's use of an entry.
+/// One database's usage of the entry's budget.
 struct Account {
     database: u32,
     spent: Spent,
@@ -57,7 +57,7 @@ impl EntryRun {
         }
     }
 
-    /// Puts the limits of a database into force.
+    /// Sets the meter to a database's limits, and returns them.
     pub(super) fn enter(&self, database: &Database, shared: &StoreContext) -> CommandLimits {
         let limits = if self.format >= FORMAT_OF_BUDGETS {
             shared.limits(Some(database))
@@ -95,7 +95,7 @@ impl Engine {
             Admission::Expired => return Ok(SectionResult::SessionExpired),
             Admission::Overtaken => return Ok(SectionResult::Overtaken),
         };
-        // A record of a short key takes some 40 bytes.
+        // A command record with a short key takes about 40 bytes.
         let mut replies =
             Vec::with_capacity((commands.len() / 40).min(1024) * REPLY_BYTES_GUESS + REPLY_BYTES_GUESS);
         for sequence in (head.first_sequence..).take(remembered as usize) {
@@ -111,11 +111,12 @@ impl Engine {
         };
         self.sessions.remember(head.session, block);
         self.time_ms = self.time_ms.max(self.store.shared.time_min_ms);
-        // All commands of a section are sent away, or none.
+        // Either all commands of a section are redirected, or none.
         Ok(redirect::read(&replies).map_or(SectionResult::Done(replies), SectionResult::Moved))
     }
 
-    /// Appends the replies to the commands behind the first `remembered` ones.
+    /// Executes the commands after the first `remembered` ones, which were answered from the reply cache, and appends
+    /// their replies.
     fn execute_new(
         &mut self,
         run: &mut EntryRun,
@@ -172,7 +173,7 @@ impl Engine {
             }
             let mut spent = run.meter.take();
             reply_bytes += spent.replied;
-            // The clients that it wakes share another budget.
+            // The clients that the command wakes share a separate budget.
             if serve::ready(&mut writer, late) {
                 spent.add(run.meter.take());
             }

@@ -1,8 +1,8 @@
-//! Parks blocking commands, and serves those who wait once keys are ready.
+//! Parks blocking commands, and serves blocked clients once their keys are ready.
 //!
-//! As in Redis: after the command (EXEC, script) that made keys ready, key by key in the order in which that happened,
-//! and for each key those who wait for it in the order in which they came. Serving one may make further keys ready
-//! (BLMOVE), which are seen to in the next round.
+//! The order is that of Redis. Clients are served after the command (or EXEC, or script) that made keys ready, key by
+//! key in the order in which they became ready, and each key's clients in FIFO order. Serving a client may make
+//! further keys ready (BLMOVE), which are handled in the next round.
 
 use bytes::Bytes;
 use meridian_command::{
@@ -18,7 +18,8 @@ use crate::{
     keyspace::{Database, Store, Writer},
 };
 
-/// If the command under way would block, enters its client among those who wait and says so instead of a reply.
+/// If the current command asked to block, registers its client as a waiter, and writes an internal "parked" reply
+/// instead of a real one.
 pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWriter<'_>) {
     let (database, now_ms, format) = (writer.database(), writer.time_ms(), writer.format());
     let waiters = &mut writer.key_watch().waiters;
@@ -57,7 +58,7 @@ pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWr
     waiters.park(waiter);
 }
 
-/// Serves whoever waits for keys that the last command made ready. Returns whether there were such keys.
+/// Serves the clients blocked on keys that the last command made ready. Returns whether there were such keys.
 pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) -> bool {
     let any = writer.key_watch().waiters.has_ready();
     while writer.key_watch().waiters.has_ready() {
@@ -75,7 +76,7 @@ pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) -> bool 
     any
 }
 
-/// Serves those who wait for keys whose time has come, in whichever database.
+/// Serves the clients blocked on keys that became ready through the passing of time, in all databases.
 pub(super) fn all(store: &mut Store, run: &EntryRun, time_ms: u64, late: &mut Vec<LateReply>) {
     if !store.shared.key_watch.waiters.has_ready() {
         return;
@@ -93,10 +94,10 @@ pub(super) fn all(store: &mut Store, run: &EntryRun, time_ms: u64, late: &mut Ve
     }
 }
 
-/// Tries a waiter's command again. It stays where it is if that would block once more.
+/// Retries a waiter's command. If it would block again, the waiter keeps its place in the queue.
 fn serve(writer: &mut Writer<'_>, number: u64, waiter: &Waiter) -> Option<LateReply> {
     let call = Records::new(&waiter.record).next()?.ok()?;
-    // An earlier format has let a BLMOVE wait on after its destination had gone to another shard.
+    // Under an older format, a BLMOVE could stay blocked after its destination had migrated to another shard.
     let (format, home) = (writer.format(), writer.home());
     if format >= FORMAT_OF_OWNERSHIP && home.lacks_some() && waiter.names_any(|key| home.lacks(slot_of(key)))
     {
@@ -107,7 +108,7 @@ fn serve(writer: &mut Writer<'_>, number: u64, waiter: &Waiter) -> Option<LateRe
     writer.done_by(waiter.origin);
     execute(writer, &call, Some(waiter.origin), &mut reply);
     if reply.len() <= 4 {
-        // In vain: it wakes nobody, or two of them could wake each other for ever.
+        // An unsuccessful retry must not wake other clients, or two of them could wake each other forever.
         writer.key_watch().waiters.forget_ready(ready);
         return None;
     }

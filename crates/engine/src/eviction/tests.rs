@@ -156,7 +156,7 @@ fn a_few_keys_with_an_expiry_are_found_among_many_without() {
         for n in 0..20 {
             leader.expiring(&format!("key:{n}"), 1000 * (n + 1));
         }
-        // Parts of values are in the index of expiries, and no reason to go.
+        // An expiring hash field is indexed too, but does not make its key evictable.
         leader.call(EngineCommand::Hset, &[b"hash", b"field", b"value"]);
         leader.call(EngineCommand::Hexpire, &[b"hash", b"100", b"FIELDS", b"1", b"field"]);
         let mut evictor = Evictor::new(1);

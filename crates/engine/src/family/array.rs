@@ -1,4 +1,4 @@
-//! The array commands.
+//! Array commands, and the argument parsers and reply helpers that they share.
 
 pub(crate) mod change;
 pub(crate) mod grep;
@@ -20,31 +20,31 @@ use crate::{
     },
 };
 
-/// Indexes that one reply tells of, if most of them are empty.
+/// The maximum number of indexes in a reply that can consist mostly of empty positions (ARGETRANGE, ARLASTITEMS).
 const REPLIES_MAX: u64 = 1_000_000;
 
-/// An argument that must be an index.
+/// Parses an array index argument.
 fn index(text: &[u8]) -> Result<u64, ReplyError> {
     parse_u64_as_c(text).filter(|index| *index <= INDEX_MAX).ok_or(ReplyError::ARRAY_INDEX)
 }
 
-/// How many elements are wanted at most.
+/// Parses the argument of LIMIT: the maximum number of elements to return, which must be positive.
 fn limit(text: &[u8]) -> Result<usize, ReplyError> {
     let limit = parse_i64(text).ok_or(ReplyError::NOT_AN_INTEGER)?;
     usize::try_from(limit).ok().filter(|limit| *limit > 0).ok_or(ReplyError::LIMIT_NOT_POSITIVE)
 }
 
-/// The array under a key.
+/// Looks up the array stored at a key.
 fn array<'a>(reader: &Reader<'a>, key: &[u8]) -> Result<Option<&'a Array>, ReplyError> {
     Ok(reader.collection::<Box<Array>>(key)?.map(|array| &**array))
 }
 
-/// The elements from one index to another; backwards if the first is the larger.
+/// Iterates over the elements from `start` to `end` inclusive, in reverse if `start` is the larger index.
 fn between<'a>(array: &'a Array, start: u64, end: u64) -> Box<dyn Iterator<Item = (u64, Item<'a>)> + 'a> {
     if start <= end { Box::new(array.range(start, end)) } else { Box::new(array.range(end, start).rev()) }
 }
 
-/// Writes what stands at an index, null if it is empty.
+/// Writes an element to the reply, or null for an empty position.
 fn reply_item(item: Option<Item<'_>>, reply: &mut ReplyWriter<'_>) {
     match item {
         Some(item) => reply.bulk(&item.text()),
@@ -52,7 +52,7 @@ fn reply_item(item: Option<Item<'_>>, reply: &mut ReplyWriter<'_>) {
     }
 }
 
-/// Writes an index and what stands there.
+/// Writes an index and its element to the reply, as a pair.
 fn reply_pair(index: u64, item: Item<'_>, reply: &mut ReplyWriter<'_>) {
     reply.array(2);
     reply.unsigned(index);

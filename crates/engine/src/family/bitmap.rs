@@ -1,4 +1,4 @@
-//! Commands that see a string as an array of bits. Bit 0 is the highest bit of the first byte.
+//! Commands that treat a string as an array of bits. Bit 0 is the most significant bit of the first byte.
 
 mod bits;
 pub(crate) mod field;
@@ -11,12 +11,12 @@ use meridian_command::{ReplyError, number::parse_i64};
 use super::string::longest_string;
 use crate::settings::EngineSettings;
 
-/// An argument that must be the offset of a bit in the longest string.
+/// Parses a bit offset, which must lie within the maximum string length.
 fn bit_offset(settings: &EngineSettings, text: &[u8]) -> Result<u64, ReplyError> {
     checked_offset(settings, parse_i64(text))
 }
 
-/// The same, where `#n` is the offset of the n-th field of `width` bits.
+/// Parses a BITFIELD offset: a bit offset, or `#n` for the offset of the n-th field of `width` bits.
 fn field_offset(settings: &EngineSettings, text: &[u8], width: u32) -> Result<u64, ReplyError> {
     match text {
         [b'#', index @ ..] => {

@@ -1,9 +1,9 @@
-//! What blocking commands of all types share: their timeouts.
+//! Parses the timeout argument of blocking commands.
 
 use meridian_command::{ReplyError, number::Extended};
 
-/// A timeout in seconds, perhaps with a fraction, as milliseconds; 0 for none. Any fraction of a millisecond is a whole
-/// one, so that a short timeout does not become none.
+/// Converts a timeout in seconds, which may be fractional, to milliseconds; 0 means no timeout. Rounds up, so that a
+/// very short timeout does not become an infinite one.
 pub(super) fn timeout_ms(text: &[u8], now_ms: u64) -> Result<u64, ReplyError> {
     let seconds = seconds(text).ok_or(ReplyError::TIMEOUT_NOT_A_FLOAT)?;
     let milliseconds = (seconds * 1000.0).ceil();

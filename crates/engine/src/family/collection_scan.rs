@@ -1,24 +1,24 @@
-//! What HSCAN, SSCAN and ZSCAN share: cursor, options and the frame of the reply.
+//! Code shared by HSCAN, SSCAN and ZSCAN: parsing of the cursor and options, and the start of the reply.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
 use super::{generic::scan::parse_cursor, integer};
 use crate::budget::Meter;
 
-/// How many elements are looked at unless told.
+/// The default COUNT: the number of elements to examine per call.
 const COUNT: usize = 10;
 
-/// The cursor and options of HSCAN, SSCAN or ZSCAN.
+/// The options of HSCAN, SSCAN or ZSCAN.
 #[derive(Debug)]
 pub(crate) struct ScanOptions<'a> {
     pub(crate) count: usize,
     pattern: Option<&'a [u8]>,
-    /// Only the fields of a hash.
+    /// NOVALUES: return only the field names of a hash.
     pub(crate) no_values: bool,
 }
 
 impl<'a> ScanOptions<'a> {
-    /// Reads what stands behind the cursor.
+    /// Parses the options after the cursor. NOVALUES is accepted only with `of_a_hash`.
     pub(crate) fn read(args: Args<'a>, of_a_hash: bool) -> Result<ScanOptions<'a>, ReplyError> {
         let mut options = ScanOptions { count: COUNT, pattern: None, no_values: false };
         let mut rest = args.as_slice();
@@ -65,12 +65,12 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-/// The cursor of a call whose first argument is the key.
+/// Parses the cursor argument, which follows the key.
 pub(crate) fn cursor(args: Args<'_>) -> Result<u64, ReplyError> {
     parse_cursor(&args[1])
 }
 
-/// Begins the reply: the cursor, and an array of so many elements that must follow.
+/// Writes the start of the reply: the next cursor and an array header. The caller must then write `length` elements.
 pub(crate) fn begin_reply(reply: &mut ReplyWriter<'_>, next: u64, length: usize) {
     reply.array(2);
     reply.bulk(next.to_string().as_bytes());

@@ -1,4 +1,4 @@
-//! Commands on places: sorted sets whose scores are geohashes of 52 bits.
+//! Geospatial commands. They operate on sorted sets whose scores are 52-bit geohashes.
 
 mod add;
 mod grid;
@@ -20,14 +20,14 @@ use meridian_command::{
 
 use grid::{Coordinates, LATITUDE_MAX, LONGITUDE_MAX};
 
-/// Metres in a unit.
+/// Parses a distance unit, and returns its length in metres.
 fn unit(name: &[u8]) -> Result<f64, ReplyError> {
     let known = [(&b"m"[..], 1.0), (b"km", 1000.0), (b"ft", 0.3048), (b"mi", 1609.34)];
     let found = known.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
     found.map(|(_, metres)| metres).ok_or(ReplyError::GEO_UNIT)
 }
 
-/// A longitude and a latitude that must be on the map.
+/// Parses a longitude and a latitude, which must be within the range that can be indexed.
 fn place(longitude: &[u8], latitude: &[u8]) -> Result<Coordinates, ReplyError> {
     let number = |text: &[u8]| parse_f64(text).ok_or(ReplyError::NOT_A_FLOAT);
     let place = Coordinates { longitude: number(longitude)?, latitude: number(latitude)? };
@@ -37,12 +37,12 @@ fn place(longitude: &[u8], latitude: &[u8]) -> Result<Coordinates, ReplyError> {
     Ok(place)
 }
 
-/// Answers a distance, in a unit of so many metres.
+/// Writes a distance to the reply, converted to a unit that is `unit` metres long.
 fn write_distance(reply: &mut ReplyWriter<'_>, metres: f64, unit: f64) {
     reply.bulk(format!("{:.4}", metres / unit).as_bytes());
 }
 
-/// Answers longitude and latitude.
+/// Writes a longitude and latitude to the reply.
 fn write_place(reply: &mut ReplyWriter<'_>, place: Coordinates) {
     reply.array(2);
     for degrees in [place.longitude, place.latitude] {

@@ -16,7 +16,7 @@ use crate::{
     value::Hash,
 };
 
-/// Whether a key holds a hash; an error if it holds something else.
+/// Whether a key holds a hash. Fails if it holds another type.
 fn exists(writer: &mut Writer<'_>, key: Key<'_>) -> Result<bool, ReplyError> {
     writer.collection::<Hash>(key).map(|hash| hash.is_some())
 }

@@ -1,4 +1,4 @@
-//! Commands for HyperLogLogs, which are strings of a form of their own.
+//! Commands for HyperLogLogs, which are stored as strings in a special format.
 
 pub(crate) mod add;
 pub(crate) mod count;
@@ -25,19 +25,19 @@ impl From<Fault> for ReplyError {
     }
 }
 
-/// Up to how many bytes a HyperLogLog stays sparse.
+/// The maximum size of a sparse HyperLogLog, in bytes.
 fn sparse_bytes_max(writer: &Writer<'_>) -> usize {
     usize::try_from(writer.settings().hll_sparse_max_bytes).unwrap_or(0)
 }
 
-/// A copy of the HyperLogLog that a key holds.
+/// Returns a copy of the HyperLogLog stored at a key.
 fn read(writer: &mut Writer<'_>, key: Key<'_>) -> Result<Option<HyperLogLog>, ReplyError> {
     let sparse_bytes_max = sparse_bytes_max(writer);
     let Some(bytes) = writer.string(key)? else { return Ok(None) };
     Ok(Some(HyperLogLog::read(bytes, sparse_bytes_max)?))
 }
 
-/// Puts a HyperLogLog where it was or where none was; an expiry stays.
+/// Stores a HyperLogLog at a key, keeping the key's expiry.
 fn put(writer: &mut Writer<'_>, key: Key<'_>, log: &HyperLogLog) {
     let expiry = writer.find(key).and_then(Record::expiry);
     writer.put_string(key, log.bytes(), StringForm::Raw, expiry);

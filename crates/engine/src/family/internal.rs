@@ -1,4 +1,5 @@
-//! Commands that the cluster sends itself: SETTING, SETTINGS, EVICT, MEMORY-FULL, THROTTLE, CHECK, VERDICT.
+//! Handlers of internal commands, which only the cluster itself sends: SETTING, SETTINGS, EVICT, MEMORY-FULL,
+//! THROTTLE, CHECK, VERDICT.
 
 use meridian_command::{
     Args, ReplyError, ReplyWriter,
@@ -36,7 +37,7 @@ pub(crate) fn setting(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     Ok(())
 }
 
-/// Names, each with its value.
+/// SETTINGS: replies with the name and value of each replicated setting.
 pub(crate) fn settings(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let own = reader.own_settings().map(|own| own.among(reader.settings()));
     let settings = own.as_ref().unwrap_or(reader.settings());
@@ -48,7 +49,7 @@ pub(crate) fn settings(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter
     Ok(())
 }
 
-/// Takes the keys out that the leader has chosen; one that is gone already is nobody's loss.
+/// EVICT: removes the keys that the leader has chosen. A key that no longer exists is ignored.
 pub(crate) fn evict(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     for key in args.iter() {
         let key = writer.key(key);

@@ -1,7 +1,7 @@
-//! The JSON commands: those of RedisJSON.
+//! The JSON commands of RedisJSON, and the helpers that they share.
 //!
-//! Every command takes a path. A `$` path is answered with an array, one reply per value that it selects; a legacy path
-//! with the reply of one value: the first where it reads, the last that was changed where it writes.
+//! Every command takes a path. A `$` path gets an array reply, with one element per selected value. A legacy path gets
+//! the reply for a single value: the first one selected by a read, or the last one changed by a write.
 
 pub(crate) mod array;
 pub(crate) mod change;
@@ -22,27 +22,27 @@ use crate::{
     },
 };
 
-/// An argument that must be UTF-8.
+/// Validates that an argument is UTF-8.
 fn text(text: &[u8]) -> Result<&str, ReplyError> {
     std::str::from_utf8(text).map_err(|_| ReplyError::JSON_NOT_UTF8)
 }
 
-/// The path in an argument.
+/// Parses a path argument.
 fn path(text: &[u8]) -> Result<Path, ReplyError> {
     Path::read(self::text(text)?.as_bytes()).map_err(|fault| ReplyError::from_text(fault.text()))
 }
 
-/// The path in an argument that may be missing: then it is the root, as a legacy path.
+/// Parses an optional path argument. The default is the root, as a legacy path.
 fn path_or_root(text: Option<&[u8]>) -> Result<Path, ReplyError> {
     text.map_or_else(|| Ok(Path::root()), path)
 }
 
-/// A JSON text. Faults are told without a code.
+/// Parses a JSON argument. Syntax errors have no error code prefix.
 fn value(text: &[u8]) -> Result<Json, ReplyError> {
     parse(self::text(text)?.as_bytes()).map_err(ReplyError::from_text)
 }
 
-/// A JSON text, with faults told as `ERR`.
+/// Parses a JSON argument. Syntax errors have the prefix `ERR`.
 fn operand(text: &[u8]) -> Result<Json, ReplyError> {
     parse(self::text(text)?.as_bytes()).map_err(|fault| ReplyError::from_text(format!("ERR {fault}")))
 }
@@ -51,12 +51,12 @@ fn integer(text: &[u8]) -> Result<i64, ReplyError> {
     parse_i64(text).ok_or(ReplyError::JSON_NOT_AN_INTEGER)
 }
 
-/// The error for a key that holds something else, in the words of RedisJSON.
+/// Replaces the WRONGTYPE error with RedisJSON's wording of it.
 fn other_type(error: ReplyError) -> ReplyError {
     if error == ReplyError::WRONG_TYPE { ReplyError::JSON_WRONG_TYPE } else { error }
 }
 
-/// The document under a key.
+/// Looks up the document stored at a key.
 fn document<'w>(writer: &'w mut Writer<'_>, key: Key<'_>) -> Result<Option<&'w Document>, ReplyError> {
     writer.collection::<Document>(key).map_err(other_type)
 }
@@ -66,10 +66,10 @@ fn select<'d>(meter: &'d Meter, document: &'d Document, path: &Path) -> Result<V
     path.values(document.root(), meter)
 }
 
-/// What a read finds.
+/// The result of evaluating a path for a read command.
 enum PathMatches<'d> {
     NoKey,
-    /// The first of the values, if there is one: for a legacy path.
+    /// The first value that a legacy path selects, if any.
     First(Option<&'d Json>),
     All(Vec<&'d Json>),
 }
@@ -92,7 +92,7 @@ fn find<'a>(reader: &Reader<'a>, key: &[u8], path: &Path) -> Result<PathMatches<
     Ok(if path.is_legacy() { PathMatches::First(values.first().copied()) } else { PathMatches::All(values) })
 }
 
-/// Whether a path selects a value of some kind.
+/// Whether a path selects any value that satisfies `kind`. Fails if the key does not exist.
 fn selects(
     writer: &mut Writer<'_>,
     key: Key<'_>,
@@ -104,31 +104,32 @@ fn selects(
     Ok(select(meter, document, path)?.into_iter().any(kind))
 }
 
-/// Where the values are that a path selects, in a document that has to be there.
+/// Returns the locations of the values that a path selects. Fails if the key does not exist.
 fn locations(writer: &mut Writer<'_>, key: Key<'_>, path: &Path) -> Result<Vec<Location>, ReplyError> {
     let meter = writer.meter();
     let document = document(writer, key)?.ok_or(ReplyError::JSON_NO_KEY)?;
     path.locations(document.root(), meter)
 }
 
-/// Charges a walk over each of these values. Finding the price takes that walk too, so it stops at the first refusal.
+/// Charges for traversing each of these values. Computing the price takes the same traversal, so this stops as soon as
+/// the budget is exceeded.
 fn pay_walks<'j>(meter: &Meter, mut values: impl Iterator<Item = &'j Json>) -> Outcome {
     if meter.is_enforced() { values.try_for_each(|value| meter.spend(2 * value.weight())) } else { Ok(()) }
 }
 
-/// Charges the copies of a value that are put into a document.
+/// Charges for the copies of a value that are inserted into a document.
 fn pay_copies(meter: &Meter, value: &Json, copies: usize) -> Outcome {
     let Amount { elements, bytes } = value.amount();
-    // The text of the first copy is paid with the arguments.
+    // The text of the first copy was already charged as part of the arguments.
     meter.grow(bytes.saturating_mul(copies).saturating_sub(bytes - elements * size_of::<u128>()))?;
     meter.spend(elements.saturating_mul(copies).saturating_mul(4))
 }
 
-/// Changes every value that a path selects: what is inside others before these, and the last of an array first. So no
-/// location is moved by a change before it.
+/// Applies `change` to every value that a path selects. It goes in reverse order (children before parents, later array
+/// elements first), so that no change shifts a location that is still to be visited.
 ///
-/// `check` refuses the whole command before anything is changed; `change` says what each change answers, nothing for a
-/// value of the wrong kind.
+/// `check` runs on all values first, and can reject the command before anything changes. `change` returns the result
+/// for one value, or `None` for a value of the wrong type.
 fn change_each<R>(
     writer: &mut Writer<'_>,
     key: Key<'_>,
@@ -153,7 +154,8 @@ fn change_each<R>(
     changed.ok_or(ReplyError::JSON_NO_KEY)
 }
 
-/// Answers what changes answered: the last for a legacy path, which refuses to have changed nothing; else all.
+/// Replies with the results of a change. A `$` path gets all results. A legacy path gets the last one, or an error if
+/// nothing was changed.
 fn reply_with_changes<R>(
     answers: Vec<Option<R>>,
     path: &Path,

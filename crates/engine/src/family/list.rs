@@ -22,7 +22,7 @@ use crate::{
     value::End,
 };
 
-/// An argument that must be LEFT or RIGHT.
+/// Parses a LEFT or RIGHT argument.
 fn end(text: &[u8]) -> Result<End, ReplyError> {
     if text.eq_ignore_ascii_case(b"LEFT") {
         Ok(End::Front)
@@ -33,17 +33,17 @@ fn end(text: &[u8]) -> Result<End, ReplyError> {
     }
 }
 
-/// Tells that elements were put in at an end.
+/// Emits the `lpush` or `rpush` event.
 fn tell_pushed(writer: &mut Writer<'_>, key: Key<'_>, end: End) {
     writer.event(EventClass::List, if end == End::Front { "lpush" } else { "rpush" }, key);
 }
 
-/// Tells that elements were taken out at an end, and perhaps the key with them.
+/// Emits the `lpop` or `rpop` event, followed by `del` if the list became empty.
 fn tell_popped(writer: &mut Writer<'_>, key: Key<'_>, end: End) {
     tell_removed(writer, key, if end == End::Front { "lpop" } else { "rpop" });
 }
 
-/// Tells of a change that may have removed the key.
+/// Emits a list event, followed by `del` if the change removed the key.
 fn tell_removed(writer: &mut Writer<'_>, key: Key<'_>, event: &'static str) {
     writer.event(EventClass::List, event, key);
     if !writer.exists(key) {

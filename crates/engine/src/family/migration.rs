@@ -1,5 +1,5 @@
-//! Steps of slots on their way to another shard: MOVE-SLOTS, WHERE-SLOTS, HOLD-SLOTS. What they mean together stands in
-//! [`crate::migration`].
+//! Handlers of the internal commands that migrate slots between shards: MOVE-SLOTS, WHERE-SLOTS, HOLD-SLOTS.
+//! [`crate::migration`] describes how the steps fit together.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 use meridian_topology::{SlotOwner, SlotRange, all_slots, are_valid_ranges};
@@ -15,13 +15,13 @@ use crate::{
     snapshot::Input,
 };
 
-/// Slots are closed when no more than so many bytes of changes are left: the other shard needs a moment for them, in which
-/// nobody serves them.
+/// The cutover waits until at most this many bytes of changes are left, because no shard serves the slots while the
+/// target imports them.
 const CLOSE_BYTES: usize = 1 << 20;
-/// So many keys are freed at once, of those that the shard does not keep.
+/// The maximum number of keys that one `Free` step removes from slots that the shard no longer owns.
 const KEYS_FREED: usize = 2000;
 
-/// No command for all shards keeps slots where they are for longer without being renewed.
+/// The longest time for which a broadcast command can block migration without renewing its hold, in milliseconds.
 const HELD_MS_MAX: u64 = 3_600_000;
 
 const NO_SUCH_MIGRATION: ReplyError = ReplyError::new("ERR the shard knows of no such move, or it is over");
@@ -32,7 +32,7 @@ const BUSY: ReplyError = ReplyError::new("ERR the shard is still busy with the s
 const HELD: ReplyError = ReplyError::new("ERR a command for all shards of the database is under way");
 const CHANGED: ReplyError = ReplyError::new("ERR the slots of the database have changed meanwhile");
 
-/// `order`, see [`MigrationOrder`].
+/// `MOVE-SLOTS order`: applies one step of a migration, encoded as a [`MigrationOrder`].
 pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     match MigrationOrder::decode(&args[0]).map_err(malformed)? {
         MigrationOrder::Expect { version, from, runs, joins } => {
@@ -69,7 +69,9 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     Ok(())
 }
 
-/// See the row of WHERE-SLOTS.
+/// WHERE-SLOTS: replies with the version in which this shard's slots last changed, then four integers for each range
+/// that it does not serve: the first slot, the last slot, the owning shard, and the version since which that shard
+/// owns it.
 pub(crate) fn where_slots(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let absent = reader.home().map(Home::absent).unwrap_or_default();
     reply.array(1 + 4 * absent.iter().len());
@@ -83,7 +85,9 @@ pub(crate) fn where_slots(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWri
     Ok(())
 }
 
-/// `version token milliseconds`, see the row of HOLD-SLOTS.
+/// `HOLD-SLOTS version token milliseconds`: blocks the cutover of a migration while a broadcast command is in flight.
+/// Each argument is a little-endian u64. Fails if the shard's slots have changed since `version`. A duration of 0
+/// releases the hold.
 pub(crate) fn hold(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let number = |at: usize| <[u8; 8]>::try_from(&args[at]).map(u64::from_le_bytes);
     let (Ok(version), Ok(token), Ok(for_ms)) = (number(0), number(1), number(2)) else {
@@ -111,7 +115,7 @@ fn check_runs(runs: &[SlotRange]) -> Outcome {
     if are_valid_ranges(runs) { Ok(()) } else { Err(RUNS) }
 }
 
-/// The shard has nothing of the database yet.
+/// Starts an import into a shard that has no slots of the database yet.
 fn expect(writer: &mut Writer<'_>, importing: Importing) -> Outcome {
     let home = writer.home();
     if home.knows(importing.version) {
@@ -125,7 +129,7 @@ fn expect(writer: &mut Writer<'_>, importing: Importing) -> Outcome {
     Ok(())
 }
 
-/// The shard has other slots, which it serves on.
+/// Starts an import into a shard that already has other slots of the database, and keeps serving them.
 fn expect_more(writer: &mut Writer<'_>, importing: Importing) -> Outcome {
     let home = writer.home();
     if home.knows(importing.version) {
@@ -141,7 +145,8 @@ fn expect_more(writer: &mut Writer<'_>, importing: Importing) -> Outcome {
     Ok(())
 }
 
-/// Whether slots come by this move; not if that was decided before.
+/// Returns the state of the import with this version, or `None` if that migration has already ended. Fails for an
+/// unknown migration.
 fn comes(home: &Home, version: u64) -> Result<Option<&Importing>, ReplyError> {
     match &home.standing {
         HostingState::Importing(importing) if importing.version == version => Ok(Some(importing)),
@@ -154,7 +159,8 @@ fn take(writer: &mut Writer<'_>, version: u64, chunk: &[u8]) -> Outcome {
     let Some(importing) = comes(writer.home(), version)? else { return Ok(()) };
     let mut input = Input::new(chunk);
     if input.bytes().map_err(malformed)? != importing.position.encode() {
-        // Another leader has proposed it, or what comes instead of it; or it has to come again.
+        // The chunk does not start at the current position: another leader has already imported it or a substitute, or
+        // it must be fetched again.
         return Ok(());
     }
     let next = ImportPosition::decode(input.bytes().map_err(malformed)?).map_err(malformed)?;
@@ -198,7 +204,8 @@ fn refuse(writer: &mut Writer<'_>, from: SlotOwner, runs: &[SlotRange]) -> Outco
     Ok(())
 }
 
-/// What has come already is freed, and the other slots are served as before.
+/// Aborts an import into a shard that has other slots. The imported keys are freed, and the other slots are still
+/// served.
 fn refuse_more(home: &mut Home, from: SlotOwner) -> Outcome {
     if from.version <= home.last {
         return Ok(());
@@ -237,7 +244,8 @@ fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWrit
     home.standing = match std::mem::take(&mut home.standing) {
         HostingState::Migrating(change_log) if is_source && left <= CLOSE_BYTES => {
             if !change_log.is_all() {
-                // Whoever has sent a command before may have sent others that are refused from now on.
+                // Reject all commands planned before this version, even for the remaining slots: an earlier command of
+                // the same client may be redirected from now on, and must not be overtaken.
                 (home.since, home.changed) = (version, version);
             }
             HostingState::Closed(change_log)
@@ -260,7 +268,8 @@ fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
     let now_ms = writer.time_ms();
     let home = writer.home();
     if home.is_held(now_ms) {
-        // A command for all shards that is under way would be refused here, and done again by all others.
+        // Reopening changes the slots' version, so a broadcast command in flight would be rejected here and then
+        // executed a second time on all other shards.
         return Err(HELD);
     }
     match &home.standing {
@@ -275,7 +284,7 @@ fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
         _ if version <= home.last => return Ok(()),
         _ => return Err(NO_SUCH_MIGRATION),
     }
-    // What is still on its way of the move counts no more.
+    // Mark the migration as ended, so that any of its steps still in flight are ignored.
     home.last = home.last.max(version);
     home.changed = home.changed.max(version);
     Ok(())

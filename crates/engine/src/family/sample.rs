@@ -1,5 +1,5 @@
-//! Several elements of a collection at random, as SRANDMEMBER, HRANDFIELD and ZRANDMEMBER take them: so many different
-//! ones, or (if the count is negative) so many that may repeat.
+//! Random sampling for SRANDMEMBER, HRANDFIELD and ZRANDMEMBER. A positive count selects distinct elements; a negative
+//! count allows repeats.
 
 use std::collections::BTreeSet;
 
@@ -8,16 +8,17 @@ use meridian_command::{ReplyError, ReplyWriter};
 use super::{Outcome, integer};
 use crate::{budget::Meter, keyspace::Reader};
 
-/// A collection is copied and shuffled if more than this part of it is wanted; else elements are drawn until they differ.
+/// A sample of more than 1 / `DRAWN_PART` of a collection is taken by copying and shuffling it. A smaller one is drawn
+/// element by element, skipping duplicates.
 const DRAWN_PART: usize = 3;
 
-/// How many are wanted: any integer but the smallest.
+/// Parses the count argument: any integer except `i64::MIN`.
 pub(crate) fn count(text: &[u8]) -> Result<i64, ReplyError> {
     let count = integer(text)?;
     if count == i64::MIN { Err(ReplyError::COUNT_OUT_OF_RANGE) } else { Ok(count) }
 }
 
-/// What was sampled.
+/// A random sample: either distinct elements, or a number of draws that are made while the reply is written.
 pub(crate) enum Sample<'a, T> {
     Different(Vec<T>),
     Repeating { count: usize, draw: Box<dyn Fn() -> Option<T> + 'a> },
@@ -31,10 +32,10 @@ impl<T> Sample<'_, T> {
         }
     }
 
-    /// Writes every element.
+    /// Writes every element to the reply.
     ///
     /// # Errors
-    /// If the reply grows beyond all bounds.
+    /// Fails if a sample with repeats exceeds the reply's size limit.
     pub(crate) fn each(
         self,
         reply: &mut ReplyWriter<'_>,
@@ -56,7 +57,8 @@ impl<T> Sample<'_, T> {
     }
 }
 
-/// Samples a collection of `length` elements; `all` walks them, `draw` takes one at random, `identity` tells them apart.
+/// Samples a collection of `length` elements. `all` iterates over them, `draw` picks one at random, and `identity`
+/// returns the bytes by which duplicates are detected.
 pub(crate) fn sample<'a, T: 'a, I: Iterator<Item = T>>(
     reader: &Reader<'_>,
     wanted: i64,
@@ -94,10 +96,10 @@ pub(crate) fn sample<'a, T: 'a, I: Iterator<Item = T>>(
     Ok(Sample::Different(elements))
 }
 
-/// Charges the draws of `wanted` elements among `length`.
+/// Charges for drawing `wanted` elements from a collection of `length`.
 pub(crate) fn pay(meter: &Meter, wanted: i64, length: usize) -> Outcome {
     let draws = usize::try_from(wanted.unsigned_abs()).unwrap_or(usize::MAX);
     let draws = if wanted < 0 && length > 0 { draws } else { draws.min(length) };
-    // A small collection is walked up to the element, a large one takes several tries.
+    // A draw scans a small collection up to the element, and takes several tries in a large one.
     meter.spend(draws.saturating_mul(10 + length.min(200) / 2))
 }

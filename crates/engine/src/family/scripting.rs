@@ -1,8 +1,8 @@
-//! Scripts and functions: EVAL, FCALL and their like, SCRIPT, FUNCTION.
+//! Commands for Lua scripts and functions: EVAL, FCALL and their variants, SCRIPT, FUNCTION.
 //!
-//! What runs gets the entry's time and seed, so that it does the same on every replica. Calls come with a first
-//! argument that the router adds: the slots that the shard has of the database (`0-5460,10923-16383`). A script may use
-//! keys that it did not declare as long as they live there.
+//! A script gets the time and random seed of its log entry, so that it behaves the same on every replica. The router
+//! prepends an argument to each call: the database's slots on this shard (`0-5460,10923-16383`). A script may access
+//! undeclared keys as long as they are in those slots.
 
 pub(crate) mod function;
 mod host;

@@ -22,12 +22,12 @@ use crate::{
     value::stream::{ConsumerGroup, ConsumerId, Stream, StreamEntry, StreamId},
 };
 
-/// Writes an id as clients see it.
+/// Writes a stream id in the form `ms-seq`.
 fn reply_id(id: StreamId, reply: &mut ReplyWriter<'_>) {
     reply.bulk(id.to_string().as_bytes());
 }
 
-/// Writes an entry: its id, and its fields and values in turn.
+/// Writes a stream entry: its id, and an array of alternating fields and values.
 fn reply_entry(entry: &StreamEntry<'_>, reply: &mut ReplyWriter<'_>) {
     reply.array(2);
     reply_id(entry.id, reply);
@@ -42,7 +42,7 @@ fn reply_fields(entry: &StreamEntry<'_>, reply: &mut ReplyWriter<'_>) {
     }
 }
 
-/// Writes an array whose length is only known when `write` has written it and says so.
+/// Writes an array whose length is not known in advance. `write` writes the elements and returns their number.
 fn reply_counted(reply: &mut ReplyWriter<'_>, write: impl FnOnce(&mut ReplyWriter<'_>) -> usize) {
     let mut body = Vec::new();
     let count = write(&mut reply.beside(&mut body));
@@ -50,7 +50,7 @@ fn reply_counted(reply: &mut ReplyWriter<'_>, write: impl FnOnce(&mut ReplyWrite
     reply.raw(&body);
 }
 
-/// Writes entries as one array, `count` of them at most.
+/// Writes up to `count` entries as one array.
 fn reply_entries<'a>(
     entries: impl Iterator<Item = StreamEntry<'a>>,
     count: usize,
@@ -62,7 +62,7 @@ fn reply_entries<'a>(
     });
 }
 
-/// The consumer of that name; tells of it if it had to be made.
+/// Finds or creates a consumer, and updates its seen time. Emits `xgroup-createconsumer` for a new one.
 fn consumer(
     writer: &mut Writer<'_>,
     key: Key<'_>,
@@ -72,7 +72,7 @@ fn consumer(
     let now_ms = writer.time_ms();
     let found = change_group(writer, key, group, |group| {
         let (id, is_new) = group.find_or_make(name, now_ms);
-        // That it was seen is no change that anybody waits for.
+        // Updating the seen time does not count as a change, because no blocked client waits for it.
         group.consumer_mut(id).seen_ms = now_ms;
         ((id, is_new), is_new)
     })?;
@@ -82,8 +82,9 @@ fn consumer(
     Ok(found.map(|(id, _)| id))
 }
 
-/// Changes what a stream keeps beside its entries; the closure also says whether it changed anything. `None` without such
-/// a key.
+/// Changes a stream's metadata, such as its groups or last id. This wakes blocked clients, but does not affect WATCH
+/// or client-side caches. The closure also returns whether it changed anything. Returns `None` if the key does not
+/// exist.
 fn change_beside<R>(
     writer: &mut Writer<'_>,
     key: Key<'_>,
@@ -96,7 +97,8 @@ fn change_beside<R>(
     Ok(changed.map(|(outcome, _)| outcome))
 }
 
-/// Changes a group in place; the closure also says whether it changed anything. `None` without such a key or group.
+/// Changes a consumer group in place. The closure also returns whether it changed anything. Returns `None` if the key
+/// or group does not exist.
 fn change_group<R>(
     writer: &mut Writer<'_>,
     key: Key<'_>,

@@ -11,10 +11,10 @@ pub(crate) mod set;
 
 use crate::settings::EngineSettings;
 
-/// The longest string whatever is set: a longer one could not be told to a client.
+/// The maximum string length in bytes, regardless of settings. A longer string could not be sent to a client.
 const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// The longest string that a command may make of a shorter one.
+/// The maximum length in bytes to which a command may grow a string: `proto-max-bulk-len`, up to the hard limit.
 pub(crate) fn longest_string(settings: &EngineSettings) -> usize {
     usize::try_from(settings.proto_max_bulk_len).unwrap_or_default().min(STRING_BYTES_MAX)
 }

@@ -1,4 +1,5 @@
-//! What proxies send to shards for MULTI, WATCH and blocked clients; clients cannot call any of it.
+//! Internal commands that proxies send to shards for transactions, WATCH, idempotency keys and blocked clients.
+//! Clients cannot call them.
 
 pub(crate) mod exec;
 pub(crate) mod once;

@@ -32,7 +32,7 @@ use crate::{
     value::{Collection, SortedSet},
 };
 
-/// A score as it stands in this reply.
+/// Formats a score for a reply: in the shortest form, or with 17 digits in log entries before format 5.
 fn score_text(reply: &ReplyWriter<'_>, score: f64) -> String {
     if !reply.is_legacy() {
         return shortest(score);
@@ -42,18 +42,18 @@ fn score_text(reply: &ReplyWriter<'_>, score: f64) -> String {
     String::from_utf8_lossy(&text).into_owned()
 }
 
-/// Answers a score.
+/// Writes a score to the reply.
 pub(super) fn write_score(reply: &mut ReplyWriter<'_>, score: f64) {
     reply.double_text(&score_text(reply, score));
 }
 
-/// Opens an array of members, with or without their scores.
+/// Writes the header of an array of `count` members, with or without their scores.
 fn open_members(reply: &mut ReplyWriter<'_>, count: usize, with_scores: bool) {
     let flat = with_scores && reply.protocol() == Protocol::Resp2;
     reply.array(if flat { count * 2 } else { count });
 }
 
-/// Answers a member inside such an array: in RESP3 with its score as a pair.
+/// Writes one member of an array started by `open_members`. In RESP3, a member and its score form a nested pair.
 fn write_member(reply: &mut ReplyWriter<'_>, member: &[u8], score: f64, with_scores: bool) {
     if with_scores && reply.protocol() == Protocol::Resp3 {
         reply.array(2);
@@ -64,7 +64,7 @@ fn write_member(reply: &mut ReplyWriter<'_>, member: &[u8], score: f64, with_sco
     }
 }
 
-/// Tells of a change that may have removed the key.
+/// Emits a sorted set event, followed by `del` if the change removed the key.
 pub(super) fn tell_removed(writer: &mut Writer<'_>, key: Key<'_>, event: &'static str) {
     writer.event(EventClass::SortedSet, event, key);
     if !writer.exists(key) {
@@ -72,8 +72,8 @@ pub(super) fn tell_removed(writer: &mut Writer<'_>, key: Key<'_>, event: &'stati
     }
 }
 
-/// Makes a key hold what a command found, whatever it held before; an empty result removes it. Answers how many members
-/// there are.
+/// Stores a result at a key, replacing any previous value; an empty result deletes the key. Replies with the number of
+/// members.
 pub(super) fn store(
     writer: &mut Writer<'_>,
     key: Key<'_>,

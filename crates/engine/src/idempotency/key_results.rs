@@ -1,4 +1,4 @@
-//! The reply of an idempotency record for a command that is split by key.
+//! Encodes the reply in an idempotency record for a command that is split by key.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,8 @@ impl KeyResults {
         self
     }
 
-    /// The mark, then `hash u64 | existed u8` for each key. `None` if that is longer than a reply that is kept.
+    /// Encodes the marker byte, then `hash u64 | existed u8` for each key. `None` if that exceeds the maximum size of
+    /// a stored reply.
     pub(crate) fn encode(&self) -> Option<Bytes> {
         let mut out = vec![MARK];
         for (hash, existed) in &self.0 {
@@ -39,7 +40,7 @@ impl KeyResults {
         (out.len() <= REPLY_MAX).then(|| out.into_boxed_slice().into())
     }
 
-    /// `None` for any other reply.
+    /// Decodes per-key results; `None` for any other reply.
     pub(crate) fn decode(reply: &[u8]) -> Option<KeyResults> {
         let (results, _) = reply.strip_prefix(&[MARK])?.as_chunks::<9>();
         Some(KeyResults(

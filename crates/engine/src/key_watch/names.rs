@@ -1,4 +1,4 @@
-//! A map from keys of numbered databases, looked up without allocating.
+//! Provides a map whose keys are keys of numbered databases, with lookups that do not allocate.
 
 use std::collections::BTreeMap;
 
@@ -56,12 +56,12 @@ impl<T> Names<T> {
         self.spaces.retain(|_, space| !space.is_empty());
     }
 
-    /// Forgets all keys of a database.
+    /// Removes all keys of a database.
     pub(super) fn forget(&mut self, database: u32) {
         self.spaces.retain(|(of, _), _| *of != database);
     }
 
-    /// Forgets some keys of a database.
+    /// Removes the matching keys of a database.
     pub(super) fn forget_some(&mut self, database: u32, are_concerned: impl Fn(&[u8]) -> bool) {
         for space in self.spaces.range_mut((database, 0)..=(database, u8::MAX)).map(|(_, space)| space) {
             space.retain(|key, _| !are_concerned(key));

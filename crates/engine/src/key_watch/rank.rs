@@ -1,25 +1,25 @@
-//! The place of a blocked client among those that wait for a key, which it keeps when it has to block again on another shard.
+//! Defines a blocked client's position in a key's queue, which it keeps when it has to block again on another shard.
 //!
-//! A shard gives the proxy a record to resend if the shard forgets the client. Since format 5 that record holds the
-//! rank. It has the form of a command under an empty idempotency key, which no client can give: so proxies of all versions
-//! find the keys in it.
+//! A shard gives the proxy a command record to resend if the shard forgets the client. From format 5 on, that record
+//! contains the rank. It is encoded as a command with an empty idempotency key, which no client can supply, so that
+//! proxies of all versions can find the keys in it.
 
 use meridian_command::{
     EngineCommand,
     wire::{self, Head, Record, Records},
 };
 
-/// Lower ranks are served first.
+/// A blocked client's queue position. Lower ranks are served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
-    /// The log's time when the client first blocked.
+    /// The log time at which the client first blocked.
     pub(crate) since_ms: u64,
-    /// Its number on that shard.
+    /// The waiter's number on the shard where it first blocked.
     pub(crate) number: u64,
 }
 
 impl Rank {
-    /// The record of a blocking command with this rank.
+    /// Wraps the record of a blocking command together with this rank.
     pub(crate) fn wrap(self, head: Head, record: &[u8]) -> Vec<u8> {
         let (mut wrapped, rank) = (Vec::new(), [self.since_ms, self.number].map(u64::to_le_bytes));
         let head = Head { command: EngineCommand::ExecuteOnce, ..head };
@@ -27,7 +27,7 @@ impl Rank {
         wrapped
     }
 
-    /// The rank and the command of such a record; `None` for any other record.
+    /// Splits a wrapped record into its rank and command; `None` for any other record.
     #[inline]
     pub(crate) fn unwrap<'a>(record: &Record<'a>) -> Option<(Rank, Record<'a>)> {
         if record.head.command != EngineCommand::ExecuteOnce {

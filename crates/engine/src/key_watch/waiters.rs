@@ -1,9 +1,9 @@
-//! Blocked clients, in the order in which they came, and what they got while their proxy was not looking.
+//! Tracks blocked clients in order of arrival, and the replies that their proxies have not yet acknowledged.
 //!
-//! A waiter keeps its command's record. When a key that it waits for is ready, the record is executed again, after the
-//! command that made the key ready (`engine/serve.rs`). The reply is *late*: it leaves apply as data, and is
-//! remembered until the proxy says that it has arrived. The leader sees to it that nobody waits here for whom no proxy
-//! asks: an element is not given to a client whom nobody could tell.
+//! A waiter keeps its command's record. When one of its keys is ready, the record is executed again, after the command
+//! that made the key ready (`engine/serve.rs`). The reply is *late*: apply returns it as data, and it is kept until
+//! the proxy acknowledges it. The leader cancels waiters for which no proxy polls, so that no element is handed to an
+//! unreachable client.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,31 +16,31 @@ use crate::{
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
-/// A late reply that nobody has asked for is forgotten after this.
+/// An unacknowledged late reply is discarded after this time.
 const LATE_MS_MAX: u64 = 15 * 60 * 1000;
 
-/// First byte of the reply that says that a client waits. No reply to a client begins with it.
+/// First byte of the internal reply for a client that has blocked. No reply to a client begins with it.
 const PARKED: u8 = 0;
 
-/// Which command it was: the session of the proxy, and the sequence in it.
+/// Identifies a command by its proxy's session and its sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Origin {
     pub(crate) session: u64,
     pub(crate) sequence: u64,
 }
 
-/// What a key must hold for a waiter to be tried again.
+/// The type of value that a key must hold for a waiter to be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Awaits {
     List,
     SortedSet,
     Stream,
-    /// A stream; or no stream any more, for its group is gone with it.
+    /// A stream, or the stream's removal, because that also removes its consumer group.
     StreamOrGone,
 }
 
 impl Awaits {
-    /// Whether a key that holds a value of that type name (or is not there) lets the command be tried again.
+    /// Whether a key of this type (`None` if it is missing) causes the command to be retried.
     pub(crate) fn wakes(self, type_name: Option<&str>) -> bool {
         match self {
             Awaits::List => type_name == Some("list"),
@@ -57,7 +57,7 @@ impl Awaits {
     }
 }
 
-/// What a blocking command answers if there is nothing and nobody may wait. Who has waited in vain gets `*-1`.
+/// The reply of a blocking command that finds nothing and may not block. After a timeout, a client gets `*-1`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Empty {
     /// `*-1`: BLPOP, XREAD.
@@ -75,24 +75,25 @@ impl Empty {
     }
 }
 
-/// Why and for what a command would block.
+/// A handler's request to block.
 #[derive(Debug)]
 pub(crate) struct Block<'a> {
-    /// The keys it waits for.
+    /// The keys to wait for.
     pub(crate) keys: Vec<&'a [u8]>,
-    /// What they must hold.
+    /// The type of value that the keys must hold.
     pub(crate) awaits: Awaits,
-    /// The reply if time runs out, or where nobody may block (MULTI, scripts).
+    /// The reply on a timeout, or where blocking is not allowed (MULTI, scripts).
     pub(crate) empty: Empty,
-    /// After how many milliseconds; 0: never.
+    /// The timeout in milliseconds; 0 for none.
     pub(crate) timeout_ms: u64,
-    /// After how many milliseconds the command may find something without a change of the keys, if it may.
+    /// Milliseconds after which to retry the command, if it may succeed without any change to the keys.
     pub(crate) look_after_ms: Option<u64>,
-    /// The arguments with which it is tried again, if not with those it has: XREAD's `$` is what it was at first.
+    /// Arguments for retries, if they differ from the original ones: XREAD's `$` must keep the id that it first stood
+    /// for.
     pub(crate) retry: Option<Vec<Vec<u8>>>,
 }
 
-/// A [`Block`] that outlives its command.
+/// An owned [`Block`], which outlives its command's arguments.
 #[derive(Debug)]
 pub(crate) struct Parking {
     pub(crate) keys: Vec<Box<[u8]>>,
@@ -111,7 +112,7 @@ impl From<Block<'_>> for Parking {
     }
 }
 
-/// A client that waits.
+/// A blocked client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Waiter {
     pub(crate) database: u32,
@@ -121,11 +122,11 @@ pub(crate) struct Waiter {
     pub(crate) awaits: Awaits,
     pub(crate) empty: Empty,
     pub(crate) protocol: Protocol,
-    /// The record of its command.
+    /// The encoded command.
     pub(crate) record: Bytes,
-    /// The log's time when it began to wait.
+    /// The log time at which the client blocked.
     pub(crate) since_ms: u64,
-    /// The log's time from when on its command may find something without a change of the keys, if it may.
+    /// The log time at which to retry the command, if it may succeed without any change to the keys.
     pub(crate) look_ms: Option<u64>,
 }
 
@@ -135,7 +136,7 @@ impl Waiter {
     }
 }
 
-/// A late reply and when it was made.
+/// A late reply, and the log time at which it was produced.
 type Late = (Bytes, u64);
 
 /// The blocked clients of a shard, in order of arrival.
@@ -145,28 +146,28 @@ pub(crate) struct Waiters {
     known: BTreeMap<u64, Waiter>,
     by_key: Names<BTreeSet<(Rank, u64)>>,
     by_origin: BTreeMap<Origin, u64>,
-    /// Who has a time to look again: by that time.
+    /// Retry timers as (time, waiter number), earliest first.
     looks: BTreeSet<(u64, u64)>,
     late: BTreeMap<Origin, Late>,
-    /// Keys that were touched by the command under way. Empty between commands.
+    /// Awaited keys that the current command has touched. Empty between commands.
     ready: Vec<(u32, u8, Box<[u8]>)>,
-    /// The command under way may block, and which it is. None between commands.
+    /// The origin of the current command, if it may block. `None` between commands.
     pub(crate) may_park: Option<Origin>,
-    /// The rank that the command under way has brought along.
+    /// The rank that the current command carries from an earlier block.
     pub(crate) rank: Option<Rank>,
-    /// What the command under way waits for. None between commands.
+    /// The current command's request to block. `None` between commands.
     pub(crate) parking: Option<Parking>,
 }
 
 impl Waiter {
-    /// Whether its command has one of some keys, awaited or not.
+    /// Whether any key of the command matches, even one that it does not wait for.
     pub(crate) fn names_any(&self, are_concerned: impl Fn(&[u8]) -> bool) -> bool {
         Records::new(&self.record).flatten().any(|call| call.keys().into_iter().any(&are_concerned))
     }
 }
 
 impl Waiters {
-    /// Notes that those who wait for a key have to look again.
+    /// Marks a key as ready if clients are blocked on it.
     pub(crate) fn touched(&mut self, database: u32, db_index: u8, key: &[u8]) {
         if self.known.is_empty() || self.by_key.get(database, db_index, key).is_none() {
             return;
@@ -180,37 +181,37 @@ impl Waiters {
         self.by_key.keys_in(database, db_index)
     }
 
-    /// Whether somebody may have to be served.
+    /// Whether any key is ready, so that blocked clients may have to be served.
     pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// The keys touched since the last call, in the order in which that happened.
+    /// Takes the ready keys, in the order in which they were touched.
     pub(crate) fn take_ready(&mut self) -> Vec<(u32, u8, Box<[u8]>)> {
         std::mem::take(&mut self.ready)
     }
 
-    /// How many keys were touched so far.
+    /// Number of ready keys.
     pub(crate) fn ready_count(&self) -> usize {
         self.ready.len()
     }
 
-    /// Forgets the keys that were touched since there were so many.
+    /// Discards all but the first `count` ready keys.
     pub(crate) fn forget_ready(&mut self, count: usize) {
         self.ready.truncate(count);
     }
 
-    /// Hands keys back that others are to see to.
+    /// Puts back ready keys that were taken but not yet served.
     pub(crate) fn put_ready(&mut self, keys: Vec<(u32, u8, Box<[u8]>)>) {
         self.ready.extend(keys);
     }
 
-    /// The rank of the command under way, if it blocks now.
+    /// The rank that the current command gets if it blocks now.
     pub(crate) fn next_rank(&self, now_ms: u64) -> Rank {
         self.rank.unwrap_or(Rank { since_ms: now_ms, number: self.next + 1 })
     }
 
-    /// Enters a waiter.
+    /// Registers a waiter.
     pub(crate) fn park(&mut self, waiter: Waiter) {
         self.next += 1;
         let number = self.next;
@@ -227,13 +228,13 @@ impl Waiters {
         self.known.insert(number, waiter);
     }
 
-    /// Somebody who was tried again in vain keeps the place, and has another time to look. False if nobody waits under that
-    /// command.
+    /// Keeps a waiter in its queue position after an unsuccessful retry, and resets its retry timer. Returns false if
+    /// that command is not blocked.
     pub(crate) fn keep(&mut self, origin: Origin, look_ms: Option<u64>) -> bool {
         self.by_origin.get(&origin).copied().is_some_and(|number| self.set_look(number, look_ms))
     }
 
-    /// False if nobody has that number.
+    /// Sets a waiter's retry timer. Returns false if there is no waiter with that number.
     fn set_look(&mut self, number: u64, look_ms: Option<u64>) -> bool {
         let Some(waiter) = self.known.get_mut(&number) else { return false };
         if let Some(old_ms) = std::mem::replace(&mut waiter.look_ms, look_ms) {
@@ -243,12 +244,12 @@ impl Waiters {
         true
     }
 
-    /// When the first has to look again.
+    /// The time of the earliest retry timer.
     pub(crate) fn next_look_ms(&self) -> Option<u64> {
         self.looks.first().map(|(look_ms, _)| *look_ms)
     }
 
-    /// Lets those look again whose time for that has come, with all who wait for the same keys.
+    /// Fires the retry timers that are due. This marks their keys as ready, so all waiters on those keys are retried.
     pub(crate) fn look_again(&mut self, now_ms: u64) {
         let due = self.looks.iter().take_while(|(look_ms, _)| *look_ms <= now_ms);
         for number in due.map(|(_, number)| *number).collect::<Vec<_>>() {
@@ -261,24 +262,24 @@ impl Waiters {
         }
     }
 
-    /// Who waits for a key, in the order in which they came.
+    /// The numbers of the waiters on a key, in the order in which they are served.
     pub(crate) fn of_key(&self, database: u32, db_index: u8, key: &[u8]) -> Vec<u64> {
         self.by_key
             .get(database, db_index, key)
             .map_or_else(Vec::new, |waiting| waiting.iter().map(|(_, number)| *number).collect())
     }
 
-    /// A waiter that is still there.
+    /// The waiter with this number, if it is still blocked.
     pub(crate) fn get(&self, number: u64) -> Option<&Waiter> {
         self.known.get(&number)
     }
 
-    /// All who wait.
+    /// All waiters.
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Waiter> {
         self.known.values()
     }
 
-    /// A waiter waits no more.
+    /// Removes a waiter by its number.
     pub(crate) fn remove(&mut self, number: u64) -> Option<Waiter> {
         let waiter = self.known.remove(&number)?;
         self.by_origin.remove(&waiter.origin);
@@ -304,7 +305,8 @@ impl Waiters {
         }
     }
 
-    /// The same for the waiters that await one of some keys. Since format 5 the destination of a `BLMOVE` counts too.
+    /// Removes the blocked clients that wait for a matching key. From format 5 on, the destination of a `BLMOVE`
+    /// counts too.
     pub(crate) fn end_some(&mut self, format: u8, database: u32, are_concerned: impl Fn(&[u8]) -> bool) {
         let concerned = self.known.iter().filter(|(_, waiter)| {
             waiter.database == database
@@ -316,28 +318,28 @@ impl Waiters {
         }
     }
 
-    /// A waiter waits no more, by the command that it was.
+    /// Removes a waiter by its command's origin.
     pub(crate) fn cancel(&mut self, origin: Origin) -> Option<Waiter> {
         let number = *self.by_origin.get(&origin)?;
         self.remove(number)
     }
 
-    /// Remembers what a waiter got.
+    /// Stores a waiter's late reply.
     pub(crate) fn answered(&mut self, origin: Origin, reply: Bytes, now_ms: u64) {
         self.late.insert(origin, (reply, now_ms));
     }
 
-    /// What a waiter got, if it is not yet forgotten.
+    /// A waiter's late reply, unless it has been discarded.
     pub(crate) fn late(&self, origin: Origin) -> Option<&Bytes> {
         self.late.get(&origin).map(|(reply, _)| reply)
     }
 
-    /// Whether somebody waits under that command.
+    /// Whether that command is blocked.
     pub(crate) fn waits(&self, origin: Origin) -> bool {
         self.by_origin.contains_key(&origin)
     }
 
-    /// The proxy has the late reply.
+    /// Removes a late reply that the proxy has received.
     pub(crate) fn forget(&mut self, origin: Origin) -> Option<Bytes> {
         self.late.remove(&origin).map(|(reply, _)| reply)
     }
@@ -346,7 +348,7 @@ impl Waiters {
         self.late.retain(|_, (_, made_ms)| now_ms.saturating_sub(*made_ms) <= LATE_MS_MAX);
     }
 
-    /// Whether nobody ever waited.
+    /// Whether no client has ever blocked.
     pub(super) fn is_pristine(&self) -> bool {
         self.next == 0
     }
@@ -420,12 +422,12 @@ impl Waiters {
         Ok(waiters)
     }
 
-    /// Whether anybody has a time to look again.
+    /// Whether any waiter has a retry timer.
     pub(crate) fn has_looks(&self) -> bool {
         !self.looks.is_empty()
     }
 
-    /// Appends who looks again when.
+    /// Appends the retry timers.
     pub(crate) fn encode_looks(&self, out: &mut Vec<u8>) {
         put_varint(out, self.looks.len() as u64);
         for (look_ms, number) in &self.looks {
@@ -434,7 +436,7 @@ impl Waiters {
         }
     }
 
-    /// Reads what [`Waiters::encode_looks`] wrote, once all who wait are there.
+    /// Decodes the output of [`Waiters::encode_looks`]. The waiters must have been decoded first.
     pub(crate) fn decode_looks(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
         for _ in 0..input.varint()? {
             let look_ms = input.varint()?;
@@ -446,8 +448,8 @@ impl Waiters {
     }
 }
 
-/// The reply that says that the client waits: who it is, for how long, what it gets then, and the record to send again should
-/// the shard forget it.
+/// Appends the internal reply for a client that has blocked: its empty reply, origin and timeout, and the record to
+/// resend if the shard forgets it.
 pub(crate) fn parked_reply(waiter: &Waiter, timeout_ms: u64, reply: &mut Vec<u8>) {
     reply.extend_from_slice(&[PARKED, waiter.empty as u8]);
     for number in [waiter.origin.session, waiter.origin.sequence, timeout_ms] {

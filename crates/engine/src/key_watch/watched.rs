@@ -1,25 +1,25 @@
-//! Which keys clients watch, and when they last changed.
+//! Tracks the keys that clients watch, and when they last changed.
 //!
-//! Moments are numbers of a counter, not log indexes: several things happen in one entry. A condition of EXEC holds if
-//! the key has been noted without a break since its watch began and has not changed after it. Whatever is in doubt does
-//! not hold: EXEC then answers nil, which is always safe.
+//! A *moment* is the value of a counter, not a log index, because several things can happen in one entry. A condition
+//! of EXEC holds if the key has been tracked continuously since its watch began, and has not changed since. In case of
+//! doubt the condition fails, and EXEC returns nil, which is always safe.
 
 use super::names::Names;
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
-/// A watch that nobody has renewed or ended for so long is forgotten; its EXEC answers nil.
+/// A watch that is neither renewed nor ended for this long is dropped, and its EXEC returns nil.
 const WATCH_MS_MAX: u64 = 60 * 60 * 1000;
 
-/// What is known of one watched key.
+/// The state of one watched key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Watch {
-    /// Since when changes are noted.
+    /// The moment since which changes are tracked.
     since: u64,
-    /// When it last changed; `since` if it did not.
+    /// The moment of the last change; `since` if there was none.
     changed: u64,
-    /// How many watch it.
+    /// Number of watchers.
     watchers: u64,
-    /// The log's time of the newest watch.
+    /// The log time of the newest watch.
     watched_ms: u64,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Watched {
 }
 
 impl Watched {
-    /// Begins to note changes of a key, and answers from which moment on.
+    /// Adds a watcher to a key, and returns the moment at which its watch begins.
     pub(crate) fn watch(&mut self, database: u32, db_index: u8, key: &[u8], now_ms: u64) -> u64 {
         let moment = self.moment + 1;
         let fresh = || Watch { since: moment, changed: moment, watchers: 0, watched_ms: now_ms };
@@ -42,7 +42,7 @@ impl Watched {
         moment
     }
 
-    /// One watcher less.
+    /// Removes one watcher. The key is no longer tracked after the last.
     pub(crate) fn unwatch(&mut self, database: u32, db_index: u8, key: &[u8]) {
         if let Some(watch) = self.names.get_mut(database, db_index, key) {
             watch.watchers = watch.watchers.saturating_sub(1);
@@ -76,23 +76,23 @@ impl Watched {
         self.names.retain(|watch| now_ms.saturating_sub(watch.watched_ms) <= WATCH_MS_MAX);
     }
 
-    /// The last moment.
+    /// The latest moment.
     pub(crate) fn moment(&self) -> u64 {
         self.moment
     }
 
-    /// Forgets the keys of a database; the next moment comes after `moment`.
+    /// Stops tracking the keys of a database, and advances the counter to at least `moment`.
     pub(super) fn forget(&mut self, database: u32, moment: u64) {
         self.names.forget(database);
         self.moment = self.moment.max(moment);
     }
 
-    /// Forgets some keys of a database.
+    /// Stops tracking the matching keys of a database.
     pub(super) fn forget_some(&mut self, database: u32, are_concerned: impl Fn(&[u8]) -> bool) {
         self.names.forget_some(database, are_concerned);
     }
 
-    /// The next moment comes after this one, which another shard has come to.
+    /// Advances the counter to at least `moment`, which another shard has reached.
     pub(crate) fn pass(&mut self, moment: u64) {
         self.moment = self.moment.max(moment);
     }

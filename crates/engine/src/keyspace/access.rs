@@ -1,11 +1,11 @@
-//! When keys were last used, or how often: 24 bits of each record.
+//! Tracks the last access time (LRU) or the access frequency (LFU) of keys, in 24 bits of each record.
 //!
-//! They say what `maxmemory-policy` asks for: seconds of a clock (modulo 2^24), or for the LFU policies 16 bits of
-//! minutes and an 8-bit count. No replicated state: reads do not go through the log, so each replica knows its own, and
-//! the leader's decide what is evicted.
+//! `maxmemory-policy` selects their meaning: a clock in seconds (modulo 2^24), or for the LFU policies 16 bits of
+//! minutes and an 8-bit counter. This is not replicated state: reads bypass the log, so each replica has its own
+//! values, and the leader's values decide eviction.
 //!
-//! The count grows with the logarithm of the uses and falls with time, by Redis' rules: a use counts with a probability
-//! of 1 / ((count - 5) * factor + 1), and every decay time takes one off.
+//! The counter grows logarithmically with the number of accesses and decays over time, by Redis' rules: an access
+//! increments it with a probability of 1 / ((count - 5) * factor + 1), and every decay period decrements it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,20 +14,20 @@ use meridian_command::settings::{Settings, eviction::Order};
 use super::Record;
 use crate::local::Local;
 
-/// A new key counts as used so often, so that it is not the first to go.
+/// The initial LFU counter of a new key, so that it is not evicted first.
 const NEW_KEY_USES: u8 = 5;
 
-/// The bits there are.
+/// Mask of the 24 access bits.
 const MASK: u32 = (1 << 24) - 1;
 
 /// Maintains the LRU or LFU bits of records.
 #[derive(Debug)]
 pub(crate) struct Access {
-    /// Uses are counted, not timed.
+    /// True for LFU, which counts accesses; false for LRU, which records their time.
     counts: bool,
     log_factor: u64,
     decay_minutes: u64,
-    /// Draws whether a use counts.
+    /// State of the generator that decides whether an access increments the counter.
     draws: AtomicU64,
 }
 
@@ -39,25 +39,25 @@ impl Access {
         access
     }
 
-    /// Puts into force what the settings say.
+    /// Adopts the eviction policy and the LFU parameters from the settings.
     pub(crate) fn follow(&mut self, settings: &Settings) {
         self.counts = settings.eviction().is_some_and(|policy| policy.order == Order::Lfu);
         self.log_factor = u64::try_from(settings.lfu_log_factor).unwrap_or_default();
         self.decay_minutes = u64::try_from(settings.lfu_decay_time).unwrap_or_default();
     }
 
-    /// Whether uses are counted, not timed.
+    /// Whether accesses are counted (LFU) rather than timed (LRU).
     pub(crate) fn counts(&self) -> bool {
         self.counts
     }
 
-    /// Notes that a key is used.
+    /// Records an access to a key.
     #[inline]
     pub(crate) fn touch(&self, record: &Record, now_ms: u64) {
         record.set_used(if self.counts { self.counted(record.used(), now_ms) } else { seconds(now_ms) });
     }
 
-    /// Notes that a key is put in: one that has been used before keeps its count.
+    /// Records the insertion of a key. A record that has been accessed before keeps its LFU counter.
     pub(crate) fn put_in(&self, record: &Record, now_ms: u64) {
         if self.counts && record.used() == 0 {
             record.set_used(count_bits(NEW_KEY_USES, now_ms));
@@ -66,24 +66,24 @@ impl Access {
         }
     }
 
-    /// How long a key was not used; `None` where uses are counted.
+    /// A key's idle time in seconds; `None` under LFU.
     pub(crate) fn idle_s(&self, _: Local, record: &Record, now_ms: u64) -> Option<u32> {
         (!self.counts).then(|| seconds(now_ms).wrapping_sub(record.used()) & MASK)
     }
 
-    /// How often a key was used, on the scale of the count; `None` where uses are timed.
+    /// A key's LFU counter after decay; `None` under LRU.
     pub(crate) fn frequency(&self, _: Local, record: &Record, now_ms: u64) -> Option<u8> {
         self.counts.then(|| self.decayed(record.used(), now_ms))
     }
 
-    /// Says for how long a key was not used, where that is known.
+    /// Sets a key's idle time in seconds. Does nothing under LFU.
     pub(crate) fn set_idle(&self, record: &Record, idle_s: u64, now_ms: u64) {
         if !self.counts {
             record.set_used(((now_ms / 1000).saturating_sub(idle_s)) as u32 & MASK);
         }
     }
 
-    /// Says how often a key was used, where that is known.
+    /// Sets a key's LFU counter. Does nothing under LRU.
     pub(crate) fn set_frequency(&self, record: &Record, frequency: u8, now_ms: u64) {
         if self.counts {
             record.set_used(count_bits(frequency, now_ms));
@@ -105,7 +105,7 @@ impl Access {
         count.saturating_sub(u8::try_from(periods).unwrap_or(u8::MAX))
     }
 
-    /// splitmix64, over a counter.
+    /// Draws a random number with splitmix64 over a counter.
     fn draw(&self) -> u64 {
         const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
         let mut bits = self.draws.fetch_add(STEP, Ordering::Relaxed).wrapping_add(STEP);
@@ -175,7 +175,8 @@ mod tests {
         access.put_in(&record, 7 * MINUTE_MS);
         assert_eq!(access.frequency(local(), &record, 7 * MINUTE_MS), Some(NEW_KEY_USES));
         let mut last = NEW_KEY_USES;
-        // What Redis documents for a factor of 10: about 10 after 100 uses, 18 after 1000, 142 after 100 000.
+        // Redis documents these counters for a factor of 10: about 10 after 100 accesses, 18 after 1000, 142 after 100 000.
+        //
         for (uses, least, most) in [(100, 7, 15), (1000, 14, 25), (100_000, 125, 160)] {
             for _ in 0..uses {
                 access.touch(&record, 7 * MINUTE_MS);
@@ -192,7 +193,7 @@ mod tests {
         let record = record();
         let (minutely, slow, never) =
             (counting(&[]), counting(&[("lfu-decay-time", "10")]), counting(&[("lfu-decay-time", "0")]));
-        // The minutes wrap between the two.
+        // The 16-bit minute clock wraps between setting and reading the counter.
         let then = (65_536 * 3 - 5) * MINUTE_MS;
         minutely.set_frequency(&record, 100, then);
         for (minutes, expected) in [(0, 100), (1, 99), (30, 70), (100, 0), (5000, 0)] {

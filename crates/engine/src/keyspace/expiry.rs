@@ -1,30 +1,32 @@
-//! Which keys fall due when, as a whole or by a part of their value: an index of either over all databases of the shard.
+//! Indexes keys by expiry time, across all databases of the shard. There is one index for whole keys, and one for
+//! parts of values.
 //!
-//! Exact, never lazy: they hold an entry for every key with an expiry and nothing else, so that what a budget reclaims
-//! is the same on a replica that has seen the whole log and on one that started from a snapshot. (Keys of the same
-//! slot, hash and expiry share an entry.)
+//! The indexes are exact: they have an entry for every key with an expiry, and no stale entries. A bounded reclaim
+//! step therefore removes the same keys on a replica that replayed the whole log and on one that was restored from a
+//! snapshot. (Keys with the same slot, hash and expiry share an entry.)
 //!
-//! Parts stand there later than they are due, and so wait for others of the same value: to go through a hash for each of
-//! its fields would take most of the time where they fall due all the time. How long differs from key to key, or keys
-//! written together would take their turns together for ever.
+//! Parts are indexed later than they expire, so that several parts of one value are reclaimed together. Visiting a
+//! hash once per field would take most of the CPU when fields expire constantly. The delay differs from key to key, or
+//! keys that were written together would always be reclaimed together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Record, place::KeyLocation};
 
-/// The index of keys that fall due as a whole, and the place of their time in [`Dues`].
+/// Selects the index of keys that expire as a whole, and their time in [`Dues`].
 pub(crate) const KEYS: usize = 0;
-/// The same for parts of values: fields of hashes.
+/// Selects the index and the time for parts of values, that is, hash fields.
 pub(crate) const PARTS: usize = 1;
 
-/// When a record is due: as a whole, and the first part of it.
+/// A record's expiry times: that of the whole key, and that of its first expiring part.
 pub(crate) type Dues = [Option<u64>; 2];
 
 pub(super) fn dues(record: &Record) -> Dues {
     [record.expiry(), record.part_due()]
 }
 
-/// Words from the most significant on, so that the derived order is by time first. 20 bytes.
+/// An index entry of 20 bytes. Fields go from most to least significant, so that the derived order sorts by time
+/// first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ExpiryEntry {
     at_high: u32,
@@ -34,7 +36,7 @@ pub(crate) struct ExpiryEntry {
     hash: u32,
 }
 
-/// A place in which at least one key expires at that time.
+/// A location at which at least one key expires at `at_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Due {
     pub(crate) at_ms: u64,
@@ -43,7 +45,7 @@ pub(crate) struct Due {
     pub(crate) place: KeyLocation,
 }
 
-/// Parts are reclaimed so many milliseconds after their time, and up to twice as many.
+/// Parts are reclaimed between this many and twice this many milliseconds after they expire.
 const PARTS_WAIT_MS: u64 = 128;
 
 impl ExpiryEntry {
@@ -73,12 +75,12 @@ impl ExpiryEntry {
     }
 }
 
-/// How long what is due waits, where all wait at least `wait_ms`.
+/// The reclaim delay for a key with this hash: at least `wait_ms`, and less than twice that.
 fn wait_of(hash: u32, wait_ms: u64) -> u64 {
     wait_ms + u64::from(hash).checked_rem(wait_ms).unwrap_or(0)
 }
 
-/// Bytes that an entry takes, on the average fill of a tree's nodes.
+/// Bytes per entry, at the average fill of the B-tree's nodes.
 const ENTRY_BYTES: usize = 32;
 
 /// An index of keys by expiry time.
@@ -91,7 +93,7 @@ pub(crate) struct ExpiryIndex {
 }
 
 impl ExpiryIndex {
-    /// An empty index of either kind: [`KEYS`] and [`PARTS`].
+    /// Creates the two empty indexes: [`KEYS`] and [`PARTS`].
     pub(crate) fn of_each_kind() -> [ExpiryIndex; 2] {
         [0, PARTS_WAIT_MS].map(|wait_ms| ExpiryIndex { wait_ms, ..ExpiryIndex::default() })
     }
@@ -110,17 +112,17 @@ impl ExpiryIndex {
         }
     }
 
-    /// When the first entry is to be reclaimed.
+    /// The time at which the first entry is to be reclaimed.
     pub(crate) fn next_ms(&self) -> Option<u64> {
         self.entries.first().map(ExpiryEntry::at_ms)
     }
 
-    /// Whether something may be due at `now_ms`; certainly not if nothing may.
+    /// Whether anything may have expired by `now_ms`. A `false` is certain.
     pub(crate) fn may_be_due(&self, now_ms: u64) -> bool {
         self.next_ms().is_some_and(|at_ms| at_ms <= now_ms + 2 * self.wait_ms)
     }
 
-    /// The entries that are to be reclaimed at `now_ms`, by their time.
+    /// The entries that are ready to be reclaimed at `now_ms`, earliest first.
     pub(crate) fn due(&self, now_ms: u64) -> impl Iterator<Item = Due> {
         let due = self.entries.iter().take_while(move |entry| entry.at_ms() <= now_ms);
         due.map(|entry| entry.due(self.wait_ms))
@@ -136,12 +138,12 @@ impl ExpiryIndex {
         self.counts.get(&(database, db_index)).map_or(0, |count| count * ENTRY_BYTES)
     }
 
-    /// All entries, by their time.
+    /// All entries, earliest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Due> {
         self.entries.iter().map(|entry| entry.due(self.wait_ms))
     }
 
-    /// The entries from a time on that lies at `share` (of 2^32) between the first and the last.
+    /// The entries from the time on that lies at the fraction `share` / 2^32 between the first entry and the last.
     pub(crate) fn iter_from_share(&self, share: u32) -> impl Iterator<Item = Due> {
         let first = self.entries.first().map_or(0, ExpiryEntry::at_ms);
         let span = self.entries.last().map_or(0, ExpiryEntry::at_ms) - first;
@@ -156,7 +158,8 @@ impl ExpiryIndex {
         self.entries.range(from..).map(|entry| entry.due(self.wait_ms))
     }
 
-    /// Takes all entries of a numbered database out. Takes no time if there are no others.
+    /// Removes all entries of a numbered database. If the index has no others, this takes constant time and returns
+    /// the entries for lazy freeing.
     pub(crate) fn clear(&mut self, database: u32, db_index: u8) -> BTreeSet<ExpiryEntry> {
         let count = self.counts.remove(&(database, db_index)).unwrap_or(0);
         if count == self.entries.len() {

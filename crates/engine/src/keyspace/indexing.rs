@@ -1,9 +1,9 @@
-//! Keeps the indexes of what falls due in step with the keys.
+//! Keeps the expiry indexes consistent with the keys.
 
 use super::{Due, Dues, ExpiryIndex, KeyLocation, Keyspace, StoreContext, Table, dues};
 
 impl StoreContext {
-    /// Enters when a record falls due.
+    /// Adds a record's expiry times to the indexes.
     pub(super) fn index(&mut self, dues: Dues, due: impl Fn(u64) -> Due) {
         for (index, at_ms) in self.expiries.iter_mut().zip(dues) {
             if let Some(at_ms) = at_ms {
@@ -12,7 +12,8 @@ impl StoreContext {
         }
     }
 
-    /// Follows a record of that table that falls due at another time. An entry that others have as well stays.
+    /// Updates the indexes after the expiry times of a record in `table` have changed. An old entry stays if another
+    /// key shares it.
     pub(super) fn reindex(&mut self, table: Option<&Table>, old: Dues, new: Dues, due: impl Fn(u64) -> Due) {
         for (kind, at_ms) in old.into_iter().enumerate() {
             if let Some(due) = at_ms.map(&due).filter(|due| !is_due_at(table, kind, *due)) {
@@ -22,7 +23,8 @@ impl StoreContext {
         self.index(new, due);
     }
 
-    /// Takes all keys of a keyspace out of the indexes: one by one, or by one pass over each if they have not many others.
+    /// Removes all keys of a keyspace from the indexes: one by one, or in one pass over each index if they make up a
+    /// large share of the entries.
     pub(super) fn forget_expiries(&mut self, database: u32, db_index: u8, keyspace: &Keyspace) {
         let expiring = keyspace.expiring() + keyspace.expiring_parts;
         if expiring == 0 {
@@ -44,7 +46,7 @@ impl StoreContext {
         }
     }
 
-    /// Enters all keys of a keyspace.
+    /// Adds all keys of a keyspace to the indexes.
     pub(super) fn note_expiries(&mut self, database: u32, db_index: u8, keyspace: &Keyspace) {
         if keyspace.expiring() + keyspace.expiring_parts == 0 {
             return;
@@ -58,7 +60,7 @@ impl StoreContext {
     }
 }
 
-/// Whether some key of that hash is due at that very time: two keys can share an entry of an index.
+/// Whether any key with this hash expires at exactly that time. Two keys can share an index entry.
 fn is_due_at(table: Option<&Table>, kind: usize, due: Due) -> bool {
     let mut equal = table.into_iter().flat_map(|table| table.iter_equal(due.place.hash));
     equal.any(|record| dues(record)[kind] == Some(due.at_ms))

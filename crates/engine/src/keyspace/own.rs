@@ -1,7 +1,7 @@
-//! What a database has for itself: some settings, and counters.
+//! Holds the settings and counters that are kept per database.
 //!
-//! The first database goes by the settings of the shard. Any other has its own of those that [`OwnSettings`] names, so that
-//! its users neither feel nor see what those of others have set.
+//! The default database uses the shard's settings. Every other database has its own values of those in
+//! [`OwnSettings`], so that its users neither see nor are affected by the settings of other databases.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,14 +14,14 @@ use crate::{
     stats::ScriptCalls,
 };
 
-/// Settings that each database besides the first has for itself.
+/// The settings that each database other than the default one has for itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OwnSettings {
-    /// Bytes that its data may take; 0 is no limit.
+    /// Maximum bytes of the database's data; 0 means no limit.
     pub(crate) maxmemory: i64,
-    /// Which of its keys go then.
+    /// The eviction policy at that limit.
     pub(crate) maxmemory_policy: i64,
-    /// Which keyspace events its users hear of.
+    /// The keyspace events that are published to the database's clients.
     pub(crate) notify_keyspace_events: i64,
 }
 
@@ -40,7 +40,7 @@ impl OwnSettings {
         }
     }
 
-    /// These, and those of the shard for all else.
+    /// The effective settings: these values, and the shard's for everything else.
     pub(crate) fn among(self, shard: &settings::Settings) -> settings::Settings {
         settings::Settings {
             maxmemory: self.maxmemory,
@@ -50,15 +50,15 @@ impl OwnSettings {
         }
     }
 
-    /// Which keys go when the limit is reached.
+    /// The eviction policy; `None` for `noeviction`.
     pub(crate) fn eviction(self) -> Option<Policy> {
         Policy::of(self.maxmemory_policy)
     }
 
-    /// Gives a setting the value of a text; false if it is not one of these.
+    /// Parses `text` and assigns it to a setting. Returns false if the setting is not a per-database one.
     ///
     /// # Errors
-    /// What is wrong with the value, in Redis' words.
+    /// Fails with Redis' error message if the value is invalid.
     pub(crate) fn set(&mut self, setting: &Setting, text: &[u8]) -> Result<bool, String> {
         let mut values = self.among(&settings::Settings::default());
         setting.set(&mut values, text)?;
@@ -78,12 +78,12 @@ impl OwnSettings {
     }
 }
 
-/// What is counted for a database since this replica started.
+/// A database's counters since this replica started.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
-    /// Keys reclaimed because their time had come.
+    /// Expired keys that were reclaimed.
     pub(crate) expired: u64,
-    /// Parts of values (fields of hashes) reclaimed because their time had come.
+    /// Expired parts of values (hash fields) that were reclaimed.
     pub(crate) expired_parts: u64,
     /// Keys that were evicted.
     pub(crate) evicted: u64,
@@ -94,8 +94,8 @@ pub(crate) struct Counts {
 }
 
 impl Store {
-    /// The settings that databases have for themselves: how many, then number and settings of each. Nothing if none has
-    /// any.
+    /// Appends the per-database settings: a count, then each database's id and settings. Appends nothing if no
+    /// database has any.
     pub(crate) fn encode_own_settings(databases: &BTreeMap<u32, Database>, out: &mut Vec<u8>) {
         let own = databases.iter().filter_map(|(id, database)| Some((*id, database.own_settings()?)));
         let own: Vec<(u32, OwnSettings)> = own.collect();
@@ -109,7 +109,7 @@ impl Store {
         }
     }
 
-    /// Takes over what [`Store::encode_own_settings`] wrote.
+    /// Decodes and applies the output of [`Store::encode_own_settings`].
     pub(crate) fn decode_own_settings(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
         for _ in 0..input.varint()? {
             let id = u32::try_from(input.varint()?).map_err(|_| CorruptSnapshot::Malformed)?;
@@ -120,7 +120,7 @@ impl Store {
         Ok(())
     }
 
-    /// How uses of the keys of a database are noted.
+    /// The LRU or LFU tracking that applies to a database's keys.
     pub(crate) fn access_of(&self, database: u32) -> &Access {
         let own = self.databases.get(&database).and_then(|database| database.access.as_ref());
         own.unwrap_or(&self.shared.access)
@@ -128,21 +128,21 @@ impl Store {
 }
 
 impl Database {
-    /// The settings that it has for itself, if they are not at their defaults. The first has none.
+    /// The database's own settings, unless they all have their default values. The default database has none.
     pub(crate) fn own_settings(&self) -> Option<OwnSettings> {
         self.settings.filter(|own| *own != OwnSettings::default())
     }
 
-    /// Puts settings into force. `shard` are those of the shard.
+    /// Replaces the database's own settings. `shard` holds the shard's settings.
     pub(crate) fn set_own(&mut self, own: OwnSettings, shard: &EngineSettings) {
         self.settings = Some(own);
         self.follow(shard);
     }
 
-    /// Puts into force what follows from the settings.
+    /// Updates the state that is derived from the settings.
     pub(crate) fn follow(&mut self, shard: &EngineSettings) {
         let policy = self.settings.and_then(OwnSettings::eviction);
-        // Whose keys do not go is looked at by what the shard notes.
+        // A database without its own eviction policy uses the shard's access tracking.
         self.access = policy.is_some().then(|| {
             let mut access = Access::new(u64::from(self.id));
             access.follow(&self.settings.unwrap_or_default().among(shard));
@@ -150,10 +150,10 @@ impl Database {
         });
     }
 
-    /// Which keyspace events its users hear of.
+    /// The `notify-keyspace-events` flags that apply to the database on this shard.
     pub(crate) fn events(&self, shard: &EngineSettings) -> i64 {
         if !self.home.is_served() {
-            // Another shard tells of it.
+            // The shard that serves the database publishes its events.
             0
         } else if self.id == 0 {
             shard.notify_keyspace_events

@@ -1,7 +1,7 @@
-//! Where a key stands: its slot, and inside the slot its keyed hash.
+//! Computes a key's location: its slot, and its keyed hash within the slot.
 //!
-//! The hash is SipHash-1-3 under the shard's seed, so that clients cannot aim at one place, and the same on every
-//! replica, so that the order of a table is too. It is never 0, which marks a vacant place.
+//! The hash is SipHash-1-3, keyed with the shard's seed. Clients therefore cannot force collisions, and tables have
+//! the same order on every replica. The hash is never 0, which marks a vacant bucket.
 
 use meridian_topology::{Slot, slot_of};
 use siphasher::sip::SipHasher13;
@@ -13,7 +13,7 @@ pub(crate) struct KeyLocation {
     pub(crate) hash: u32,
 }
 
-/// Finds the place of a key.
+/// Computes the locations of keys.
 #[derive(Clone, Debug)]
 pub(crate) struct Placing {
     hasher: SipHasher13,

@@ -1,9 +1,9 @@
-//! Looks at the keys of a batch before its first command does, so that they are in the processor's cache by then.
+//! Prefetches the keys of a batch into the CPU cache before its first command runs.
 //!
-//! To find a key takes three reads of memory of which each needs the one before: the table of its slot, the place in that,
-//! the key. None is in the cache as a rule. Commands that find their keys one after the other wait for every read; here
-//! nothing else stands between the keys, and the processor waits for several of them at once: 18 % more GETs and 5 % more
-//! SETs in pipelines of 16.
+//! A key lookup takes three dependent memory reads: the slot's table, the bucket in it, and the key. Usually all of
+//! them miss the cache. Commands that look up their keys one after another stall on every read. Here no other work
+//! separates the lookups, so the CPU overlaps the misses of several keys. That gives 18 % more GETs and 5 % more SETs
+//! in pipelines of 16.
 
 use std::hint::black_box;
 
@@ -11,24 +11,24 @@ use smallvec::SmallVec;
 
 use super::{KeyLocation, Keyspace, Placing, Record};
 
-/// So many keys of a batch are looked at: more might push each other out of the second-level cache again.
+/// Maximum number of keys prefetched per batch. More might evict each other from the L2 cache.
 const KEYS: usize = 512;
 
-/// Loads the records of `keys` into the processor's cache.
+/// Loads the records of `keys` into the CPU cache.
 ///
-/// What is no key costs a look and nothing else.
+/// An argument that is not a key costs only a lookup.
 pub(crate) fn prefetch_keys<'a, 'k>(placing: &Placing, keys: impl Iterator<Item = (&'a Keyspace, &'k [u8])>) {
     let keys: SmallVec<[(&Keyspace, &[u8]); 16]> = keys.take(KEYS).collect();
     if keys.len() < 2 {
         return;
     }
-    // Before anything is read: hashing takes long enough to keep the reads apart.
+    // Hash all keys first: hashing between the memory reads would keep them from overlapping.
     let places: SmallVec<[(&Keyspace, KeyLocation); 16]> =
         keys.into_iter().map(|(keyspace, key)| (keyspace, placing.of(key))).collect();
     look_at(places.into_iter());
 }
 
-/// The same for places.
+/// Loads the records at these locations into the CPU cache.
 pub(super) fn look_at<'a>(places: impl Iterator<Item = (&'a Keyspace, KeyLocation)>) {
     let near = |(keyspace, place): (&'a Keyspace, KeyLocation)| keyspace.table(place.slot)?.near(place.hash);
     let records: SmallVec<[&Record; 16]> = places.filter_map(near).collect();

@@ -1,9 +1,9 @@
-//! What a command that only reads sees of one numbered database.
+//! Provides a read-only command's view of one numbered database.
 //!
-//! Two times matter, because the clocks of leaders differ and an expired key must not come back under the next leader.
-//! What expired at or before the time of the last entry is absent. What expires between that and the reader's own clock
-//! may be neither shown nor hidden: the reader notes it, and the caller must read again after a later entry. Inside an
-//! entry both times are the same.
+//! A reader has two times, because leaders' clocks differ and an expired key must not reappear under the next leader.
+//! Data that expired at or before the time of the last entry is absent. Data that expires between that time and the
+//! reader's own clock may be neither shown nor hidden: the reader flags it, and the caller must retry after a later
+//! entry. Inside an entry, both times are equal.
 
 use std::{
     cell::{Cell, RefCell},
@@ -33,7 +33,7 @@ use crate::{
 /// A read-only command's view of one numbered database.
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
-    /// The number of the database, which need not have held anything yet.
+    /// The database's id. The database may not exist on this shard yet.
     id: u32,
     database: Option<&'a Database>,
     db_index: u8,
@@ -44,20 +44,20 @@ pub(crate) struct Reader<'a> {
     meter: &'a Meter,
     needs_tick: Cell<bool>,
     replaces_log: bool,
-    /// Keys that are looked up do not count as used.
+    /// If set, lookups do not update access times or frequencies.
     untouched: bool,
-    /// Keys that were looked up and not there, if somebody wants to hear of that.
+    /// Key miss events and the keys that scripts have read, as far as these effects are enabled.
     misses: RefCell<Vec<Effect>>,
-    /// What was refused to scripts of the command under way.
+    /// The ACL denials of the current command's scripts.
     report: RefCell<ScriptReport>,
-    /// Somebody has ended a script.
+    /// Whether a script was killed.
     killed: Cell<bool>,
 }
 
-/// A slot of up to so many keys gives a random key by exact rank; a bigger one by a random hash.
+/// In a slot of up to this many keys, a random key is picked by exact rank; in a larger one, by a random hash.
 const RANK_WALK_MAX: usize = 256;
 
-/// How often a random key is drawn anew because the one drawn has expired.
+/// Maximum number of random draws when the drawn keys turn out to be expired or hidden.
 const RANDOM_TRIES: usize = 100;
 
 impl<'a> Reader<'a> {
@@ -88,44 +88,44 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Notes that somebody has ended a script.
+    /// Records that a script was killed.
     pub(crate) fn note_killed(&self) {
         self.killed.set(true);
     }
 
-    /// Where the database is, if the shard's log has ever had to do with it.
+    /// The database's migration state, if the shard's log has ever mentioned the database.
     pub(crate) fn home(&self) -> Option<&Home> {
         self.database.map(|database| &database.home)
     }
 
-    /// Whether somebody has ended a script.
+    /// Whether a script was killed.
     pub(crate) fn was_killed(&self) -> bool {
         self.killed.get()
     }
 
-    /// Counts what a script has called.
+    /// Counts a command that a script has called.
     pub(crate) fn called_by_script(&self, spec: &CommandSpec, failed: bool) {
         if let Some(database) = self.database {
             database.counts.script_calls.count(spec, failed);
         }
     }
 
-    /// Notes what was refused to a script.
+    /// Records a script's ACL denials.
     pub(crate) fn tell(&self, report: ScriptReport) {
         self.report.borrow_mut().merge(report);
     }
 
-    /// Takes what was refused to scripts.
+    /// Takes the recorded ACL denials of scripts.
     pub(crate) fn take_script_report(&self) -> ScriptReport {
         self.report.take()
     }
 
-    /// Reads another numbered database from now on.
+    /// Switches to another numbered database.
     pub(crate) fn select(&mut self, db_index: u8) {
         self.db_index = db_index;
     }
 
-    /// A reader of the same state that may go to other numbered databases.
+    /// A new reader of the same state, which can select other numbered databases independently.
     pub(crate) fn again(&self) -> Reader<'a> {
         let mut again = Reader::new(
             self.id,
@@ -142,42 +142,45 @@ impl<'a> Reader<'a> {
         again
     }
 
-    /// Whether keys that are looked up from now on do not count as used.
+    /// Sets whether lookups leave access times and frequencies unchanged.
     pub(crate) fn leave_untouched(&mut self, untouched: bool) {
         self.untouched = untouched;
     }
 
-    /// The numbered database that is read.
+    /// The selected numbered database.
     pub(crate) fn db_index(&self) -> u8 {
         self.db_index
     }
 
-    /// What cannot be answered outside the log goes through it, as if a key had fallen due.
+    /// Requests that this read go through the log, as if it had found a newly expired key, because it cannot be
+    /// answered outside it.
     pub(crate) fn ask_for_log(&self) {
         self.needs_tick.set(!self.replaces_log);
     }
 
-    /// The scripts and functions that the database knows, if it ever learned one.
+    /// The database's scripts and functions, if it has ever had any.
     pub(crate) fn scripts(&self) -> Option<&'a DatabaseScripts> {
         self.shared.scripts.of(self.id)
     }
 
-    /// The scripts that run outside the log, and the database that is read.
+    /// The scripts that are running outside the log, and the id of this reader's database.
     pub(crate) fn running(&self, _: Local) -> (&'a RunningScripts, u32) {
         (&self.shared.scripts.running, self.id)
     }
 
-    /// There is no log behind this read: what asks for it is answered as it is.
+    /// Marks this read as standing in for a command of a log entry. It cannot fall back to the log, so it is answered
+    /// as it is.
     pub(crate) fn in_place_of_log(&mut self) {
         self.replaces_log = true;
     }
 
-    /// Whether [`Reader::ask_for_log`] is in vain.
+    /// Whether [`Reader::ask_for_log`] has no effect.
     pub(crate) fn replaces_log(&self) -> bool {
         self.replaces_log
     }
 
-    /// Whether something was met whose expiry lies between the last entry and the reader's clock.
+    /// Whether the read needs a log entry first, as when it found data that expires between the last entry and the
+    /// reader's clock.
     pub(crate) fn needs_tick(&self) -> bool {
         self.needs_tick.get()
     }
@@ -187,35 +190,37 @@ impl<'a> Reader<'a> {
         self.now_ms
     }
 
-    /// The time of the last entry: what is due then is gone.
+    /// The time of the last entry. Data that had expired by then is absent.
     pub(crate) fn entry_ms(&self) -> u64 {
         self.entry_ms
     }
 
-    /// The keys, if there are any.
+    /// The selected numbered database's keys, if it has any.
     pub(crate) fn keyspace(&self) -> Option<&'a Keyspace> {
         self.database?.keyspace(self.db_index)
     }
 
-    /// How many keys there are, those included that are due but not yet reclaimed.
+    /// Number of keys in served slots, including those that have expired but are not yet reclaimed.
     pub(crate) fn keys(&self) -> usize {
         let Some((database, keyspace)) = self.database.zip(self.keyspace()) else { return 0 };
         keyspace.keys() - database.hidden_keys(self.db_index)
     }
 
-    /// The tables from a slot on that hold keys, in slot order, of the slots that are served here.
+    /// The non-empty tables from slot `first` on, in slot order, without hidden slots.
     pub(crate) fn tables_from(&self, first: Slot) -> impl Iterator<Item = (Slot, &'a Table)> + use<'a> {
         let hidden = self.database.map_or(&[][..], |database| database.home.hidden());
         let tables = self.keyspace().into_iter().flat_map(move |keyspace| keyspace.tables_from(first));
         tables.filter(move |(slot, _)| !have_slot(hidden, *slot))
     }
 
-    /// Whether a record is there as far as its expiry goes.
+    /// Whether a record was unexpired at the last entry. If it, or a part of it, has expired since, this flags the
+    /// read as needing a tick.
     pub(crate) fn is_visible(&self, record: &Record) -> bool {
         if let Some(at_ms) = record.part_due()
             && at_ms <= self.now_ms
         {
-            // What is due and not yet reclaimed may stand before what has fallen due since the last entry.
+            // The earliest part may be expired but not yet reclaimed, so look past it for parts that have expired
+            // since the last entry.
             let since = || record.part_due_after(self.entry_ms).filter(|at_ms| *at_ms <= self.now_ms);
             if self.now_ms > self.entry_ms && since().is_some() {
                 self.needs_tick.set(true);
@@ -235,20 +240,20 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Says which keys will be looked up next.
+    /// Prefetches keys that are about to be looked up.
     pub(crate) fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         if let Some(keyspace) = self.keyspace() {
             prefetch_keys(&self.shared.placing, keys.map(|key| (keyspace, key)));
         }
     }
 
-    /// Looks a key up without noting that it was used.
+    /// Looks up a key without recording an access, a hit or a miss.
     pub(crate) fn peek(&self, key: &[u8]) -> Option<&'a Record> {
         let (table, position) = self.position(key)?;
         Some(table.at(position)).filter(|record| self.is_visible(record))
     }
 
-    /// Looks a key up.
+    /// Looks up a key, and records the access and the hit or miss.
     pub(crate) fn find(&self, key: &[u8]) -> Option<&'a Record> {
         let found = self.position(key).map(|(table, position)| table.at(position));
         let Some(record) = found.filter(|record| self.is_visible(record)) else {
@@ -263,7 +268,7 @@ impl<'a> Reader<'a> {
         Some(record)
     }
 
-    /// Looks a key up that does not count as used.
+    /// Looks up a key and counts the hit or miss, but does not record an access.
     pub(crate) fn look(&self, key: &[u8]) -> Option<&'a Record> {
         let found = self.peek(key);
         self.count_lookup(found.is_some());
@@ -288,29 +293,29 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Takes what a script that runs inside this read has to tell.
+    /// Adds the effects of a script that runs inside this read.
     pub(crate) fn note(&self, misses: Vec<Effect>) {
         self.misses.borrow_mut().extend(misses);
     }
 
-    /// Whether anybody hears what scripts read.
+    /// Whether the keys that scripts read are reported, for client tracking.
     pub(crate) fn tells_reads(&self) -> bool {
         self.shared.effects.is_wanted()
     }
 
-    /// A script has read the keys. To be told only if [`Reader::tells_reads`].
+    /// Reports keys that a script has read. Call this only if [`Reader::tells_reads`].
     pub(crate) fn read_by_script<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let database = DatabaseId(self.id);
         let read = |key: &[u8]| Effect::Read(KeyAt { database, db_index: self.db_index, key: key.into() });
         self.misses.borrow_mut().extend(keys.map(read));
     }
 
-    /// The keys that were looked up and not there, as events, and those that scripts have read.
+    /// Takes the collected effects: key miss events, and the keys that scripts have read.
     pub(crate) fn take_misses(&self) -> Vec<Effect> {
         self.misses.take()
     }
 
-    /// A key's string; an error if it holds something else.
+    /// A key's string value; `WRONGTYPE` if it holds another type.
     pub(crate) fn string(&self, key: &[u8]) -> Result<Option<&'a [u8]>, ReplyError> {
         match self.find(key).map(Record::value) {
             None => Ok(None),
@@ -319,7 +324,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A key's collection; an error if it holds something else.
+    /// A key's collection; `WRONGTYPE` if it holds another type.
     pub(crate) fn collection<T: Collection>(
         &self,
         key: &[u8],
@@ -335,19 +340,19 @@ impl<'a> Reader<'a> {
         &self.shared.settings
     }
 
-    /// What is known of the uses of keys.
+    /// The LRU or LFU tracking that applies to this database.
     pub(crate) fn access(&self) -> &'a Access {
         let own = self.database.and_then(|database| database.access.as_ref());
         own.unwrap_or(&self.shared.access)
     }
 
-    /// The settings that the database has for itself; `None` for the first.
+    /// The database's own settings; `None` for the default database.
     pub(crate) fn own_settings(&self) -> Option<OwnSettings> {
         let own = || self.database.and_then(|database| database.own_settings()).unwrap_or_default();
         (self.id != DatabaseId::DEFAULT.0).then(own)
     }
 
-    /// What is drawn at random: in an entry the same on all replicas.
+    /// The source of random numbers. Inside an entry, it is the same on all replicas.
     pub(crate) fn random(&self) -> &'a Random {
         self.random
     }
@@ -357,7 +362,7 @@ impl<'a> Reader<'a> {
         self.shared.format
     }
 
-    /// The budget of the command under way.
+    /// The budget meter of the current command.
     pub(crate) fn meter(&self) -> &'a Meter {
         self.meter
     }
@@ -368,7 +373,7 @@ impl<'a> Reader<'a> {
         Some(ScriptLog { database: self.id, limit, now_ms: self.now_ms })
     }
 
-    /// Takes over what a reader from [`Reader::again`] has noted.
+    /// Merges in the effects and flags of a reader created by [`Reader::again`].
     pub(crate) fn absorb(&self, inner: &Reader<'_>) {
         self.note(inner.take_misses());
         self.tell(inner.take_script_report());
@@ -378,7 +383,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A random key. Where it falls depends on the keys and the draw alone.
+    /// A random key. The choice depends only on the keys and the random numbers.
     pub(crate) fn random_key(&self) -> Option<&'a [u8]> {
         let keyspace = self.keyspace()?;
         for _ in 0..RANDOM_TRIES {

@@ -1,7 +1,7 @@
-//! Taking out what is due: keys, and parts of values.
+//! Reclaims expired keys and expired parts of values.
 //!
-//! How much one entry takes out is bounded, so that no entry takes long however much falls due at once. What is left is
-//! absent all the same, and the leader proposes further entries.
+//! The amount per entry is bounded, so no entry takes long, however much expires at once. The remainder is still
+//! invisible to commands, and the leader proposes further entries to reclaim it.
 
 use meridian_topology::DatabaseId;
 use smallvec::SmallVec;
@@ -16,11 +16,11 @@ use crate::{
     value::ValueRef,
 };
 
-/// Entries of an index that are looked at before the first of them is reclaimed.
+/// Number of index entries whose keys are prefetched together before they are reclaimed.
 const TOGETHER: usize = 64;
 
 impl Store {
-    /// Reclaims what is due at `now_ms`: at most `budget` keys and parts of values together, about.
+    /// Reclaims data that has expired by `now_ms`: at most about `budget` keys and parts of values in total.
     pub(crate) fn reclaim(&mut self, now_ms: u64, budget: usize) {
         let mut left = budget;
         for kind in [KEYS, PARTS] {
@@ -47,8 +47,9 @@ impl Store {
     }
 }
 
-/// Reclaims the keys of one entry of [`KEYS`], and the entry; or of [`PARTS`] parts of their values, so many at most. Says
-/// how many keys and parts it were. Of what stands here and is served by another shard, that one tells.
+/// Reclaims one index entry: its keys for [`KEYS`], or up to `parts_max` parts of their values for [`PARTS`]. Returns
+/// the number of keys and parts removed. Hidden keys raise no events and are not counted, because the shard that
+/// serves them does that.
 pub(super) fn drop_due(
     database: &mut Database,
     shared: &mut StoreContext,
@@ -122,8 +123,8 @@ fn drop_key(keyspace: &mut Keyspace, shared: &mut StoreContext, due: Due, positi
     shared.lazy_free.add(record);
 }
 
-/// Reclaims parts of a value, and its key if nothing is left of it. How many it were, and false if more is due at the
-/// same time.
+/// Reclaims expired parts of a value, and the key if nothing is left. Returns the number of parts, and false if more
+/// parts with the same expiry time remain.
 fn drop_parts(
     keyspace: &mut Keyspace,
     counts: &mut Counts,
@@ -136,7 +137,7 @@ fn drop_parts(
     let Some(table) = keyspace.table_mut(due.place.slot) else { return (0, true) };
     let record = table.at_mut(position);
     let (size, old) = (record.heap_size(), dues(record));
-    // What has nothing left goes as a whole: however many parts that are, it takes no time.
+    // A value whose parts have all expired is removed as a whole, which is cheap however many parts it has.
     let (parts, empty, expired) = if record.has_parts(now_ms) {
         let (parts, empty) = record.reclaim_parts(now_ms, parts_max);
         (parts, empty, parts)
@@ -166,7 +167,7 @@ fn drop_parts(
     (parts, new[PARTS] != Some(due.at_ms))
 }
 
-/// How many parts a value has, due or not.
+/// Number of parts in a value, whether or not they have expired.
 fn stored_parts(record: &Record) -> usize {
     match record.value() {
         ValueRef::Hash(fields) => fields.len(0),

@@ -1,9 +1,9 @@
-//! One key with its value: 24 bytes in a table plus what they point to.
+//! Defines the memory layout of one key with its value: 24 bytes in a table, plus the allocation that they point to.
 //!
-//! Most keys are a blob: key, expiry and value in a single allocation of exactly their size, with everything small in
-//! the record itself. That is so for strings and for small collections, which are rebuilt when they change; who looks
-//! at one gets a copy. A string that grows, and every other collection, is an [`Object`]. Nothing outside this module
-//! knows the layout.
+//! Most keys are a blob: key, expiry and value in a single allocation of exactly their size, with the small metadata
+//! in the record itself. Strings and small collections are stored that way. Such a collection is rebuilt when it
+//! changes, and readers get a copy. A growing string, and every other collection, is an [`Object`]. The layout is
+//! private to this module.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -12,14 +12,14 @@ use crate::{
     value::{Collection, CollectionRef, StringForm, StringValue, Value, ValueRef},
 };
 
-/// A key with its value, as it stands in a table.
+/// A key with its value, as stored in a table.
 #[derive(Debug)]
 pub(crate) struct Record {
-    /// Of the key; [`Record::VACANT`] in a vacant place.
+    /// The key's hash; [`Record::VACANT`] in a vacant bucket.
     hash: u32,
-    /// From the lowest bit: whether a blob has an expiry, what it holds (2 bits, the form of
-    /// a string or [`COLLECTION`]), the length of its key (5
-    /// bits, [`LONG_KEY`] for what they do not hold), and when or how often the key was used (24 bits).
+    /// From the lowest bit: whether a blob has an expiry (1 bit), its contents (2 bits: a string's form or
+    /// [`COLLECTION`]), its key's length (5 bits, [`LONG_KEY`] if that does not fit), and the LRU or LFU data (24
+    /// bits).
     meta: AtomicU32,
     body: RecordBody,
 }
@@ -28,17 +28,17 @@ const _: () = assert!(size_of::<Record>() == 24);
 
 #[derive(Debug)]
 enum RecordBody {
-    /// `key length, if long | key | expiry (8 bytes), if any | value`. A long length below 255 takes one byte; longer
-    /// ones take 255 and four bytes. A collection begins with a byte for its kind and form.
+    /// `key length, if long | key | expiry (8 bytes), if any | value`. A long key's length takes one byte if it is
+    /// below 255; otherwise the byte 255 and four more bytes. A collection begins with a byte for its kind and form.
     Blob(Box<[u8]>),
     Object(Box<Object>),
 }
 
-/// A key whose value needs structure of its own.
+/// A key whose value needs its own data structure.
 #[derive(Debug)]
 struct Object {
     key: Box<[u8]>,
-    /// 0 for none.
+    /// The expiry time; 0 for none.
     expiry_ms: u64,
     value: Value,
 }
@@ -50,25 +50,27 @@ struct BlobShape(u8);
 const HAS_EXPIRY: u8 = 1;
 const FORM_SHIFT: u8 = 1;
 const FORM_MASK: u8 = 3;
-/// In place of the form of a string.
+/// The form value that marks a collection instead of a string.
 const COLLECTION: u8 = 3;
 const KEY_SHIFT: u8 = 3;
 const LONG_KEY: u8 = 31;
 const USED_SHIFT: u32 = 8;
 
-/// A long length of more than a byte.
+/// Marks a key length that is stored in the next four bytes.
 const WIDE: u8 = 255;
 
-/// A growing string moves out of its blob from this size on; below, rebuilding the blob is as cheap as growing.
+/// A growing string moves out of its blob above this size. Up to it, rebuilding the blob is as cheap as growing a
+/// buffer.
 const GROWING_STRING_BYTES: usize = 256;
 
-/// A collection of up to so many bytes lies in a blob; a copy of it costs little.
+/// A collection of up to this many bytes is stored in a blob, because copying it is cheap.
 const SMALL_BYTES: usize = 256;
 
-/// One that has outgrown its blob comes back when it has shrunk to this, so that not every other change moves it.
+/// A collection that has outgrown its blob returns to one at this size. The gap keeps it from switching back and
+/// forth.
 const SMALL_AGAIN_BYTES: usize = 128;
 
-/// What takes so many bytes is freed where nobody waits for it.
+/// A value of at least this many bytes is freed lazily, on another thread.
 const LARGE_BYTES: usize = 64 << 10;
 
 /// The parts of a blob, as offsets.
@@ -125,7 +127,7 @@ impl BlobShape {
     }
 }
 
-/// Puts a blob together; the value from pieces.
+/// Builds a blob whose value is the concatenation of `pieces`.
 fn blob(key: &[u8], expiry: Option<u64>, pieces: &[&[u8]]) -> Box<[u8]> {
     let value_size: usize = pieces.iter().map(|piece| piece.len()).sum();
     let prefix = match key.len() {
@@ -151,33 +153,33 @@ fn blob(key: &[u8], expiry: Option<u64>, pieces: &[&[u8]]) -> Box<[u8]> {
     blob.into_boxed_slice()
 }
 
-/// The byte with which a collection in a blob begins.
+/// The first byte of a collection in a blob.
 fn tag(kind: u8, form: u8) -> u8 {
     kind << 4 | form
 }
 
-/// Puts the blob of a collection together.
+/// Builds the blob of a small collection.
 fn small(key: &[u8], expiry: Option<u64>, [kind, form]: [u8; 2], bytes: &[u8]) -> (BlobShape, Box<[u8]>) {
     (BlobShape::new(key, COLLECTION, expiry), blob(key, expiry, &[&[tag(kind, form)], bytes]))
 }
 
 impl Record {
-    /// The hash of a vacant place.
+    /// The hash of a vacant bucket.
     pub(crate) const VACANT: u32 = 0;
 
-    /// What stands in a vacant place; allocates nothing.
+    /// The placeholder for a vacant bucket. It allocates nothing.
     pub(crate) fn vacant() -> Record {
         Record { hash: Record::VACANT, meta: AtomicU32::new(0), body: RecordBody::Blob(Box::default()) }
     }
 
-    /// A string of one allocation.
+    /// A string record in a single allocation.
     pub(crate) fn string(key: &[u8], value: &[u8], form: StringForm, expiry: Option<u64>) -> Record {
         let mut record = Record::vacant();
         record.set_blob(BlobShape::new(key, form.number(), expiry), blob(key, expiry, &[value]));
         record
     }
 
-    /// A record of any value; a string or a small collection becomes one allocation.
+    /// A record for any value. A string or a small collection takes a single allocation.
     pub(crate) fn new(key: &[u8], value: Value, expiry: Option<u64>) -> Record {
         match value {
             Value::Str(string) => Record::string(key, string.bytes(), string.form(), expiry),
@@ -197,7 +199,8 @@ impl Record {
         }
     }
 
-    /// See [`Collection::look_inside`]. A small value lies beside its key.
+    /// Prefetches the value with [`Collection::look_inside`]. A small value needs no prefetch, because it is stored
+    /// next to its key.
     pub(super) fn look_inside(&self) -> Option<u8> {
         match &self.body {
             RecordBody::Blob(_) => None,
@@ -205,7 +208,7 @@ impl Record {
         }
     }
 
-    /// Whether it holds a collection of that type.
+    /// Whether the record holds a collection of type `T`.
     pub(crate) fn is<T: Collection>(&self) -> bool {
         match &self.body {
             RecordBody::Blob(blob) => {
@@ -215,7 +218,7 @@ impl Record {
         }
     }
 
-    /// The collection it holds, if it is of that type.
+    /// The record's collection, if it is of type `T`.
     pub(crate) fn collection<T: Collection>(&self) -> Option<T::CollectionRef<'_>> {
         match &self.body {
             RecordBody::Blob(blob) => match self.shape().collection(blob)? {
@@ -228,8 +231,8 @@ impl Record {
         }
     }
 
-    /// Changes the collection it holds, and says whether that is empty then. `None`, and nothing done, if it is of
-    /// another type.
+    /// Applies `change` to the record's collection. Returns its result, and whether the collection is then empty.
+    /// Returns `None`, and changes nothing, if the value has another type.
     pub(crate) fn change_collection<T: Collection, R>(
         &mut self,
         change: impl FnOnce(&mut T) -> R,
@@ -257,7 +260,7 @@ impl Record {
         }
     }
 
-    /// Puts the collection that was in the blob back, changed.
+    /// Stores a changed collection back in its blob, or in an object if it no longer fits.
     fn put_back<T: Collection>(&mut self, collection: T) {
         let shape = self.shape();
         let RecordBody::Blob(blob) = &mut self.body else { return };
@@ -269,7 +272,7 @@ impl Record {
             }
             Some((form, bytes)) if bytes.len() <= SMALL_BYTES => {
                 let tag = [tag(T::KIND, form)];
-                // All before the value stays as it is.
+                // The bytes before the value are unchanged.
                 let rebuilt = [&blob[..at.value], &tag, bytes].concat().into_boxed_slice();
                 self.body = RecordBody::Blob(rebuilt);
             }
@@ -282,7 +285,7 @@ impl Record {
         }
     }
 
-    /// Makes an object that has become small enough a blob.
+    /// Converts an object back to a blob if it has become small enough.
     fn shrink(&mut self) {
         let RecordBody::Object(object) = &self.body else { return };
         if let Some((kind, form, bytes)) = object.value.small_parts()
@@ -297,18 +300,18 @@ impl Record {
         self.hash
     }
 
-    /// Gives the record the hash of its key, with which it goes into a table.
+    /// Sets the key's hash, before the record is inserted into a table.
     pub(crate) fn set_hash(&mut self, hash: u32) {
         self.hash = hash;
     }
 
-    /// 24 bits about the uses of the key; 0 if nothing was noted. Known to this replica only, no part of the replicated
+    /// The key's 24 bits of LRU or LFU data; 0 if no access was recorded. They are replica-local, not replicated
     /// state.
     pub(super) fn used(&self) -> u32 {
         self.meta.load(Ordering::Relaxed) >> USED_SHIFT
     }
 
-    /// Notes what [`Record::used`] shall answer.
+    /// Sets the bits that [`Record::used`] returns.
     #[inline]
     pub(crate) fn set_used(&self, used: u32) {
         let old = self.meta.load(Ordering::Relaxed);
@@ -352,13 +355,13 @@ impl Record {
         }
     }
 
-    /// When the first part of the value falls due, if parts of it expire.
+    /// The earliest expiry time among the value's parts, if any of them expires.
     #[inline]
     pub(crate) fn part_due(&self) -> Option<u64> {
         self.part_due_after(0)
     }
 
-    /// Whether no Redis before 8.8 can read its value.
+    /// Whether Redis versions before 8.8 cannot read the value.
     #[inline]
     pub(crate) fn needs_redis_8(&self) -> bool {
         match self.value() {
@@ -368,7 +371,7 @@ impl Record {
         }
     }
 
-    /// When the first part of the value falls due that does later than `after_ms`.
+    /// The earliest expiry time among the value's parts that is later than `after_ms`.
     #[inline]
     pub(crate) fn part_due_after(&self, after_ms: u64) -> Option<u64> {
         match &self.body {
@@ -377,7 +380,7 @@ impl Record {
         }
     }
 
-    /// Whether anything of the value is left at that time.
+    /// Whether any part of the value is unexpired at `at_ms`.
     pub(crate) fn has_parts(&self, at_ms: u64) -> bool {
         match &self.body {
             RecordBody::Blob(_) => true,
@@ -385,7 +388,7 @@ impl Record {
         }
     }
 
-    /// Takes parts that are due out of the value: how many it took, and whether nothing is left.
+    /// Removes expired parts from the value. Returns how many were removed, and whether the value is then empty.
     pub(crate) fn reclaim_parts(&mut self, now_ms: u64, count_max: usize) -> (usize, bool) {
         match &mut self.body {
             RecordBody::Blob(_) => (0, false),
@@ -410,7 +413,7 @@ impl Record {
         }
     }
 
-    /// Bytes on the heap, as far as they are known here; the allocator's rounding is not.
+    /// Bytes on the heap, without the allocator's rounding.
     pub(crate) fn heap_size(&self) -> Footprint {
         match &self.body {
             RecordBody::Blob(blob) => Footprint::of(blob.len()),
@@ -420,12 +423,12 @@ impl Record {
         }
     }
 
-    /// Whether freeing it takes a while.
+    /// Whether the record is large enough to be freed lazily.
     pub(crate) fn is_large(&self, local: Local) -> bool {
         matches!(&self.body, RecordBody::Object(object) if object.value.heap_size().bytes(local) >= LARGE_BYTES)
     }
 
-    /// A copy for the same place of a table, with its hash and its last use.
+    /// A copy for the same position in a table, including its hash and access data.
     pub(crate) fn duplicate(&self) -> Record {
         if self.hash == Record::VACANT {
             return Record::vacant();
@@ -436,7 +439,7 @@ impl Record {
         copy
     }
 
-    /// Takes the value out, and leaves an empty string under the key.
+    /// Takes the record out, and leaves an empty string under the same key.
     pub(crate) fn take_large(&mut self) -> Record {
         let mut emptied = Record::string(self.key(), &[], StringForm::Auto, None);
         emptied.set_hash(self.hash);
@@ -444,7 +447,7 @@ impl Record {
         std::mem::replace(self, emptied)
     }
 
-    /// Gives the record another expiry, or none.
+    /// Sets or clears the expiry.
     pub(crate) fn set_expiry(&mut self, expiry: Option<u64>) {
         let shape = self.shape();
         match &mut self.body {
@@ -467,7 +470,7 @@ impl Record {
         }
     }
 
-    /// Replaces whatever the value was by a string; keeps the allocation where the size is the same.
+    /// Replaces a value of any type with a string. Reuses the allocation if the size is unchanged.
     pub(crate) fn set_string(&mut self, value: &[u8], form: StringForm, expiry: Option<u64>) {
         let shape = self.shape();
         if let RecordBody::Blob(blob) = &mut self.body {
@@ -515,7 +518,8 @@ impl Record {
         }
     }
 
-    /// Appends to a string. `None`, and nothing done, if the value is of another type.
+    /// Appends to a string, and returns its new length. Returns `None`, and changes nothing, if the value has another
+    /// type.
     pub(crate) fn append(&mut self, tail: &[u8]) -> Option<usize> {
         if let RecordBody::Blob(bytes) = &self.body
             && self.shape().is_string()
@@ -536,8 +540,8 @@ impl Record {
         Some(string.bytes().len())
     }
 
-    /// The bytes of a string to change in place, with zero bytes appended up to `length_min`. The string is `raw` from
-    /// now on. `None`, and nothing done, if the value is of another type.
+    /// The bytes of a string for in-place modification, padded with zero bytes to `length_min`. The string's encoding
+    /// becomes `raw`. Returns `None`, and changes nothing, if the value has another type.
     pub(crate) fn string_mut(&mut self, length_min: usize) -> Option<&mut [u8]> {
         if let RecordBody::Blob(bytes) = &self.body
             && self.shape().is_string()
@@ -570,7 +574,7 @@ impl Record {
         }
     }
 
-    /// The string as a buffer that grows cheaply; moves it out of its blob.
+    /// The string as a growable buffer, moved out of its blob if necessary.
     fn growing_string(&mut self) -> Option<&mut StringValue> {
         if let RecordBody::Blob(bytes) = &self.body
             && self.shape().is_string()

@@ -1,11 +1,11 @@
-//! An open-addressing table whose records stand in the order of their hashes.
+//! Implements an open-addressing table whose records are sorted by hash.
 //!
-//! A record's home is its hash scaled to the number of homes, which is monotone in the hash; collisions move towards
-//! the end and never wrap around. So the order of a walk depends on the keys and the seed alone, not on the table's
-//! size or past: a cursor survives growth, and every replica sees the same order. Records of equal hash stand in the
-//! order of their keys.
+//! A record's home bucket is its hash scaled to the number of home buckets, so it grows with the hash. Collisions
+//! probe towards the end and never wrap around. The iteration order therefore depends only on the keys and the seed,
+//! not on the table's size or history: a cursor survives a resize, and every replica sees the same order. Records with
+//! equal hashes are sorted by key.
 //!
-//! Invariants: between a record's home and the record no place is vacant; hashes never decrease.
+//! Invariants: there is no vacant bucket between a record's home and the record, and hashes never decrease.
 
 use super::record::Record;
 use crate::search::first_from;
@@ -16,7 +16,7 @@ use crate::search::first_from;
 #[derive(Debug, Default)]
 pub(crate) struct Segment<const PART_BITS: u32> {
     entries: Vec<Record>,
-    /// How many places are some hash's home; the rest takes what is pushed over the end.
+    /// Number of home buckets. The remaining buckets take the collisions that overflow the end.
     homes: u32,
     len: u32,
 }
@@ -31,9 +31,9 @@ impl<const PART_BITS: u32> Clone for Segment<PART_BITS> {
     }
 }
 
-/// How many places an allocation for at least `len` entries under the load limit should have.
+/// Number of buckets to allocate for at least `len` entries within the load limit.
 ///
-/// Sizes follow the allocator's classes (four to each power of two), so that none of it is wasted.
+/// Sizes follow the allocator's size classes (four per power of two), so that no memory is wasted.
 fn places_for(len: usize) -> usize {
     let mut words = 4_usize;
     let mut step = 1;
@@ -49,7 +49,7 @@ fn places_for(len: usize) -> usize {
     }
 }
 
-/// The most entries that so many places may hold.
+/// Maximum number of entries for a table with `places` buckets.
 fn load_limit(places: usize) -> usize {
     (places * 7 / 8).max(1)
 }
@@ -63,7 +63,7 @@ impl<const PART_BITS: u32> Segment<PART_BITS> {
         self.len == 0
     }
 
-    /// Bytes on the heap but for what the records point to.
+    /// Bytes on the heap, excluding the records' own allocations.
     pub(super) fn heap_size(&self) -> usize {
         self.entries.capacity() * size_of::<Record>()
     }
@@ -72,14 +72,14 @@ impl<const PART_BITS: u32> Segment<PART_BITS> {
         ((u64::from(hash << PART_BITS) * u64::from(self.homes)) >> 32) as usize
     }
 
-    /// The first place at or after the home of `hash` whose hash is not smaller, or that is vacant.
+    /// The first bucket at or after the home of `hash` that is vacant or has a hash that is not smaller.
     fn lower_bound(&self, hash: u32) -> usize {
-        // Behind a vacant place there are only hashes whose home is behind it too.
+        // Every record after a vacant bucket also has its home after it.
         let is_reached = |entry: &Record| entry.hash() >= hash || entry.hash() == Record::VACANT;
         first_from(self.home(hash), |at| self.entries.get(at).is_none_or(is_reached))
     }
 
-    /// The position of a key, or the position where it belongs.
+    /// The position of a key, or the position at which to insert it.
     pub(super) fn locate(&self, hash: u32, key: &[u8]) -> Result<usize, usize> {
         let mut at = self.lower_bound(hash);
         while let Some(entry) = self.entries.get(at) {
@@ -98,7 +98,7 @@ impl<const PART_BITS: u32> Segment<PART_BITS> {
         Err(at)
     }
 
-    /// The record where one of that hash is looked for first.
+    /// The record in the home bucket of `hash`, where a lookup starts.
     pub(super) fn near(&self, hash: u32) -> Option<&Record> {
         self.entries.get(self.home(hash))
     }
@@ -113,7 +113,8 @@ impl<const PART_BITS: u32> Segment<PART_BITS> {
         &mut self.entries[position]
     }
 
-    /// Puts a key in, with its hash, that [`Segment::locate`] did not find; `position` is where it belongs.
+    /// Inserts a record whose key [`Segment::locate`] did not find, at the `position` that it returned. The record's
+    /// hash must be set.
     pub(super) fn insert(&mut self, position: usize, record: Record) {
         let mut position = position;
         if self.len() >= load_limit(self.entries.len()) {
@@ -133,7 +134,7 @@ impl<const PART_BITS: u32> Segment<PART_BITS> {
         self.len += 1;
     }
 
-    /// Takes out the key at a position.
+    /// Removes the record at a position.
     pub(super) fn remove(&mut self, position: usize) -> Record {
         let removed = std::mem::replace(&mut self.entries[position], Record::vacant());
         let mut end = position + 1;
@@ -171,7 +172,7 @@ impl<const PART_BITS: u32> Segment<PART_BITS> {
         }
     }
 
-    /// Puts a key in whose place is behind all others.
+    /// Inserts a record that sorts after all others.
     pub(super) fn push(&mut self, record: Record) {
         let position = self.locate(record.hash(), record.key()).unwrap_or_else(|position| position);
         self.insert(position, record);
@@ -195,7 +196,7 @@ impl<const PART_BITS: u32> Segment<PART_BITS> {
             .filter(move |entry| entry.hash() != Record::VACANT && entry.hash() >= hash)
     }
 
-    /// The records of exactly that hash: hardly ever more than one.
+    /// The records with exactly this hash. There is rarely more than one.
     pub(super) fn iter_equal(&self, hash: u32) -> impl Iterator<Item = &Record> {
         let start = self.lower_bound(hash);
         self.entries.get(start..).unwrap_or_default().iter().take_while(move |entry| entry.hash() == hash)
@@ -234,7 +235,7 @@ mod tests {
     }
 
     proptest! {
-        /// Few distinct hashes, at both ends of the range too, make long runs and equal hashes.
+        /// Uses few distinct hashes, including both ends of the range, to force long probe runs and equal hashes.
         #[test]
         fn a_table_is_a_map_ordered_by_hash_and_key(
             steps in prop::collection::vec((any::<bool>(), 0_u8..12, 0_u8..12), 1..400),

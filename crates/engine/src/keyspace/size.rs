@@ -1,4 +1,4 @@
-//! How much the databases hold, without a walk over all of them after every entry.
+//! Tracks the size of each database incrementally, so that an entry need not iterate over all databases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,21 +7,21 @@ use meridian_topology::DatabaseId;
 use super::{DB_COUNT, Database, Fill, Store, StoreContext};
 use crate::{local::Local, scripts::DatabaseScripts};
 
-/// What a database holds, or several.
+/// The size of one or more databases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
-    /// Bytes of what clients have put in; what the allocator adds is not in it.
+    /// Bytes of client data, without allocator overhead.
     pub bytes: usize,
-    /// Keys, those included that are due and not reclaimed yet.
+    /// Number of keys, including those that have expired but are not yet reclaimed.
     pub keys: usize,
-    /// How many of them have an expiry.
+    /// Number of keys that have an expiry.
     pub expiring: usize,
 }
 
 impl Size {
     fn of(database: &Database, shared: &StoreContext, local: Local) -> Size {
         let (mut size, expiries) = (Size::default(), &shared.expiries);
-        // The first database has no limit of its own, and `maxmemory` is about keys.
+        // The default database has no limit of its own, and the node's `maxmemory` counts only its keys.
         if database.id != DatabaseId::DEFAULT.0 {
             let scripts = shared.scripts.of(database.id).map_or(0, DatabaseScripts::bytes);
             size.bytes = scripts + shared.answers.bytes_of(database.id) + database.user_bytes;
@@ -49,12 +49,12 @@ impl Size {
 pub(crate) struct Sizes {
     total: Size,
     databases: BTreeMap<u32, Size>,
-    /// Databases that hold more than they may.
+    /// Databases that exceed their own memory limit.
     over: BTreeSet<u32>,
 }
 
 impl Store {
-    /// Looks at the databases that were written to since the last time.
+    /// Updates the sizes of the databases that were written to since the last call.
     pub(crate) fn settle(&mut self) {
         for id in std::mem::take(&mut self.shared.written) {
             let Some(database) = self.databases.get(&id) else { continue };
@@ -70,7 +70,7 @@ impl Store {
         }
     }
 
-    /// See [`crate::Engine::describe`].
+    /// Sets a database's name and the size of its users, for [`crate::Engine::describe`].
     pub(crate) fn describe(&mut self, id: u32, name: &str, user_bytes: usize) {
         let database = self.databases.entry(id).or_insert_with(|| Database::new(id));
         database.script_log.set_name(name);
@@ -79,7 +79,7 @@ impl Store {
         self.settle();
     }
 
-    /// Takes over the descriptions of another store.
+    /// Copies the databases' names and user sizes from another store.
     pub(crate) fn describe_like(&mut self, other: &Store) {
         for (id, database) in &other.databases {
             let name = database.script_log.name();
@@ -89,20 +89,20 @@ impl Store {
         }
     }
 
-    /// Forgets the idempotency records whose time is over.
+    /// Removes expired idempotency records.
     pub(crate) fn sweep_answers(&mut self, now_ms: u64) {
         for database in self.shared.answers.sweep(now_ms) {
             self.shared.note_writer(database);
         }
     }
 
-    /// Looks at all databases.
+    /// Updates the sizes of all databases.
     pub(crate) fn settle_all(&mut self) {
         self.shared.written = self.databases.keys().copied().collect();
         self.settle();
     }
 
-    /// A new entry begins: no database is full until it says so.
+    /// Clears the databases' memory-full flags at the start of an entry, because they last for one entry only.
     pub(crate) fn forget_full(&mut self) {
         for id in std::mem::take(&mut self.shared.full_databases) {
             if let Some(database) = self.databases.get_mut(&id) {
@@ -111,17 +111,18 @@ impl Store {
         }
     }
 
-    /// What all databases hold.
+    /// The total size of all databases.
     pub(crate) fn size(&self) -> Size {
         Size { bytes: size_of::<Store>() + self.sizes.total.bytes, ..self.sizes.total }
     }
 
-    /// What each database holds that ever held something.
+    /// The size of each database that has ever held data.
     pub(crate) fn sizes(&self) -> &BTreeMap<u32, Size> {
         &self.sizes.databases
     }
 
-    /// What a database holds of slots that are served here. Of those that are not, only their memory counts.
+    /// A database's size, counting only keys in slots that are served here. Keys in hidden slots count only towards
+    /// its bytes.
     pub(crate) fn served_size(&self, id: u32) -> Size {
         let size = self.sizes.databases.get(&id).copied().unwrap_or_default();
         let Some(database) = self.databases.get(&id) else { return size };
@@ -130,7 +131,7 @@ impl Store {
         Size { keys, expiring: size.expiring.min(keys), ..size }
     }
 
-    /// The databases that hold more than they may.
+    /// The databases that exceed their own memory limit.
     pub(crate) fn over(&self) -> &BTreeSet<u32> {
         &self.sizes.over
     }

@@ -1,48 +1,47 @@
-//! What a database takes on the disk of one replica: its keys in the last snapshot, and its commands in the log behind that.
+//! Tracks a database's disk usage on one replica: its keys in the last snapshot, plus its commands in the log since
+//! then.
 //!
-//! Each replica writes its snapshots when its own log is long, so this is measured and no part of the replicated state.
+//! Each replica writes a snapshot when its own log is long, so this is a local measurement, not replicated state.
 
 use std::collections::BTreeMap;
 
 use super::{Database, Store};
 
-/// The disk usage of a database on one replica.
-///
-/// All in bytes.
+/// The disk usage of a database on one replica, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Storage {
     snapshot: u64,
     log: u64,
-    /// The part of the log that the snapshot under way takes the place of.
+    /// The part of the log that the snapshot in progress will replace.
     replaced: u64,
 }
 
 impl Storage {
-    /// What it takes in all.
+    /// Total bytes in the snapshot and the log.
     pub(crate) fn bytes(self) -> u64 {
         self.snapshot + self.log
     }
 
-    /// The log has grown.
+    /// Adds bytes that were appended to the log.
     pub(crate) fn log(&mut self, bytes: usize) {
         self.log += bytes as u64;
     }
 
-    /// The snapshot from which the state is restored has so many bytes more.
+    /// Adds bytes that were read from the snapshot that is being restored.
     pub(crate) fn restore(&mut self, bytes: usize) {
         self.snapshot += bytes as u64;
     }
 }
 
 impl Store {
-    /// A snapshot begins.
+    /// Records how much of the log the snapshot that begins now will replace.
     pub(crate) fn begin_snapshot(&mut self) {
         for Database { storage, .. } in self.databases.values_mut() {
             storage.replaced = storage.log;
         }
     }
 
-    /// The snapshot is whole, with so many bytes of each database.
+    /// Records a completed snapshot, with its size in bytes per database.
     pub(crate) fn end_snapshot(&mut self, bytes: &BTreeMap<u32, u64>) {
         for (id, Database { storage, .. }) in &mut self.databases {
             storage.snapshot = bytes.get(id).copied().unwrap_or_default();

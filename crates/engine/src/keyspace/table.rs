@@ -1,8 +1,8 @@
-//! The keys of one slot, in the order of their hashes: see [`Segment`].
+//! Stores the keys of one slot in hash order, using [`Segment`].
 //!
-//! Most slots of a small database hold one key, which stands in the table itself. A small table is one segment. A big one
-//! (clients can put any number of keys in one slot, by a hash tag) is split by the highest bits of the hash, so that growing it
-//! never moves more than a small part at a time. The order is the same.
+//! Most slots of a small database hold one key, which is stored inline. A small table is one segment. A large one (a
+//! hash tag lets clients put any number of keys in one slot) is split by the highest bits of the hash, so that a
+//! resize moves only a small part at a time. The order is the same in all three forms.
 
 use meridian_topology::CopyOnWrite;
 
@@ -11,25 +11,25 @@ use super::{record::Record, segment::Segment};
 /// The keys of one slot, ordered by hash.
 #[derive(Debug)]
 pub(crate) enum Table<const PART_BITS: u32 = 10> {
-    /// One key.
+    /// One key, stored inline.
     Single(Record),
     One(Segment<0>),
     Split(Box<Split<PART_BITS>>),
 }
 
-/// Tables stand in leaves side by side.
+/// Leaves store their tables contiguously, so a table must stay small.
 const _: () = assert!(size_of::<Table>() == 32);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Split<const PART_BITS: u32> {
-    /// A copy of the table shares them.
+    /// The segments, which clones of the table share until they are written.
     parts: Vec<CopyOnWrite<Segment<PART_BITS>>>,
     len: usize,
     /// Bytes of the parts on the heap.
     heap: usize,
 }
 
-/// A position that [`Table::locate`] found. Good until the table changes.
+/// A position returned by [`Table::locate`]. It is valid until the table changes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Position {
     part: u32,
@@ -53,9 +53,9 @@ impl<const PART_BITS: u32> Clone for Table<PART_BITS> {
 }
 
 impl<const PART_BITS: u32> Table<PART_BITS> {
-    /// A table of so many keys is split, into 2 to the power of `PART_BITS` parts.
+    /// A table that reaches this many keys is split into 2 to the power of `PART_BITS` parts.
     const SPLIT_FROM: usize = 32 << PART_BITS;
-    /// A split table of fewer keys becomes one again.
+    /// A split table with fewer keys than this is merged into one segment again.
     const ONE_BELOW: usize = 8 << PART_BITS;
 
     fn part_of(hash: u32) -> usize {
@@ -74,7 +74,7 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         self.len() == 0
     }
 
-    /// Bytes on the heap but for what the records point to.
+    /// Bytes on the heap, excluding the records' own allocations.
     pub(super) fn heap_size(&self) -> usize {
         match self {
             Table::Single(_) => 0,
@@ -87,7 +87,7 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         }
     }
 
-    /// The position of a key, or the position where it belongs.
+    /// The position of a key, or the position at which to insert it.
     #[inline]
     pub(crate) fn locate(&self, hash: u32, key: &[u8]) -> Result<Position, Position> {
         let (part, found) = match self {
@@ -105,7 +105,7 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         found.map(position).map_err(position)
     }
 
-    /// The record where one of that hash is looked for first; it may be another one.
+    /// The record at which a lookup of `hash` starts. It may have a different hash.
     pub(crate) fn near(&self, hash: u32) -> Option<&Record> {
         match self {
             Table::Single(record) => Some(record),
@@ -133,7 +133,8 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         }
     }
 
-    /// Puts a key in, with its hash, that [`Table::locate`] did not find; `position` is where it belongs.
+    /// Inserts a record whose key [`Table::locate`] did not find, at the `position` that it returned. The record's
+    /// hash must be set.
     pub(crate) fn insert(&mut self, position: Position, record: Record) {
         match self {
             Table::One(segment) if segment.is_empty() => *self = Table::Single(record),
@@ -167,7 +168,7 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         }
     }
 
-    /// Takes out the key at a position.
+    /// Removes the record at a position.
     pub(crate) fn remove(&mut self, position: Position) -> Record {
         match self {
             Table::Single(_) => match std::mem::take(self) {
@@ -221,7 +222,7 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         single.chain(one).chain(first).chain(others).map(|record| (record.hash(), record))
     }
 
-    /// The keys of exactly that hash: hardly ever more than one.
+    /// The keys with exactly this hash. There is rarely more than one.
     pub(crate) fn iter_equal(&self, hash: u32) -> impl Iterator<Item = &Record> {
         let (single, one, part) = match self {
             Table::Single(record) => (Some(record), None, None),
@@ -239,7 +240,7 @@ mod tests {
     use super::*;
     use crate::value::StringForm;
 
-    /// Whether a split table knows how large its parts are.
+    /// Whether a split table's cached heap size matches its parts.
     fn is_counted(table: &Table) -> bool {
         match table {
             Table::Single(_) | Table::One(_) => true,

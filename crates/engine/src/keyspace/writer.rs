@@ -1,8 +1,8 @@
-//! What a command that writes sees of one numbered database.
+//! Provides a writing command's view of one numbered database.
 //!
-//! Every change goes through here, so that index, counters, snapshot and effects cannot be forgotten. A key that is
-//! due is reclaimed as soon as a command looks at it. Order of each change: the snapshot gets the slot as it was,
-//! then the table changes, then the index.
+//! Every change goes through the writer, so that no handler can forget to update the indexes, counters, snapshots and
+//! effects. An expired key is reclaimed as soon as a command looks it up. Each change happens in this order: snapshots
+//! in progress copy the old contents, then the table changes, then the expiry index.
 
 mod key_watch;
 mod migration;
@@ -32,24 +32,24 @@ use crate::{
     verdict::Verdict,
 };
 
-/// A key together with its place, which is computed once per command.
+/// A key together with its location, which is computed once per command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Key<'k> {
     pub(crate) bytes: &'k [u8],
     place: KeyLocation,
 }
 
-/// Which uses of keys count: one for each command.
+/// Decides which key accesses count for LRU and LFU, so that a command's repeated lookups of a key count once.
 #[derive(Debug, Default)]
 struct Uses {
-    /// None of the command under way.
+    /// If set, no access of the current command counts.
     untouched: bool,
-    /// The key that the command has used last.
+    /// The key that the command accessed last.
     last: Option<KeyLocation>,
 }
 
 impl Uses {
-    /// Whether the use of a key counts, as one more than its last.
+    /// Whether this access counts. It does not if it repeats the previous one.
     fn count(&mut self, place: KeyLocation) -> bool {
         !self.untouched && self.last.replace(place) != Some(place)
     }
@@ -64,10 +64,10 @@ pub(crate) struct Writer<'a> {
     time_ms: u64,
     random: &'a Random,
     meter: &'a Meter,
-    /// How uses of keys are noted.
+    /// The LRU or LFU tracking that applies to this database.
     access: Arc<Access>,
     uses: Uses,
-    /// What was refused to scripts of the command under way.
+    /// The ACL denials of the current command's scripts.
     report: ScriptReport,
 }
 
@@ -95,38 +95,38 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Notes what was refused to a script.
+    /// Records a script's ACL denials.
     pub(crate) fn tell(&mut self, report: ScriptReport) {
         self.report.merge(report);
     }
 
-    /// Takes what was refused to scripts.
+    /// Takes the recorded ACL denials of scripts.
     pub(crate) fn take_script_report(&mut self) -> ScriptReport {
         std::mem::take(&mut self.report)
     }
 
-    /// Works on another numbered database from now on.
+    /// Switches to another numbered database.
     pub(crate) fn select(&mut self, db_index: u8) {
         self.db_index = db_index;
         self.uses.last = None;
     }
 
-    /// Whether keys that are looked up from now on do not count as used.
+    /// Sets whether lookups leave access times and frequencies unchanged.
     pub(crate) fn leave_untouched(&mut self, untouched: bool) {
         self.uses = Uses { untouched, last: None };
     }
 
-    /// The numbered database it works on.
+    /// The selected numbered database.
     pub(crate) fn db_index(&self) -> u8 {
         self.db_index
     }
 
-    /// The scripts and functions that the database knows.
+    /// The database's scripts and functions.
     pub(crate) fn scripts(&mut self) -> &mut DatabaseScripts {
         self.shared.scripts.of_mut(self.database.id)
     }
 
-    /// What commands under idempotency keys were answered.
+    /// The stored replies to commands with idempotency keys.
     pub(crate) fn answers(&mut self) -> &mut IdempotencyRecords {
         &mut self.shared.answers
     }
@@ -136,22 +136,22 @@ impl<'a> Writer<'a> {
         self.time_ms
     }
 
-    /// The real time, if the command is from the append-only file of a Redis.
+    /// The real time, if the command is replayed from a Redis append-only file.
     pub(crate) fn loading_at_ms(&self) -> Option<u64> {
         self.shared.loading_at_ms
     }
 
-    /// The time for consumers and their pending entries.
+    /// The time to record for stream consumers and their pending entries.
     pub(crate) fn consumer_time_ms(&self) -> u64 {
         self.loading_at_ms().unwrap_or(self.time_ms)
     }
 
-    /// What is drawn at random: the same on all replicas.
+    /// The source of random numbers, which is the same on all replicas.
     pub(crate) fn random(&self) -> &'a Random {
         self.random
     }
 
-    /// The budget of the command under way.
+    /// The budget meter of the current command.
     pub(crate) fn meter(&self) -> &'a Meter {
         self.meter
     }
@@ -161,37 +161,37 @@ impl<'a> Writer<'a> {
         &self.shared.settings
     }
 
-    /// As [`Writer::settings`], to change them.
+    /// Like [`Writer::settings`], but mutable.
     pub(crate) fn settings_mut(&mut self) -> &mut EngineSettings {
         &mut self.shared.settings
     }
 
-    /// Puts into force what follows from a change of the settings.
+    /// Updates the derived state after the settings have changed.
     pub(crate) fn follow_settings(&mut self) {
         self.shared.follow_settings();
         self.access = Arc::clone(&self.shared.access);
     }
 
-    /// The settings that the database has for itself; `None` for the first.
+    /// The database's own settings; `None` for the default database.
     pub(crate) fn own_settings(&self) -> Option<OwnSettings> {
         (self.database.id != DatabaseId::DEFAULT.0).then(|| self.database.own_settings().unwrap_or_default())
     }
 
-    /// Puts settings of the database into force.
+    /// Replaces the database's own settings, with immediate effect.
     pub(crate) fn set_own(&mut self, own: OwnSettings) {
         self.database.set_own(own, &self.shared.settings);
         self.shared.effects.want_events(own.notify_keyspace_events);
         self.access = Arc::clone(self.database.access.as_ref().unwrap_or(&self.shared.access));
     }
 
-    /// Takes the keys that a read did not find.
+    /// Adds a reader's effects, such as key miss events, to those of the entry.
     pub(crate) fn note_misses(&mut self, misses: Vec<Effect>) {
         for miss in misses {
             self.shared.effects.add(miss);
         }
     }
 
-    /// Reads, and takes the keys that were not found.
+    /// Runs `read` with a reader, and collects its key miss events.
     pub(crate) fn reading<R>(&mut self, read: impl FnOnce(&Reader<'_>) -> R) -> R {
         let reader = self.reader();
         let outcome = read(&reader);
@@ -200,19 +200,19 @@ impl<'a> Writer<'a> {
         outcome
     }
 
-    /// Says that a key was read and not found.
+    /// Raises the `keymiss` event for a key.
     pub(crate) fn missed(&mut self, key: Key<'_>) {
         self.event(EventClass::Missed, "keymiss", key);
     }
 
-    /// Says that a key was read and not found, if it is not there.
+    /// Raises the `keymiss` event if the key does not exist.
     pub(crate) fn tell_if_missing(&mut self, key: Key<'_>) {
         if self.shared.effects.wants_event(EventClass::Missed) && !self.exists(key) {
             self.missed(key);
         }
     }
 
-    /// The same numbered database for reading.
+    /// A reader of the same numbered database.
     pub(crate) fn reader(&self) -> Reader<'_> {
         let mut reader = Reader::new(
             self.database.id,
@@ -228,18 +228,18 @@ impl<'a> Writer<'a> {
         reader
     }
 
-    /// Finds a key's place.
+    /// Computes a key's location.
     pub(crate) fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         Key { bytes, place: self.shared.placing.of(bytes) }
     }
 
-    /// Looks a key up, noting that it was used; reclaims it if it is due.
+    /// Looks up a key and records the access. An expired key is reclaimed.
     pub(crate) fn find(&mut self, key: Key<'_>) -> Option<&Record> {
         let position = self.position(key)?;
         self.used_at(key, position)
     }
 
-    /// The record at a key's position, noting that it was used.
+    /// The record at a key's position. Records the access.
     fn used_at(&mut self, key: Key<'_>, position: Position) -> Option<&Record> {
         let table = self.database.keyspace(self.db_index)?.table(key.place.slot)?;
         let record = table.at(position);
@@ -249,12 +249,12 @@ impl<'a> Writer<'a> {
         Some(record)
     }
 
-    /// Whether a key is there.
+    /// Whether a key exists.
     pub(crate) fn exists(&mut self, key: Key<'_>) -> bool {
         self.position(key).is_some()
     }
 
-    /// A key's string; an error if it holds something else.
+    /// A key's string value; `WRONGTYPE` if it holds another type.
     pub(crate) fn string(&mut self, key: Key<'_>) -> Result<Option<&[u8]>, ReplyError> {
         match self.find(key).map(Record::value) {
             None => Ok(None),
@@ -263,7 +263,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// A key's collection; an error if it holds something else.
+    /// A key's collection; `WRONGTYPE` if it holds another type.
     pub(crate) fn collection<T: Collection>(
         &mut self,
         key: Key<'_>,
@@ -274,9 +274,10 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Changes a key's collection in place; removes the key if it is empty then. `None` if there is no such key.
+    /// Changes a key's collection in place, and removes the key if it becomes empty. Returns `None` if there is no
+    /// such key.
     ///
-    /// The key counts as changed. A change that may turn out to be none goes through [`Writer::change_if`].
+    /// The key always counts as changed. Use [`Writer::change_if`] for an operation that may change nothing.
     pub(crate) fn change<T: Collection, R>(
         &mut self,
         key: Key<'_>,
@@ -285,7 +286,7 @@ impl<'a> Writer<'a> {
         self.change_if(key, |collection, settings| (change(collection, settings), true))
     }
 
-    /// As [`Writer::change`]; the closure also says whether it changed anything.
+    /// Like [`Writer::change`], but the closure also returns whether it changed anything.
     pub(crate) fn change_if<T: Collection, R>(
         &mut self,
         key: Key<'_>,
@@ -330,8 +331,8 @@ impl<'a> Writer<'a> {
         Ok(outcome)
     }
 
-    /// As [`Writer::change`], but begins with an empty collection if there is no such key. One that stays empty makes
-    /// no key.
+    /// Like [`Writer::change`], but starts with an empty collection if there is no such key. If the collection stays
+    /// empty, no key is created.
     pub(crate) fn change_or_make<T: Collection + Default, R>(
         &mut self,
         key: Key<'_>,
@@ -340,7 +341,7 @@ impl<'a> Writer<'a> {
         self.change_or_make_if(key, |collection, settings| (change(collection, settings), true))
     }
 
-    /// As [`Writer::change_or_make`]; the closure also says whether it changed anything.
+    /// Like [`Writer::change_or_make`], but the closure also returns whether it changed anything.
     pub(crate) fn change_or_make_if<T: Collection + Default, R>(
         &mut self,
         key: Key<'_>,
@@ -357,7 +358,7 @@ impl<'a> Writer<'a> {
         Ok(outcome)
     }
 
-    /// Makes a key hold a collection, whatever it held before. An empty one removes the key.
+    /// Sets a key to a collection, replacing any previous value. An empty collection removes the key.
     pub(crate) fn put_collection<T: Collection>(&mut self, key: Key<'_>, value: T, expiry: Option<u64>) {
         let used = self.remove(key).map(|replaced| {
             let used = replaced.used();
@@ -377,14 +378,14 @@ impl<'a> Writer<'a> {
         self.insert(key, record, used.is_some());
     }
 
-    /// Tells of a keyspace event; every handler that changes something does, as Redis would.
+    /// Raises a keyspace event. Every handler that changes data must raise the events that Redis would.
     pub(crate) fn event(&mut self, class: EventClass, name: &'static str, key: Key<'_>) {
         let (database, db_index) = (DatabaseId(self.database.id), self.db_index);
         let at = || KeyAt { database, db_index, key: key.bytes.into() };
         self.shared.effects.event(class, name, at);
     }
 
-    /// Makes a key hold a string, whatever it held before.
+    /// Sets a key to a string, replacing any previous value.
     pub(crate) fn put_string(&mut self, key: Key<'_>, value: &[u8], form: StringForm, expiry: Option<u64>) {
         self.before_write(key);
         let position = self.place(key);
@@ -402,7 +403,7 @@ impl<'a> Writer<'a> {
                 let Some(table) = keyspace.table_mut(key.place.slot) else { return };
                 let record = table.at_mut(position);
                 let access = &self.access;
-                // What replaces a value is new, but a key keeps its count.
+                // Overwriting always resets the idle time, but the key keeps its LFU counter.
                 if self.uses.count(key.place) || !access.counts() {
                     access.touch(record, now_ms);
                 }
@@ -420,13 +421,14 @@ impl<'a> Writer<'a> {
         self.changed(key);
     }
 
-    /// Puts a record in under its own key, whatever that key held before.
+    /// Stores a record under `key`, which must be the record's own key, replacing any previous value.
     pub(crate) fn put(&mut self, key: Key<'_>, record: Record) {
         self.delete(key);
         self.insert(key, record, false);
     }
 
-    /// Puts a record in under its own key, which is absent. Whether it was there until now decides about its event.
+    /// Inserts a record under its own key, which must be absent. The `new` event is raised unless the record
+    /// `replaced` another.
     fn insert(&mut self, key: Key<'_>, record: Record, replaced: bool) {
         let dues = dues(&record);
         self.before_write(key);
@@ -440,7 +442,8 @@ impl<'a> Writer<'a> {
         self.changed(key);
     }
 
-    /// Changes a key's value in place. `None` if the key is absent, or if `change` says that it changed nothing.
+    /// Changes a key's value in place. Returns `None` if the key is absent, or if `change` returns `None` to say that
+    /// it changed nothing.
     pub(crate) fn update<R>(
         &mut self,
         key: Key<'_>,
@@ -461,7 +464,8 @@ impl<'a> Writer<'a> {
         Some(outcome)
     }
 
-    /// Changes a key's string in place, after zero bytes were appended up to `length_min`; makes the key if it is absent.
+    /// Changes a key's string in place, after padding it with zero bytes to `length_min`. Creates the key if it is
+    /// absent.
     pub(crate) fn change_string<R>(
         &mut self,
         key: Key<'_>,
@@ -482,7 +486,7 @@ impl<'a> Writer<'a> {
         changed.ok_or(ReplyError::WRONG_TYPE)
     }
 
-    /// Gives a key another expiry, or none. False if the key is absent.
+    /// Sets or clears a key's expiry. Returns false if the key is absent.
     pub(crate) fn set_expiry(&mut self, key: Key<'_>, expiry: Option<u64>) -> bool {
         let Some([old, part]) = self.find(key).map(dues) else { return false };
         let done = self.update(key, |record| {
@@ -498,7 +502,7 @@ impl<'a> Writer<'a> {
         done.is_some()
     }
 
-    /// Says for how long a key was not used, or how often it was, as far as the policy in force notes such.
+    /// Sets a key's idle time in seconds or its LFU counter, whichever the current policy tracks.
     pub(crate) fn set_use(&mut self, key: Key<'_>, idle_s: Option<u64>, frequency: Option<u8>) {
         let Some(position) = self.position(key) else { return };
         let table = self.database.keyspace(self.db_index).and_then(|keyspace| keyspace.table(key.place.slot));
@@ -511,9 +515,9 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Takes a key out for want of memory, if it is there.
+    /// Evicts a key, if it exists.
     pub(crate) fn evict(&mut self, key: Key<'_>) {
-        // Since it was chosen its slot may have been handed over.
+        // The key's slot may have migrated away since the leader chose it.
         if self.database.home.hides(key.place.slot) {
             return;
         }
@@ -523,28 +527,28 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The format of the entry under way.
+    /// The format of the current entry.
     pub(crate) fn format(&self) -> u8 {
         self.shared.format
     }
 
-    /// Whether memory is full: what needs more is to be refused.
+    /// Whether memory is full, so that commands that need more must be rejected.
     pub(crate) fn is_full(&self) -> bool {
         self.shared.full || self.database.fill >= Fill::Full
     }
 
-    /// Whether the database has used up its own memory limit. Scripts count against that since format 5.
+    /// Whether the database has reached its own memory limit. From format 5 on, scripts count against that limit.
     pub(crate) fn is_over_quota(&self) -> bool {
         self.database.fill >= Fill::Full && self.shared.format >= FORMAT_OF_BUDGETS
     }
 
-    /// Whether the database holds twice its own memory limit.
+    /// Whether the database holds at least twice its own memory limit.
     pub(crate) fn is_far_over_quota(&self) -> bool {
         self.database.fill == Fill::FarOver
     }
 
-    /// Says that memory is full for the rest of the entry: that of the node for the first database, otherwise what the
-    /// database may have.
+    /// Marks memory as full for the rest of the entry: the node's memory if this is the default database, otherwise
+    /// the database's own limit.
     pub(crate) fn note_full(&mut self, fill: Fill) {
         if self.database.id == DatabaseId::DEFAULT.0 {
             self.shared.full = true;
@@ -554,7 +558,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Defers the heavy commands of the database for the rest of the entry.
+    /// Defers the database's expensive commands for the rest of the entry.
     pub(crate) fn throttle(&mut self) {
         self.shared.throttle.note_long_read(self.database.id);
     }
@@ -564,7 +568,7 @@ impl<'a> Writer<'a> {
         &mut self.shared.chain
     }
 
-    /// Has the replicas compute a digest once this entry is applied.
+    /// Makes every replica compute a digest once this entry is applied.
     pub(crate) fn begin_check(&mut self, id: u64) {
         self.shared.check = Some(id);
     }
@@ -574,14 +578,14 @@ impl<'a> Writer<'a> {
         self.shared.verdict = verdict;
     }
 
-    /// Takes a key out and frees it; false if it is absent.
+    /// Removes a key and frees it. Returns false if it is absent.
     pub(crate) fn delete(&mut self, key: Key<'_>) -> bool {
         let Some(record) = self.take(key) else { return false };
         self.shared.lazy_free.add(record);
         true
     }
 
-    /// Takes a key out to be put in elsewhere; nothing if it is absent.
+    /// Removes a key and returns its record, to be inserted elsewhere; `None` if it is absent.
     pub(crate) fn take(&mut self, key: Key<'_>) -> Option<Record> {
         let record = self.remove(key)?;
         self.effect(key, Effect::Removed);
@@ -603,7 +607,8 @@ impl<'a> Writer<'a> {
         self.shared.effects.push(|| Effect::Flushed { database: DatabaseId(id), db_index });
         self.database.home.begin_again(db_index);
         let Some(keyspace) = place.take() else { return };
-        // A replica that began with a snapshot has no keyspace where others have an empty one.
+        // A replica restored from a snapshot has no keyspace where others have an empty one, so both must behave
+        // alike.
         if keyspace.keys() > 0 || self.shared.format < FORMAT_OF_CONTENTS {
             self.shared.changed = true;
             self.database.home.note(|| Change::Space { db_index });
@@ -616,12 +621,12 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The position of a key that is there. One that is due is reclaimed and then is not.
+    /// The position of an existing key. An expired key is reclaimed, and counts as absent.
     fn position(&mut self, key: Key<'_>) -> Option<Position> {
         self.place(key).ok()
     }
 
-    /// The position of a key, or the position where it belongs; reclaims it if it is due.
+    /// The position of a key, or the position at which to insert it. An expired key is reclaimed first.
     fn place(&mut self, key: Key<'_>) -> Result<Position, Position> {
         loop {
             let keyspace = self.database.keyspace(self.db_index);
@@ -638,7 +643,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The position of a key, due or not, or the position where it belongs.
+    /// The position of a key, even an expired one, or the position at which to insert it.
     fn place_of(&self, key: Key<'_>) -> Result<Position, Position> {
         match self.database.keyspace(self.db_index).and_then(|keyspace| keyspace.table(key.place.slot)) {
             Some(table) => table.locate(key.place.hash, key.bytes),
@@ -646,8 +651,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Hands a key to the snapshot if that still needs it as it is, and notes for a shard that copies the database that it
-    /// changes.
+    /// Runs before a key changes. Records the change in a migration's change log and in the rolling hash, and lets
+    /// snapshots in progress copy the old value if they still need it.
     fn before_write(&mut self, key: Key<'_>) {
         let db_index = self.db_index;
         self.database.home.note(|| Change::of(db_index, key.place));
@@ -677,7 +682,8 @@ impl<'a> Writer<'a> {
         self.database.counts.changes += u64::from(std::mem::take(&mut self.shared.changed));
     }
 
-    /// Makes changes that do not count as such: Redis would not tell its replicas of them.
+    /// Makes changes that do not count in the change statistics, because Redis would not propagate them to its
+    /// replicas.
     pub(crate) fn uncounted<R>(&mut self, change: impl FnOnce(&mut Self) -> R) -> R {
         let changed = self.shared.changed;
         let outcome = change(self);
@@ -689,8 +695,8 @@ impl<'a> Writer<'a> {
         self.effect(key, Effect::Changed);
     }
 
-    /// Notes a change beside the value of a key: of a stream's groups, or of the ids that it gives. Who waits for the key has
-    /// to look again; for WATCH and for caches it is the same.
+    /// Records a change outside a key's value: to a stream's consumer groups, or to the ids that it assigns. Clients
+    /// blocked on the key are retried, but for WATCH and client-side caches the key is unchanged.
     pub(crate) fn changed_beside(&mut self, key: Key<'_>) {
         self.shared.changed = true;
         self.shared.key_watch.waiters.touched(self.database.id, self.db_index, key.bytes);
@@ -705,8 +711,8 @@ impl<'a> Writer<'a> {
 }
 
 impl StoreContext {
-    /// Every change, removal and expiry of a key passes here: what WATCH and blocked clients have to know of. (A flush
-    /// drops all at once.)
+    /// Notifies WATCH and blocked clients. Every change, removal and expiry of a key goes through here, except a
+    /// flush, which handles all keys at once.
     pub(super) fn key_changed(&mut self, database: u32, db_index: u8, key: &[u8]) {
         self.key_watch.touched(database, db_index, key);
     }

@@ -1,8 +1,8 @@
-//! What has changed in slots since another shard has begun to copy them.
+//! Logs the changes to migrating slots since the target began to copy them.
 //!
-//! Changes are numbered in the order in which they happened; one that happens again gets a new number. So whoever has read up
-//! to a number lacks only what stands behind it, from whichever replica it reads on. Noted are places, not values, where
-//! snapshots are told of them: before they change.
+//! Changes are numbered in order, and a location that changes again gets a new number. A target that has read up to a
+//! number therefore lacks only the later ones, from whichever replica it resumes. The log records locations, not
+//! values, through the same hooks as snapshots, which run before a change.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +15,14 @@ use crate::{
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
-/// Something that may be another than it was.
+/// A part of the database that may have changed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Change {
     /// The keys of one slot and hash.
     Place { db_index: u8, slot: u16, hash: u32 },
     /// A whole numbered database.
     Space { db_index: u8 },
-    /// The answer under an idempotency key.
+    /// The record under an idempotency key.
     Answer { key: Bytes },
 }
 
@@ -35,9 +35,9 @@ impl Change {
 /// The changes to migrating slots since the target began to copy them.
 #[derive(Debug)]
 pub(crate) struct ChangeLog {
-    /// Where the slots go.
+    /// The target shard, and the migration's slot version.
     pub(crate) to: SlotOwner,
-    /// Which.
+    /// The migrating slots.
     pub(crate) runs: Vec<SlotRange>,
     next: u64,
     by_number: BTreeMap<u64, Change>,
@@ -49,12 +49,12 @@ impl ChangeLog {
         ChangeLog { to, runs, next: 1, by_number: BTreeMap::new(), numbers: BTreeMap::new() }
     }
 
-    /// Whether the whole database goes.
+    /// Whether the whole database migrates.
     pub(crate) fn is_all(&self) -> bool {
         are_all_slots(&self.runs)
     }
 
-    /// Gives a change the next number, if it is one of these slots.
+    /// Logs a change under the next number, unless it is in a slot that does not migrate.
     pub(crate) fn note(&mut self, change: Change) {
         if let Change::Place { slot, .. } = change
             && !Slot::new(slot).is_some_and(|slot| have_slot(&self.runs, slot))
@@ -62,7 +62,7 @@ impl ChangeLog {
             return;
         }
         if let Change::Space { db_index } = change {
-            // All of it is copied again.
+            // The whole numbered database will be copied again, so its individual changes are redundant.
             let place = |slot, hash| Change::Place { db_index, slot, hash };
             let places = self.numbers.extract_if(place(0, 0)..=place(u16::MAX, u32::MAX), |_, _| true);
             for (_, number) in places {
@@ -86,7 +86,7 @@ impl ChangeLog {
         self.by_number.range(number..).map(|(number, change)| (*number, change))
     }
 
-    /// Forgets the changes before a number: whoever copies has them.
+    /// Drops the changes before `number`, which the target already has.
     pub(crate) fn forget_before(&mut self, number: u64) {
         while let Some(first) = self.by_number.first_entry().filter(|first| *first.key() < number) {
             self.numbers.remove(&first.remove());

@@ -1,4 +1,4 @@
-//! Where the slots of a database are, as the log of this shard has it.
+//! Tracks which shard owns each slot of a database, according to this shard's log.
 
 use std::collections::BTreeMap;
 
@@ -23,51 +23,52 @@ use crate::{
 
 /// The ownership of a database's slots, according to this shard's log.
 ///
-/// A database of which the log has never said anything is served: the cluster map names the shard.
+/// A database without any migration in the log is served, because the cluster map names this shard.
 #[derive(Debug, Default)]
 pub(crate) struct Home {
-    /// Commands that were planned with an earlier version do not count: others that were sent before them may have been
-    /// refused.
+    /// Commands planned with a slot version below this are redirected, because commands sent before them may have been
+    /// redirected too.
     pub(crate) since: u64,
-    /// When the shard has last taken slots over or handed some on. Commands about all keys do not count if they were planned
-    /// before: other shards may have executed them with these slots, or without them.
+    /// The slot version at which the shard last gained or lost slots. Whole-keyspace commands planned before it are
+    /// rejected, because other shards may have executed them with or without these slots.
     pub(crate) changed: u64,
-    /// The last move that is over for this shard. It is not taken up again, however late an order for it comes.
+    /// The version of the last migration that has ended on this shard. It is never resumed, however late one of its
+    /// orders arrives.
     pub(crate) last: u64,
-    /// The slots that other shards have, as far as this one has ever had to do with them.
+    /// The slots that other shards own, as far as this shard has been involved with them.
     pub(crate) away: SlotRuns<SlotOwner>,
-    /// Commands for all shards that are under way: no slots are handed over meanwhile.
+    /// The holds of broadcast commands in flight, by token. No slots are handed over while there is one.
     pub(crate) held: BTreeMap<u64, SlotHold>,
     pub(crate) standing: HostingState,
 }
 
-/// Until when a command for all shards counts, unless the process that sends it says so again.
+/// The deadline of a broadcast command's hold, unless its proxy renews it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SlotHold {
     pub(crate) until_ms: u64,
-    /// It had run out before, and was prolonged.
+    /// Whether the hold has already expired once, and is in its grace period.
     pub(crate) is_last: bool,
 }
 
-/// A shard that had no leader for long finds all holds run out, also those of processes that are there and could not tell it.
-/// They have so much more time.
+/// The grace period of an expired hold. After a long time without a leader, a shard finds all holds expired, even
+/// those of live proxies that could not renew them.
 const HELD_AGAIN_MS: u64 = 2000;
 
-/// What a shard has to do with a database.
+/// A shard's role for a database.
 #[derive(Debug, Default)]
 pub(crate) enum HostingState {
-    /// It serves it.
+    /// The shard serves the database.
     #[default]
     Here,
-    /// It serves it, and notes what changes in the slots that another shard is to have.
+    /// The shard serves the database, and logs the changes to slots that are migrating away.
     Migrating(Box<ChangeLog>),
-    /// It serves those slots no more, but would again.
+    /// The shard has stopped serving the migrating slots, but reopens them if the target refuses.
     Closed(Box<ChangeLog>),
-    /// It will serve more slots, or any at all.
+    /// The shard is importing slots: additional ones, or its first of this database.
     Importing(Box<Importing>),
-    /// Other shards have all of it: this one, but for what [`Home::away`] says.
+    /// Other shards own all slots: the given one, except for the slots listed in [`Home::away`].
     Gone(SlotOwner),
-    /// It serves it, and has yet to free the keys of slots that other shards have.
+    /// The shard serves the database, and has yet to free the keys of slots that other shards own.
     Freeing(Vec<SlotRange>),
 }
 
@@ -77,18 +78,20 @@ const CLOSED: u8 = 2;
 const COMING: u8 = 3;
 const GONE: u8 = 4;
 const FREEING: u8 = 5;
-/// Bit of the number of a standing: more is said than of databases that have only ever moved as a whole.
+/// Flag in the encoded state byte: per-range data follows, which databases that have only migrated as a whole do not
+/// need.
 const IN_RUNS: u8 = 16;
 
 impl Home {
-    /// Of a database that has arrived as a whole, or as much of it as there are runs.
+    /// The state after a database's first slots, `runs`, have migrated here.
     pub(crate) fn arrived(version: u64, runs: &[SlotRange]) -> Home {
         let mut away = SlotRuns::default();
         away.set(&other_slots(runs), &SlotOwner::default());
         Home { since: version, changed: version, last: version, away, ..Home::default() }
     }
 
-    /// The last slots that were here, or were to come, are elsewhere: nothing is here any more.
+    /// Records that this shard has no slots of the database left: `runs`, the last that it served or was importing,
+    /// belong to `to`.
     pub(crate) fn go(&mut self, to: SlotOwner, runs: &[SlotRange]) {
         (self.changed, self.last) = (to.version, to.version);
         if are_all_slots(runs) {
@@ -100,7 +103,7 @@ impl Home {
         }
     }
 
-    /// Whether the log has had to do with a move by which slots come, or has decided about it already.
+    /// Whether the log has already started or decided the incoming migration with this version.
     pub(crate) fn knows(&self, version: u64) -> bool {
         let is_importing =
             matches!(&self.standing, HostingState::Importing(importing) if importing.version == version);
@@ -117,12 +120,12 @@ impl Home {
         }
     }
 
-    /// Whether other shards have all of it.
+    /// Whether other shards own all of the database's slots.
     pub(crate) fn is_gone(&self) -> bool {
         matches!(self.standing, HostingState::Gone(_))
     }
 
-    /// The slots whose keys are here and not served, of a database that is.
+    /// The slots whose keys are stored here but not served, while other slots of the database are served.
     pub(crate) fn hidden(&self) -> &[SlotRange] {
         match &self.standing {
             HostingState::Closed(change_log) if !change_log.is_all() => &change_log.runs,
@@ -132,23 +135,23 @@ impl Home {
         }
     }
 
-    /// Whether nobody may see what stands in a slot.
+    /// Whether the keys of a slot are hidden from clients.
     pub(crate) fn hides(&self, slot: Slot) -> bool {
         !self.is_served() || have_slot(self.hidden(), slot)
     }
 
-    /// Whether there are slots that [`Home::lacks`] says of that they are elsewhere.
+    /// Whether [`Home::lacks`] is true for some slots, because they are hidden or owned by other shards.
     pub(crate) fn lacks_some(&self) -> bool {
         !self.away.is_empty() || !self.hidden().is_empty()
     }
 
-    /// Whether a slot is known to be elsewhere, or not served yet.
+    /// Whether a slot is known to belong to another shard, or is not served yet.
     pub(crate) fn lacks(&self, slot: Slot) -> bool {
         self.hides(slot) || self.away.get(slot).is_some()
     }
 
-    /// Where commands have to go that were planned with this version of the slots, if not here; 0 is not known. `format` is
-    /// that of their log entry.
+    /// Where to redirect commands that were planned with this slot version (0 if unknown); `None` if they may run
+    /// here. `format` is that of their log entry.
     pub(crate) fn refusal(&self, format: u8, version: u64, commands: &[u8]) -> Option<SlotOwner> {
         match &self.standing {
             HostingState::Closed(change_log) if change_log.is_all() => return Some(change_log.to),
@@ -156,7 +159,7 @@ impl Home {
             HostingState::Gone(to) => return Some(*to),
             _ => {}
         }
-        // Mostly this is all that is to be asked.
+        // In the common case, this version comparison is the only check needed.
         if version < self.changed && version != 0 {
             let is_old =
                 version < self.since || Records::new(commands).flatten().any(|call| call.is_about_all());
@@ -180,7 +183,7 @@ impl Home {
         Records::new(commands).flatten().find_map(refusal)
     }
 
-    /// Who serves a slot that is hidden here, or with `checks_away` one that is not here at all.
+    /// The owner of a slot that is hidden here, or, with `checks_away`, of one that is not here at all.
     fn owner_of(&self, slot: Slot, checks_away: bool) -> Option<SlotOwner> {
         if !have_slot(self.hidden(), slot) {
             return self.away.get(slot).copied().filter(|_| checks_away);
@@ -192,7 +195,7 @@ impl Home {
         })
     }
 
-    /// All slots that the shard does not serve, with who does, as far as it knows.
+    /// All slots that the shard does not serve, with their owners as far as it knows.
     pub(crate) fn absent(&self) -> SlotRuns<SlotOwner> {
         let mut absent = self.away.clone();
         match &self.standing {
@@ -202,7 +205,7 @@ impl Home {
                 absent.set(runs, &importing.here());
             }
             HostingState::Gone(to) => {
-                // What went before went elsewhere, perhaps.
+                // Slots that left earlier may have gone to other shards, so keep their owners.
                 let known: Vec<SlotRange> = absent.iter().map(|(run, _)| run).collect();
                 absent.set(&other_slots(&known), to);
             }
@@ -211,13 +214,13 @@ impl Home {
         absent
     }
 
-    /// The slots that other shards have, while no move is under way.
+    /// The slots that other shards own; empty while a migration is in progress.
     pub(crate) fn settled_away(&self) -> Vec<SlotRange> {
         let away = self.away.iter().filter(|_| matches!(self.standing, HostingState::Here));
         away.map(|(run, _)| run).collect()
     }
 
-    /// A number for the rolling hash that changes with every step of a move.
+    /// A number for the rolling hash that changes with every step of a migration.
     pub(crate) fn progress(&self) -> u64 {
         let (standing, changes) = match &self.standing {
             HostingState::Here => (HERE, 0),
@@ -230,21 +233,21 @@ impl Home {
         changes << 3 | u64::from(standing)
     }
 
-    /// Notes a change for the shard that copies slots of the database, if one does.
+    /// Records a change in the change log, if slots of the database are migrating away.
     pub(crate) fn note(&mut self, change: impl FnOnce() -> Change) {
         if let HostingState::Migrating(change_log) | HostingState::Closed(change_log) = &mut self.standing {
             change_log.note(change());
         }
     }
 
-    /// The keys of a numbered database are no more those that have come from another shard: they have to come again.
+    /// Restarts the import of a numbered database, after a flush or swap has discarded the keys imported so far.
     pub(crate) fn begin_again(&mut self, db_index: u8) {
         if let HostingState::Importing(importing) = &mut self.standing {
             importing.position.spaces.insert(db_index, (0, 0));
         }
     }
 
-    /// Whether a command for all shards is under way.
+    /// Whether a broadcast command holds the slots. An expired hold gets one grace period, and is then dropped.
     pub(crate) fn is_held(&mut self, now_ms: u64) -> bool {
         self.held.retain(|_, hold| {
             if hold.until_ms > now_ms {
@@ -265,7 +268,7 @@ impl Home {
             && matches!(self.standing, HostingState::Here)
     }
 
-    /// Whether all that there is to say is what is said of databases that only ever move as a whole.
+    /// Whether the state fits the short encoding for databases that only migrate as a whole.
     fn is_whole(&self) -> bool {
         let is_whole = match &self.standing {
             HostingState::Here | HostingState::Gone(_) => true,
@@ -348,7 +351,7 @@ impl Home {
     }
 }
 
-/// The slots that a SCAN may look at: `last cursor …`.
+/// The slots that a SCAN may visit, from its arguments `last cursor …`.
 fn scanned(call: &Record<'_>) -> Option<SlotRange> {
     let number = |at: usize| str::from_utf8(call.args().get(at)?).ok()?.parse::<u64>().ok();
     let slot = |number: u64| u16::try_from(number).ok().filter(|slot| *slot < SLOT_COUNT).and_then(Slot::new);
@@ -366,8 +369,8 @@ fn read_slot_owner(input: &mut Input<'_>) -> Result<SlotOwner, CorruptSnapshot> 
 }
 
 impl Store {
-    /// Where databases are of which the log has said something: how many, then number and [`Home`] of each. Nothing if there is
-    /// none.
+    /// Appends the migration state of the databases that have any: a count, then each database's id and [`Home`].
+    /// Appends nothing if there are none.
     pub(crate) fn encode_homes(databases: &BTreeMap<u32, Database>, out: &mut Vec<u8>) {
         let moved = || databases.iter().filter(|(_, database)| !database.home.is_pristine());
         let count = moved().count();
@@ -381,7 +384,7 @@ impl Store {
         }
     }
 
-    /// Takes over what [`Store::encode_homes`] wrote.
+    /// Decodes and applies the output of [`Store::encode_homes`].
     pub(crate) fn decode_homes(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
         for _ in 0..input.varint()? {
             let id = u32::try_from(input.varint()?).map_err(|_| CorruptSnapshot::Malformed)?;

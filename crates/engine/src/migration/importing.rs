@@ -1,4 +1,4 @@
-//! How far the copy of slots has come.
+//! Tracks the progress of a slot import on the target shard.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,14 @@ use crate::{
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
-/// What is still to be read: first all that there is, then what has changed meanwhile.
+/// The cursor of an import. It covers first the existing data, then the changes made in the meantime.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ImportPosition {
-    /// The numbered databases that are not copied yet, each from this slot and hash on.
+    /// The numbered databases that are not fully copied yet, each with the slot and hash at which to resume.
     pub(crate) spaces: BTreeMap<u8, (u16, u32)>,
-    /// The idempotency keys behind this one are not copied yet; `None`: all are.
+    /// The idempotency records after this key are not copied yet; `None` once all are.
     pub(crate) answers: Option<Bytes>,
-    /// So are changes from this number on.
+    /// The changes from this number on are not copied yet.
     pub(crate) changes: u64,
 }
 
@@ -28,7 +28,7 @@ impl ImportPosition {
         ImportPosition { spaces, answers: Some(Bytes::new()), changes: 1 }
     }
 
-    /// Whether everything is copied but for changes.
+    /// Whether the initial copy is complete, so that only changes remain.
     pub(crate) fn is_whole(&self) -> bool {
         self.spaces.is_empty() && self.answers.is_none()
     }
@@ -68,24 +68,24 @@ impl ImportPosition {
     }
 }
 
-/// Slots that come from another shard. What has come stands where it belongs, and nobody sees it.
+/// Slots that are being imported from another shard. Imported keys are stored in place, but hidden.
 #[derive(Debug)]
 pub(crate) struct Importing {
     pub(crate) version: u64,
     pub(crate) from: ShardId,
     pub(crate) runs: Vec<SlotRange>,
-    /// The shard serves other slots of the database.
+    /// Whether the shard already serves other slots of the database.
     pub(crate) joins: bool,
     pub(crate) position: ImportPosition,
 }
 
 impl Importing {
-    /// Whether the whole database comes.
+    /// Whether the whole database is imported.
     pub(super) fn is_all(&self) -> bool {
         are_all_slots(&self.runs) && !self.joins
     }
 
-    /// It will be served here.
+    /// The owner to report for slots that this shard will serve once the import is complete.
     pub(super) fn here(&self) -> SlotOwner {
         SlotOwner { shard: ShardId::META, version: self.version }
     }

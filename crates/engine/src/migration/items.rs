@@ -1,5 +1,5 @@
-//! What travels of a database: whole places, with all keys of one slot and hash, and answers under idempotency keys. Records
-//! are those of snapshots, which keep more of a value than DUMP does.
+//! Encodes the data that a migration transfers: whole locations, with all keys of one slot and hash, and idempotency
+//! records. Keys use the snapshot encoding, which preserves more of a value than DUMP does.
 
 use meridian_topology::Slot;
 
@@ -9,14 +9,14 @@ use crate::{
     snapshot::{CorruptSnapshot, Input, decode_record, encode_record},
 };
 
-/// One piece.
+/// One unit of migrated data.
 #[derive(Debug)]
 pub(crate) enum MigrationItem {
-    /// These are the keys of a place; there may be none.
+    /// All keys at a location. There may be none.
     Place { db_index: u8, place: KeyLocation, records: Vec<Record> },
-    /// A numbered database begins anew: nothing is in it but what follows.
+    /// Resets a numbered database, so that it holds only the items that follow.
     Space { db_index: u8 },
-    /// An answer.
+    /// An idempotency record.
     Answer(IdempotencyKey, IdempotencyRecord),
 }
 
@@ -24,7 +24,7 @@ const PLACE: u8 = 1;
 const SPACE: u8 = 2;
 const IDEMPOTENCY_RECORD: u8 = 3;
 
-/// Appends a place with its keys.
+/// Appends a location with its keys.
 pub(super) fn put_place<'r>(
     out: &mut Vec<u8>,
     db_index: u8,
@@ -48,7 +48,7 @@ pub(super) fn put_space(out: &mut Vec<u8>, db_index: u8) {
     out.extend_from_slice(&[SPACE, db_index]);
 }
 
-/// Appends an answer.
+/// Appends an idempotency record.
 pub(super) fn put_answer(out: &mut Vec<u8>, name: &IdempotencyKey, answer: &IdempotencyRecord) {
     out.push(IDEMPOTENCY_RECORD);
     idempotency::encode(out, name, answer);

@@ -1,103 +1,104 @@
-//! The steps of a move as the log has them, and what shards answer.
+//! Defines the steps of a slot migration as they appear in the log, and the shards' replies to them.
 
 use meridian_topology::{ShardId, Slot, SlotRange, all_slots, are_all_slots};
 
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
-/// A step of a move: the argument of `MOVE-SLOTS`, which the leader of a shard proposes for the database at hand. `version`
-/// names the move.
+/// One step of a migration: the argument of `MOVE-SLOTS`, which a shard's leader proposes for the migrating database.
+/// `version` identifies the migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MigrationOrder<'a> {
-    /// Slots are to come from another shard.
+    /// Tells the target to start importing slots.
     Expect {
-        /// Which move.
+        /// The migration's slot version.
         version: u64,
-        /// The shard that has them.
+        /// The source shard.
         from: ShardId,
-        /// The slots that come.
+        /// The slots to import.
         runs: Vec<SlotRange>,
-        /// The shard serves other slots of the database.
+        /// Whether the target already serves other slots of the database.
         joins: bool,
     },
-    /// What that shard has told, see [`crate::Engine::migration_chunk`].
+    /// Imports into the target a chunk that the source produced with [`crate::Engine::migration_chunk`].
     Take {
-        /// Which move.
+        /// The migration's slot version.
         version: u64,
-        /// As it was told.
+        /// The chunk, as the source encoded it.
         chunk: &'a [u8],
     },
-    /// The last of it: from here on the slots are served.
+    /// Imports the last changes into the target, which serves the slots from here on.
     Open {
-        /// Which move.
+        /// The migration's slot version.
         version: u64,
-        /// What [`MigrationOrder::Close`] has answered.
+        /// The source's reply to [`MigrationOrder::Close`].
         rest: &'a [u8],
     },
-    /// The slots do not come.
+    /// Cancels the migration at the target.
     Refuse {
-        /// Which move.
+        /// The migration's slot version.
         version: u64,
-        /// The shard that has them.
+        /// The source shard.
         from: ShardId,
-        /// Which slots.
+        /// The refused slots.
         runs: Vec<SlotRange>,
-        /// See [`MigrationOrder::Expect`].
+        /// Whether the target serves other slots of the database, as in [`MigrationOrder::Expect`].
         joins: bool,
     },
-    /// What changes from now on is noted for another shard.
+    /// Tells the source to log all changes to the slots from now on.
     TrackChanges {
-        /// Which move.
+        /// The migration's slot version.
         version: u64,
-        /// The shard that is to have them.
+        /// The target shard.
         to: ShardId,
-        /// The slots that go.
+        /// The slots that migrate.
         runs: Vec<SlotRange>,
         /// Changes with lower numbers need not be kept.
         have: u64,
     },
-    /// The slots are served no more. Answered with the last changes, or how much is left if that is too much for a moment.
+    /// The cutover: the source stops serving the slots, and replies with the last changes. If too many are left for a
+    /// brief pause, it keeps serving, and replies with their size.
     Close {
-        /// Which move.
+        /// The migration's slot version.
         version: u64,
-        /// Changes with lower numbers have arrived.
+        /// The target has all changes with lower numbers.
         have: u64,
     },
-    /// The other shard has refused them: they are served again.
+    /// Tells the source to serve the slots again, after the target has refused them.
     Reopen {
-        /// Which move.
+        /// The migration's slot version.
         version: u64,
     },
-    /// The other shard serves them.
+    /// Tells the source to drop the slots, because the target serves them.
     Drop {
-        /// Which move.
+        /// The migration's slot version.
         version: u64,
-        /// The shard has other slots of the database. Otherwise all that is left of it here is freed.
+        /// Whether the source keeps other slots of the database. If not, all of its state for the database is freed.
         keeps: bool,
     },
-    /// Frees some keys of slots that the shard has no more. Answered with how many are left.
+    /// Frees some keys of slots that the shard no longer owns. The reply is the number of keys left.
     Free,
-    /// Has stray keys freed: those that were written to slots after the shard had handed them over. Since format 5.
+    /// Starts freeing stray keys, which were written to slots after those had migrated away. Since format 5.
     Sweep {
-        /// All slots that other shards have.
+        /// All slots that other shards own.
         runs: Vec<SlotRange>,
     },
 }
 
-/// What an order was answered.
+/// A shard's reply to a migration order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MigrationReply<'a> {
-    /// It is done, or was before.
+    /// The order was executed, now or earlier.
     Done,
-    /// The slots are closed: these are the last changes.
+    /// The slots are closed, and these are the last changes.
     Rest(&'a [u8]),
-    /// It is not done: so many bytes of changes would have to follow, or so many keys are left to free.
+    /// The order is incomplete: this many bytes of changes are left to copy, or this many keys are left to free.
     Left(u64),
-    /// The shard has nothing to do with such a move, or no more.
+    /// The shard is not, or is no longer, part of this migration.
     Refused(&'a [u8]),
 }
 
 impl<'a> MigrationReply<'a> {
-    /// Reads a reply.
+    /// Parses a RESP reply.
     pub fn read(reply: &'a [u8]) -> MigrationReply<'a> {
         let line = |reply: &'a [u8]| reply.strip_suffix(b"\r\n");
         match reply.split_first() {
@@ -130,7 +131,7 @@ const FREE: u8 = 12;
 const SWEEP: u8 = 13;
 
 impl<'a> MigrationOrder<'a> {
-    /// The bytes: `what u8 | version`, and the fields in their order.
+    /// Encodes the order as `kind u8 | version`, followed by its other fields.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut begin = |what: u8, version: u64| {

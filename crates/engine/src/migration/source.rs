@@ -1,4 +1,5 @@
-//! Reads what another shard is to have: in chunks while this one serves it, and the rest when it closes it.
+//! Reads migrating data on the source shard: in chunks while it still serves the slots, and the remainder at the
+//! cutover.
 
 use bytes::Bytes;
 use meridian_topology::{Slot, SlotRange, have_slot};
@@ -11,32 +12,32 @@ use crate::{
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
-/// The next chunk of slots that another shard copies.
+/// The next chunk of migrating data for the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MigrationChunk {
-    /// For [`super::MigrationOrder::Take`].
+    /// The payload for [`super::MigrationOrder::Take`].
     pub chunk: Vec<u8>,
-    /// Nothing else has changed by now.
+    /// Whether this chunk includes all changes so far.
     pub is_last: bool,
 }
 
-/// The shard lends no slots of the database under that version.
+/// The shard is not the source of a migration of the database with that version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the shard knows of no such move, or it is over")]
 pub struct NoSuchMigration;
 
-/// What the last order hands over besides keys.
+/// The final state that the source hands over at the cutover.
 #[derive(Debug)]
 pub(crate) struct MigrationTail<'a> {
-    /// The time of the log when the database was closed: what had expired by then stays gone.
+    /// The source's log time at the cutover. Keys that had expired by then stay expired.
     pub(crate) time_ms: u64,
-    /// The last moment of a watch there: none that was begun there holds here.
+    /// The source's latest WATCH moment. No watch that began on the source is valid on the target.
     pub(crate) moment: u64,
     /// Settings of the database.
     pub(crate) settings: &'a [u8],
-    /// Its scripts and functions.
+    /// The database's scripts and functions.
     pub(crate) scripts: &'a [u8],
-    /// See [`items::items`].
+    /// The last changes, in the encoding that [`items::items`] reads.
     pub(crate) items: &'a [u8],
 }
 
@@ -64,7 +65,7 @@ impl<'a> MigrationTail<'a> {
     }
 }
 
-/// Encodes the changes after number `have`, which the target shard lacks.
+/// Encodes the changes from number `have` on, which the target shard lacks.
 pub(crate) fn encode_changes(
     database: &Database,
     answers: &IdempotencyRecords,
@@ -86,7 +87,8 @@ pub(crate) fn encode_changes(
     changed
 }
 
-/// How many bytes that would be, counted until there are more than `enough`. Equal on all replicas.
+/// The encoded size in bytes of the changes from number `have` on; counting stops once it exceeds `enough`. Equal on
+/// all replicas.
 pub(crate) fn bytes_left(
     database: &Database,
     answers: &IdempotencyRecords,
@@ -122,7 +124,8 @@ pub(crate) fn bytes_left(
     left
 }
 
-/// The measure of entries before format 5: the memory of those changes, which may differ between replicas.
+/// The size of the remaining changes as entries before format 5 measure it: by their memory, which may differ between
+/// replicas.
 #[expect(clippy::disallowed_methods, reason = "entries of released formats keep their meaning")]
 pub(crate) fn memory_left(database: &Database, change_log: &ChangeLog, have: u64) -> usize {
     let size = |record: &Record| Footprint::of(record.key().len()) + record.heap_size();
@@ -134,13 +137,13 @@ pub(crate) fn memory_left(database: &Database, change_log: &ChangeLog, have: u64
         Change::Space { db_index } => {
             database.keyspace(*db_index).map(Keyspace::record_bytes).unwrap_or_default()
         }
-        // One is no longer than a reply that is kept.
+        // A fixed estimate, because the size of a stored reply is bounded.
         Change::Answer { .. } => Footprint::of(1024),
     });
     sizes.sum::<Footprint>().bytes(Local::unobservable())
 }
 
-/// The records of a place.
+/// The records at a location.
 fn at(
     database: &Database,
     db_index: u8,
@@ -153,7 +156,7 @@ fn at(
     table.into_iter().flat_map(move |table| table.iter_equal(hash)).map(move |record| (place, record))
 }
 
-/// Appends a change of a place or an answer, as it is now.
+/// Appends the current contents of a changed location or idempotency record.
 fn put_change(out: &mut Vec<u8>, database: &Database, answers: &IdempotencyRecords, change: &Change) {
     match change {
         Change::Place { db_index, slot, hash } => {
@@ -161,7 +164,7 @@ fn put_change(out: &mut Vec<u8>, database: &Database, answers: &IdempotencyRecor
             let records = at(database, *db_index, *slot, *hash).map(|(_, record)| record);
             items::put_place(out, *db_index, place, records);
         }
-        // One that is forgotten by now counts no more elsewhere either.
+        // A record that has been removed since is no longer needed on the target either.
         Change::Answer { key } => {
             if let Some((name, answer)) = answers.of(database.id(), key) {
                 items::put_answer(out, name, answer);
@@ -171,7 +174,8 @@ fn put_change(out: &mut Vec<u8>, database: &Database, answers: &IdempotencyRecor
     }
 }
 
-/// Appends places from a slot and hash on, until there are about `budget` bytes. Where to go on; `None` at the end.
+/// Appends locations from a slot and hash on, until `out` has about `budget` bytes. Returns where to resume; `None` at
+/// the end.
 fn put_from(
     out: &mut Vec<u8>,
     db_index: u8,
@@ -200,7 +204,7 @@ fn put_from(
 }
 
 impl Store {
-    /// See [`crate::Engine::migration_chunk`].
+    /// Reads the next chunk of migrating data, for [`crate::Engine::migration_chunk`].
     pub(crate) fn migration_chunk(
         &self,
         id: u32,
@@ -222,7 +226,7 @@ impl Store {
         while found.len() < budget && !is_last {
             if let Some((db_index, from)) = next.spaces.pop_first() {
                 if from == (0, 0) {
-                    // Something else may have come before.
+                    // The target may hold keys from an earlier pass, so reset the numbered database first.
                     items::put_space(&mut found, db_index);
                 }
                 let keyspace = database.keyspace(db_index);

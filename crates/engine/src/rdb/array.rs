@@ -1,4 +1,5 @@
-//! Arrays in a payload: how many there are, where the last one was inserted, then each with its index and its kind.
+//! Encodes and decodes arrays in RDB: the element count, the last insertion index, then each element with its index
+//! and type tag.
 
 use meridian_command::rdb::{put_length, put_text};
 
@@ -11,7 +12,7 @@ use crate::value::{
     array::{INDEX_MAX, float::double},
 };
 
-/// What Redis keeps an element as.
+/// Redis' type tags for array elements.
 mod kept {
     pub(super) const LONG_TEXT: u64 = 0;
     pub(super) const INTEGER: u64 = 1;
@@ -19,9 +20,9 @@ mod kept {
     pub(super) const SHORT_TEXT: u64 = 3;
 }
 
-/// Bytes of the longest short text.
+/// The maximum length of a short string, in bytes.
 const SHORT_MAX: usize = 7;
-/// Integers are kept as such if they fit so many bits.
+/// An integer gets the integer tag if it fits in this many bits.
 const INTEGER_BITS: u32 = 62;
 
 /// Appends an array.
@@ -87,7 +88,7 @@ pub(super) fn read(input: &mut Input<'_>) -> Result<PlainArray, Corrupt> {
     Ok(PlainArray { next, elements })
 }
 
-/// A double as the text that it was written as: always with a point.
+/// Formats a double as the text that it was parsed from, which always has a decimal point.
 fn text_of(number: f64) -> Result<Vec<u8>, Corrupt> {
     let mut text = number.to_string();
     if !number.is_finite() {

@@ -1,4 +1,4 @@
-//! Writes keys as snapshot files of Redis have them.
+//! Converts the keys in a shard's snapshot to the records of an RDB file.
 
 use meridian_command::rdb::{opcode, put_length};
 use meridian_topology::Slot;
@@ -6,7 +6,8 @@ use meridian_topology::Slot;
 use super::{Plain, plain, portable::put_item, write::write};
 use crate::snapshot::{CorruptSnapshot, Input, RunHead, decode_record};
 
-/// The keys in a chunk of a snapshot whose slots are wanted, without those that had expired, and how many they are.
+/// Encodes the keys of one snapshot chunk as RDB records, skipping unwanted slots and keys expired at `time_ms`.
+/// Returns the bytes and the number of keys.
 pub(crate) fn items(
     chunk: &[u8],
     time_ms: u64,
@@ -23,11 +24,12 @@ pub(crate) fn items(
                 continue;
             }
             let value = plain(record.value(), time_ms);
-            // All fields of it have expired, and it is about to go.
+            // All fields of the hash have expired, and it is about to be reclaimed.
             if matches!(&value, Plain::Hash(fields) if fields.is_empty()) {
                 continue;
             }
-            // Items of several chunks may stand in any order, so each chunk says where its first key belongs.
+            // The output of several chunks may be concatenated in any order, so each chunk selects the database of its
+            // first key.
             if selected != Some(run.db_index) {
                 out.push(opcode::DATABASE);
                 put_length(&mut out, run.db_index.into());

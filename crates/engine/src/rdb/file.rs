@@ -1,7 +1,7 @@
-//! Reads a snapshot file of Redis or Valkey, key by key.
+//! Reads an RDB file of Redis or Valkey, key by key.
 //!
-//! A value in the file is what DUMP would give, without its footer. So values are only measured here, not understood, and leave
-//! as payloads for RESTORE.
+//! A value in the file is a DUMP payload without its footer. The reader therefore only finds the end of each value,
+//! without decoding it, and returns it as a payload for RESTORE.
 
 mod pieces;
 mod stream;
@@ -12,74 +12,76 @@ use meridian_command::rdb::{self, ChecksumReader, lzf, opcode};
 
 use super::{VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_VALKEY, kind, module};
 
-/// Files have a checksum from this version on.
+/// The first RDB version whose files end with a checksum.
 const CHECKSUM: u16 = 5;
-/// Texts are read in pieces: nothing is allocated from a length that a file declares.
+/// Strings are read in pieces of this many bytes, so that no memory is allocated based on a length that the file
+/// declares.
 const PIECE: u64 = 1 << 20;
 
-/// Why a file cannot be read on.
+/// An error that stops the reading of an RDB file.
 #[derive(Debug, thiserror::Error)]
 pub enum RdbError {
-    /// It ends too early, or its disk fails.
+    /// The file is truncated, or reading it failed.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// It is something else.
+    /// The file has no RDB header.
     #[error("this is no snapshot file of Redis or Valkey")]
     NotRdb,
-    /// It has changed since it was written.
+    /// The checksum does not match, so the file has changed since it was written.
     #[error("its checksum is wrong, so it has changed since it was written")]
     Checksum,
-    /// Some part of it does not add up, or is of a later version.
+    /// Part of the file is malformed, or needs a newer version.
     #[error("{0}")]
     Unknown(String),
 }
 
-/// What a file holds.
+/// One item of an RDB file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RdbItem {
-    /// The keys that follow are of this numbered database.
+    /// The following keys belong to this numbered database.
     Database(u64),
-    /// The text of a library of functions.
+    /// The source code of a function library.
     Library(Vec<u8>),
-    /// A key.
+    /// A key with its whole value.
     Key {
-        /// Its name.
+        /// The name of the key.
         key: Vec<u8>,
-        /// For RESTORE.
+        /// The value, as a payload for RESTORE.
         payload: Vec<u8>,
-        /// When it expires, in milliseconds since 1970.
+        /// The key's expiry, as a Unix time in milliseconds.
         expires_at: Option<u64>,
     },
-    /// A piece of a large key, only from a file that is read [in pieces](RdbFile::in_pieces). The pieces of a key follow
-    /// each other.
+    /// A piece of a large key, returned only if the file is read [in pieces](RdbFile::in_pieces). The pieces of a key
+    /// are consecutive.
     Piece {
         /// The name of the key.
         key: Vec<u8>,
-        /// For RESTORE-PIECE.
+        /// The piece, as a payload for RESTORE-PIECE.
         payload: Vec<u8>,
-        /// When the key expires, in milliseconds since 1970.
+        /// The key's expiry, as a Unix time in milliseconds.
         expires_at: Option<u64>,
-        /// No other piece of the key follows.
+        /// Whether this is the key's last piece.
         is_last: bool,
     },
 }
 
-/// A snapshot file that is being read.
+/// A streaming reader of an RDB file.
 #[derive(Debug)]
 pub struct RdbFile<R> {
     from: ChecksumReader<R>,
     version: u16,
-    /// Modules whose own data was passed over.
+    /// The names of the modules whose auxiliary data was skipped.
     modules: Vec<String>,
     position: u64,
-    /// What was read of the value at hand.
+    /// The bytes of the current value that have been read so far.
     value: Vec<u8>,
     in_pieces: bool,
-    /// The key whose next piece comes next.
+    /// The large key whose next piece must be returned next.
     rest: Option<pieces::PartialKey>,
 }
 
-/// A length, or what a short text is written as instead.
+/// An RDB length prefix: a plain length, the byte width of an integer-encoded string, or the mark of an LZF-compressed
+/// one.
 enum FileLength {
     Plain(u64),
     Number(usize),
@@ -87,10 +89,10 @@ enum FileLength {
 }
 
 impl<R: Read> RdbFile<R> {
-    /// Begins to read.
+    /// Reads the file's header.
     ///
     /// # Errors
-    /// If it is no snapshot file.
+    /// Fails if the input does not start with an RDB header.
     pub fn open(from: R) -> Result<RdbFile<R>, RdbError> {
         let mut from = ChecksumReader::new(from);
         let mut head = [0; 9];
@@ -109,25 +111,26 @@ impl<R: Read> RdbFile<R> {
         })
     }
 
-    /// Bytes that were read.
+    /// The number of bytes read so far.
     pub fn position(&self) -> u64 {
         self.position
     }
 
-    /// The modules that have data of their own, such as indexes, in the part that was read. No item stands for that data.
+    /// The modules that have auxiliary data, such as indexes, in the part read so far. That data is skipped, not
+    /// returned as items.
     pub fn modules(&self) -> &[String] {
         &self.modules
     }
 
-    /// The input behind the part that was read.
+    /// Returns the underlying input, positioned after the part that was read.
     pub fn into_rest(self) -> R {
         self.from.into_inner()
     }
 
-    /// What comes next; `None` at the end.
+    /// Reads the next item. Returns `None` at the end of the file.
     ///
     /// # Errors
-    /// If the file ends too early, holds what is not known, or has a wrong checksum at its end.
+    /// Fails if the file is truncated, contains unknown data, or ends with a wrong checksum.
     pub fn next_item(&mut self) -> Result<Option<RdbItem>, RdbError> {
         if let Some(rest) = self.rest.take() {
             return self.next_piece(rest, false).map(Some);
@@ -176,7 +179,7 @@ impl<R: Read> RdbFile<R> {
         }
     }
 
-    /// A checksum of 0 stands for none.
+    /// Verifies the checksum at the end of the file. A checksum of 0 means that none was written.
     fn check_sum(&mut self) -> Result<(), RdbError> {
         let sum = self.from.sum();
         let written = if self.version >= CHECKSUM { u64::from_le_bytes(self.array()?) } else { 0 };
@@ -187,7 +190,7 @@ impl<R: Read> RdbFile<R> {
         RdbError::Unknown(format!("byte {} (version {}): {what}", self.position, self.version))
     }
 
-    /// The value that comes next, for RESTORE.
+    /// Reads the next value, and returns it as a payload for RESTORE.
     fn payload(&mut self, kind: u8) -> Result<Vec<u8>, RdbError> {
         self.value = vec![kind];
         self.measure(kind)?;
@@ -199,7 +202,7 @@ impl<R: Read> RdbFile<R> {
         })
     }
 
-    /// Reads a value to its end.
+    /// Reads a value of the given type to its end, collecting its bytes without decoding them.
     fn measure(&mut self, kind: u8) -> Result<(), RdbError> {
         match kind {
             kind::STRING
@@ -216,7 +219,8 @@ impl<R: Read> RdbFile<R> {
             kind::LIST_QUICKLIST => self.repeat(RdbFile::skip_text),
             kind::ZSET => self.repeat(|file| {
                 file.skip_text()?;
-                // A score as text; three lengths stand for what has none.
+                // The score is a string. The lengths 253 to 255 stand for NaN and the infinities, and have no bytes
+                // after them.
                 let length = file.byte()?;
                 if length < 253 { file.bytes(length.into()) } else { Ok(()) }
             }),
@@ -250,7 +254,7 @@ impl<R: Read> RdbFile<R> {
         }
     }
 
-    /// Reads one element of a list, set, hash or sorted set in its plainest encoding.
+    /// Reads one element of a list, set, hash or sorted set in its unpacked encoding.
     fn element(&mut self, kind: u8) -> Result<(), RdbError> {
         if kind == kind::HASH_METADATA {
             self.counts(1)?;
@@ -263,7 +267,7 @@ impl<R: Read> RdbFile<R> {
         }
     }
 
-    /// Those of an array: how many, where the last was inserted, and each with its index and its kind.
+    /// Reads an array: the element count, the last insertion index, then each element with its index and type tag.
     fn elements(&mut self) -> Result<(), RdbError> {
         let count = self.count()?;
         if self.count()? != 0 {
@@ -279,7 +283,8 @@ impl<R: Read> RdbFile<R> {
         Ok(())
     }
 
-    /// The parts of a module's value, up to the mark of its end. Returns whether they hold a text, and not only counts.
+    /// Reads the parts of a module value up to its end marker. Returns whether any part is a string, and not just a
+    /// number.
     fn module_parts(&mut self) -> Result<bool, RdbError> {
         let mut has_text = false;
         loop {
@@ -337,7 +342,7 @@ impl<R: Read> RdbFile<R> {
         }
     }
 
-    /// A text that is wanted by itself.
+    /// Reads and decodes a string that is needed on its own, such as a key name.
     fn text(&mut self) -> Result<Vec<u8>, RdbError> {
         let length = self.length()?;
         let mut sizes = (0, 0);
@@ -391,7 +396,7 @@ impl<R: Read> RdbFile<R> {
     }
 }
 
-/// Puts the footer of a version of Redis behind a value.
+/// Appends a payload footer, with a Redis RDB version that supports the value's type.
 fn sealed(value: Vec<u8>) -> Vec<u8> {
     let is_newest = value.first().is_some_and(|kind| *kind >= kind::STREAM_LISTPACKS_4);
     rdb::sealed(value, if is_newest { VERSION_ARRAY } else { VERSION_FIELD_EXPIRY })

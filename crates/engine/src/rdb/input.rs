@@ -1,4 +1,4 @@
-//! Reads lengths, texts and numbers from the front of a payload.
+//! Reads RDB lengths, strings and numbers from a payload, within a command's budget.
 
 use meridian_command::rdb::lzf;
 
@@ -8,20 +8,21 @@ use crate::budget::{
     cost::{ELEMENT, ELEMENT_BYTES},
 };
 
-/// What the compressed texts of a payload may come to: no more than the longest payload that is not compressed.
+/// The maximum total decompressed size of a payload's strings, in bytes. It equals the size of the largest
+/// uncompressed payload.
 const UNPACKED_MAX: usize = 512 << 20;
 
-/// What is left of a payload.
+/// A cursor over the unread part of a payload.
 #[derive(Clone, Debug)]
 pub(super) struct Input<'p> {
     rest: &'p [u8],
-    /// So many bytes compressed texts may still come to.
+    /// The number of bytes to which the remaining compressed strings may expand.
     unpacked_left: usize,
-    /// The budget of the command that reads it.
+    /// The budget of the command that reads the payload.
     meter: Option<&'p Meter>,
 }
 
-/// A length, or how a text is encoded that has none.
+/// An RDB length prefix: a plain length, or the code of a special string encoding.
 enum Length {
     Plain(u64),
     Encoded(u8),
@@ -32,7 +33,7 @@ impl<'p> Input<'p> {
         Input { rest, unpacked_left: UNPACKED_MAX, meter: None }
     }
 
-    /// Reads within the budget of a command.
+    /// Creates an input that charges its work to a command's budget.
     pub(super) fn metered(rest: &'p [u8], meter: &'p Meter) -> Input<'p> {
         Input { meter: Some(meter), ..Input::new(rest) }
     }
@@ -42,14 +43,15 @@ impl<'p> Input<'p> {
         self.meter.map_or(usize::MAX, |meter| meter.limits().memory)
     }
 
-    /// Charges the reading and storing of elements with so many bytes together.
+    /// Charges for reading and holding `elements` elements with a total of `bytes` bytes.
     pub(super) fn charge(&self, elements: usize, bytes: usize) -> Result<(), Corrupt> {
         let Some(meter) = self.meter else { return Ok(()) };
         let spent = meter.spend(elements.saturating_mul(ELEMENT).saturating_add(bytes / 16));
         spent.and_then(|()| meter.reserve(elements * ELEMENT_BYTES + bytes)).map_err(|_| Corrupt::TooLarge)
     }
 
-    /// The elements of a text that holds several, each of which may be two bytes there.
+    /// Reads a string that packs several elements, such as a listpack, and decodes it with `elements`. The elements
+    /// are charged separately, because each may take only two bytes when packed.
     pub(super) fn container(
         &mut self,
         elements: impl FnOnce(&[u8]) -> Result<Vec<Vec<u8>>, Corrupt>,
@@ -61,7 +63,7 @@ impl<'p> Input<'p> {
         Ok(elements)
     }
 
-    /// Refuses a text whose elements could outgrow the budget before they are counted.
+    /// Rejects a packed string so large that its elements could exceed the memory budget before they are counted.
     pub(super) fn check_dense(&self, bytes: usize) -> Result<(), Corrupt> {
         if bytes / 8 > self.memory() / ELEMENT_BYTES { Err(Corrupt::TooLarge) } else { Ok(()) }
     }
@@ -91,7 +93,7 @@ impl<'p> Input<'p> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    /// Milliseconds since 1970, little endian.
+    /// Reads a Unix time in milliseconds, little endian.
     pub(super) fn time_ms(&mut self) -> Result<u64, Corrupt> {
         self.array().map(u64::from_le_bytes)
     }
@@ -108,7 +110,7 @@ impl<'p> Input<'p> {
         })
     }
 
-    /// A number that is no encoding of a text.
+    /// Reads a plain length or number. Fails on a special string encoding.
     pub(super) fn length(&mut self) -> Result<u64, Corrupt> {
         match self.any_length()? {
             Length::Plain(length) => Ok(length),
@@ -116,7 +118,7 @@ impl<'p> Input<'p> {
         }
     }
 
-    /// How many parts follow; never 0.
+    /// Reads an element count. Fails if it is 0.
     pub(super) fn count(&mut self) -> Result<u64, Corrupt> {
         self.length().and_then(|count| if count == 0 { Err(Corrupt::Value) } else { Ok(count) })
     }
@@ -140,7 +142,7 @@ impl<'p> Input<'p> {
     }
 }
 
-/// The text of an integer.
+/// Formats an integer in decimal.
 pub(super) fn decimal(value: i64) -> Vec<u8> {
     itoa::Buffer::new().format(value).as_bytes().to_vec()
 }

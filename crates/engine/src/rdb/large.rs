@@ -1,4 +1,4 @@
-//! Writes a large key as snapshot files of Redis have it, piece by piece.
+//! Writes a large key in RDB file format, one piece at a time.
 
 use meridian_command::rdb::{opcode, put_length, put_text};
 
@@ -14,12 +14,12 @@ use crate::{
     },
 };
 
-/// The pieces of a key behind its head.
+/// An iterator over the encoded pieces of a large key, which follow its header.
 #[derive(Debug)]
 pub(crate) struct Export {
     value: Frozen,
     time_ms: u64,
-    /// The earliest expiry of a hash's fields, from which the others count.
+    /// The earliest field expiry of a hash. The other expiries are encoded relative to it.
     earliest: Option<u64>,
     next: Option<ExportCursor>,
 }
@@ -31,7 +31,8 @@ enum ExportCursor {
 }
 
 impl Export {
-    /// The head of a key's item and its pieces, without what had expired by `time_ms`. `None` if that is everything.
+    /// Returns the header of a key's RDB record and an iterator over its pieces, omitting data that had expired by
+    /// `time_ms`. Returns `None` if the key or all its fields had expired.
     pub(crate) fn begin(record: LargeRecord, time_ms: u64) -> Option<(Vec<u8>, Export)> {
         if record.expiry.is_some_and(|at_ms| at_ms <= time_ms) {
             return None;
@@ -43,7 +44,7 @@ impl Export {
             head.extend(at_ms.to_le_bytes());
         }
         let mut export = Export { value: record.value, time_ms, earliest: None, next: None };
-        // The file wants the count in front, and only a first pass tells it.
+        // RDB needs the element count before the elements, so a first pass must count them.
         let (kind, count) = export.survey()?;
         head.push(kind);
         put_text(&mut head, &record.key);
@@ -55,7 +56,7 @@ impl Export {
         Some((head, export))
     }
 
-    /// The type in the file, and the number of elements or of a stream's nodes.
+    /// Scans the value, and returns its RDB type and its number of elements (of nodes, for a stream).
     fn survey(&mut self) -> Option<(u8, u64)> {
         if let Some(entries) = self.value.stream() {
             let (mut nodes, mut next) = (0, Some(StreamId::MIN));

@@ -1,13 +1,14 @@
-//! Listpacks: many small texts and integers in one, read and written.
+//! Reads and writes listpacks, Redis' compact encoding of a sequence of small strings and integers.
 //!
-//! `bytes (4) | entries (2) | entry… | 0xff`, each entry followed by its own length, so that it can be read backwards.
+//! The layout is `bytes (4) | entries (2) | entry… | 0xff`. Each entry is followed by its own length, so that a
+//! listpack can be read backwards.
 
 use super::{Corrupt, input::Input, input::decimal};
 
 const END: u8 = 0xff;
 const HEADER: usize = 6;
 
-/// All entries, integers as their texts.
+/// Decodes all entries of a listpack, with integers as decimal strings.
 pub(super) fn entries(pack: &[u8]) -> Result<Vec<Vec<u8>>, Corrupt> {
     let mut input = Input::new(pack);
     let size = u32::from_le_bytes(input.array()?);
@@ -30,14 +31,14 @@ pub(super) fn entries(pack: &[u8]) -> Result<Vec<Vec<u8>>, Corrupt> {
         }
         at += length + back.len();
     }
-    // More entries than two bytes count are not counted.
+    // A count of `u16::MAX` means that there are too many entries for the header to count.
     if count != u16::MAX && usize::from(count) != entries.len() {
         return Err(Corrupt::Value);
     }
     Ok(entries)
 }
 
-/// An entry and how many bytes it has without its length.
+/// Decodes one entry. Also returns its size in bytes, excluding the trailing length.
 fn entry(bytes: &[u8]) -> Result<(Vec<u8>, usize), Corrupt> {
     let mut input = Input::new(bytes);
     let first = input.byte()?;
@@ -71,7 +72,8 @@ fn entry(bytes: &[u8]) -> Result<(Vec<u8>, usize), Corrupt> {
     }
 }
 
-/// The length of an entry as it stands behind it: seven bits a byte, the lowest last, all but the first marked.
+/// Encodes the trailing length of an entry: seven bits per byte, the least significant last, with the high bit set in
+/// all bytes but the first.
 fn back_length(length: usize) -> Vec<u8> {
     let count = match length {
         0..=127 => 1,
@@ -115,7 +117,7 @@ impl ListpackWriter {
         self.ended(start);
     }
 
-    /// A text; one that is an integer becomes that.
+    /// Appends a string, encoded as an integer if it is one.
     pub(super) fn text(&mut self, text: &[u8]) {
         if let Some(value) = meridian_command::number::parse_i64(text) {
             return self.integer(value);

@@ -1,10 +1,10 @@
-//! What Redis packed small values into before listpacks: ziplists, zipmaps; and intsets.
+//! Decodes intsets, and the packed encodings that Redis used before listpacks: ziplists and zipmaps.
 
 use super::{Corrupt, input::Input, input::decimal};
 
 const END: u8 = 0xff;
 
-/// The entries of a ziplist, integers as their texts.
+/// Decodes the entries of a ziplist, with integers as decimal strings.
 pub(super) fn ziplist(pack: &[u8]) -> Result<Vec<Vec<u8>>, Corrupt> {
     let mut input = Input::new(pack);
     let size = u32::from_le_bytes(input.array()?);
@@ -15,7 +15,7 @@ pub(super) fn ziplist(pack: &[u8]) -> Result<Vec<Vec<u8>>, Corrupt> {
     }
     let mut entries = Vec::new();
     loop {
-        // How long the entry before this one is: for reading backwards.
+        // Skip the length of the previous entry, which is needed only for reading backwards.
         match input.byte()? {
             END => break,
             0xfe => drop(input.array::<4>()?),
@@ -55,7 +55,7 @@ fn ziplist_entry(input: &mut Input<'_>) -> Result<Vec<u8>, Corrupt> {
     Ok(decimal(value))
 }
 
-/// The names and values of a zipmap, in turn.
+/// Decodes a zipmap into alternating field names and values.
 pub(super) fn zipmap(pack: &[u8]) -> Result<Vec<Vec<u8>>, Corrupt> {
     let mut input = Input::new(pack);
     let _count = input.byte()?;
@@ -70,7 +70,7 @@ pub(super) fn zipmap(pack: &[u8]) -> Result<Vec<Vec<u8>>, Corrupt> {
     if input.is_empty() { Ok(entries) } else { Err(Corrupt::Value) }
 }
 
-/// `None` at the end.
+/// Reads a zipmap length. Returns `None` at the end marker.
 fn zipmap_length(input: &mut Input<'_>) -> Result<Option<usize>, Corrupt> {
     Ok(match input.byte()? {
         END => None,
@@ -79,7 +79,7 @@ fn zipmap_length(input: &mut Input<'_>) -> Result<Option<usize>, Corrupt> {
     })
 }
 
-/// The texts of the members of an intset.
+/// Decodes the members of an intset as decimal strings.
 pub(super) fn intset(pack: &[u8]) -> Result<Vec<Vec<u8>>, Corrupt> {
     let mut input = Input::new(pack);
     let width = u32::from_le_bytes(input.array()?);

@@ -1,4 +1,4 @@
-//! Values for programs that carry them between servers.
+//! The public API for converting plain values to and from RDB, for tools that transfer data between servers.
 
 use meridian_command::rdb::{opcode, put_length, put_text, sealed};
 
@@ -16,12 +16,12 @@ use crate::{
 pub struct PlainJson(pub(crate) Json);
 
 impl PlainJson {
-    /// The document of a text, if that is JSON.
+    /// Parses a JSON text. Returns `None` if it is invalid.
     pub fn parse(text: &[u8]) -> Option<PlainJson> {
         json::parse(text).ok().map(PlainJson)
     }
 
-    /// Its text, without spaces.
+    /// Serializes the document without whitespace.
     pub fn text(&self) -> Vec<u8> {
         self.0.text()
     }
@@ -39,7 +39,7 @@ impl PlainJson {
     }
 }
 
-/// The family of servers that is to read a value. They differ in hashes with expiring fields.
+/// The kind of server that will read a payload. The two differ in how they encode hashes with expiring fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
     /// Redis and meridian.
@@ -49,12 +49,12 @@ pub enum Dialect {
 }
 
 impl Plain {
-    /// The value of a payload of DUMP. `None` if that is damaged, or of a type that is not known.
+    /// Decodes a DUMP payload. Returns `None` if it is damaged or has an unknown type.
     pub fn of_payload(payload: &[u8]) -> Option<Plain> {
         read(payload, NEWEST, &Meter::unlimited()).ok()
     }
 
-    /// Its payload for RESTORE, of the least version that can hold it.
+    /// Encodes the value as a payload for RESTORE, with the oldest RDB version that can hold it.
     pub fn payload(&self, dialect: Dialect) -> Vec<u8> {
         match self {
             Plain::Hash(fields) if self.version(dialect) == VERSION_VALKEY => {
@@ -71,7 +71,7 @@ impl Plain {
         }
     }
 
-    /// The least version of payloads and files that can hold it.
+    /// The oldest RDB version whose payloads and files can hold the value.
     pub fn version(&self, dialect: Dialect) -> u16 {
         match self {
             Plain::Hash(fields) if fields.iter().any(|(.., expiry)| expiry.is_some()) => match dialect {
@@ -84,7 +84,7 @@ impl Plain {
         }
     }
 
-    /// The bytes of a snapshot file for a key with this value in a numbered database.
+    /// Encodes the RDB file records that select a numbered database and store this value at a key.
     pub fn item(&self, dialect: Dialect, db_index: u64, key: &[u8], expires_at: Option<u64>) -> Vec<u8> {
         let mut out = vec![opcode::DATABASE];
         put_length(&mut out, db_index);
@@ -93,7 +93,7 @@ impl Plain {
     }
 }
 
-/// Appends a key as snapshot files have it.
+/// Appends the RDB file record of a key, built from its DUMP payload and its expiry.
 pub(super) fn put_item(out: &mut Vec<u8>, key: &[u8], payload: &[u8], expires_at: Option<u64>) {
     if let Some(at_ms) = expires_at {
         out.push(opcode::EXPIRY_MS);

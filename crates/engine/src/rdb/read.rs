@@ -1,4 +1,4 @@
-//! Reads a payload into a plain value.
+//! Validates a DUMP payload and decodes it into a plain value.
 
 use std::collections::BTreeSet;
 
@@ -14,11 +14,11 @@ use crate::{
     value::{FIELD_EXPIRY_MAX_MS, json},
 };
 
-/// Elements of a list's node that is one element.
+/// The container code of a quicklist node that holds a single element. A `PACKED_NODE` holds a listpack.
 const PLAIN_NODE: u64 = 1;
 const PACKED_NODE: u64 = 2;
 
-/// The value of a payload, as replicas read it in that format of the cluster.
+/// Decodes a payload, accepting only the RDB versions and types that replicas accept in the cluster format `format`.
 pub(crate) fn read(payload: &[u8], format: u8, meter: &Meter) -> Result<Plain, Corrupt> {
     let newest = if format < FORMAT_OF_ARRAYS { VERSION_MAX_BEFORE_ARRAYS } else { VERSION_MAX };
     let length = payload.len().checked_sub(FOOTER).ok_or(Corrupt::Footer)?;
@@ -100,7 +100,7 @@ fn nodes(kind: u8, input: &mut Input<'_>) -> Result<Vec<Vec<u8>>, Corrupt> {
     some(elements)
 }
 
-/// Refuses what stands twice.
+/// Fails if any name occurs twice.
 fn distinct<'a>(names: impl Iterator<Item = &'a [u8]>) -> Result<(), Corrupt> {
     let mut seen = BTreeSet::new();
     for name in names {
@@ -134,7 +134,7 @@ fn members(kind: u8, input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     sorted_set(members)
 }
 
-/// A score as a short text, or one of three lengths that no text has.
+/// Reads a score stored as a string. The lengths 253 to 255 stand for NaN, which is rejected, and the two infinities.
 fn old_score(input: &mut Input<'_>) -> Result<f64, Corrupt> {
     match input.byte()? {
         253 => Err(Corrupt::Value),
@@ -148,7 +148,7 @@ fn score(text: &[u8]) -> Result<f64, Corrupt> {
     meridian_command::number::parse_f64(text).ok_or(Corrupt::Value)
 }
 
-/// Entries in pairs.
+/// Groups entries into pairs. Fails if their number is odd.
 fn pairs(entries: Vec<Vec<u8>>) -> Result<Vec<[Vec<u8>; 2]>, Corrupt> {
     if !entries.len().is_multiple_of(2) {
         return Err(Corrupt::Value);
@@ -186,7 +186,7 @@ fn hash_table(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     hash(fields)
 }
 
-/// Fields with expiries as distances from the earliest, plus 1; 0 for none.
+/// Reads a hash whose field expiries are stored as offsets from `earliest`, plus 1; 0 means no expiry.
 fn expiring_table(input: &mut Input<'_>, earliest: u64) -> Result<Plain, Corrupt> {
     let mut fields = Vec::new();
     for _ in 0..input.count()? {
@@ -199,7 +199,7 @@ fn expiring_table(input: &mut Input<'_>, earliest: u64) -> Result<Plain, Corrupt
     hash(fields)
 }
 
-/// Fields with their expiries behind them; -1 for none.
+/// Reads a Valkey hash, in which each field is followed by its expiry; -1 means no expiry.
 fn valkey_table(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     let mut fields = Vec::new();
     for _ in 0..input.count()? {
@@ -212,7 +212,7 @@ fn valkey_table(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     hash(fields)
 }
 
-/// Names, values and expiries (0 for none) in turn.
+/// Reads a hash from a listpack of name, value and expiry triples; 0 means no expiry.
 fn expiring_listpack(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     let entries = input.container(listpack::entries)?;
     if !entries.len().is_multiple_of(3) {
@@ -227,7 +227,8 @@ fn expiring_listpack(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     hash(fields)
 }
 
-/// A value of RedisJSON in one of the forms of its second version: the text, then perhaps what index it is in.
+/// Reads a RedisJSON value in encoding version 2 or 3: the JSON text, followed in version 2 by optional index
+/// information.
 fn json_value(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     let form = match input.length()? {
         id if id == module::json(2) => 2,

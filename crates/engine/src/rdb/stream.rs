@@ -1,8 +1,8 @@
-//! Streams in payloads: nodes as listpacks, then the past, then the groups.
+//! Encodes and decodes streams in RDB: the nodes as listpacks, then the stream's metadata, then the consumer groups.
 //!
-//! A node begins with a master entry, whose fields the entries of the node need not repeat: `count | deleted | fields |
-//! field… | 0`, then for each entry `flags | id relative to the node's, in two numbers | (fields | field and value…, or
-//! values only) | how many elements the entry has`.
+//! A node begins with a master entry, whose field names the node's entries need not repeat: `count | deleted | fields
+//! | field… | 0`. Each entry follows as `flags | id relative to the node's, in two numbers | (fields | field and
+//! value…, or values only) | the entry's element count`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,122 +13,123 @@ use meridian_command::{
 
 use super::{Corrupt, input::Input, kind, listpack};
 
-/// An entry was deleted, but its bytes are still there.
+/// Entry flag: the entry was deleted, but its bytes are still in the node.
 const DELETED: i64 = 1;
-/// An entry has the fields of the master entry.
+/// Entry flag: the entry has the same field names as the master entry.
 const SAME_FIELDS: i64 = 2;
-/// How many entries share a node that is written.
+/// The maximum number of entries in a written node.
 const NODE_ENTRIES: usize = 100;
-/// Bytes of fields and values after which a node that is written is full.
+/// The maximum bytes of fields and values in a written node, unless it has a single entry.
 const NODE_BYTES: usize = 4096;
-/// How many bytes of fields that entries need not repeat may come of a payload, beside so many times its own: a small
-/// one with long fields could otherwise fill the memory.
+/// Shared field names may expand to this many bytes, plus `SHARED_TIMES` the payload's size. Without a limit, a small
+/// payload with long field names could exhaust memory.
 const SHARED_BYTES: usize = 64 << 20;
 const SHARED_TIMES: usize = 16;
-/// A group does not know how many entries it has read.
+/// The value of `entries_read` in RDB when the count is unknown.
 const UNKNOWN: u64 = u64::MAX;
 
-/// Milliseconds and number within them.
+/// A stream id: milliseconds and sequence number.
 type Id = (u64, u64);
 
-/// An entry: its id, its fields and values in turn.
+/// A stream entry: its id, and its alternating fields and values.
 pub(super) type PlainEntry = (Id, Vec<Vec<u8>>);
 
-/// A stream without any encoding.
+/// A stream, independent of any RDB encoding.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PlainStream {
-    /// In the order of their ids.
+    /// The entries, ordered by id.
     pub entries: Vec<PlainEntry>,
-    /// The last id that was given.
+    /// The last id that was generated.
     pub last_id: Id,
     /// The largest id that was deleted.
     pub max_deleted_id: Id,
     /// How many entries were ever added.
     pub entries_added: u64,
-    /// Its groups of consumers.
+    /// The consumer groups.
     pub groups: Vec<PlainGroup>,
-    /// None unless XADD IDMP or XCFGSET was used.
+    /// The deduplication state; `None` unless XADD IDMP or XCFGSET was used.
     pub producers: Option<PlainProducers>,
 }
 
 impl PlainStream {
-    /// Whether it holds state that no Redis before 8.8 can read.
+    /// Whether the stream has state that needs Redis 8.8 or later: producers or released entries.
     pub fn needs_redis_8(&self) -> bool {
         self.producers.is_some() || self.groups.iter().any(|group| !group.released.is_empty())
     }
 }
 
-/// A producer, and the ids of its messages with their entries.
+/// A producer id, and its message ids, each with the id of the entry that it created.
 type PlainProducer = (Vec<u8>, Vec<(Vec<u8>, Id)>);
 
-/// The state of XADD IDMP.
+/// The deduplication state of XADD IDMP.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlainProducers {
-    /// For how many seconds an id counts.
+    /// How long a message id is remembered, in seconds.
     pub duration_s: u64,
-    /// How many ids of one producer are kept.
+    /// The maximum number of message ids kept per producer.
     pub size_max: u64,
-    /// How many ids were ever noted.
+    /// The number of message ids ever recorded.
     pub added: u64,
-    /// How many additions were answered from them.
+    /// The number of XADD calls that were detected as duplicates.
     pub duplicates: u64,
-    /// The ids that are kept.
+    /// The remembered message ids, by producer.
     pub ids: Vec<PlainProducer>,
 }
 
 impl PlainProducers {
-    /// As Redis writes it for a stream that has never had a producer.
+    /// The state that Redis writes for a stream that has never had a producer.
     const UNUSED: PlainProducers =
         PlainProducers { duration_s: 100, size_max: 100, added: 0, duplicates: 0, ids: Vec::new() };
 }
 
-/// A group of consumers.
+/// A consumer group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PlainGroup {
-    /// Its name.
+    /// The name of the group.
     pub name: Vec<u8>,
-    /// The last entry that was delivered.
+    /// The id of the last delivered entry.
     pub last_id: Id,
-    /// How many entries were added up to there, if that is known.
+    /// The number of entries added to the stream up to `last_id`, if known.
     pub entries_read: Option<u64>,
     /// The entries that consumers have not acknowledged, in the order of their ids.
     pub pending: Vec<PlainPending>,
-    /// Its consumers.
+    /// The group's consumers.
     pub consumers: Vec<PlainConsumer>,
-    /// Pending entries without a consumer and their counts of deliveries, in the order of their release.
+    /// The pending entries that have no consumer, with their delivery counts, in the order of their release.
     pub released: Vec<(Id, u64)>,
 }
 
 /// An entry that was delivered and is not acknowledged.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlainPending {
-    /// The entry.
+    /// The id of the entry.
     pub id: Id,
-    /// When it was delivered last, in milliseconds since 1970.
+    /// The time of the last delivery, as a Unix time in milliseconds.
     pub delivered_ms: u64,
-    /// How often it was delivered.
+    /// The number of deliveries.
     pub deliveries: u64,
-    /// The place of its consumer among the group's.
+    /// The index of the entry's owner in the group's `consumers`.
     pub consumer: usize,
 }
 
 /// A consumer of a group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PlainConsumer {
-    /// Its name.
+    /// The name of the consumer.
     pub name: Vec<u8>,
-    /// When it last asked, in milliseconds since 1970.
+    /// The time of the consumer's last attempt to read or claim, as a Unix time in milliseconds.
     pub seen_ms: u64,
-    /// When it last got an entry.
+    /// The time at which the consumer last received an entry, as a Unix time in milliseconds.
     pub active_ms: Option<u64>,
 }
 
-/// The type as which a stream is written.
+/// The RDB type with which a stream is written.
 pub(super) fn kind_of(needs_redis_8: bool) -> u8 {
     if needs_redis_8 { kind::STREAM_LISTPACKS_5 } else { kind::STREAM_LISTPACKS_2 }
 }
 
-/// With `may_overcount` the stream's length may exceed its entries: XTRIM of Redis 5 left such streams, and later versions keep them.
+/// Decodes a stream. With `may_overcount`, its stored length may exceed its number of entries: XTRIM in Redis 5
+/// produced such streams, and later versions preserve them.
 pub(super) fn read(kind: u8, input: &mut Input<'_>, may_overcount: bool) -> Result<PlainStream, Corrupt> {
     let mut stream = PlainStream::default();
     let shared_max =
@@ -213,7 +214,8 @@ fn write_producers(out: &mut Vec<u8>, producers: &PlainProducers) {
     put_length(out, producers.duplicates);
 }
 
-/// How many entries a group of an old payload has read, as far as its last one tells.
+/// Infers a group's `entries_read` from its last delivered id, for old payloads that do not store it. Returns `None`
+/// if the id does not determine it.
 fn read_up_to(entries: &[Id], last_id: Id) -> Option<u64> {
     let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Some(0) };
     match last_id {
@@ -233,7 +235,7 @@ fn id_bytes((ms, seq): Id) -> [u8; 16] {
     (u128::from(ms) << 64 | u128::from(seq)).to_be_bytes()
 }
 
-/// Walks over the elements of a node.
+/// A cursor over the listpack elements of a node.
 struct Elements<'e> {
     rest: std::slice::Iter<'e, Vec<u8>>,
 }
@@ -252,7 +254,8 @@ impl Elements<'_> {
     }
 }
 
-/// Appends the entries of a node. `shared_left` is how many bytes of shared fields may still be written out.
+/// Decodes a node and appends its entries. `shared_left` is the number of bytes of shared field names that may still
+/// be copied into entries.
 fn read_node(
     elements: &[Vec<u8>],
     master: Id,
@@ -273,7 +276,7 @@ fn read_node(
     let mut seen_deleted = 0;
     while elements.rest.len() > 0 {
         let flags = elements.integer()?;
-        // Ids count from that of the node, and may wrap around.
+        // Ids are stored as offsets from the node's id, and the addition may wrap around.
         let ms = master.0.wrapping_add(elements.integer()? as u64);
         let seq = master.1.wrapping_add(elements.integer()? as u64);
         let mut pairs = Vec::new();
@@ -327,7 +330,7 @@ fn read_group(kind: u8, input: &mut Input<'_>) -> Result<PlainGroup, Corrupt> {
         let name = input.text()?;
         let seen_ms = input.time_ms()?;
         let active_ms = match kind {
-            // -1 before the first time.
+            // -1 means that the consumer has never been active.
             kind::STREAM_LISTPACKS_3.. => Some(input.time_ms()?).filter(|time| *time != u64::MAX),
             _ => Some(seen_ms),
         };
@@ -348,14 +351,14 @@ fn read_group(kind: u8, input: &mut Input<'_>) -> Result<PlainGroup, Corrupt> {
         group.released.push((id, deliveries));
     }
     for (id, (delivered_ms, deliveries, consumer)) in delivered {
-        // An entry that waits for nobody.
+        // A pending entry that has no consumer and was not released is corrupt.
         let consumer = consumer.ok_or(Corrupt::Value)?;
         group.pending.push(PlainPending { id, delivered_ms, deliveries, consumer });
     }
     Ok(group)
 }
 
-/// Appends a stream in the form of [`kind_of`].
+/// Appends a stream in the encoding that [`kind_of`] selects.
 pub(super) fn write(out: &mut Vec<u8>, stream: &PlainStream) {
     let nodes = nodes(&stream.entries);
     put_length(out, nodes.len() as u64);
@@ -370,7 +373,7 @@ pub(super) fn write_nodes(out: &mut Vec<u8>, nodes: &[&[PlainEntry]]) {
     }
 }
 
-/// Writes what stands behind the nodes of a stream of `length` entries.
+/// Writes the part after the nodes: the metadata, groups and producers of a stream with `length` entries.
 pub(super) fn write_end(out: &mut Vec<u8>, stream: &PlainStream, length: usize, first_id: Id) {
     put_length(out, length as u64);
     for (ms, seq) in [stream.last_id, first_id, stream.max_deleted_id] {

@@ -1,4 +1,4 @@
-//! Payloads of our own read back, and damaged ones do no harm.
+//! Tests that written payloads decode to the same value, and that damaged ones are handled without a panic.
 
 use proptest::prelude::*;
 
@@ -81,7 +81,7 @@ fn plain() -> impl Strategy<Value = Plain> {
     ]
 }
 
-/// With the footer that belongs to it.
+/// Appends a valid footer to an encoded value.
 fn sealed(mut value: Vec<u8>) -> Vec<u8> {
     value.extend(VERSION_MAX.to_le_bytes());
     let crc = meridian_command::rdb::crc64(&value);
@@ -134,7 +134,7 @@ fn a_footer_must_be_right() {
     assert_eq!(read(&sealed(vec![kind::SET, 0x80, 0xff, 0xff, 0xff, 0xff])), Err(Corrupt::Value));
 }
 
-/// As Redis 8.8 writes them: each kind of element, and where the last one was inserted.
+/// Compares with the bytes that Redis 8.8 writes, for each element type and the last insertion index.
 #[test]
 fn arrays_are_those_of_redis() {
     let elements: [(u64, &[u8]); 5] =
@@ -150,7 +150,7 @@ fn arrays_are_those_of_redis() {
     payload.extend(meridian_command::rdb::crc64(&payload).to_le_bytes());
     assert_eq!(write(&array), payload);
     assert_eq!(read(&payload), Ok(array));
-    // Replicas of earlier versions say so.
+    // In formats without arrays, replicas reject the payload's version.
     assert_eq!(super::read(&payload, FORMAT_OF_ARRAYS - 1, &Meter::unlimited()), Err(Corrupt::Footer));
     assert_eq!(read(&sealed(vec![28, 0, 0])), Err(Corrupt::Value));
 }
@@ -170,7 +170,7 @@ fn fields_expire_at_times_that_there_are() {
 
 #[test]
 fn a_payload_is_not_unpacked_to_any_length() {
-    // A literal, then references of 264 bytes each: together more than any value may have.
+    // One literal, then back references of 264 bytes each, which together exceed the maximum value size.
     let packed = [&[0, b'a'][..], &[0xe0, 0xff, 0].repeat((512 << 20) / 264 + 1)].concat();
     let length = 1 + ((512 << 20) / 264 + 1) * 264;
     let mut value = vec![kind::STRING, 0xc3, 0x80];

@@ -1,4 +1,4 @@
-//! From values to plain ones and back.
+//! Converts between the engine's values and the encoding-independent plain values of RDB.
 
 use std::collections::BTreeMap;
 
@@ -20,16 +20,16 @@ use crate::{
     },
 };
 
-/// Why a plain value becomes none.
+/// The reason why a plain value cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotRestored {
-    /// All its fields have expired.
+    /// The value is a hash whose fields have all expired.
     Gone,
-    /// It is nothing that could be a value.
+    /// The value violates an invariant of its type.
     Corrupt,
 }
 
-/// The plain form of a value, without what has expired.
+/// Converts a value to its plain form, omitting expired hash fields.
 pub(crate) fn plain(value: ValueRef<'_>, now_ms: u64) -> Plain {
     match value {
         ValueRef::Str { bytes, .. } => Plain::Text(bytes.to_vec()),
@@ -61,7 +61,7 @@ pub(crate) fn plain(value: ValueRef<'_>, now_ms: u64) -> Plain {
     }
 }
 
-/// The value of a plain form.
+/// Builds an engine value from its plain form, omitting expired hash fields.
 pub(crate) fn restored(plain: Plain, now_ms: u64, settings: &EngineSettings) -> Result<Value, NotRestored> {
     let mut value = match plain {
         Plain::Text(text) => return Ok(Value::Str(StringValue::new(text, StringForm::Auto))),
@@ -86,10 +86,10 @@ pub(crate) fn restored(plain: Plain, now_ms: u64, settings: &EngineSettings) -> 
     if matches!(&value, Value::Hash(hash) if hash.is_empty()) { Err(NotRestored::Gone) } else { Ok(value) }
 }
 
-/// Adds the elements of a piece to the collection of a key.
+/// Adds the elements of a piece to the collection stored at a key.
 ///
 /// # Errors
-/// If the key holds another type, or the piece does not follow what it holds.
+/// Fails if the key holds another type, or the piece is not a valid continuation of the stored value.
 pub(crate) fn extend(writer: &mut Writer<'_>, key: Key<'_>, piece: &Plain) -> Result<(), ReplyError> {
     let now_ms = writer.time_ms();
     let extended = match piece {
@@ -164,7 +164,7 @@ fn plain_stream(stream: &Stream) -> PlainStream {
     PlainStream { entries, ..plain_stream_without_entries(stream) }
 }
 
-/// So many entries from an id on, and the id of the next one.
+/// Returns up to `count` entries starting at `from`, and the id of the next entry, if any.
 pub(super) fn plain_entries(
     stream: &Stream,
     from: StreamId,

@@ -1,10 +1,11 @@
-//! Writes plain values, in the plainest encoding that Redis 7.0 reads: it packs what is small by itself.
+//! Encodes plain values as DUMP payloads, in the simplest encoding that Redis 7.0 reads. Redis packs small values
+//! itself when it loads them.
 
 use meridian_command::rdb::{put_length, put_text, sealed};
 
 use super::{Dialect, Plain, PlainField, array, kind, module, stream};
 
-/// The payload of a value.
+/// Encodes a value as a payload, including the footer.
 pub(crate) fn write(value: &Plain) -> Vec<u8> {
     let mut out = Vec::new();
     match value {
@@ -23,7 +24,7 @@ pub(crate) fn write(value: &Plain) -> Vec<u8> {
         Plain::SortedSet(members) => {
             out.push(kind::ZSET_2);
             put_length(&mut out, members.len() as u64);
-            // Redis writes the highest first and relies on no order.
+            // Write the highest score first, as Redis does, although it can load any order.
             for (member, score) in members.iter().rev() {
                 put_text(&mut out, member);
                 out.extend(score.to_le_bytes());

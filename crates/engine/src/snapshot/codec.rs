@@ -1,5 +1,5 @@
-//! The bytes of a snapshot's parts, little endian; lengths and counts as LEB128. Independent of how records lie in
-//! memory.
+//! Encodes and decodes the parts of a snapshot, independently of the records' memory layout. Integers are little
+//! endian; lengths and counts are LEB128.
 
 use bytes::Bytes;
 
@@ -17,7 +17,7 @@ pub(crate) fn encode_record(buffer: &mut Vec<u8>, record: &Record) {
     value.encode(buffer);
 }
 
-/// Appends what stands in front of the value of a record.
+/// Appends the part of a record that precedes its value.
 pub(crate) fn encode_record_head(buffer: &mut Vec<u8>, kind: u8, key: &[u8], expiry: Option<u64>) {
     buffer.push(kind);
     buffer.push(u8::from(expiry.is_some()));
@@ -85,13 +85,13 @@ pub(crate) fn put_varint(buffer: &mut Vec<u8>, mut value: u64) {
     buffer.push(value as u8);
 }
 
-/// Appends a length and so many bytes.
+/// Appends bytes, prefixed with their length.
 pub(crate) fn put_bytes(buffer: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(buffer, bytes.len() as u64);
     buffer.extend_from_slice(bytes);
 }
 
-/// Reads from the front of a chunk. Never past its end, and never allocates.
+/// A cursor over a chunk. It never reads past the end, and never allocates.
 #[derive(Debug)]
 pub(crate) struct Input<'a> {
     rest: &'a [u8],

@@ -1,4 +1,4 @@
-//! From a snapshot back to an engine. Trusts nothing: every length is checked against what is there.
+//! Restores an engine from a snapshot. The input is untrusted: every length is checked against the available bytes.
 
 use meridian_topology::Slot;
 
@@ -18,35 +18,36 @@ use crate::{
     verdict::Verdict,
 };
 
-/// Why the bytes are no snapshot that this build can restore.
+/// Why this build cannot restore a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CorruptSnapshot {
-    /// Cut short, out of order, or lengths that do not add up.
+    /// The snapshot is truncated, its items are out of order, or its lengths are inconsistent.
     #[error("malformed snapshot")]
     Malformed,
-    /// Written by a later version.
+    /// The snapshot was written by a newer version.
     #[error("snapshot of format {0}, but this version reads at most format {VERSION}")]
     Version(u8),
     /// A value of a type that this build does not know.
     #[error("snapshot holds a value of unknown kind {0}")]
     Kind(u8),
-    /// A key that is in the snapshot twice, or in a slot that is not its own.
+    /// A key appears twice, or in the wrong slot.
     #[error("snapshot holds a key out of place")]
     Misplaced,
-    /// The end is missing.
+    /// The end item is missing.
     #[error("snapshot is incomplete")]
     Incomplete,
-    /// The end tells another number of keys.
+    /// The number of keys does not match the end item.
     #[error("snapshot should hold {expected} keys, found {found}")]
     Count {
-        /// What the end says.
+        /// The number of keys according to the end item.
         expected: u64,
-        /// What was read.
+        /// The number of keys that were read.
         found: u64,
     },
 }
 
-/// Builds an engine from the chunks of a snapshot, fed in the order and with the boundaries in which they were made.
+/// Builds an engine from the chunks of a snapshot, which must be fed in their original order and with their original
+/// boundaries.
 #[derive(Debug)]
 pub struct Restorer {
     store: Store,
@@ -67,7 +68,7 @@ enum RestoreState {
     Ended,
 }
 
-/// What stands in front of the records of one slot.
+/// The header that precedes a run of one slot's records.
 pub(crate) struct RunHead {
     pub(crate) database: u32,
     pub(crate) db_index: u8,
@@ -87,7 +88,7 @@ impl RunHead {
         Ok(RunHead { database, db_index, slot, count: u32::from_le_bytes(input.array()?) })
     }
 
-    /// The next run of a copy, which has nothing but records; `None` at its end.
+    /// Reads the next run's header from an export, which contains only records; `None` at its end.
     pub(crate) fn next(input: &mut Input<'_>) -> Result<Option<RunHead>, CorruptSnapshot> {
         match input.byte()? {
             RECORDS => RunHead::read(input).map(Some),
@@ -98,7 +99,7 @@ impl RunHead {
 }
 
 impl Restorer {
-    /// Begins with an empty state; `hash_seed` as for [`Engine::new`].
+    /// Starts with an empty state. `hash_seed` is as for [`Engine::new`].
     pub fn new(hash_seed: u128) -> Restorer {
         Restorer {
             store: Store::new(hash_seed),
@@ -112,7 +113,7 @@ impl Restorer {
         }
     }
 
-    /// Takes the next chunk in. After an error the restorer is of no more use.
+    /// Restores the next chunk. After an error, the restorer must be discarded.
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), CorruptSnapshot> {
         let mut input = Input::new(chunk);
         while !input.is_empty() {
@@ -154,7 +155,7 @@ impl Restorer {
         Ok(())
     }
 
-    /// The engine, if the snapshot is whole.
+    /// Returns the engine, or an error if the snapshot is incomplete.
     pub fn finish(self) -> Result<Engine, CorruptSnapshot> {
         if self.state != RestoreState::Ended {
             return Err(CorruptSnapshot::Incomplete);
@@ -179,7 +180,7 @@ impl Restorer {
 
     fn scripts(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
         self.store.shared.scripts = Scripts::decode(input)?;
-        // A database may know scripts and have no keys.
+        // A database may have scripts but no keys.
         for id in self.store.shared.scripts.databases() {
             self.store.databases.entry(id).or_insert_with(|| Database::new(id));
         }
@@ -206,7 +207,7 @@ impl Restorer {
     }
 
     fn records(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
-        // With the byte that says what the item is.
+        // Include the item's tag byte, which has already been read.
         let before = input.len() + 1;
         let RunHead { database, db_index, slot, count } = RunHead::read(input)?;
         for _ in 0..count {

@@ -1,10 +1,10 @@
-//! A snapshot in the making.
+//! Writes a point-in-time snapshot incrementally, with copy-on-write per key.
 //!
-//! The walk goes through databases, numbered databases, slots and hashes in order. Everything before its position is
-//! written. A place that is written to while it still lies ahead is copied first, and skipped later; so a write waits
-//! for the copy of one key, and memory grows with the keys that are written meanwhile. A numbered database that is
-//! flushed is not copied: the walk takes it over and writes it from there. A large value is frozen instead of copied,
-//! and written in pieces. The result is exactly the state at the beginning.
+//! The walk visits databases, numbered databases, slots and hashes in order. Everything before its position has been
+//! written. A location ahead of the position is copied before its first change, and skipped later. A write therefore
+//! waits for the copy of one key, and memory grows with the number of keys written during the snapshot. A flushed
+//! numbered database is not copied: the walk takes ownership and writes it from there. A large value is frozen instead
+//! of copied, and written in pieces. The result is exactly the state at the start of the walk.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -27,37 +27,39 @@ use crate::{
 /// An incremental snapshot in progress.
 #[derive(Debug)]
 pub(crate) struct Walk {
-    /// Only this database is written.
+    /// If set, only this database is written.
     only: Option<u32>,
-    /// Only keys are written, and large records are left to the caller.
+    /// Whether this is an export: only keys are written, and large records are left to the caller.
     is_copy: bool,
-    /// The first place that is not yet written, in the live keyspaces. `None` when all of them are.
+    /// The first unwritten location in the live keyspaces; `None` once all are written.
     position: Option<Spot>,
-    /// The answers under idempotency keys that are not yet written.
+    /// The idempotency records that are not yet written.
     answers: RecordsSnapshot,
-    /// What was written out of order, for the next chunk.
+    /// Bytes that were written out of order, for the next chunk.
     ready: Vec<u8>,
-    /// Places ahead of the position that need not be written any more: they are, or they came after the beginning.
+    /// Locations ahead of the position that must be skipped, because they are already written or were created after
+    /// the start.
     ahead: BTreeSet<Spot>,
-    /// Numbered databases ahead of the position, or at it, of which that is true altogether.
+    /// Numbered databases at or ahead of the position whose live contents must be skipped entirely, because they were
+    /// flushed.
     replaced: BTreeSet<(u32, u8)>,
-    /// Flushed since the beginning, not yet (wholly) written, each with the first place to write.
+    /// Keyspaces that were flushed since the start and are not fully written, each with the first location to write.
     detached: VecDeque<(Spot, Arc<Keyspace>)>,
-    /// Where the contents of numbered databases are now that SWAPDB has moved since the beginning, by where they were.
+    /// Maps the original index of each numbered database that SWAPDB has moved since the start to its current index.
     moved: BTreeMap<(u32, u8), u8>,
     keys: u64,
-    /// What was written of each database.
+    /// Bytes written per database.
     bytes: BTreeMap<u32, u64>,
     ended: bool,
-    /// Large records that are not yet (wholly) written. `None`: they are written like all others.
+    /// Large records that are not fully written yet. If `None`, large records are written like all others.
     large: Option<VecDeque<LargeRecord>>,
-    /// The place of the next piece of the first of them, unless that is its first piece.
+    /// The cursor of the first large record's next piece; `None` before its first piece.
     cursor: Option<Cursor>,
-    /// Values that are written. Freeing them may take long.
+    /// Large values that have been written. Freeing them may be slow.
     written: Vec<Frozen>,
 }
 
-/// A record with a large value, as it was at the beginning.
+/// A record with a large value, as it was at the start of the walk.
 #[derive(Debug)]
 pub(crate) struct LargeRecord {
     at: Spot,
@@ -76,10 +78,10 @@ impl LargeRecord {
     }
 }
 
-/// Reserved for a chunk at most before it is filled.
+/// Maximum bytes to reserve for a chunk before it is filled.
 const CHUNK_RESERVED_MAX: usize = 1 << 20;
 
-/// A place of the shard, in the order of the walk.
+/// A location in the shard, ordered as the walk visits it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Spot {
     database: u32,
@@ -100,7 +102,8 @@ impl Spot {
 }
 
 impl Walk {
-    /// Begins with what is not walked: time, index, settings, sessions, and who watches and waits.
+    /// Starts a snapshot by encoding the state that is not walked, such as time, index, settings, sessions, watches
+    /// and blocked clients.
     pub(crate) fn begin(
         time_ms: u64,
         index: u64,
@@ -151,28 +154,28 @@ impl Walk {
         Walk { ready, answers: RecordsSnapshot::begin(&shared.answers), ..Walk::from(Spot::beginning(0, 0)) }
     }
 
-    /// Has large values written in pieces, which replicas before format 5 cannot read.
+    /// Sets whether large values are written in pieces, which replicas before format 5 cannot read.
     pub(crate) fn in_pieces(self, wanted: bool) -> Walk {
         Walk { large: wanted.then(VecDeque::new), ..self }
     }
 
-    /// Takes the large records of a copy, which its chunks leave out.
+    /// Takes the large records of an export, which its chunks omit.
     pub(crate) fn take_large(&mut self) -> VecDeque<LargeRecord> {
         self.large.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Takes the large values that are written.
+    /// Takes the large values that have been written, so that they can be freed lazily.
     pub(crate) fn take_written(&mut self) -> impl Iterator<Item = Frozen> + use<> {
         std::mem::take(&mut self.written).into_iter()
     }
 
-    /// Begins with the keys of one database, and ends behind them. Its large records have to be [taken](Walk::take_large).
+    /// Starts an export of one database's keys. Its large records must be [taken](Walk::take_large) separately.
     pub(crate) fn of_database(database: u32) -> Walk {
         Walk { only: Some(database), is_copy: true, ..Walk::from(Spot::beginning(database, 0)) }
             .in_pieces(true)
     }
 
-    /// The same for the keys of all databases.
+    /// Starts an export of the keys of all databases. Its large records must be taken separately too.
     pub(crate) fn of_keys() -> Walk {
         Walk { is_copy: true, ..Walk::from(Spot::beginning(0, 0)) }.in_pieces(true)
     }
@@ -197,7 +200,8 @@ impl Walk {
         }
     }
 
-    /// Must be called before the keys of a place change, with the table they are in.
+    /// Copies the keys at a location if the walk still needs them. Must be called before they change, with their
+    /// table.
     pub(crate) fn before_write(
         &mut self,
         database: u32,
@@ -230,13 +234,13 @@ impl Walk {
         *self.bytes.entry(database).or_default() += written.bytes;
     }
 
-    /// What was written of each database, in bytes: once there are no more chunks, of all that it had.
+    /// Bytes written per database. After the last chunk, these are the databases' full sizes.
     pub(crate) fn into_bytes(self) -> BTreeMap<u32, u64> {
         self.bytes
     }
 
-    /// Says that a numbered database is being flushed. Answers from where on it is still to be written: then it has to be handed
-    /// [over](Self::take_over).
+    /// Tells the walk that a numbered database is being flushed. If the walk still needs it, returns the first
+    /// unwritten location, and the keyspace must then be handed [over](Self::take_over).
     pub(super) fn needs(&mut self, database: u32, db_index: u8) -> Option<Spot> {
         if self.only.is_some_and(|only| only != database) {
             return None;
@@ -249,12 +253,12 @@ impl Walk {
         is_needed.then_some(from)
     }
 
-    /// Takes what was flushed, to write it from that place on.
+    /// Takes ownership of a flushed keyspace, to write it from `from` on.
     pub(super) fn take_over(&mut self, from: Spot, keyspace: Arc<Keyspace>) {
         self.detached.push_back((from, keyspace));
     }
 
-    /// The contents of two numbered databases have been exchanged.
+    /// Records that the contents of two numbered databases were swapped.
     pub(crate) fn swapped(&mut self, database: u32, one: u8, other: u8) {
         let originals = [one, other].map(|db_index| self.original(database, db_index));
         for (original, now_at) in originals.into_iter().zip([other, one]) {
@@ -262,14 +266,14 @@ impl Walk {
         }
     }
 
-    /// Where the contents of a numbered database were at the beginning.
+    /// The index that a numbered database's current contents had at the start of the walk.
     fn original(&self, database: u32, db_index: u8) -> u8 {
         let moved = self.moved.range((database, 0)..=(database, u8::MAX));
         let mut moved = moved.filter(|(_, now_at)| **now_at == db_index);
         moved.next().map_or(db_index, |((_, original), _)| *original)
     }
 
-    /// The next chunk: about `budget` bytes and what was written out of order. `None` after the last.
+    /// The next chunk: the bytes written out of order, filled up to about `budget` bytes. `None` after the last.
     pub(crate) fn chunk(&mut self, databases: &BTreeMap<u32, Database>, budget: usize) -> Option<Vec<u8>> {
         let budget = budget.max(1);
         let mut chunk = std::mem::take(&mut self.ready);
@@ -288,7 +292,7 @@ impl Walk {
         (!chunk.is_empty()).then_some(chunk)
     }
 
-    /// Writes the next piece of a large record of a snapshot. False if none waits.
+    /// Writes the next piece of a snapshot's large record. Returns false if none is pending.
     fn piece(&mut self, chunk: &mut Vec<u8>) -> bool {
         let Some(large) = self.large.as_mut().filter(|_| !self.is_copy) else { return false };
         let Some(LargeRecord { at, key, expiry, value }) = large.front() else { return false };
@@ -310,7 +314,7 @@ impl Walk {
         true
     }
 
-    /// Writes one run of records. False when there is nothing left to write.
+    /// Writes one run of records. Returns false if there is nothing left to write.
     fn step(&mut self, databases: &BTreeMap<u32, Database>, chunk: &mut Vec<u8>, budget: usize) -> bool {
         if let Some((at, keyspace)) = self.detached.front_mut() {
             let database = at.database;
@@ -353,8 +357,8 @@ fn next_keyspace(databases: &BTreeMap<u32, Database>, database: u32, db_index: u
     Some(Spot::beginning(*next, 0))
 }
 
-/// Writes the next run of a numbered database, of one slot, and moves on behind it. `None` at its end. The run ends
-/// when the chunk has `budget` bytes, but never between equal hashes.
+/// Writes the next run of a numbered database, within one slot, and advances `at` past it. Returns `None` at the end
+/// of the numbered database. The run ends when the chunk has `budget` bytes, but never between equal hashes.
 fn walk_run(
     chunk: &mut Vec<u8>,
     keyspace: &Keyspace,
@@ -390,7 +394,7 @@ fn walk_run(
     Some(run.end())
 }
 
-/// Records of one slot in the making: `RECORDS | database u32 | db_index u8 | slot u16 | count u32 | records`.
+/// Builds a run of one slot's records: `RECORDS | database u32 | db_index u8 | slot u16 | count u32 | records`.
 struct SlotRecords<'a> {
     buffer: &'a mut Vec<u8>,
     start: usize,
@@ -432,7 +436,7 @@ impl<'a> SlotRecords<'a> {
     }
 }
 
-/// How much is written.
+/// The numbers of keys and bytes written.
 struct Extent {
     keys: u64,
     bytes: u64,

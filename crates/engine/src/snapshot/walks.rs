@@ -1,33 +1,31 @@
-//! The snapshots that are being taken: one of the whole shard, and any number of copies of single databases.
+//! Tracks the walks in progress: at most one snapshot of the whole shard, and any number of exports.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::Walk;
 use crate::keyspace::{KeyLocation, Keyspace, Table};
 
-/// The number of the snapshot of the whole shard.
+/// The number that identifies the snapshot of the whole shard.
 pub(crate) const WHOLE: u64 = 0;
 
-/// The snapshots and exports in progress.
-///
-/// Each of them has a number.
+/// The snapshots and exports in progress, each identified by a number.
 #[derive(Debug, Default)]
 pub(crate) struct Walks {
     in_flight: BTreeMap<u64, Walk>,
 }
 
 impl Walks {
-    /// Whether nobody has to be told of anything.
+    /// Whether no walk is in progress, so that writes need not notify any.
     pub(crate) fn is_empty(&self) -> bool {
         self.in_flight.is_empty()
     }
 
-    /// Begins the snapshot of the whole shard; one that was under way is abandoned.
+    /// Begins the snapshot of the whole shard, abandoning any that is in progress.
     pub(crate) fn begin_whole(&mut self, walk: Walk) {
         self.in_flight.insert(WHOLE, walk);
     }
 
-    /// Begins a copy under a number that no other has. False if one does.
+    /// Begins an export under `number`. Returns false if that number is in use or reserved.
     pub(crate) fn begin(&mut self, number: u64, walk: Walk) -> bool {
         let is_new = number != WHOLE && !self.in_flight.contains_key(&number);
         if is_new {
@@ -36,17 +34,17 @@ impl Walks {
         is_new
     }
 
-    /// The one of that number, if it is under way.
+    /// The walk with this number, if it is in progress.
     pub(crate) fn get(&mut self, number: u64) -> Option<&mut Walk> {
         self.in_flight.get_mut(&number)
     }
 
-    /// Ends one, whether or not all of it was read.
+    /// Ends a walk, whether or not it is complete.
     pub(crate) fn end(&mut self, number: u64) -> Option<Walk> {
         self.in_flight.remove(&number)
     }
 
-    /// Must be called before the keys of a place change, with the table they are in.
+    /// Lets every walk copy the keys at a location. Must be called before they change, with their table.
     pub(crate) fn before_write(
         &mut self,
         database: u32,
@@ -59,7 +57,7 @@ impl Walks {
         }
     }
 
-    /// Takes over a numbered database that is being flushed; gives it back if nobody needs anything of it.
+    /// Hands a numbered database that is being flushed to the walks that still need it. Returns it if none does.
     pub(crate) fn detach(
         &mut self,
         database: u32,
@@ -80,7 +78,7 @@ impl Walks {
         None
     }
 
-    /// The contents of two numbered databases have been exchanged.
+    /// Records that the contents of two numbered databases were swapped.
     pub(crate) fn swapped(&mut self, database: u32, one: u8, other: u8) {
         for walk in self.in_flight.values_mut() {
             walk.swapped(database, one, other);

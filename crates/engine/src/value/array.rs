@@ -1,7 +1,7 @@
-//! Arrays: texts by index, of which most may be missing.
+//! The array type: a sparse map from integer indexes to strings.
 //!
-//! Indexes are cut into slices of [`SLICE`] positions. Only slices that hold something exist, and they keep only what is
-//! there. So an array takes memory for what it holds, wherever that stands.
+//! The index space is divided into slices of [`SLICE`] positions. Only non-empty slices exist, and they store only
+//! occupied positions, so memory use depends on the number of elements and not on their indexes.
 
 mod cell;
 pub(crate) mod float;
@@ -24,22 +24,23 @@ use crate::{
     value::Amount,
 };
 
-/// Positions of a slice, as many as in Redis.
+/// Positions per slice, the same as in Redis.
 pub(crate) const SLICE: u64 = 4096;
 /// The last position of a slice.
 const SLICE_END: u16 = SLICE as u16 - 1;
-/// The last index: one more, and the length of an array would have no number.
+/// The highest valid index. With a higher one, the array's length would overflow a `u64`.
 pub(crate) const INDEX_MAX: u64 = u64::MAX - 1;
 
 /// A sparse array of strings.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Array {
-    /// Shared with the snapshots that still need them.
+    /// The non-empty slices by number, shared copy-on-write with snapshots in progress.
     slices: BTreeMap<u64, CopyOnWrite<Slice>>,
     count: u64,
-    /// Where the next text is put that names no index; [`u64::MAX`] once the last index is taken so.
+    /// The insert cursor: the index for the next write that names none. [`u64::MAX`] once such a write has used the
+    /// highest index.
     next: u64,
-    /// Follow from the slices.
+    /// This and `text_bytes` are cached sums over the slices.
     cell_bytes: usize,
     text_bytes: usize,
 }
@@ -49,7 +50,8 @@ fn place(index: u64) -> (u64, u16) {
 }
 
 impl Array {
-    /// Appends `count` elements from the index `first` on to a snapshot. Returns the index behind them, if elements are left.
+    /// Appends up to `count` elements, starting at index `first`, to a snapshot. Returns the index to resume at if
+    /// elements remain.
     pub(super) fn encode_piece(&self, first: u64, count: usize, out: &mut Vec<u8>) -> Option<u64> {
         if first == 0 {
             put_varint(out, self.next);
@@ -64,28 +66,29 @@ impl Array {
         elements.next().map(|_| expected)
     }
 
-    /// How many indexes are taken.
+    /// The number of occupied indexes.
     pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
-    /// One more than the last index that is taken; 0 for none.
+    /// The highest occupied index plus one, or 0 if the array is empty.
     pub(crate) fn len(&self) -> u64 {
         let last = self.slices.last_key_value().and_then(|(id, slice)| Some((id, slice.ends()?.1)));
         last.map_or(0, |(id, offset)| id * SLICE + u64::from(offset) + 1)
     }
 
-    /// Where the next text is put that names no index. `None` once the last index is taken so.
+    /// The insert cursor: the index for the next write that names none. `None` once such a write has used the highest
+    /// index.
     pub(crate) fn next(&self) -> Option<u64> {
         (self.next != u64::MAX).then_some(self.next)
     }
 
-    /// Says where the next text is put that names no index; [`u64::MAX`] for nowhere.
+    /// Sets the insert cursor. [`u64::MAX`] marks it as exhausted.
     pub(crate) fn seek(&mut self, next: u64) {
         self.next = next;
     }
 
-    /// What it takes to look at all that is in it, in bytes. The same on all replicas.
+    /// The cost of reading the whole array, in bytes. It is the same on all replicas.
     pub(crate) fn data_bytes(&self) -> usize {
         self.count as usize * size_of::<u64>() * 2 + self.text_bytes
     }
@@ -95,7 +98,7 @@ impl Array {
         self.slices.get(&id)?.get(offset)
     }
 
-    /// What stands from one index to another, both included, in the order of indexes. The first must not be the larger.
+    /// Iterates over the elements in `first..=last` in index order. Requires `first <= last`.
     pub(crate) fn range(&self, first: u64, last: u64) -> impl DoubleEndedIterator<Item = (u64, Item<'_>)> {
         let ((from, start), (to, end)) = (place(first), place(last));
         self.slices.range(from..=to).flat_map(move |(id, slice)| {
@@ -105,7 +108,7 @@ impl Array {
         })
     }
 
-    /// Puts a text at an index, which is [`INDEX_MAX`] at most; whether nothing stood there.
+    /// Stores a string at `index`, which must not exceed [`INDEX_MAX`]. Returns whether the index was empty.
     pub(crate) fn set(&mut self, index: u64, text: &[u8]) -> bool {
         debug_assert!(index <= INDEX_MAX);
         let (id, offset) = place(index);
@@ -115,7 +118,7 @@ impl Array {
         is_new
     }
 
-    /// Empties an index; whether something stood there.
+    /// Removes the element at `index`, and returns whether there was one.
     pub(crate) fn remove(&mut self, index: u64) -> bool {
         let (id, offset) = place(index);
         let removed = self.change(id, |slice| slice.remove(offset)).unwrap_or(false);
@@ -123,7 +126,7 @@ impl Array {
         removed
     }
 
-    /// Empties all from one index to another, both included; how many were taken. The first must not be the larger.
+    /// Removes the elements in `first..=last`, and returns how many there were. Requires `first <= last`.
     pub(crate) fn remove_range(&mut self, first: u64, last: u64) -> u64 {
         let ((from, start), (to, end)) = (place(first), place(last));
         let ids: Vec<u64> = self.slices.range(from..=to).map(|(id, _)| *id).collect();
@@ -137,7 +140,7 @@ impl Array {
         removed
     }
 
-    /// Changes a slice, if it is there, and drops it once it is empty.
+    /// Applies `change` to a slice if it exists, updates the cached sizes, and drops the slice if it becomes empty.
     fn change<R>(&mut self, id: u64, change: impl FnOnce(&mut Slice) -> R) -> Option<R> {
         let slice = self.slices.get_mut(&id)?;
         self.cell_bytes -= slice.cell_bytes();
@@ -171,7 +174,8 @@ impl Collection for Box<Array> {
         "sliced-array"
     }
 
-    /// The next index, how many there are, and each with how many indexes before it are empty.
+    /// Writes the insert cursor, the element count, and then each element preceded by the number of empty indexes
+    /// before it.
     fn encode(&self, out: &mut Vec<u8>) {
         self.encode_piece(0, usize::MAX, out);
     }

@@ -1,7 +1,8 @@
-//! Large collections of texts, each with a value and perhaps an expiry: a table in the order of keyed hashes.
+//! The hash table behind large collections: strings with a value and an optional expiry, ordered by keyed hash.
 //!
-//! It is the table that also holds the keys of a slot. Its order depends on what it holds and on its seed alone, so
-//! that a cursor stays good while it grows, and every replica draws the same at random. The seed is part of the state.
+//! It uses the same table as the keys of a slot. The order depends only on the contents and the seed, so a scan cursor
+//! stays valid while the table grows, and every replica picks the same random entries. The seed is part of the
+//! replicated state.
 
 use siphasher::sip::SipHasher13;
 
@@ -16,7 +17,7 @@ use crate::{
 /// A large collection of strings with values and optional expiries, ordered by keyed hash.
 #[derive(Clone, Debug)]
 pub(crate) struct Dictionary {
-    /// In many parts: a write during a snapshot copies one of them.
+    /// Split into many parts, so that a write during a snapshot copies only one of them.
     table: Table<14>,
     /// Bytes of all keys and values.
     text_bytes: usize,
@@ -24,17 +25,19 @@ pub(crate) struct Dictionary {
     record_bytes: Footprint,
 }
 
-/// Bytes of a place in the table, on the average fill.
+/// Table bytes per entry at the average load factor.
 const PLACE_BYTES: usize = 32;
 
-/// Of so many entries one is drawn by its rank, of more by its hash.
+/// With up to this many entries, a random entry is picked by rank; with more, by hash.
 const RANK_MAX: usize = 64;
 
-/// When drawing by hash, ranges of it are looked at that hold 16 to 32 entries on the average, and never so many.
+/// An upper bound on the entries in a hash range used for random picks. Such a range holds 16 to 32 entries on
+/// average, and in practice never this many.
 const RANGE_MAX: u64 = 128;
 const RANGE_BITS: u32 = 4;
 
-/// Draws before something is taken that is not quite random: never reached by keyed hashes.
+/// Attempts at a random pick before falling back to the first entry. With keyed hashes, this limit is never reached in
+/// practice.
 const DRAWS_MAX: usize = 10_000;
 
 /// The value of an entry.
@@ -68,7 +71,7 @@ impl Dictionary {
         self.table.is_empty()
     }
 
-    /// Bytes on the heap, about.
+    /// Approximate bytes on the heap.
     pub(crate) fn heap_size(&self) -> Footprint {
         self.record_bytes + Footprint::of(self.len() * PLACE_BYTES)
     }
@@ -78,7 +81,7 @@ impl Dictionary {
         Some(self.table.at(position))
     }
 
-    /// Sets value and expiry of a key; whether it is new.
+    /// Sets the value and expiry of a key, and returns whether the key is new.
     pub(crate) fn set(&mut self, key: &[u8], value: &[u8], expiry: Option<u64>) -> bool {
         let hash = self.hash(key);
         match self.table.locate(hash, key) {
@@ -109,13 +112,13 @@ impl Dictionary {
         Some(record)
     }
 
-    /// All entries in order.
+    /// Iterates over all entries in hash order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Record> {
         self.table.iter().map(|(_, record)| record)
     }
 
-    /// At least `count` entries from a cursor on, and the cursor to go on with: 0 at the end. Entries of equal hash
-    /// come together.
+    /// Returns at least `count` entries from `cursor` onwards, if that many remain, and the next cursor, which is 0 at
+    /// the end. Entries with equal hashes are always returned together.
     pub(crate) fn scan(&self, cursor: u64, count: usize) -> (Vec<&Record>, u64) {
         let mut found = Vec::new();
         let Ok(from) = u32::try_from(cursor) else { return (found, 0) };
@@ -130,10 +133,11 @@ impl Dictionary {
         (found, 0)
     }
 
-    /// An entry drawn at random, each as likely as any other.
+    /// Picks an entry uniformly at random.
     ///
-    /// The table's layout depends on its past, so that places must not be drawn. Ranges of hashes are: of equal size,
-    /// each taken with a chance that grows with what it holds.
+    /// The table's physical layout depends on its history, so picking a bucket would differ between replicas. Instead,
+    /// rejection sampling picks one of equally sized hash ranges, and accepts it with a probability proportional to
+    /// its entry count.
     pub(crate) fn random(&self, random: &Random) -> Option<&Record> {
         let length = self.len();
         if length <= RANK_MAX {
@@ -161,13 +165,13 @@ impl Dictionary {
         }
     }
 
-    /// Appends what stands in front of the fields in a snapshot.
+    /// Appends the snapshot header that precedes the entries: the seed and the count.
     pub(super) fn encode_head(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.seed.to_le_bytes());
         put_varint(out, self.len() as u64);
     }
 
-    /// Reads what [`Dictionary::encode`] wrote; an empty one, or one that holds something twice, is refused.
+    /// Decodes the output of [`Dictionary::encode`]. Rejects an empty dictionary and duplicate keys.
     pub(crate) fn decode(input: &mut Input<'_>) -> Result<Dictionary, CorruptSnapshot> {
         let mut dictionary = Dictionary::new(input.u64()?);
         for _ in 0..input.varint()? {

@@ -1,7 +1,7 @@
-//! A large value as it was at one moment, to be written out piece by piece while commands go on.
+//! Point-in-time copies of large values, which are serialized piece by piece while commands continue to run.
 //!
-//! Large collections keep their elements in chunks that are copied on write. So freezing one copies a list of pointers, and
-//! a later write copies the chunk that it changes.
+//! Large collections store their elements in copy-on-write chunks. Freezing one therefore copies only a list of
+//! pointers, and a later write copies only the chunk that it changes.
 
 use super::{
     List, Value, ValueRef,
@@ -16,16 +16,16 @@ use crate::{
     snapshot::{put_bytes, put_varint},
 };
 
-/// Values of this many bytes and more are frozen.
+/// Values of at least this many bytes are frozen.
 const FROZEN_BYTES: usize = 1 << 20;
-/// About the bytes of a piece.
+/// The approximate size of a piece, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// A large value, and how many of its elements make a piece.
+/// A point-in-time copy of a large value, with the number of elements per piece.
 #[derive(Debug)]
 pub(crate) struct Frozen {
     body: FrozenBody,
-    /// The number of its type in snapshots.
+    /// The number of the value's type in snapshots.
     pub(crate) kind: u8,
     pub(crate) piece: usize,
 }
@@ -33,7 +33,7 @@ pub(crate) struct Frozen {
 #[derive(Debug)]
 enum FrozenBody {
     List(List),
-    /// With the byte in front of the table in a snapshot.
+    /// The `u8`, here and in `Hash`, is the encoding tag that precedes the table in a snapshot.
     Set(u8, Dictionary),
     Hash(u8, Dictionary),
     SortedSet(Ranked),
@@ -41,7 +41,7 @@ enum FrozenBody {
     Array(Box<Array>),
 }
 
-/// The place of the next piece: a rank, an index or a hash. The first piece is at the default.
+/// The position of the next piece: a rank, an index or a hash. The first piece is at 0.
 pub(crate) type Cursor = u64;
 
 /// One element of a frozen value.
@@ -55,9 +55,10 @@ pub(crate) enum Element<'e> {
 }
 
 impl Frozen {
-    /// Freezes the value of a record, if it is a large collection. Whether it is differs between replicas.
+    /// Freezes a record's value if it is a large collection. The decision depends on heap size, so it can differ
+    /// between replicas.
     pub(crate) fn of(record: &Record) -> Option<Frozen> {
-        // The pieces have the bytes that the whole value would have.
+        // Clients cannot observe the decision, because the pieces encode to the same bytes as the whole value.
         let bytes = record.heap_size().bytes(Local::unobservable());
         if bytes < FROZEN_BYTES {
             return None;
@@ -81,17 +82,17 @@ impl Frozen {
         Some(Frozen { body, kind, piece })
     }
 
-    /// The stream, if it is one. A stream has no [`Element`]s.
+    /// The stream, if the value is one. A stream yields no [`Element`]s.
     pub(crate) fn stream(&self) -> Option<&Stream> {
         if let FrozenBody::Stream(stream) = &self.body { Some(stream) } else { None }
     }
 
-    /// The array, if it is one.
+    /// The array, if the value is one.
     pub(crate) fn array(&self) -> Option<&Array> {
         if let FrozenBody::Array(array) = &self.body { Some(array) } else { None }
     }
 
-    /// Calls `each` with the elements of one piece. Returns the place of the next one, if there is one.
+    /// Calls `each` for every element of one piece. Returns the cursor of the next piece, if any.
     pub(crate) fn visit(&self, cursor: Cursor, mut each: impl FnMut(Element<'_>)) -> Option<Cursor> {
         let ranks = || cursor as usize..cursor as usize + self.piece;
         let behind = |length: usize| (ranks().end < length).then(|| ranks().end as u64);
@@ -130,8 +131,8 @@ impl Frozen {
         }
     }
 
-    /// Appends one piece of the bytes that [`Collection::encode`](super::Collection::encode) would write. Returns the place
-    /// of the next one, if there is one.
+    /// Appends one piece of the bytes that [`Collection::encode`](super::Collection::encode) would write. Returns the
+    /// cursor of the next piece, if any.
     pub(crate) fn encode(&self, cursor: Cursor, out: &mut Vec<u8>) -> Option<Cursor> {
         match &self.body {
             FrozenBody::Stream(stream) => {

@@ -1,7 +1,8 @@
-//! Hashes: small ones, small ones in which fields expire, and large ones, by the thresholds that are settings.
+//! The hash type, with three encodings: small, small with field expiries, and large. Settings define the size
+//! thresholds.
 //!
-//! Which of the three it is can be seen by clients, and a hash never goes back to a smaller one; so it is state. A field
-//! whose time has come counts as absent: whoever looks at a hash says at what time.
+//! Clients can observe the encoding, and a hash never converts back to a smaller one, so the encoding is replicated
+//! state. An expired field counts as absent, which is why read methods take the current time.
 
 mod expiring;
 
@@ -25,7 +26,7 @@ use crate::{
 /// A hash in one of its three encodings.
 #[derive(Clone, Debug)]
 pub(crate) enum Hash {
-    /// Field, value, field, value ...
+    /// Alternating field names and values.
     Packed(Packed),
     Expiring(Box<Expiring>),
     Table(Box<Fields>),
@@ -35,23 +36,23 @@ pub(crate) enum Hash {
 #[derive(Clone, Debug)]
 pub(crate) struct Fields {
     fields: Dictionary,
-    /// Expiries, each with its field.
+    /// The expiry index: pairs of expiry time and field name, earliest first.
     due: BTreeSet<(u64, Box<[u8]>)>,
 }
 
-/// What to do with the expiry of a field that is set.
+/// How a write changes a field's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FieldExpiry {
-    /// As it was; none for a new field.
+    /// Keep the current expiry. A new field gets none.
     Keep,
-    /// None.
+    /// Remove the expiry.
     Clear,
-    /// At that time.
+    /// Expire at this time, in milliseconds since 1970.
     At(u64),
 }
 
 impl FieldExpiry {
-    /// The expiry of a field that had `old`.
+    /// The new expiry of a field whose expiry was `old`.
     fn after(self, old: Option<u64>) -> Option<u64> {
         match self {
             FieldExpiry::Keep => old,
@@ -78,14 +79,14 @@ impl Default for Hash {
 /// The latest time a field can expire at, in milliseconds since 1970, as in Redis.
 pub(crate) const FIELD_EXPIRY_MAX_MS: u64 = (1 << 46) - 1;
 
-/// Entries of a field in a small hash.
+/// Packed entries per field in a small hash.
 const STEP: usize = 2;
 
 const PACKED: u8 = 0;
 const EXPIRING: u8 = 1;
 const TABLE: u8 = 2;
 
-/// Bytes of an entry among the expiries, but for its field.
+/// Bytes per entry of the expiry index, excluding the field name.
 const DUE_BYTES: usize = 40;
 
 impl Collection for Hash {
@@ -191,7 +192,7 @@ impl Collection for Hash {
 
     fn is_visible(&self, at_ms: u64) -> bool {
         match self {
-            // Fields that never expire, or one that expires later: without counting those that have.
+            // Some field never expires, or expires later. This avoids counting the expired fields.
             Hash::Table(table) => {
                 table.fields.len() > table.due.len()
                     || table.due.last().is_some_and(|(last_ms, _)| *last_ms > at_ms)
@@ -210,18 +211,18 @@ impl Collection for Hash {
     }
 }
 
-/// The next field of a small hash.
+/// Reads the next field of a small hash.
 fn field<'a>(items: &mut Items<'a>) -> Option<Field<'a>> {
     Some(Field { name: items.next()?.text(), value: items.next()?.text(), expiry: None })
 }
 
 impl Hash {
-    /// Its table and the byte in front of that in a snapshot, if it is large.
+    /// The snapshot encoding tag and the table, if the hash is large.
     pub(super) fn table(&self) -> Option<(u8, &Dictionary)> {
         if let Hash::Table(table) = self { Some((TABLE, &table.fields)) } else { None }
     }
 
-    /// How many fields there are, without those whose time has come.
+    /// The number of fields that have not expired at `at_ms`.
     pub(crate) fn len(&self, at_ms: u64) -> usize {
         match self {
             Hash::Packed(packed) => packed.count() / STEP,
@@ -232,7 +233,7 @@ impl Hash {
         }
     }
 
-    /// All fields, due or not.
+    /// All fields, including expired ones.
     fn all(&self) -> Box<dyn Iterator<Item = Field<'_>> + '_> {
         match self {
             Hash::Packed(packed) => {
@@ -244,7 +245,7 @@ impl Hash {
         }
     }
 
-    /// All fields; their order is the same on all replicas.
+    /// The fields that have not expired at `at_ms`, in an order that is the same on all replicas.
     pub(crate) fn fields(&self, at_ms: u64) -> impl Iterator<Item = Field<'_>> {
         self.all().filter(move |field| field.is_visible(at_ms))
     }
@@ -264,7 +265,7 @@ impl Hash {
         }
     }
 
-    /// Sets a field; whether it is new. Fields whose time has come must have been reclaimed.
+    /// Sets a field, and returns whether it is new. The caller must have reclaimed expired fields first.
     pub(crate) fn set(
         &mut self,
         name: &[u8],
@@ -304,7 +305,7 @@ impl Hash {
         true
     }
 
-    /// Gives a field that is there another expiry, or none.
+    /// Sets or clears the expiry of an existing field.
     pub(crate) fn set_expiry(&mut self, name: &[u8], expiry: Option<u64>, settings: &EngineSettings) {
         let Some(field) = self.stored_field(name) else { return };
         let value = field.value.to_vec();
@@ -312,7 +313,7 @@ impl Hash {
         self.set(name, &value, expiry, settings);
     }
 
-    /// Whether the field was there.
+    /// Removes a field, and returns whether it existed.
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
         match self {
             Hash::Packed(packed) => {
@@ -352,9 +353,9 @@ impl Hash {
         }
     }
 
-    /// A field drawn at random, each as likely as any other; `None` only if there is none.
+    /// Picks an unexpired field uniformly at random. Returns `None` only if there is none.
     pub(crate) fn random(&self, random: &Random, at_ms: u64) -> Option<Field<'_>> {
-        /// How often a field is drawn anew because the one drawn has expired.
+        /// Attempts to pick an unexpired field from the table before falling back to a linear scan.
         const DRAWS: usize = 100;
         if let Hash::Table(table) = self {
             for _ in 0..DRAWS {
@@ -368,7 +369,7 @@ impl Hash {
         self.fields(at_ms).nth(rank as usize)
     }
 
-    /// Fields from a cursor on, and the cursor to go on with. A small hash comes as a whole.
+    /// Returns the fields from `cursor` onwards, and the next cursor. A small hash is returned whole.
     pub(crate) fn scan(&self, cursor: u64, count: usize, at_ms: u64) -> (Vec<Field<'_>>, u64) {
         match self {
             Hash::Table(table) => {
@@ -406,7 +407,7 @@ impl Fields {
         self.fields.set(name, value, new)
     }
 
-    /// Takes out fields that are due, so many at most; how many it took.
+    /// Removes up to `count_max` expired fields, and returns how many it removed.
     fn reclaim(&mut self, now_ms: u64, count_max: usize) -> usize {
         let mut taken = 0;
         while taken < count_max

@@ -1,8 +1,9 @@
-//! HyperLogLogs, byte for byte as Redis lays them into strings.
+//! HyperLogLogs, stored in strings in exactly the byte format of Redis.
 //!
-//! 16384 registers, each the longest run of zero bits (and one) that any element's hash showed there. A header of 16
-//! bytes: `HYLL`, the encoding, three bytes unused, and the last count in 8 little-endian bytes, whose highest bit says
-//! that it no longer holds. Then the registers: *dense*, 6 bits each, or *sparse*, as runs of equal ones.
+//! There are 16384 registers. Each holds the longest run of zero bits, plus one, among the element hashes that map to
+//! it. The 16-byte header consists of `HYLL`, the encoding, three unused bytes, and the cached count in 8
+//! little-endian bytes, whose highest bit marks it as stale. The registers follow, either *dense* (6 bits each) or
+//! *sparse* (run-length encoded).
 
 mod dense;
 mod estimate;
@@ -11,7 +12,7 @@ mod sparse;
 
 use estimate::estimate;
 
-/// How many registers there are.
+/// The number of registers.
 pub(crate) const REGISTERS: usize = 1 << REGISTER_BITS;
 
 /// Bits of an element's hash that choose its register.
@@ -25,15 +26,15 @@ const HEADER_BYTES: usize = 16;
 const ENCODING_AT: usize = 4;
 const COUNT_AT: usize = 8;
 
-/// Set in the header's last byte: the count does not hold.
+/// The flag in the header's last byte that marks the cached count as stale.
 const STALE: u8 = 0x80;
 
-/// Why bytes are no HyperLogLog.
+/// The reason why a string is not a valid HyperLogLog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The header says that they are something else.
+    /// The header or the length is not that of a HyperLogLog.
     Foreign,
-    /// The runs do not make up all registers.
+    /// The sparse runs do not cover exactly all registers.
     Corrupt,
 }
 
@@ -44,7 +45,7 @@ pub(crate) enum Encoding {
     Sparse,
 }
 
-/// The encoding that a header tells; the registers are not looked at.
+/// Reads the encoding from the header, without validating the registers.
 pub(crate) fn encoding(bytes: &[u8]) -> Result<Encoding, Fault> {
     if bytes.len() < HEADER_BYTES || !bytes.starts_with(MAGIC) {
         return Err(Fault::Foreign);
@@ -56,19 +57,19 @@ pub(crate) fn encoding(bytes: &[u8]) -> Result<Encoding, Fault> {
     }
 }
 
-/// An element's register, and what it raises that to.
+/// The index of an element's register, and the value that the element raises it to.
 pub(crate) fn place(element: &[u8]) -> (usize, u8) {
     let hash = hash::murmur(element);
     let zeroes = (hash >> REGISTER_BITS | 1 << ZEROES_BITS).trailing_zeros();
     (hash as usize % REGISTERS, zeroes as u8 + 1)
 }
 
-/// Says in the header that its count does not hold.
+/// Marks the cached count in the header as stale.
 fn make_stale(bytes: &mut [u8]) {
     bytes[HEADER_BYTES - 1] |= STALE;
 }
 
-/// Adds elements to a dense one in place. Whether that changed it.
+/// Adds elements to a dense HyperLogLog in place, and returns whether any register changed.
 pub(crate) fn add_to_dense<'e>(bytes: &mut [u8], elements: impl Iterator<Item = &'e [u8]>) -> bool {
     let mut changed = false;
     for (index, value) in elements.map(place) {
@@ -80,7 +81,7 @@ pub(crate) fn add_to_dense<'e>(bytes: &mut [u8], elements: impl Iterator<Item = 
     changed
 }
 
-/// The count in the header, if that holds.
+/// The cached count from the header, or `None` if it is stale.
 pub(crate) fn kept_count(bytes: &[u8]) -> Result<Option<u64>, Fault> {
     encoding(bytes)?;
     let mut kept = [0; HEADER_BYTES - COUNT_AT];
@@ -88,12 +89,12 @@ pub(crate) fn kept_count(bytes: &[u8]) -> Result<Option<u64>, Fault> {
     Ok((kept[7] & STALE == 0).then_some(u64::from_le_bytes(kept)))
 }
 
-/// Keeps a count in the header.
+/// Caches a count in the header.
 pub(crate) fn keep_count(bytes: &mut [u8], count: u64) {
     bytes[COUNT_AT..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
 }
 
-/// How many different elements were added, about: the header's count if that holds.
+/// Estimates the number of distinct elements. Uses the cached count unless it is stale.
 pub(crate) fn count(bytes: &[u8]) -> Result<u64, Fault> {
     if let Some(kept) = kept_count(bytes)? {
         return Ok(kept);
@@ -103,12 +104,12 @@ pub(crate) fn count(bytes: &[u8]) -> Result<u64, Fault> {
     Ok(registers.count())
 }
 
-/// The runs of a sparse one.
+/// Iterates over the runs of a sparse HyperLogLog.
 pub(crate) fn runs(bytes: &[u8]) -> impl Iterator<Item = sparse::RegisterRun> {
     sparse::runs(&bytes[HEADER_BYTES..])
 }
 
-/// All registers of one or several HyperLogLogs: of each the highest.
+/// The unpacked registers of the union of one or more HyperLogLogs: the maximum of each register.
 #[derive(Debug)]
 pub(crate) struct Registers(Vec<u8>);
 
@@ -119,7 +120,7 @@ impl Default for Registers {
 }
 
 impl Registers {
-    /// Takes in another's registers.
+    /// Merges in the registers of the HyperLogLog in `bytes`, and returns its encoding.
     pub(crate) fn merge(&mut self, bytes: &[u8]) -> Result<Encoding, Fault> {
         let encoding = encoding(bytes)?;
         match encoding {
@@ -133,18 +134,18 @@ impl Registers {
         Ok(encoding)
     }
 
-    /// How many different elements were added to any, about.
+    /// Estimates the number of distinct elements in the union.
     pub(crate) fn count(&self) -> u64 {
         estimate(&self.0)
     }
 
-    /// One by one.
+    /// Iterates over the register values in index order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = u8> {
         self.0.iter().copied()
     }
 }
 
-/// A HyperLogLog to change.
+/// An owned, mutable HyperLogLog.
 #[derive(Debug)]
 pub(crate) struct HyperLogLog {
     bytes: Vec<u8>,
@@ -153,7 +154,7 @@ pub(crate) struct HyperLogLog {
 }
 
 impl HyperLogLog {
-    /// Without elements.
+    /// Creates an empty sparse HyperLogLog.
     pub(crate) fn new(sparse_bytes_max: usize) -> HyperLogLog {
         let mut bytes = vec![0; HEADER_BYTES];
         bytes[..MAGIC.len()].copy_from_slice(MAGIC);
@@ -162,12 +163,12 @@ impl HyperLogLog {
         HyperLogLog { bytes, encoding: Encoding::Sparse, sparse_bytes_max }
     }
 
-    /// A copy of one.
+    /// Copies a stored HyperLogLog, after checking its header.
     pub(crate) fn read(bytes: &[u8], sparse_bytes_max: usize) -> Result<HyperLogLog, Fault> {
         Ok(HyperLogLog { encoding: encoding(bytes)?, bytes: bytes.to_vec(), sparse_bytes_max })
     }
 
-    /// Adds an element. Whether that changed it.
+    /// Adds an element, and returns whether a register changed.
     pub(crate) fn add(&mut self, element: &[u8]) -> Result<bool, Fault> {
         let (index, value) = place(element);
         self.raise(index, value)
@@ -184,7 +185,7 @@ impl HyperLogLog {
         Ok(dense::raise(&mut self.bytes, index, value))
     }
 
-    /// Raises its registers to at least those.
+    /// Raises each register to at least its value in `registers`.
     pub(crate) fn merge(&mut self, registers: &Registers) -> Result<(), Fault> {
         for (index, value) in registers.iter().enumerate().filter(|(_, value)| *value > 0) {
             self.raise(index, value)?;
@@ -193,7 +194,7 @@ impl HyperLogLog {
         Ok(())
     }
 
-    /// Lays its registers out densely.
+    /// Converts to the dense encoding.
     pub(crate) fn make_dense(&mut self) -> Result<(), Fault> {
         if self.encoding == Encoding::Sparse {
             let mut registers = Registers::default();
@@ -209,7 +210,7 @@ impl HyperLogLog {
         Ok(())
     }
 
-    /// Its stored count no longer holds.
+    /// Marks the cached count as stale.
     pub(crate) fn make_stale(&mut self) {
         make_stale(&mut self.bytes);
     }

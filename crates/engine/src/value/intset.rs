@@ -1,10 +1,10 @@
-//! Sorted integers in as few bytes each as the widest of them needs.
+//! The `intset` encoding of sets: sorted integers, each stored in as many bytes as the widest one needs.
 
 use crate::snapshot::{CorruptSnapshot, Input, put_varint};
 
 /// A sorted set of integers of equal width.
 ///
-/// The first byte is the width, the others are the numbers, little endian; no bytes for none.
+/// The first byte is the width, and the numbers follow in little-endian order. An empty set has no bytes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IntSet {
     bytes: Box<[u8]>,
@@ -20,7 +20,7 @@ fn width_of(number: i64) -> u8 {
 }
 
 impl IntSet {
-    /// Bytes of one number: 1, 2, 4 or 8.
+    /// Bytes per number: 1, 2, 4 or 8.
     fn width(&self) -> usize {
         self.bytes.first().map_or(1, |width| usize::from(*width))
     }
@@ -29,7 +29,7 @@ impl IntSet {
         &self.bytes
     }
 
-    /// From bytes that [`IntSet::bytes`] gave.
+    /// Rebuilds a set from the output of [`IntSet::bytes`].
     pub(crate) fn from_bytes(bytes: &[u8]) -> IntSet {
         IntSet { bytes: bytes.into() }
     }
@@ -46,7 +46,7 @@ impl IntSet {
         self.bytes.len()
     }
 
-    /// From numbers in order, of which there will be one more.
+    /// Encodes sorted numbers, and reserves capacity for one more.
     fn build(numbers: &[i64], width: u8) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(1 + (numbers.len() + 1) * usize::from(width));
         bytes.push(width);
@@ -66,12 +66,12 @@ impl IntSet {
         Some(i64::from_le_bytes(bytes) << shift >> shift)
     }
 
-    /// All numbers, the least first.
+    /// Iterates over the numbers in ascending order.
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = i64> + '_ {
         (0..self.len()).filter_map(|index| self.get(index))
     }
 
-    /// The index of a number, or where it belongs.
+    /// Finds the index of a number, or its insertion point if it is absent.
     fn search(&self, number: i64) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -89,7 +89,7 @@ impl IntSet {
         self.search(number).is_ok()
     }
 
-    /// Whether the number was not there.
+    /// Inserts a number, and returns whether it is new.
     pub(crate) fn insert(&mut self, number: i64) -> bool {
         let Err(index) = self.search(number) else { return false };
         let width = width_of(number).max(self.width() as u8);
@@ -108,7 +108,7 @@ impl IntSet {
         true
     }
 
-    /// Whether the number was there.
+    /// Removes a number, and returns whether it was present.
     pub(crate) fn remove(&mut self, number: i64) -> bool {
         let Ok(index) = self.search(number) else { return false };
         let width = self.width();
@@ -121,7 +121,7 @@ impl IntSet {
         true
     }
 
-    /// Appends the count, then the first number and the distance of each to the one before it.
+    /// Appends the count, the first number, and then the delta from each number to the next.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.len() as u64);
         let mut last = 0_i64;
@@ -131,7 +131,7 @@ impl IntSet {
         }
     }
 
-    /// Reads what [`IntSet::encode`] wrote; numbers out of order are refused.
+    /// Decodes the output of [`IntSet::encode`]. Rejects numbers that are not strictly ascending.
     pub(crate) fn decode(input: &mut Input<'_>) -> Result<IntSet, CorruptSnapshot> {
         let mut numbers = Vec::new();
         let mut last = 0_i64;

@@ -1,7 +1,8 @@
-//! JSON documents: trees of values that keep their numbers as they were written and their members in order.
+//! The JSON type: trees of values that preserve the order of object members and the distinction between integers and
+//! floats.
 //!
-//! [`mod@parse`] reads texts, [`mod@write`] writes them, [`mod@path`] finds values in them. Every recursion over a document is
-//! bounded by [`DEPTH_MAX`], which whatever changes a document must keep. A key holds a
+//! [`mod@parse`] parses JSON text, [`mod@write`] serializes it, and [`mod@path`] evaluates paths. Every recursion over
+//! a document is bounded by [`DEPTH_MAX`], so all code that changes a document must enforce that limit. A key holds a
 //! [`Document`].
 
 use super::Amount;
@@ -20,25 +21,25 @@ pub(crate) use object::{Object, ObjectMember};
 pub(crate) use parse::parse;
 pub(crate) use write::Layout;
 
-/// How many arrays and objects may stand in each other.
+/// The maximum nesting depth of arrays and objects.
 pub(crate) const DEPTH_MAX: usize = 127;
 
-/// A value of a document.
+/// A JSON value.
 #[derive(Clone, Debug)]
 pub(crate) enum Json {
     Null,
     Bool(bool),
     Int(i64),
-    /// An integer above those of [`Json::Int`].
+    /// An integer too large for [`Json::Int`].
     BigInt(u64),
-    /// Finite.
+    /// Always finite.
     Float(f64),
     Text(Box<str>),
     Array(Vec<Json>),
     Object(Box<Object>),
 }
 
-/// Numbers are equal only if they are of the same kind; floats by their value.
+/// Numbers are equal only if they are of the same variant. Floats are compared by value.
 impl PartialEq for Json {
     fn eq(&self, other: &Json) -> bool {
         match (self, other) {
@@ -55,10 +56,11 @@ impl PartialEq for Json {
     }
 }
 
-/// One step from a value to one inside it: the position of an element or member.
+/// The location of a value in a document: the position of the element or member at each level below the root.
 pub(crate) type Location = smallvec::SmallVec<[u32; 8]>;
 
-/// One step of a way into a document that holds as long as the names on it do.
+/// One step of a path into a document. It identifies object members by name, so it stays valid when their positions
+/// change.
 #[derive(Debug)]
 enum LocationStep {
     Name(Box<str>),
@@ -66,7 +68,7 @@ enum LocationStep {
 }
 
 impl Json {
-    /// As JSON.TYPE names it.
+    /// The name that JSON.TYPE reports.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Json::Null => "null",
@@ -79,7 +81,7 @@ impl Json {
         }
     }
 
-    /// How many arrays and objects stand in each other here.
+    /// The nesting depth of arrays and objects in this value; 0 for a scalar.
     pub(crate) fn depth(&self) -> usize {
         match self {
             Json::Array(elements) => 1 + elements.iter().map(Json::depth).max().unwrap_or(0),
@@ -88,7 +90,7 @@ impl Json {
         }
     }
 
-    /// Bytes on the heap, without those of the values in it.
+    /// Bytes on the heap, excluding the heap allocations of nested values.
     pub(crate) fn own_size(&self) -> usize {
         match self {
             Json::Null | Json::Bool(_) | Json::Int(_) | Json::BigInt(_) | Json::Float(_) => 0,
@@ -108,12 +110,12 @@ impl Json {
         self.own_size() + inner
     }
 
-    /// The memory of this value and of all in it.
+    /// The memory used by this value, including all nested values.
     pub(crate) fn footprint(&self) -> Footprint {
         Footprint::of(size_of::<Json>() + self.heap_size())
     }
 
-    /// What it takes to look at all that is in it, in some tens of nanoseconds.
+    /// The cost of visiting this value and all nested values, in work units of some tens of nanoseconds.
     pub(crate) fn weight(&self) -> usize {
         match self {
             Json::Text(text) => 4 + text.len() / 64,
@@ -123,7 +125,8 @@ impl Json {
         }
     }
 
-    /// Its values, and 16 bytes for each besides its text. Takes a walk.
+    /// The logical size: the number of values, and 16 bytes per value plus the lengths of strings and member names.
+    /// Traverses the whole tree.
     pub(crate) fn amount(&self) -> Amount {
         let own = |bytes: usize| Amount { elements: 1, bytes: size_of::<u128>() + bytes };
         let add = |sum: Amount, (name, value): (usize, &Json)| {
@@ -154,7 +157,7 @@ impl Json {
         location.iter().try_fold(self, |value, position| value.child(*position as usize))
     }
 
-    /// The steps to a location, by name where they lead into objects.
+    /// Converts a location into steps that identify object members by name.
     fn steps_to(&self, location: &[u32]) -> Vec<LocationStep> {
         let mut value = Some(self);
         let step = |position: &u32| {
@@ -170,7 +173,7 @@ impl Json {
         location.iter().map(step).collect()
     }
 
-    /// Where steps lead, if they do.
+    /// Resolves steps to a location, or returns `None` if the value no longer exists.
     fn location_of(&self, steps: &[LocationStep]) -> Option<Location> {
         let mut value = self;
         let mut location = Location::new();
@@ -188,7 +191,7 @@ impl Json {
         Some(location)
     }
 
-    /// The value at a location that was valid when it was found; `None` if a change has since taken it away.
+    /// The value at a previously found location, or `None` if a later change has removed it.
     pub(crate) fn at_mut(&mut self, location: &[u32]) -> Option<&mut Json> {
         location.iter().try_fold(self, |value, position| match value {
             Json::Array(elements) => elements.get_mut(*position as usize),
@@ -197,8 +200,8 @@ impl Json {
         })
     }
 
-    /// Changes a value as RFC 7396 says: members of objects are merged, a null takes a member away, anything else
-    /// replaces what was there.
+    /// Applies an RFC 7396 merge patch: objects are merged member by member, a null removes a member, and any other
+    /// value replaces the target.
     pub(crate) fn merge(&mut self, patch: &Json) {
         let Json::Object(patch) = patch else {
             *self = patch.clone();
@@ -223,7 +226,7 @@ impl Json {
         }
     }
 
-    /// Makes a container empty or a number 0; false if it was so or is neither.
+    /// Empties a container or sets a number to 0. Returns false if it was already empty or 0, or is of another type.
     pub(crate) fn clear(&mut self) -> bool {
         match self {
             Json::Array(elements) if !elements.is_empty() => *elements = Vec::new(),

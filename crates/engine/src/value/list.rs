@@ -1,9 +1,9 @@
-//! Lists: packed, and from some size on a queue of packed nodes.
+//! The list type: one packed allocation while short, and a queue of packed nodes beyond that.
 //!
-//! How a list lies in memory and what its encoding is called are two things. A short list is one packed allocation; a
-//! longer one is a [`Chain`]. The name is Redis': `listpack` until what the elements would take there passes
-//! `list-max-listpack-size`, `quicklist` from then on until they have shrunk to half of it. As a client can see the
-//! name, it is state.
+//! The memory layout is independent of the encoding name. A short list is one packed allocation, and a longer one is a
+//! [`Chain`]. The name follows Redis' rules: it is `listpack` until the size that the elements would have in Redis
+//! exceeds `list-max-listpack-size`, and then `quicklist` until they shrink to half of that limit. Clients can observe
+//! the name, so it is replicated state.
 
 mod chain;
 
@@ -19,13 +19,13 @@ use crate::{
     value::Amount,
 };
 
-/// A list; see the module.
+/// A list, stored as one packed allocation or as a chain of packed nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct List(ListBody);
 
 #[derive(Clone, Debug)]
 enum ListBody {
-    /// Called `listpack`.
+    /// Always reported as `listpack`.
     Short(Packed),
     Long(Box<Chain>),
 }
@@ -37,16 +37,16 @@ pub(crate) enum End {
     Back,
 }
 
-/// The bytes of a list that is one allocation.
+/// The maximum size in bytes of a list that is stored as one allocation.
 const SHORT_BYTES_MAX: usize = 512;
 
-/// Bytes of a listpack by its class, -1 to -5.
+/// The listpack size limits in bytes for `list-max-listpack-size` values -1 to -5.
 const CLASS_BYTES: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
 
-/// Bytes of a listpack whose number of elements is limited.
+/// The listpack size limit in bytes when `list-max-listpack-size` is an element count.
 const COUNTED_BYTES_MAX: usize = 8192;
 
-/// What Redis' listpack takes besides its entries.
+/// The bytes of a Redis listpack's header and terminator.
 const LISTPACK_FRAME: usize = 7;
 
 impl Default for List {
@@ -56,7 +56,7 @@ impl Default for List {
 }
 
 impl List {
-    /// Appends what stands in front of the elements in a snapshot.
+    /// Appends the snapshot header that precedes the elements: the listpack flag and the length.
     pub(super) fn encode_head(&self, out: &mut Vec<u8>) {
         out.push(u8::from(self.is_listpack()));
         put_varint(out, self.len() as u64);
@@ -85,7 +85,7 @@ impl List {
         });
     }
 
-    /// What `find` first finds among the elements of a range, in order.
+    /// Calls `find` on the elements of a range in order, and returns its first `Some` result.
     pub(crate) fn find_map<'a, R>(
         &'a self,
         range: Range<usize>,
@@ -101,7 +101,7 @@ impl List {
         }
     }
 
-    /// As [`List::find_map`] from the last element to the first.
+    /// Like [`List::find_map`], but over the whole list from the last element to the first.
     pub(crate) fn find_map_back<'a, R>(
         &'a self,
         mut find: impl FnMut(usize, Item<'a>) -> Option<R>,
@@ -115,7 +115,8 @@ impl List {
         }
     }
 
-    /// To be called before elements come: `texts` are those to be added, or to be put in place of others.
+    /// Switches the encoding to `quicklist` if `texts` would exceed the listpack limits. Call it before adding `texts`
+    /// or replacing elements with them.
     pub(crate) fn prepare(&mut self, texts: &[&[u8]], settings: &EngineSettings) {
         if !self.is_listpack() {
             return;
@@ -131,7 +132,7 @@ impl List {
         }
     }
 
-    /// To be called after elements went: what has become short enough is a listpack again.
+    /// Switches the encoding back to `listpack` if the list has become short enough. Call it after removing elements.
     pub(crate) fn settle(&mut self, settings: &EngineSettings) {
         let ListBody::Long(chain) = &mut self.0 else { return };
         if !chain.is_listpack() {
@@ -142,7 +143,7 @@ impl List {
             }
             chain.set_listpack(true);
         }
-        // Twice as large as it may be when short, so that not every other change turns it over.
+        // Converting back only at half the limit keeps a list near the limit from switching layout with every change.
         if chain.packed_bytes() <= SHORT_BYTES_MAX / 2 {
             self.0 = ListBody::Short(chain.to_packed());
         }
@@ -159,7 +160,7 @@ impl List {
         self.lengthen().push(end, text);
     }
 
-    /// Takes `count` elements out at an end, and hands each to `each`, from the end inwards.
+    /// Removes up to `count` elements from one end, and passes each to `each`, outermost first.
     pub(crate) fn pop(&mut self, end: End, count: usize, mut each: impl FnMut(&[u8])) {
         let len = self.len();
         let count = count.min(len);
@@ -174,7 +175,7 @@ impl List {
         self.remove(range);
     }
 
-    /// Replaces the element at an index that is there.
+    /// Replaces the element at `index`, which must exist.
     pub(crate) fn set(&mut self, index: usize, text: &[u8]) {
         match &mut self.0 {
             ListBody::Short(packed) => {
@@ -188,7 +189,7 @@ impl List {
         }
     }
 
-    /// Puts an element in before the one at an index, or at the end.
+    /// Inserts an element before the one at `index`, or appends it if `index` is the length.
     pub(crate) fn insert(&mut self, index: usize, text: &[u8]) {
         match &mut self.0 {
             ListBody::Short(packed) => {
@@ -202,7 +203,7 @@ impl List {
         }
     }
 
-    /// Takes out a range that is there.
+    /// Removes a range of elements, which must be within bounds.
     pub(crate) fn remove(&mut self, range: Range<usize>) {
         match &mut self.0 {
             ListBody::Short(packed) => {
@@ -213,7 +214,7 @@ impl List {
         }
     }
 
-    /// Takes out up to `count` elements that equal `text`, from an end on; says how many.
+    /// Removes up to `count` elements equal to `text`, searching from `end`. Returns how many it removed.
     pub(crate) fn remove_equal(&mut self, text: &[u8], count: usize, end: End) -> usize {
         let wanted = Item::of(text);
         let mut found = Vec::new();
@@ -248,7 +249,7 @@ impl List {
         }
     }
 
-    /// What the list would take as Redis' listpack.
+    /// The size in bytes that the list would have as a Redis listpack.
     fn listpack_bytes(&self) -> usize {
         let entries = match &self.0 {
             ListBody::Short(packed) => packed.items().map(listpack_entry_bytes).sum(),
@@ -257,8 +258,8 @@ impl List {
         entries + LISTPACK_FRAME
     }
 
-    /// The most that the list could take as Redis' listpack, without a look at its elements: none takes more than twice what
-    /// it takes here.
+    /// An upper bound on the list's size as a Redis listpack, computed without reading the elements. No element takes
+    /// more than twice as many bytes there as here.
     fn listpack_bytes_most(&self) -> usize {
         match &self.0 {
             ListBody::Short(packed) => 2 * packed.bytes().len() + LISTPACK_FRAME,
@@ -278,7 +279,7 @@ impl List {
     }
 }
 
-/// `list-max-listpack-size`.
+/// The limits that `list-max-listpack-size` imposes.
 #[derive(Debug)]
 struct Limit {
     bytes: usize,
@@ -297,7 +298,7 @@ impl Limit {
     }
 }
 
-/// The bytes of an element in Redis' listpack: head, text or integer, and the way back.
+/// The size in bytes of an element in a Redis listpack: header, string or integer, and back-length.
 fn listpack_entry_bytes(item: Item<'_>) -> usize {
     let body = match item {
         Item::Text(text) => {

@@ -1,13 +1,13 @@
-//! A list of small strings in one allocation: what small collections are kept in.
+//! The storage of small collections: a sequence of short strings packed into one allocation.
 //!
-//! Entries lie one behind the other. A text that is exactly what an integer formats to is kept as that integer. Every
-//! text has one form only, so that entries are compared as bytes and looking for a text means forming it once:
+//! Entries are contiguous. A string that is the canonical decimal form of an integer is stored as that integer. Every
+//! string has exactly one encoding, so a search encodes its target once and then compares raw bytes:
 //!
 //! ```text
 //! 0lllllll text | 10iiiiii | 1100_0www integer of 1, 2, 3, 4 or 8 bytes | 1100_1000 length u32, text
 //! ```
 //!
-//! Positions are offsets of entries; those behind a change are void.
+//! A position is the byte offset of an entry. A change invalidates all later positions.
 
 use std::ops::{Deref, Range};
 
@@ -16,12 +16,12 @@ use smallvec::SmallVec;
 
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes};
 
-/// The longest text with a length of one byte.
+/// The longest string whose length is stored in one byte.
 const SHORT_MAX: usize = 0x7F;
 const TINY: u8 = 0x80;
 const TINY_MAX: i64 = 0x3F;
 const INTEGER: u8 = 0xC0;
-/// Bytes of an integer, by what is added to [`INTEGER`].
+/// The width of an integer in bytes, indexed by its tag minus [`INTEGER`].
 const WIDTHS: [usize; 5] = [1, 2, 3, 4, 8];
 const LONG: u8 = 0xC8;
 
@@ -38,7 +38,7 @@ pub(crate) enum Item<'a> {
     Integer(i64),
 }
 
-/// An entry as bytes: the text it stands for, wherever that is.
+/// The string value of an entry: borrowed from the packed bytes, or formatted from an integer.
 #[derive(Clone, Debug)]
 pub(crate) enum Text<'a> {
     Borrowed(&'a [u8]),
@@ -57,7 +57,7 @@ impl Deref for Text<'_> {
 }
 
 impl<'a> Item<'a> {
-    /// The text it stands for.
+    /// The entry's string value.
     pub(crate) fn text(self) -> Text<'a> {
         match self {
             Item::Text(text) => Text::Borrowed(text),
@@ -67,13 +67,13 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// The item of a text.
+    /// Classifies a string as an integer or as plain text.
     pub(crate) fn of(text: &'a [u8]) -> Item<'a> {
         parse_i64(text).map_or(Item::Text(text), Item::Integer)
     }
 }
 
-/// Texts in the form of entries, one behind the other.
+/// One or more strings, encoded as consecutive entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Formed(SmallVec<[u8; 72]>);
 
@@ -111,7 +111,7 @@ impl Formed {
     }
 }
 
-/// The size of the first entry of `bytes`, by its head alone. `None` at the end, or where no entry begins.
+/// The size of the first entry in `bytes`, read from its header alone. `None` at the end, or if the header is invalid.
 #[inline]
 fn size(bytes: &[u8]) -> Option<usize> {
     let (head, rest) = bytes.split_first()?;
@@ -123,7 +123,7 @@ fn size(bytes: &[u8]) -> Option<usize> {
     })
 }
 
-/// The first entry of `bytes` and its size. `None` at the end, or where the bytes are no entry.
+/// Decodes the first entry in `bytes`, and returns it with its size. `None` at the end, or if the entry is invalid.
 fn entry(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
     let size = size(bytes)?;
     let (head, body) = bytes.get(..size)?.split_first()?;
@@ -136,7 +136,7 @@ fn entry(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
     Some((item, size))
 }
 
-/// By width: to copy a number of bytes that is not known beforehand takes longer than all the rest.
+/// Decodes an integer. Each width has its own arm, because a variable-length copy would dominate the cost.
 #[inline]
 fn integer(body: &[u8]) -> Option<i64> {
     Some(match *body {
@@ -148,15 +148,16 @@ fn integer(body: &[u8]) -> Option<i64> {
     })
 }
 
-/// Whether two texts are the same. Names of one length, of which a collection has many, differ at their ends as a rule.
+/// Compares two strings, last bytes first. Collections hold many names of equal length, which usually differ at the
+/// end.
 #[inline]
 pub(super) fn equal(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.last_chunk::<8>() == other.last_chunk::<8>() && one == other
 }
 
-/// Puts bytes in the place of others. What it gives is as large as it must be.
+/// Replaces `range` of `bytes` with `new`, leaving no spare capacity.
 pub(super) fn splice(bytes: &mut Box<[u8]>, range: Range<usize>, new: &[u8]) {
-    // A boxed slice and a vector without spare capacity are the same allocation.
+    // Converting between a boxed slice and a vector without spare capacity does not reallocate.
     let mut vec = std::mem::take(bytes).into_vec();
     let (old, length) = (range.len(), vec.len());
     if new.len() > old {
@@ -172,7 +173,7 @@ pub(super) fn splice(bytes: &mut Box<[u8]>, range: Range<usize>, new: &[u8]) {
     *bytes = vec.into_boxed_slice();
 }
 
-/// Walks entries with their positions.
+/// An iterator over entries that also tracks their position.
 #[derive(Clone, Debug)]
 pub(crate) struct Items<'a> {
     bytes: &'a [u8],
@@ -180,7 +181,7 @@ pub(crate) struct Items<'a> {
 }
 
 impl<'a> Items<'a> {
-    /// Of the bytes of a packed list.
+    /// Iterates over the raw bytes of a packed list.
     pub(crate) fn new(bytes: &'a [u8]) -> Items<'a> {
         Items { bytes, at: 0 }
     }
@@ -190,7 +191,7 @@ impl<'a> Items<'a> {
         self.at
     }
 
-    /// Passes so many entries by, or all that are left.
+    /// Skips `count` entries, or all remaining ones if there are fewer.
     #[inline]
     fn pass(&mut self, count: usize) {
         for _ in 0..count {
@@ -199,12 +200,12 @@ impl<'a> Items<'a> {
         }
     }
 
-    /// Looks for an entry among the next and every `step`-th after it; its position.
+    /// Searches the next entry and every `step`-th after it for `formed`, and returns the position of the match.
     pub(crate) fn find(&mut self, formed: &Formed, step: usize) -> Option<usize> {
         self.search(formed, step).ok()
     }
 
-    /// As [`Items::find`]; if there is none, how many were looked at.
+    /// Like [`Items::find`], but returns the number of entries compared if there is no match.
     #[inline]
     pub(crate) fn search(&mut self, formed: &Formed, step: usize) -> Result<usize, usize> {
         let mut count = 0;
@@ -230,7 +231,7 @@ impl<'a> Iterator for Items<'a> {
         Some(item)
     }
 
-    /// Passes entries by without a look at what they hold.
+    /// Skips entries without decoding them.
     fn nth(&mut self, count: usize) -> Option<Item<'a>> {
         self.pass(count);
         self.next()
@@ -243,7 +244,7 @@ impl Packed {
         &self.bytes
     }
 
-    /// From bytes that [`Packed::bytes`] gave.
+    /// Rebuilds a list from the output of [`Packed::bytes`].
     pub(crate) fn from_bytes(bytes: impl Into<Box<[u8]>>) -> Packed {
         Packed { bytes: bytes.into() }
     }
@@ -252,7 +253,7 @@ impl Packed {
         self.bytes.is_empty()
     }
 
-    /// How many entries there are: walks them.
+    /// Counts the entries, in linear time.
     pub(crate) fn count(&self) -> usize {
         let (mut rest, mut count) = (&self.bytes[..], 0);
         while let Some(size) = size(rest) {
@@ -267,12 +268,12 @@ impl Packed {
         Items::new(&self.bytes)
     }
 
-    /// The entries from a position on.
+    /// Iterates over the entries, starting at `position`.
     pub(crate) fn items_from(&self, position: usize) -> Items<'_> {
         Items { bytes: &self.bytes, at: position }
     }
 
-    /// The position of the entry with that index, or of the end.
+    /// The position of the entry at `index`, or the end position if there is none.
     pub(crate) fn position(&self, index: usize) -> usize {
         self.behind(0, index)
     }
@@ -291,7 +292,7 @@ impl Packed {
         self.splice(self.bytes.len(), 0, texts);
     }
 
-    /// Puts an entry in before the one at `position`.
+    /// Inserts an entry before the one at `position`.
     pub(crate) fn insert(&mut self, position: usize, text: &[u8]) {
         self.splice(position, 0, [text]);
     }
@@ -301,12 +302,12 @@ impl Packed {
         self.splice(position, 1, [text]);
     }
 
-    /// Takes out `count` entries from a position on.
+    /// Removes `count` entries, starting at `position`.
     pub(crate) fn remove(&mut self, position: usize, count: usize) {
         self.splice::<&[u8]>(position, count, []);
     }
 
-    /// Puts entries in the place of `count` others from a position on.
+    /// Replaces `count` entries, starting at `position`, with `texts`.
     pub(crate) fn splice<T: Deref<Target = [u8]>>(
         &mut self,
         position: usize,
@@ -319,10 +320,11 @@ impl Packed {
         splice(&mut self.bytes, position..end, &formed.0);
     }
 
-    /// Looks at the entries in groups, and keeps those for which `keep` says so, which also passes the group by.
+    /// Filters the entries in groups. Each call of `keep` must consume one group from the iterator, and return whether
+    /// to keep it.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&mut Items<'_>) -> bool) {
         let mut bytes = std::mem::take(&mut self.bytes).into_vec();
-        // What stays between two that go moves at once.
+        // Each run of kept groups is moved with a single copy.
         let (mut kept, mut run, mut at) = (0, 0, 0);
         while at < bytes.len() {
             let mut items = Items { bytes: &bytes, at };
@@ -340,7 +342,7 @@ impl Packed {
         self.bytes = bytes.into_boxed_slice();
     }
 
-    /// The position `count` entries behind `position`.
+    /// The position `count` entries after `position`.
     fn behind(&self, position: usize, count: usize) -> usize {
         let mut items = self.items_from(position);
         items.pass(count);
@@ -355,7 +357,7 @@ impl Packed {
         put_bytes(out, &self.bytes);
     }
 
-    /// Reads what [`Packed::encode`] wrote; every entry must be in its one form.
+    /// Decodes the output of [`Packed::encode`]. Rejects any entry that is not in its canonical encoding.
     pub(crate) fn decode(input: &mut Input<'_>) -> Result<Packed, CorruptSnapshot> {
         let bytes = input.bytes()?;
         let mut items = Items::new(bytes);

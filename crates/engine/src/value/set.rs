@@ -1,6 +1,7 @@
-//! Sets: of integers only, small ones, and large ones, by the thresholds that are settings.
+//! The set type, with three encodings: integers only, small, and large. Settings define the size thresholds.
 //!
-//! Which of the three it is can be seen by clients, and a set never goes back to a smaller one; so it is state.
+//! Clients can observe the encoding, and a set never converts back to a smaller one, so the encoding is replicated
+//! state.
 
 use meridian_command::number::parse_i64;
 
@@ -114,7 +115,7 @@ impl Collection for Set {
     }
 }
 
-/// Walks the members of a set.
+/// An iterator over the members of a set.
 pub(crate) enum SetMembers<'a> {
     Integers(&'a IntSet, usize),
     Packed(Items<'a>),
@@ -137,7 +138,7 @@ impl<'a> Iterator for SetMembers<'a> {
 }
 
 impl Set {
-    /// Its table and the byte in front of that in a snapshot, if it is large.
+    /// The snapshot encoding tag and the table, if the set is large.
     pub(super) fn table(&self) -> Option<(u8, &Dictionary)> {
         if let Set::Table(table) = self { Some((TABLE, table)) } else { None }
     }
@@ -167,7 +168,7 @@ impl Set {
         }
     }
 
-    /// Makes ready for so many more members, as Redis does before it adds them.
+    /// Chooses the encoding for `more` members that are about to be added, as Redis does before it adds them.
     pub(crate) fn expect(&mut self, more: usize, settings: &EngineSettings) {
         let more = more as i64;
         let fits = match self {
@@ -190,7 +191,7 @@ impl Set {
         }
     }
 
-    /// Whether the member was not there.
+    /// Adds a member, and returns whether it is new.
     pub(crate) fn add(&mut self, member: &[u8], settings: &EngineSettings) -> bool {
         match self {
             Set::Integers(integers) => {
@@ -240,7 +241,7 @@ impl Set {
         }
     }
 
-    /// Whether the member was there.
+    /// Removes a member, and returns whether it was present.
     pub(crate) fn remove(&mut self, member: &[u8]) -> bool {
         match self {
             Set::Integers(integers) => parse_i64(member).is_some_and(|number| integers.remove(number)),
@@ -255,7 +256,7 @@ impl Set {
         }
     }
 
-    /// A member drawn at random, each as likely as any other; `None` only of an empty set.
+    /// Picks a member uniformly at random. Returns `None` only if the set is empty.
     pub(crate) fn random(&self, random: &Random) -> Option<Text<'_>> {
         match self {
             Set::Integers(integers) => {
@@ -270,7 +271,7 @@ impl Set {
         }
     }
 
-    /// Members from a cursor on, and the cursor to go on with. A small set comes as a whole.
+    /// Returns the members from `cursor` onwards, and the next cursor. A small set is returned whole.
     pub(crate) fn scan(&self, cursor: u64, count: usize) -> (Vec<Text<'_>>, u64) {
         match self {
             Set::Table(table) => {

@@ -1,8 +1,9 @@
-//! Streams: entries in the order of their ids, and the groups that read them.
+//! The stream type: entries in id order, and the consumer groups that read them.
 //!
-//! Entries stand in nodes ([`node`]), each one allocation of up to `stream-node-max-entries` entries or
-//! `stream-node-max-bytes` bytes. Where nodes begin is state and the same as in Redis, since approximate trimming
-//! removes whole nodes only. Nodes stand in a queue ordered by id: entries come at its end and mostly go at its front.
+//! Entries are stored in nodes ([`node`]), each a single allocation of up to `stream-node-max-entries` entries or
+//! `stream-node-max-bytes` bytes. Approximate trimming removes only whole nodes, so node boundaries are replicated
+//! state and match those of Redis. The nodes form a queue ordered by id, because entries are appended at the back and
+//! mostly removed from the front.
 
 mod codec;
 mod group;
@@ -33,16 +34,16 @@ use crate::{
     value::Amount,
 };
 
-/// A node is never larger, nor an entry: Redis' limit for both.
+/// The maximum size in bytes of a node and of an entry, as in Redis.
 const NODE_BYTES_MAX: usize = 1 << 30;
 
-/// When the rest of the radix tree that Redis would have is guessed from this many nodes.
+/// For a stream with more nodes than this, the size of the radix tree that Redis would have is extrapolated.
 const COUNTED_NODES_MAX: usize = 1024;
 
-/// Bytes of an id as a key of that tree.
+/// The length in bytes of an id as a key of Redis' radix tree.
 const KEY_BYTES: usize = 16;
 
-/// A node begins where one of these is reached; 0 for no limit.
+/// The limits at which a new node is started; 0 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodeLimits {
     pub(crate) entries: u64,
@@ -61,29 +62,29 @@ impl NodeLimits {
 /// Why an entry was not added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotAdded {
-    /// There is no id behind the last one.
+    /// The last id is already the highest possible one.
     Exhausted,
-    /// The id is not behind the last one.
+    /// The id is not greater than the stream's last id.
     TooSmall,
-    /// Its fields and values are too large.
+    /// The entry's fields and values are too large.
     TooLarge,
 }
 
 /// A stream with its consumer groups.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
-    /// Shared with the snapshots that still need them.
+    /// Shared copy-on-write with snapshots in progress.
     nodes: VecDeque<CopyOnWrite<StreamNode>>,
     length: usize,
-    /// Of the first entry; 0-0 without any. Follows from the nodes.
+    /// The id of the first entry, or 0-0 if the stream is empty. Derived from the nodes.
     first_id: StreamId,
     last_id: StreamId,
     max_deleted_id: StreamId,
     entries_added: u64,
     groups: BTreeMap<Box<[u8]>, ConsumerGroup>,
-    /// There from the first XADD IDMP or XCFGSET on.
+    /// The state of idempotent producers, created by the first XADD IDMP or XCFGSET.
     producers: Option<Box<Producers>>,
-    /// Bytes on the heap of the nodes. Follows from them.
+    /// The cached sum of the nodes' heap bytes.
     node_bytes: usize,
     of_groups: Tally,
 }
@@ -110,17 +111,17 @@ impl Tally {
 }
 
 impl Stream {
-    /// How many entries there are.
+    /// The number of entries.
     pub(crate) fn len(&self) -> usize {
         self.length
     }
 
-    /// The last id that was given, whether or not its entry is still there.
+    /// The last id that was assigned, even if its entry has since been removed.
     pub(crate) fn last_id(&self) -> StreamId {
         self.last_id
     }
 
-    /// The id of the first entry; 0-0 without any.
+    /// The id of the first entry, or 0-0 if the stream is empty.
     pub(crate) fn first_id(&self) -> StreamId {
         self.first_id
     }
@@ -135,7 +136,7 @@ impl Stream {
         self.entries_added
     }
 
-    /// Adds an entry of fields and values. `now_ms` is what a new id is made from.
+    /// Appends an entry of field-value pairs. An automatic id is generated from `now_ms`.
     pub(crate) fn add(
         &mut self,
         id: NewId,
@@ -174,7 +175,7 @@ impl Stream {
         Ok(id)
     }
 
-    /// Whether fields and values are more than an entry may hold.
+    /// Whether the fields and values exceed the size limit of an entry.
     pub(crate) fn is_too_large(pairs: &[[&[u8]; 2]]) -> bool {
         size_of_pairs(pairs) > NODE_BYTES_MAX
     }
@@ -194,14 +195,15 @@ impl Stream {
         if id > last { Ok(id) } else { Err(NotAdded::TooSmall) }
     }
 
-    /// Sets what follows from the past: the last id, how many entries were added, the largest deleted id.
+    /// Sets the metadata that records the stream's history: the last id, the number of entries ever added, and the
+    /// largest deleted id.
     pub(crate) fn set_past(
         &mut self,
         last_id: StreamId,
         entries_added: Option<u64>,
         max_deleted_id: Option<StreamId>,
     ) {
-        // Entries that were deleted at the end may have had greater ids, which can now be given again.
+        // Deleted entries at the tail may have greater ids, which can now be assigned again.
         if let Some(node) = self.nodes.back_mut() {
             node.forget_behind(last_id);
         }
@@ -210,17 +212,17 @@ impl Stream {
         self.max_deleted_id = max_deleted_id.unwrap_or(self.max_deleted_id);
     }
 
-    /// The ids of messages that producers have added lately.
+    /// The message ids that idempotent producers have added recently.
     pub(crate) fn producers(&self) -> Option<&Producers> {
         self.producers.as_deref()
     }
 
-    /// The same to change them, with these settings if there were none.
+    /// The mutable state of idempotent producers, created from `settings` if it does not exist yet.
     pub(crate) fn producers_mut(&mut self, settings: &EngineSettings) -> &mut Producers {
         self.producers.get_or_insert_with(|| Box::new(Producers::of(settings)))
     }
 
-    /// Whether it holds state that no Redis before 8.8 can read.
+    /// Whether the stream has state that Redis versions before 8.8 cannot read.
     pub(crate) fn needs_redis_8(&self) -> bool {
         self.producers.is_some() || self.of_groups.released > 0
     }
@@ -234,7 +236,7 @@ impl Stream {
         self.groups.get(name)
     }
 
-    /// Makes a group. False if there is one of that name.
+    /// Creates a group. Returns false if the name is taken.
     pub(crate) fn make_group(&mut self, name: &[u8], group: ConsumerGroup) -> bool {
         if self.groups.contains_key(name) {
             return false;
@@ -244,14 +246,14 @@ impl Stream {
         true
     }
 
-    /// Removes a group. False if there is none of that name.
+    /// Removes a group. Returns false if it does not exist.
     pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
         let Some(group) = self.groups.remove(name) else { return false };
         self.of_groups.replace(Tally::of(name, &group), Tally::default());
         true
     }
 
-    /// Changes a group, if there is one of that name.
+    /// Applies `change` to the named group if it exists, and updates the cached sums.
     pub(crate) fn change_group<R>(
         &mut self,
         name: &[u8],
@@ -264,8 +266,8 @@ impl Stream {
         Some(outcome)
     }
 
-    /// Gives a consumer entries that its group has not got, and shows each to `emit`. With `keep` they wait for its
-    /// acknowledgement.
+    /// Delivers up to `count` entries that are new to the group to a consumer, and passes each to `emit`. If `keep`
+    /// holds the current time, they stay pending until they are acknowledged.
     pub(crate) fn deliver(
         &mut self,
         name: &[u8],
@@ -274,7 +276,7 @@ impl Stream {
         keep: Option<u64>,
         mut emit: impl FnMut(&StreamEntry<'_>),
     ) {
-        // Out of the map for a while, so that entries can be looked at meanwhile.
+        // The group is moved out of the map temporarily, so that the entries can be borrowed while it changes.
         let Some(place) = self.groups.get_mut(name) else { return };
         let mut group = std::mem::take(place);
         let before = Tally::of(name, &group);
@@ -296,13 +298,13 @@ impl Stream {
         }
     }
 
-    /// How many nodes there are: Redis' `radix-tree-keys`.
+    /// The number of nodes, which Redis reports as `radix-tree-keys`.
     pub(crate) fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// How many nodes Redis' radix tree over the nodes' ids would have. Beyond [`COUNTED_NODES_MAX`] the rest counts
-    /// as much as the last of them do.
+    /// The number of nodes that Redis' radix tree over the node ids would have. With more than [`COUNTED_NODES_MAX`]
+    /// stream nodes, it is extrapolated from that many newest ones.
     pub(crate) fn radix_node_count(&self) -> usize {
         let counted = self.nodes.len().min(COUNTED_NODES_MAX);
         let keys = self.nodes.range(self.nodes.len() - counted..).map(|node| node.first.number());
@@ -333,8 +335,8 @@ fn is_full(node: &StreamNode, size: usize, limits: NodeLimits) -> bool {
     node.listpack_bytes() + size >= bytes || (limits.entries > 0 && node.entries() as u64 >= limits.entries)
 }
 
-/// The nodes of a radix tree over keys of 16 bytes in order, of which the first `depth` bytes are the same: a node for
-/// each run of bytes that they share, one where they part, one at the end of each.
+/// Counts the nodes of a radix tree over sorted 16-byte keys that share their first `depth` bytes: one node per run of
+/// shared bytes, one per branching point, and one at the end of each key.
 fn radix_nodes(keys: &[u128], depth: usize) -> usize {
     let [first, .., last] = keys else {
         return if keys.is_empty() { 1 } else { usize::from(depth < KEY_BYTES) + 1 };
@@ -360,7 +362,7 @@ impl Collection for Box<Stream> {
         Amount { elements: self.len() + held + ids, bytes: nodes + held * 32 + id_bytes }
     }
 
-    /// A stream without entries is still there: it has a past and may have groups.
+    /// A stream without entries still exists, because it keeps its history and may have groups.
     fn is_empty(&self) -> bool {
         false
     }

@@ -1,15 +1,15 @@
-//! Strings: the growing kind, and what Redis would call the encoding of either kind.
+//! The string type: a growable string value, and the encoding name that Redis would report for any string.
 
 use meridian_command::number::parse_i64;
 
-/// What is known of a string's encoding beyond its bytes. Part of the state, as clients can see it.
+/// The part of a string's encoding that its bytes do not determine. Clients can observe it, so it is replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StringForm {
-    /// `int`, `embstr` or `raw`, as its bytes say: how a value is that was set as a whole.
+    /// `int`, `embstr` or `raw`, depending on the bytes. This is the form of a value that was set as a whole.
     Auto,
-    /// `raw` whatever its size: it was modified in place.
+    /// `raw` regardless of size, because the string was modified in place.
     Raw,
-    /// As `Auto`, but never `int`: the result of a float increment.
+    /// Like `Auto`, but never `int`. This is the form of the result of a float increment.
     Text,
 }
 
@@ -25,7 +25,7 @@ impl StringForm {
         }
     }
 
-    /// The form of that number; numbers that are none are `Auto`.
+    /// Decodes a form from the lowest two bits of `number`. An unassigned value means `Auto`.
     pub(crate) const fn of(number: u8) -> StringForm {
         match number & 3 {
             1 => StringForm::Raw,
@@ -49,7 +49,7 @@ impl StringForm {
     }
 }
 
-/// A string that was modified in place and may be again: spare capacity behind its end.
+/// A string that was modified in place. It keeps spare capacity for further appends.
 #[derive(Debug)]
 pub(crate) struct StringValue {
     bytes: Vec<u8>,
@@ -78,13 +78,13 @@ impl StringValue {
         self.bytes.extend_from_slice(tail);
     }
 
-    /// The bytes to change in place.
+    /// The bytes for in-place modification, which makes the encoding `raw`.
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
         self.form = StringForm::Raw;
         &mut self.bytes
     }
 
-    /// Appends zero bytes up to a length.
+    /// Pads the string with zero bytes to at least `length_min` bytes.
     pub(crate) fn grow(&mut self, length_min: usize) {
         if self.bytes.len() < length_min {
             self.bytes.resize(length_min, 0);

@@ -1,9 +1,9 @@
-//! Sorted sets: members with scores, in the order of scores and then of members.
+//! The sorted set type: members with scores, ordered by score and then by member.
 //!
-//! A small one is packed into one allocation, in order. A large one ([`Large`]) has a counted tree for ranks and ranges
-//! and a table for scores. Which of the two it is shows as Redis' encodings, thresholds and all: a small one grows up
-//! and never becomes small again. Everything that is asked of either is a range of ranks; a bound of any other kind is
-//! turned into a rank by [`SortedSet::rank_where`].
+//! A small set is packed, in order, into one allocation. A large one ([`Large`]) has a counted tree for ranks and
+//! ranges, and a hash table for score lookups. The two correspond to Redis' encodings and use the same thresholds: a
+//! small set converts to a large one, and never back. All range queries operate on ranks; [`SortedSet::rank_where`]
+//! converts any other kind of bound into a rank.
 
 mod chunks;
 mod large;
@@ -25,7 +25,7 @@ use crate::{
     value::Amount,
 };
 
-/// A sorted set; see the module.
+/// A sorted set in its small (`listpack`) or its large (`skiplist`) encoding.
 #[derive(Clone, Debug)]
 pub(crate) struct SortedSet(SortedSetBody);
 
@@ -41,13 +41,13 @@ impl Default for SortedSet {
     }
 }
 
-/// The order of members: by score, then by bytes. Scores are never NaN, and both zeroes are one.
+/// The order of members: by score, then by bytes. Scores are never NaN, and -0 equals +0.
 fn order(left: (f64, &[u8]), right: (f64, &[u8])) -> Ordering {
     left.0.partial_cmp(&right.0).unwrap_or(Ordering::Equal).then_with(|| left.1.cmp(right.1))
 }
 
 impl SortedSet {
-    /// Its members as they are now, if it is large.
+    /// A point-in-time copy of the members, if the set is large.
     pub(super) fn freeze(&self) -> Option<Ranked> {
         if let SortedSetBody::Large(large) = &self.0 { Some(large.freeze()) } else { None }
     }
@@ -59,7 +59,7 @@ impl SortedSet {
         }
     }
 
-    /// Whether it is a `listpack`.
+    /// Whether the set's encoding is `listpack`.
     pub(crate) fn is_small(&self) -> bool {
         matches!(self.0, SortedSetBody::Small(_))
     }
@@ -71,7 +71,7 @@ impl SortedSet {
         }
     }
 
-    /// Gives a member a score, whether it is there or not. The score must not be NaN.
+    /// Adds a member or updates its score. The score must not be NaN.
     pub(crate) fn set(&mut self, member: &[u8], score: f64, settings: &EngineSettings) {
         if let SortedSetBody::Small(small) = &mut self.0 {
             let fits = |limit: i64, size: usize| usize::try_from(limit).is_ok_and(|limit| size <= limit);
@@ -87,7 +87,7 @@ impl SortedSet {
         self.enlarge(settings.table_seed()).set(member, score);
     }
 
-    /// Takes a member out; false if it is not there.
+    /// Removes a member. Returns false if it was not present.
     pub(crate) fn remove(&mut self, member: &[u8]) -> bool {
         match &mut self.0 {
             SortedSetBody::Small(small) => small.remove(member),
@@ -95,13 +95,14 @@ impl SortedSet {
         }
     }
 
-    /// How many members come before this one.
+    /// The number of members that sort before `member`, or `None` if it is absent.
     pub(crate) fn rank(&self, member: &[u8]) -> Option<usize> {
         let score = self.score(member)?;
         Some(self.rank_where(|other, bytes| order((other, bytes), (score, member)) == Ordering::Less))
     }
 
-    /// How many members `is_before` holds for. It must hold for all up to some rank, and for none from there on.
+    /// Counts the members for which `is_before` is true. The predicate must be monotone: true up to some rank, and
+    /// false from there on.
     pub(crate) fn rank_where(&self, is_before: impl Fn(f64, &[u8]) -> bool) -> usize {
         let rank = match &self.0 {
             SortedSetBody::Small(small) => {
@@ -119,8 +120,11 @@ impl SortedSet {
         rank
     }
 
-    /// [`SortedSet::span`] for a large set whose scores differ, and bounds by bytes. It halves the ranks: a descent in the tree would end
-    /// elsewhere on a replica whose tree has another shape. `None` for other sets.
+    /// The variant of [`SortedSet::span`] for lexicographic bounds on a large set whose scores differ. Returns `None`
+    /// for other sets.
+    ///
+    /// The predicates are not monotone in this case, so a tree descent would give different results on replicas whose
+    /// trees have different shapes. A binary search over ranks is deterministic.
     pub(crate) fn span_by_halving(
         &self,
         is_low: impl Fn(f64, &[u8]) -> bool,
@@ -145,8 +149,9 @@ impl SortedSet {
         Some(start..end.max(start))
     }
 
-    /// The ranks between two bounds. Where the order of members is not that of the bounds (members of different scores
-    /// and bounds by bytes) it is the run that is met first, from the end if `reverse`, as in Redis.
+    /// The range of ranks between two bounds. If the members are not sorted with respect to the bounds (lexicographic
+    /// bounds with differing scores), the result is the first matching run, searched from the end if `reverse`, as in
+    /// Redis.
     pub(crate) fn span(
         &self,
         reverse: bool,
@@ -179,7 +184,7 @@ impl SortedSet {
         start..start + run
     }
 
-    /// Calls `each` with the members of a range of ranks, until it says false; the last first if `reverse`.
+    /// Calls `each` for the members in a range of ranks, in descending order if `reverse`, until it returns false.
     pub(crate) fn visit<'a>(
         &'a self,
         range: Range<usize>,
@@ -199,7 +204,7 @@ impl SortedSet {
         }
     }
 
-    /// The member of that rank.
+    /// The member at `rank`, with its score.
     pub(crate) fn at(&self, rank: usize) -> Option<(&[u8], f64)> {
         let mut found = None;
         self.visit(rank..rank + 1, false, |member, score| {
@@ -209,7 +214,7 @@ impl SortedSet {
         found
     }
 
-    /// Takes out a range of ranks.
+    /// Removes the members in a range of ranks.
     pub(crate) fn remove_range(&mut self, range: Range<usize>) {
         match &mut self.0 {
             SortedSetBody::Small(small) => small.remove_range(range),
@@ -217,7 +222,8 @@ impl SortedSet {
         }
     }
 
-    /// A chunk of about `count` members in an order that changes do not disturb, and where to go on; 0 at the end.
+    /// Returns about `count` members from `cursor` onwards, and the next cursor, which is 0 at the end. The scan order
+    /// is stable under changes to the set.
     pub(crate) fn scan(&self, cursor: u64, count: usize) -> (Vec<(&[u8], f64)>, u64) {
         match &self.0 {
             SortedSetBody::Small(small) => (small.iter().collect(), 0),
@@ -301,7 +307,7 @@ impl Collection for SortedSet {
         let mut last: Option<(f64, &[u8])> = None;
         for _ in 0..input.varint()? {
             let (member, score) = (input.bytes()?, f64::from_bits(input.u64()?));
-            // In order, so a small one is pushed without being searched.
+            // Members must be in order, so a small set can append them without searching.
             let rises = last.is_none_or(|last| order(last, (score, member)) == Ordering::Less);
             if score.is_nan() || !rises {
                 return Err(CorruptSnapshot::Malformed);

@@ -1,11 +1,11 @@
-//! [`Token`] and the credentials of administrators.
+//! Converts [`Token`] and administrator credentials to and from their messages.
 
 use meridian_topology::{AdminRole, Administrator, AdministratorChange, Token};
 
 use crate::meta::{self, change_administrators::Change};
 
 impl meta::Token {
-    /// The message for a token that has a label or a time.
+    /// Builds the message for a token, or returns `None` if the token has neither a label nor a timestamp.
     pub fn of(token: &Token) -> Option<meta::Token> {
         let Token { label, created_ms, expires_ms } = token.clone();
         (*token != Token::default()).then_some(meta::Token { label, created_ms, expires_ms })
@@ -19,7 +19,7 @@ impl From<meta::Token> for Token {
 }
 
 impl meta::Administrator {
-    /// The message for the token of an administrator and its name.
+    /// Builds the message for a named administrator token.
     pub fn of(name: &str, administrator: &Administrator) -> meta::Administrator {
         let role = match administrator.role {
             AdminRole::View => meta::AdminRole::Unspecified,

@@ -1,4 +1,4 @@
-//! [`ClusterMap`].
+//! Converts [`ClusterMap`] to and from its message.
 
 use bytes::Bytes;
 use meridian_topology::{ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, NodeId, ShardId};
@@ -6,12 +6,12 @@ use meridian_topology::{ClusterId, ClusterMap, Database, DatabaseId, Epoch, Form
 use super::Error;
 use crate::meta;
 
-/// A number of 128 bits as messages carry it.
+/// Encodes a 128-bit number for a message, as 16 big-endian bytes.
 pub fn bytes_of_u128(number: u128) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes())
 }
 
-/// The number that [`bytes_of_u128`] made these bytes of.
+/// The inverse of [`bytes_of_u128`]. Returns `None` unless there are exactly 16 bytes.
 pub fn u128_of_bytes(bytes: &[u8]) -> Option<u128> {
     bytes.try_into().ok().map(u128::from_be_bytes)
 }

@@ -1,4 +1,4 @@
-//! [`Database`].
+//! Converts [`Database`] and its parts to and from their messages.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::{Error, placement::unless_default};
 use crate::meta;
 
 impl meta::Database {
-    /// The message for a database and its number.
+    /// Builds the message for the database with this id.
     pub fn of(id: DatabaseId, database: &Database) -> meta::Database {
         meta::Database {
             id: id.0,
@@ -23,7 +23,8 @@ impl meta::Database {
             dropped: database.dropped,
             r#move: database.moving.as_ref().map(meta::Move::from),
             next: database.next.map_or(0, |shard| shard.0),
-            // Whoever knows of no moves reads a map without any.
+            // Encoding the initial version as 0 omits the field, so the map is unchanged for nodes that predate slot
+            // migration.
             version: if database.version == FIRST_VERSION { 0 } else { database.version },
             placement: unless_default(&database.placement),
             spread: database.spread,
@@ -67,20 +68,20 @@ impl From<meta::ReadLevel> for ReadLevel {
     }
 }
 
-/// That of the slots of a database that has never moved.
+/// The slot version of a database that has never been migrated.
 const FIRST_VERSION: u64 = 1;
 
-/// A run of slots and whose it is.
+/// Builds the message for a slot range and the shard that owns it.
 pub fn run_of(run: &SlotRange, shard: ShardId) -> meta::SlotRun {
     meta::SlotRun { first: run.first.number().into(), last: run.last.number().into(), shard: shard.0 }
 }
 
-/// The message for runs that one shard has.
+/// Builds the messages for slot ranges that all belong to one shard.
 pub fn runs_of(runs: &[SlotRange], shard: ShardId) -> Vec<meta::SlotRun> {
     runs.iter().map(|run| run_of(run, shard)).collect()
 }
 
-/// The slots of a run, if it is one.
+/// The slot range in a message, or `None` if a bound is not a valid slot number.
 pub fn range_of(run: meta::SlotRun) -> Option<SlotRange> {
     let slot = |number: u32| u16::try_from(number).ok().and_then(Slot::new);
     Some(SlotRange { first: slot(run.first)?, last: slot(run.last)? })
@@ -147,7 +148,7 @@ impl TryFrom<meta::DatabaseLimits> for Limits {
 }
 
 impl meta::User {
-    /// The message for a user and its name.
+    /// Builds the message for a named user.
     pub fn of(name: &[u8], user: &User) -> meta::User {
         meta::User {
             name: Bytes::copy_from_slice(name),

@@ -1,4 +1,4 @@
-//! What administrators ask of databases, and what they are told.
+//! Converts the database changes and listings of the administration API to and from their messages.
 
 use meridian_topology::{Database, DatabaseChange, DatabaseId, ListedDatabase, ReadLevel, Traffic};
 

@@ -1,4 +1,4 @@
-//! [`NodeInfo`].
+//! Converts [`NodeInfo`] to and from its message.
 
 use meridian_topology::{Format, NodeId, NodeInfo, NodeState, Region, Zone};
 

@@ -1,4 +1,4 @@
-//! [`Placement`].
+//! Converts [`Placement`] to and from its message.
 
 use meridian_topology::{Placement, Region, Survive};
 
@@ -35,7 +35,8 @@ impl From<meta::Placement> for Placement {
     }
 }
 
-/// As messages carry it: one that asks for nothing is left out, and the first formats know no other.
+/// Builds the message for a placement, or returns `None` for the default placement, which is the only one that the
+/// early formats support.
 pub(super) fn unless_default(placement: &Placement) -> Option<meta::Placement> {
     (*placement != Placement::default()).then(|| placement.into())
 }

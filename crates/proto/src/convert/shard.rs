@@ -1,4 +1,4 @@
-//! [`ShardInfo`].
+//! Converts [`ShardInfo`] to and from its message.
 
 use meridian_topology::{Epoch, NodeId, Placement, ReplicaRole, ShardId, ShardInfo};
 
@@ -6,7 +6,7 @@ use super::{Error, placement::unless_default};
 use crate::meta;
 
 impl meta::Shard {
-    /// The message for a shard and its number.
+    /// Builds the message for the shard with this id.
     pub fn of(id: ShardId, shard: &ShardInfo) -> meta::Shard {
         let replica = |(node, role): (&NodeId, &ReplicaRole)| {
             let role = match role {

@@ -1,10 +1,11 @@
-//! Splits a line that a person typed into arguments, with the quotes and escapes that Redis knows.
+//! Splits an inline command into arguments, with Redis' rules for quotes and escapes.
 
 use meridian_command::quotes::{ends_word, is_space, unquote};
 
 use super::{ProtocolError, Span};
 
-/// Puts the arguments' spans into `spans`. They lie in `line`, or, if it has quotes, in the bytes returned.
+/// Appends the arguments' ranges to `spans`. They refer to `line` or, if it contains quotes, to the returned unescaped
+/// bytes.
 pub(super) fn split(line: &[u8], spans: &mut Vec<Span>) -> Result<Option<Vec<u8>>, ProtocolError> {
     if line.iter().any(|byte| matches!(byte, b'"' | b'\'')) {
         let mut ranges = Vec::new();

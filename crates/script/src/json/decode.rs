@@ -1,11 +1,11 @@
-//! From JSON to Lua.
+//! Decodes JSON into Lua values, for `cjson.decode`.
 
 use mlua::{Lua, Value};
 
 use super::{Config, NESTED_MAX};
 use crate::{raise::positioned, work};
 
-/// Reads a whole text.
+/// Decodes a complete JSON document.
 pub(super) fn decode(lua: &Lua, config: &Config, text: &[u8]) -> mlua::Result<Value> {
     if text.len() >= 2 && text[..2].contains(&0) {
         return Err(positioned(lua, "JSON parser does not support UTF-16 or UTF-32"));
@@ -268,7 +268,7 @@ impl Parser<'_> {
     }
 }
 
-/// Whether this is a number for C, but not for JSON.
+/// Whether the text starts with a number that C accepts but JSON does not.
 fn is_invalid_number(text: &[u8]) -> bool {
     let digits = match text.first() {
         Some(b'+') => return true,
@@ -286,7 +286,7 @@ fn is_invalid_number(text: &[u8]) -> bool {
     }
 }
 
-/// The number at the beginning of a text, as `strtod` reads it, and its length.
+/// Parses the number at the start of a text as `strtod` does. Returns it with its length in bytes.
 fn number_prefix(text: &[u8]) -> Option<(f64, usize)> {
     let sign = usize::from(matches!(text.first(), Some(b'-' | b'+')));
     let negative = text.first() == Some(&b'-');

@@ -1,4 +1,4 @@
-//! From Lua to JSON.
+//! Encodes Lua values as JSON, for `cjson.encode`.
 
 use mlua::{Table, Value};
 
@@ -10,7 +10,7 @@ use crate::{
     work,
 };
 
-/// Writes a value as JSON, or says why it cannot be.
+/// Encodes a value as JSON, or returns the error message.
 pub(super) fn encode(config: &Config, value: &Value) -> Result<Vec<u8>, String> {
     let mut out = Vec::new();
     put(config, &mut out, value, 0)?;
@@ -63,7 +63,8 @@ fn put_number(config: &Config, out: &mut Vec<u8>, number: f64) -> Result<(), Str
     Ok(())
 }
 
-/// What a key is that has no order; of several kinds always the same one.
+/// The type name of a key that cannot be sorted. Of several such types it returns the alphabetically first, so that
+/// the error is deterministic.
 fn unordered_key(table: &Table) -> &'static str {
     let mut found: Option<&'static str> = None;
     let walked = table.for_each(|key: Value, _: Value| {
@@ -119,7 +120,7 @@ fn put_table(config: &Config, out: &mut Vec<u8>, table: &Table, depth: i64) -> R
     Ok(())
 }
 
-/// The length of the array that a table is; `None` for an object. An empty table is one.
+/// The array length of a table with these keys, or `None` if it is encoded as an object, as an empty table is.
 fn array_length(config: &Config, keys: &[OrderedKey]) -> Result<Option<i64>, String> {
     let mut longest = 0;
     for key in keys {

@@ -1,4 +1,4 @@
-//! One write: the records of everything that waited, encoded into as few buffers as possible.
+//! Encodes the records of one log write into as few buffers as possible.
 
 use std::{io, mem, ops::Range};
 
@@ -8,7 +8,7 @@ use meridian_rt::disk::File;
 
 use super::record::{ALIGNMENT, RECORD_HEADER, RecordHeader, Stamp, start_hash};
 
-/// A payload of at least this size is written from where it is instead of being copied.
+/// A payload of at least this many bytes is written from its own buffer instead of being copied.
 const SHARED_MIN: usize = 32 << 10;
 /// A buffer that has grown beyond this is not kept for the next batch.
 const BUFFER_KEPT: usize = 8 << 20;
@@ -22,14 +22,14 @@ enum Piece {
 pub(super) struct RecordBatch {
     stamp: Stamp,
     number: u32,
-    /// Where in the segment the batch begins.
+    /// The batch's start offset in the segment.
     offset: u64,
     length: u64,
     buffer: Vec<u8>,
     pieces: Vec<Piece>,
-    /// Bytes of `buffer` that are in `pieces`.
+    /// The length of the prefix of `buffer` that `pieces` already covers.
     pieced: usize,
-    /// The newest record: not yet encoded, because it may be the last.
+    /// The newest record. Its header is not encoded yet, because it may need the flag for the batch's last record.
     open: Option<(usize, RecordHeader, Hasher)>,
 }
 
@@ -47,7 +47,7 @@ impl RecordBatch {
         }
     }
 
-    /// Begins anew, at a place in a segment.
+    /// Clears the batch and starts a new one at `offset` in a segment.
     pub(super) fn start(&mut self, stamp: Stamp, number: u32, offset: u64) {
         self.pieces.clear();
         if self.buffer.capacity() > BUFFER_KEPT {
@@ -62,12 +62,12 @@ impl RecordBatch {
         self.length == 0
     }
 
-    /// Where in the segment the batch ends.
+    /// The batch's end offset in the segment.
     pub(super) fn end(&self) -> u64 {
         self.offset + self.length
     }
 
-    /// Adds a record and says where in the segment it is.
+    /// Adds a record and returns its offset in the segment.
     pub(super) fn push(&mut self, mut header: RecordHeader, payload: &Bytes) -> u64 {
         header.length = payload.len() as u32;
         header.batch = self.number;
@@ -117,7 +117,7 @@ impl RecordBatch {
             }
             offset += bytes.len() as u64;
         }
-        // The payloads belong to others.
+        // Releases the references to the shared payloads.
         self.pieces.clear();
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Bounds the payloads that stay in memory after they were written, over all groups; the oldest go first.
+//! Limits the memory that payloads of written entries occupy, across all groups, by evicting the oldest first.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -11,7 +11,7 @@ struct Cached {
     bytes: u64,
 }
 
-/// The order in which payloads were written. Purged ones count until their turn comes.
+/// The cached payloads in write order. Purged entries count against the limit until they are evicted.
 pub(super) struct Cache {
     limit: u64,
     bytes: u64,
@@ -23,7 +23,7 @@ impl Cache {
         Cache { limit, bytes: 0, oldest_first: VecDeque::new() }
     }
 
-    /// Adds entries that were just written, and forgets older ones if there are too many bytes.
+    /// Adds entries that were just written, and evicts the oldest while the cache exceeds its limit.
     pub(super) fn add(&mut self, cell: &Arc<SharedGroup>, entries: &[LogEntry]) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         let bytes = entries.iter().map(|entry| record_bytes(entry.data.len())).sum();

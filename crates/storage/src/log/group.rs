@@ -1,7 +1,7 @@
-//! One group in memory: where each of its entries is, and what it has been told to remember.
+//! Holds a group's in-memory state: the location of each entry, the vote, and the commit and purge positions.
 //!
-//! Memory is ahead of the disk: it shows what was asked for, while the queue to the writer still holds the records.
-//! Each change is made and queued under the group's lock, so that the queue has the order of memory.
+//! Memory is ahead of the disk: it already reflects the operations that are still in the writer's queue. Each change
+//! is applied and queued under the group's lock, so the queue has the same order as the changes in memory.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,10 +14,10 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{LogEntry, LogPosition, record::record_bytes};
 
-/// Where an entry's record is.
+/// The location of an entry's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordLocation {
-    /// Waiting to be written, by the append of this number.
+    /// Not yet written; holds the sequence number of the append.
     Queued(u64),
     /// In a segment.
     At { generation: u32, offset: u32 },
@@ -27,7 +27,7 @@ pub(super) enum RecordLocation {
 pub(super) struct Slot {
     pub(super) term: u64,
     pub(super) place: RecordLocation,
-    /// Kept until written, and then as long as the cache has room.
+    /// The payload, kept until it is written and then until the cache evicts it.
     pub(super) payload: Option<Bytes>,
     pub(super) length: u32,
     pub(super) kind: u8,
@@ -39,7 +39,7 @@ impl Slot {
     }
 }
 
-/// Bytes of records that no longer matter, by the segment they are in.
+/// The bytes of records that are no longer live, as pairs of segment generation and byte count.
 pub(super) type Freed = Vec<(u32, u64)>;
 
 /// A group's state.
@@ -53,12 +53,12 @@ pub(super) struct Memory {
     pub(super) slots: VecDeque<Slot>,
     /// Bytes of the records of all slots.
     pub(super) bytes: u64,
-    /// How many appends there were.
+    /// The number of appends so far, which is also the sequence number of the last one.
     pub(super) appends: u64,
 }
 
 impl Memory {
-    /// Whether there is nothing to remember of the group, not even that it was there.
+    /// Whether the group has no state at all, which is the same as not existing.
     pub(super) fn is_empty(&self) -> bool {
         let marked = self.vote.is_some() || self.committed.is_some() || self.purged.is_some();
         !marked && self.slots.is_empty()
@@ -91,7 +91,7 @@ impl Memory {
         }
     }
 
-    /// Adds entries whose indexes follow each other; the number is that of [`RecordLocation::Queued`].
+    /// Adds entries with consecutive indexes. Returns the append's sequence number, as in [`RecordLocation::Queued`].
     pub(super) fn append(&mut self, entries: &[LogEntry]) -> u64 {
         self.appends += 1;
         if self.slots.is_empty() {
@@ -111,7 +111,7 @@ impl Memory {
         self.appends
     }
 
-    /// Notes where the entries of an append were written, and says how many bytes of them still matter.
+    /// Records where the entries of an append were written. Returns the bytes of those that are still live.
     pub(super) fn place(&mut self, append: u64, entries: &[LogEntry], generation: u32, start: u64) -> u64 {
         let mut offset = start;
         let mut live = 0;
@@ -128,7 +128,7 @@ impl Memory {
         live
     }
 
-    /// Notes that an entry's record was repeated elsewhere; false if the entry is no longer at `from`.
+    /// Records that an entry was rewritten at `to`. Returns false if the entry is no longer at `from`.
     pub(super) fn relocate(&mut self, index: u64, from: RecordLocation, to: RecordLocation) -> bool {
         match self.slot_mut(index) {
             Some(slot) if slot.place == from => {
@@ -182,7 +182,7 @@ impl Memory {
         let mut freed: BTreeMap<u32, u64> = BTreeMap::new();
         for slot in dropped {
             self.bytes -= slot.bytes();
-            // What is not written yet is counted by nobody.
+            // Unwritten entries are not yet counted in any segment's usage.
             if let RecordLocation::At { generation, .. } = slot.place {
                 *freed.entry(generation).or_default() += slot.bytes();
             }
@@ -191,7 +191,7 @@ impl Memory {
     }
 }
 
-/// A group that caller and writer share.
+/// A group's state, shared between its handles and the writer.
 pub(super) struct SharedGroup {
     pub(super) id: u32,
     pub(super) memory: Mutex<Memory>,

@@ -1,8 +1,8 @@
-//! The file `head`: which segments the log has at least, and how long the newest is.
+//! Maintains the file `head`, which records the segments that the log must have and the length of the newest.
 //!
-//! Without it, a log that has lost its first or last segment, or the end of one, looks like a log that never had it. Other
-//! replicas notice such a loss; a node without any has only this file. It is overwritten in place, so a full disk takes it.
-//! One that a crash has torn says nothing.
+//! Without it, a log that has lost its first or last segment, or the end of one, looks like a log that never had that
+//! data. Other replicas would detect such a loss, but a node without any has only this file. It is overwritten in
+//! place, so writing it succeeds on a full disk. A file torn by a crash is ignored.
 
 use std::{io, path::Path};
 
@@ -20,13 +20,13 @@ pub(super) struct Head {
     /// The generations of the oldest segment that is needed, and of the newest.
     pub(super) oldest: u32,
     pub(super) newest: u32,
-    /// The length of the newest file, and the bytes of its records, at least.
+    /// Lower bounds, in bytes, on the newest segment's file length and on the end of its records.
     pub(super) length: u64,
     pub(super) used: u64,
 }
 
 impl Head {
-    /// Replaces the file. Unless `is_durable`, a power cut may bring an earlier one back.
+    /// Overwrites the file. Unless `is_durable`, it is not synced, and a power failure may restore an earlier version.
     pub(super) fn write(self, disk: &dyn Disk, directory: &Path, is_durable: bool) -> io::Result<()> {
         let numbers = [self.oldest.into(), self.newest.into(), self.length, self.used];
         let mut bytes = numbers.map(u64::to_le_bytes).as_flattened().to_vec();
@@ -51,7 +51,7 @@ impl Head {
     }
 }
 
-/// Refuses a log that lacks something that it is known to have had.
+/// Fails if the recovered log lacks segments or records that the file `head` lists, or has no segment at all.
 pub(super) fn check(disk: &dyn Disk, directory: &Path, found: &Recovered) -> Result<(), OpenError> {
     let head = Head::read(disk, directory).map_err(OpenError::io(directory))?;
     let lost = |generation| OpenError::Lost { path: segment_path(directory, generation) };

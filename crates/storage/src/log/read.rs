@@ -1,4 +1,4 @@
-//! Reads entries: from memory where the payload is cached, else from the segments, neighbours together.
+//! Reads entries from the cache or from the segments, and coalesces reads of neighbouring records.
 
 use std::{io, ops::Range, sync::Arc};
 
@@ -11,9 +11,9 @@ use super::{
     segment::Segments,
 };
 
-/// Records of one segment are read together up to this many bytes,
+/// The maximum size of a coalesced read within one segment, in bytes.
 const SPAN_BYTES: u64 = 1 << 20;
-/// if no more than this lies between them.
+/// The maximum gap between two records of a coalesced read, in bytes.
 const GAP_BYTES: u64 = 16 << 10;
 
 /// An entry whose payload may have to be read.
@@ -79,7 +79,8 @@ pub(super) fn entries(
         let Err(failed) = load(cell.id, segments, &mut found) else {
             return Ok(found.into_iter().map(into_entry).collect());
         };
-        // The writer may have moved the entry and reused its segment meanwhile. Then it is elsewhere now.
+        // The writer may have moved the entry and recycled its segment meanwhile, so retry unless the same location
+        // failed twice.
         let at = (failed.index, failed.place);
         if before == Some(at) {
             return Err(failed.error);
@@ -93,14 +94,14 @@ fn into_entry(wanted: PendingRead) -> LogEntry {
     LogEntry { index: wanted.index, term: wanted.term, kind: wanted.kind, data }
 }
 
-/// An entry could not be read from where it was said to be.
+/// A failure to read an entry from its indexed location.
 pub(super) struct Failed {
     index: u64,
     place: RecordLocation,
     pub(super) error: io::Error,
 }
 
-/// Fills in the payloads that are not there.
+/// Reads the missing payloads from disk.
 pub(super) fn load(group: u32, segments: &Segments, wanted: &mut [PendingRead]) -> Result<(), Failed> {
     let mut rest = wanted;
     loop {
@@ -113,7 +114,7 @@ pub(super) fn load(group: u32, segments: &Segments, wanted: &mut [PendingRead]) 
     }
 }
 
-/// How many of the first wanted lie close enough together to be read at once.
+/// The number of leading entries that are close enough on disk for one read.
 fn run(wanted: &[PendingRead]) -> usize {
     let Some((generation, start)) = wanted[0].position() else { return 1 };
     let mut end = wanted[0].end();

@@ -1,4 +1,4 @@
-//! The bytes of a log: a segment's header, and the records behind it.
+//! Defines the log's on-disk format: a segment header, followed by records.
 //!
 //! ```text
 //! segment  magic 8 | format u32 | generation u32 | salt u32 | 0 u64 | crc u32
@@ -6,9 +6,10 @@
 //!          | term u64 | index u64 | payload | zeroes up to a multiple of 8
 //! ```
 //!
-//! All numbers are little endian. A record's checksum covers payload and header, and starts from the segment's salt:
-//! neither what an earlier generation left in a recycled file nor bytes that a client made up pass for a record.
-//! A batch is what one write and one sync carried; its records are numbered alike, the first and the last marked.
+//! All numbers are little endian. A record's checksum covers its payload and header, and is seeded with the segment's
+//! salt. Neither stale data in a recycled file nor bytes crafted by a client can therefore pass as a record. A batch
+//! is the set of records of one write and one sync. Its records carry the same batch number, and the first and last
+//! are flagged.
 
 use crc32fast::Hasher;
 
@@ -29,19 +30,19 @@ const FIRST: u8 = 1;
 const LAST: u8 = 2;
 const MOVED: u8 = 4;
 
-/// Bytes that a record with a payload of `length` takes.
+/// The on-disk size of a record with a payload of `length` bytes, including header and padding.
 pub(crate) const fn record_bytes(length: usize) -> u64 {
     (RECORD_HEADER + length).next_multiple_of(ALIGNMENT) as u64
 }
 
-/// What identifies the records of one use of a segment file.
+/// Distinguishes a segment's records from those of earlier uses of the same file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) generation: u32,
     pub(crate) salt: u32,
 }
 
-/// Why bytes are no segment header.
+/// The reason why a segment header cannot be decoded.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum BadHeader {
     Damaged,
@@ -72,18 +73,18 @@ pub(crate) fn decode_segment_header(bytes: &[u8]) -> Result<Stamp, BadHeader> {
     }
 }
 
-/// What a record says.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordKind {
-    /// An entry, behind all others of its group.
+    /// A log entry, appended after all others of its group.
     Entry = 1,
     Vote = 2,
     Committed = 3,
-    /// Entries after `index` are gone; all of them if the entry kind is 1.
+    /// Removes the entries after `index`, or all entries if the entry kind is 1.
     Truncate = 4,
-    /// Entries up to `index` are gone.
+    /// Removes the entries up to and including `index`.
     Purge = 5,
-    /// Nothing is left of the group.
+    /// Removes all state of the group.
     Remove = 6,
     /// The last record of its segment.
     Seal = 7,
@@ -108,12 +109,13 @@ pub(crate) struct RecordHeader {
     pub(crate) batch: u32,
     pub(crate) first: bool,
     pub(crate) last: bool,
-    /// The record repeats one of an older segment: it replaces that one's place and has no other effect.
+    /// The record is a copy of one in an older segment. It only changes that record's location, and has no other
+    /// effect.
     pub(crate) moved: bool,
 }
 
 impl RecordHeader {
-    /// The header of a record that stands alone; a batch fills in the rest.
+    /// Creates a header. The length, batch number and batch flags are set when the record is added to a batch.
     pub(crate) fn new(kind: RecordKind, group: u32, term: u64, index: u64) -> RecordHeader {
         RecordHeader {
             kind,
@@ -148,14 +150,16 @@ impl RecordHeader {
     }
 }
 
-/// Reads the length that a record at the start of `bytes` claims, if it can be one of this generation.
+/// Reads the unverified payload length of the record at the start of `bytes`. Returns `None` if the length is too
+/// large or the generation differs.
 pub(crate) fn claimed_length(bytes: &[u8], stamp: Stamp) -> Option<usize> {
     let length = u32_at(bytes, 4) as usize;
     let plausible = u32_at(bytes, 8) == stamp.generation && length <= PAYLOAD_MAX;
     plausible.then_some(length)
 }
 
-/// Decodes a record that fills `bytes` (padding aside); `None` if the checksum says that it is none.
+/// Decodes the record at the start of `bytes`, with or without padding. Returns `None` if it is incomplete or invalid,
+/// or its checksum does not match.
 pub(crate) fn decode(bytes: &[u8], stamp: Stamp) -> Option<(RecordHeader, &[u8])> {
     if bytes.len() < RECORD_HEADER {
         return None;
@@ -185,7 +189,7 @@ pub(crate) fn decode(bytes: &[u8], stamp: Stamp) -> Option<(RecordHeader, &[u8])
     Some((header, payload))
 }
 
-/// The checksum before a record's payload.
+/// The initial state of a record's checksum, seeded with the segment's salt.
 pub(crate) fn start_hash(stamp: Stamp) -> Hasher {
     Hasher::new_with_initial(stamp.salt)
 }

@@ -1,4 +1,4 @@
-//! Opens a log: reads its segments in order and rebuilds what memory held.
+//! Recovers a log: replays its segments in order and rebuilds the groups' in-memory state.
 
 use std::{
     collections::BTreeMap,
@@ -19,18 +19,18 @@ use super::{
 };
 use crate::OpenError;
 
-/// What was found on disk.
+/// The state recovered from disk.
 pub(super) struct Recovered {
     pub(super) groups: Groups,
     pub(super) segments: Segments,
     pub(super) usage: Usage,
-    /// Files that may become segments.
+    /// Spare files, which can become segments.
     pub(super) spares: Vec<PathBuf>,
     /// The newest segment, and how it ends; `None` in a new log.
     pub(super) newest: Option<(Arc<Segment>, SegmentEnd)>,
 }
 
-/// What the records read so far add up to, for one group.
+/// One group's state after the records replayed so far.
 #[derive(Default)]
 struct Replayed {
     markers: Markers,
@@ -62,8 +62,9 @@ pub(super) fn recover(disk: &dyn Disk, directory: &Path) -> Result<Recovered, Op
         let is_newest = generations.last() == Some(&generation);
         let segment = open_segment(disk, directory, generation, is_newest)?;
         if is_newest {
-            // A process that was killed may leave here what is not durable yet. From now on it is relied on. After a sync
-            // that failed the cache still shows what the disk does not hold, and another sync succeeds.
+            // A killed process may have left unsynced writes, which the node relies on from now on, so sync them. The
+            // page cache is then dropped: after a failed sync it still shows data that the disk lacks, and a second
+            // sync would succeed.
             let durable = segment.file.sync().and_then(|()| segment.file.drop_cached());
             durable.map_err(OpenError::io(&segment.path))?;
         }

@@ -1,7 +1,8 @@
-//! Reads a segment from front to back, batch by batch, and judges where it ends.
+//! Scans a segment batch by batch, and determines where its valid data ends.
 //!
-//! A batch counts only whole: one that was not synced was not acknowledged, so what a crash has left of it is cut. But
-//! if a later batch is behind the damage, then the damaged one had been synced, and the disk has lost what it promised.
+//! A batch is atomic. One that was not synced was never acknowledged, so the part that survived a crash is discarded.
+//! But if a later batch follows the damage, the damaged batch had been synced, and the disk has lost acknowledged
+//! data.
 
 use std::{io, path::Path};
 
@@ -14,7 +15,7 @@ use super::record::{
 use crate::OpenError;
 
 const WINDOW_BYTES: usize = 1 << 20;
-/// Zeroes are skipped in steps of this.
+/// Runs of zeroes are skipped in steps of this many bytes.
 const SKIP_BYTES: usize = 4 << 10;
 
 /// Reads a file through a buffer.
@@ -30,7 +31,7 @@ impl<'a> Window<'a> {
         Ok(Window { file, length: file.len()?, start: 0, buffer: Vec::new() })
     }
 
-    /// Bytes from `offset` on, `wanted` of them unless the file ends before.
+    /// Returns `wanted` bytes from `offset` on, or fewer if the file ends first.
     fn at(&mut self, offset: u64, wanted: usize) -> io::Result<&[u8]> {
         let left = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
         let wanted = wanted.min(left);
@@ -54,12 +55,12 @@ impl<'a> Window<'a> {
             return Ok(None);
         }
         let Some(length) = claimed_length(header, stamp) else { return Ok(None) };
-        // More than the file holds is never read, whatever length is claimed.
+        // The read is bounded by the file's length, regardless of the length that the header claims.
         let bytes = self.at(offset, RECORD_HEADER + length.min(PAYLOAD_MAX))?;
         Ok(decode(bytes, stamp))
     }
 
-    /// Bytes of the record that was begun at `offset` and is not whole; 0 if there is none.
+    /// The size in bytes of the incomplete record at `offset`, or 0 if no record starts there.
     fn torn_bytes(&mut self, offset: u64, stamp: Stamp) -> io::Result<u64> {
         let left = self.length.saturating_sub(offset);
         let header = self.at(offset, RECORD_HEADER)?;
@@ -68,7 +69,7 @@ impl<'a> Window<'a> {
     }
 }
 
-/// A record of a whole batch.
+/// A record of a complete batch.
 pub(super) struct ScannedRecord {
     pub(super) header: RecordHeader,
     pub(super) offset: u64,
@@ -76,24 +77,24 @@ pub(super) struct ScannedRecord {
     pub(super) payload: Vec<u8>,
 }
 
-/// How a segment ends.
+/// The end of a segment's valid data.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SegmentEnd {
-    /// Where the last whole batch ends.
+    /// The end offset of the last complete batch.
     pub(super) offset: u64,
-    /// Its number.
+    /// The number of that batch.
     pub(super) batch: u32,
-    /// The segment was ended by its writer.
+    /// Whether the writer closed the segment with a seal record.
     pub(super) sealed: bool,
-    /// Where the first record is that cannot be read; the same as `offset` or within the batch that was cut.
+    /// The offset of the first unreadable record: equal to `offset`, or within the torn batch.
     pub(super) unreadable: u64,
-    /// Records of the batch that was cut are left behind the end.
+    /// Whether valid records of the torn batch remain after `offset`.
     pub(super) remains: bool,
-    /// Bytes of that batch, as far as they are there.
+    /// The bytes of the torn batch that are present in the file.
     pub(super) cut_bytes: u64,
 }
 
-/// Reads a segment and hands over the records of whole batches.
+/// Reads a segment and calls `each` for every record of a complete batch.
 pub(super) fn read_segment(
     path: &Path,
     file: &dyn File,
@@ -135,15 +136,17 @@ pub(super) fn read_segment(
     let torn_end = offset + window.torn_bytes(offset, stamp).map_err(OpenError::io(path))?;
     end.cut_bytes = remains_end.max(torn_end) - end.offset;
     if end.cut_bytes > 0 {
-        // Damage that came later looks the same, and nobody but the other replicas could tell.
+        // Later corruption of the last batch looks the same as a torn write, and only other replicas could tell the
+        // difference.
         let (path, offset, bytes) = (path.display(), end.offset, end.cut_bytes);
         tracing::warn!(%path, offset, bytes, "the log was cut at its torn end");
     }
     Ok(end)
 }
 
-/// Looks behind what cannot be read for records: of `cut`, the batch that may be torn, or of later ones, which tell
-/// that it was not torn but synced. Answers where the last one of `cut` ends; `unreadable` if none is left.
+/// Searches for valid records after the offset `unreadable`. Records of batch `cut` are remains of a torn write. A
+/// record of a later batch proves that `cut` was synced, and is reported as corruption. Returns the end of the last
+/// record of `cut`, or `unreadable` if there is none.
 fn judge_tail(
     path: &Path,
     window: &mut Window<'_>,
@@ -156,7 +159,8 @@ fn judge_tail(
     while offset < window.length {
         let skip = window.at(offset, SKIP_BYTES).map_err(OpenError::io(path))?;
         if skip.iter().all(|byte| *byte == 0) {
-            // A header has its length of zeroes at most, so one that begins in here reaches out of it.
+            // A header may start with zeroes, so the skip stops one header length short of the end of the zeroed
+            // range.
             let skipped = skip.len().saturating_sub(RECORD_HEADER).max(ALIGNMENT);
             offset += skipped as u64;
             continue;

@@ -1,7 +1,7 @@
-//! Segment files: their names, and those that are open.
+//! Names segment files and tracks the open ones.
 //!
-//! `0000000042.log` is the segment of generation 42. The segments of a log are numbered without a gap; the newest one
-//! is written. `spare-0000000042` is a file that waits to become a segment.
+//! `0000000042.log` is the segment of generation 42. The segments of a log are numbered without gaps, and only the
+//! newest is written to. `spare-0000000042` is a spare file, which can become a segment.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 
 use super::record::Stamp;
 
-/// A segment that may be read.
+/// An open segment file.
 pub(super) struct Segment {
     pub(super) path: PathBuf,
     pub(super) stamp: Stamp,
@@ -47,7 +47,7 @@ pub(super) fn spare_path(directory: &Path, number: u32) -> PathBuf {
     directory.join(format!("spare-{number:010}"))
 }
 
-/// What a file in the log's directory is, by its name.
+/// The type of a file in the log's directory, derived from its name.
 pub(super) enum Named {
     Segment(u32),
     Spare,

@@ -1,7 +1,7 @@
-//! Files that wait to become segments: recycled ones, and new ones that are zeroed in the background.
+//! Manages spare files for future segments: recycled segments, and new files that are zeroed in the background.
 //!
-//! Syncing into a file whose blocks exist needs no change of the inode, which makes it twice as fast. A spare may hold
-//! anything: a segment trusts nothing in its file that does not carry its own stamp.
+//! Syncing a write to existing blocks needs no inode update, which makes it twice as fast. A spare may hold any data,
+//! because a segment trusts only records that carry its own stamp.
 
 use std::{
     collections::VecDeque,
@@ -25,29 +25,30 @@ use super::segment::spare_path;
 
 /// Size of a log's first segment, small so that a new node starts at once.
 const FIRST_BYTES: u64 = 1 << 20;
-/// Zeroes are written and synced in steps of this, so that the log's own syncs get their turn. With steps of 1 MiB their
-/// 99th percentile was twice as long.
+/// Zeroes are written and synced in steps of this many bytes, so that the log's own syncs can interleave. Steps of 1
+/// MiB doubled the 99th percentile of their latency.
 const STEP_BYTES: usize = 256 << 10;
-/// So many recycled spares are kept.
+/// A retired segment is deleted instead of recycled if this many spares are ready.
 const KEPT: usize = 2;
-/// After a spare could not be made, the disk is left alone for so long.
+/// The backoff after a failure to create a spare.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// So much of a disk is left to snapshots, which let the log give space back: one part in so many, but no more than so many
-/// bytes.
+/// The disk space reserved for snapshots, which allow the log to be compacted: 1/`RESERVE_PARTS` of the disk, but at
+/// most `RESERVE_BYTES`.
 const RESERVE_PARTS: u64 = 4;
 const RESERVE_BYTES: u64 = 64 << 20;
-/// With less than that free, or than half of the disk, logs are to be kept shorter than otherwise.
+/// Logs are compacted early when free space is below both this many bytes and half of the disk.
 const CRAMPED_BYTES: u64 = 256 << 20;
 
 #[derive(Default)]
 struct Pool {
     ready: Vec<PathBuf>,
     requested: bool,
-    /// What was asked for last.
+    /// The most recently requested spare size, in bytes.
     wanted: u64,
-    /// When the last spare could not be made, unless one was since.
+    /// The time of the last failure to create a spare. A success clears it.
     failed_at: Option<Instant>,
-    /// It was refused for lack of room, though some seemed to be free: a quota, or somebody was faster.
+    /// That failure was for lack of space although space appeared to be free: a quota applies, or another writer took
+    /// the space first.
     refused: bool,
 }
 
@@ -73,14 +74,14 @@ enum Task {
     Recycle(Retired),
 }
 
-/// A segment that nobody needs.
+/// A segment without live records, waiting to be recycled.
 struct Retired {
     path: PathBuf,
     generation: u32,
     wanted: u64,
 }
 
-/// The spares of a log; clones are the same.
+/// A handle to a log's spare files; clones share them.
 #[derive(Clone)]
 pub(super) struct Spares {
     shared: Arc<SparesState>,
@@ -88,7 +89,7 @@ pub(super) struct Spares {
 }
 
 impl Spares {
-    /// Starts with the spare files that an earlier run has left.
+    /// Starts the background worker, with the spare files left by an earlier run.
     pub(super) fn start(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -108,7 +109,7 @@ impl Spares {
         Ok(Spares { sender: Arc::new(worker::spawn("log-spare", preparer)?), shared })
     }
 
-    /// Asks for a spare of so many bytes, if there is none and none is being made.
+    /// Requests a spare of `bytes` bytes, unless one is ready or being created.
     pub(super) fn want(&self, bytes: u64) {
         let mut pool = self.shared.pool.lock();
         pool.wanted = bytes;
@@ -122,7 +123,8 @@ impl Spares {
         }
     }
 
-    /// Whether the disk has room for one more segment, if only a small one; if there is none ready, it is made now.
+    /// Whether the disk has room for another segment, even of the smallest size. Also requests a spare if none is
+    /// ready.
     pub(super) fn has_room(&self) -> bool {
         let fits = self.shared.fitting(self.shared.first_bytes).is_some();
         let mut pool = self.shared.pool.lock();
@@ -130,19 +132,19 @@ impl Spares {
         fits && !pool.refused
     }
 
-    /// Whether so little of the disk is free that snapshots have to come early: they need room themselves.
+    /// Whether free disk space is so low that snapshots must be taken early, because they need space themselves.
     pub(super) fn is_cramped(&self) -> bool {
         let space = self.shared.disk.space(&self.shared.directory);
         space.is_ok_and(|space| space.free < CRAMPED_BYTES.min(space.total / 2))
     }
 
-    /// What a segment that is wanted with so many bytes may take. Never less than the smallest: what has to be written
-    /// while the disk is full goes into the reserve.
+    /// The size, up to `wanted` bytes, that the disk can afford for a new segment. It is never below the smallest
+    /// segment size, so necessary writes on a full disk use the reserve.
     pub(super) fn affordable(&self, wanted: u64) -> u64 {
         self.shared.fitting(wanted).unwrap_or(self.shared.first_bytes)
     }
 
-    /// What is free on the disk, the reserve included; 0 if it cannot tell.
+    /// The free disk space in bytes, including the reserve; 0 if it is unknown.
     pub(super) fn free_bytes(&self) -> u64 {
         self.shared.disk.space(&self.shared.directory).map_or(0, |space| space.free)
     }
@@ -155,7 +157,7 @@ impl Spares {
         self.shared.pool.lock().ready.pop()
     }
 
-    /// Makes and zeroes the first file of a new log.
+    /// Creates and zeroes the first file of a new log.
     pub(super) fn create_first(&self) -> io::Result<()> {
         let path = self.shared.new_path();
         zeroed(&*self.shared.disk, &path, self.shared.first_bytes, &|| true)?;
@@ -163,14 +165,14 @@ impl Spares {
         Ok(())
     }
 
-    /// Makes an empty file at once.
+    /// Creates an empty file immediately, without preallocation.
     pub(super) fn create_empty(&self) -> io::Result<PathBuf> {
         let path = self.shared.new_path();
         self.shared.disk.open(&path, true)?;
         Ok(path)
     }
 
-    /// Makes a segment that nobody needs a spare, or removes it.
+    /// Queues a retired segment to be turned into a spare or deleted.
     pub(super) fn recycle(&self, path: PathBuf, generation: u32, wanted: u64) {
         if self.sender.push(Task::Recycle(Retired { path, generation, wanted })).is_err() {
             tracing::debug!(generation, "a segment is left for the next start to recycle");
@@ -179,10 +181,10 @@ impl Spares {
 }
 
 impl SparesState {
-    /// The size of a segment for which there is room beside the reserve: `wanted`, a quarter of it, and so on; `None` if
-    /// there is none even for the smallest.
+    /// The largest segment size that fits besides the reserve: `wanted`, a quarter of it, and so on. Returns `None` if
+    /// not even the smallest fits.
     fn fitting(&self, wanted: u64) -> Option<u64> {
-        // A disk that cannot tell will say so when it is written to.
+        // If free space is unknown, assume that it suffices. A full disk then fails the write.
         let Ok(space) = self.disk.space(&self.directory) else { return Some(wanted) };
         let free = space.free.saturating_sub((space.total / RESERVE_PARTS).min(RESERVE_BYTES));
         let smaller = |size: &u64| Some(size / 4).filter(|size| *size >= self.first_bytes);
@@ -194,13 +196,13 @@ impl SparesState {
     }
 }
 
-/// Makes spares, one at a time, in the background.
+/// The background worker that creates and recycles spares, one at a time.
 struct Preparer {
-    /// Gone when the log is, which ends the zeroing of a file half-way.
+    /// Weak, so that dropping the log aborts the zeroing of a file.
     shared: Weak<SparesState>,
     task: Option<Task>,
-    /// Segments that are still there, the oldest first. They go in this order: a start takes a gap between segments for a
-    /// loss, so none may go while an older one cannot.
+    /// Retired segments that are still on disk, oldest first. They must be recycled in this order, because recovery
+    /// treats a gap between segments as data loss.
     retired: VecDeque<Retired>,
 }
 
@@ -224,7 +226,7 @@ impl Work for Preparer {
 }
 
 impl Preparer {
-    /// Goes on until one cannot be recycled; that is tried again with the next that is retired.
+    /// Recycles retired segments in order until one fails. That one is retried when the next segment is retired.
     fn recycle(&mut self, shared: &SparesState) {
         while let Some(Retired { path, generation, wanted }) = self.retired.front() {
             if let Err(error) = recycle(shared, path, *wanted) {
@@ -252,7 +254,7 @@ impl Preparer {
         };
         let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         pool.refused = is_full && fitting.is_some();
-        // Said once: it is tried again for as long as it takes.
+        // Logs only the first failure, because creation is retried indefinitely.
         if pool.failed_at.replace(Instant::now()).is_none() {
             tracing::warn!(path = %path.display(), %error, "no file for the log's next segment");
         }
@@ -267,7 +269,7 @@ impl Preparer {
 
 fn zeroed(disk: &dyn Disk, path: &Path, bytes: u64, wanted: &dyn Fn() -> bool) -> io::Result<()> {
     disk.open(path, true)?;
-    // Past the page cache, as the log itself is written: to copy zeroes there took a twentieth of the CPU under load.
+    // Bypasses the page cache, as log writes do. Copying the zeroes into it took 5 % of the CPU under load.
     let file = disk.open_sequential(path)?;
     let zeroes = vec![0; STEP_BYTES];
     let mut offset = 0;
@@ -280,7 +282,8 @@ fn zeroed(disk: &dyn Disk, path: &Path, bytes: u64, wanted: &dyn Fn() -> bool) -
     Ok(())
 }
 
-/// After an error the segment has its name still, or has lost it and only that has to be made durable.
+/// Turns a retired segment into a spare, or deletes it. It is safe to retry: after an error, the file either still has
+/// the segment's name, or only the directory sync is missing.
 fn recycle(shared: &SparesState, path: &Path, wanted: u64) -> io::Result<()> {
     let fits = match shared.disk.open(path, false) {
         Ok(file) => file.len()? >= wanted,
@@ -295,7 +298,7 @@ fn recycle(shared: &SparesState, path: &Path, wanted: u64) -> io::Result<()> {
     }
     let spare = shared.new_path();
     shared.disk.rename(path, &spare)?;
-    // Before its header is overwritten, the file must have lost the segment's name for ever.
+    // The rename must be durable before the file's header is overwritten.
     shared.disk.sync_dir(&shared.directory)?;
     let shortened = shared.disk.open(&spare, false).and_then(|file| match file.len()? > wanted {
         true => file.set_len(wanted),

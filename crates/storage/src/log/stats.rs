@@ -1,34 +1,34 @@
-//! Counters of a log: written by its writer, read by whoever wants to know.
+//! Collects a log's statistics, which the writer updates and any thread can read.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
-/// Numbers about a log since it was opened.
+/// A log's statistics. Cumulative values count from when it was opened.
 #[derive(Clone, Debug, Default)]
 pub struct LogStats {
-    /// Bytes of the entries of each group that are not purged.
+    /// The bytes of unpurged entries, by group id.
     pub groups: Vec<(u32, u64)>,
-    /// Segments, the one being written included.
+    /// The number of segments, including the active one.
     pub segments: u64,
     /// Bytes written to these segments.
     pub used_bytes: u64,
-    /// Bytes of these that hold entries which are not purged.
+    /// The part of the used bytes that holds unpurged entries.
     pub live_bytes: u64,
-    /// Syncs, each of which ended one batch.
+    /// The number of syncs, one per batch.
     pub syncs: u64,
     /// Entries appended.
     pub entries: u64,
-    /// Bytes written, headers and repeated records included.
+    /// Bytes written, including headers and rewritten records.
     pub written_bytes: u64,
-    /// Bytes of entries that were repeated to free old segments.
+    /// Bytes of records that were rewritten to free old segments.
     pub moved_bytes: u64,
-    /// How long syncs took.
+    /// The histogram of sync latencies.
     pub sync_latency: Latency,
 }
 
-/// How often something took how long: element `n` counts what took less than 2^n microseconds, and not less than half.
+/// A latency histogram. Bucket `n` counts durations of at least 2^(n-1) and less than 2^n microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Latency(pub [u64; Latency::BUCKETS]);
 
@@ -36,7 +36,7 @@ impl Latency {
     /// The last bucket begins at 8 seconds.
     pub const BUCKETS: usize = 25;
 
-    /// An upper bound of the time that `share` (0 to 1) of all took; `None` if nothing was counted.
+    /// An upper bound on the quantile `share` (0 to 1), or `None` if the histogram is empty.
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         let all: u64 = self.0.iter().sum();
         let wanted = (all as f64 * share).ceil().max(1.0) as u64;
@@ -48,14 +48,14 @@ impl Latency {
         Some(Duration::from_micros(1 << bucket))
     }
 
-    /// What was counted after `earlier`.
+    /// The histogram of the samples recorded since the copy `earlier` was taken.
     #[must_use]
     pub fn since(&self, earlier: &Latency) -> Latency {
         Latency(std::array::from_fn(|bucket| self.0[bucket].saturating_sub(earlier.0[bucket])))
     }
 }
 
-/// How long something took, counted.
+/// Records durations in a histogram and sums them. It can be shared between threads.
 #[derive(Debug, Default)]
 pub struct Times {
     counts: [AtomicU64; Latency::BUCKETS],
@@ -63,7 +63,7 @@ pub struct Times {
 }
 
 impl Times {
-    /// Counts once more.
+    /// Records one duration.
     pub fn add(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = (u64::BITS - micros.leading_zeros()) as usize;
@@ -71,12 +71,12 @@ impl Times {
         self.micros.fetch_add(micros, Relaxed);
     }
 
-    /// How often it took how long.
+    /// A copy of the histogram.
     pub fn latency(&self) -> Latency {
         Latency(std::array::from_fn(|bucket| self.counts[bucket].load(Relaxed)))
     }
 
-    /// All of it together.
+    /// The sum of all recorded durations.
     pub fn sum(&self) -> Duration {
         Duration::from_micros(self.micros.load(Relaxed))
     }
@@ -84,21 +84,21 @@ impl Times {
 
 #[derive(Default)]
 pub(super) struct Counters {
-    /// The log accepts nothing more.
+    /// Whether a write or sync has failed, after which the log rejects all operations.
     pub(super) failed: AtomicBool,
     /// The [`Mark`](super::Mark) of the last batch that is durable.
     pub(super) durable: AtomicU64,
     pub(super) segments: AtomicU64,
     pub(super) used_bytes: AtomicU64,
     pub(super) live_bytes: AtomicU64,
-    /// What the segment being written takes without growing.
+    /// The bytes that the active segment can still take without growing.
     pub(super) left_bytes: AtomicU64,
     pub(super) entries: AtomicU64,
     pub(super) written_bytes: AtomicU64,
     pub(super) moved_bytes: AtomicU64,
-    /// How long batches took to be written.
+    /// The durations of batch writes.
     pub(super) writes: Times,
-    /// How long it then took until they were on disk.
+    /// The durations of the syncs that follow them.
     pub(super) syncs: Times,
 }
 

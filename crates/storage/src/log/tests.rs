@@ -19,7 +19,7 @@ fn open_with(disk: &SimDisk, options: LogOptions) -> Result<Log, OpenError> {
     Log::open(disk.mount(), Path::new(DIRECTORY), options)
 }
 
-/// Options that make segments change often.
+/// Options with small segments, so that the log rotates often.
 fn small() -> LogOptions {
     LogOptions { segment_bytes: 8 << 10, cache_bytes: 2 << 10, ..LogOptions::default() }
 }
@@ -42,7 +42,7 @@ fn wait(start: impl FnOnce(Done)) -> io::Result<()> {
     receiver.recv().unwrap()
 }
 
-/// Appends, and waits until the log has noted that too: its answer comes before.
+/// Appends entries and waits for the writer's bookkeeping too, which happens after the append is acknowledged.
 fn append(group: &GroupLog, entries: &[LogEntry]) -> io::Result<()> {
     wait(|done| group.append(entries.to_vec(), done))?;
     wait(|done| group.append(Vec::new(), done))

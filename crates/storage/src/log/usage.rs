@@ -1,7 +1,8 @@
-//! How much of each segment still matters, and what a group last had written about itself.
+//! Tracks the live bytes of each segment, and the segments that hold each group's latest vote, commit and purge
+//! records.
 //!
-//! Segments are freed in order, the oldest first. So a record that undoes older ones (a truncation, a removal) is
-//! there for as long as any of those, and the segments that are left have no gap.
+//! Segments are freed oldest first. A record that undoes older ones (a truncation or removal) therefore outlives them,
+//! and the remaining segments have no gaps.
 
 use std::collections::BTreeMap;
 
@@ -9,18 +10,19 @@ use bytes::Bytes;
 
 use super::{LogPosition, group::Freed};
 
-/// Bytes of a segment.
+/// The byte counts of one segment.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SegmentUsage {
-    /// Written.
+    /// The bytes written.
     pub(super) used: u64,
-    /// In records of entries that are neither purged, truncated nor moved; by group.
+    /// The bytes of entries that are not purged, truncated or moved, by group.
     pub(super) live: BTreeMap<u32, u64>,
-    /// The same over all groups.
+    /// The sum of `live` over all groups.
     pub(super) live_bytes: u64,
 }
 
-/// The newest written record of each kind that must not get lost, with the segment it is in.
+/// A group's latest written vote, commit and purge records, each with the generation of its segment. They must not be
+/// lost when a segment is freed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Markers {
     pub(super) vote: Option<(Bytes, u32)>,
@@ -36,7 +38,7 @@ impl Markers {
     }
 }
 
-/// What is written, as the writer knows it.
+/// The writer's accounting of the records on disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Usage {
     pub(super) segments: BTreeMap<u32, SegmentUsage>,
@@ -73,7 +75,7 @@ impl Usage {
         self.segments.values().map(|segment| segment.live_bytes).sum()
     }
 
-    /// The oldest segment, unless it is the one being written.
+    /// The oldest segment, unless it is the active one.
     pub(super) fn oldest(&self) -> Option<(u32, &SegmentUsage)> {
         if self.segments.len() < 2 {
             return None;
@@ -81,7 +83,7 @@ impl Usage {
         self.segments.first_key_value().map(|(generation, usage)| (*generation, usage))
     }
 
-    /// Whether nothing in a segment matters any more.
+    /// Whether a segment holds no live entries or markers.
     pub(super) fn is_dead(&self, generation: u32) -> bool {
         let entries = self.segments.get(&generation).is_some_and(|segment| !segment.live.is_empty());
         !entries && !self.markers.values().any(|markers| markers.is_in(generation))

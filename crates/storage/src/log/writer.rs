@@ -1,7 +1,8 @@
-//! The one who writes: takes what all groups have queued, writes it as one batch, syncs once, and tells everyone.
+//! Implements group commit: takes the queued operations of all groups, writes them as one batch, syncs once, and calls
+//! their callbacks.
 //!
-//! An error of a write or a sync is final: after it nothing is known about the file, so everything that waits and
-//! everything that comes later gets the error, until the log is opened anew.
+//! A write or sync error is final, because the file's contents are unknown afterwards. All queued and later operations
+//! fail with that error until the log is reopened.
 
 mod choose;
 mod collect;
@@ -35,7 +36,7 @@ use super::{
     usage::Usage,
 };
 
-/// What a group asks for.
+/// An operation that is queued for the writer.
 pub(super) enum Op {
     Append {
         cell: Arc<SharedGroup>,
@@ -64,7 +65,8 @@ pub(super) enum Op {
         freed: Freed,
         done: Done,
     },
-    /// Forgets the group but for the vote, if one is given: both records are in one batch, so a crash leaves both or none.
+    /// Removes the group, and saves the vote if one is given. Both records are in one batch, so a crash leaves both or
+    /// neither.
     Remove {
         group: u32,
         vote: Option<Bytes>,
@@ -77,7 +79,7 @@ pub(super) enum Op {
 }
 
 impl Op {
-    /// Bytes that its records take.
+    /// The on-disk size of the operation's records, in bytes.
     fn bytes(&self) -> u64 {
         match self {
             Op::Append { entries, .. } => entries.iter().map(|entry| record_bytes(entry.data.len())).sum(),
@@ -104,15 +106,15 @@ impl Op {
     }
 }
 
-/// The segment being written, and where in it.
+/// The segment being written, and the write position in it.
 pub(super) struct Active {
     pub(super) segment: Arc<Segment>,
     pub(super) offset: u64,
     /// Number of the last batch.
     pub(super) batch: u32,
-    /// What the file has room for without growing.
+    /// The segment's size limit in bytes. For a preallocated file, this is its length.
     pub(super) capacity: u64,
-    /// The file is only as long as its records.
+    /// Whether the file was not preallocated, and grows with each write.
     pub(super) grows: bool,
 }
 
@@ -121,13 +123,13 @@ impl Active {
         self.segment.stamp.generation
     }
 
-    /// Where the log ends with the last batch.
+    /// The log's position after the last batch.
     pub(super) fn mark(&self) -> Mark {
         Mark::new(self.generation(), self.batch)
     }
 }
 
-/// Why the log no longer works.
+/// The reason why the log rejects operations: an I/O error, or it was closed.
 struct LogFailure {
     kind: io::ErrorKind,
     text: String,
@@ -153,14 +155,14 @@ pub(super) struct LogWriter {
     pub(super) flight: Flight,
 }
 
-/// What has been begun and not finished.
+/// The batch in flight, from its write until its completion.
 pub(super) struct Flight {
     batch: RecordBatch,
     ops: Vec<Op>,
-    /// Where the first record of each op is.
+    /// The offset of each operation's first record.
     offsets: Vec<u64>,
     moved: Vec<Moved>,
-    /// Of the operations, not of what was moved.
+    /// The bytes of the operations' records, excluding moved records.
     bytes: u64,
     written: bool,
     failure: Option<LogFailure>,
@@ -256,7 +258,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Notes what the batch, now durable, has changed.
+    /// Updates entry locations, segment usage and the cache after the batch has become durable.
     fn account(&mut self) {
         let generation = self.active.generation();
         self.account_moved();
@@ -293,7 +295,7 @@ impl LogWriter {
         self.usage.segments.entry(generation).or_default().used = self.active.offset;
     }
 
-    /// Answers who has appended, before anything else is done: clients wait for that.
+    /// Completes the appends before any bookkeeping, because clients are waiting for them.
     fn tell_appends(&mut self) {
         let appends = self.flight.ops.iter_mut().filter_map(|op| match op {
             Op::Append { done, .. } => Some((mem::replace(done, Box::new(|_| ())), Ok(()))),
@@ -314,12 +316,12 @@ impl LogWriter {
         }
     }
 
-    /// Answers everyone else whose operation was in flight, all in one go.
+    /// Completes all remaining operations of the batch together.
     fn complete(&mut self) {
         let closing = self.flight.ops.iter().any(|op| matches!(op, Op::Close { .. }));
         let failure = self.flight.failure.as_ref();
         let mut completions = Vec::with_capacity(self.flight.ops.len());
-        // What is on disk was answered at once.
+        // If the batch is durable, `tell_appends` has already completed its appends.
         let reported = self.flight.written;
         for op in self.flight.ops.drain(..).filter(|op| !reported || !matches!(op, Op::Append { .. })) {
             if let Some(done) = op.into_done() {
@@ -377,7 +379,7 @@ fn encode(op: &Op, batch: &mut RecordBatch) {
     }
 }
 
-/// The state of a writer that starts.
+/// The initial state of a writer.
 pub(super) struct WriterParts {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) directory: PathBuf,
@@ -411,7 +413,7 @@ impl LogWriter {
         }
     }
 
-    /// Does what is due before the first batch; `rotate`: the active segment must not be continued.
+    /// Prepares the log for its first batch. `rotate` is true if the active segment must not be continued.
     pub(super) fn start(&mut self, rotate: bool) -> io::Result<()> {
         if rotate {
             self.rotate()?;
@@ -426,14 +428,14 @@ impl LogWriter {
     }
 }
 
-/// Runs completions; kept here because only the writer makes them.
+/// Implemented here because only the writer creates completions.
 impl Completions {
-    /// How many there are.
+    /// The number of callbacks.
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// Tells everyone.
+    /// Calls every callback with its result.
     pub fn run(mut self) {
         for (done, result) in mem::take(&mut self.0) {
             done(result);

@@ -1,4 +1,4 @@
-//! The bytes of a snapshot file.
+//! Defines the on-disk format of a snapshot file.
 //!
 //! ```text
 //! header   magic 8 | format u32 | group u32 | id u128 | meta length u32 | crc u32 of all of it | meta
@@ -17,13 +17,13 @@ use crate::OpenError;
 const FORMAT: u32 = 1;
 const MAGIC: [u8; 8] = *b"mrdnsnap";
 const HEADER_BYTES: usize = 40;
-/// Length of what precedes a chunk's bytes.
+/// The length of a chunk's header, in bytes.
 pub(super) const CHUNK_HEADER: usize = 8;
 const TRAILER_BYTES: usize = 24;
-/// What stands for a chunk's length where the chunks end.
+/// The value in place of a chunk's length that marks the trailer.
 const NO_CHUNK: u32 = u32::MAX;
 
-/// What a snapshot is of.
+/// The header of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SnapshotHeader {
     pub(super) group: u32,
@@ -47,7 +47,7 @@ impl SnapshotHeader {
         bytes
     }
 
-    /// Reads the header and says where it ends.
+    /// Reads and verifies the header, and returns it with its end offset.
     pub(super) fn read(path: &Path, file: &dyn File) -> Result<(SnapshotHeader, u64), OpenError> {
         let damaged = || OpenError::corrupt(path, 0, "no header of a snapshot");
         let mut head = [0; HEADER_BYTES];
@@ -78,7 +78,7 @@ impl SnapshotHeader {
     }
 }
 
-/// What precedes a chunk's bytes.
+/// Encodes the header of the chunk with the sequence number `number`.
 pub(super) fn chunk_header(number: u64, chunk: &[u8]) -> [u8; CHUNK_HEADER] {
     let mut bytes = [0; CHUNK_HEADER];
     bytes[..4].copy_from_slice(&(chunk.len() as u32).to_le_bytes());
@@ -93,14 +93,14 @@ fn chunk_crc(number: u64, chunk: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// A chunk's length and checksum, as its header says.
+/// A chunk's length and checksum, as stored in its header.
 pub(super) struct ChunkHeader {
     pub(super) length: usize,
     crc: u32,
 }
 
 impl ChunkHeader {
-    /// `None` where the chunks end.
+    /// Decodes a chunk's header. Returns `None` for the trailer's marker.
     pub(super) fn decode(bytes: &[u8]) -> Option<ChunkHeader> {
         let length = u32_at(bytes, 0);
         (length != NO_CHUNK).then(|| ChunkHeader { length: length as usize, crc: u32_at(bytes, 4) })
@@ -111,7 +111,7 @@ impl ChunkHeader {
     }
 }
 
-/// What all chunks add up to.
+/// The number of chunks, and their total size in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Trailer {
     pub(super) chunks: u64,
@@ -129,7 +129,7 @@ impl Trailer {
         bytes
     }
 
-    /// Reads the trailer at a file's end and says where it begins.
+    /// Reads and verifies the trailer at the end of a file, and returns it with its start offset.
     pub(super) fn read(path: &Path, file: &dyn File) -> Result<(Trailer, u64), OpenError> {
         let length = file.len().map_err(OpenError::io(path))?;
         let start = length.saturating_sub(TRAILER_BYTES as u64);

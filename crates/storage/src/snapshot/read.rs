@@ -9,13 +9,13 @@ use super::{
     format::{CHUNK_HEADER, ChunkHeader, SnapshotHeader, Trailer},
 };
 
-/// So much is read at once, or a whole chunk if it is longer.
+/// The size of one read in bytes, unless a single chunk is larger.
 const BUFFER_BYTES: u64 = 512 << 10;
 
-/// The chunks of a snapshot, as they were written. Ends after the first error.
+/// An iterator over a snapshot's chunks, as they were written. It ends after the first error.
 pub struct SnapshotReader {
     file: SnapshotFile,
-    /// Where the next chunk begins; 0 before the first.
+    /// The file offset of the next chunk; 0 until the file's header has been read.
     offset: u64,
     /// Bytes of the file from `offset` on.
     buffer: Bytes,
@@ -96,7 +96,7 @@ impl SnapshotReader {
         self.read.bytes += (length - CHUNK_HEADER) as u64;
     }
 
-    /// Makes sure that the buffer holds `wanted` bytes, which the file has.
+    /// Ensures that the buffer holds at least `wanted` bytes. Reports corruption if the chunk data ends earlier.
     fn fill(&mut self, wanted: usize) -> io::Result<()> {
         if self.buffer.len() >= wanted {
             return Ok(());

@@ -16,7 +16,7 @@ fn chunks(seed: u8, count: usize) -> Vec<Bytes> {
     (0..count).map(|number| Bytes::from(vec![seed ^ number as u8; 1000 + number * 1000])).collect()
 }
 
-/// Begins a snapshot of the state that the group has now.
+/// Begins a snapshot of the group's current state.
 fn create(snapshots: &Snapshots, group: u32) -> io::Result<SnapshotWriter> {
     let newest = snapshots.latest(group).map(|latest| latest.id());
     snapshots.create(group, Bytes::from_static(b"meta"), newest)
@@ -176,7 +176,7 @@ fn a_built_snapshot_does_not_replace_one_that_was_received_meanwhile() {
     assert_eq!(built.finish().unwrap().id(), source.id());
     assert!(read(&snapshots.latest(1).unwrap()) == chunks(9, 20));
     assert_eq!(names(&disk), ["0000000001-0000000000000002.snapshot"]);
-    // And one whose group is gone comes to nothing.
+    // A snapshot cannot be finished after its group was removed.
     let built = create(&snapshots, 1).unwrap();
     snapshots.remove_group(1).unwrap();
     assert!(built.finish().is_err() && snapshots.latest(1).is_none());

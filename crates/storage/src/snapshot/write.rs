@@ -1,4 +1,4 @@
-//! Writes a snapshot, built here or received.
+//! Writes a snapshot file, either built locally or received from another node.
 
 use std::{io, mem, path::PathBuf};
 
@@ -9,15 +9,18 @@ use super::{
     format::{CHUNK_HEADER, ChunkHeader, SnapshotHeader, Trailer, chunk_header},
 };
 
-/// Chunks gather up to this before they are written.
+/// Chunks are buffered up to this many bytes before they are written.
 const BUFFER_BYTES: usize = 256 << 10;
-/// So much is synced at once, so that the log's own syncs never wait for a whole snapshot.
+/// The number of bytes between two syncs, so that the log's own syncs never wait for a whole snapshot.
 const SYNC_BYTES: u64 = 4 << 20;
-/// The longest chunk.
+/// The maximum size of a chunk, in bytes.
 pub(super) const CHUNK_MAX: usize = 64 << 20;
 
-/// A snapshot that is being written. Dropped before [`SnapshotWriter::finish`], a built one is gone, and what was
-/// received is kept for [`Snapshots::receive`] to continue, unless the disk has failed: it may hold less than it shows.
+/// A snapshot that is being written.
+///
+/// If it is dropped before [`SnapshotWriter::finish`], a locally built file is deleted, and a received one is kept for
+/// [`Snapshots::receive`] to resume. After a disk error a received file is deleted too, because reads may show data
+/// that is not on the disk.
 pub struct SnapshotWriter {
     snapshots: Snapshots,
     path: PathBuf,
@@ -25,7 +28,7 @@ pub struct SnapshotWriter {
     group: u32,
     origin: Origin,
     buffer: Vec<u8>,
-    /// Where the buffer belongs.
+    /// The file offset at which the buffer will be written.
     offset: u64,
     unsynced: u64,
     written: Trailer,
@@ -35,9 +38,9 @@ pub struct SnapshotWriter {
 #[derive(PartialEq, Eq)]
 enum WriteState {
     Open,
-    /// Something could not be written: what follows would have a hole before it.
+    /// A write or sync failed, so further data would follow a hole.
     Failed,
-    /// All is durable, but the file has no name yet.
+    /// The file is complete and durable, but does not have its final name yet.
     Sealed,
     Finished,
 }
@@ -61,7 +64,7 @@ impl SnapshotWriter {
         let file = snapshots.0.disk.open(&path, true)?;
         let found = match SnapshotHeader::read(&path, &*file) {
             Ok((found, end)) if found == header => Some(end),
-            // Nothing, or nothing of use: it is received from the start.
+            // The file is empty or its header does not match, so the transfer starts over.
             _ => None,
         };
         let Some(mut offset) = found else {
@@ -107,10 +110,10 @@ impl SnapshotWriter {
         self.written.bytes
     }
 
-    /// Adds a chunk of at most 64 MiB. An empty one adds nothing, so that each chunk begins at its own byte.
+    /// Adds a chunk of at most 64 MiB. An empty chunk is ignored, so that a byte offset identifies at most one chunk.
     ///
     /// # Errors
-    /// If the disk fails; then nothing more can be written.
+    /// If the chunk is too long, or the disk fails. After a disk error, nothing more can be written.
     pub fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
         if chunk.len() > CHUNK_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the chunk is too long"));
@@ -125,7 +128,7 @@ impl SnapshotWriter {
         if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
-    /// Makes the snapshot durable; nothing can be added any more.
+    /// Writes the trailer and makes the snapshot durable. No chunks can be added afterwards.
     ///
     /// # Errors
     /// If the disk fails.
@@ -135,18 +138,19 @@ impl SnapshotWriter {
         }
         self.buffer.extend_from_slice(&self.written.encode());
         self.flush()?;
-        // What a failed sync has left in memory would look whole.
+        // Marked as failed until the sync succeeds, because after a failed sync the page cache would still show a
+        // complete file.
         self.state = WriteState::Failed;
         self.file.sync()?;
         self.state = WriteState::Sealed;
         Ok(())
     }
 
-    /// Makes the snapshot durable and the group's newest, unless a newer one was received since it was begun. Returns the
-    /// newest.
+    /// Makes the snapshot durable and installs it as the group's newest, unless a newer one was received since it was
+    /// begun. Returns the group's newest snapshot.
     ///
     /// # Errors
-    /// If the disk fails; the group's older snapshot then stays.
+    /// If the disk fails. The group's older snapshot then remains.
     pub fn finish(mut self) -> io::Result<SnapshotFile> {
         self.seal()?;
         let file = self.snapshots.install(&self.path, self.group, self.origin)?;
@@ -199,7 +203,7 @@ impl Drop for SnapshotWriter {
     }
 }
 
-/// The length of the chunk at `offset`, if it is whole.
+/// The length of the chunk at `offset`, if it is complete and its checksum matches.
 fn whole_chunk(file: &dyn File, offset: u64, number: u64) -> io::Result<Option<u64>> {
     let mut head = [0; CHUNK_HEADER];
     if file.read_at(&mut head, offset)? < CHUNK_HEADER {

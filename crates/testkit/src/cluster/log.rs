@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 const TAIL_LINES: usize = 60;
 
 /// Who says of the cluster, and not of itself, that something is missing: what tests kill is missed.
-const ABOUT_OTHERS: &str = "meridian_node::losses";
+const ABOUT_OTHERS: &str = "meridian_node::health::alerts";
 
 /// The lines that must not be there: panics, and errors that nobody expected.
 pub(super) fn complaints(log: &Path, expected: &[&str]) -> Vec<String> {

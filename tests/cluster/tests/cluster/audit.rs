@@ -134,7 +134,7 @@ fn what_was_answered_is_in_the_log_after_any_death() {
             cluster.wait_ready()?;
         }
         let (code, said) = verify(cluster, &data)?;
-        ensure!(code == Some(0) && said.starts_with("records 1 to "), "{code:?}: {said}");
+        ensure!(code == Some(0) && said.starts_with("verified records 1 to "), "{code:?}: {said}");
         let mut text = String::new();
         let mut files = 0;
         for entry in fs::read_dir(&data)? {

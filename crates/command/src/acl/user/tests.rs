@@ -121,7 +121,7 @@ fn keys_need_what_the_command_does_with_them() {
     assert_eq!(asks(&bob, "copy r w"), Ok(()));
     assert_eq!(asks(&bob, "copy w r"), Err((AclDenial::Key, 1)));
     assert_eq!(asks(&bob, "mget r1 x r2"), Err((AclDenial::Key, 2)));
-    // Only that it is there is told.
+    // EXISTS does not reveal the value, so it needs no read access.
     assert_eq!(asks(&bob, "exists w"), Ok(()));
     assert_eq!(asks(&bob, "eval return 0 x"), Ok(()));
     assert_eq!(asks(&bob, "eval return 1 x"), Err((AclDenial::Key, 3)));
@@ -147,7 +147,7 @@ fn commands_by_name_category_and_argument() {
     assert_eq!(asks(&bob, "select 1"), Err((AclDenial::Command, 0)));
     assert_eq!(asks(&bob, "hget x y"), Err((AclDenial::Key, 1)));
     assert_eq!(asks(&bob, "hdel x y"), Err((AclDenial::Command, 0)));
-    // Whoever is to become somebody else must be able to.
+    // AUTH is always permitted, so that a client can switch users.
     assert_eq!(asks(&bob, "auth x"), Ok(()));
     let all_but = user(&["+@all", "-config|set"]);
     assert_eq!(asks(&all_but, "config get x"), Ok(()));

@@ -1,15 +1,16 @@
-//! What more than adding and fixed decimals is done with these numbers: AROP computes with them.
+//! The additional `long double` operations that AROP needs: conversions, comparison, sums with infinities, and
+//! `%.17Lg` formatting.
 
 use std::cmp::Ordering;
 
 use super::{Extended, FIVE_TO_13, Magnitude, round, scale};
 use crate::number::{big::Big, write_general};
 
-/// Digits that are written.
+/// The number of significant digits that are written.
 const DIGITS: usize = 17;
 
 impl Extended {
-    /// From a double, exactly; `None` for NaN.
+    /// Converts a double exactly. Returns `None` for NaN.
     pub fn from_f64(value: f64) -> Option<Extended> {
         let (negative, bits) = (value.is_sign_negative(), value.to_bits());
         let (exponent, fraction) = ((bits >> 52 & 0x7ff) as i32, bits & ((1 << 52) - 1));
@@ -22,13 +23,13 @@ impl Extended {
         Some(Extended { negative, size })
     }
 
-    /// The sum as a processor gives it, infinite where it is too large; `None` for that of two opposite infinities.
+    /// The IEEE 754 sum, which is infinite on overflow. Returns `None` for opposite infinities.
     pub fn sum(self, other: Extended) -> Option<Extended> {
         match (self.is_infinite(), other.is_infinite()) {
             (true, true) => (self.negative == other.negative).then_some(self),
             (true, false) => Some(self),
             (false, true) => Some(other),
-            // Only numbers of the same sign become too large.
+            // Only operands of the same sign can overflow.
             (false, false) => Some(
                 self.checked_add(other)
                     .unwrap_or(Extended { negative: self.negative, size: Magnitude::Infinite }),
@@ -36,11 +37,11 @@ impl Extended {
         }
     }
 
-    /// The number without its decimals, if it fits.
+    /// The integer part, if it fits in an `i64`.
     pub fn truncated(self) -> Option<i64> {
         let Magnitude::Finite { mantissa, exponent } = self.size else { return None };
         let magnitude = match exponent {
-            // Then its highest bit is set.
+            // The mantissa's highest bit is set, so the magnitude is at least 2^64.
             1.. => return None,
             _ => mantissa.checked_shr(exponent.unsigned_abs()).unwrap_or(0),
         };
@@ -57,7 +58,8 @@ impl Extended {
             buffer.push(b'0');
             return;
         }
-        // Of `mantissa * 2^exponent`, or of `mantissa * 5^-exponent`, which has as many decimals as it was multiplied by.
+        // Compute all digits exactly: those of `mantissa * 2^exponent`, or for a negative exponent those of `mantissa *
+        // 5^-exponent`, of which the last `-exponent` are decimal places.
         let mut whole = Big::new(mantissa);
         let decimals = if exponent >= 0 {
             whole.shift_left(exponent.unsigned_abs() as usize);
@@ -77,11 +79,12 @@ impl Extended {
         write_general(buffer, &digits, order);
     }
 
-    /// Which of two is larger. Zeroes of either sign are equal.
+    /// Compares two numbers. Positive and negative zero are equal.
     pub fn compare(self, other: Extended) -> Ordering {
         let size = |number: Extended| match number.size {
             Magnitude::Finite { mantissa: 0, .. } => (0, 0, 0),
-            // The highest bit of the mantissa is set, or the exponent is the least.
+            // Comparing exponents first is correct, because the mantissa is normalised unless the exponent is the
+            // minimum.
             Magnitude::Finite { mantissa, exponent } => (1, exponent, mantissa),
             Magnitude::Infinite => (2, 0, 0),
         };
@@ -94,7 +97,7 @@ impl Extended {
     }
 }
 
-/// Leaves as many digits as are written, the last one rounded, ties to even; whether there is one more before them.
+/// Rounds to `DIGITS` digits, ties to even. Returns true if the carry raised the order of magnitude.
 fn round_digits(digits: &mut Vec<u8>) -> bool {
     let Some((first_left_out, rest)) = digits.get(DIGITS..).and_then(<[u8]>::split_first) else {
         return false;

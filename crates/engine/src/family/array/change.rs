@@ -1,4 +1,4 @@
-//! ARSET, ARMSET, ARDEL, ARDELRANGE.
+//! Commands that set or delete array elements: ARSET, ARMSET, ARDEL, ARDELRANGE.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
@@ -26,7 +26,7 @@ pub(crate) fn armset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     set_all(writer, &args[0], "armset", pairs.into_iter(), reply)
 }
 
-/// Puts values in, each at its index, and answers how many indexes were empty.
+/// Stores each value at its index, and replies with the number of positions that were empty before.
 fn set_all<'v>(
     writer: &mut Writer<'_>,
     key: &[u8],

@@ -1,4 +1,4 @@
-//! ARGREP.
+//! ARGREP: searches an array for elements that match exact strings, substrings, globs or regular expressions.
 
 mod bracket;
 mod expression;
@@ -18,12 +18,12 @@ use crate::{
     value::array::Array,
 };
 
-/// Predicates that one call may have.
+/// The maximum number of predicates in one command.
 const PREDICATES_MAX: usize = 250;
-/// Bytes of a regular expression.
+/// The maximum length of a regular expression, in bytes.
 const EXPRESSION_MAX: usize = 2048;
 
-/// Where a search begins or ends.
+/// The start or end of the index range to search.
 #[derive(Clone, Copy, Debug)]
 enum Bound {
     First,
@@ -49,7 +49,7 @@ impl Bound {
     }
 }
 
-/// What a predicate compares with.
+/// The kind of a predicate, as named by its keyword.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PredicateKind {
     Exact,
@@ -70,14 +70,14 @@ impl PredicateKind {
     }
 }
 
-/// What is asked of every element.
+/// A compiled test that is applied to each element.
 #[derive(Debug)]
 enum Predicate<'a> {
     Exact(&'a [u8]),
-    /// In lower case where case does not matter.
+    /// A substring search. With NOCASE, the needle is in lower case.
     Contains(Box<Finder<'static>>),
     Glob(&'a [u8]),
-    /// With its width: see [`regex_width`].
+    /// A regular expression and its width, which scales the cost of matching: see [`regex_width`].
     Expression(Regex, usize),
 }
 
@@ -111,11 +111,11 @@ impl<'a> Predicate<'a> {
     }
 }
 
-/// All that stands behind the bounds.
+/// The predicates and options of ARGREP: all arguments after the bounds.
 #[derive(Debug)]
 struct GrepSearch<'a> {
     predicates: Vec<Predicate<'a>>,
-    /// An element must fulfil all of them.
+    /// Whether an element must match all predicates (AND) instead of any (OR).
     needs_all: bool,
     ignores_case: bool,
     with_values: bool,
@@ -123,7 +123,7 @@ struct GrepSearch<'a> {
 }
 
 impl<'a> GrepSearch<'a> {
-    /// Words may stand in any order; of several that exclude each other the last counts.
+    /// Parses the predicates and options, which may come in any order. Of conflicting options, the last one wins.
     fn read(meter: &Meter, args: Args<'a>) -> Result<GrepSearch<'a>, ReplyError> {
         let mut search = GrepSearch {
             predicates: Vec::new(),

@@ -1,4 +1,4 @@
-//! ARINFO.
+//! ARINFO: reports the size and internal layout of an array.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 

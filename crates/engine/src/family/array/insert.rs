@@ -1,4 +1,4 @@
-//! Commands that write or read where the last one has stopped: ARINSERT, ARRING, ARSEEK, ARNEXT, ARLASTITEMS.
+//! Commands that use an array's insertion cursor: ARINSERT, ARRING, ARSEEK, ARNEXT, ARLASTITEMS.
 
 use meridian_command::{
     Args, EngineCommand, ReplyError, ReplyWriter,
@@ -49,7 +49,7 @@ pub(crate) fn arring(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
 }
 
 pub(crate) fn arseek(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    // One more than the last index says that nothing can be inserted any more.
+    // One past the maximum index is allowed here: it marks the cursor as exhausted, so that further inserts fail.
     let index = parse_u64_as_c(&args[1]).ok_or(ReplyError::ARRAY_INDEX)?;
     let key = writer.key(&args[0]);
     let sought = writer.change(key, |array: &mut Box<Array>, _| array.seek(index))?.is_some();

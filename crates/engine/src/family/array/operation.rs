@@ -1,4 +1,4 @@
-//! AROP.
+//! AROP: aggregates a range of array elements.
 
 use std::cmp::Ordering;
 
@@ -12,14 +12,14 @@ use crate::{
     value::{Item, array::float::double},
 };
 
-/// What is made of the elements.
+/// The aggregation that AROP applies.
 #[derive(Clone, Copy, Debug)]
 enum ArrayOperation<'a> {
     Sum,
-    /// The one that is so, compared with all others.
+    /// The minimum (`Ordering::Less`) or the maximum (`Ordering::Greater`).
     Extreme(Ordering),
     Bits(fn(i64, i64) -> i64),
-    /// How many are this text.
+    /// The number of elements equal to this string (MATCH).
     Equal(&'a [u8]),
     Used,
 }
@@ -56,7 +56,7 @@ impl<'a> ArrayOperation<'a> {
     }
 }
 
-/// The number that an element stands for, if it is one.
+/// Parses an element as a number. Returns `None` if it is not numeric.
 fn number(item: Item<'_>) -> Option<Extended> {
     match item {
         Item::Integer(integer) => Some(Extended::from_i64(integer)),

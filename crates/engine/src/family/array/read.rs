@@ -1,4 +1,4 @@
-//! ARGET, ARMGET, ARGETRANGE, ARSCAN, ARLEN, ARCOUNT.
+//! Commands that read arrays: ARGET, ARMGET, ARGETRANGE, ARSCAN, ARLEN, ARCOUNT.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 

@@ -1,4 +1,4 @@
-//! What is done to bits: pure functions over bytes. Behind the end every string is zeroes.
+//! Bit operations as pure functions over byte slices. Bits past the end of a string read as zero.
 
 /// The bit at `offset`.
 pub(super) fn get(bytes: &[u8], offset: u64) -> bool {
@@ -6,7 +6,7 @@ pub(super) fn get(bytes: &[u8], offset: u64) -> bool {
     bytes.get(byte).is_some_and(|byte| byte & mask != 0)
 }
 
-/// Sets the bit at `offset`, which must lie inside.
+/// Sets the bit at `offset`, which must be within `bytes`.
 pub(super) fn set(bytes: &mut [u8], offset: u64, value: bool) {
     let (byte, mask) = locate(offset);
     if value {
@@ -16,7 +16,7 @@ pub(super) fn set(bytes: &mut [u8], offset: u64, value: bool) {
     }
 }
 
-/// How many bytes a string has that reaches to the bit at `offset`.
+/// Returns the length in bytes that a string needs to contain the bit at `offset`.
 pub(super) fn bytes_up_to(offset: u64) -> usize {
     locate(offset).0 + 1
 }
@@ -25,7 +25,7 @@ fn locate(offset: u64) -> (usize, u8) {
     ((offset / 8) as usize, 0x80 >> (offset % 8))
 }
 
-/// How many bits are set from `first` to `last`, both inside the string.
+/// Counts the set bits from `first` to `last` inclusive. Both must be within the string.
 pub(super) fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
     let ((from, to), (head, tail)) = (span(first, last), masks(first, last));
     if from == to {
@@ -41,10 +41,10 @@ fn count_all(bytes: &[u8]) -> u64 {
     words + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
 }
 
-/// The first bit of that value from `first` to `last`, both inside the string.
+/// Finds the first bit equal to `value` from `first` to `last` inclusive. Both must be within the string.
 pub(super) fn find(bytes: &[u8], value: bool, first: u64, last: u64) -> Option<u64> {
     let ((from, to), (head, tail)) = (span(first, last), masks(first, last));
-    // Every bit that is looked for becomes a one, every other a zero.
+    // Invert the bytes when searching for a zero, so that the search is always for a one.
     let flip = if value { 0 } else { 0xFF };
     let in_byte = |index: usize, mask: u8| {
         let byte = (bytes[index] ^ flip) & mask;
@@ -61,37 +61,37 @@ pub(super) fn find(bytes: &[u8], value: bool, first: u64, last: u64) -> Option<u
         .or_else(|| in_byte(to, tail))
 }
 
-/// The first byte that is not `skipped` (all zeroes or all ones), eight at a time.
+/// Finds the first byte that is not `skipped` (all zeroes or all ones), comparing eight bytes at a time.
 fn find_byte_other_than(bytes: &[u8], skipped: u8) -> Option<usize> {
     let (words, _) = bytes.as_chunks::<8>();
     let whole = words.iter().take_while(|word| **word == [skipped; 8]).count() * 8;
     bytes[whole..].iter().position(|byte| *byte != skipped).map(|index| whole + index)
 }
 
-/// The bytes that hold `first` and `last`.
+/// Returns the indexes of the bytes that contain the bits `first` and `last`.
 fn span(first: u64, last: u64) -> (usize, usize) {
     (locate(first).0, locate(last).0)
 }
 
-/// Of the first byte the bits from `first` on, of the last byte those up to `last`.
+/// Returns the masks for a range's first byte (the bits from `first` on) and last byte (the bits up to `last`).
 fn masks(first: u64, last: u64) -> (u8, u8) {
     (0xFF >> (first % 8), 0xFF << (7 - last % 8))
 }
 
-/// How BITOP combines.
+/// The operation of BITOP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BitOperation {
     And,
     Or,
     Xor,
     Not,
-    /// What the first has and no other.
+    /// Bits set in the first source and in no other.
     Diff,
-    /// What any other has and not the first.
+    /// Bits set in at least one other source but not in the first.
     Diff1,
-    /// What the first has and any other.
+    /// Bits set in the first source and in at least one other.
     AndOr,
-    /// What exactly one has.
+    /// Bits set in exactly one source.
     One,
 }
 
@@ -147,7 +147,7 @@ fn one_by_one<'a>(
             }
             BitOperation::Or => pairs.for_each(|(into, byte)| *into |= byte),
             BitOperation::Xor => pairs.for_each(|(into, byte)| *into ^= byte),
-            // There is only one source; the others do not come here.
+            // NOT has a single source, and `combine` handles the remaining operations.
             _ => {}
         }
     }
@@ -157,17 +157,17 @@ fn one_by_one<'a>(
     result
 }
 
-/// Bytes that a field of up to 64 bits can touch.
+/// The maximum number of bytes that an unaligned field of up to 64 bits spans.
 const WINDOW: usize = 9;
 
-/// The field of `width` bits (1 to 64) at `offset`, highest bit first.
+/// Reads the field of `width` bits (1 to 64) at `offset`, most significant bit first.
 pub(super) fn field(bytes: &[u8], offset: u64, width: u32) -> u64 {
     let (first, _) = locate(offset);
     let (window, shift) = (window(bytes, first), shift(offset, width));
     ((window >> shift) & mask(width)) as u64
 }
 
-/// Sets the field of `width` bits at `offset` to the low bits of `value`; all of it must lie inside.
+/// Sets the field of `width` bits at `offset` to the low bits of `value`. The whole field must be within `bytes`.
 pub(super) fn set_field(bytes: &mut [u8], offset: u64, width: u32, value: u64) {
     let (first, shift) = (locate(offset).0, shift(offset, width));
     let cleared = window(bytes, first) & !(mask(width) << shift);

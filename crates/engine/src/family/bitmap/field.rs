@@ -30,7 +30,7 @@ enum Action {
 
 type Operations = SmallVec<[FieldOperation; 8]>;
 
-/// What an operation answers; `None` where it was refused because of an overflow.
+/// The result of each operation; `None` for one that `OVERFLOW FAIL` rejected.
 type Answers = SmallVec<[Option<i64>; 8]>;
 
 pub(crate) fn bitfield(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -97,7 +97,7 @@ fn parse(settings: &EngineSettings, args: Args<'_>) -> Result<Operations, ReplyE
 }
 
 impl FieldOperation {
-    /// In the order in which Redis looks at the arguments: type, offset, value.
+    /// Parses the arguments in Redis' order (type, offset, value), so that the same error is reported first.
     fn parse(
         settings: &EngineSettings,
         kind: &[u8],
@@ -121,7 +121,7 @@ impl FieldOperation {
         self.kind.extend(bits::field(string, self.offset, self.kind.width))
     }
 
-    /// Executes it: what it answers, and whether the field has another value than before.
+    /// Executes the operation. Returns its result, and whether it changed the field.
     fn execute(&self, string: &mut [u8]) -> (Option<i64>, bool) {
         let old = self.get(string);
         let new = match self.action {

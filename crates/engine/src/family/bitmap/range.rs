@@ -1,8 +1,8 @@
-//! The part of a string that BITCOUNT and BITPOS look at, in bytes or in bits.
+//! Resolves the range arguments of BITCOUNT and BITPOS, which are given in bytes or in bits.
 
 use meridian_command::ReplyError;
 
-/// What positions count.
+/// The unit of a range's positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     Byte,
@@ -21,8 +21,8 @@ impl Unit {
         }
     }
 
-    /// The first and last bit between two positions, both included and counted from the end if negative. `None` if
-    /// nothing lies between them in a string of `length` bytes.
+    /// Converts the inclusive positions `start` and `end` to the offsets of the range's first and last bit. Negative
+    /// positions count from the end. Returns `None` if the range is empty in a string of `length` bytes.
     pub(super) fn range(self, start: i64, end: i64, length: usize) -> Option<(u64, u64)> {
         let width = match self {
             Unit::Byte => 8,

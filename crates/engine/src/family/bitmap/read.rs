@@ -1,4 +1,4 @@
-//! Commands that look at bits: GETBIT, BITCOUNT, BITPOS.
+//! Commands that read bits: GETBIT, BITCOUNT, BITPOS.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
@@ -25,7 +25,8 @@ pub(crate) fn bitcount(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
         _ => return Err(ReplyError::SYNTAX),
     };
     let string = reader.string(&args[0])?.unwrap_or_default();
-    // Both before the beginning are no range here, other than for BITPOS.
+    // Unlike in BITPOS, a reversed range of negative positions is empty even if both are clamped to the start of the
+    // string.
     let backwards = start < 0 && end < 0 && start > end;
     let range = unit.range(start, end, string.len()).filter(|_| !backwards);
     reply.integer(range.map_or(0, |(first, last)| bits::count(string, first, last)) as i64);
@@ -48,7 +49,7 @@ pub(crate) fn bitpos(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
         }
         _ => return Err(ReplyError::SYNTAX),
     };
-    // An absent key is endless zeroes.
+    // A missing key reads as an infinite run of zero bits.
     let Some(string) = reader.string(&args[0])? else {
         reply.integer(if value { -1 } else { 0 });
         return Ok(());
@@ -59,7 +60,7 @@ pub(crate) fn bitpos(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
     };
     let position = match bits::find(string, value, first, last) {
         Some(offset) => offset as i64,
-        // Without an end, the string goes on in zeroes.
+        // Without an explicit end, the string counts as padded with zero bits.
         None if !value && end.is_none() => string.len() as i64 * 8,
         None => -1,
     };

@@ -29,8 +29,8 @@ pub(crate) fn setbit(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     Ok(())
 }
 
-/// Changes a string that has `length` bytes or is made so long. `edit` also says whether it changed anything: a key
-/// that is neither longer nor otherwise different afterwards does not count as changed.
+/// Edits a string, after creating it or padding it to at least `length` bytes. `edit` also returns whether it changed
+/// anything: a key that has neither grown nor changed does not count as modified.
 pub(super) fn change<R>(
     writer: &mut Writer<'_>,
     key: Key<'_>,
@@ -82,7 +82,7 @@ pub(crate) fn bitop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     Ok(())
 }
 
-/// Operations between the first string and the rest.
+/// The operations that compare the first source with the others, and so need at least two sources.
 const BY_FIRST: [(&str, BitOperation); 3] =
     [("DIFF", BitOperation::Diff), ("DIFF1", BitOperation::Diff1), ("ANDOR", BitOperation::AndOr)];
 

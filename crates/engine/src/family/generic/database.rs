@@ -1,4 +1,5 @@
-//! Commands about a numbered database as a whole: DBSIZE, KEYS, FLUSHDB, FLUSHALL, SWAPDB. They act on the shard's part.
+//! Commands on a whole numbered database: DBSIZE, KEYS, FLUSHDB, FLUSHALL, SWAPDB. Each acts only on this shard's
+//! keys.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 use meridian_topology::Slot;
@@ -50,7 +51,7 @@ pub(crate) fn flushall(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Repl
     Ok(())
 }
 
-/// `first second`: exchanges their keys.
+/// `SWAPDB first second`: exchanges the keys of two numbered databases.
 pub(crate) fn swapdb(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let number = |text: &[u8], error: &'static str| {
         parse_i64(text).and_then(|number| i32::try_from(number).ok()).ok_or(ReplyError::new(error))
@@ -65,7 +66,7 @@ pub(crate) fn swapdb(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     Ok(())
 }
 
-/// `ASYNC` and `SYNC` make no difference: a replica answers when the entry is applied.
+/// Validates the flush mode. `ASYNC` and `SYNC` behave the same: the reply is sent once the log entry is applied.
 fn check_mode(args: Args<'_>) -> Outcome {
     match args.as_slice() {
         [] => Ok(()),

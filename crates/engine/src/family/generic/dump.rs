@@ -1,4 +1,4 @@
-//! DUMP and RESTORE.
+//! DUMP, RESTORE and RESTORE-PIECE: serialize a value to an RDB payload and recreate it from one.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_u64};
 
@@ -20,7 +20,7 @@ pub(crate) fn dump(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     Ok(())
 }
 
-/// What RESTORE can be told.
+/// The options of RESTORE.
 #[derive(Debug, Default)]
 struct RestoreKeyOptions {
     replace: bool,
@@ -86,7 +86,7 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     let due = expiry.is_some_and(|at_ms| at_ms <= now_ms);
     match value.filter(|_| !due) {
         Some(value) => {
-            // The payload is paid for, but it may be compressed.
+            // The payload's size is already charged, but a compressed payload expands to more data.
             writer.meter().grow(value.as_ref().whole_amount().bytes.saturating_sub(args[2].len()))?;
             let record = Record::new(key.bytes, value, expiry);
             let before = writer.replaced(key);
@@ -95,7 +95,7 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
             writer.event(EventClass::Generic, "restore", key);
             writer.tell_replaced(key, before);
         }
-        // Its time, or that of all its fields, has come already.
+        // The restored key, or every field of it, has already expired.
         None if replaced => {
             writer.delete(key);
             writer.event(EventClass::Generic, "del", key);
@@ -119,13 +119,14 @@ fn read(writer: &Writer<'_>, payload: &[u8]) -> Result<rdb::Plain, ReplyError> {
 /// A staging key expires this long after its last piece, in milliseconds.
 const STAGING_MS: u64 = 15 * 60 * 1000;
 
-/// RESTORE-PIECE.
+/// `RESTORE-PIECE`: adds one piece of a large value to a staging key, which the first piece creates. Replies with the
+/// number of elements staged so far.
 pub(crate) fn restore_piece(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (key, piece, now_ms) = (writer.key(&args[0]), read(writer, &args[1])?, writer.time_ms());
     if writer.exists(key) {
         rdb::extend(writer, key, &piece)?;
     } else if &args[2] != b"0" {
-        // It was evicted or flushed: the earlier pieces are gone.
+        // The staging key was evicted or flushed, so the earlier pieces are lost.
         return Err(ReplyError::NO_SUCH_KEY);
     } else {
         match rdb::restored(piece, now_ms, writer.settings()) {
@@ -135,7 +136,7 @@ pub(crate) fn restore_piece(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut
         }
     }
     writer.set_expiry(key, Some(now_ms + STAGING_MS));
-    // A stream may be empty and there.
+    // Reply with at least 1 if the key exists, because a stream can exist without entries.
     reply.integer(writer.find(key).map_or(0, |record| record.value().amount().elements.max(1)) as i64);
     Ok(())
 }

@@ -8,14 +8,14 @@ use crate::{
     keyspace::{Reader, Record, Writer},
 };
 
-/// How a time is given.
+/// The unit of a command's time value, and whether it is relative to the current time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Measure {
     unit_ms: i64,
     relative: bool,
 }
 
-/// When an expiry may be set.
+/// The NX, XX, GT and LT conditions for setting an expiry.
 #[derive(Clone, Copy, Debug, Default)]
 struct Conditions {
     without_expiry: bool,
@@ -46,7 +46,8 @@ impl Conditions {
         Ok(conditions)
     }
 
-    /// A key without an expiry counts as one that never expires.
+    /// Whether the conditions allow replacing the expiry `old` by `new_ms`. For GT and LT, no expiry counts as
+    /// infinite.
     fn hold(self, old: Option<u64>, new_ms: i64) -> bool {
         let old_ms = old.map(|at_ms| i64::try_from(at_ms).unwrap_or(i64::MAX));
         !(self.without_expiry && old.is_some()
@@ -130,7 +131,7 @@ pub(crate) fn pexpiretime(reader: &Reader<'_>, args: Args<'_>, reply: &mut Reply
 }
 
 fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, measure: Measure) -> Outcome {
-    /// Answers for a key that is absent, and for one that has no expiry.
+    /// The reply for a missing key. `NO_EXPIRY` is the reply for a key without an expiry.
     const ABSENT: i64 = -2;
     const NO_EXPIRY: i64 = -1;
     reply.integer(match reader.look(&args[0]).map(Record::expiry) {

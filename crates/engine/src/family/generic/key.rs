@@ -1,4 +1,4 @@
-//! Commands about keys as such: DEL, UNLINK, EXISTS, TOUCH, TYPE, RANDOMKEY.
+//! Basic commands on keys of any type: DEL, UNLINK, EXISTS, TOUCH, TYPE, RANDOMKEY.
 
 use meridian_command::{Args, ReplyWriter};
 
@@ -37,7 +37,7 @@ pub(crate) fn type_of(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrit
     Ok(())
 }
 
-/// The type of a key as the client of this reply knows it: Upstash has its own name for documents.
+/// Returns the type name that this reply's client expects: Upstash calls JSON documents `json`.
 pub(super) fn type_name(record: &Record, reply: &ReplyWriter<'_>) -> &'static str {
     match record.value() {
         ValueRef::Json(_) if reply.is_lenient() && !reply.is_legacy() => "json",

@@ -1,4 +1,5 @@
-//! MEMORY USAGE.
+//! MEMORY USAGE: reports the size of a key, either as measured on this replica or as a deterministic estimate for
+//! scripts.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
@@ -10,11 +11,12 @@ use crate::{
     value::ValueRef,
 };
 
-/// Bytes that scripts are told for a record besides its data. They may store it, so it is part of the format.
+/// The per-record overhead reported to scripts, in bytes. A script may store the result, so this value is part of the
+/// format.
 const RECORD_BYTES: usize = 24;
 
-/// What the key takes: its record, what that points to, and its share of the table. Every value knows its size, so
-/// nothing is sampled.
+/// Replies with the bytes that a key uses: its record, the record's heap allocations and its share of the table. Every
+/// value tracks its size, so SAMPLES has no effect.
 pub(crate) fn usage(
     local: Local,
     reader: &Reader<'_>,
@@ -24,7 +26,7 @@ pub(crate) fn usage(
     measured(reader, args, reply, |record| size_of::<Record>() + record.heap_size().bytes(local))
 }
 
-/// The same for scripts: about what the key takes, by its data alone, so that all replicas answer the same.
+/// MEMORY USAGE in scripts: estimates the size from the key's data alone, so that all replicas give the same reply.
 pub(crate) fn data_usage(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let whole = cost::whole(reader, args.get(0));
     if whole.elements > 1 {

@@ -1,7 +1,7 @@
-//! OBJECT ENCODING, REFCOUNT, IDLETIME, FREQ.
+//! The OBJECT subcommands: ENCODING, REFCOUNT, IDLETIME, FREQ.
 //!
-//! What is known of the uses of keys is known to each replica for itself (reads do not go through the log), so it is
-//! that of the replica that answers.
+//! Access times and frequencies are not replicated, because reads bypass the log. IDLETIME and FREQ therefore report
+//! the values of the replica that answers.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, settings::eviction::Order};
 
@@ -12,7 +12,7 @@ use crate::{
     value::ValueRef,
 };
 
-/// Redis keeps one shared object for each integer below this, with as many references as fit.
+/// Redis shares one object for each integer below this, and reports the maximum reference count for it.
 const SHARED_INTEGERS: i64 = 10_000;
 
 pub(crate) fn encoding(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -31,7 +31,8 @@ pub(crate) fn refcount(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     Ok(())
 }
 
-/// Redis shares no objects whose uses it has to tell apart.
+/// Whether Redis would share integer objects. It does not under an LRU or LFU policy with `maxmemory` set, which needs
+/// access data per key.
 fn shares(reader: &Reader<'_>) -> bool {
     let settings = reader.settings();
     let tells_apart =

@@ -1,4 +1,4 @@
-//! Commands that give a value another key or place: RENAME, RENAMENX, COPY, MOVE.
+//! Commands that rename, copy or move a key: RENAME, RENAMENX, COPY, MOVE.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 

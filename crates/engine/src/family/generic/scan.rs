@@ -1,9 +1,9 @@
-//! SCAN over the keys of a run of slots.
+//! SCAN over the keys of a contiguous range of slots.
 //!
-//! The router puts one argument before those of the client: the last slot of the run that this shard is to scan. A
-//! cursor is a slot and, below, the first hash in it that is not yet scanned ([`CURSOR_HASH_BITS`]). Tables are ordered
-//! by hash, so a cursor stays good whatever happens to them. Keys of equal hash are answered together. A run that is
-//! scanned to its end gives the beginning of the slot behind it as the cursor, and the last run gives 0.
+//! The router prepends one argument to the client's: the last slot of the range that this shard must scan. A cursor
+//! holds a slot in its high bits and the first unscanned hash of that slot in its low bits ([`CURSOR_HASH_BITS`]).
+//! Tables are ordered by hash, so a cursor stays valid however they change. Keys with equal hashes are returned
+//! together. At the end of a range, the cursor points to the start of the next slot, or is 0 after the last slot.
 
 use meridian_command::{Args, CURSOR_HASH_BITS, ReplyError, ReplyWriter};
 use meridian_topology::{SLOT_COUNT, Slot};
@@ -13,7 +13,7 @@ use crate::{
     keyspace::{Reader, Record},
 };
 
-/// How many keys are looked at unless told.
+/// The default COUNT: the number of keys to examine per call.
 const COUNT: usize = 10;
 
 #[derive(Debug)]
@@ -84,7 +84,7 @@ pub(crate) fn scan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     Ok(())
 }
 
-/// The keys from a cursor on, and the cursor to go on with.
+/// Scans from `cursor` up to the slot `last`. Returns the matching keys and the next cursor.
 fn scan_run<'a>(
     reader: &Reader<'a>,
     cursor: u64,
@@ -114,7 +114,7 @@ fn scan_run<'a>(
     Ok((found, if behind == SLOT_COUNT { 0 } else { u64::from(behind) << CURSOR_HASH_BITS }))
 }
 
-/// As lenient as `strtoul`: one sign, and nothing at all is 0.
+/// Parses a cursor as leniently as `strtoul`: it may have one sign, and the empty string is 0.
 pub(in crate::family) fn parse_cursor(text: &[u8]) -> Result<u64, ReplyError> {
     let (negative, digits) = match text {
         [] => return Ok(0),

@@ -1,6 +1,7 @@
-//! SORT and SORT_RO.
+//! SORT and SORT_RO: sort the elements of a list, set or sorted set.
 //!
-//! Keys and fields that BY and GET name are looked up in the same shard; the router sees to it that they are there.
+//! The keys and fields that BY and GET patterns name are looked up in this shard; the router ensures that they belong
+//! to it.
 
 use std::cmp::Ordering;
 
@@ -14,7 +15,7 @@ use crate::{
     value::{Amount, End, Hash, List, ValueRef},
 };
 
-/// What SORT can be told.
+/// The options of SORT.
 #[derive(Debug, Default)]
 struct SortOptions<'a> {
     descending: bool,
@@ -54,13 +55,14 @@ impl<'a> SortOptions<'a> {
         Ok(options)
     }
 
-    /// A pattern to sort by that is the same for all elements leaves them in the order in which they are.
+    /// Whether sorting is skipped: a BY pattern without `*` gives all elements the same weight, so they keep their
+    /// order.
     fn keeps_order(&self) -> bool {
         self.by.is_some_and(|by| !by.contains(&b'*'))
     }
 }
 
-/// Elements in the order in which the value has them, and whether that order means something.
+/// Returns the elements of a key in their stored order, and whether that order is meaningful (it is not for a set).
 fn elements(reader: &Reader<'_>, key: &[u8]) -> Result<(Vec<Vec<u8>>, bool), ReplyError> {
     let mut elements = Vec::new();
     let mut is_ordered = true;
@@ -88,7 +90,8 @@ fn elements(reader: &Reader<'_>, key: &[u8]) -> Result<(Vec<Vec<u8>>, bool), Rep
     Ok((elements, is_ordered))
 }
 
-/// The value that a pattern names for an element: of a key, or of a field behind `->`.
+/// Resolves a BY or GET pattern for an element to a string value, or to a hash field after `->`, and charges for the
+/// work.
 fn looked_up(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Result<Option<Vec<u8>>, ReplyError> {
     let value = look_up(reader, pattern, element);
     reader
@@ -97,7 +100,7 @@ fn looked_up(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Result<Opti
     Ok(value)
 }
 
-/// The same for a value that is kept until the command ends.
+/// Like `looked_up`, but also reserves memory for a value that is held until the command ends.
 fn kept(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Result<Option<Vec<u8>>, ReplyError> {
     let value = looked_up(reader, pattern, element)?;
     reader.meter().reserve(ELEMENT_BYTES + value.as_ref().map_or(0, Vec::len))?;
@@ -125,13 +128,14 @@ fn look_up(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8
     }
 }
 
-/// What an element is sorted by.
+/// The sort key of an element.
 enum Weight {
     Text(Option<Vec<u8>>),
     Number(f64),
 }
 
-/// A number as C's `strtod` reads it, if it is all of the text, which ends at a zero byte; 0 for no text.
+/// Parses a weight like C's `strtod`. The number must span the whole text up to the first NUL byte; an empty text is 0.
+///
 fn number(text: &[u8]) -> Result<f64, ReplyError> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
     if text.is_empty() {
@@ -141,7 +145,7 @@ fn number(text: &[u8]) -> Result<f64, ReplyError> {
     parse_f64(&text[spaces..]).ok_or(ReplyError::SORT_SCORES)
 }
 
-/// A text up to its first zero byte.
+/// Truncates a text at its first NUL byte.
 fn before_zero(mut text: Vec<u8>) -> Vec<u8> {
     text.truncate(text.iter().position(|byte| *byte == 0).unwrap_or(text.len()));
     text
@@ -159,10 +163,11 @@ fn sort_elements(
     for element in elements {
         let text = by.map_or_else(|| Ok(Some(element.clone())), |by| kept(reader, by, &element))?;
         let weight = match text {
-            // What is stored is compared as a whole, what is only answered as C compares texts.
+            // With STORE, strings are compared in full. Otherwise they are compared as C strings, up to the first NUL.
             text if alpha && options.store.is_some() => Weight::Text(text),
             text if alpha => Weight::Text(text.map(before_zero)),
-            // The others are looked up all the same, as in Redis: those that are missing are told.
+            // After a parse error, the remaining weights are still looked up, as in Redis, so that missing keys are
+            // reported as misses.
             Some(text) => Weight::Number(number(&text).unwrap_or_else(|error| {
                 failure = Some(error);
                 0.0
@@ -187,7 +192,7 @@ fn sort_elements(
     Ok(weighted.into_iter().map(|(_, element)| element).collect())
 }
 
-/// The elements of the range that LIMIT asks for.
+/// Applies the offset and count of LIMIT.
 fn limited(elements: Vec<Vec<u8>>, limit: Option<(i64, i64)>) -> Vec<Vec<u8>> {
     let Some((offset, count)) = limit else { return elements };
     let offset = usize::try_from(offset.max(0)).unwrap_or(usize::MAX);
@@ -195,7 +200,7 @@ fn limited(elements: Vec<Vec<u8>>, limit: Option<(i64, i64)>) -> Vec<Vec<u8>> {
     elements.into_iter().skip(offset).take(count).collect()
 }
 
-/// The elements that are asked for, in order.
+/// Returns the sorted elements that LIMIT selects.
 fn ordered(
     reader: &Reader<'_>,
     key: &[u8],
@@ -206,7 +211,7 @@ fn ordered(
     if !options.keeps_order() {
         elements = sort_elements(reader, elements, options, options.by, options.alpha)?;
     } else if !is_ordered && must_be_ordered {
-        // What is stored must not depend on how a set lies in memory.
+        // A stored result must not depend on the set's memory layout.
         elements = sort_elements(reader, elements, options, None, true)?;
     } else if is_ordered && options.descending {
         elements.reverse();
@@ -214,7 +219,7 @@ fn ordered(
     Ok(limited(elements, options.limit))
 }
 
-/// Answers for each element itself, or what each GET names.
+/// Replies with the sorted elements or, with GET, the value of each pattern for each element.
 fn answer(
     reader: &Reader<'_>,
     key: &[u8],
@@ -237,7 +242,7 @@ fn answer(
     Ok(())
 }
 
-/// What is stored: each element itself, or what each GET names.
+/// Returns the values for STORE: the sorted elements or, with GET, the value of each pattern for each element.
 fn to_store(reader: &Reader<'_>, key: &[u8], options: &SortOptions<'_>) -> Result<Vec<Vec<u8>>, ReplyError> {
     let elements = ordered(reader, key, options, true)?;
     if options.get.is_empty() {

@@ -1,4 +1,4 @@
-//! GEOADD.
+//! GEOADD: adds positions to a sorted set, with their geohashes as scores.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 

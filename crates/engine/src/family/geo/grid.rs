@@ -1,27 +1,28 @@
-//! The grid that places are put into: cells of longitude and latitude, whose numbers' bits alternate.
+//! The geohash grid: converts between coordinates, cells and scores, and measures distances. A cell's number
+//! interleaves the bits of its column (longitude) and row (latitude).
 //!
-//! A cell of step n is one of 4^n; a score is the number of a cell of step 26. Cells of a coarser step are ranges of
-//! scores.
+//! The grid of step n has 4^n cells. A score is the number of a cell of step 26, so a cell of a coarser step is a
+//! range of scores.
 
 /// The largest longitude.
 pub(super) const LONGITUDE_MAX: f64 = 180.0;
-/// The largest latitude that the projection knows.
+/// The largest latitude that the Mercator projection covers.
 pub(super) const LATITUDE_MAX: f64 = 85.051_128_78;
-/// The step of scores.
+/// The grid step of scores, in bits per coordinate.
 pub(super) const STEP_MAX: u32 = 26;
-/// The earth's radius in metres, as Redis has it.
+/// The Earth's radius in metres, with the value that Redis uses.
 pub(super) const EARTH_RADIUS: f64 = 6_372_797.560_856;
-/// Latitudes that a textbook geohash knows.
+/// The largest latitude of a standard geohash.
 const LATITUDE_TEXTBOOK: f64 = 90.0;
 
-/// A place in degrees.
+/// A position in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Coordinates {
     pub(super) longitude: f64,
     pub(super) latitude: f64,
 }
 
-/// A cell: which column and row of a grid of 2^step by 2^step.
+/// A cell, given by its column and row in a grid of 2^step by 2^step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct GridCell {
     column: u32,
@@ -68,7 +69,8 @@ fn gather(bits: u64) -> u32 {
     bits as u32
 }
 
-/// A score as an unsigned integer, as Redis on x86-64 casts it where it is none of a place: negative, or beyond 2^64.
+/// Casts a score to an unsigned integer. Scores that are not geohashes (negative, or beyond 2^64) give the same result
+/// as in Redis on x86-64.
 fn bits_of(score: f64) -> u64 {
     const HALF: f64 = 9_223_372_036_854_775_808.0;
     let cast = |number: f64| if (-HALF..HALF).contains(&number) { number as i64 } else { i64::MIN };
@@ -76,7 +78,7 @@ fn bits_of(score: f64) -> u64 {
 }
 
 impl GridCell {
-    /// The cell that a place is in.
+    /// Returns the cell of the given step that contains a position.
     pub(super) fn of(place: Coordinates, step: u32) -> GridCell {
         GridCell::within(place, step, LATITUDE_MAX)
     }
@@ -100,15 +102,17 @@ impl GridCell {
         spread(self.row) | spread(self.column) << 1
     }
 
-    /// The scores inside: from the first up to, and without, the second.
+    /// Returns the half-open range of the scores in this cell.
     pub(super) fn scores(self) -> (f64, f64) {
         let shift = 2 * (STEP_MAX - self.step);
         ((self.number() << shift) as f64, ((self.number() + 1) << shift) as f64)
     }
 
-    /// The cell so many columns to the east and rows to the north; the grid is a torus.
+    /// Returns the cell `east` columns to the east and `north` rows to the north. The grid wraps around in both
+    /// directions.
     ///
-    /// Places on its very edge are in a column or row of their own behind the last. Whoever stays in it stays there.
+    /// Positions exactly on the upper edge fall into an extra column or row past the last. A zero offset preserves
+    /// that column or row instead of wrapping it.
     pub(super) fn neighbour(self, east: i32, north: i32) -> GridCell {
         let side = 1_u32 << self.step;
         let moved = |at: u32, by: i32| if by == 0 { at } else { at.wrapping_add_signed(by) & (side - 1) };
@@ -120,7 +124,7 @@ impl GridCell {
         let edge = |at: u32, max: f64| -max + (f64::from(at) / side) * (max + max);
         Edges {
             west: edge(self.column, LONGITUDE_MAX),
-            // A score that is none of a place may stand for the last column of all.
+            // A score that is not a geohash may decode to column `u32::MAX`, so the addition must wrap.
             east: edge(self.column.wrapping_add(1), LONGITUDE_MAX),
             south: edge(self.row, LATITUDE_MAX),
             north: edge(self.row.wrapping_add(1), LATITUDE_MAX),
@@ -129,7 +133,7 @@ impl GridCell {
 }
 
 impl Coordinates {
-    /// The place that a score stands for: the middle of its cell.
+    /// Decodes a score to the center of its cell.
     pub(super) fn of_score(score: f64) -> Coordinates {
         let Edges { west, east, south, north } = GridCell::of_score(score).edges();
         Coordinates {
@@ -142,7 +146,7 @@ impl Coordinates {
         GridCell::of(self, STEP_MAX).number() as f64
     }
 
-    /// The geohash of textbooks, in which latitudes reach to the poles. Its last letter carries no bits.
+    /// Returns the standard geohash string, whose latitudes extend to the poles. Its last character carries no bits.
     pub(super) fn text(self) -> [u8; 11] {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let number = GridCell::within(self, STEP_MAX, LATITUDE_TEXTBOOK).number();
@@ -153,13 +157,13 @@ impl Coordinates {
         text
     }
 
-    /// The way over the sphere, in metres.
+    /// Returns the great-circle distance in metres.
     pub(super) fn distance(self, other: Coordinates) -> f64 {
         let radians = |degrees: f64| degrees * (std::f64::consts::PI / 180.0);
         let (from, to) = (radians(self.latitude), radians(other.latitude));
         let u = libm::sin((to - from) / 2.0);
         let v = libm::sin((radians(other.longitude) - radians(self.longitude)) / 2.0);
-        // Not the platform's functions, which may differ in the last digit from one replica to the next.
+        // Use `libm`: the platform's functions may differ between replicas in the last digit.
         2.0 * EARTH_RADIUS * libm::asin((u * u + libm::cos(from) * libm::cos(to) * v * v).sqrt())
     }
 }

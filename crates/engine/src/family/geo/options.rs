@@ -1,4 +1,5 @@
-//! What searches can be told. GEORADIUS and GEORADIUSBYMEMBER name their area first, GEOSEARCH by options.
+//! Parses the options of geospatial searches. GEORADIUS and GEORADIUSBYMEMBER give the search area in positional
+//! arguments, GEOSEARCH in options.
 
 use meridian_command::{Args, EngineCommand, ReplyError, number::parse_f64};
 
@@ -10,7 +11,7 @@ use super::{
 };
 use crate::{family::integer, value::SortedSet};
 
-/// How results are sorted.
+/// The sort order of the results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sort {
     Not,
@@ -18,14 +19,15 @@ pub(super) enum Sort {
     Farthest,
 }
 
-/// A search. Without a center nothing is found: it would be a member of a key that is not there.
+/// A parsed search. `shape` is `None` if the center is a member of a key that does not exist; such a search finds
+/// nothing.
 #[derive(Debug)]
 pub(super) struct GeoSearchOptions<'a> {
     pub(super) shape: Option<Shape>,
     pub(super) with_distance: bool,
     pub(super) with_hash: bool,
     pub(super) with_place: bool,
-    /// 0 for all.
+    /// The maximum number of results; 0 for no limit.
     pub(super) count: usize,
     pub(super) any: bool,
     pub(super) sort: Sort,
@@ -33,7 +35,7 @@ pub(super) struct GeoSearchOptions<'a> {
     pub(super) store_distance: bool,
 }
 
-/// Which area, as far as it is known.
+/// The parts of the search area that have been parsed so far.
 #[derive(Debug, Default)]
 struct Area {
     from_member: bool,
@@ -63,7 +65,8 @@ fn rectangle(width: &[u8], height: &[u8], name: &[u8]) -> Result<(Extent, f64), 
 }
 
 impl Area {
-    /// The area in front of the options of GEORADIUS and its like, and how many arguments it is.
+    /// Parses the positional area arguments of the GEORADIUS variants. Returns the area and the number of arguments
+    /// consumed.
     fn in_front(
         args: &[&[u8]],
         set: Option<&SortedSet>,
@@ -84,7 +87,7 @@ impl Area {
         }
     }
 
-    /// Reads one of GEOSEARCH's options; what is behind it.
+    /// Parses one area option of GEOSEARCH, and returns the remaining arguments.
     fn read<'r, 'a>(
         &mut self,
         option: &[u8],
@@ -120,7 +123,7 @@ impl Area {
 }
 
 impl<'a> GeoSearchOptions<'a> {
-    /// Everything behind the key that is searched.
+    /// Parses all arguments after the source key.
     pub(super) fn read(
         args: Args<'a>,
         set: Option<&SortedSet>,
@@ -174,7 +177,7 @@ impl<'a> GeoSearchOptions<'a> {
         Ok(options)
     }
 
-    /// An option that is one word.
+    /// Parses an option that has no argument, and returns whether `option` is one.
     fn read_word(&mut self, option: &[u8]) -> bool {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         if is(b"WITHDIST") {

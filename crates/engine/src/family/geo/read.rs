@@ -1,4 +1,4 @@
-//! GEODIST, GEOHASH, GEOPOS.
+//! Commands that read the positions of members: GEODIST, GEOHASH, GEOPOS.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 

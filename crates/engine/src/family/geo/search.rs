@@ -1,4 +1,5 @@
-//! GEOSEARCH, GEOSEARCHSTORE, GEORADIUS, GEORADIUSBYMEMBER and their _RO forms.
+//! Commands that search an area for members: GEOSEARCH, GEOSEARCHSTORE, GEORADIUS, GEORADIUSBYMEMBER and the _RO
+//! forms.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
@@ -15,7 +16,7 @@ use crate::{
     value::SortedSet,
 };
 
-/// A place inside the area.
+/// A member found in the search area.
 #[derive(Debug)]
 struct GeoMatch {
     member: Vec<u8>,
@@ -23,10 +24,10 @@ struct GeoMatch {
     metres: f64,
 }
 
-/// Units of work to measure the distance of a member, and to sort it.
+/// The cost of computing one member's distance and sorting it, in units of work.
 const MEASURE: usize = 80;
 
-/// All members inside a shape; with `limit`, no more than that (0 for all).
+/// Returns the members inside a shape, at most `limit` of them (0 for no limit).
 fn inside(meter: &Meter, set: &SortedSet, shape: &Shape, limit: usize) -> Result<Vec<GeoMatch>, ReplyError> {
     let (mut found, mut paid) = (Vec::new(), Ok(()));
     for cell in shape.cells() {
@@ -95,7 +96,8 @@ fn read(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, comman
     Ok(())
 }
 
-/// Searches a key; the results go to `destination`, or to the one that an option names, or to the client.
+/// Searches a key. Stores the results in `destination` or in the key of a STORE or STOREDIST option, and otherwise
+/// replies with them.
 fn write(
     writer: &mut Writer<'_>,
     args: Args<'_>,

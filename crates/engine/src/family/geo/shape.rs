@@ -1,29 +1,29 @@
-//! The area of a search, and the cells that cover it.
+//! The area of a geospatial search, and the grid cells that cover it.
 
 use std::f64::consts::PI;
 
 use super::grid::{Coordinates, EARTH_RADIUS, GridCell, STEP_MAX};
 
-/// Half of the equator, in metres, as the projection has it.
+/// Half the length of the equator in the Mercator projection, in metres.
 const MERCATOR_MAX: f64 = 20_037_726.37;
 
-/// What a search is for.
+/// The form and size of a search area.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Extent {
     Circle { radius: f64 },
     Box { width: f64, height: f64 },
 }
 
-/// An area around a place.
+/// A search area around a center.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     pub(super) center: Coordinates,
     pub(super) extent: Extent,
-    /// Metres in the unit of the extent.
+    /// The length of the extent's unit, in metres.
     pub(super) unit: f64,
 }
 
-/// The corners of a box around a shape, in degrees.
+/// The bounding box of a shape, in degrees.
 #[derive(Debug)]
 struct BoundingBox {
     west: f64,
@@ -33,7 +33,7 @@ struct BoundingBox {
 }
 
 impl Shape {
-    /// How far a place is from the center, if it is inside.
+    /// Returns a position's distance from the center in metres, or `None` if it is outside the shape.
     pub(super) fn distance(&self, place: Coordinates) -> Option<f64> {
         match self.extent {
             Extent::Circle { radius } => {
@@ -69,7 +69,7 @@ impl Shape {
         }
     }
 
-    /// The step at which a cell and its neighbours cover the area.
+    /// Estimates the grid step at which one cell and its neighbours cover the area.
     fn step(&self) -> u32 {
         let mut metres = self.unit
             * match self.extent {
@@ -90,7 +90,7 @@ impl Shape {
         step.clamp(1, STEP_MAX as i32) as u32
     }
 
-    /// The cells to look into, in the order in which Redis does: it shows in results that are not sorted.
+    /// Returns the cells to search, in the same order as Redis, because that order is visible in unsorted results.
     pub(super) fn cells(&self) -> Vec<GridCell> {
         let bounds = self.bounds();
         let mut step = self.step();
@@ -118,7 +118,7 @@ impl Shape {
         let mut cells: Vec<GridCell> = Vec::new();
         for (east, north) in kept {
             let neighbour = cell.neighbour(east, north);
-            // With few cells, neighbours are the same.
+            // On a coarse grid, several neighbours wrap around to the same cell.
             if !cells.contains(&neighbour) {
                 cells.push(neighbour);
             }

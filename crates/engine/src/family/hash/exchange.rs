@@ -1,4 +1,4 @@
-//! Commands that read or set fields and do more with them at once: HGETDEL, HGETEX, HSETEX.
+//! Commands that read or set hash fields and also delete them or change their expiry: HGETDEL, HGETEX, HSETEX.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
 
@@ -43,7 +43,7 @@ fn write_values(values: &[Option<Vec<u8>>], reply: &mut ReplyWriter<'_>) {
     }
 }
 
-/// How the expiry option of that name gives its time.
+/// Returns the unit and base of the time after EX, PX, EXAT or PXAT, or `None` for any other option.
 fn measure(option: &[u8]) -> Option<Measure> {
     let named = [(&b"EX"[..], 1000, true), (b"PX", 1, true), (b"EXAT", 1000, false), (b"PXAT", 1, false)];
     let found = named.into_iter().find(|(name, _, _)| name.eq_ignore_ascii_case(option));
@@ -102,10 +102,10 @@ pub(crate) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     Ok(())
 }
 
-/// What HSETEX is told.
+/// The options and field-value pairs of HSETEX.
 #[derive(Debug)]
 struct SetOptions<'a> {
-    /// Only if none of the fields is there; only if all are.
+    /// FNX: set the fields only if none of them exists. `only_old` is FXX: only if all of them exist.
     only_new: bool,
     only_old: bool,
     expiry: FieldExpiry,

@@ -1,5 +1,5 @@
-//! Commands about the expiry of fields: HEXPIRE, HPEXPIRE, HEXPIREAT, HPEXPIREAT, HTTL, HPTTL, HEXPIRETIME,
-//! HPEXPIRETIME, HPERSIST. Each answers an array, one number for each field.
+//! Commands for the expiry of hash fields: HEXPIRE, HPEXPIRE, HEXPIREAT, HPEXPIREAT, HTTL, HPTTL, HEXPIRETIME,
+//! HPEXPIRETIME, HPERSIST. Each replies with an array of one integer per field.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
 
@@ -11,15 +11,15 @@ use crate::{
     value::{FIELD_EXPIRY_MAX_MS, Hash},
 };
 
-/// What is answered for a field that is not there, for one without expiry, where a condition does not hold, where the
-/// expiry is set, and where the field is deleted because the time has passed.
+/// The reply code for a missing field. The following codes mean: no expiry, condition not met, expiry changed, and
+/// field deleted because the time is in the past.
 const ABSENT: i64 = -2;
 const NO_EXPIRY: i64 = -1;
 const NOT_MET: i64 = 0;
 const DONE: i64 = 1;
 const DELETED: i64 = 2;
 
-/// How a time is given.
+/// The unit of a command's time value, and whether it is relative to the current time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Measure {
     pub(super) unit_ms: i64,
@@ -27,7 +27,7 @@ pub(super) struct Measure {
 }
 
 impl Measure {
-    /// The time that a text means, in milliseconds since 1970.
+    /// Parses a time argument, and converts it to a Unix time in milliseconds.
     pub(super) fn at_ms(self, text: &[u8], now_ms: u64, command: EngineCommand) -> Result<u64, ReplyError> {
         let invalid = || ReplyError::invalid_expire(command.spec());
         let number = integer(text)?;
@@ -41,7 +41,7 @@ impl Measure {
     }
 }
 
-/// When an expiry may be set.
+/// The NX, XX, GT or LT condition for setting a field's expiry.
 #[derive(Clone, Copy, Debug)]
 enum ExpireCondition {
     Always,
@@ -63,7 +63,7 @@ impl ExpireCondition {
         found.map(|(_, condition)| condition)
     }
 
-    /// A field without an expiry counts as one that never expires.
+    /// Whether the condition allows replacing the expiry `old` by `new`. For GT and LT, no expiry counts as infinite.
     fn holds(self, old: Option<u64>, new: u64) -> bool {
         match self {
             ExpireCondition::Always => true,
@@ -75,7 +75,7 @@ impl ExpireCondition {
     }
 }
 
-/// `FIELDS numfields field ...`; `not_positive` is said of a count that is none.
+/// Parses `FIELDS numfields field ...`. Fails with `not_positive` if `numfields` is not a positive integer.
 pub(super) fn fields<'a>(args: Args<'a>, not_positive: ReplyError) -> Result<Args<'a>, ReplyError> {
     let [keyword, count, fields @ ..] = args.as_slice() else { return Err(ReplyError::FIELDS_MISSING) };
     if !keyword.eq_ignore_ascii_case(b"FIELDS") {
@@ -147,7 +147,7 @@ fn set(
     Ok(())
 }
 
-/// Tells that fields are deleted, and the hash if it was the last.
+/// Emits the `hdel` event, followed by `del` if the hash's last field was deleted.
 pub(super) fn tell_deleted(writer: &mut Writer<'_>, key: Key<'_>) -> Outcome {
     writer.event(EventClass::Hash, "hdel", key);
     if !exists(writer, key)? {

@@ -1,4 +1,4 @@
-//! Commands that count in fields: HINCRBY, HINCRBYFLOAT.
+//! Commands that increment hash fields: HINCRBY, HINCRBYFLOAT.
 
 use meridian_command::{
     Args, ReplyError, ReplyWriter,

@@ -1,6 +1,7 @@
-//! Options on either side of `FIELDS`, as since Redis 8.4.
+//! Normalizes the options of hash commands, which since Redis 8.4 may come before or after `FIELDS`.
 //!
-//! They are checked here and put in front of `FIELDS`, where the handlers read them as log entries before format 5 have them.
+//! The options are validated and moved before `FIELDS`. Handlers therefore parse a single order, the one that log
+//! entries before format 5 use.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
 
@@ -9,7 +10,8 @@ use crate::family::integer;
 const TIMES: [&[u8]; 4] = [b"EX", b"PX", b"EXAT", b"PXAT"];
 const CONDITIONS: [&[u8]; 4] = [b"NX", b"XX", b"GT", b"LT"];
 
-/// The options of a call, followed by its list of fields. `args` begin with the first that may be either.
+/// Reorders a command's arguments so that its options precede the field list. `args` starts at the first argument that
+/// can be an option or `FIELDS`.
 pub(super) fn in_order<'a>(
     args: Args<'a>,
     command: EngineCommand,
@@ -61,7 +63,7 @@ pub(super) fn in_order<'a>(
 
 type OptionWords<'a> = &'a [&'a [u8]];
 
-/// Splits `FIELDS count field…` from the arguments behind it.
+/// Splits `FIELDS count field…` from the arguments after it.
 fn split_fields(
     words: OptionWords<'_>,
     command: EngineCommand,

@@ -1,4 +1,4 @@
-//! HRANDFIELD.
+//! HRANDFIELD: returns random fields of a hash.
 
 use meridian_command::{Args, Protocol, ReplyError, ReplyWriter};
 

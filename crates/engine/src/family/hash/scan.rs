@@ -1,4 +1,4 @@
-//! HSCAN.
+//! HSCAN: iterates over the fields of a hash with a cursor.
 
 use meridian_command::{Args, ReplyWriter};
 

@@ -22,7 +22,7 @@ pub(crate) fn hmset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     Ok(())
 }
 
-/// Sets fields; how many of them are new.
+/// Sets the field-value pairs in the arguments, and returns the number of new fields.
 fn set_pairs(writer: &mut Writer<'_>, args: Args<'_>, command: EngineCommand) -> Result<i64, ReplyError> {
     let (pairs, []) = args.from(1).as_slice().as_chunks::<2>() else {
         return Err(ReplyError::wrong_arity(command.spec()));

@@ -1,4 +1,4 @@
-//! PFADD.
+//! PFADD: adds elements to a HyperLogLog.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
@@ -14,7 +14,7 @@ pub(crate) fn pfadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     let (key, elements) = (writer.key(&args[0]), args.from(1));
     let held = writer.string(key)?.map(encoding).transpose()?;
     let changed = match held {
-        // Dense ones are long: they are changed where they lie.
+        // A dense HyperLogLog is large, so it is updated in place instead of copied.
         Some(Encoding::Dense) => {
             writer.update(key, |record| add_to_dense(record.string_mut(0)?, elements.iter()).then_some(()))
         }

@@ -1,4 +1,7 @@
-//! PFCOUNT: a count is kept in the header until elements are added. So a count that is not there goes through the log.
+//! PFCOUNT: estimates the cardinality of one or more HyperLogLogs.
+//!
+//! The count is cached in the value's header until elements are added. Caching it changes the value, so a single-key
+//! PFCOUNT without a cached count goes through the log.
 
 use meridian_command::{Args, ReplyWriter};
 
@@ -30,7 +33,7 @@ pub(crate) fn pfcount(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrit
     Ok(())
 }
 
-/// In the log, where the count of a lone key is kept.
+/// PFCOUNT in a log entry: with a single key, it also caches the count in the value.
 pub(crate) fn pfcount_logged(
     writer: &mut Writer<'_>,
     args: Args<'_>,

@@ -1,4 +1,4 @@
-//! PFDEBUG: looks into a HyperLogLog.
+//! PFDEBUG: inspects and converts the internal representation of a HyperLogLog.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
@@ -50,7 +50,7 @@ fn make_dense(writer: &mut Writer<'_>, key: Key<'_>) -> Outcome {
     Ok(())
 }
 
-/// The runs of a sparse one as words.
+/// Formats the runs of a sparse HyperLogLog for PFDEBUG DECODE.
 fn decoded(bytes: &[u8]) -> String {
     let words = runs(bytes).map(|run| match (run.value, run.bytes) {
         (0, 1) => format!("z:{}", run.len),

@@ -1,4 +1,4 @@
-//! PFMERGE.
+//! PFMERGE: stores the union of several HyperLogLogs.
 
 use meridian_command::{Args, ReplyWriter};
 
@@ -27,7 +27,7 @@ pub(crate) fn pfmerge(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     }
     log.merge(&registers)?;
     put(writer, target, &log);
-    // Redis' name for both.
+    // Redis emits `pfadd` for PFMERGE too.
     writer.event(EventClass::String, "pfadd", target);
     reply.ok();
     Ok(())

@@ -1,4 +1,4 @@
-//! PFSELFTEST: whether this build counts as well as it must, sparse and dense.
+//! PFSELFTEST: checks that the sparse and dense encodings agree, and that they estimate within the expected error.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
@@ -10,7 +10,7 @@ use crate::{
 
 const ELEMENTS: u64 = 20_000;
 
-/// Four times the standard error of 1.04 / sqrt(16384): one part in so many.
+/// The tolerated relative error is 1 / `PARTS`: about four times the standard error of 1.04 / sqrt(16384).
 const PARTS: u64 = 30;
 
 pub(crate) fn pfselftest(_: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {

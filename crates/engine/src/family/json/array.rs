@@ -1,4 +1,4 @@
-//! Commands on arrays: JSON.ARRAPPEND, JSON.ARRINSERT, JSON.ARRPOP, JSON.ARRTRIM, JSON.ARRINDEX.
+//! Commands on JSON arrays: JSON.ARRAPPEND, JSON.ARRINSERT, JSON.ARRPOP, JSON.ARRTRIM, JSON.ARRINDEX.
 
 use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter};
 
@@ -13,7 +13,7 @@ use crate::{
     value::json::{Json, Layout},
 };
 
-/// What legacy paths are told that lead to no array.
+/// The end of the error message for a legacy path that selects no array.
 const NOTHING: &str = "not an array";
 
 pub(crate) fn arrappend(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -25,7 +25,7 @@ pub(crate) fn arrinsert(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Rep
     insert(writer, args, reply, Some(index), args.from(3), "json.arrinsert")
 }
 
-/// Puts values before an index, or at the end.
+/// Inserts values before `index` in each selected array, or appends them if `index` is `None`.
 fn insert(
     writer: &mut Writer<'_>,
     args: Args<'_>,
@@ -67,7 +67,7 @@ fn insert(
     if lengths.iter().any(Option::is_some) {
         writer.event(EventClass::Module, event, key);
     }
-    // JSON.ARRAPPEND quotes the path as it was sent.
+    // The error message of JSON.ARRAPPEND quotes the path exactly as the client sent it.
     let quoted = if index.is_none() { text(&args[1])? } else { path.text() };
     reply_with_changes(lengths, &path, quoted, NOTHING, reply, |reply, length| reply.integer(length as i64))
 }
@@ -75,7 +75,7 @@ fn insert(
 pub(crate) fn arrpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let key = writer.key(&args[0]);
     let (format, rest) = match args.from(1).as_slice() {
-        // Without a format it is a path of that name.
+        // `format` without a following argument is a path, not the option.
         [word, name, ..] if word.eq_ignore_ascii_case(b"format") => {
             let format = JsonFormat::read(text(name)?, "STRINGS")?;
             if reply.protocol() == Protocol::Resp2 {
@@ -89,7 +89,7 @@ pub(crate) fn arrpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     if path.is_legacy() && format != JsonFormat::Text {
         return Err(ReplyError::JSON_FORMAT_OF_LEGACY);
     }
-    // What is no index means the last, as if there were none.
+    // An index that is not an integer is treated as omitted, which means the last element.
     let index = rest.get(1).and_then(|index| integer(index).ok()).unwrap_or(-1);
     let meter = writer.meter();
     let popped = change_each(
@@ -102,7 +102,7 @@ pub(crate) fn arrpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         },
         |document, location| {
             let Some(Json::Array(elements)) = document.root().at(location) else { return None };
-            // An index past either end means that end.
+            // An out-of-range index is clamped to the nearest end.
             let last = elements.len().saturating_sub(1) as i64;
             let position = if index < 0 { (elements.len() as i64).saturating_add(index) } else { index };
             Some(document.pop(location, position.clamp(0, last) as usize))
@@ -180,7 +180,8 @@ pub(crate) fn arrindex(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     Ok(())
 }
 
-/// Where a value first stands from `start` up to before `stop`, which is the end if it is 0; -1 if it does not.
+/// Returns the first index of `wanted` in `start..stop`, or -1 if it is not there. A `stop` of 0 means the end of the
+/// array.
 fn index_of(elements: &[Json], wanted: &Json, start: i64, stop: i64) -> i64 {
     let length = elements.len() as i64;
     let from_either_end =

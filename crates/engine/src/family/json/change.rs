@@ -44,7 +44,8 @@ pub(crate) fn del(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWrit
     Ok(())
 }
 
-/// Takes out the values at locations; how many. What stands inside another one goes with it.
+/// Removes the values at `locations`, and returns how many were removed. A value nested in another removed value is
+/// not counted.
 fn remove_all(document: &mut Document, locations: &[Location]) -> usize {
     let mut sorted: Vec<&Location> = locations.iter().collect();
     sorted.sort_unstable();
@@ -60,7 +61,7 @@ fn remove_all(document: &mut Document, locations: &[Location]) -> usize {
             containers.entry((Reverse(parent.len()), parent)).or_default().push(*last);
         }
     }
-    // The deepest first, so that no location is moved by a removal before it.
+    // Remove from the deepest containers first, so that no removal shifts a location that is still to be visited.
     containers.into_iter().map(|((_, parent), positions)| document.remove_each(parent, &positions)).sum()
 }
 
@@ -68,7 +69,7 @@ pub(crate) fn clear(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     let key = writer.key(&args[0]);
     let path = path_or_root(args.get(1))?;
     let locations = locations(writer, key, &path)?;
-    // What was inside of something that is cleared does not count.
+    // Values nested in a container that was already cleared are not counted.
     let cleared = writer.change_if::<Document, _>(key, |document, _| {
         let count = locations.iter().filter(|location| document.clear(location)).count();
         (count, count > 0)
@@ -102,7 +103,7 @@ pub(crate) fn strappend(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Rep
     let (path, text) = if args.len() == 2 { (None, &args[1]) } else { (args.get(1), &args[2]) };
     let key = writer.key(&args[0]);
     let path = path_or_root(path)?;
-    // Looked at only where there is a text to append to.
+    // The argument is parsed only if the path selects a string to append to.
     let tail = if selects(writer, key, &path, |value| matches!(value, Json::Text(_)))? {
         match operand(text)? {
             Json::Text(tail) => tail,

@@ -12,19 +12,19 @@ use crate::{
     value::json::{Document, Json, Layout, path::Path},
 };
 
-/// How values are written.
+/// The FORMAT option: how values are represented in the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum JsonFormat {
-    /// As texts of JSON.
+    /// As serialized JSON.
     Text,
-    /// Each in the types of RESP3; texts and what holds others as texts of JSON.
+    /// Strings, arrays and objects as serialized JSON, other values as RESP3 types.
     Expand1,
-    /// Each in the types of RESP3.
+    /// As RESP3 types, recursively.
     Expand,
 }
 
 impl JsonFormat {
-    /// `text` is the name that a command has for texts.
+    /// Parses a format name. `text` is the command's name for serialized JSON: `STRING` or `STRINGS`.
     pub(super) fn read(name: &str, text: &str) -> Result<JsonFormat, ReplyError> {
         match name {
             "EXPAND1" => Ok(JsonFormat::Expand1),
@@ -53,19 +53,19 @@ impl JsonFormat {
     }
 }
 
-/// How texts are laid out if nothing else is asked for.
+/// The default layout: compact JSON without whitespace.
 const LAYOUT: Layout<'static> = Layout { indent: b"", newline: b"", space: b"", bytes_max: REPLY_BYTES_MAX };
 
-/// What a call of JSON.GET asks for.
+/// The options and paths of JSON.GET.
 struct Request<'a> {
     layout: Layout<'a>,
     format: JsonFormat,
-    /// As they were sent.
+    /// The paths exactly as the client sent them.
     paths: Vec<&'a str>,
 }
 
 impl<'a> Request<'a> {
-    /// Arguments end where one is not UTF-8, as they do in RedisJSON.
+    /// Parses the arguments after the key. As in RedisJSON, parsing stops at the first one that is not UTF-8.
     fn read(options: Args<'a>, protocol: Protocol) -> Result<Request<'a>, ReplyError> {
         let mut request = Request { layout: LAYOUT, format: JsonFormat::Text, paths: Vec::new() };
         let mut rest = options.as_slice().iter();
@@ -87,11 +87,11 @@ impl<'a> Request<'a> {
             } else if is("FORMAT") {
                 request.format = JsonFormat::read(following()?, "STRING")?;
             } else if !is("NOESCAPE") {
-                // NOESCAPE is an option of old clients without effect.
+                // NOESCAPE, which old clients send, is accepted and ignored.
                 request.paths.push(option);
             }
         }
-        // Behind a path it is taken there too, and has no effect.
+        // In RESP2, FORMAT is accepted after a path, but has no effect.
         if protocol == Protocol::Resp2 {
             request.format = JsonFormat::Text;
         }
@@ -101,7 +101,7 @@ impl<'a> Request<'a> {
 
 pub(crate) fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (mut request, meter) = (Request::read(args.from(1), reply.protocol())?, reader.meter());
-    // The text is there twice in the end: here and in the reply.
+    // The serialized text ends up in memory twice: in the local buffer and in the reply.
     request.layout.bytes_max = if meter.is_enforced() { reply.room() / 2 } else { reply.room() };
     let document = reader.collection::<Document>(&args[0]).map_err(other_type)?;
     let Some(document) = document else {
@@ -134,7 +134,7 @@ pub(crate) fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'
     Ok(())
 }
 
-/// Writes an object: for each path, by its text as it was sent, what it selects. One that is none is left out.
+/// Writes a JSON object that maps each path, as the client sent it, to the selected values. Invalid paths are skipped.
 fn write_paths(meter: &Meter, document: &Document, request: &Request<'_>, out: &mut Vec<u8>) -> Outcome {
     let legacy = request.paths.iter().all(|sent| Path::is_legacy_text(sent));
     let (mut texts, mut bytes) = (BTreeMap::new(), 0);
@@ -152,7 +152,7 @@ fn write_paths(meter: &Meter, document: &Document, request: &Request<'_>, out: &
     Ok(())
 }
 
-/// Writes an array for each path: of what it selects, in the types of RESP3.
+/// Replies with one array per path, which holds the selected values in the requested RESP3 format.
 fn write_expanded(
     meter: &Meter,
     document: &Document,
@@ -174,7 +174,7 @@ fn write_expanded(
     Ok(())
 }
 
-/// A value in the types of RESP3.
+/// Writes a value as RESP3 types, recursively.
 fn expand(value: &Json, reply: &mut ReplyWriter<'_>) {
     match value {
         Json::Null => reply.null(),
@@ -198,7 +198,7 @@ fn expand(value: &Json, reply: &mut ReplyWriter<'_>) {
     }
 }
 
-/// Writes the first value that a path selects, or an array of all.
+/// Serializes the first selected value if `first` is set, otherwise an array of all of them.
 fn write_selected(
     values: Vec<&Json>,
     quoted: &str,
@@ -218,14 +218,14 @@ fn write_selected(
 
 pub(crate) fn mget(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let Some((last, keys)) = args.as_slice().split_last() else { return Ok(()) };
-    // With a path that is none, no key has it.
+    // An invalid path is not an error: it gives null for every key.
     let path = path(last).ok();
     reply.array(keys.len());
     for key in keys {
         if reply.is_over() {
             break;
         }
-        // A key of another type, or without the path, is as good as none.
+        // A key of another type, or one that lacks the path, is treated as missing.
         let document = reader.collection::<Document>(key).unwrap_or(None);
         let mut text = Vec::new();
         let layout = Layout { bytes_max: reply.room(), ..LAYOUT };
@@ -260,7 +260,7 @@ pub(crate) fn resp(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     Ok(())
 }
 
-/// A value as RESP: containers as arrays that begin with their bracket.
+/// Writes a value for JSON.RESP: arrays and objects become RESP arrays whose first element is the opening bracket.
 fn write_resp(value: &Json, reply: &mut ReplyWriter<'_>) {
     match value {
         Json::Null => reply.null(),
@@ -287,7 +287,7 @@ fn write_resp(value: &Json, reply: &mut ReplyWriter<'_>) {
     }
 }
 
-/// A float, without a fraction that is 0, and with a sign before its exponent.
+/// Writes a double without a trailing `.0`, and with an explicit sign in the exponent.
 pub(super) fn write_double(value: f64, reply: &mut ReplyWriter<'_>) {
     let mut buffer = ryu::Buffer::new();
     let text = buffer.format_finite(value);
@@ -300,7 +300,7 @@ pub(super) fn write_double(value: f64, reply: &mut ReplyWriter<'_>) {
 pub(crate) fn type_of(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let path = path_or_root(args.get(1))?;
     let found = find(reader, &args[0], &path)?;
-    // RESP3 has an array around whatever RESP2 answers.
+    // RESP3 wraps the RESP2 reply in an extra array.
     if reply.protocol() == Protocol::Resp3 {
         reply.array(1);
     }

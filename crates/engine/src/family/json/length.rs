@@ -1,4 +1,4 @@
-//! Commands about sizes: JSON.STRLEN, JSON.ARRLEN, JSON.OBJLEN, JSON.OBJKEYS, JSON.DEBUG MEMORY.
+//! Commands that report sizes and object keys: JSON.STRLEN, JSON.ARRLEN, JSON.OBJLEN, JSON.OBJKEYS, JSON.DEBUG MEMORY.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
@@ -38,7 +38,7 @@ pub(crate) fn arrlen(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
         PathMatches::NoKey if path.is_legacy() => reply.null(),
         PathMatches::NoKey => return Err(ReplyError::JSON_NO_KEY),
         PathMatches::First(value) => {
-            // It quotes the path as it was sent.
+            // The error messages quote the path exactly as the client sent it.
             let sent = args.get(1).map_or(Ok("."), |sent| text(sent))?;
             let value = value.ok_or_else(|| ReplyError::json_no_path(sent))?;
             reply.integer(measure(value).ok_or_else(|| ReplyError::json_no_path_or(sent, "not an array"))?);

@@ -1,4 +1,4 @@
-//! Arithmetic: JSON.NUMINCRBY, JSON.NUMMULTBY, JSON.NUMPOWBY.
+//! Arithmetic on JSON numbers: JSON.NUMINCRBY, JSON.NUMMULTBY, JSON.NUMPOWBY.
 
 use meridian_command::{Args, Protocol, ReplyError, ReplyWriter};
 
@@ -30,7 +30,7 @@ fn compute(
     event: &'static str,
 ) -> Outcome {
     let (key, path) = (writer.key(&args[0]), path(&args[1])?);
-    // Looked at only where there is a number to compute with.
+    // The operand is parsed only if the path selects a number.
     let operand = if selects(writer, key, &path, |value| value.number().is_some())? {
         operand(&args[2])?
     } else {
@@ -76,7 +76,7 @@ fn compute(
     Ok(())
 }
 
-/// A number in the types of RESP3.
+/// Writes a number as a RESP3 integer or double.
 fn write_number(number: &Json, reply: &mut ReplyWriter<'_>) {
     match number {
         Json::Int(value) => reply.integer(*value),

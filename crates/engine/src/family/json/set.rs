@@ -1,4 +1,4 @@
-//! Commands that set values as a whole: JSON.SET, JSON.MSET, JSON.MERGE.
+//! Commands that set or merge whole JSON values: JSON.SET, JSON.MSET, JSON.MERGE.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
@@ -11,31 +11,31 @@ use crate::{
     value::json::{Document, Json, Location, path::Last},
 };
 
-/// Whether what is there, or is not, may be set.
+/// The NX or XX condition of JSON.SET.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum JsonSetCondition {
     Always,
-    /// NX
+    /// NX: set only if the path does not exist.
     Absent,
-    /// XX
+    /// XX: set only if the path exists.
     Present,
 }
 
-/// Where a value goes.
+/// The places in a document where a new value is stored.
 #[derive(Debug)]
 enum Target {
-    /// It becomes the document.
+    /// The value becomes the whole document.
     Root,
-    /// In the place of these values.
+    /// The value replaces the values at these locations.
     Values(Vec<Location>),
-    /// As a member of that name in these objects.
+    /// The value is added to the objects at these locations, as a member with this name.
     Members(Vec<Location>, Box<str>),
-    /// Nowhere: the condition does not hold, or nothing is there that could hold it.
+    /// Nothing is stored: the condition is not met, or there is no parent object to add the value to.
     Nowhere,
 }
 
 impl Target {
-    /// How many copies of the value it takes.
+    /// The number of copies of the value that are stored.
     fn places(&self) -> usize {
         match self {
             Target::Root => 1,
@@ -45,7 +45,8 @@ impl Target {
     }
 }
 
-/// Finds where a value goes. A path is not looked at closer where there is no document for it.
+/// Determines where a value is stored. If the key has no document, the path is not parsed, only compared with the
+/// root.
 fn target(
     meter: &Meter,
     document: Option<&Document>,
@@ -89,14 +90,14 @@ fn target(
         .map(|()| Target::Members(parents, name.into()))
 }
 
-/// Refuses a value that would make the document too deep.
+/// Rejects a value that would exceed the maximum nesting depth when stored at any of the depths in `steps`.
 fn fitting(value: &Json, mut steps: impl Iterator<Item = usize>) -> Outcome {
     let depth = value.depth();
     let fits = steps.all(|steps| steps + depth <= crate::value::json::DEPTH_MAX);
     if fits { Ok(()) } else { Err(ReplyError::JSON_TOO_DEEP) }
 }
 
-/// Puts a value where it goes; false if it goes nowhere.
+/// Stores a value at its target. Returns false if there is no target.
 fn put(writer: &mut Writer<'_>, key: Key<'_>, target: Target, value: Json) -> Result<bool, ReplyError> {
     let set = match target {
         Target::Nowhere => return Ok(false),
@@ -153,7 +154,7 @@ pub(crate) fn mset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     let (mut read, meter) = (Vec::with_capacity(triplets.len()), writer.meter());
     for [key, path, text] in triplets {
         let (key, value) = (writer.key(key), value(text)?);
-        // Whatever would refuse one of them refuses all of them.
+        // Validate every triplet before writing, so that an error in one rejects the whole command.
         let places =
             target(meter, super::document(writer, key)?, path, &value, JsonSetCondition::Always)?.places();
         pay_copies(meter, &value, places)?;

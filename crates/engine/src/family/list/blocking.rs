@@ -1,5 +1,5 @@
-//! BLPOP, BRPOP, BLMOVE, BRPOPLPUSH, BLMPOP: as their like that do not block, and where those find nothing the client
-//! waits.
+//! Blocking list commands: BLPOP, BRPOP, BLMOVE, BRPOPLPUSH, BLMPOP. Each behaves like its non-blocking form, but
+//! blocks the client if there is no element to pop.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 

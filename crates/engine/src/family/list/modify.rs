@@ -1,4 +1,4 @@
-//! LSET, LINSERT, LREM, LTRIM.
+//! Commands that edit a list in place: LSET, LINSERT, LREM, LTRIM.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 

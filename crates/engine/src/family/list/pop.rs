@@ -1,4 +1,4 @@
-//! LPOP, RPOP, LMPOP.
+//! Commands that pop elements from a list: LPOP, RPOP, LMPOP.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
@@ -45,7 +45,7 @@ fn pop(
     Ok(())
 }
 
-/// Takes one element and answers it; false if the list is not there.
+/// Pops one element and writes it to the reply. Returns false, without writing, if the list does not exist.
 pub(super) fn pop_one(
     writer: &mut Writer<'_>,
     key: Key<'_>,
@@ -62,7 +62,8 @@ pub(super) fn pop_one(
     Ok(popped.is_some())
 }
 
-/// Takes elements and answers them as an array; false if the list is not there.
+/// Pops up to `count` elements and writes them as an array. Returns false, without writing, if the list does not
+/// exist.
 pub(super) fn pop_many(
     writer: &mut Writer<'_>,
     key: Key<'_>,
@@ -81,7 +82,7 @@ pub(super) fn pop_many(
     Ok(popped.is_some())
 }
 
-/// `numkeys key... LEFT|RIGHT [COUNT count]`.
+/// The arguments of LMPOP and BLMPOP: `numkeys key... LEFT|RIGHT [COUNT count]`.
 #[derive(Debug)]
 pub(super) struct LmpopOptions<'a> {
     pub(super) keys: &'a [&'a [u8]],
@@ -95,7 +96,7 @@ impl<'a> LmpopOptions<'a> {
         Ok(LmpopOptions { keys, end, count: count.unwrap_or(1) })
     }
 
-    /// Pops from the first list that is there; false if none is.
+    /// Pops from the first list that exists. Returns false if none does.
     pub(super) fn pop(
         &self,
         writer: &mut Writer<'_>,

@@ -1,4 +1,4 @@
-//! LPUSH, RPUSH, LPUSHX, RPUSHX.
+//! Commands that push elements onto a list: LPUSH, RPUSH, LPUSHX, RPUSHX.
 
 use meridian_command::{Args, ReplyWriter};
 
@@ -45,7 +45,7 @@ fn push_if_exists(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWrit
     Ok(())
 }
 
-/// Puts elements in one after the other; the length then.
+/// Pushes the elements in order, and returns the list's new length.
 fn push_all(list: &mut List, texts: Args<'_>, end: End, settings: &EngineSettings) -> usize {
     list.prepare(texts.as_slice(), settings);
     texts.iter().for_each(|text| list.push(end, text));

@@ -1,4 +1,4 @@
-//! LLEN, LRANGE, LINDEX, LPOS.
+//! Commands that read lists: LLEN, LRANGE, LINDEX, LPOS.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
@@ -39,13 +39,13 @@ pub(crate) fn lindex(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
     Ok(())
 }
 
-/// An index that may count from the end.
+/// Resolves a list index, which counts from the end if negative. Returns `None` if it is out of range.
 pub(super) fn index(index: i64, len: usize) -> Option<usize> {
     let index = if index < 0 { index + len as i64 } else { index };
     usize::try_from(index).ok().filter(|index| *index < len)
 }
 
-/// What LPOS can be told.
+/// The options of LPOS.
 #[derive(Debug)]
 struct LposOptions {
     rank: i64,
@@ -81,7 +81,7 @@ impl LposOptions {
         Ok(options)
     }
 
-    /// The indexes that are asked for.
+    /// Returns the indexes of the matches that RANK, COUNT and MAXLEN select.
     fn find(&self, list: &List, text: &[u8]) -> Vec<usize> {
         let wanted = Item::of(text);
         let found_max = self.count.unwrap_or(1);

@@ -1,4 +1,4 @@
-//! LMOVE, RPOPLPUSH.
+//! Commands that move an element from one list to another: LMOVE, RPOPLPUSH.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
@@ -9,7 +9,7 @@ use crate::{
     value::{End, List},
 };
 
-/// From which end of which list to which end of which other.
+/// The source and destination lists of a move, and the end of each.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Move<'a> {
     pub(super) source: &'a [u8],
@@ -19,19 +19,19 @@ pub(super) struct Move<'a> {
 }
 
 impl<'a> Move<'a> {
-    /// `source destination LEFT|RIGHT LEFT|RIGHT`.
+    /// Parses `source destination LEFT|RIGHT LEFT|RIGHT`.
     pub(super) fn read(args: Args<'a>) -> Result<Move<'a>, ReplyError> {
         let [source, destination, from, to, ..] = *args.as_slice() else { return Err(ReplyError::SYNTAX) };
         Ok(Move { source, destination, from: end(from)?, to: end(to)? })
     }
 
-    /// `source destination`, from back to front.
+    /// Parses `source destination` for RPOPLPUSH, which moves from the tail to the head.
     pub(super) fn back_to_front(args: Args<'a>) -> Result<Move<'a>, ReplyError> {
         let [source, destination, ..] = *args.as_slice() else { return Err(ReplyError::SYNTAX) };
         Ok(Move { source, destination, from: End::Back, to: End::Front })
     }
 
-    /// Moves an element and answers it; false if there is none.
+    /// Moves one element and writes it to the reply. Returns false if the source list does not exist.
     pub(super) fn apply(
         self,
         writer: &mut Writer<'_>,
@@ -44,7 +44,7 @@ impl<'a> Move<'a> {
         writer.collection::<List>(destination)?;
         let mut moved = Vec::new();
         if self.source == self.destination {
-            // One change, so that a list of one element is not gone in between.
+            // Rotate in a single change, so that a list of one element is not deleted in between.
             writer.change(source, |list: &mut List, settings| {
                 list.pop(self.from, 1, |text| moved.extend_from_slice(text));
                 list.prepare(&[&moved], settings);

@@ -1,4 +1,4 @@
-//! FUNCTION and its subcommands.
+//! FUNCTION and its subcommands, which manage a database's function libraries.
 
 use std::sync::Arc;
 
@@ -18,11 +18,11 @@ use crate::{
     scripts::{Libraries, Library},
 };
 
-/// Limits of a library's code while it registers functions.
+/// The instruction limit for a library's code while it registers its functions. `LOAD_BYTES` is the memory limit.
 const LOAD_INSTRUCTIONS: u64 = 10_000_000;
 const LOAD_BYTES: usize = 64 << 20;
 
-/// The terms and the budget with which libraries are loaded.
+/// The run options and the budget for loading libraries.
 struct Loader<'m> {
     terms: RunOptions,
     meter: &'m Meter,
@@ -54,7 +54,8 @@ pub(crate) fn load(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     Ok(())
 }
 
-/// Takes a library in. `exists` is the error where one of its name is there and may not be replaced.
+/// Compiles and registers a library, and returns its name. `exists` builds the error for a name that is taken when
+/// `replace` is not set.
 fn add(
     libraries: &mut Libraries,
     text: &[u8],

@@ -1,4 +1,5 @@
-//! What scripts reach: the commands of the engine, and those few of a connection that make sense inside an entry.
+//! Executes the commands that a script calls: engine commands, and the few proxy commands that make sense inside a log
+//! entry.
 
 use meridian_command::{
     Access, Args, CURSOR_HASH_BITS, Command, CommandSpec, EngineCommand, Flags, Protocol, ProxyCommand,
@@ -20,43 +21,46 @@ use crate::{
     keyspace::{DB_COUNT, Reader, Writer},
 };
 
-/// Units of work that the sandbox charges for any call.
+/// The units of work that the sandbox itself charges for every call.
 const PAID_BY_SCRIPT: u64 = 100;
-/// Units of work of a walk over the command table.
+/// The cost of scanning the command table, in units of work.
 const INTROSPECTION: u64 = 10_000;
 /// Copies of keys longer than this, in bytes, count against the budget.
 const LONG_KEY: usize = 1024;
 
-/// Where commands of a script are executed.
+/// The context in which a script's commands execute.
 pub(super) enum ExecutionTarget<'p, 'k> {
-    /// In the log.
+    /// In a log entry, on every replica.
     Log(&'p mut Writer<'k>),
-    /// Outside it.
+    /// As a read outside the log.
     Read(&'p mut Reader<'k>),
 }
 
-/// The host of one run.
+/// The state through which one run of a script accesses the shard.
 pub(super) struct ShardHost<'p, 'k> {
     pub(super) place: ExecutionTarget<'p, 'k>,
     pub(super) slots: Slots,
-    /// What its user may do; nothing if that is everything.
+    /// The ACL permissions of the calling user; `None` if unrestricted.
     pub(super) grant: Option<Grant>,
-    /// What it calls is told.
+    /// Whether the script's calls are reported for MONITOR.
     pub(super) is_monitored: bool,
-    /// What was refused to it, and what is told.
+    /// The ACL denials, errors and monitored calls to report to the proxy.
     pub(super) report: ScriptReport,
-    /// The last error that a call was answered with. The script may catch it.
+    /// The error of the last failed call. The script may catch it.
     pub(super) error: Option<ReplyError>,
-    /// What `SELECT` chose.
+    /// The current numbered database, which `SELECT` changes.
     pub(super) db_index: u8,
-    /// What it does depends on what it is told, and must be the same on all replicas.
+    /// Whether the script may write. Its writes depend on the replies that it gets, so those must be the same on all
+    /// replicas.
     pub(super) may_write: bool,
-    /// Memory was full when it began, and it has changed nothing yet: what may need more is refused.
+    /// Memory was full when the script started, and it has not written yet, so commands that may need more memory are
+    /// rejected.
     pub(super) full: bool,
 }
 
-/// Whether replicas answer differently: when a key was used, and how much memory it takes, depends on what a replica was
-/// asked and has been through. `MEMORY USAGE` in scripts goes by the data alone, from [`FORMAT_OF_WORK`] on.
+/// Whether a command's reply differs between replicas. A key's access data and memory use depend on the reads that a
+/// replica has served and on its history. From [`FORMAT_OF_WORK`] on, `MEMORY USAGE` in scripts depends on the data
+/// alone.
 pub(crate) fn is_own(command: EngineCommand, format: u8) -> bool {
     use EngineCommand as C;
     match command {
@@ -144,7 +148,8 @@ impl Host for ShardHost<'_, '_> {
             ExecutionTarget::Log(writer) => writer.reader().called_by_script(command.spec(), failed),
             ExecutionTarget::Read(reader) => reader.called_by_script(command.spec(), failed),
         }
-        // The script pays for every call already, about as much as the arguments of a light command cost.
+        // The sandbox already charges for every call, about as much as a cheap command's arguments cost, so deduct
+        // that.
         Ok(if has_budget { (meter.work() - before).saturating_sub(PAID_BY_SCRIPT) } else { work })
     }
 }
@@ -160,7 +165,7 @@ impl<'k> ShardHost<'_, 'k> {
     /// Charges a call before it runs.
     fn admit(&mut self, command: EngineCommand, args: Args<'_>) -> Result<(), ReplyError> {
         let (meter, db_index) = (self.meter(), self.db_index);
-        // Events and invalidations copy the key, and wait for the end of the entry.
+        // Keyspace events and invalidations hold a copy of the key until the end of the entry.
         if let Some(key) = args.get(0).filter(|key| key.len() > LONG_KEY) {
             meter.hold(key.len())?;
         }
@@ -179,16 +184,17 @@ impl<'k> ShardHost<'_, 'k> {
         }
     }
 
-    /// Tells of the last error of a call, unless it is what the client gets.
+    /// Adds the last call's error to the report's error counts, unless it is the error that the client receives
+    /// (`answered`).
     pub(super) fn tell_error(&mut self, answered: Option<&ReplyError>) {
         let Some(error) = self.error.take() else { return };
-        // Where it happened may stand behind it.
+        // Compare by prefix: the client's error may have the location in the script appended.
         if answered.is_none_or(|answered| !answered.line().starts_with(error.line())) {
             self.report.add_errors(error.code(), 1);
         }
     }
 
-    /// The format of the entry that runs the script, or the newest.
+    /// The format of the log entry that runs the script, or the newest format outside the log.
     fn format(&self) -> u8 {
         match &self.place {
             ExecutionTarget::Log(writer) => writer.format(),
@@ -220,7 +226,8 @@ impl<'k> ShardHost<'_, 'k> {
         let spec = command.spec();
         let format = self.format();
         reply.set_format(format);
-        // In the log even a script that only reads decides how much budget the commands behind it have.
+        // In the log, even a read-only script must be deterministic, because it determines the budget left for later
+        // commands.
         let is_replicated =
             self.may_write || matches!(self.place, ExecutionTarget::Log(_)) && format >= FORMAT_OF_BUDGETS;
         if is_replicated && is_own(command, format) {
@@ -242,7 +249,8 @@ impl<'k> ShardHost<'_, 'k> {
             return Err(ReplyError::OUT_OF_MEMORY);
         }
         self.admit(command, args)?;
-        // Half of a script is worse than too much memory.
+        // After the first write, let the script finish: a half-applied script is worse than exceeding the memory
+        // limit.
         self.full &= !spec.is_write();
         self.note_read(spec, words);
         if spec.route == Route::Cursor {
@@ -260,7 +268,8 @@ impl<'k> ShardHost<'_, 'k> {
         self.call(command, args, reply)
     }
 
-    /// A key whose slot the shard has handed on, or is still to get, whatever was said to the script.
+    /// Finds a key whose slot the shard has migrated away or not yet imported, regardless of the slots that the router
+    /// passed to the script.
     fn key_elsewhere<'w>(&self, spec: &CommandSpec, words: &[&'w [u8]]) -> Option<&'w [u8]> {
         let reader;
         let home = match &self.place {
@@ -275,7 +284,8 @@ impl<'k> ShardHost<'_, 'k> {
         positions.into_iter().map(|at| words[at]).find(|key| home.lacks(slot_of(key)))
     }
 
-    /// Tells of the keys that a command reads: clients that cache keep them as if they had read them themselves.
+    /// Records the keys that a command reads, so that client-side caching tracks them as if the client had read them
+    /// directly.
     fn note_read(&mut self, spec: &CommandSpec, words: &[&[u8]]) {
         let is_tracked = match &self.place {
             ExecutionTarget::Log(writer) => writer.tells_reads(),
@@ -311,7 +321,7 @@ impl<'k> ShardHost<'_, 'k> {
                 args.iter().for_each(|arg| writer.chain().add_bytes(arg));
                 write(writer, args, reply)
             }
-            // Only entries before format 5 come here, for scripts that do not write.
+            // Only read-only scripts in entries before format 5 reach this arm.
             (ExecutionTarget::Log(writer), Handler::Local(read)) => {
                 writer.select(self.db_index);
                 writer.reading(|reader| answer_locally(read, reader, args, reply))
@@ -328,7 +338,7 @@ impl<'k> ShardHost<'_, 'k> {
         }
     }
 
-    /// A scan over the shard's slots alone: from run to run.
+    /// Runs SCAN over this shard's slots only, advancing the cursor from one slot range to the next.
     fn scan(
         &mut self,
         command: EngineCommand,
@@ -353,7 +363,7 @@ impl<'k> ShardHost<'_, 'k> {
         self.call(command, Args::new(&all), reply)
     }
 
-    /// Commands that connections answer; `None` for those that need one.
+    /// Executes a command that the proxy normally answers. Returns `None` for one that needs a client connection.
     fn proxy(
         &mut self,
         command: ProxyCommand,
@@ -382,7 +392,7 @@ impl<'k> ShardHost<'_, 'k> {
             C::Select => self.select(&args[0]).map(|()| reply.ok()),
             C::Publish => self.publish(false, args, reply),
             C::Spublish => self.publish(true, args, reply),
-            // Nobody waits in a script, and nobody else has what it writes before it ends.
+            // A script cannot block, and no other replica has its writes before it ends, so the count is 0.
             C::Wait => Wait::of(&args).map(|_| reply.integer(0)),
             C::Waitaof => Wait::on_disk(&args).map(|_| {
                 reply.array(2);
@@ -422,8 +432,8 @@ impl<'k> ShardHost<'_, 'k> {
         }
     }
 
-    /// The message leaves once the entry is applied, from the replica that has proposed it. How many get it is known
-    /// then, and differs from replica to replica: the script is told 0.
+    /// Queues a PUBLISH or SPUBLISH message, which the replica that proposed the entry sends after applying it. The
+    /// number of receivers is known only then and differs between replicas, so the script gets 0.
     fn publish(
         &mut self,
         shard: bool,

@@ -1,19 +1,21 @@
-//! The payload of FUNCTION DUMP: Redis' RDB format of functions, its version, and a CRC64 over both.
+//! Encodes and decodes the payload of FUNCTION DUMP: the libraries in Redis' RDB format, the RDB version, and a CRC64
+//! over both.
 
 use meridian_command::{
     ReplyError,
     rdb::{crc64, lzf, opcode::FUNCTION, put_text, sealed},
 };
 
-/// The version of RDB that is written (the first with functions, so that every Redis reads it), and the newest that is read.
+/// The RDB version that is written: the first with functions, so that every Redis with functions can read it.
+/// `VERSION_MAX` is the newest that is accepted.
 const VERSION: u16 = 10;
 const VERSION_MAX: u16 = 12;
-/// Version and checksum.
+/// The size of the version and checksum, in bytes.
 const FOOTER: usize = 10;
-/// Longer texts are refused before anything is put aside for them.
+/// The maximum decompressed size of a library, in bytes. It is checked before allocating.
 const TEXT_MAX: usize = 64 << 20;
 
-/// Writes the texts of libraries.
+/// Encodes the source code of libraries as a payload.
 pub(super) fn encode<'a>(texts: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     for text in texts {
@@ -23,7 +25,7 @@ pub(super) fn encode<'a>(texts: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     sealed(out, VERSION)
 }
 
-/// Reads the texts of libraries.
+/// Verifies a payload, and returns the source code of its libraries.
 pub(super) fn decode(payload: &[u8]) -> Result<Vec<Vec<u8>>, ReplyError> {
     let cut = payload.len().checked_sub(FOOTER).ok_or(ReplyError::FUNCTION_PAYLOAD)?;
     let (mut body, footer) = payload.split_at(cut);

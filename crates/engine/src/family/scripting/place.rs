@@ -1,4 +1,4 @@
-//! The records that a log entry holds in the place of reads that the leader alone runs.
+//! Identifies read batches that only the leader executes, and builds the records that replace them in a log entry.
 
 use meridian_command::{
     EngineCommand, Route,
@@ -8,16 +8,18 @@ use meridian_command::{
 use super::run;
 use crate::dispatch::{Handler, handler};
 
-/// Whether a batch of reads holds a script or a transaction. Those may take long, so followers are spared them.
+/// Whether a batch of reads contains a script or a transaction. These can run long, so followers do not execute them.
 pub fn runs_on_leader_alone(commands: &[u8]) -> bool {
     wire::commands(commands)
         .any(|command| command.spec().route == Route::Script || command == EngineCommand::ExecuteAll)
 }
 
-/// The records that replicas need of a batch of reads that only the leader executes, and how many they are.
+/// Builds the records that replicas must apply in place of a read batch that only the leader executes. Returns their
+/// count and encoding.
 ///
-/// Scripts that only read change nothing but which scripts are known: `SCRIPT EXISTS` and `EVALSHA` find them afterwards.
-/// `None` unless the batch [runs on the leader alone](runs_on_leader_alone) and cannot write: every replica executes it then.
+/// The only side effect of a read-only script is that it enters the script cache, where `SCRIPT EXISTS` and `EVALSHA`
+/// find it. Returns `None` unless the batch [runs on the leader alone](runs_on_leader_alone) and cannot write; every
+/// replica then executes the batch itself.
 pub fn in_place_of_reads(commands: &[u8]) -> Option<(u32, Vec<u8>)> {
     let (mut count, mut records) = (0, Vec::new());
     for call in calls(commands) {
@@ -35,13 +37,13 @@ pub fn in_place_of_reads(commands: &[u8]) -> Option<(u32, Vec<u8>)> {
     runs_on_leader_alone(commands).then_some((count, records))
 }
 
-/// Whether something is true of one of the scripts that a batch only reads with and calls by their text.
+/// Whether `is_true` holds for the source of any EVAL_RO script in a batch.
 pub(crate) fn any_text(commands: &[u8], is_true: impl Fn(&[u8]) -> bool) -> bool {
     let mut calls = calls(commands).filter(|call| call.head.command == EngineCommand::EvalRo);
     calls.any(|call| run::text_of(&call.args()).is_some_and(&is_true))
 }
 
-/// The commands of a batch, with those of a transaction in its place.
+/// Iterates over the commands of a batch, replacing each transaction by the commands in it.
 fn calls(commands: &[u8]) -> impl Iterator<Item = Record<'_>> {
     Records::new(commands).flatten().flat_map(|record| record.inner().collect::<Vec<_>>())
 }

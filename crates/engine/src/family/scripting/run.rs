@@ -1,4 +1,4 @@
-//! EVAL, EVALSHA, FCALL, and their forms that only read.
+//! Runs scripts and functions, in the log or outside it: EVAL, EVALSHA, FCALL and their read-only forms.
 
 use std::sync::Arc;
 
@@ -25,22 +25,22 @@ use crate::{
     running::FunctionCall,
 };
 
-/// Units of work to prepare a run.
+/// The cost of preparing a run, in units of work.
 const RUN: u64 = 300;
-/// No value is longer.
+/// The maximum length of any value, in bytes.
 const TEXT_BYTES_MAX: usize = 512 << 20;
 
-/// What a script may reach.
+/// The slots and permissions of a script call, and whether it is monitored.
 struct ScriptBounds {
     slots: Slots,
-    /// What its user may do; nothing if that is everything.
+    /// The ACL permissions of the calling user; `None` if unrestricted.
     grant: Option<Grant>,
-    /// Its proxy wants to hear what it calls.
+    /// Whether the proxy wants the script's calls reported for MONITOR.
     is_monitored: bool,
 }
 
 impl ScriptBounds {
-    /// Reads `slots`, or `slots|grant`; either may have a `!` before it.
+    /// Parses `slots` or `slots|grant`. A leading `!` marks the call as monitored.
     fn of(text: &[u8]) -> Result<ScriptBounds, ReplyError> {
         let bare = text.strip_prefix(b"!");
         let (text, is_monitored) = (bare.unwrap_or(text), bare.is_some());
@@ -52,7 +52,8 @@ impl ScriptBounds {
     }
 }
 
-/// A call of a script or function: `bounds what numkeys key... arg...`.
+/// The arguments of a script or function call. The bounds come first, then the source, SHA-1 or function name, then
+/// `numkeys key... arg...`.
 struct ScriptCallParts<'a> {
     bounds: ScriptBounds,
     what: &'a [u8],
@@ -75,12 +76,13 @@ impl<'a> ScriptCallParts<'a> {
     }
 }
 
-/// The text of a script that is called by it. None if the call is refused before it becomes known.
+/// Returns the script source in the arguments of EVAL, or `None` if the call would be rejected before the script is
+/// cached.
 pub(super) fn text_of<'a>(args: &Args<'a>) -> Option<&'a [u8]> {
     ScriptCallParts::of(*args, ReplyError::NOT_AN_INTEGER).ok().map(|parts| parts.what)
 }
 
-/// The terms of a run: the settings, as far as the budget of the command allows.
+/// Builds the options of a run: the configured script limits, capped by the command's remaining budget.
 pub(super) fn terms(reader: &Reader<'_>, format: u8, seed: u64) -> RunOptions {
     let (settings, meter) = (reader.settings(), reader.meter());
     let instructions = u64::try_from(settings.script_max_instructions).unwrap_or_default();
@@ -89,7 +91,8 @@ pub(super) fn terms(reader: &Reader<'_>, format: u8, seed: u64) -> RunOptions {
     RunOptions {
         format,
         seed,
-        // The error of the first script names its own limit, although its arguments have cost a little.
+        // While little of the budget is spent, as for the first script's arguments, grant the full limit, so that a
+        // script that exceeds it gets an error with the configured figure.
         instructions: if meter.work() < instructions / 16 {
             instructions.min(meter.limits().work)
         } else {
@@ -110,7 +113,8 @@ fn metered(meter: &Meter, run: impl FnOnce() -> Outcome) -> Outcome {
     outcome
 }
 
-/// Whether commands that may need more memory are refused; an error if the whole script is.
+/// Whether the script's commands that may need more memory must be rejected. Fails if the script as a whole is
+/// rejected because memory is full.
 fn refusal(writer: &Writer<'_>, flags: ScriptFlags) -> Result<bool, ReplyError> {
     let allowed = flags.intersects(ScriptFlags::ALLOW_OOM | ScriptFlags::NO_WRITES);
     if writer.is_full() && !allowed && !flags.contains(ScriptFlags::COMPAT) {
@@ -119,7 +123,8 @@ fn refusal(writer: &Writer<'_>, flags: ScriptFlags) -> Result<bool, ReplyError> 
     Ok(writer.is_full() && !allowed)
 }
 
-/// The flags of a script, unless they forbid running it this way.
+/// Returns whether a script runs read-only. Fails if a read-only command calls a script whose flags declare that it
+/// may write.
 fn admitted(flags: ScriptFlags, only_reads: bool) -> Result<bool, ReplyError> {
     let no_writes = flags.contains(ScriptFlags::NO_WRITES);
     if only_reads && !no_writes && !flags.contains(ScriptFlags::COMPAT) {
@@ -128,7 +133,8 @@ fn admitted(flags: ScriptFlags, only_reads: bool) -> Result<bool, ReplyError> {
     Ok(only_reads || no_writes)
 }
 
-/// As [`admitted`] for functions. Lenient callers may call any function to read: it fails once it writes.
+/// Like [`admitted`], for functions. A lenient client may call any function read-only; the function then fails at its
+/// first write.
 fn admitted_function(flags: ScriptFlags, only_reads: bool, lenient: bool) -> Result<bool, ReplyError> {
     if lenient && only_reads { Ok(true) } else { admitted(flags, only_reads) }
 }
@@ -137,7 +143,8 @@ pub(crate) fn eval(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     by_text(writer, args, reply, false)
 }
 
-/// EVAL_RO in the log: in a transaction, or of a client that caches what its scripts read.
+/// EVAL_RO in a log entry: inside a transaction, or from a client that tracks its scripts' reads for client-side
+/// caching.
 pub(crate) fn eval_ro_logged(
     writer: &mut Writer<'_>,
     args: Args<'_>,
@@ -161,7 +168,7 @@ pub(crate) fn evalsha(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     by_sha(writer, args, reply, false)
 }
 
-/// EVALSHA_RO in the log: as [`eval_ro_logged`].
+/// EVALSHA_RO in a log entry, in the same cases as [`eval_ro_logged`].
 pub(crate) fn evalsha_ro_logged(
     writer: &mut Writer<'_>,
     args: Args<'_>,
@@ -176,7 +183,8 @@ fn by_sha(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, 
     script(writer, parts, &program, only_reads, reply)
 }
 
-/// What is no SHA-1 at all is not looked at further.
+/// Parses the arguments of EVALSHA. A digest of the wrong length gives NOSCRIPT before the other arguments are
+/// checked.
 fn sha_parts(args: Args<'_>) -> Result<ScriptCallParts<'_>, ReplyError> {
     if args.get(1).is_none_or(|sha| sha.len() != 40) {
         return Err(ReplyError::NO_SCRIPT);
@@ -198,7 +206,7 @@ fn script(
     in_log(writer, parts.bounds, !read_only, full, |host, terms| run_script(host, terms, &call, reply))
 }
 
-/// Runs something in the log, and leaves the writer where it was.
+/// Runs a script or function in a log entry, and afterwards restores the writer's selected database.
 fn in_log(
     writer: &mut Writer<'_>,
     ScriptBounds { slots, grant, is_monitored }: ScriptBounds,
@@ -227,7 +235,7 @@ pub(crate) fn fcall(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     function(writer, args, reply, false)
 }
 
-/// FCALL_RO in the log: as [`eval_ro_logged`].
+/// FCALL_RO in a log entry, in the same cases as [`eval_ro_logged`].
 pub(crate) fn fcall_ro_logged(
     writer: &mut Writer<'_>,
     args: Args<'_>,
@@ -253,7 +261,7 @@ fn function(
     in_log(writer, parts.bounds, !read_only, full, |host, terms| call_function(host, terms, &call, reply))
 }
 
-/// EVAL_RO outside the log: a script that is not known becomes so in it.
+/// EVAL_RO outside the log. A script that is not cached yet is sent through the log, so that every replica caches it.
 pub(crate) fn eval_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let parts = ScriptCallParts::of(args, ReplyError::NOT_AN_INTEGER)?;
     let Some(program) = reader.scripts().and_then(|known| known.by_text(parts.what)) else {
@@ -298,7 +306,7 @@ pub(crate) fn fcall_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     outside(reader, parts.bounds, Some(shown), |host, terms| call_function(host, terms, &call, reply))
 }
 
-/// Runs something outside the log, where it can be killed.
+/// Runs a script or function outside the log, where SCRIPT KILL or FUNCTION KILL can stop it.
 fn outside(
     reader: &Reader<'_>,
     ScriptBounds { slots, grant, is_monitored }: ScriptBounds,

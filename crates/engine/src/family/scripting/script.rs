@@ -1,4 +1,5 @@
-//! SCRIPT LOAD, EXISTS, FLUSH and KILL, and what heals shards that do not know a script.
+//! Manages the script cache: SCRIPT LOAD, EXISTS, FLUSH and KILL, and the internal commands that copy a script to a
+//! shard that lacks it.
 
 use std::sync::Arc;
 
@@ -13,15 +14,16 @@ use crate::{
     local::Local,
 };
 
-/// Units of work for the Lua state of the compiler.
+/// The cost of creating the compiler's Lua state, in units of work.
 const COMPILE: usize = 3000;
-/// Compiling takes about this many times the bytes of the text.
+/// Compiling needs about this many bytes of memory per byte of source.
 const COMPILED_TIMES: usize = 8;
 
-/// Finds or compiles a script, and notes that it was loaded or run. A database that is full learns no new one.
+/// Finds or compiles a script, and records in the cache that it was loaded or run. A database that is over its memory
+/// quota does not cache new scripts.
 ///
 /// # Errors
-/// If it cannot be run, or compiling it exceeds the budget.
+/// Fails if the script is invalid, or compiling it exceeds the budget.
 pub(super) fn remember(
     writer: &mut Writer<'_>,
     text: &[u8],
@@ -42,10 +44,10 @@ pub(super) fn remember(
     Ok(program)
 }
 
-/// Compiles a script or a library within the budget.
+/// Compiles a script or a library, and charges the budget for it.
 ///
 /// # Errors
-/// If it cannot be run, or the budget does not allow it.
+/// Fails if the source is invalid, or compiling it exceeds the budget.
 pub(super) fn compile(meter: &Meter, text: &[u8], kind: fn(&[u8]) -> Program) -> Result<Program, ReplyError> {
     meter.spend(COMPILE + text.len())?;
     meter.reserve(text.len().saturating_mul(COMPILED_TIMES))?;
@@ -80,7 +82,7 @@ pub(crate) fn flush(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     Ok(())
 }
 
-/// `ASYNC` and `SYNC` make no difference: a replica answers when the entry is applied.
+/// Validates the flush mode. `ASYNC` and `SYNC` behave the same: the reply is sent once the log entry is applied.
 pub(super) fn check_mode(args: Args<'_>, error: ReplyError) -> Outcome {
     match args.as_slice() {
         [] => Ok(()),
@@ -89,7 +91,8 @@ pub(super) fn check_mode(args: Args<'_>, error: ReplyError) -> Outcome {
     }
 }
 
-/// Only what runs outside the log can be running now: what runs in it is bounded, and done before this is executed.
+/// SCRIPT KILL. Only a script outside the log can be running: one in a log entry is bounded, and has finished before
+/// this executes.
 pub(crate) fn kill(local: Local, reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     kill_running(local, reader, false, reply)
 }
@@ -108,7 +111,8 @@ pub(super) fn kill_running(
     Ok(())
 }
 
-/// Whether a script was loaded, and its text, for a shard that does not know it.
+/// SCRIPT-TEXT: replies with whether a script was explicitly loaded, and with its source, so that it can be copied to
+/// a shard that lacks it.
 pub(crate) fn text(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     match reader.scripts().and_then(|known| known.source_of(&args[0])) {
         Some((loaded, text)) => {
@@ -121,7 +125,7 @@ pub(crate) fn text(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     Ok(())
 }
 
-/// `loaded text`: a script that another shard knows becomes known here, as if it had been loaded or run here too.
+/// `SCRIPT-LEARN loaded text`: caches a script from another shard, as if it had been loaded or run here too.
 pub(crate) fn learn(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     remember(writer, &args[1], &args[0] == b"1")?;
     reply.ok();

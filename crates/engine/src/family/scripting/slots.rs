@@ -1,17 +1,17 @@
-//! The slots that a script may reach.
+//! Tracks the slots that a script may access, and detects commands that would need the keys of other shards.
 
 use meridian_command::{EngineCommand, ReplyError, number::parse_i64};
 use meridian_topology::{SLOT_COUNT, Slot, hash_tag, slot_of};
 use smallvec::SmallVec;
 
-/// The slots that the shard has of a database.
+/// The slots of a database that this shard owns.
 #[derive(Debug)]
 pub(super) struct Slots {
     runs: SmallVec<[(u16, u16); 1]>,
 }
 
 impl Slots {
-    /// Reads `0-5460,10923-16383`.
+    /// Parses a list of slot ranges, such as `0-5460,10923-16383`.
     pub(super) fn parse(text: &[u8]) -> Result<Slots, ReplyError> {
         let slot = |digits: &[u8]| {
             let number = parse_i64(digits).and_then(|number| u16::try_from(number).ok());
@@ -33,14 +33,15 @@ impl Slots {
         self.runs.iter().any(|(first, last)| (*first..=*last).contains(&slot.number()))
     }
 
-    /// The run in which a scan goes on that has arrived at `slot`.
+    /// Returns the range in which a scan at `slot` continues: the one that contains the slot, or else the next one.
     pub(super) fn run_from(&self, slot: u16) -> Option<(u16, u16)> {
         self.runs.iter().copied().filter(|(_, last)| *last >= slot).min_by_key(|(first, _)| *first)
     }
 
-    /// Whether a call would see the keys of this shard alone, and take them for those of the database.
+    /// Whether a command would see only this shard's keys, although the script expects those of the whole database.
     ///
-    /// A script of a cluster-aware client has one slot. It sees its shard, as it would see its node in a Redis Cluster.
+    /// A script from a cluster-aware client has a single slot and is exempt: it sees its shard, as it would see its
+    /// node in Redis Cluster.
     pub(super) fn cut_short(&self, command: EngineCommand, words: &[&[u8]]) -> bool {
         use EngineCommand as C;
         if self.is_all() || matches!(self.runs[..], [(first, last)] if first == last) {
@@ -62,7 +63,7 @@ impl Slots {
     }
 }
 
-/// The last `MATCH` of a SCAN.
+/// Returns the pattern of the last `MATCH` option of a SCAN.
 fn scan_pattern<'w>(words: &[&'w [u8]]) -> Option<&'w [u8]> {
     let (mut options, mut pattern) = (words.iter().skip(2), None);
     while let Some(option) = options.next() {

@@ -1,8 +1,8 @@
-//! The work that commands count against a script in log entries before format 5. Later ones use `budget/cost.rs`.
+//! Prices the commands that a script calls in log entries before format 5. Later formats use `budget/cost.rs`.
 //!
-//! Most take a microsecond, or as long as their reply is large, which is counted already. These here look at all that
-//! their keys hold and may answer little; a script that repeats them would keep its shard for ever. A figure need not be
-//! exact, but the same on every replica.
+//! Most commands take a microsecond, or time proportional to their reply, which is already charged. The commands
+//! priced here process their keys' whole contents but may return little, so a script that repeats them could otherwise
+//! stall its shard indefinitely. A price need not be exact, but must be the same on every replica.
 
 use meridian_command::{CommandSpec, EngineCommand, Group, number::parse_i64};
 
@@ -12,7 +12,7 @@ use crate::{
     value::ValueRef,
 };
 
-/// Instructions of Lua that a call stands for, by what its keys hold before it.
+/// Returns the price of a call in Lua instructions, based on the contents of its keys before it runs.
 pub(super) fn work(reader: &Reader<'_>, command: EngineCommand, words: &[&[u8]], format: u8) -> u64 {
     use EngineCommand as C;
     let spec = command.spec();
@@ -25,13 +25,13 @@ pub(super) fn work(reader: &Reader<'_>, command: EngineCommand, words: &[&[u8]],
             let count = count.and_then(|pair| parse_i64(pair[1])).unwrap_or(0);
             usize::try_from(count).unwrap_or(0).min(held() + reader.keyspace().map_or(0, Keyspace::keys)) * 8
         }
-        // Grows with the product of two lengths, the larger of which is at most what they hold together.
+        // The cost grows with the product of the two lengths, each of which is at most their sum.
         C::Lcs => held().saturating_mul(held()) / 32,
         C::Bitcount | C::Bitpos | C::Bitop => held() / 64,
         C::Copy | C::Lpos | C::Linsert | C::Lrem | C::Xpending => held() / 8,
         C::Arscan | C::Argetrange | C::Ardelrange => held() / 16,
         C::Arop | C::Arring => held(),
-        // Nothing but predicates takes two words each.
+        // Each predicate takes two arguments, so this bounds the number of predicates.
         C::Argrep => held().saturating_mul(words.len() / 2),
         C::Sort | C::SortRo | C::Pfcount | C::Pfmerge => held(),
         C::Sinter
@@ -58,7 +58,7 @@ pub(super) fn work(reader: &Reader<'_>, command: EngineCommand, words: &[&[u8]],
     instructions as u64
 }
 
-/// Whether a command on documents may look at all their values, or move many of them.
+/// Whether a JSON command may visit all values of a document, or move many of them.
 fn looks_at_all(command: EngineCommand, words: &[&[u8]]) -> bool {
     use EngineCommand as C;
     let is_wide = |word: &&[u8]| {
@@ -70,7 +70,7 @@ fn looks_at_all(command: EngineCommand, words: &[&[u8]]) -> bool {
     ) || words.iter().skip(1).any(is_wide)
 }
 
-/// What it takes to walk the documents of the keys. The walk takes as long as the command will.
+/// Returns the cost of traversing the documents at the command's keys. Computing it takes as long as the command will.
 fn document_values(reader: &Reader<'_>, spec: &CommandSpec, words: &[&[u8]]) -> usize {
     let positions = spec.key_positions(words).unwrap_or_default();
     let records = positions.into_iter().filter_map(|at| reader.peek(words[at]));
@@ -82,8 +82,8 @@ fn document_values(reader: &Reader<'_>, spec: &CommandSpec, words: &[&[u8]]) -> 
         .sum()
 }
 
-/// About how many bytes the keys hold. Elements are counted, not measured: what they take on the heap is each replica's own.
-/// Documents count as nothing here, because how many values they have is not known without a walk.
+/// Estimates the bytes stored at the command's keys. Elements are counted, not measured, because heap usage differs
+/// between replicas. Documents count as 0, because their number of values is unknown without a traversal.
 fn held_bytes(reader: &Reader<'_>, spec: &CommandSpec, words: &[&[u8]]) -> usize {
     const ELEMENT: usize = 16;
     let held = |record: &Record| match record.value() {

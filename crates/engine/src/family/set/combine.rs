@@ -1,6 +1,6 @@
-//! Commands over several sets: SINTER, SINTERSTORE, SINTERCARD, SUNION, SUNIONSTORE, SDIFF, SDIFFSTORE.
+//! Commands that combine several sets: SINTER, SINTERSTORE, SINTERCARD, SUNION, SUNIONSTORE, SDIFF, SDIFFSTORE.
 //!
-//! Every key is looked at first, so that one that holds something else is an error whatever the others hold.
+//! All keys are looked up first, so a key of the wrong type is an error regardless of the contents of the others.
 
 use std::borrow::Cow;
 
@@ -137,7 +137,7 @@ pub(crate) fn sintercard(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyW
     Ok(())
 }
 
-/// The sets of some keys.
+/// The source sets, with `None` for each missing key.
 type Sets<'a> = Vec<Option<Cow<'a, Set>>>;
 
 fn sets<'a>(reader: &Reader<'a>, keys: Args<'_>) -> Result<Sets<'a>, ReplyError> {
@@ -154,7 +154,7 @@ fn union(sets: &[Option<Cow<'_, Set>>], settings: &EngineSettings) -> Set {
     union
 }
 
-/// Walks what an intersection or difference yields, until `take` has enough.
+/// Calls `take` for each member of an intersection or difference, until it returns false.
 fn walk(sets: &[Option<Cow<'_, Set>>], operation: SetOperation, mut take: impl FnMut(&[u8]) -> bool) {
     let (walked, others): (&Set, Vec<&Set>) = if operation == SetOperation::Difference {
         let [Some(first), others @ ..] = sets else { return };

@@ -1,4 +1,4 @@
-//! Commands that take members at random: SPOP, SRANDMEMBER.
+//! Commands that pick random members of a set: SPOP, SRANDMEMBER.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 

@@ -1,4 +1,4 @@
-//! SSCAN.
+//! SSCAN: iterates over the members of a set with a cursor.
 
 use meridian_command::{Args, ReplyWriter};
 

@@ -1,4 +1,4 @@
-//! Commands that add to sets and take from them: SADD, SREM, SMOVE.
+//! Commands that add, remove and move members of sets: SADD, SREM, SMOVE.
 
 use meridian_command::{Args, ReplyWriter};
 

@@ -1,4 +1,4 @@
-//! XACK and XACKDEL.
+//! Commands that acknowledge pending stream entries: XACK and XACKDEL.
 
 use meridian_command::{Args, ReplyWriter};
 
@@ -27,7 +27,8 @@ pub(crate) fn xack(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     Ok(())
 }
 
-/// What XACKDEL answers for an id.
+/// XACKDEL's reply code for an id that is not pending. The following codes mean deleted, and acknowledged but still
+/// referenced.
 const NOT_PENDING: i64 = -1;
 const DELETED: i64 = 1;
 const STILL_NEEDED: i64 = 2;
@@ -54,7 +55,8 @@ pub(crate) fn xackdel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     Ok(())
 }
 
-/// Acknowledges an entry and deletes it if it may. Says what to answer, and whether an entry went.
+/// Acknowledges an entry, and deletes it if `references` allows. Returns the reply code, and whether an entry was
+/// removed.
 fn acknowledge(stream: &mut Stream, group: &[u8], id: StreamId, references: References) -> (i64, bool) {
     if stream.change_group(group, |group| group.acknowledge(id)) != Some(true) {
         return (NOT_PENDING, false);

@@ -1,4 +1,4 @@
-//! XADD and XTRIM.
+//! Commands that append to a stream and trim it: XADD and XTRIM.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
@@ -14,13 +14,13 @@ use crate::{
     value::stream::{NewId, NodeLimits, NotAdded, References, Stream, StreamId, Trim, TrimBy},
 };
 
-/// Unless told, approximate trimming takes away what so many full nodes hold, at most.
+/// Without LIMIT, approximate trimming removes at most as many entries as this many full nodes hold.
 const TRIMMED_NODES: i64 = 100;
-/// So many entries where nodes have no limit.
+/// The default LIMIT, in entries, if `stream-node-max-entries` is unlimited.
 const TRIMMED_WITHOUT_LIMIT: u64 = 10_000;
 const TRIMMED_MAX: u64 = 1_000_000;
 
-/// What stands between the key and the fields of XADD, and behind the key of XTRIM.
+/// The options of XADD (between the key and the id) and XTRIM (after the key).
 #[derive(Debug, Default)]
 struct XaddOptions<'a> {
     sender: Option<Sender<'a>>,
@@ -32,7 +32,7 @@ struct XaddOptions<'a> {
 }
 
 impl<'a> XaddOptions<'a> {
-    /// Reads options; for XADD up to the id, of which it also returns the position.
+    /// Parses the options. For XADD, it stops at the id, and also returns the id and its argument position.
     fn read(
         args: Args<'a>,
         adding: bool,
@@ -83,7 +83,7 @@ impl<'a> XaddOptions<'a> {
         Ok((options, id))
     }
 
-    /// Reads `MAXLEN|MINID [=|~] threshold` and returns where the threshold stands.
+    /// Parses `MAXLEN|MINID [=|~] threshold`, and returns the argument position of the threshold.
     fn strategy(&mut self, args: Args<'_>, at: usize) -> Result<usize, ReplyError> {
         if self.by.is_some() {
             return Err(ReplyError::STREAM_TWO_STRATEGIES);
@@ -111,7 +111,7 @@ impl<'a> XaddOptions<'a> {
         }
     }
 
-    /// How to trim, if at all.
+    /// Returns the trimming to apply, or `None` without MAXLEN or MINID.
     fn trim(&self, settings: &EngineSettings) -> Option<Trim> {
         let of_nodes = settings.stream_node_max_entries.saturating_mul(TRIMMED_NODES);
         let usual = match u64::try_from(of_nodes) {
@@ -155,7 +155,7 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
             reply.null();
             return Ok(());
         }
-        // A stream that only an entry would make is not made for one that is refused.
+        // Check the size first, so that a rejected entry does not create an empty stream.
         None if Stream::is_too_large(pairs) => return Err(ReplyError::STREAM_ENTRY_TOO_LARGE),
         _ => {}
     }

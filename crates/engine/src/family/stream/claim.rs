@@ -1,4 +1,4 @@
-//! XCLAIM and XAUTOCLAIM.
+//! Commands that transfer pending stream entries to another consumer: XCLAIM and XAUTOCLAIM.
 
 use std::ops::Bound;
 
@@ -11,13 +11,13 @@ use crate::{
     value::stream::{ConsumerId, Owner, Pending, Stream, StreamId},
 };
 
-/// XAUTOCLAIM looks at so many times as many entries as it may claim.
+/// XAUTOCLAIM examines at most this many times COUNT pending entries.
 const LOOKS_PER_CLAIM: usize = 10;
-/// Unless told, it claims so many.
+/// The default COUNT of XAUTOCLAIM.
 const AUTOCLAIM_COUNT: usize = 100;
 const AUTOCLAIM_COUNT_MAX: i64 = i64::MAX / 16;
 
-/// How claimed entries change.
+/// The options of a claim: which entries qualify, and how their delivery state is updated.
 #[derive(Debug)]
 struct Claim {
     min_idle_ms: u64,
@@ -28,13 +28,13 @@ struct Claim {
     last_id: StreamId,
 }
 
-/// An idle time; below zero it is none.
+/// Parses a minimum idle time in milliseconds. A negative value counts as 0.
 fn min_idle(text: &[u8], refusal: ReplyError) -> Result<u64, ReplyError> {
     Ok(u64::try_from(parse_i64(text).ok_or(refusal)?).unwrap_or(0))
 }
 
 impl Claim {
-    /// Reads what stands behind the ids of XCLAIM.
+    /// Parses the options after the ids of XCLAIM.
     fn read(args: Args<'_>, min_idle_ms: u64, now_ms: u64) -> Result<Claim, ReplyError> {
         let mut claim = Claim {
             min_idle_ms,
@@ -59,7 +59,8 @@ impl Claim {
             let known = [&b"IDLE"[..], b"TIME", b"RETRYCOUNT", b"LASTID"].into_iter().any(is);
             let value = if known { rest.next() } else { None }.ok_or_else(unknown)?;
             let number = |refusal| parse_i64(value).ok_or(refusal);
-            // A time that is bogus becomes now: clients may count from clocks of their own.
+            // A negative or future time becomes the current time, because clients may compute it from their own
+            // clocks.
             let sane = |time: i64| u64::try_from(time).ok().filter(|_| time <= now).unwrap_or(now_ms);
             if is(b"IDLE") {
                 claim.delivered_ms = sane(now.saturating_sub(number(ReplyError::XCLAIM_IDLE)?));
@@ -74,7 +75,7 @@ impl Claim {
         Ok(claim)
     }
 
-    /// What an entry's note becomes; `None` if it may not be claimed.
+    /// Returns an entry's pending state after the claim, or `None` if it cannot be claimed.
     fn claimed(
         &self,
         pending: Option<Pending>,
@@ -97,7 +98,7 @@ impl Claim {
     }
 }
 
-/// Refuses a key or group that is not there.
+/// Fails with NOGROUP if the key or the group does not exist.
 pub(super) fn need_group(writer: &mut Writer<'_>, key: Key<'_>, group: &[u8]) -> Outcome {
     writer.tell_if_missing(key);
     match writer.collection::<Box<Stream>>(key)?.and_then(|stream| stream.group(group)) {
@@ -106,16 +107,16 @@ pub(super) fn need_group(writer: &mut Writer<'_>, key: Key<'_>, group: &[u8]) ->
     }
 }
 
-/// What became of an entry that somebody claims.
+/// The result of trying to claim one entry.
 enum Claimed {
     Yes,
-    /// It is not pending, or not long enough.
+    /// The entry is not pending, or has not been idle long enough.
     No,
-    /// It is no more; so is the note of it.
+    /// The entry was deleted from the stream, and has now been removed from the pending list too.
     Deleted,
 }
 
-/// Claims one entry and writes it.
+/// Tries to claim one entry, and writes it to the reply on success.
 fn claim_one(
     stream: &mut Stream,
     group: &[u8],
@@ -215,12 +216,12 @@ pub(crate) fn xautoclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
 /// The part of the pending entries that `XAUTOCLAIM` scans.
 struct IdleScan {
     start: StreamId,
-    /// The most entries to claim.
+    /// The maximum number of entries to claim.
     count: usize,
 }
 
-/// Claims what has waited long enough, from an id on, and answers with where to go on, what was claimed, and what is no
-/// more. Says whether anything changed.
+/// Claims the entries from `start` on that have been idle long enough. Replies with the next cursor, the claimed
+/// entries and the ids of deleted entries. Returns whether anything changed.
 fn claim_idle(
     stream: &mut Stream,
     group: &[u8],

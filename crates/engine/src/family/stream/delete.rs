@@ -1,4 +1,4 @@
-//! XDEL and XDELEX.
+//! Commands that delete stream entries: XDEL and XDELEX.
 
 use meridian_command::{Args, ReplyWriter};
 
@@ -38,7 +38,7 @@ pub(crate) fn xdelex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     Ok(())
 }
 
-/// Removes entries of the key that is the first argument; says what became of each.
+/// Removes entries from the stream that the first argument names, and returns the result for each id.
 fn remove(
     writer: &mut Writer<'_>,
     args: Args<'_>,

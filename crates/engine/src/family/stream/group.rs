@@ -1,4 +1,4 @@
-//! XGROUP CREATE, SETID, DESTROY, CREATECONSUMER, DELCONSUMER.
+//! The XGROUP subcommands, which manage consumer groups: CREATE, SETID, DESTROY, CREATECONSUMER, DELCONSUMER.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
@@ -10,7 +10,7 @@ use crate::{
     value::stream::{ConsumerGroup, Stream, StreamId},
 };
 
-/// What stands behind the id of CREATE and SETID.
+/// The options after the id of CREATE and SETID.
 #[derive(Debug, Default)]
 struct XgroupOptions {
     make_stream: bool,
@@ -39,24 +39,25 @@ impl XgroupOptions {
         Ok(options)
     }
 
-    /// ENTRIESREAD, but no more than the stream has ever had: the lag would be negative.
+    /// Returns ENTRIESREAD, capped at the number of entries ever added so that the lag cannot be negative. Log entries
+    /// before format 5 have no cap.
     fn entries_read(&self, added: u64, reply: &ReplyWriter<'_>) -> Option<u64> {
         self.entries_read.map(|read| if reply.is_legacy() { read } else { read.min(added) })
     }
 }
 
-/// Refuses more options than there are. Redis counts them only once the key is known to be a stream.
+/// Rejects a wrong number of options. Redis checks this only once the key is known to hold a stream.
 fn check_count(options: Args<'_>, subcommand: &str) -> Outcome {
     let fits = if subcommand == "CREATE" { options.len() <= 3 } else { [0, 2].contains(&options.len()) };
     if fits { Ok(()) } else { Err(ReplyError::subcommand_syntax(subcommand.as_bytes(), "XGROUP")) }
 }
 
-/// The stream, which has to be there.
+/// Looks up a stream. Fails if the key does not exist.
 fn stream<'w>(writer: &'w mut Writer<'_>, key: Key<'_>) -> Result<&'w Stream, ReplyError> {
     writer.collection::<Box<Stream>>(key)?.map(|stream| &**stream).ok_or(ReplyError::XGROUP_NO_KEY)
 }
 
-/// Refuses a group that is not there.
+/// Fails if the key or the group does not exist.
 fn need_group(writer: &mut Writer<'_>, key: Key<'_>, group: &[u8]) -> Outcome {
     match stream(writer, key)?.group(group) {
         Some(_) => Ok(()),
@@ -64,7 +65,7 @@ fn need_group(writer: &mut Writer<'_>, key: Key<'_>, group: &[u8]) -> Outcome {
     }
 }
 
-/// The id of CREATE; `$` is the last.
+/// Parses a group's id argument, where `$` means the stream's last id.
 fn group_id(text: &[u8], last: StreamId) -> Result<StreamId, ReplyError> {
     if text == b"$" { Ok(last) } else { syntax::id(text) }
 }

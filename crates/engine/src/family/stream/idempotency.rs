@@ -1,4 +1,5 @@
-//! The ids of producers: the options IDMP and IDMPAUTO of XADD, XCFGSET and XIDMPRECORD.
+//! Deduplication of stream messages by producer and message id: the IDMP and IDMPAUTO options of XADD, and the
+//! commands XCFGSET and XIDMPRECORD.
 
 use meridian_command::{
     Args, ReplyError, ReplyWriter,
@@ -13,7 +14,8 @@ use crate::{
     value::stream::{Producers, Stream, StreamId},
 };
 
-/// Who sends a message, and under which id; without one, its contents are its id.
+/// The producer id and message id of an idempotent XADD. Without a message id (IDMPAUTO), the id is derived from the
+/// message's contents.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sender<'a> {
     pub(super) producer: &'a [u8],
@@ -21,7 +23,7 @@ pub(super) struct Sender<'a> {
 }
 
 impl<'a> Sender<'a> {
-    /// Reads IDMP or IDMPAUTO, if the words begin with one. Also returns how many values the option has.
+    /// Parses IDMP or IDMPAUTO, if `words` begins with one. Also returns the number of the option's arguments.
     pub(super) fn read(words: &[&'a [u8]]) -> Option<(Result<Sender<'a>, ReplyError>, usize)> {
         let (name, producer, message) = match *words {
             [option, producer, ..] if option.eq_ignore_ascii_case(b"IDMPAUTO") => {
@@ -40,13 +42,14 @@ impl<'a> Sender<'a> {
         Some((sender, 1 + usize::from(message.is_some())))
     }
 
-    /// The id of the message with these fields.
+    /// Returns the explicit message id, or else a hash of the field-value pairs.
     pub(super) fn message(self, pairs: &[[&[u8]; 2]]) -> Vec<u8> {
         self.message.map_or_else(|| fingerprint(pairs), <[u8]>::to_vec)
     }
 }
 
-/// A hash of fields and values in any order. It is the one of Redis, so that ids in its dumps count here.
+/// Hashes field-value pairs regardless of their order. The algorithm is that of Redis, so that ids imported from its
+/// dumps still match.
 fn fingerprint(pairs: &[[&[u8]; 2]]) -> Vec<u8> {
     let (mut sums, mut parities) = ([0_u64; 2], [0_u64; 2]);
     for [field, value] in pairs {
@@ -64,7 +67,7 @@ fn fingerprint(pairs: &[[&[u8]; 2]]) -> Vec<u8> {
         .collect()
 }
 
-/// The entry of a message that was added before. Counts it as a duplicate.
+/// If this message was added before, returns the id of its entry and increments the duplicate counter.
 pub(super) fn duplicate(
     writer: &mut Writer<'_>,
     key: Key<'_>,

@@ -1,4 +1,4 @@
-//! XREADGROUP with CLAIM: what somebody was given and has not acknowledged for too long goes to whoever reads next.
+//! The CLAIM option of XREADGROUP: delivers entries that have been pending too long to the next consumer that reads.
 
 use meridian_command::{ReplyError, ReplyWriter};
 
@@ -8,10 +8,10 @@ use crate::{
     value::stream::{ConsumerId, Owner, Pending, Stream, StreamEntry, StreamId},
 };
 
-/// Who waits for entries to become idle looks again after this, if none is waiting for an acknowledgement now.
+/// The minimum delay, in milliseconds, before a blocked CLAIM checks again when no entry is pending.
 const RECHECK_DELAY_MS_MIN: u64 = 100;
 
-/// Writes an entry, how long it was idle in milliseconds, and how often it was delivered before.
+/// Writes an entry with its idle time in milliseconds and its previous delivery count.
 pub(super) fn reply_entry(
     entry: &StreamEntry<'_>,
     idle_ms: u64,
@@ -25,8 +25,7 @@ pub(super) fn reply_entry(
     reply.integer(deliveries.cast_signed());
 }
 
-/// The entries of a group that are not acknowledged, the longest idle first. What is no longer in the
-/// stream is left out.
+/// Iterates over a group's pending entries, longest idle first. Skips those that were deleted from the stream.
 fn pending(stream: &mut Stream, group: &[u8]) -> impl Iterator<Item = (StreamId, Pending)> {
     stream.change_group(group, |group| group.order_by_time());
     let stream = &*stream;
@@ -34,7 +33,7 @@ fn pending(stream: &mut Stream, group: &[u8]) -> impl Iterator<Item = (StreamId,
     pending.filter(|(id, _)| stream.get(*id).is_some())
 }
 
-/// The entries of a group that have been idle for so long, those that have been so for longest first, `count` at most.
+/// Returns the ids of up to `count` pending entries that have been idle for at least `min_ms`, longest idle first.
 pub(super) fn longest(
     stream: &mut Stream,
     group: &[u8],
@@ -46,7 +45,7 @@ pub(super) fn longest(
     pending(stream, group).take_while(is_idle).map(|(id, _)| id).take(count).collect()
 }
 
-/// Hands a pending entry to a consumer, and writes it.
+/// Transfers a pending entry to a consumer, and writes it to the reply.
 pub(super) fn hand_over(
     stream: &mut Stream,
     group: &[u8],
@@ -67,8 +66,8 @@ pub(super) fn hand_over(
     }
 }
 
-/// After how many milliseconds the first entry of these streams may have been idle for long enough. What is delivered in
-/// the meantime takes at least as long from then on.
+/// Returns the milliseconds until an entry of these streams can first have been idle for `min_ms`. An entry that is
+/// delivered in the meantime needs at least `min_ms` from its delivery.
 pub(super) fn look_after_ms(
     writer: &mut Writer<'_>,
     keys: &[&[u8]],

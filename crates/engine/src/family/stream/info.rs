@@ -1,4 +1,4 @@
-//! XINFO STREAM, GROUPS, CONSUMERS.
+//! The XINFO subcommands, which describe a stream and its consumers: STREAM, GROUPS, CONSUMERS.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
@@ -9,7 +9,7 @@ use crate::{
     value::stream::{ConsumerGroup, Producers, Stream, StreamEntry, StreamId},
 };
 
-/// Unless told, FULL shows so many entries of every list.
+/// The default COUNT of `XINFO STREAM … FULL`: the number of items shown of each list.
 const FULL_COUNT: usize = 10;
 
 fn stream<'a>(reader: &Reader<'a>, key: &[u8]) -> Result<&'a Stream, ReplyError> {
@@ -133,7 +133,7 @@ fn full_consumers(group: &ConsumerGroup, count: usize, reply: &mut ReplyWriter<'
     }
 }
 
-/// How far a group has read.
+/// Writes a group's read progress: `last-delivered-id`, `entries-read` and `lag`.
 fn progress(stream: &Stream, group: &ConsumerGroup, reply: &mut ReplyWriter<'_>) {
     reply_id(group.last_id, name(reply, "last-delivered-id"));
     integer_or_null(name(reply, "entries-read"), group.entries_read.map(|read| read as i64));

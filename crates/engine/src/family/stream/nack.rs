@@ -1,4 +1,4 @@
-//! XNACK.
+//! XNACK: releases pending entries without acknowledging them, so that other consumers can claim them.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
@@ -9,10 +9,10 @@ use crate::{
     value::stream::{Pending, StreamId},
 };
 
-/// The change of an entry's count of deliveries.
+/// How XNACK changes an entry's delivery count.
 #[derive(Clone, Copy, Debug)]
 enum Count {
-    /// The last delivery does not count.
+    /// Decrement the count, so that the last delivery does not count (SILENT).
     Undone,
     Kept,
     Set(u64),
@@ -22,7 +22,7 @@ enum Count {
 struct XnackOptions {
     count: Count,
     ids: Vec<StreamId>,
-    /// Entries that are not pending become so.
+    /// FORCE: also release entries that exist in the stream but are not pending.
     force: bool,
 }
 

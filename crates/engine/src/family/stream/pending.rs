@@ -1,4 +1,4 @@
-//! XPENDING.
+//! XPENDING: summarizes or lists the pending entries of a consumer group.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
@@ -9,7 +9,7 @@ use crate::{
     value::stream::{ConsumerGroup, Pending, Stream, StreamId},
 };
 
-/// Which entries are asked for.
+/// The filter arguments of the extended form of XPENDING.
 #[derive(Debug)]
 struct PendingFilter<'a> {
     idle_ms: u64,

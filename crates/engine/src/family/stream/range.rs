@@ -1,4 +1,4 @@
-//! XLEN, XRANGE, XREVRANGE.
+//! Commands that read a stream's length or a range of its entries: XLEN, XRANGE, XREVRANGE.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 

@@ -1,4 +1,4 @@
-//! XREAD and XREADGROUP.
+//! Commands that read from several streams and may block: XREAD and XREADGROUP.
 
 use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter, number::parse_i64};
 
@@ -10,28 +10,28 @@ use crate::{
     value::stream::{ConsumerId, Stream, StreamId},
 };
 
-/// What stands before the keys.
+/// The options, keys and ids of XREAD or XREADGROUP.
 #[derive(Debug)]
 struct XreadOptions<'a> {
     count: usize,
-    /// How long to wait for entries if there are none; 0 for as long as it takes.
+    /// BLOCK: how long to wait if there are no entries, in milliseconds; 0 means no timeout.
     block_ms: Option<u64>,
     group: Option<(&'a [u8], &'a [u8])>,
     no_ack: bool,
-    /// Entries that are pending for so long are given to whoever reads.
+    /// CLAIM: also deliver pending entries that have been idle for at least this many milliseconds.
     claim_ms: Option<u64>,
     keys: &'a [&'a [u8]],
     ids: &'a [&'a [u8]],
 }
 
-/// From where on a stream is read.
+/// The position from which a stream is read.
 #[derive(Clone, Copy, Debug)]
 enum From {
-    /// Behind this id; for a consumer of what it was given before.
+    /// After this id. XREADGROUP then reads the consumer's own pending entries.
     Behind(StreamId),
-    /// The last entry, once more.
+    /// `+`: only the last entry.
     LastEntry,
-    /// What no consumer of the group was given yet.
+    /// `>`: entries not yet delivered to any consumer of the group.
     New,
 }
 
@@ -89,7 +89,7 @@ impl<'a> XreadOptions<'a> {
     }
 }
 
-/// Opens what one stream answers.
+/// Starts the reply for one stream with its key. The entries must follow.
 fn open(key: &[u8], reply: &mut ReplyWriter<'_>) {
     if reply.protocol() == Protocol::Resp2 {
         reply.array(2);
@@ -97,7 +97,7 @@ fn open(key: &[u8], reply: &mut ReplyWriter<'_>) {
     reply.bulk(key);
 }
 
-/// Writes what `count` streams answered, or that there is nothing.
+/// Writes the reply from `body`, which holds the results of `count` streams, or a null array if `count` is 0.
 fn answer(count: usize, body: &[u8], reply: &mut ReplyWriter<'_>) {
     match (count, reply.protocol()) {
         (0, _) => reply.null_array(),
@@ -114,7 +114,7 @@ pub(crate) fn xread(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
     Ok(())
 }
 
-/// XREAD in the log: waits if it is to and there is nothing.
+/// XREAD in a log entry: with BLOCK, it blocks the client if there are no entries.
 pub(crate) fn xread_blocking(
     writer: &mut Writer<'_>,
     args: Args<'_>,
@@ -126,7 +126,7 @@ pub(crate) fn xread_blocking(
         answer(served, &body, reply);
         return Ok(());
     };
-    // Tried again, `$` must be what it is now.
+    // Replace `$` by the current last id, so that a retry sees the entries added in the meantime.
     let mut retry: Vec<Vec<u8>> = args.iter().map(<[u8]>::to_vec).collect();
     let first_id = retry.len() - options.ids.len();
     for (key, id) in options.keys.iter().zip(&mut retry[first_id..]) {
@@ -140,7 +140,7 @@ pub(crate) fn xread_blocking(
     writer.block(reply, Block { keys, awaits, empty, timeout_ms, look_after_ms: None, retry })
 }
 
-/// What XREAD finds: in how many streams, and the replies of those.
+/// Reads the streams of XREAD. Returns the number of streams that have entries, and their encoded replies.
 fn read_all(
     reader: &Reader<'_>,
     options: &XreadOptions<'_>,
@@ -192,7 +192,7 @@ pub(crate) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
                 b"$" => return Err(ReplyError::XREADGROUP_LAST),
                 b"+" => return Err(ReplyError::XREADGROUP_PLUS),
                 b">" => From::New,
-                // The last id there is means the same, as in Redis.
+                // As in Redis, the maximum id means the same as `>`.
                 id => match syntax::id(id)? {
                     StreamId::MAX => From::New,
                     id => From::Behind(id),
@@ -221,7 +221,7 @@ pub(crate) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
     Ok(())
 }
 
-/// Gives a consumer new entries, before them those that it may claim. False if there are none.
+/// Delivers entries to a consumer: first those that it can claim, then new ones. Returns false if there are none.
 fn deliver(
     writer: &mut Writer<'_>,
     key: &[u8],
@@ -261,7 +261,7 @@ fn deliver(
     Ok(delivered.unwrap_or(false))
 }
 
-/// Gives a consumer once more what it has not acknowledged.
+/// Redelivers a consumer's own pending entries after the id `behind`.
 fn again(
     writer: &mut Writer<'_>,
     key: &[u8],

@@ -1,4 +1,4 @@
-//! XSETID.
+//! XSETID: sets a stream's last id, and optionally its count of added entries and its largest deleted id.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 

@@ -1,4 +1,4 @@
-//! What arguments of several stream commands look like.
+//! Argument parsers that several stream commands share.
 
 use meridian_command::{Args, ReplyError, number::parse_i64};
 
@@ -7,17 +7,17 @@ use crate::{
     value::stream::{References, StreamId},
 };
 
-/// An id; `ms` alone stands for `ms-0`.
+/// Parses a stream id. `ms` alone means `ms-0`.
 pub(super) fn id(text: &[u8]) -> Result<StreamId, ReplyError> {
     StreamId::parse(text, 0).ok_or(ReplyError::STREAM_ID)
 }
 
-/// Several ids: all of them must be good before anything is done.
+/// Parses a list of ids, so that a command can validate all of them before it changes anything.
 pub(super) fn ids(args: Args<'_>) -> Result<Vec<StreamId>, ReplyError> {
     args.iter().map(id).collect()
 }
 
-/// An id, `-` or `+`. A number that is missing becomes `missing_seq`.
+/// Parses an id, `-` or `+`. An omitted sequence number becomes `missing_seq`.
 fn bound(text: &[u8], missing_seq: u64) -> Result<StreamId, ReplyError> {
     match text {
         b"-" => Ok(StreamId::MIN),
@@ -26,7 +26,7 @@ fn bound(text: &[u8], missing_seq: u64) -> Result<StreamId, ReplyError> {
     }
 }
 
-/// The first id of a range; `(` leaves the id itself out.
+/// Parses the start of a range. The prefix `(` makes it exclusive.
 pub(super) fn start(text: &[u8]) -> Result<StreamId, ReplyError> {
     match text {
         [b'(', open @ ..] if !open.is_empty() => id(open)?.next().ok_or(ReplyError::STREAM_START),
@@ -34,7 +34,7 @@ pub(super) fn start(text: &[u8]) -> Result<StreamId, ReplyError> {
     }
 }
 
-/// The last id of a range; `(` leaves the id itself out.
+/// Parses the end of a range. The prefix `(` makes it exclusive.
 pub(super) fn end(text: &[u8]) -> Result<StreamId, ReplyError> {
     match text {
         [b'(', open @ ..] if !open.is_empty() => {
@@ -45,19 +45,19 @@ pub(super) fn end(text: &[u8]) -> Result<StreamId, ReplyError> {
     }
 }
 
-/// A count that means none if it is negative.
+/// Parses a count. A negative value counts as 0.
 pub(super) fn count(text: &[u8]) -> Result<usize, ReplyError> {
     Ok(usize::try_from(integer(text)?).unwrap_or(0))
 }
 
-/// KEEPREF, DELREF or ACKED.
+/// Parses KEEPREF, DELREF or ACKED.
 pub(super) fn references(word: &[u8]) -> Option<References> {
     let named =
         [(&b"KEEPREF"[..], References::Keep), (b"DELREF", References::Delete), (b"ACKED", References::Acked)];
     named.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(word)).map(|(_, references)| references)
 }
 
-/// `[KEEPREF | DELREF | ACKED] IDS count id [id ...]`, in any order.
+/// Parses `[KEEPREF | DELREF | ACKED] IDS count id [id ...]`, with the two parts in either order.
 pub(super) fn counted_ids(args: Args<'_>) -> Result<(References, Vec<StreamId>), ReplyError> {
     let (mut chosen, mut found) = (None, None);
     let mut at = 0;

@@ -1,4 +1,4 @@
-//! INCREX: a counter with bounds and an expiry.
+//! INCREX: increments a counter within optional bounds, and can set its expiry.
 
 use std::cmp::Ordering;
 
@@ -16,11 +16,12 @@ use crate::{
     value::StringForm,
 };
 
-/// An integer or a float, as INCREX counts with it.
+/// The arithmetic of INCREX, implemented for integers and floats.
 trait Number: Copy {
     const IS_FLOAT: bool;
     const BOUNDS: [Self; 2];
-    /// The error for a stored value that is no such number, and for an applied increment that is none.
+    /// The error for a stored value that is not a number of this type. `NO_DIFFERENCE` is the error for an applied
+    /// increment that overflows.
     const NO_VALUE: ReplyError;
     const NO_DIFFERENCE: ReplyError;
 
@@ -122,7 +123,7 @@ struct BoundedOptions<'a> {
     saturates: bool,
     expiry: Option<(Unit, &'a [u8])>,
     persists: bool,
-    /// ENX: an expiry that the key has stays.
+    /// ENX: set the expiry only if the key has none.
     keeps_expiry: bool,
 }
 
@@ -154,7 +155,7 @@ impl<'a> BoundedOptions<'a> {
         Ok(options)
     }
 
-    /// The increment, the lower bound and the upper one.
+    /// Parses the increment, the lower bound and the upper bound.
     fn numbers<N: Number>(&self, meter: &Meter) -> Result<[N; 3], ReplyError> {
         pay_floats(meter, [self.increment, self.bounds[0], self.bounds[1]].into_iter().flatten())?;
         let number = |text: Option<&[u8]>, name: &str, absent: N| {

@@ -1,4 +1,4 @@
-//! Commands that compare a value, or its digest, before they do something: DELEX, DELIFEQ, and the conditions of SET; DIGEST.
+//! Conditions on a string's value or digest, for DELEX, DELIFEQ and SET, and the DIGEST command.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 use xxhash_rust::xxh3::xxh3_64;
@@ -12,7 +12,7 @@ use crate::{
 /// How many hexadecimal digits a digest has.
 const DIGEST_DIGITS: usize = 16;
 
-/// How a value is compared.
+/// Whether a condition compares the value itself or its digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum By {
     /// `IFEQ`, `IFNE`.
@@ -21,7 +21,7 @@ enum By {
     Digest,
 }
 
-/// What a value must equal, or must not.
+/// A condition that a string, or its digest, must equal a given text or differ from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ValueCondition<'a> {
     by: By,
@@ -30,7 +30,7 @@ pub(super) struct ValueCondition<'a> {
 }
 
 impl<'a> ValueCondition<'a> {
-    /// The comparison of an option's name with what follows it.
+    /// Builds a comparison from an option name and its argument. Returns `None` if the option is not a comparison.
     pub(super) fn of(option: &[u8], text: &'a [u8]) -> Option<ValueCondition<'a>> {
         const NAMES: [(&[u8], By, bool); 4] = [
             (b"IFEQ", By::Value, true),
@@ -42,17 +42,17 @@ impl<'a> ValueCondition<'a> {
         found.map(|(_, by, equal)| ValueCondition { by: *by, equal: *equal, text })
     }
 
-    /// Whether both are the same option.
+    /// Whether both comparisons use the same option, regardless of their arguments.
     pub(super) fn is_like(self, other: ValueCondition<'_>) -> bool {
         self.by == other.by && self.equal == other.equal
     }
 
-    /// What holds for a key that is absent.
+    /// Whether the condition holds for a missing key.
     pub(super) fn holds_without(self) -> bool {
         !self.equal
     }
 
-    /// Whether it holds for a value.
+    /// Whether the condition holds for a value. Fails if the given digest has the wrong length.
     pub(super) fn holds(self, value: &[u8]) -> Result<bool, ReplyError> {
         let same = match self.by {
             By::Value => value == self.text,
@@ -63,7 +63,7 @@ impl<'a> ValueCondition<'a> {
     }
 }
 
-/// XXH3, as hexadecimal digits.
+/// Returns the 64-bit XXH3 hash of a value in hexadecimal.
 fn digest_of(value: &[u8]) -> String {
     format!("{:016x}", xxh3_64(value))
 }

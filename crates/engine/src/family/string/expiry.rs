@@ -1,10 +1,10 @@
-//! The expiry options of SET, GETEX and their like.
+//! Parses the expiry options of SET, GETEX and related string commands.
 
 use meridian_command::{EngineCommand, ReplyError};
 
 use crate::family::integer;
 
-/// How an expiry is written.
+/// The unit and base of an expiry argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     /// `EX`: seconds from now.
@@ -18,7 +18,7 @@ pub(super) enum Unit {
 }
 
 impl Unit {
-    /// The unit of an option's name.
+    /// Returns the unit that an option names, or `None` if it is not an expiry option.
     pub(super) fn of(option: &[u8]) -> Option<Unit> {
         const NAMES: [(&[u8], Unit); 4] = [
             (b"EX", Unit::Seconds),
@@ -29,7 +29,7 @@ impl Unit {
         NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(option)).map(|(_, unit)| *unit)
     }
 
-    /// The time that the text of an expiry means, in milliseconds since 1970.
+    /// Parses an expiry argument, and converts it to a Unix time in milliseconds.
     pub(super) fn at_ms(self, text: &[u8], now_ms: u64, command: EngineCommand) -> Result<u64, ReplyError> {
         let invalid = || ReplyError::invalid_expire(command.spec());
         let number = integer(text)?;

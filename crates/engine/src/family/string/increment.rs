@@ -1,4 +1,4 @@
-//! Commands that count: INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT.
+//! Commands that increment or decrement a number stored as a string: INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::Extended};
 

@@ -1,4 +1,4 @@
-//! LCS: the longest common subsequence of two strings, by the usual table of all prefixes.
+//! LCS: finds the longest common subsequence of two strings, by dynamic programming over all pairs of prefixes.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
@@ -48,7 +48,7 @@ pub(crate) fn lcs(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'
     let (one, other) = (string(&args[0])?.unwrap_or_default(), string(&args[1])?.unwrap_or_default());
     let options = LcsOptions::read(args.from(2))?;
     let cells = (one.len() as u128 + 1) * (other.len() as u128 + 1);
-    // As in Redis, the table may take what a string may.
+    // As in Redis, the table may be no larger than the maximum string length.
     if cells * size_of::<u32>() as u128 > longest_string(reader.settings()) as u128 {
         return Err(ReplyError::LCS_TOO_LONG);
     }
@@ -91,7 +91,7 @@ fn reply_ranges(table: &LcsTable<'_>, options: &LcsOptions, reply: &mut ReplyWri
     reply.integer(i64::from(table.length()));
 }
 
-/// Equal bytes that stand together in both strings.
+/// A contiguous match: its start in each string, and its length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Range {
     one: usize,
@@ -99,7 +99,7 @@ struct Range {
     length: usize,
 }
 
-/// The lengths of the common subsequences of all pairs of prefixes.
+/// The length of the longest common subsequence for each pair of prefixes.
 struct LcsTable<'a> {
     one: &'a [u8],
     other: &'a [u8],
@@ -136,14 +136,14 @@ impl<'a> LcsTable<'a> {
                     (i, j) = (i - 1, j - 1);
                     return Some((i, j));
                 }
-                // Of two equally good ways Redis goes back in the second string.
+                // On a tie, step back in the second string, as Redis does.
                 if self.at(i - 1, j) > self.at(i, j - 1) { i -= 1 } else { j -= 1 }
             }
             None
         })
     }
 
-    /// The matches put together where they adjoin, from the last to the first.
+    /// Merges adjacent matches into ranges, ordered from the last to the first.
     fn ranges(&self) -> Vec<Range> {
         let mut ranges: Vec<Range> = Vec::new();
         for (one, other) in self.matches() {
@@ -158,7 +158,7 @@ impl<'a> LcsTable<'a> {
     }
 }
 
-/// The length alone takes one row of the table, as long as the shorter string.
+/// Computes only the length of the LCS, which needs a single table row as long as the shorter string.
 fn length(one: &[u8], other: &[u8]) -> u32 {
     let (long, short) = if one.len() < other.len() { (other, one) } else { (one, other) };
     let mut row = vec![0_u32; short.len()];

@@ -46,7 +46,7 @@ pub(crate) fn setrange(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Repl
     Ok(())
 }
 
-/// Refuses a string that would become too long.
+/// Fails if `length + more` exceeds the maximum string length.
 fn check_length(writer: &Writer<'_>, length: usize, more: usize) -> Outcome {
     match length.checked_add(more) {
         Some(length) if length <= longest_string(writer.settings()) => Ok(()),

@@ -8,7 +8,7 @@ use crate::{
     keyspace::Reader,
 };
 
-/// What a bulk string takes beside its bytes, at most.
+/// The maximum RESP framing overhead of a bulk string, in bytes.
 const BULK_FRAME_BYTES: usize = 16;
 
 pub(crate) fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -18,10 +18,10 @@ pub(crate) fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'
 
 pub(crate) fn mget(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     reader.prefetch_keys(args.iter());
-    // A key that holds something else counts as absent here.
+    // MGET treats a key of another type as missing.
     let values: SmallVec<[Option<&[u8]>; 16]> =
         args.iter().map(|key| reader.string(key).unwrap_or(None)).collect();
-    // Before anything is copied: what is too long would have taken long too.
+    // Check the reply's size before copying anything, because copying an oversized reply would itself take too long.
     reply.reserve(values.iter().map(|value| value.map_or(0, <[u8]>::len) + BULK_FRAME_BYTES).sum())?;
     reply.array(values.len());
     values.into_iter().for_each(|value| reply.bulk_or_null(value));

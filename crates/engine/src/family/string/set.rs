@@ -1,5 +1,5 @@
-//! Commands that set a string as a whole: SET, SETNX, SETEX, PSETEX, MSET, MSETNX, MSETEX; those that also return the old one:
-//! GETSET, GETDEL, GETEX.
+//! Commands that set a whole string (SET, SETNX, SETEX, PSETEX, MSET, MSETNX, MSETEX), or return it and change the key
+//! (GETSET, GETDEL, GETEX).
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
 
@@ -11,7 +11,7 @@ use crate::{
     value::StringForm,
 };
 
-/// What SET, GETEX and MSETEX can be told.
+/// The options of SET, GETEX and MSETEX.
 #[derive(Debug, Default)]
 struct StringSetOptions<'a> {
     not_if_exists: bool,
@@ -37,11 +37,12 @@ impl<'a> StringSetOptions<'a> {
         Ok(options)
     }
 
-    /// An option of one word. False if it is none, or does not go with the others.
+    /// Parses an option without an argument. Returns false if the command has no such option, or it conflicts with an
+    /// earlier one.
     fn take_word(&mut self, option: &[u8], command: EngineCommand) -> bool {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         let (setting, getting) = (command == EngineCommand::Set, command == EngineCommand::Getex);
-        // Behind a comparison they are taken, but not the other way round.
+        // NX and XX are accepted after a comparison such as IFEQ, but a comparison is rejected after them.
         if !getting && is(b"NX") && !self.only_if_exists {
             self.not_if_exists = true;
         } else if !getting && is(b"XX") && !self.not_if_exists {
@@ -58,7 +59,8 @@ impl<'a> StringSetOptions<'a> {
         true
     }
 
-    /// An option with what follows it. False as above.
+    /// Parses an option with one argument. Returns false if the command has no such option, or it conflicts with an
+    /// earlier one.
     fn take_pair(&mut self, option: &[u8], value: &'a [u8], command: EngineCommand) -> bool {
         if let Some(unit) = Unit::of(option) {
             let fits = !self.keep_expiry && !self.persist;
@@ -204,7 +206,7 @@ pub(crate) fn msetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     Ok(())
 }
 
-/// Keys, each with its value.
+/// Splits the arguments into key-value pairs. Fails with an arity error if their number is odd.
 fn pairs<'a>(args: Args<'a>, command: EngineCommand) -> Result<&'a [[&'a [u8]; 2]], ReplyError> {
     match args.as_slice().as_chunks::<2>() {
         (pairs, []) => Ok(pairs),
@@ -264,7 +266,7 @@ pub(crate) fn getex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     Ok(())
 }
 
-/// Sets a key and tells of it.
+/// Sets a string, and emits the keyspace events for it.
 fn put(writer: &mut Writer<'_>, key: Key<'_>, value: &[u8], expiry: Option<u64>) {
     let replaced = writer.replaced(key);
     writer.put_string(key, value, StringForm::Auto, expiry);
@@ -272,7 +274,7 @@ fn put(writer: &mut Writer<'_>, key: Key<'_>, value: &[u8], expiry: Option<u64>)
     writer.event(EventClass::String, "set", key);
 }
 
-/// Answers a key's string, or null.
+/// Replies with a key's string, or with null if the key is missing.
 fn reply_with_string(writer: &mut Writer<'_>, key: Key<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let value = writer.string(key)?;
     let found = value.is_some();

@@ -1,4 +1,4 @@
-//! EXEC on a shard: one command of the log, whatever it holds.
+//! Executes a transaction on a shard. The whole transaction is a single command in the log.
 
 use meridian_command::{Args, Flags, ReplyError, ReplyWriter, wire::Records};
 
@@ -10,14 +10,15 @@ use crate::{
     snapshot::Input,
 };
 
-/// A key that must not have changed since a moment.
+/// A WATCH condition: the key must not have changed since `moment`, which `WATCH-KEYS` returned.
 struct WatchCondition<'a> {
     db_index: u8,
     moment: u64,
     key: &'a [u8],
 }
 
-/// `conditions records`: executes the records one after the other if every condition holds, and ends their watches.
+/// `EXECUTE-ALL conditions records`: executes the records in order if every WATCH condition holds. The watches end in
+/// either case.
 ///
 /// A condition is `db_index u8 | moment (LEB128) | length (LEB128) | key`.
 pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -27,7 +28,7 @@ pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
     let mut holds = true;
     for condition in &conditions {
         writer.select(condition.db_index);
-        // What has expired by now is reclaimed first, so that its going is noted.
+        // Reclaim the key first if it has expired, so that the expiry counts as a change.
         writer.exists(writer.key(condition.key));
         let database = writer.database();
         let watched = &mut writer.key_watch().watched;
@@ -54,7 +55,7 @@ pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
     Ok(())
 }
 
-/// A transaction that only reads and watches nothing, outside the log.
+/// Executes a read-only transaction without watched keys, outside the log.
 pub(crate) fn read_all(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     if !args[0].is_empty() {
         return Err(ReplyError::INTERNAL_MALFORMED);
@@ -74,7 +75,7 @@ pub(crate) fn read_all(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     Ok(())
 }
 
-/// The commands of a transaction, summed up before any of them runs.
+/// Totals over the commands of a transaction, computed before any of them runs.
 #[derive(Default)]
 struct Queued {
     count: usize,
@@ -96,7 +97,7 @@ impl Queued {
         Ok(queued)
     }
 
-    /// Refuses a transaction whole that is known to exceed its budget.
+    /// Rejects the whole transaction if its arguments alone exceed the remaining budget.
     fn fits(&self, meter: &Meter) -> Outcome {
         if self.work as u64 <= meter.left() {
             return Ok(());
@@ -113,7 +114,7 @@ fn end_watches(writer: &mut Writer<'_>, conditions: &[WatchCondition<'_>]) {
     }
 }
 
-/// A transaction is not executed because it was before: ends its watches all the same.
+/// Ends the watches of a transaction that is skipped because it was already executed.
 pub(super) fn pass_over(writer: &mut Writer<'_>, args: Args<'_>) -> Outcome {
     end_watches(writer, &conditions(&args[0])?);
     Ok(())

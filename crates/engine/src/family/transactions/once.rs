@@ -1,7 +1,8 @@
-//! A command under an idempotency key: executed once, however often it comes.
+//! Executes a command with an idempotency key at most once, however often it is retried.
 //!
-//! Kept is what a command was answered once it was executed, be it an error: whoever got it may rely on it. What was refused
-//! before it was tried (for want of memory, or because a watched key has changed) leaves the key free.
+//! Once the command has executed, its reply is stored, even if it is an error, because the client may rely on it. A
+//! command that is rejected before it runs (because memory is full, or a watched key has changed) leaves the key
+//! unused.
 
 mod by_key;
 
@@ -24,7 +25,8 @@ use crate::{
     keyspace::Writer,
 };
 
-/// `key time record`: executes the record, which may be a whole transaction, unless it was under the same key.
+/// `EXECUTE-ONCE key time record`: executes the record, which may be a whole transaction. If it was already executed
+/// under the same key, replies with the stored reply instead.
 pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let mut records = Records::new(&args[2]);
     let (Some(Ok(call)), None) = (records.next(), records.next()) else {
@@ -64,7 +66,8 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
     Ok(())
 }
 
-/// The same for a command that is split by key, or a share of one: executes it for the keys that its record lacks.
+/// EXECUTE-ONCE for a command that can be split by key, or for one shard's share of it. Executes only the keys that
+/// have no result in the idempotency record yet.
 fn execute_by_key(
     writer: &mut Writer<'_>,
     call: &Record<'_>,
@@ -101,7 +104,7 @@ fn execute_by_key(
     Ok(())
 }
 
-/// Refuses a command for want of memory, or of room for its record.
+/// Rejects a command if memory is full, or there is no room for its idempotency record.
 fn admit(writer: &mut Writer<'_>, call: &Record<'_>) -> Outcome {
     if writer.is_full() && call.head.command.spec().flags.contains(Flags::DENYOOM) {
         return Err(ReplyError::OUT_OF_MEMORY);
@@ -115,7 +118,7 @@ fn admit(writer: &mut Writer<'_>, call: &Record<'_>) -> Outcome {
     if has_room { Ok(()) } else { Err(ReplyError::TOO_MANY_KEYS) }
 }
 
-/// Answers as the first time.
+/// Replays the stored reply. Fails if the key was used for a different command, or the reply was too large to store.
 fn again(known: &IdempotencyRecord, fingerprint: u128, reply: &mut ReplyWriter<'_>) -> Outcome {
     if known.fingerprint != fingerprint {
         return Err(ReplyError::KEY_REUSED);
@@ -125,22 +128,23 @@ fn again(known: &IdempotencyRecord, fingerprint: u128, reply: &mut ReplyWriter<'
         (Protocol::Resp3, Protocol::Resp2) => {
             reply.raw(&in_resp2(first).ok_or(ReplyError::INTERNAL_MALFORMED)?);
         }
-        // What RESP2 has, clients of RESP3 understand.
+        // RESP3 clients understand a stored RESP2 reply, so only the other direction needs a conversion.
         _ => reply.raw(first),
     }
     Ok(())
 }
 
-/// Whether a script is called of which the shard does not know the text: it is sent again with that.
+/// Whether the call is an EVALSHA of a script that this shard lacks. It will be retried with the source, so its error
+/// must not be stored.
 fn is_unknown_script(writer: &mut Writer<'_>, call: &Record<'_>) -> bool {
     call.head.command == EngineCommand::Evalsha
         && call.args().get(1).is_some_and(|sha| writer.scripts().script(sha).is_none())
 }
 
-/// Whether a command was refused before it did anything.
+/// Whether a reply shows that the command was rejected before it had any effect.
 fn was_refused(call: &Record<'_>, answer: &[u8]) -> bool {
     match call.head.command {
-        // An error, or the null of a watched key that has changed.
+        // An error, or the null reply caused by a changed watched key.
         EngineCommand::ExecuteAll => !answer.starts_with(b"*") || answer.starts_with(b"*-1"),
         _ => {
             let line = answer.strip_prefix(b"-").and_then(|line| line.strip_suffix(b"\r\n"));
@@ -149,19 +153,21 @@ fn was_refused(call: &Record<'_>, answer: &[u8]) -> bool {
     }
 }
 
-/// Tells commands apart: by what they are and all that they were given, but not by the protocol that they are answered in.
+/// Hashes a command's identity, to detect a reused idempotency key. The hash covers the command and its arguments, but
+/// not the reply protocol.
 ///
 /// # Errors
-/// If the command cannot have a key.
+/// Fails if the command cannot be used with an idempotency key.
 fn fingerprint(call: &Record<'_>, format: u8) -> Result<u128, ReplyError> {
     let mut hasher = SipHasher13::new_with_keys(0x6f6e_6365, 0x6964_656d_706f_7465);
     let is_transaction = call.head.command == EngineCommand::ExecuteAll;
     hasher.write(&[u8::from(is_transaction)]);
     if is_transaction {
-        // The keys that it watches are not part of it: they were read anew before it was sent again.
+        // The WATCH conditions are not hashed, because a client watches the keys anew before it retries.
         for record in Records::new(&call.args()[1]) {
             let record = record.map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
-            // A script asks for these in vain, as all replicas must answer alike.
+            // The stored reply must be the same on all replicas, so these commands are rejected, as they are in
+            // scripts.
             if is_own(record.head.command, 0)
                 || format >= FORMAT_OF_CONSISTENCY && is_local(record.head.command)
             {
@@ -185,7 +191,8 @@ fn note(hasher: &mut SipHasher13, record: &Record<'_>) {
     hasher.write(&(args.len() as u32).to_le_bytes());
     for (place, arg) in args.iter().enumerate() {
         let arg = match record.head.command.spec().route {
-            // Which slots the shard has does not matter, but what the user may do: the reply may be for nobody else.
+            // Ignore the shard's slots, but include the user's permissions: the reply must not be replayed to a user
+            // with different ones.
             Route::Script if place == 0 => {
                 let bar = arg.iter().position(|byte| *byte == b'|');
                 bar.map_or(&[][..], |bar| &arg[bar..])
@@ -198,7 +205,8 @@ fn note(hasher: &mut SipHasher13, record: &Record<'_>) {
     }
 }
 
-/// A reply in RESP3 as RESP2 has it. Every value is a head and what follows it, so they are translated one by one.
+/// Converts a RESP3 reply to RESP2. Every value starts with a header line, so a single pass converts them without
+/// tracking nesting.
 fn in_resp2(reply: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(reply.len());
     let mut rest = reply;

@@ -1,10 +1,10 @@
-//! The time-out of a blocking command that counts in milliseconds, with Redis' errors.
+//! Parses the timeout of blocking commands that give it in milliseconds, with Redis' error messages.
 
 use meridian_command::{ReplyError, number::parse_i64};
 
 const OUT_OF_RANGE: ReplyError = ReplyError::new("ERR timeout is out of range");
 
-/// Milliseconds, as XREAD has them: an integer; 0 is never.
+/// Parses an integer timeout in milliseconds, as for XREAD. 0 means no timeout.
 pub(crate) fn timeout_milliseconds(text: &[u8], now_ms: u64) -> Result<u64, ReplyError> {
     checked(parse_i64(text).ok_or(ReplyError::TIMEOUT_NOT_AN_INTEGER)?, now_ms)
 }

@@ -1,14 +1,15 @@
-//! What a proxy says about its blocked clients.
+//! Internal commands that cancel blocked clients and acknowledge their late replies.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
 use crate::{family::Outcome, key_watch::Origin, keyspace::Writer};
 
-/// First byte of the answer that nothing is known of the waiter. No reply to a client begins with it.
+/// The reply for a waiter that the shard does not know. No RESP reply begins with this byte.
 const UNKNOWN: &[u8] = &[1];
 
-/// `session sequence reason` (the numbers little endian): the client waits no more, because of `TIMEOUT`, `ERROR` (CLIENT UNBLOCK), or because it
-/// is `GONE`. Answers what the client is to get: what it was served before, if it was.
+/// `CANCEL-WAITER session sequence reason`: unblocks a client. The numbers are little endian, and the reason is
+/// `TIMEOUT`, `ERROR` (CLIENT UNBLOCK) or `GONE` (disconnected). Returns the reply for the client, which is its late
+/// reply if it was served in the meantime.
 pub(crate) fn cancel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let number =
         |bytes: &[u8]| bytes.try_into().map(u64::from_le_bytes).map_err(|_| ReplyError::INTERNAL_MALFORMED);
@@ -17,7 +18,8 @@ pub(crate) fn cancel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     if let Some(waiter) = waiters.cancel(origin) {
         match &args[2] {
             b"ERROR" => return Err(ReplyError::UNBLOCKED),
-            // Who has waited in vain gets this, whatever the command answers where nobody may wait.
+            // A client that times out always gets a null array, even if the command has another empty reply inside
+            // MULTI or a script.
             _ => reply.in_protocol(waiter.protocol).null_array(),
         }
     } else if let Some(late) = waiters.forget(origin) {
@@ -28,8 +30,9 @@ pub(crate) fn cancel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     Ok(())
 }
 
-/// `waiting done`: those of `done` wait no more, and have their late replies or want them no more. Each is `session u64 |
-/// sequence u64`, little endian. Earlier versions named in `waiting` who was still there.
+/// `RENEW-WAITERS waiting done`: removes the waiters in `done` with their late replies, which were delivered or are no
+/// longer wanted. Each waiter is `session u64 | sequence u64`, little endian. `waiting` is ignored; older versions
+/// list the clients that are still blocked in it.
 pub(crate) fn renew(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let waiters = &mut writer.key_watch().waiters;
     for origin in origins(&args[1])? {
@@ -40,7 +43,8 @@ pub(crate) fn renew(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     Ok(())
 }
 
-/// Nobody asks for these, who wait no more; but what they got meanwhile stays.
+/// END-WAITERS: cancels waiters for which no proxy polls any more. Late replies that they have already received are
+/// kept.
 pub(crate) fn end(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let waiters = &mut writer.key_watch().waiters;
     for origin in origins(&args[0])? {

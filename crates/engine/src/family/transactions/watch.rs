@@ -1,15 +1,16 @@
-//! WATCH and UNWATCH on a shard.
+//! The shard's side of WATCH and UNWATCH: starts and stops tracking changes to keys.
 
 use meridian_command::{Args, ReplyWriter};
 
 use crate::{family::Outcome, keyspace::Writer};
 
-/// `key...`: notes changes of the keys from now on. Answers the moment that EXEC is to name.
+/// `WATCH-KEYS key...`: tracks changes to the keys from now on. Replies with the moment that EXEC must pass in its
+/// conditions.
 pub(crate) fn watch(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (database, db_index, now_ms) = (writer.database(), writer.db_index(), writer.time_ms());
     let mut moment = 0;
     for key in args.iter() {
-        // What has expired by now is reclaimed first: its going is no change.
+        // Reclaim the key first if it has already expired, so that its removal does not count as a change.
         writer.exists(writer.key(key));
         moment = writer.key_watch().watched.watch(database, db_index, key, now_ms);
     }
@@ -17,7 +18,7 @@ pub(crate) fn watch(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     Ok(())
 }
 
-/// `key...`: the client watches them no more.
+/// `UNWATCH-KEYS key...`: ends one client's watch on each of the keys.
 pub(crate) fn unwatch(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (database, db_index) = (writer.database(), writer.db_index());
     for key in args.iter() {

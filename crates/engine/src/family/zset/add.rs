@@ -1,4 +1,4 @@
-//! ZADD, ZINCRBY. GEOADD adds through here too.
+//! Adds members to a sorted set or updates their scores: ZADD and ZINCRBY. GEOADD uses this code too.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_f64};
 
@@ -11,7 +11,7 @@ use crate::{
     value::SortedSet,
 };
 
-/// What ZADD can be told.
+/// The options of ZADD.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::family) struct Options {
     pub(in crate::family) only_new: bool,
@@ -22,17 +22,17 @@ pub(in crate::family) struct Options {
     increment: bool,
 }
 
-/// What became of one member.
+/// The result of adding one member.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum AddOutcome {
-    /// An option forbids it.
+    /// NX, XX, GT or LT prevented the change.
     Nothing,
     Same(f64),
     Added(f64),
     Changed(f64),
 }
 
-/// What became of all members.
+/// The numbers of added and changed members, and the last resulting score.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     added: i64,
@@ -41,7 +41,7 @@ struct Tally {
 }
 
 impl Options {
-    /// The options at the front, and how many arguments they are.
+    /// Parses the leading options, and returns them with the number of arguments consumed.
     fn read(args: Args<'_>) -> (Options, usize) {
         let mut options = Options::default();
         let mut count = 0;
@@ -127,7 +127,7 @@ pub(crate) fn zadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
 }
 
 pub(crate) fn zincrby(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    // Redis reads the options of ZADD here too, and finds too little behind them.
+    // Redis parses ZADD's options for ZINCRBY too, and then reports a syntax error because too few arguments remain.
     if Options::read(args.from(1)).1 > 0 {
         return Err(ReplyError::SYNTAX);
     }
@@ -140,7 +140,7 @@ fn number(text: &[u8]) -> Result<f64, ReplyError> {
     parse_f64(text).ok_or(ReplyError::NOT_A_FLOAT)
 }
 
-/// Adds members and answers what became of them.
+/// Adds or updates members, and writes the reply of ZADD: a count, or the new score with INCR.
 pub(in crate::family) fn add(
     writer: &mut Writer<'_>,
     key: Key<'_>,

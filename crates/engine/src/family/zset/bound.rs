@@ -1,4 +1,4 @@
-//! Ranges by score and by member, and the ranks they come to.
+//! Parses sorted set ranges by rank, score or member, and resolves them to ranks.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use crate::{
     value::SortedSet,
 };
 
-/// What a range is of.
+/// Whether a range is by rank, by score or lexicographic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum By {
     Rank,
@@ -48,7 +48,8 @@ impl<'a> Bounds<'a> {
         })
     }
 
-    /// The ranks of a set that are meant; of ranks, those that count from the end if `reverse`. `format` is that of the entry.
+    /// Resolves the bounds to a range of ranks in a set. With `reverse`, rank bounds count from the end. `format` is
+    /// that of the log entry.
     pub(super) fn ranks(&self, set: &SortedSet, reverse: bool, format: u8) -> Range<usize> {
         match *self {
             Bounds::Ranks(start, end) => {
@@ -78,7 +79,8 @@ impl<'a> Bounds<'a> {
                     }
                     MemberBound::Last => false,
                 };
-                // Where scores differ, members are not in the order of the bounds, and only the ends tell whether any are meant.
+                // If scores differ, members are not in lexicographic order, so only the first and last member decide
+                // whether the range is empty.
                 let first_is_beyond = set.at(0).is_some_and(|(member, score)| is_high(score, member));
                 let last = set.len().saturating_sub(1);
                 let last_is_before = set.at(last).is_some_and(|(member, score)| is_low(score, member));
@@ -93,7 +95,7 @@ impl<'a> Bounds<'a> {
 }
 
 impl ScoreBound {
-    /// As lenient as `strtod`: spaces in front, and nothing at all is 0.
+    /// Parses a score bound as leniently as `strtod`: leading spaces are allowed, and the empty string is 0.
     fn read(text: &[u8]) -> Result<ScoreBound, ReplyError> {
         let (exclusive, text) = match text.split_first() {
             Some((b'(', rest)) => (true, rest),
@@ -106,7 +108,7 @@ impl ScoreBound {
     }
 }
 
-/// A number too large or too small for a double.
+/// Parses a number that overflows or underflows a double, giving infinity or zero.
 fn overflowed(text: &[u8]) -> Option<f64> {
     let value: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     (!value.is_nan()).then_some(value)

@@ -1,7 +1,7 @@
-//! ZUNION, ZINTER, ZDIFF, ZINTERCARD, and the forms that store: ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE.
+//! Commands that combine sorted sets: ZUNION, ZINTER, ZDIFF, ZINTERCARD, ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE.
 //!
-//! The smallest set comes first (but for ZDIFF), and scores are added up in that order: the order can be seen in the
-//! last digits of a sum.
+//! Except for ZDIFF, the inputs are processed from the smallest to the largest, and scores are added in that order.
+//! The order is visible in the last digits of a sum.
 
 mod source;
 
@@ -59,27 +59,27 @@ impl Aggregate {
     }
 }
 
-/// Infinities that cancel each other come to 0 here.
+/// Maps NaN, such as the sum of opposite infinities, to 0.
 fn not_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// A call: what is put together, and how.
+/// A parsed command: the operation, its inputs with their weights, and its options.
 #[derive(Debug)]
 struct CombineCall<'a> {
     operation: CombineOperation,
     sources: Vec<(Source<'a>, f64)>,
     aggregate: Aggregate,
     with_scores: bool,
-    /// Of ZINTERCARD; 0 for none.
+    /// The LIMIT of ZINTERCARD; 0 for no limit.
     limit: usize,
 }
 
-/// Members with the scores they come to.
+/// The resulting members with their aggregated scores.
 type Combined = BTreeMap<Vec<u8>, f64>;
 
 impl<'a> CombineCall<'a> {
-    /// `numkeys key... option...`
+    /// Parses `numkeys key... option...`, and looks up the keys.
     fn read(
         reader: &Reader<'a>,
         args: Args<'_>,
@@ -218,7 +218,8 @@ fn answer(
 ) -> Outcome {
     let call = CombineCall::read(reader, args, command, reply.is_legacy())?;
     let mut members: Vec<(Vec<u8>, f64)> = call.combine().into_iter().collect();
-    // By member they are in order already; no score is NaN, and 0 is as much as -0.
+    // The members are already in order, so a stable sort by score suffices. No score is NaN, and 0 must compare equal
+    // to -0.
     members.sort_by(|left, right| left.1.partial_cmp(&right.1).unwrap_or(Ordering::Equal));
     open_members(reply, members.len(), call.with_scores);
     for (member, score) in members {

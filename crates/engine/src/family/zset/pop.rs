@@ -1,4 +1,4 @@
-//! ZPOPMIN, ZPOPMAX, ZMPOP, and the forms that wait: BZPOPMIN, BZPOPMAX, BZMPOP.
+//! Commands that pop from a sorted set: ZPOPMIN, ZPOPMAX, ZMPOP, and the blocking forms BZPOPMIN, BZPOPMAX, BZMPOP.
 
 use meridian_command::{Args, Protocol, ReplyError, ReplyWriter};
 
@@ -10,10 +10,10 @@ use crate::{
     value::SortedSet,
 };
 
-/// What was taken out, with the scores.
+/// Popped members with their scores.
 type PoppedMembers = Vec<(Vec<u8>, f64)>;
 
-/// Which end of a sorted set.
+/// The end of a sorted set to pop from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Extreme {
     Lowest,
@@ -25,7 +25,7 @@ impl Extreme {
         if self == Extreme::Lowest { "zpopmin" } else { "zpopmax" }
     }
 
-    /// Takes up to `count` members out.
+    /// Pops up to `count` members. Returns `None` if the key does not exist.
     fn pop(
         self,
         writer: &mut Writer<'_>,
@@ -82,7 +82,7 @@ fn pop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, fro
     Ok(())
 }
 
-/// `numkeys key... MIN|MAX [COUNT count]`.
+/// The arguments of ZMPOP and BZMPOP: `numkeys key... MIN|MAX [COUNT count]`.
 #[derive(Debug)]
 struct ZmpopOptions<'a> {
     keys: &'a [&'a [u8]],
@@ -100,7 +100,7 @@ impl<'a> ZmpopOptions<'a> {
         Ok(ZmpopOptions { keys, from, count: count.unwrap_or(1) })
     }
 
-    /// Pops from the first sorted set that is there; false if none is.
+    /// Pops from the first sorted set that exists. Returns false if none does.
     fn pop(&self, writer: &mut Writer<'_>, reply: &mut ReplyWriter<'_>) -> Result<bool, ReplyError> {
         for name in self.keys {
             let key = writer.key(name);

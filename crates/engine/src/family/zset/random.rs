@@ -1,4 +1,4 @@
-//! ZRANDMEMBER.
+//! ZRANDMEMBER: returns random members of a sorted set.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::{
     value::SortedSet,
 };
 
-/// No reply draws more members than this.
+/// The maximum number of members that a negative count may draw.
 const DRAWS_MAX: usize = 1 << 24;
 
 pub(crate) fn zrandmember(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -56,7 +56,7 @@ fn count_of(text: &[u8]) -> Result<i64, ReplyError> {
     Ok(count)
 }
 
-/// Ranks: different ones if `count` is positive, otherwise any.
+/// Draws random ranks: distinct ones if `count` is positive, and with repeats if it is negative.
 fn draw(random: &Random, len: usize, count: i64) -> Result<Vec<usize>, ReplyError> {
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count < 0 {
@@ -68,7 +68,7 @@ fn draw(random: &Random, len: usize, count: i64) -> Result<Vec<usize>, ReplyErro
     if wanted >= len {
         return Ok((0..len).collect());
     }
-    // Floyd's way: each rank is as likely as any other, with one draw per member.
+    // Floyd's sampling algorithm: a uniform sample with one draw per member.
     let mut drawn = BTreeSet::new();
     for last in len - wanted..len {
         let rank = random.below(last as u64 + 1) as usize;

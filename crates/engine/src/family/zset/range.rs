@@ -1,4 +1,4 @@
-//! ZRANGE in all its forms, ZRANGESTORE.
+//! Range queries on sorted sets: ZRANGE in all its forms, and ZRANGESTORE.
 
 use std::ops::Range;
 
@@ -15,28 +15,28 @@ use crate::{
     value::SortedSet,
 };
 
-/// What a command is of ZRANGE, and what it leaves to options.
+/// The options that a ZRANGE variant implies by its name. `None` leaves the choice to the arguments.
 #[derive(Clone, Copy, Debug, Default)]
 struct Form {
     by: Option<By>,
     reverse: Option<bool>,
     stores: bool,
-    /// Ranks may have a LIMIT, as for Upstash.
+    /// Whether LIMIT is allowed on a range by rank, as in Upstash.
     limits_ranks: bool,
 }
 
-/// A range that was asked for.
+/// A parsed range query.
 #[derive(Debug)]
 struct RangeRequest<'a> {
     bounds: Bounds<'a>,
     reverse: bool,
     with_scores: bool,
-    /// How many of the range are left out at its beginning, and how many follow at most; negative: all.
+    /// The offset and count of LIMIT. A negative count means all remaining members.
     limit: Option<(i64, i64)>,
 }
 
 impl<'a> RangeRequest<'a> {
-    /// `low high option...`
+    /// Parses `low high option...`.
     fn read(args: Args<'a>, form: Form) -> Result<RangeRequest<'a>, ReplyError> {
         let (mut by, mut reverse) = (form.by, form.reverse);
         let (mut with_scores, mut limit) = (false, None);
@@ -62,7 +62,7 @@ impl<'a> RangeRequest<'a> {
             }
         }
         let (by, reverse) = (by.unwrap_or(By::Rank), reverse.unwrap_or(false));
-        // Redis takes this one for none.
+        // For a range by rank, Redis treats a count of -1 as no LIMIT.
         let limit = limit.filter(|(_, count)| by != By::Rank || *count != -1);
         if limit.is_some() && by == By::Rank && !form.limits_ranks {
             return Err(ReplyError::LIMIT_NEEDS_BOUNDS);

@@ -1,4 +1,5 @@
-//! ZCARD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK, ZCOUNT, ZLEXCOUNT.
+//! Commands that read scores, ranks and counts of a sorted set: ZCARD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK, ZCOUNT,
+//! ZLEXCOUNT.
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 

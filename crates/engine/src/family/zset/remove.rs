@@ -1,4 +1,4 @@
-//! ZREM, ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX.
+//! Commands that remove members from a sorted set: ZREM, ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 

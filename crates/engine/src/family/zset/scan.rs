@@ -1,4 +1,4 @@
-//! ZSCAN.
+//! ZSCAN: iterates over the members of a sorted set with a cursor.
 
 use meridian_command::{Args, ReplyWriter};
 
@@ -29,7 +29,7 @@ pub(crate) fn zscan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
     Ok(())
 }
 
-/// A score as Redis keeps it: whole ones of a small set are integers.
+/// Formats a score as Redis stores it: in a small set, whole numbers are stored as integers.
 fn stored_text(reply: &ReplyWriter<'_>, set: &SortedSet, score: f64) -> String {
     const INTEGER_MAX: f64 = (i64::MAX / 2) as f64;
     let is_integer = set.is_small() && score.trunc() == score && score.abs() < INTEGER_MAX;

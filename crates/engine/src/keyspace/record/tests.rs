@@ -1,4 +1,4 @@
-//! Records keep what they are given, however it lies.
+//! Tests that records preserve their key, expiry and value in every memory layout.
 
 use proptest::prelude::*;
 
@@ -77,7 +77,7 @@ fn what_is_noted_of_uses_is_kept_apart() {
     assert_eq!((record.key(), record.expiry()), (&b"key"[..], None));
 }
 
-/// Something that is done to a record and to a collection of its own.
+/// An operation that is applied to both a record and a standalone model collection.
 #[derive(Clone, Debug)]
 enum Step {
     Add(Vec<u8>),
@@ -111,7 +111,7 @@ fn encoded(value: &ValueRef<'_>) -> Vec<u8> {
     bytes
 }
 
-/// Does the steps to a record and to a collection.
+/// Applies the steps to a record and to a model collection, and compares the two after each.
 fn follow<T: Collection + Default>(
     steps: Vec<Step>,
     add: impl Fn(&mut T, &[u8]),

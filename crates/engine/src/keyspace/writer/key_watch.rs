@@ -1,4 +1,4 @@
-//! What a writer does for WATCH, for blocking commands and for SWAPDB, which concerns both.
+//! Implements the writer's support for WATCH, for blocking commands, and for SWAPDB, which affects both.
 
 use meridian_command::ReplyWriter;
 use meridian_topology::DatabaseId;
@@ -13,10 +13,10 @@ use crate::{
 };
 
 impl Writer<'_> {
-    /// For a blocking command that found nothing: the client waits, or gets the empty reply where nobody may block.
+    /// Blocks the client of a command that found nothing, or writes the empty reply where blocking is not allowed.
     ///
-    /// The handler returns what this returns, and must have changed nothing that it may not change again: when a key is
-    /// ready it is called again, with the same arguments (or with `block.retry`).
+    /// The handler must return this result, and any change that it has made must be idempotent: when a key is ready,
+    /// it is called again with the same arguments (or with `block.retry`).
     pub(crate) fn block(&mut self, reply: &mut ReplyWriter<'_>, block: Block<'_>) -> Outcome {
         let waiters = &mut self.shared.key_watch.waiters;
         if waiters.may_park.is_some() {
@@ -27,12 +27,12 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Who watches and waits.
+    /// The watched keys and blocked clients.
     pub(crate) fn key_watch(&mut self) -> &mut KeyWatch {
         &mut self.shared.key_watch
     }
 
-    /// Runs something in which nobody may block: EXEC, scripts.
+    /// Runs a closure with blocking disabled, for EXEC and scripts.
     pub(crate) fn without_blocking<R>(&mut self, run: impl FnOnce(&mut Self) -> R) -> R {
         let may_park = self.shared.key_watch.waiters.may_park.take();
         let result = run(self);
@@ -40,7 +40,7 @@ impl Writer<'_> {
         result
     }
 
-    /// Publishes a message once the entry is applied, behind what came before it in the entry.
+    /// Publishes a message once the entry is applied, after the entry's earlier effects.
     pub(crate) fn publish(&mut self, shard: bool, channel: &[u8], payload: &[u8]) {
         self.shared.effects.add(Effect::Published {
             database: DatabaseId(self.database.id),
@@ -50,18 +50,18 @@ impl Writer<'_> {
         });
     }
 
-    /// What changes from here on is done by this command.
+    /// Attributes the following effects to this command.
     pub(crate) fn done_by(&mut self, origin: Origin) {
         let Origin { session, sequence } = origin;
         self.shared.effects.push(|| Effect::By { session, sequence });
     }
 
-    /// Whether anybody hears what scripts read.
+    /// Whether the keys that scripts read are reported, for client tracking.
     pub(crate) fn tells_reads(&self) -> bool {
         self.shared.effects.is_wanted()
     }
 
-    /// A script has read the keys.
+    /// Reports keys that a script has read.
     pub(crate) fn read_by_script<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
         let (database, db_index) = (DatabaseId(self.database.id), self.db_index);
         for key in keys {
@@ -69,12 +69,12 @@ impl Writer<'_> {
         }
     }
 
-    /// The number of the database that it works on.
+    /// The id of the writer's database.
     pub(crate) fn database(&self) -> u32 {
         self.database.id
     }
 
-    /// The type of a key's value, without noting that it was used.
+    /// The type of a key's value, without recording an access.
     pub(crate) fn type_of(&mut self, key: Key<'_>) -> Option<&'static str> {
         let position = self.position(key)?;
         let table = self.database.keyspace(self.db_index)?.table(key.place.slot)?;
@@ -105,14 +105,14 @@ impl Writer<'_> {
                 self.shared.note_expiries(id, db_index, keyspace);
             }
             self.database.keyspaces[usize::from(db_index)] = keyspace;
-            // Any key may have another value now.
+            // Any key may have a different value now, so report a flush.
             self.shared.effects.push(|| Effect::Flushed { database: DatabaseId(id), db_index });
         }
     }
 }
 
 impl StoreContext {
-    /// Tells those who watch or wait in a numbered database of the keys that stand in any of `contents`.
+    /// Notifies the watchers and blocked clients of a numbered database whose keys exist in any of `contents`.
     pub(super) fn touch_contents(&mut self, database: u32, db_index: u8, contents: &[&Keyspace]) {
         let placing = &self.placing;
         self.key_watch.touched_all(database, db_index, |key| {

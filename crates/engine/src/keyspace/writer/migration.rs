@@ -1,5 +1,5 @@
-//! What a writer does for slots that come from another shard, or go there. None of it is a change that clients hear of: for them
-//! the database stays as it is.
+//! Implements the writer's operations for slots that migrate to or from another shard. They raise no events or
+//! effects, because the database is unchanged for clients.
 
 use meridian_topology::{DatabaseId, SlotRange, have_slot, slot_of};
 
@@ -15,19 +15,19 @@ use crate::{
 };
 
 impl Writer<'_> {
-    /// Where the database is.
+    /// The database's migration state.
     pub(crate) fn home(&mut self) -> &mut Home {
         &mut self.database.home
     }
 
-    /// Whether the database has keys here in these slots.
+    /// Whether the database has keys in these slots on this shard.
     pub(crate) fn has_keys(&self, runs: &[SlotRange]) -> bool {
         (0..DB_COUNT)
             .filter_map(|db_index| self.database.keyspace(db_index))
             .any(|keyspace| keyspace.keys_in(runs) > 0)
     }
 
-    /// Frees so many keys, about, of slots that the shard has no more. How many are left.
+    /// Frees about `count` keys of slots that have migrated away. Returns how many are left.
     pub(crate) fn free_hidden(&mut self, count: usize) -> usize {
         let HostingState::Freeing(runs) = &self.database.home.standing else { return 0 };
         let runs = runs.clone();
@@ -44,7 +44,7 @@ impl Writer<'_> {
         left
     }
 
-    /// Frees so many keys, about, of these slots in the numbered database.
+    /// Frees about `count` keys of these slots in the selected numbered database.
     fn free_runs(&mut self, runs: &[SlotRange], count: usize) -> usize {
         let mut places = Vec::new();
         let tables = self.database.keyspace(self.db_index).into_iter().flat_map(Keyspace::tables);
@@ -61,13 +61,13 @@ impl Writer<'_> {
         freed
     }
 
-    /// Keeps what a command under an idempotency key was answered.
+    /// Stores the reply to a command with an idempotency key.
     pub(crate) fn keep_answer(&mut self, name: IdempotencyKey, answer: IdempotencyRecord) {
         self.database.home.note(|| Change::Answer { key: name.shared_key() });
         self.shared.answers.keep(name, answer);
     }
 
-    /// Puts in what has come from another shard. What stood in its places goes.
+    /// Imports items from the source shard, replacing any existing data at their locations.
     pub(crate) fn take_over(&mut self, items: Vec<MigrationItem>) {
         for item in items {
             match item {
@@ -96,7 +96,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Makes these the keys of a place.
+    /// Replaces the keys at a location with `records`.
     fn put_place(&mut self, place: KeyLocation, records: Vec<Record>) {
         let (id, db_index) = (self.database.id, self.db_index);
         if !self.shared.walks.is_empty() {
@@ -137,7 +137,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Frees all that is here of the database.
+    /// Frees all of the database's state on this shard.
     pub(crate) fn forget_database(&mut self) {
         let (id, selected) = (self.database.id, self.db_index);
         for db_index in 0..DB_COUNT {
@@ -153,8 +153,8 @@ impl Writer<'_> {
         }
     }
 
-    /// About how many bytes [`Writer::rest`] would have, counted until there are more than `enough`; 0 if nobody copies the
-    /// database.
+    /// The approximate size of [`Writer::rest`] in bytes; counting stops once it exceeds `enough`. Returns 0 unless
+    /// the database's slots are being copied to another shard.
     pub(crate) fn bytes_left(&self, have: u64, enough: usize) -> usize {
         match &self.database.home.standing {
             HostingState::Migrating(change_log) if self.format() < FORMAT_OF_CONTENTS => {
@@ -167,8 +167,8 @@ impl Writer<'_> {
         }
     }
 
-    /// What another shard needs to serve the slots, once this one does no more: nobody waits for their keys here from now on, and
-    /// no watch of one holds.
+    /// Encodes the final state that the target needs to serve the closed slots. Also removes the blocked clients and
+    /// watches for their keys from this shard.
     pub(crate) fn rest(&mut self, have: u64) -> Vec<u8> {
         let id = self.database.id;
         let HostingState::Closed(change_log) = &self.database.home.standing else { return Vec::new() };
@@ -187,8 +187,8 @@ impl Writer<'_> {
             .encode()
     }
 
-    /// Takes over what [`Writer::rest`] wrote. Where other slots of the database are, its settings and functions are already, as
-    /// all shards have the same.
+    /// Imports the output of [`Writer::rest`]. If this shard serves other slots of the database (`joins`), it already
+    /// has the settings and functions, because they are the same on all shards.
     pub(crate) fn take_rest(
         &mut self,
         rest: &MigrationTail<'_>,

@@ -1,14 +1,14 @@
-//! The keyspace events `overwritten` and `type_changed`, of commands that replace a whole value.
+//! Raises the keyspace events `overwritten` and `type_changed`, for commands that replace a whole value.
 
 use super::{Key, Writer};
 use crate::effect::EventClass;
 
-/// The type that a key had before it was replaced; none if it was absent, or nobody listens.
+/// The type that a key had before it was replaced; `None` if it was absent, or if both events are disabled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Replaced(Option<&'static str>);
 
 impl Writer<'_> {
-    /// Looks at a key that is about to be replaced.
+    /// Captures the type of a key that is about to be replaced.
     #[inline]
     pub(crate) fn replaced(&mut self, key: Key<'_>) -> Replaced {
         let effects = &self.shared.effects;
@@ -17,7 +17,7 @@ impl Writer<'_> {
         Replaced(if is_wanted { self.type_of(key) } else { None })
     }
 
-    /// Tells that the key has its new value.
+    /// Raises the events after the key has received its new value.
     #[inline]
     pub(crate) fn tell_replaced(&mut self, key: Key<'_>, replaced: Replaced) {
         let Replaced(Some(before)) = replaced else { return };

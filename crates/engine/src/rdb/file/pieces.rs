@@ -1,4 +1,4 @@
-//! Cuts the large keys of a file into payloads that a shard restores in a few milliseconds each.
+//! Splits the large keys of an RDB file into payloads that a shard can restore in a few milliseconds each.
 
 use std::{collections::VecDeque, io::Read};
 
@@ -9,11 +9,11 @@ use crate::{
     rdb::{Plain, PlainArray, PlainStream, kind, read, write},
 };
 
-/// A piece ends with the element that makes it this long, in bytes, or with this many elements.
+/// A piece ends once it reaches this many bytes, or `PIECE_ELEMENTS` elements.
 const PIECE_BYTES: usize = 256 << 10;
 const PIECE_ELEMENTS: usize = 8192;
 
-/// A key of which pieces are left.
+/// A large key with pieces that have not been returned yet.
 #[derive(Debug)]
 pub(super) struct PartialKey {
     key: Vec<u8>,
@@ -23,7 +23,8 @@ pub(super) struct PartialKey {
 
 #[derive(Debug)]
 enum Source {
-    /// Elements that are still in the file, and what stands in front of their count.
+    /// The `left` remaining elements are still in the file. `head` holds the bytes that precede the element count in
+    /// each payload.
     File {
         head: Vec<u8>,
         left: u64,
@@ -32,7 +33,7 @@ enum Source {
 }
 
 impl<R: Read> RdbFile<R> {
-    /// Has large collections come as [`RdbItem::Piece`]s.
+    /// Sets whether large collections are returned as [`RdbItem::Piece`]s.
     #[must_use]
     pub fn in_pieces(self, in_pieces: bool) -> RdbFile<R> {
         RdbFile { in_pieces, ..self }
@@ -89,7 +90,8 @@ impl<R: Read> RdbFile<R> {
     }
 }
 
-/// Cuts a stream or an array. `None` for other values, and for a payload that RESTORE will refuse.
+/// Splits the payload of a stream or an array into pieces. Returns `None` for other types, and for a payload that
+/// RESTORE will reject.
 fn split(payload: &[u8]) -> Option<VecDeque<Vec<u8>>> {
     if !matches!(payload.first(), Some(&(kind::STREAM_LISTPACKS_2 | kind::STREAM_LISTPACKS_5 | kind::ARRAY)))
     {
@@ -117,7 +119,7 @@ fn split(payload: &[u8]) -> Option<VecDeque<Vec<u8>>> {
                     ..PlainStream::default()
                 }
             });
-            // The groups and the history come last.
+            // The last piece carries the consumer groups and the stream's metadata.
             Some(pieces.chain([stream]).map(|piece| write(&Plain::Stream(piece))).collect())
         }
         _ => None,

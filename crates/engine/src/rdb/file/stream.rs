@@ -1,4 +1,4 @@
-//! Finds the end of a stream in a file.
+//! Reads past a stream in an RDB file, without decoding it.
 
 use std::io::Read;
 
@@ -40,8 +40,8 @@ impl<R: Read> RdbFile<R> {
 mod tests {
     use crate::rdb::{Dialect, Plain, RdbFile, RdbItem};
 
-    /// What Redis 8.8 gave for a stream of four entries, of which the group `g` has read three and the consumer `c1` has
-    /// given back the first, and which a producer with a name has begun.
+    /// A DUMP by Redis 8.8 of a stream with four entries. The group `g` has read three, the consumer `c1` has released
+    /// the first with XNACK, and that entry was added with a producer id.
     const GIVEN_BACK: &[u8] =
         b"\x1b\x01\x10\0\0\x01\xa2\xa1\xc6{\xc9\0\0\0\0\0\0\0\0\xc37?\x11?\0\0\0\x1b\0\x04\x01\0\x01\x01\x01\
         \x81a\x02\0\x01\x02 \x0a@\x0c\0\x04 \x09@\x16@\x05\x02\x02\x01\x08 \x13\0\x03`\x0f\0\x0c \x09 *\x06b\

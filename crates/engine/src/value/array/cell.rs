@@ -1,20 +1,21 @@
-//! What stands at one index, in eight bytes.
+//! The eight-byte representation of one array element.
 
 use crate::value::Item;
 
-/// The first byte of an integer; that of a short text is its length.
+/// The tag (first byte) of an integer. The tag of a short string is its length.
 const INTEGER: u8 = 8;
-/// The first byte of a text that stands elsewhere.
+/// The tag of a string that is stored outside the cell.
 const ELSEWHERE: u8 = 9;
-/// Bytes of a text that fits behind the first byte.
+/// The maximum length in bytes of a string that is stored inline, after the tag.
 const SHORT_MAX: usize = 7;
 
-/// A text of up to seven bytes, an integer of up to seven, or the place of a longer text among those of its slice.
+/// A string of up to seven bytes, an integer that fits in seven bytes, or an index into the slice's list of long
+/// strings.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cell([u8; 8]);
 
 impl Cell {
-    /// The cell of a text that fits into it.
+    /// Builds a cell that stores `text` inline, or returns `None` if it does not fit.
     pub(super) fn of(text: &[u8]) -> Option<Cell> {
         let mut bytes = [0; 8];
         match Item::of(text) {
@@ -31,20 +32,20 @@ impl Cell {
         Some(Cell(bytes))
     }
 
-    /// The cell of a text that stands at this place of its slice.
+    /// Builds a cell that refers to the slice's long string at index `place`.
     pub(super) fn elsewhere(place: usize) -> Cell {
         let place = u32::try_from(place).expect("a slice has fewer texts than positions");
         let [a, b, c, d] = place.to_le_bytes();
         Cell([ELSEWHERE, 0, 0, 0, a, b, c, d])
     }
 
-    /// Where its text stands, if that is not here.
+    /// The index into the slice's long strings, or `None` if the element is stored inline.
     pub(super) fn place(&self) -> Option<usize> {
         let Cell([ELSEWHERE, _, _, _, place @ ..]) = self else { return None };
         Some(u32::from_le_bytes(*place) as usize)
     }
 
-    /// What it stands for, given the longer texts of its slice.
+    /// Decodes the element. `texts` are the long strings of the cell's slice.
     pub(super) fn item<'a>(&'a self, texts: &'a [Box<[u8]>]) -> Item<'a> {
         match self.0[0] {
             INTEGER => Item::Integer(i64::from_le_bytes(self.0) >> 8),

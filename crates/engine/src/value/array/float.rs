@@ -1,12 +1,14 @@
-//! Which texts Redis keeps as a double. Its sums tell: such a number is what the double is, any other what its text says.
+//! Determines which array elements Redis would store as doubles. This is visible in sums: such an element contributes
+//! the value of the double, and any other the value parsed from its text.
 
-/// No text that is longer is kept so.
+/// Redis never stores a longer string as a double.
 const TEXT_MAX: usize = 40;
-/// A text with more decimals, or more zeroes at its end, would be written with an exponent.
+/// A number with more decimals, or more trailing zeroes, would be formatted with an exponent.
 const DECIMALS_MAX: usize = 6;
 const ZEROES_MAX: usize = 7;
 
-/// The double as which Redis keeps a text: one whose lowest two bits are 0, if that is written as this text.
+/// The double that Redis would store for `text`: the parsed value with its lowest two bits cleared, provided that it
+/// formats back to `text`.
 pub(crate) fn double(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok().filter(|text| text.len() <= TEXT_MAX)?;
     let digits = text.strip_prefix('-').unwrap_or(text);

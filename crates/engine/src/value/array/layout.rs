@@ -1,31 +1,31 @@
-//! How Redis would keep an array in memory, which ARINFO tells.
+//! Computes the memory layout that Redis would use for an array, which ARINFO reports.
 //!
-//! It follows from what the array holds alone, so that all replicas tell the same: this is what Redis has after the texts
-//! were written one by one, in the order of their indexes, and none was deleted.
+//! The layout depends only on the array's contents, so all replicas report the same. It is the layout that Redis has
+//! after the elements were written one by one in index order, with no deletions.
 
 use super::{Array, SLICE, slice::Slice};
 
-/// Slices of a block, and how many a directory without blocks can have.
+/// Slices per block, and also the most slices that a directory without blocks can have.
 const BLOCK: u64 = 2048;
-/// Places of the smallest directory of blocks.
+/// The minimum capacity of a directory of blocks.
 const BLOCKS_MIN: u64 = 4;
-/// A slice that has more is dense: an array with holes instead of a list of pairs.
+/// A slice with more elements than this is dense: an array with holes instead of a list of pairs.
 const SPARSE_MAX: usize = 10;
-/// Positions of the smallest dense slice.
+/// The minimum capacity of a dense slice, in positions.
 const DENSE_MIN: u64 = 8;
 
 /// The directory of slices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Directory {
-    /// Slices that hold something.
+    /// The number of non-empty slices.
     pub(crate) slices: u64,
-    /// Places for slices, or for blocks if there are some.
+    /// The directory's capacity in slices, or in blocks if it has any.
     pub(crate) size: u64,
-    /// Blocks of slices; 0 while all slices stand in one table.
+    /// The number of blocks of slices; 0 while all slices fit in one flat table.
     pub(crate) blocks: u64,
 }
 
-/// What there is of slices of each kind.
+/// Counts and capacities of the dense and the sparse slices.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Slices {
     pub(crate) dense: u64,
@@ -49,7 +49,7 @@ impl Array {
         Directory { slices, size: blocks.next_power_of_two().max(BLOCKS_MIN), blocks }
     }
 
-    /// What there is of slices of each kind. Looks at all of them.
+    /// Counts the dense and the sparse slices and their capacities. Visits every slice.
     pub(crate) fn slice_kinds(&self) -> Slices {
         let mut kinds = Slices::default();
         for slice in self.slices.values() {

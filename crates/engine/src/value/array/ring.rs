@@ -1,13 +1,13 @@
-//! An array whose last positions are followed by its first.
+//! Operations that treat an array as a ring buffer, in which the last position wraps around to the first.
 
 use super::Array;
 
 impl Array {
-    /// Prepares a ring of so many positions for the next text: if it had another size, what was written last is put in
-    /// order from index 0 on, as much as there is room for, up to the first position that is empty.
+    /// Prepares the array for a write as a ring of `size` positions. If the size has changed, the newest elements are
+    /// moved to index 0 onwards, oldest first. It keeps as many as fit, going back no further than the first empty
+    /// position.
     ///
-    /// A ring that has more room than before stays as it is while its texts stand in order, and where the next index was
-    /// set to 0.
+    /// A ring that grows is left unchanged if its elements are already in order, or if its insert cursor was set to 0.
     pub(crate) fn fit_ring(&mut self, size: u64) {
         let span = self.len();
         let Some(kept_max) = self.kept_in_ring(size) else { return };
@@ -27,8 +27,8 @@ impl Array {
         *self = ring;
     }
 
-    /// Writes a text at the next index of a ring of so many positions, for which [`Array::fit_ring`] has prepared it. Answers
-    /// that index.
+    /// Writes `text` at the insert cursor of a ring of `size` positions, and returns the index written.
+    /// [`Array::fit_ring`] must have been called with the same size.
     pub(crate) fn push_in_ring(&mut self, size: u64, text: &[u8]) -> u64 {
         let index = self.next % size;
         self.set(index, text);
@@ -36,8 +36,9 @@ impl Array {
         index
     }
 
-    /// The index so many before the one that was written last without being named, where the last index that is taken stands
-    /// before the first. If nothing was written so, this counts from the end; with `is_legacy` also if that index is behind it.
+    /// The index `back` positions before the newest write at the insert cursor, wrapping from index 0 to the highest
+    /// occupied index. Counts from the end of the array if there was no such write or, with `is_legacy`, if that
+    /// write's index is beyond the end.
     pub(crate) fn index_before_newest(&self, back: u64, is_legacy: bool) -> u64 {
         let len = self.len();
         let newest = self
@@ -48,12 +49,13 @@ impl Array {
         if back <= newest { newest - back } else { len - (back - newest) }
     }
 
-    /// The most elements that [`Array::fit_ring`] moves.
+    /// An upper bound on the number of elements that [`Array::fit_ring`] moves.
     pub(crate) fn moved_to_fit_ring(&self, size: u64) -> u64 {
         self.kept_in_ring(size).map_or(0, |kept| kept.min(self.count()))
     }
 
-    /// How many elements stay at most in a ring of that size; `None` if the array fits as it is.
+    /// The most elements kept when resizing to a ring of `size` positions, or `None` if the array needs no
+    /// rearranging.
     fn kept_in_ring(&self, size: u64) -> Option<u64> {
         let span = self.len();
         match self.next {

@@ -1,36 +1,37 @@
-//! The positions of an array that share the upper bits of their index.
+//! One slice of a sparse array: the elements whose indexes share their upper bits.
 
 use std::ops::RangeInclusive;
 
 use super::cell::Cell;
 use crate::value::Item;
 
-/// What stands at the positions of a slice, in their order: about ten bytes for each that is taken, none for the others.
+/// The elements of a slice, sorted by position. An occupied position takes about ten bytes, and an empty one takes
+/// none.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Slice {
     cells: Vec<(u16, Cell)>,
-    /// Texts that are longer than a cell, in no order.
+    /// The strings that do not fit in a cell, unordered.
     texts: Vec<Box<[u8]>>,
     text_bytes: usize,
 }
 
 impl Slice {
-    /// How many positions are taken.
+    /// The number of occupied positions.
     pub(super) fn len(&self) -> usize {
         self.cells.len()
     }
 
-    /// The first and the last position that are taken.
+    /// The first and the last occupied position.
     pub(super) fn ends(&self) -> Option<(u16, u16)> {
         Some((self.cells.first()?.0, self.cells.last()?.0))
     }
 
-    /// Bytes of the texts that are longer than a cell.
+    /// The total bytes of the strings that do not fit in a cell.
     pub(super) fn text_bytes(&self) -> usize {
         self.text_bytes
     }
 
-    /// Bytes on the heap besides those texts.
+    /// Bytes on the heap, excluding the contents of the long strings.
     pub(super) fn cell_bytes(&self) -> usize {
         self.cells.capacity() * size_of::<(u16, Cell)>() + self.texts.capacity() * size_of::<Box<[u8]>>()
     }
@@ -40,7 +41,7 @@ impl Slice {
         Some(self.cells[at].1.item(&self.texts))
     }
 
-    /// Puts a text at a position; whether nothing stood there.
+    /// Stores a string at a position, and returns whether the position was empty.
     pub(super) fn set(&mut self, offset: u16, text: &[u8]) -> bool {
         let position = self.position(offset);
         let replaced = position.ok().and_then(|at| self.cells[at].1.place());
@@ -67,7 +68,7 @@ impl Slice {
             }
             Err(at) => {
                 if self.cells.len() == self.cells.capacity() {
-                    // To double the room would leave a quarter of it empty on average.
+                    // Doubling would leave a quarter of the capacity unused on average.
                     self.cells.reserve_exact(self.cells.len() / 4 + 4);
                 }
                 self.cells.insert(at, (offset, cell));
@@ -76,7 +77,7 @@ impl Slice {
         }
     }
 
-    /// Empties a position; whether something stood there.
+    /// Removes the element at a position, and returns whether there was one.
     pub(super) fn remove(&mut self, offset: u16) -> bool {
         let Ok(at) = self.position(offset) else { return false };
         let (_, cell) = self.cells.remove(at);
@@ -87,7 +88,7 @@ impl Slice {
         true
     }
 
-    /// Empties a run of positions; how many of them were taken.
+    /// Removes the elements in a range of positions, and returns how many there were.
     pub(super) fn remove_range(&mut self, offsets: RangeInclusive<u16>) -> usize {
         let range = self.bounds(offsets);
         let removed = range.len();
@@ -104,7 +105,7 @@ impl Slice {
         removed
     }
 
-    /// What stands at a run of positions, in their order.
+    /// Iterates over the elements in a range of positions, in order.
     pub(super) fn range(
         &self,
         offsets: RangeInclusive<u16>,
@@ -119,9 +120,9 @@ impl Slice {
         start..end.max(start)
     }
 
-    /// Where a position stands among the cells, or would.
+    /// Finds the index in `cells` of a position, or the insertion point if it is empty.
     fn position(&self, offset: u16) -> Result<usize, usize> {
-        // Where no position is free it is known beforehand.
+        // In a slice without gaps, the index follows directly from the offset.
         let first = self.cells.first().map_or(0, |(first, _)| *first);
         let guess = usize::from(offset.wrapping_sub(first));
         match self.cells.get(guess) {
@@ -130,7 +131,7 @@ impl Slice {
         }
     }
 
-    /// Drops a text to which no cell leads any more; the last one takes its place.
+    /// Removes a long string that no cell refers to any more. The last string moves into its place.
     fn drop_text(&mut self, place: usize) {
         self.text_bytes -= self.texts.swap_remove(place).len();
         let moved = self.texts.len();
@@ -141,7 +142,7 @@ impl Slice {
         }
     }
 
-    /// Gives memory back once more than half of it is empty.
+    /// Shrinks the vectors once more than half of their capacity is unused.
     fn give_back(&mut self) {
         if self.cells.capacity() > self.cells.len() * 2 + 8 {
             self.cells.shrink_to(self.cells.len() + self.cells.len() / 4);

@@ -1,4 +1,4 @@
-//! Arrays against a map from indexes to texts.
+//! Tests of arrays, mostly against a `BTreeMap` from indexes to strings as the model.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ enum Step {
     RemoveRange(u64, u64),
 }
 
-/// Indexes that meet, in slices and blocks of slices that do or do not.
+/// Generates indexes that often collide, and that straddle the boundaries of slices and blocks.
 fn index() -> impl Strategy<Value = u64> {
     prop_oneof![
         6 => 0..40_u64,
@@ -96,7 +96,7 @@ proptest! {
         let _ = Box::<Array>::decode(&mut Input::new(&bytes));
     }
 
-    /// The last texts of a ring are those that were written last, whatever its size was before.
+    /// A ring holds the most recently written elements, regardless of its earlier sizes.
     #[test]
     fn a_ring_keeps_what_was_written_last(writes in prop::collection::vec((1..9_u64, 1..6_usize), 1..20)) {
         let (mut ring, mut written, mut number) = (Array::default(), Vec::new(), 0);

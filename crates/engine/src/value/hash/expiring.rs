@@ -1,4 +1,4 @@
-//! A small hash in which fields expire.
+//! The encoding of a small hash with field expiries, which Redis calls `listpackex`.
 
 use super::{Field, FieldExpiry};
 use crate::{
@@ -6,14 +6,15 @@ use crate::{
     value::packed::{Formed, Item, Items, Packed, Text},
 };
 
-/// Entries of a field.
+/// Packed entries per field.
 const STEP: usize = 3;
 
-/// Field, value, expiry (0 for none), field, value, expiry ...
+/// A packed sequence of triples: field name, value and expiry (0 for none).
 #[derive(Clone, Debug)]
 pub(crate) struct Expiring {
     entries: Packed,
-    /// The first expiry; `u64::MAX` if there is none. Every command asks for it, and would have to walk all fields.
+    /// The earliest expiry, or `u64::MAX` if there is none. It is cached because every command needs it and would
+    /// otherwise scan all fields.
     first_due: u64,
 }
 
@@ -28,13 +29,13 @@ fn expiry_text(expiry: Option<u64>) -> Text<'static> {
     Item::Integer(expiry.unwrap_or(0) as i64).text()
 }
 
-/// The next field.
+/// Reads the next field.
 fn field<'a>(items: &mut Items<'a>) -> Option<Field<'a>> {
     let (name, value) = (items.next()?.text(), items.next()?.text());
     Some(Field { name, value, expiry: expiry_of(items.next()?) })
 }
 
-/// The expiry of the next field.
+/// Reads the next field, and returns only its expiry.
 fn next_expiry(items: &mut Items<'_>) -> Option<u64> {
     items.nth(STEP - 1).and_then(expiry_of)
 }
@@ -46,7 +47,7 @@ impl Expiring {
         expiring
     }
 
-    /// From the entries of a hash without expiries.
+    /// Converts the entries of a small hash without expiries.
     pub(super) fn of(fields: &Packed) -> Expiring {
         let texts = fields.items().enumerate().flat_map(|(index, item)| {
             let behind_value = (index % 2 == 1).then(|| expiry_text(None));
@@ -77,17 +78,17 @@ impl Expiring {
         self.entries.bytes().first().copied()
     }
 
-    /// How many fields there are, due or not.
+    /// The number of fields, including expired ones.
     pub(super) fn stored(&self) -> usize {
         self.entries.count() / STEP
     }
 
-    /// How many fields are due at that time.
+    /// The number of fields that have expired at `at_ms`.
     pub(super) fn due(&self, at_ms: u64) -> usize {
         if at_ms < self.first_due { 0 } else { self.expiries().filter(|expiry| *expiry <= at_ms).count() }
     }
 
-    /// Whether a field is left at that time.
+    /// Whether any field is still unexpired at `at_ms`.
     pub(super) fn is_visible(&self, at_ms: u64) -> bool {
         if at_ms < self.first_due {
             return !self.is_empty();
@@ -102,19 +103,19 @@ impl Expiring {
         self.expiries().filter(|expiry| *expiry > after_ms).min()
     }
 
-    /// All fields, due or not.
+    /// All fields, including expired ones.
     pub(super) fn fields(&self) -> impl Iterator<Item = Field<'_>> {
         let mut items = self.entries.items();
         std::iter::from_fn(move || field(&mut items))
     }
 
-    /// A field, due or not.
+    /// Looks up a field, even if it has expired.
     pub(super) fn get(&self, name: &[u8]) -> Option<Field<'_>> {
         let position = self.entries.items().find(&Formed::new(name), STEP)?;
         field(&mut self.entries.items_from(position))
     }
 
-    /// Sets a field; whether it is new.
+    /// Sets a field, and returns whether it is new.
     pub(super) fn set(&mut self, name: &[u8], value: &[u8], expiry: FieldExpiry) -> bool {
         let position = self.entries.items().find(&Formed::new(name), STEP);
         let old = position.and_then(|position| next_expiry(&mut self.entries.items_from(position)));
@@ -132,7 +133,7 @@ impl Expiring {
         position.is_none()
     }
 
-    /// Whether the field was there.
+    /// Removes a field, and returns whether it existed.
     pub(super) fn remove(&mut self, name: &[u8]) -> bool {
         let Some(position) = self.entries.items().find(&Formed::new(name), STEP) else { return false };
         let expiry = next_expiry(&mut self.entries.items_from(position));
@@ -143,7 +144,7 @@ impl Expiring {
         true
     }
 
-    /// Takes out fields that are due, so many at most; how many it took.
+    /// Removes up to `count_max` expired fields, and returns how many it removed.
     pub(super) fn reclaim(&mut self, now_ms: u64, count_max: usize) -> usize {
         if now_ms < self.first_due {
             return 0;
@@ -167,7 +168,8 @@ impl Expiring {
         self.entries.encode(out);
     }
 
-    /// Reads what [`Expiring::encode`] wrote: whole fields with expiries.
+    /// Decodes the output of [`Expiring::encode`]. Rejects incomplete triples, and expiries that are not non-negative
+    /// integers.
     pub(super) fn decode(input: &mut Input<'_>) -> Result<Expiring, CorruptSnapshot> {
         let entries = Packed::decode(input)?;
         let is_sound = entries.count().is_multiple_of(STEP)

@@ -1,19 +1,19 @@
-//! Dense registers: 6 bits each, from the lowest bit of the first byte behind the header upwards.
+//! The dense HyperLogLog encoding: 6 bits per register, starting at the lowest bit of the first byte after the header.
 
 use super::{HEADER_BYTES, REGISTERS};
 
 const WIDTH: usize = 6;
 const MASK: u16 = (1 << WIDTH) - 1;
 
-/// How long a dense HyperLogLog is.
+/// The length of a dense HyperLogLog in bytes, including the header.
 pub(super) const BYTES: usize = HEADER_BYTES + REGISTERS * WIDTH / 8;
 
-/// Where a register begins: byte and bit.
+/// The byte offset and bit offset at which a register starts.
 fn locate(index: usize) -> (usize, usize) {
     (HEADER_BYTES + index * WIDTH / 8, index * WIDTH % 8)
 }
 
-/// The two bytes that a register lies in; the last has nothing behind it.
+/// Reads the two bytes that a register can span. The last register has no second byte, which reads as 0.
 fn window(bytes: &[u8], at: usize) -> u16 {
     u16::from(bytes[at]) | u16::from(bytes.get(at + 1).copied().unwrap_or(0)) << 8
 }
@@ -23,7 +23,7 @@ pub(super) fn get(bytes: &[u8], index: usize) -> u8 {
     (window(bytes, at) >> shift & MASK) as u8
 }
 
-/// Sets a register that is lower than `value`. Whether it was.
+/// Raises a register to `value` if it is lower, and returns whether it changed.
 pub(super) fn raise(bytes: &mut [u8], index: usize, value: u8) -> bool {
     if get(bytes, index) >= value {
         return false;

@@ -1,13 +1,14 @@
-//! The estimate: Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", 2017.
+//! The HyperLogLog cardinality estimator, from Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
+//! sketches", 2017.
 //!
-//! Only operations that IEEE 754 defines to the bit: all replicas say the same.
+//! It uses only operations that IEEE 754 defines bit for bit, so all replicas compute the same result.
 
 use super::{REGISTERS, ZEROES_BITS};
 
 /// 1 / (2 ln 2).
 const ALPHA: f64 = 0.721_347_520_444_481_7;
 
-/// About how many elements raised the registers.
+/// Estimates the number of distinct elements from the registers.
 pub(super) fn estimate(registers: &[u8]) -> u64 {
     let mut histogram = [0_u32; 64];
     for register in registers {

@@ -1,4 +1,4 @@
-//! The hash of elements: MurmurHash64A with the seed that Redis takes.
+//! The hash function for HyperLogLog elements: MurmurHash64A with the same seed as Redis.
 
 const SEED: u64 = 0xadc8_3b19;
 const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;

@@ -1,26 +1,26 @@
-//! Sparse registers: runs of equal ones, in one or two bytes each.
+//! The sparse HyperLogLog encoding: runs of equal registers, in one or two bytes per run.
 //!
-//! `00llllll`: up to 64 zeroes; `01llllll llllllll`: up to 16384 zeroes; `1vvvvvll`: up to 4 of a value from 1 to 32. All
-//! numbers are stored one less.
+//! `00llllll`: up to 64 zeroes; `01llllll llllllll`: up to 16384 zeroes; `1vvvvvll`: up to 4 registers with a value
+//! from 1 to 32. Lengths and values are stored minus one.
 
 use super::{Fault, HEADER_BYTES, REGISTERS};
 
-/// The runs of a HyperLogLog without elements.
+/// The runs of an empty HyperLogLog.
 pub(super) const NO_ELEMENTS: [u8; 2] = [0x7F, 0xFF];
 
 const VALUE_MAX: u8 = 32;
 const VALUES_MAX: usize = 4;
 const SHORT_ZEROES_MAX: usize = 64;
 
-/// How many runs are looked at for neighbours to put together after a change, as in Redis.
+/// The number of steps spent merging adjacent runs after a change, as in Redis.
 const MERGE_STEPS: usize = 5;
 
-/// Registers that are alike.
+/// Consecutive registers with the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RegisterRun {
     pub(crate) len: usize,
     pub(crate) value: u8,
-    /// In how many bytes it is written.
+    /// The encoded length of the run, in bytes.
     pub(crate) bytes: usize,
 }
 
@@ -53,7 +53,7 @@ fn write(out: &mut Vec<u8>, value: u8, len: usize) {
     }
 }
 
-/// All runs, up to where they end or break off.
+/// Iterates over the runs until the input ends or is truncated.
 pub(super) fn runs(mut bytes: &[u8]) -> impl Iterator<Item = RegisterRun> {
     std::iter::from_fn(move || {
         let run = RegisterRun::read(bytes)?;
@@ -62,7 +62,7 @@ pub(super) fn runs(mut bytes: &[u8]) -> impl Iterator<Item = RegisterRun> {
     })
 }
 
-/// Raises registers to those of the runs.
+/// Raises each of `registers` to at least its value in the runs.
 pub(super) fn merge(bytes: &[u8], registers: &mut [u8]) -> Result<(), Fault> {
     let (mut rest, mut read) = (registers, 0);
     for run in runs(bytes) {
@@ -73,17 +73,18 @@ pub(super) fn merge(bytes: &[u8], registers: &mut [u8]) -> Result<(), Fault> {
     if rest.is_empty() && read == bytes.len() { Ok(()) } else { Err(Fault::Corrupt) }
 }
 
-/// What became of a register that was to be raised.
+/// The result of raising a sparse register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Raised {
-    /// It was as high already.
+    /// The register was already at least that high.
     No,
     Yes,
-    /// It is to be raised, but that is for dense registers.
+    /// The register must be raised, but that requires the dense encoding: the value or the resulting size is too
+    /// large.
     Full,
 }
 
-/// Sets a register that is lower than `value`. `bytes` are the header and the runs.
+/// Raises a register to `value` if it is lower. `bytes` holds the header and the runs.
 pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, bytes_max: usize) -> Result<Raised, Fault> {
     if value > VALUE_MAX {
         return Ok(Raised::Full);
@@ -108,12 +109,12 @@ pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, bytes_max: usi
     }
     bytes.splice(at..at + run.bytes, split);
     put_together(bytes, before);
-    // Whoever adds several elements says it once more at the end; Redis says it with each.
+    // Redis marks the count as stale with every change. Callers that add several elements do so once more at the end.
     super::make_stale(bytes);
     Ok(Raised::Yes)
 }
 
-/// Puts neighbours of the same value together, as far as Redis does.
+/// Merges adjacent runs of the same value, to the same extent as Redis.
 fn put_together(bytes: &mut Vec<u8>, mut at: usize) {
     for _ in 0..MERGE_STEPS {
         let Some(run) = RegisterRun::read(&bytes[at..]) else { return };

@@ -1,6 +1,7 @@
-//! A document under a key: its root, and how much memory it takes, kept in step by every change.
+//! A JSON document stored under a key: its root value and its memory usage, which every change keeps up to date.
 //!
-//! Sizes are counted where something changes, never over the whole document: a change costs what it touches.
+//! Only the changed part is measured, never the whole document, so the cost of a change is proportional to the data
+//! that it touches.
 
 use super::{Arithmetic, DEPTH_MAX, Json, Location, LocationStep, Object, ObjectMember, object::take_each};
 use crate::{
@@ -14,7 +15,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct Document {
     root: Box<Json>,
-    /// Of what the root holds.
+    /// The heap bytes of the root value, including all nested values.
     heap_size: usize,
 }
 
@@ -28,8 +29,8 @@ impl Document {
         &self.root
     }
 
-    /// Changes the values at locations, one after the other; how many were changed. Where a location leads that stands
-    /// in what was changed before is found anew, by the names on the way.
+    /// Applies `change` to each location in turn, and returns how many values changed. A location may lie inside a
+    /// value that was changed earlier, so locations of differing depths are resolved again by member names.
     pub(crate) fn each(
         &mut self,
         locations: &[Location],
@@ -45,7 +46,7 @@ impl Document {
         names.iter().filter(|steps| found(self, steps).is_some_and(|at| change(self, &at))).count()
     }
 
-    /// Replaces the value at a location. False if there is none any more.
+    /// Replaces the value at a location. Returns false if it no longer exists.
     pub(crate) fn replace(&mut self, location: &[u32], value: Json) -> bool {
         let Some(old) = self.root.at_mut(location) else { return false };
         let (added, removed) = (value.heap_size(), old.heap_size());
@@ -54,7 +55,8 @@ impl Document {
         true
     }
 
-    /// Adds a member to the object at a location, or replaces its value. False if no object is there.
+    /// Adds a member to the object at a location, or replaces the member's value. Returns false if there is no object
+    /// at the location.
     pub(crate) fn set_member(&mut self, location: &[u32], name: &str, value: Json) -> bool {
         let Some(Json::Object(object)) = self.root.at_mut(location) else { return false };
         let removed = object.own_size() + object.get(name).map_or(0, Json::heap_size);
@@ -65,8 +67,8 @@ impl Document {
         true
     }
 
-    /// Takes the values at positions, which rise, out of the container at a location; how many there were. Takes one
-    /// pass over the container, however many they are.
+    /// Removes the values at the ascending `positions` from the container at a location, and returns how many it
+    /// removed. Makes a single pass over the container, regardless of their number.
     pub(crate) fn remove_each(&mut self, location: &[u32], positions: &[u32]) -> usize {
         let Some(parent) = self.root.at_mut(location) else { return 0 };
         let before = parent.own_size();
@@ -83,31 +85,31 @@ impl Document {
         removed.len()
     }
 
-    /// Merges a patch into the value at a location. False if there is none any more.
+    /// Merges a patch into the value at a location. Returns false if the value no longer exists.
     pub(crate) fn merge(&mut self, location: &[u32], patch: &Json) -> bool {
         self.remeasured(location, |value| value.merge(patch)).is_some()
     }
 
-    /// Empties a container or makes a number 0; false if nothing changes.
+    /// Empties a container or sets a number to 0. Returns false if nothing changed.
     pub(crate) fn clear(&mut self, location: &[u32]) -> bool {
         self.remeasured(location, Json::clear).unwrap_or(false)
     }
 
-    /// The opposite of the boolean at a location, which it becomes.
+    /// Negates the boolean at a location, and returns the new value.
     pub(crate) fn toggle(&mut self, location: &[u32]) -> Option<bool> {
         let Some(Json::Bool(value)) = self.root.at_mut(location) else { return None };
         *value = !*value;
         Some(*value)
     }
 
-    /// Computes with the number at a location; what it becomes.
+    /// Applies an arithmetic operation to the number at a location, and returns the new value.
     pub(crate) fn compute(&mut self, location: &[u32], how: Arithmetic, operand: &Json) -> Option<&Json> {
         let value = self.root.at_mut(location)?;
         *value = value.computed(how, operand)?;
         Some(value)
     }
 
-    /// Appends to the text at a location; its length in characters' bytes.
+    /// Appends to the string at a location, and returns its new length in bytes.
     pub(crate) fn append_text(&mut self, location: &[u32], tail: &str) -> Option<usize> {
         let Some(Json::Text(text)) = self.root.at_mut(location) else { return None };
         let mut longer = String::with_capacity(text.len() + tail.len());
@@ -118,7 +120,7 @@ impl Document {
         Some(after)
     }
 
-    /// Puts values into the array at a location, at a position within it; its length.
+    /// Inserts values at `position` in the array at a location, and returns the new length.
     pub(crate) fn insert(&mut self, location: &[u32], position: usize, values: &[Json]) -> Option<usize> {
         let array = self.root.at_mut(location)?;
         let before = array.own_size();
@@ -132,7 +134,7 @@ impl Document {
         Some(length)
     }
 
-    /// Takes an element out of the array at a location.
+    /// Removes and returns an element of the array at a location.
     pub(crate) fn pop(&mut self, location: &[u32], position: usize) -> Option<Json> {
         let Json::Array(elements) = self.root.at_mut(location)? else { return None };
         let popped = (position < elements.len()).then(|| elements.remove(position))?;
@@ -140,7 +142,7 @@ impl Document {
         Some(popped)
     }
 
-    /// Keeps only a range of the array at a location; its length.
+    /// Trims the array at a location to `range`, and returns the new length.
     pub(crate) fn trim(&mut self, location: &[u32], range: std::ops::Range<usize>) -> Option<usize> {
         self.remeasured(location, |value| {
             let Json::Array(elements) = value else { return None };
@@ -175,7 +177,7 @@ impl Collection for Document {
         self.root.amount()
     }
 
-    /// A document is there until it is deleted, whatever it holds.
+    /// A document exists until it is deleted, even if its root is an empty container.
     fn is_empty(&self) -> bool {
         false
     }

@@ -1,9 +1,9 @@
-//! Arithmetic on numbers of documents: integers of 64 bits with a sign stay integers as long as both are such and the
-//! result fits. All else is computed in floats.
+//! Arithmetic on JSON numbers. The result is an integer if both operands and the exact result are signed 64-bit
+//! integers. Everything else is computed in floating point.
 
 use super::Json;
 
-/// What is done with a number.
+/// An arithmetic operation on a JSON number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Arithmetic {
     Add,
@@ -29,7 +29,7 @@ impl Json {
         }
     }
 
-    /// The result, if both are numbers and it is a finite one.
+    /// Applies the operation. Returns `None` unless both values are numbers and the result is finite.
     pub(crate) fn computed(&self, how: Arithmetic, operand: &Json) -> Option<Json> {
         if let (Some(a), Some(b)) = (self.integer(), operand.integer()) {
             let exact = match how {
@@ -51,8 +51,8 @@ impl Json {
     }
 }
 
-/// `base` to the power of `exponent`. A whole exponent is worked out by squaring, in operations that are the same on
-/// every platform; `powf` of the platform's library is only used for others.
+/// Raises `base` to the power of `exponent`, with the same result on every platform. An integer exponent of up to
+/// `i32::MAX` in magnitude uses repeated squaring, and any other uses the portable `libm::pow`.
 fn power(base: f64, exponent: f64) -> f64 {
     if exponent.fract() != 0.0 || exponent.abs() > f64::from(i32::MAX) {
         return libm::pow(base, exponent);

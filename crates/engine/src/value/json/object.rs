@@ -1,7 +1,7 @@
-//! The members of a JSON object: in the order in which they were added, found by name.
+//! JSON objects: members kept in insertion order, with lookup by name.
 //!
-//! Up to [`SCANNED_MAX`] members are searched one by one; larger objects keep the positions of their members sorted by
-//! name beside them. No hashes: neither can a client make names collide, nor does anything depend on a seed.
+//! Objects of up to [`SCANNED_MAX`] members are searched linearly. Larger ones also keep an index of positions sorted
+//! by name. Nothing is hashed, so clients cannot cause collisions, and nothing depends on a seed.
 
 use super::Json;
 
@@ -21,12 +21,13 @@ pub(crate) struct Object {
     members: Vec<ObjectMember>,
     /// Positions in `members`, sorted by name; empty for a small object.
     index: Vec<u32>,
-    /// Bytes of all names.
+    /// The total bytes of all member names.
     name_bytes: usize,
 }
 
 impl Object {
-    /// From members in order. Of those with one name the last value stays, in the place of the first.
+    /// Builds an object from members in order. For a duplicate name, the last value is kept, at the position of the
+    /// first occurrence.
     pub(crate) fn from_members(members: Vec<ObjectMember>) -> Object {
         let mut order: Vec<u32> = (0..members.len() as u32).collect();
         order.sort_by(|a, b| members[*a as usize].name.cmp(&members[*b as usize].name));
@@ -52,7 +53,7 @@ impl Object {
         self.members.iter()
     }
 
-    /// The member at a position in the order of addition.
+    /// The member at a position in insertion order.
     pub(crate) fn at(&self, position: usize) -> Option<&ObjectMember> {
         self.members.get(position)
     }
@@ -61,7 +62,7 @@ impl Object {
         self.members.get_mut(position).map(|member| &mut member.value)
     }
 
-    /// Where the member of that name stands.
+    /// The position of the member with this name.
     pub(crate) fn position(&self, name: &str) -> Option<usize> {
         if self.index.is_empty() {
             return self.members.iter().position(|member| &*member.name == name);
@@ -97,7 +98,7 @@ impl Object {
         }
     }
 
-    /// Takes the member at a position out; the others keep their order.
+    /// Removes the member at a position, preserving the order of the others.
     pub(crate) fn remove(&mut self, position: usize) -> Option<ObjectMember> {
         if position >= self.members.len() {
             return None;
@@ -116,7 +117,7 @@ impl Object {
         Some(member)
     }
 
-    /// Takes the members at positions, which rise, out.
+    /// Removes the members at `positions`, which must be ascending.
     pub(crate) fn remove_each(&mut self, positions: &[u32]) -> Vec<ObjectMember> {
         if let [position] = positions {
             return self.remove(*position as usize).into_iter().collect();
@@ -131,7 +132,7 @@ impl Object {
         *self = Object::default();
     }
 
-    /// Bytes of names and structure, without those of the values.
+    /// Heap bytes of the names, member list and index, excluding the heap allocations of the values.
     pub(crate) fn own_size(&self) -> usize {
         let members = self.members.capacity() * size_of::<ObjectMember>();
         members + self.index.capacity() * size_of::<u32>() + self.name_bytes
@@ -142,7 +143,7 @@ impl Object {
     }
 }
 
-/// Takes the elements at positions, which rise, out.
+/// Removes and returns the elements at `positions`, which must be ascending.
 pub(super) fn take_each<T>(elements: &mut Vec<T>, positions: &[u32]) -> Vec<T> {
     let mut gone = positions.iter().map(|position| *position as usize).peekable();
     let mut index = 0;
@@ -153,15 +154,15 @@ pub(super) fn take_each<T>(elements: &mut Vec<T>, positions: &[u32]) -> Vec<T> {
     elements.extract_if(.., is_gone).collect()
 }
 
-/// Objects are equal if they have the same members in whatever order.
+/// Objects are equal if they have the same members, in any order.
 impl PartialEq for Object {
     fn eq(&self, other: &Object) -> bool {
         self.len() == other.len() && self.iter().all(|member| other.get(&member.name) == Some(&member.value))
     }
 }
 
-/// Drops all but the last of each name and moves it to the place of the first. `order` sorts the members by name, and
-/// those of one name by position.
+/// Keeps only the last member of each name, at the position of the first. `order` lists the members' positions sorted
+/// by name, and by position among equal names.
 fn without_doubles(members: Vec<ObjectMember>, order: &[u32]) -> Vec<ObjectMember> {
     let mut source: Vec<Option<u32>> = vec![None; members.len()];
     let mut rest = order;

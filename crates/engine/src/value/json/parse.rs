@@ -1,4 +1,4 @@
-//! Reads JSON texts. Faults are told in the words of serde_json, which are those of RedisJSON.
+//! Parses JSON text. Errors use serde_json's messages, as those of RedisJSON do.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use super::{Json, Object, ObjectMember};
 
-/// Reads a text that is one value; says what is wrong with it otherwise.
+/// Parses a text that holds exactly one JSON value, or returns the error message.
 pub(crate) fn parse(text: &[u8]) -> Result<Json, String> {
     serde_json::from_slice(text).map_err(|error| error.to_string())
 }

@@ -1,8 +1,9 @@
-//! Paths into documents, in both of RedisJSON's syntaxes: `$…` selects any number of values, everything else is a
-//! legacy path, which commands answer with one value.
+//! Paths into JSON documents, in both RedisJSON syntaxes. A JSONPath (`$…`) selects any number of values. Anything
+//! else is a legacy path, for which commands reply with a single value.
 //!
-//! [`parse`] reads a path, [`evaluate`] walks a document. Neither recurses deeper than [`NESTING_MAX`] and the depth of
-//! a document, and a walk that visits too much ends with an error instead of filling memory.
+//! [`parse`] parses a path, and [`evaluate`] applies it to a document. Their recursion is bounded by [`NESTING_MAX`]
+//! and the document's depth. An evaluation that visits too many values fails with an error instead of exhausting
+//! memory.
 
 mod evaluate;
 mod filter;
@@ -16,10 +17,10 @@ pub(crate) use parse::PathFault;
 use super::{Json, Location};
 use crate::budget::Meter;
 
-/// How deep brackets, parentheses and filters may stand in each other.
+/// The maximum nesting depth of brackets, parentheses and filters.
 const NESTING_MAX: usize = 64;
 
-/// A path that was read.
+/// A parsed path.
 #[derive(Debug)]
 pub(crate) struct Path {
     steps: Vec<PathStep>,
@@ -27,15 +28,15 @@ pub(crate) struct Path {
     text: String,
 }
 
-/// From each value that was found to the next ones.
+/// One segment of a path, which maps each value matched so far to the next matches.
 #[derive(Debug)]
 struct PathStep {
-    /// Not from the value alone but from everything in it.
+    /// Recursive descent (`..`): the selector applies to the value and to all its descendants.
     deep: bool,
     selector: Selector,
 }
 
-/// Which children of a value.
+/// Selects children of a value.
 #[derive(Debug)]
 enum Selector {
     All,
@@ -47,7 +48,7 @@ enum Selector {
     Filter(Box<Filter>),
 }
 
-/// The end of a path that leads to at most one place, which need not exist.
+/// The last step of a static path: one that matches at most one location, which need not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Last<'p> {
     Root,
@@ -56,7 +57,7 @@ pub(crate) enum Last<'p> {
 }
 
 impl Path {
-    /// Reads a path of either syntax.
+    /// Parses a path in either syntax.
     pub(crate) fn read(text: &[u8]) -> Result<Path, PathFault> {
         let Ok(text) = std::str::from_utf8(text) else { return Err(PathFault::not_utf8()) };
         let legacy = Path::is_legacy_text(text);
@@ -70,7 +71,7 @@ impl Path {
         Ok(Path { steps, legacy, text: full })
     }
 
-    /// Whether a text is read as a path of the old syntax.
+    /// Whether `text` is parsed as a legacy path.
     pub(crate) fn is_legacy_text(text: &str) -> bool {
         !matches!(text.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..])
     }
@@ -80,22 +81,22 @@ impl Path {
         Path { steps: Vec::new(), legacy: true, text: "$".to_owned() }
     }
 
-    /// Whether it is of the old syntax.
+    /// Whether the path uses the legacy syntax.
     pub(crate) fn is_legacy(&self) -> bool {
         self.legacy
     }
 
-    /// Whether it is the root itself.
+    /// Whether the path selects the root itself.
     pub(crate) fn is_root(&self) -> bool {
         self.steps.is_empty()
     }
 
-    /// The path in the new syntax, as errors quote it.
+    /// The path in `$` syntax, as quoted in error messages.
     pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
-    /// All values it selects, in order; one that is reached on several ways comes several times.
+    /// All matching values, in order. A value that matches in several ways appears several times.
     pub(crate) fn values<'j>(
         &self,
         document: &'j Json,
@@ -106,11 +107,11 @@ impl Path {
         Ok(found.into_iter().map(|(value, ())| value).collect())
     }
 
-    /// Where the values stand that it selects, in order, each once.
+    /// The locations of the matching values, in order and without duplicates.
     pub(crate) fn locations(&self, document: &Json, meter: &Meter) -> Result<Vec<Location>, ReplyError> {
         let walk = Walk::new(document, VISITS_LOCATED_MAX, meter);
         let found = walk.steps(&self.steps, vec![(document, Location::new())])?;
-        // Each is looked up again and changed.
+        // Charges in advance for looking up and changing each match.
         meter.spend(found.len() * 10)?;
         let mut locations: Vec<Location> = found.into_iter().map(|(_, location)| location).collect();
         if self.steps.len() > 1 || self.has_union() {
@@ -120,7 +121,7 @@ impl Path {
         Ok(locations)
     }
 
-    /// The last step, if the path names one place whatever the document is; `None` if it does not.
+    /// The last step, if the path is static: it names a single location regardless of the document. Otherwise `None`.
     pub(crate) fn last(&self) -> Option<Last<'_>> {
         let is_single =
             |step: &PathStep| !step.deep && matches!(step.selector, Selector::Name(_) | Selector::Index(_));
@@ -134,7 +135,7 @@ impl Path {
         })
     }
 
-    /// Where what its last step starts from stands.
+    /// The locations of the values that the path matches without its last step.
     pub(crate) fn parents(&self, document: &Json, meter: &Meter) -> Result<Vec<Location>, ReplyError> {
         let walk = Walk::new(document, VISITS_LOCATED_MAX, meter);
         let (_, steps) = self.steps.split_last().unwrap_or((&PathStep::ALL, &[]));

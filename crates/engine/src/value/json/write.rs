@@ -1,17 +1,17 @@
-//! Writes JSON texts, on one line or laid out.
+//! Serializes JSON values, compactly or pretty-printed.
 
 use super::Json;
 
-/// What stands between the parts of a text.
+/// Formatting options for JSON output.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Layout<'a> {
-    /// Before each element or member, once per level.
+    /// Written before each element or member, once per nesting level.
     pub(crate) indent: &'a [u8],
-    /// Before each element or member, and before the end of what has some.
+    /// Written before each element or member, and before the closing bracket of a non-empty container.
     pub(crate) newline: &'a [u8],
-    /// Between a name's colon and its value.
+    /// Written between the colon after a member's name and its value.
     pub(crate) space: &'a [u8],
-    /// When a text is longer than so many bytes, the rest of it is left out: nobody will want it.
+    /// Output stops once it exceeds this many bytes, because the caller will discard it anyway.
     pub(crate) bytes_max: usize,
 }
 
@@ -22,14 +22,14 @@ impl Default for Layout<'_> {
 }
 
 impl Json {
-    /// The text on one line.
+    /// Serializes the value compactly, on one line.
     pub(crate) fn text(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.write(&mut out, &Layout::default(), 0);
         out
     }
 
-    /// Appends the text, which stands `level` containers deep.
+    /// Appends the serialized value, at nesting depth `level`.
     pub(crate) fn write(&self, out: &mut Vec<u8>, layout: &Layout<'_>, level: usize) {
         match self {
             Json::Null => out.extend_from_slice(b"null"),
@@ -55,7 +55,7 @@ impl Json {
 }
 
 impl Layout<'_> {
-    /// Appends an array of values, which stands `level` containers deep.
+    /// Appends an array of values, at nesting depth `level`.
     pub(crate) fn array<'v>(
         &self,
         out: &mut Vec<u8>,
@@ -74,7 +74,7 @@ impl Layout<'_> {
         self.end(out, level, any, b']');
     }
 
-    /// Appends an object whose values `write` appends, which stands `level` containers deep.
+    /// Appends an object at nesting depth `level`. `write` appends each member's value.
     pub(crate) fn object<'n, V>(
         &self,
         out: &mut Vec<u8>,

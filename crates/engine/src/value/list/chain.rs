@@ -1,7 +1,7 @@
-//! A long list: a queue of packed nodes of bounded size.
+//! The layout of long lists: a queue of packed nodes of bounded size.
 //!
-//! Nodes are split where they grow over the bound, dropped when empty, and joined with a neighbour that has room; an
-//! element that is larger than the bound has a node to itself.
+//! A node is split when it exceeds the size limit, dropped when it is empty, and merged with a neighbour when both are
+//! small. An element larger than the limit gets a node of its own.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -9,7 +9,7 @@ use meridian_topology::CopyOnWrite;
 
 use super::{End, Item, Packed, listpack_entry_bytes};
 
-/// The bytes of a node. Small, as finding an element inside a node, and making room for one, means walking it.
+/// The size limit of a node, in bytes. It is small because lookups and insertions within a node take linear time.
 const NODE_BYTES_MAX: usize = 2048;
 
 #[derive(Clone, Debug, Default)]
@@ -21,12 +21,12 @@ struct ChainNode {
 /// A long list, as a queue of packed nodes.
 #[derive(Clone, Debug)]
 pub(super) struct Chain {
-    /// Shared with the snapshots that still need them.
+    /// Shared copy-on-write with snapshots in progress.
     nodes: VecDeque<CopyOnWrite<ChainNode>>,
     len: usize,
-    /// What all elements would take in Redis' listpack.
+    /// The total bytes that the elements would take in a Redis listpack.
     entry_bytes: usize,
-    /// What all elements take here.
+    /// The total bytes that the elements take in the nodes.
     packed_bytes: usize,
     is_listpack: bool,
 }
@@ -41,7 +41,7 @@ impl Chain {
         Chain { nodes, len, entry_bytes, packed_bytes, is_listpack: true }
     }
 
-    /// All elements in one allocation.
+    /// Copies all elements into one allocation.
     pub(super) fn to_packed(&self) -> Packed {
         let bytes: Vec<&[u8]> = self.nodes.iter().map(|node| node.items.bytes()).collect();
         Packed::from_bytes(bytes.concat())
@@ -71,13 +71,13 @@ impl Chain {
         self.nodes.capacity() * size_of::<ChainNode>() + self.packed_bytes
     }
 
-    /// Reads a byte at either end.
+    /// Prefetches both ends into the CPU cache by reading a byte of each.
     pub(super) fn look_inside(&self) -> Option<u8> {
         let [front, back] = [self.nodes.front()?, self.nodes.back()?].map(|node| node.items.bytes());
         Some(front.first()? ^ back.last()?)
     }
 
-    /// The node that holds an index, and the index inside it. Searched from the nearer end.
+    /// Finds the node that holds `index`, and the index within that node. Searches from the nearer end.
     fn locate(&self, index: usize) -> Option<(usize, usize)> {
         if index >= self.len {
             return None;
@@ -212,7 +212,7 @@ impl Chain {
         self.shrink();
     }
 
-    /// Takes out the elements at indexes that rise.
+    /// Removes the elements at `indexes`, which must be ascending.
     pub(super) fn remove_all(&mut self, indexes: &[usize]) {
         let mut indexes = indexes.iter().copied().peekable();
         let mut before = 0;
@@ -238,7 +238,7 @@ impl Chain {
         }
     }
 
-    /// Whether what it counts is there.
+    /// Whether the cached counts and sizes match the nodes.
     #[cfg(test)]
     pub(super) fn is_counted(&self) -> bool {
         let sum = |of: fn(&ChainNode) -> usize| self.nodes.iter().map(|node| of(node)).sum::<usize>();
@@ -248,7 +248,7 @@ impl Chain {
             && self.entry_bytes == sum(|node| node.items.items().map(listpack_entry_bytes).sum())
     }
 
-    /// Splits a node that has grown over the bound.
+    /// Splits a node if it exceeds the size limit.
     fn split(&mut self, at: usize) {
         let Some(node) = self.nodes.get_mut(at) else { return };
         if node.items.bytes().len() <= NODE_BYTES_MAX || node.count == 1 {
@@ -277,7 +277,8 @@ impl Chain {
         self.nodes.extend(behind);
     }
 
-    /// Joins a node with the next one and the one before it, where both fit into half of the bound.
+    /// Merges a node with its next and its previous neighbour, in each case if the pair fits in half of the size
+    /// limit.
     fn join(&mut self, at: usize) {
         for at in [at, at.wrapping_sub(1)] {
             let (Some(left), Some(right)) = (self.nodes.get(at), self.nodes.get(at.wrapping_add(1))) else {
@@ -295,7 +296,7 @@ impl Chain {
 }
 
 impl ChainNode {
-    /// Takes out elements; what they would take in Redis' listpack.
+    /// Removes `count` elements starting at `index`, and returns the bytes that they would take in a Redis listpack.
     fn cut(&mut self, index: usize, count: usize) -> usize {
         let position = self.items.position(index);
         let bytes = self.items.items_from(position).take(count).map(listpack_entry_bytes).sum();

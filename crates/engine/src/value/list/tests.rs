@@ -121,7 +121,7 @@ fn the_encoding_changes_at_the_thresholds_of_redis() {
         list.push(End::Back, &text);
         count += 1;
     }
-    // 103 bytes each behind a frame of 7: 79 of them and 100 bytes more are over 8192.
+    // Each element takes 103 bytes, and the frame 7: 79 elements plus 100 new bytes exceed 8192.
     assert_eq!(count, 80);
     while !list.is_listpack() {
         list.pop(End::Front, 1, |_| {});

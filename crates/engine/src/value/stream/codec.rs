@@ -1,25 +1,28 @@
-//! A stream in a snapshot: what cannot be told from its nodes, the nodes as they are, the groups.
+//! The snapshot encoding of a stream: the metadata that cannot be derived from the nodes, the nodes verbatim, and then
+//! the groups.
 //!
-//! Format 5 uses further bits of a byte in the head of a group, so that streams without its state have the bytes that earlier
-//! versions read. The producers stand behind the groups, with the head of one.
+//! Format 5 adds its state through spare bits of the flags byte in a group's header, so a stream without such state
+//! encodes exactly as older versions expect. The idempotent producers follow the groups, as a pseudo-group with a
+//! group header.
 
 use super::{ConsumerGroup, Owner, Pending, Producers, Stream, StreamId, node::StreamNode};
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
-/// The group knows how many entries it has read.
+/// Flag: the group's `entries_read` counter is known.
 const HAS_READ: u8 = 1;
-/// Its released entries follow its consumers.
+/// Flag: the group's released entries follow its consumers.
 const HAS_RELEASED: u8 = 2;
-/// This is no group, but the producers.
+/// Flag: this record holds the idempotent producers instead of a group.
 const PRODUCERS: u8 = 4;
 
 impl Stream {
-    /// Appends everything that a snapshot keeps of the stream.
+    /// Appends the whole stream to a snapshot.
     pub(super) fn encode_all(&self, out: &mut Vec<u8>) {
         self.encode_piece(0, usize::MAX, out);
     }
 
-    /// Appends the stream from the node `first` on, until about `bytes` are written. Returns the next node, if one is left.
+    /// Appends the stream from node `first` onwards, until about `bytes` are written. Returns the index of the next
+    /// node, if any remain.
     pub(crate) fn encode_piece(&self, first: usize, bytes: usize, out: &mut Vec<u8>) -> Option<usize> {
         let end = out.len().saturating_add(bytes);
         if first == 0 {
@@ -49,7 +52,7 @@ impl Stream {
         None
     }
 
-    /// Reads a stream back.
+    /// Decodes a stream from a snapshot.
     pub(super) fn decode_all(input: &mut Input<'_>) -> Result<Stream, CorruptSnapshot> {
         let mut stream = Stream {
             last_id: id(input)?,

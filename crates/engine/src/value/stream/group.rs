@@ -1,4 +1,4 @@
-//! Consumer groups: what was delivered to whom and is not yet acknowledged.
+//! Stream consumer groups: their consumers, and the pending entries that were delivered but not yet acknowledged.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +7,7 @@ use std::{
 
 use super::StreamId;
 
-/// Estimates for a place in an ordered map, on the average fill of its nodes.
+/// This and the following constants estimate the bytes per item of a B-tree at its average node fill.
 const PENDING_BYTES: usize = 72;
 const OWNED_BYTES: usize = 24;
 const TIMED_BYTES: usize = 32;
@@ -16,32 +16,32 @@ const CONSUMER_BYTES: usize = size_of::<Consumer>() + 56;
 /// A group of consumers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConsumerGroup {
-    /// The last entry that was delivered.
+    /// The id of the last delivered entry.
     pub(crate) last_id: StreamId,
-    /// How many entries were ever added up to there; `None` if that is not known.
+    /// The number of entries ever added up to `last_id`, or `None` if it is unknown.
     pub(crate) entries_read: Option<u64>,
     pending: BTreeMap<StreamId, Pending>,
-    /// Those of consumers by when they were delivered. There once somebody has asked for it.
+    /// An index of the consumers' pending entries by delivery time. It is built on first use.
     by_time: Option<BTreeSet<(u64, StreamId)>>,
-    /// Those without a consumer, in the order in which they were released.
+    /// The pending entries that have no consumer, in the order in which they were released.
     released: BTreeMap<u64, StreamId>,
     names: BTreeMap<Box<[u8]>, ConsumerId>,
-    /// In the place of their number; a vacant place is taken again.
+    /// Indexed by consumer id. Vacant slots are reused.
     consumers: Vec<Option<Consumer>>,
     name_bytes: usize,
 }
 
-/// A consumer in its group, for as long as it exists. Not part of the state: names are.
+/// Identifies a consumer within its group while the consumer exists. Only names are replicated state, not these ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConsumerId(u32);
 
-/// Someone who reads for the group.
+/// A named reader in a consumer group.
 #[derive(Clone, Debug)]
 pub(crate) struct Consumer {
     pub(crate) name: Box<[u8]>,
-    /// When it last asked for something.
+    /// The time of the consumer's last attempt to read or claim entries.
     pub(crate) seen_ms: u64,
-    /// When it last got something.
+    /// The last time that the consumer received entries.
     pub(crate) active_ms: Option<u64>,
     pending: BTreeSet<StreamId>,
 }
@@ -54,11 +54,12 @@ pub(crate) struct Pending {
     pub(crate) owner: Owner,
 }
 
-/// Who has a pending entry.
+/// The owner of a pending entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     Consumer(ConsumerId),
-    /// No consumer, since XNACK; with its place among such entries. Only the order of places is state.
+    /// No consumer, because XNACK released the entry. The number orders the released entries, and only that order is
+    /// replicated state.
     Released(u64),
 }
 
@@ -67,7 +68,8 @@ impl Pending {
         now_ms.saturating_sub(self.delivered_ms)
     }
 
-    /// Whether it may be claimed by somebody who asks for this idle time.
+    /// Whether a claim with a minimum idle time of `min_ms` may take the entry. A released entry can always be
+    /// claimed.
     pub(crate) fn is_idle(&self, min_ms: u64, now_ms: u64) -> bool {
         self.is_released() || self.idle_ms(now_ms) >= min_ms
     }
@@ -76,7 +78,8 @@ impl Pending {
         matches!(self.owner, Owner::Released(_))
     }
 
-    /// The count of deliveries after another one. The mark of XNACK FATAL stays, except in log entries before format 5.
+    /// The delivery count after one more delivery. The marker value of XNACK FATAL is preserved, except in log entries
+    /// before format 5.
     pub(crate) fn next_delivery(deliveries: u64, is_legacy: bool) -> u64 {
         deliveries.wrapping_add(u64::from(is_legacy || deliveries != Pending::FATAL))
     }
@@ -85,12 +88,12 @@ impl Pending {
 }
 
 impl Consumer {
-    /// How many entries it has not acknowledged.
+    /// The number of entries that the consumer has not acknowledged.
     pub(crate) fn pending_count(&self) -> usize {
         self.pending.len()
     }
 
-    /// The ids of those entries from one on.
+    /// The ids of the consumer's pending entries, from `start` onwards.
     pub(crate) fn pending_from(&self, start: StreamId) -> impl Iterator<Item = StreamId> {
         self.pending.range(start..).copied()
     }
@@ -119,7 +122,7 @@ impl ConsumerGroup {
         self.consumers[id.0 as usize].as_mut().expect("a consumer goes with all that names it")
     }
 
-    /// The consumer of that name, and whether it had to be made.
+    /// Finds or creates the named consumer, and also returns whether it was created.
     pub(crate) fn find_or_make(&mut self, name: &[u8], now_ms: u64) -> (ConsumerId, bool) {
         if let Some(id) = self.find(name) {
             return (id, false);
@@ -137,7 +140,7 @@ impl ConsumerGroup {
         (id, true)
     }
 
-    /// Removes a consumer with everything that it has not acknowledged; says how much that was.
+    /// Removes a consumer and its pending entries, and returns the number of those entries.
     pub(crate) fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let id = self.names.remove(name)?;
         let consumer = self.consumers[id.0 as usize].take()?;
@@ -152,12 +155,12 @@ impl ConsumerGroup {
         Some(consumer.pending.len())
     }
 
-    /// How many entries are not acknowledged.
+    /// The number of pending entries.
     pub(crate) fn pending_count(&self) -> usize {
         self.pending.len()
     }
 
-    /// The entries that are not acknowledged, from one on.
+    /// The pending entries from `start` onwards.
     pub(crate) fn pending_from(
         &self,
         start: StreamId,
@@ -165,7 +168,7 @@ impl ConsumerGroup {
         self.pending.range(start..).map(|(id, pending)| (*id, pending))
     }
 
-    /// The first entry behind `after` (or at all) that is not acknowledged.
+    /// The first pending entry within the lower bound `after`.
     pub(crate) fn pending_after(&self, after: Bound<StreamId>) -> Option<(StreamId, Pending)> {
         let (id, pending) = self.pending.range((after, Bound::Unbounded)).next()?;
         Some((*id, *pending))
@@ -175,7 +178,7 @@ impl ConsumerGroup {
         self.pending.get(&id)
     }
 
-    /// The name of the consumer that has an entry; empty if none has.
+    /// The name of the consumer that owns an entry; empty for a released entry.
     pub(crate) fn name_of(&self, owner: Owner) -> &[u8] {
         match owner {
             Owner::Consumer(id) => &self.consumer(id).name,
@@ -183,7 +186,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Notes that an entry is delivered to a consumer, whoever had it before.
+    /// Records an entry as pending for the given owner, replacing any previous owner.
     pub(crate) fn deliver(&mut self, id: StreamId, pending: Pending) {
         let before = self.pending.insert(id, pending);
         self.note_time(id, before, Some(pending));
@@ -196,13 +199,13 @@ impl ConsumerGroup {
         }
     }
 
-    /// Makes an entry pending without a consumer, behind the others of that kind.
+    /// Makes an entry pending without a consumer, after the entries that were released earlier.
     pub(crate) fn release(&mut self, id: StreamId, deliveries: u64) {
         let place = self.released.last_key_value().map_or(0, |(last, _)| last + 1);
         self.deliver(id, Pending { delivered_ms: 0, deliveries, owner: Owner::Released(place) });
     }
 
-    /// The entries without a consumer, the first that was released first.
+    /// The pending entries without a consumer, earliest released first.
     pub(crate) fn released(&self) -> impl ExactSizeIterator<Item = StreamId> {
         self.released.values().copied()
     }
@@ -214,7 +217,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Forgets a delivery. False if there was none.
+    /// Removes an entry from the pending entries. Returns false if it was not pending.
     pub(crate) fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.pending.remove(&id) else { return false };
         self.note_time(id, Some(pending), None);
@@ -222,7 +225,7 @@ impl ConsumerGroup {
         true
     }
 
-    /// Notes that an entry is delivered once more to the one who has it.
+    /// Records another delivery of a pending entry to its current owner.
     pub(crate) fn redeliver(&mut self, id: StreamId, now_ms: u64, is_legacy: bool) {
         if let Some(pending) = self.pending.get_mut(&id) {
             let before = *pending;
@@ -233,14 +236,14 @@ impl ConsumerGroup {
         }
     }
 
-    /// Keeps the order of [`Group::by_time`] from now on.
+    /// Builds the index that [`ConsumerGroup::by_time`] needs, if it does not exist. It is maintained from then on.
     pub(crate) fn order_by_time(&mut self) {
         let owned = self.pending.iter().filter(|(_, pending)| !pending.is_released());
         let all = || owned.map(|(id, pending)| (pending.delivered_ms, *id)).collect();
         self.by_time.get_or_insert_with(all);
     }
 
-    /// The entries that are not acknowledged: the released ones, then the oldest delivery first.
+    /// The pending entries: first the released ones, then the others from the oldest delivery to the newest.
     pub(crate) fn by_time(&self) -> impl Iterator<Item = (StreamId, Pending)> {
         let ids = self.released().chain(self.by_time.iter().flatten().map(|(_, id)| *id));
         ids.filter_map(|id| Some((id, *self.pending.get(&id)?)))
@@ -261,7 +264,7 @@ impl ConsumerGroup {
         id > self.last_id || self.pending.contains_key(&id)
     }
 
-    /// Bytes on the heap, as an estimate.
+    /// Estimated bytes on the heap.
     pub(super) fn heap_size(&self) -> usize {
         self.pending.len() * (PENDING_BYTES + OWNED_BYTES)
             + self.by_time.as_ref().map_or(0, |by_time| by_time.len() * TIMED_BYTES)

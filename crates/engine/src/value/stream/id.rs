@@ -1,41 +1,41 @@
-//! Ids of stream entries: a time in milliseconds and a number within it.
+//! Stream entry ids: a time in milliseconds, and a sequence number within that millisecond.
 
 use std::fmt;
 
 use meridian_command::number::parse_u64_as_c;
 
-/// The longest text that is looked at as an id.
+/// The maximum length of a string that is parsed as an id.
 const TEXT_BYTES_MAX: usize = 127;
 
-/// The id of an entry; ordered by time, then number.
+/// The id of an entry, ordered by time and then by sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct StreamId {
     pub(crate) ms: u64,
     pub(crate) seq: u64,
 }
 
-/// The id that XADD is asked to give.
+/// The id argument of XADD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NewId {
-    /// `*`: the time, or right after the last one.
+    /// `*`: the current time, or the successor of the last id if the time is not later than that id's.
     Auto,
-    /// `ms-*`: the next number within that time.
+    /// `ms-*`: the next sequence number within that millisecond.
     AutoNumber(u64),
-    /// Exactly this one.
+    /// An explicit id.
     Exactly(StreamId),
 }
 
 impl StreamId {
     /// `0-0`, which no entry has.
     pub(crate) const MIN: StreamId = StreamId { ms: 0, seq: 0 };
-    /// The last that there is.
+    /// The highest possible id.
     pub(crate) const MAX: StreamId = StreamId { ms: u64::MAX, seq: u64::MAX };
 
     pub(crate) const fn new(ms: u64, seq: u64) -> StreamId {
         StreamId { ms, seq }
     }
 
-    /// The one right after it.
+    /// The successor of this id, if there is one.
     pub(crate) fn next(self) -> Option<StreamId> {
         match self.seq.checked_add(1) {
             Some(seq) => Some(StreamId { seq, ..self }),
@@ -43,7 +43,7 @@ impl StreamId {
         }
     }
 
-    /// The one right before it.
+    /// The predecessor of this id, if there is one.
     pub(crate) fn previous(self) -> Option<StreamId> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(StreamId { seq, ..self }),
@@ -51,7 +51,7 @@ impl StreamId {
         }
     }
 
-    /// Reads `ms-seq`, or `ms` alone, to which `missing_seq` is added.
+    /// Parses `ms-seq`, or `ms` alone with `missing_seq` as the sequence number.
     pub(crate) fn parse(text: &[u8], missing_seq: u64) -> Option<StreamId> {
         match NewId::parse(text, missing_seq)? {
             NewId::Exactly(id) => Some(id),
@@ -59,14 +59,14 @@ impl StreamId {
         }
     }
 
-    /// As one number, in the order of ids.
+    /// The id as a single integer that sorts in id order.
     pub(super) fn number(self) -> u128 {
         u128::from(self.ms) << 64 | u128::from(self.seq)
     }
 }
 
 impl NewId {
-    /// Reads `*`, `ms-*`, `ms-seq`, or `ms` alone, to which `missing_seq` is added.
+    /// Parses `*`, `ms-*`, `ms-seq`, or `ms` alone with `missing_seq` as the sequence number.
     pub(crate) fn parse(text: &[u8], missing_seq: u64) -> Option<NewId> {
         if text == b"*" {
             return Some(NewId::Auto);

@@ -1,13 +1,14 @@
-//! A node: entries that stand together in one allocation.
+//! A stream node: consecutive entries encoded in one allocation.
 //!
-//! Bytes: `field count | fields` (the master fields, those of the first entry), then per entry `flags u8 | milliseconds
-//! after the node's first id | number (after the first id's, if in the same millisecond) | field count and fields, if
-//! they are not the master's | values | length of all this, readable from its end`. Numbers are LEB128; fields and
-//! values stand behind their lengths. A deleted entry keeps its place until the node goes, as in Redis: it counts when
-//! the node is full.
+//! The node starts with `field count | fields`: the master fields, which are those of the first entry. Each entry then
+//! consists of a flags byte, the milliseconds since the node's first id, the sequence number (relative to the first
+//! id's if in the same millisecond), the field count unless the entry has the master fields, the values (each preceded
+//! by its field name unless the entry has the master fields), and the entry's length, readable backwards. Numbers are
+//! LEB128, and fields and values are length-prefixed. As in Redis, a deleted entry keeps its space until the node is
+//! dropped, and counts towards the node's limits.
 //!
-//! Where Redis would begin a new node is state (approximate trimming removes whole nodes), so a node also knows how many
-//! bytes it would take as a Redis listpack.
+//! Approximate trimming removes whole nodes, so node boundaries are replicated state and must match those of Redis. A
+//! node therefore also tracks the size that it would have as a Redis listpack.
 
 use meridian_command::number::parse_i64;
 
@@ -18,7 +19,7 @@ const DELETED: u8 = 1 << 0;
 /// The entry has the master fields.
 const SAME_FIELDS: u8 = 1 << 1;
 
-/// Bytes of a listpack's header and of its end.
+/// The bytes of a listpack's header and terminator.
 const LISTPACK_FRAME: usize = 7;
 
 /// Consecutive stream entries in one allocation.
@@ -30,21 +31,21 @@ pub(super) struct StreamNode {
     pub(super) last: StreamId,
     bytes: Vec<u8>,
     entries_at: usize,
-    /// Entries that are there.
+    /// The number of entries that are not deleted.
     pub(super) live: usize,
-    /// Entries that were deleted.
+    /// The number of entries that are marked as deleted.
     pub(super) deleted: usize,
-    /// What the elements take in Redis' listpack, but for the two counters.
+    /// The node's size in bytes as a Redis listpack, excluding the counters of live and deleted entries.
     listpack: usize,
 }
 
-/// One entry of a node as it was found.
+/// A decoded entry of a node, which may be marked as deleted.
 #[derive(Clone, Debug)]
 pub(super) struct NodeEntry<'a> {
     pub(super) id: StreamId,
     pub(super) is_deleted: bool,
     pub(super) fields: Fields<'a>,
-    /// Where it begins and where the one behind it begins.
+    /// The entry's byte offset in the node. `end` is the offset of the next entry.
     pub(super) at: usize,
     pub(super) end: usize,
 }
@@ -52,7 +53,7 @@ pub(super) struct NodeEntry<'a> {
 /// The fields of an entry, each with its value.
 #[derive(Clone, Debug)]
 pub(crate) struct Fields<'a> {
-    /// The names, if they stand apart from the values.
+    /// The master field names if the entry uses them. Otherwise the names alternate with the values in `parts`.
     names: Option<NodeReader<'a>>,
     parts: NodeReader<'a>,
     left: usize,
@@ -77,7 +78,8 @@ impl<'a> Iterator for Fields<'a> {
 
 impl ExactSizeIterator for Fields<'_> {}
 
-/// Reads numbers and parts from the front. `None` at what is none: the bytes were checked when they came in.
+/// A reader of numbers and length-prefixed strings. It returns `None` on malformed input, which cannot occur once a
+/// node has been validated.
 #[derive(Clone, Debug)]
 struct NodeReader<'a> {
     rest: &'a [u8],
@@ -110,7 +112,7 @@ impl<'a> NodeReader<'a> {
 }
 
 impl StreamNode {
-    /// A node with its first entry. `pairs` are its fields and values in turn.
+    /// Creates a node with its first entry, whose field-value pairs are `pairs`.
     pub(super) fn new(id: StreamId, pairs: &[[&[u8]; 2]]) -> StreamNode {
         let mut bytes = Vec::new();
         put_number(&mut bytes, pairs.len() as u64);
@@ -125,7 +127,7 @@ impl StreamNode {
         node
     }
 
-    /// Puts an entry behind the last.
+    /// Appends an entry.
     pub(super) fn append(&mut self, id: StreamId, pairs: &[[&[u8]; 2]]) {
         let at = self.bytes.len();
         let same = self.has_master_fields(pairs);
@@ -149,7 +151,7 @@ impl StreamNode {
         self.live += 1;
     }
 
-    /// Gives spare capacity back: nothing will be appended any more.
+    /// Releases spare capacity, once nothing more will be appended.
     pub(super) fn close(&mut self) {
         self.bytes.shrink_to_fit();
     }
@@ -160,19 +162,19 @@ impl StreamNode {
         count == pairs.len() && pairs.iter().all(|[field, _]| names.part() == Some(*field))
     }
 
-    /// The master fields and how many they are.
+    /// The master field names and their count.
     fn master(&self) -> (NodeReader<'_>, usize) {
         let mut parts = NodeReader { rest: &self.bytes };
         let count = parts.number().and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
         (parts, count)
     }
 
-    /// How many bytes the node would take as a listpack of Redis.
+    /// The size in bytes that the node would have as a Redis listpack.
     pub(super) fn listpack_bytes(&self) -> usize {
         self.listpack + listpack_integer(self.live as i64) + listpack_integer(self.deleted as i64)
     }
 
-    /// Entries, deleted ones included.
+    /// The number of entries, including deleted ones.
     pub(super) fn entries(&self) -> usize {
         self.live + self.deleted
     }
@@ -181,18 +183,18 @@ impl StreamNode {
         self.bytes.capacity()
     }
 
-    /// Behind the last entry.
+    /// The byte offset after the last entry.
     pub(super) fn end(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The entry that begins there.
+    /// Decodes the entry that starts at byte offset `at`.
     pub(super) fn entry_at(&self, at: usize) -> Option<NodeEntry<'_>> {
         let (names, count) = self.master();
         self.entry_of(at, &names, count)
     }
 
-    /// As [`Node::entry_at`], with the master fields at hand.
+    /// Like [`StreamNode::entry_at`], with the master fields already decoded.
     fn entry_of<'a>(&'a self, at: usize, names: &NodeReader<'a>, count: usize) -> Option<NodeEntry<'a>> {
         let (flags, rest) = self.bytes.get(at..)?.split_first()?;
         let mut parts = NodeReader { rest };
@@ -213,7 +215,7 @@ impl StreamNode {
         Some(NodeEntry { id, is_deleted: flags & DELETED != 0, fields, at, end })
     }
 
-    /// The entry that ends there.
+    /// Decodes the entry that ends at byte offset `end`.
     pub(super) fn entry_before(&self, end: usize) -> Option<NodeEntry<'_>> {
         if end <= self.entries_at {
             return None;
@@ -241,7 +243,7 @@ impl StreamNode {
         })
     }
 
-    /// Marks the entry that begins there as deleted.
+    /// Marks the entry at byte offset `at` as deleted.
     pub(super) fn delete(&mut self, at: usize) {
         if let Some(flags) = self.bytes.get_mut(at)
             && *flags & DELETED == 0
@@ -252,7 +254,7 @@ impl StreamNode {
         }
     }
 
-    /// Lets go of the deleted entries at the end whose ids are greater than `last`.
+    /// Drops the trailing deleted entries whose ids are greater than `last`.
     pub(super) fn forget_behind(&mut self, last: StreamId) {
         while self.last > last
             && let Some(found) = self.entry_before(self.end()).filter(|found| found.is_deleted)
@@ -267,12 +269,12 @@ impl StreamNode {
         }
     }
 
-    /// The bytes that tell everything of the node, but for its first id.
+    /// The encoded node. Together with the first id, this is its complete state.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// A node from its bytes. `None` if they are none: everything is checked.
+    /// Rebuilds a node from its bytes, with full validation. Returns `None` if they are malformed.
     pub(super) fn restore(first: StreamId, bytes: &[u8]) -> Option<StreamNode> {
         let mut master = NodeReader { rest: bytes };
         let count = usize::try_from(master.number()?).ok()?;
@@ -303,7 +305,7 @@ impl StreamNode {
         (live > 0).then_some(node)
     }
 
-    /// Whether an entry has fields, known flags only, and its length at its end.
+    /// Whether an entry is well-formed: it has fields, only known flags, and the correct length at its end.
     fn is_whole(&self, found: &NodeEntry<'_>) -> bool {
         let mut length = Vec::new();
         let known = self.bytes.get(found.at).is_some_and(|flags| flags & !(DELETED | SAME_FIELDS) == 0);
@@ -317,7 +319,7 @@ impl StreamNode {
     }
 }
 
-/// Bytes of the longest number.
+/// The maximum length in bytes of an LEB128 number.
 const MOST_DIGITS: usize = 10;
 
 fn put_number(bytes: &mut Vec<u8>, mut number: u64) {
@@ -328,7 +330,7 @@ fn put_number(bytes: &mut Vec<u8>, mut number: u64) {
     bytes.push(number as u8);
 }
 
-/// Puts a number so that it is read backwards.
+/// Appends a number with its bytes reversed, so that it can be read backwards.
 fn put_number_from_end(bytes: &mut Vec<u8>, number: u64) {
     let at = bytes.len();
     put_number(bytes, number);
@@ -340,12 +342,12 @@ fn put_part(bytes: &mut Vec<u8>, part: &[u8]) {
     bytes.extend_from_slice(part);
 }
 
-/// How many bytes [`put_number`] takes.
+/// The number of bytes that [`put_number`] writes.
 fn digits_of(number: u64) -> usize {
     (u64::BITS - (number | 1).leading_zeros()).div_ceil(7) as usize
 }
 
-/// What an entry takes in the listpack.
+/// The size in bytes of a stream entry in a Redis listpack.
 fn listpack_of_entry<'a>(
     first: StreamId,
     id: StreamId,
@@ -358,7 +360,7 @@ fn listpack_of_entry<'a>(
     let parts: usize = pairs
         .map(|(field, value)| if same { 0 } else { listpack_string(field) } + listpack_string(value))
         .sum();
-    // The flags are at most 3, whatever happens to the entry.
+    // The flags never exceed 3, so their size is constant.
     listpack_integer(0)
         + listpack_integer(id.ms.wrapping_sub(first.ms) as i64)
         + listpack_integer(id.seq.wrapping_sub(first.seq) as i64)
@@ -367,7 +369,7 @@ fn listpack_of_entry<'a>(
         + listpack_integer(elements)
 }
 
-/// What a string takes in a listpack: those that are integers are kept as such.
+/// The size in bytes of a string in a Redis listpack, which stores strings that are integers as integers.
 fn listpack_string(bytes: &[u8]) -> usize {
     if let Some(number) = parse_i64(bytes) {
         return listpack_integer(number);

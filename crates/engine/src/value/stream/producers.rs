@@ -1,6 +1,7 @@
-//! The ids under which producers have added entries (XADD IDMP), so that a message that is sent again is added once.
+//! Deduplication for idempotent producers (XADD IDMP): remembers their message ids, so that a retried message is added
+//! only once.
 //!
-//! An id counts until its entry's time is `duration_s` ago. Later additions free those that have run out.
+//! A message id expires `duration_s` after the time in its entry's id. Later additions free the expired ids.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,25 +11,25 @@ use std::{
 use super::StreamId;
 use crate::settings::EngineSettings;
 
-/// Estimates for the places of an id, and of a producer, in their ordered maps.
+/// The estimated bytes per message id and, below, per producer in the ordered maps.
 const ID_BYTES: usize = 160;
 const PRODUCER_BYTES: usize = 900;
-/// How many expired ids one addition frees: more than it adds.
+/// The most expired ids that one addition frees. It exceeds the one id added, so that cleanup keeps up.
 const FREED_AT_ONCE: usize = 4;
 
 type Name = Arc<[u8]>;
 
-/// The message ids that the producers of a stream have sent lately.
+/// The message ids that the producers of a stream have sent recently.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Producers {
     pub(crate) duration_s: u64,
-    /// Ids of one producer; the oldest goes first.
+    /// The maximum number of ids per producer. Beyond it, the oldest is evicted.
     pub(crate) size_max: u64,
-    /// How many ids were ever noted, and how many additions were answered from them.
+    /// The number of ids ever recorded. `duplicates` counts the additions that were recognized as retries.
     pub(crate) added: u64,
     pub(crate) duplicates: u64,
     producers: BTreeMap<Name, Producer>,
-    /// Every id with its entry and its producer, the oldest first.
+    /// All ids as (entry id, producer, message id), oldest first.
     by_age: BTreeSet<(StreamId, Name, Name)>,
     bytes: usize,
 }
@@ -46,12 +47,12 @@ impl Producers {
         Producers { duration_s, size_max, ..Producers::default() }
     }
 
-    /// How many ids it holds, expired ones included.
+    /// The number of ids held, including expired ones.
     pub(crate) fn len(&self) -> usize {
         self.by_age.len()
     }
 
-    /// An estimate of its memory, which is the same on all replicas.
+    /// The estimated memory use in bytes, which is the same on all replicas.
     pub(crate) fn bytes(&self) -> usize {
         size_of::<Producers>() + self.bytes
     }
@@ -60,7 +61,7 @@ impl Producers {
         entry.ms.saturating_add(self.duration_s * 1000) > now_ms
     }
 
-    /// The entry that a producer has added under an id, unless that has expired.
+    /// The entry that a producer added under a message id, unless the id has expired.
     pub(crate) fn find(&self, producer: &[u8], message: &[u8], now_ms: u64) -> Option<StreamId> {
         self.producers
             .get(producer)?
@@ -70,7 +71,7 @@ impl Producers {
             .filter(|entry| self.counts(*entry, now_ms))
     }
 
-    /// Each producer with its ids and their entries, the oldest first; expired ones included.
+    /// Iterates over the producers, each with its message ids and their entries, oldest first. Includes expired ids.
     pub(crate) fn iter(
         &self,
     ) -> impl Iterator<Item = (&[u8], impl DoubleEndedIterator<Item = (&[u8], StreamId)>)> {
@@ -79,7 +80,7 @@ impl Producers {
         })
     }
 
-    /// Notes the entry of a message that was just added.
+    /// Records the entry of a newly added message, and frees some expired ids.
     pub(crate) fn add(&mut self, producer: &[u8], message: &[u8], entry: StreamId, now_ms: u64) {
         for _ in 0..FREED_AT_ONCE {
             let expired = self.by_age.first().filter(|(entry, ..)| !self.counts(*entry, now_ms));
@@ -90,7 +91,7 @@ impl Producers {
         self.added = self.added.wrapping_add(1);
     }
 
-    /// Puts an id in, in the place of the producer's oldest if it has too many.
+    /// Inserts a message id, and evicts the producer's oldest one if it then has too many.
     pub(crate) fn insert(&mut self, producer: &[u8], message: &[u8], entry: StreamId) {
         self.remove(producer, message);
         let name =
@@ -124,7 +125,7 @@ impl Producers {
         self.by_age.remove(&(entry, name, message));
     }
 
-    /// Takes these limits. If they are others than before, it forgets all ids.
+    /// Sets the limits. If either changes, all message ids are forgotten.
     pub(crate) fn configure(&mut self, duration_s: Option<u64>, size_max: Option<u64>) {
         let (duration_s, size_max) =
             (duration_s.unwrap_or(self.duration_s), size_max.unwrap_or(self.size_max));

@@ -1,15 +1,16 @@
-//! How far a group has read: Redis' rules, which answer only what deleted entries do not make doubtful.
+//! Computes a consumer group's read counter and lag by Redis' rules. They are unknown where deleted entries make them
+//! ambiguous.
 
 use super::{ConsumerGroup, Stream, StreamId};
 
 impl Stream {
-    /// How many entries the group has not read yet; `None` if that cannot be told.
+    /// The number of entries that the group has not read yet, or `None` if it cannot be determined.
     pub(crate) fn lag(&self, group: &ConsumerGroup) -> Option<i64> {
         let added = self.entries_added as i64;
         if self.entries_added == 0 || self.length == 0 {
             return Some(0);
         }
-        // Both the group and whatever was deleted lie before the first entry: all that is there is unread.
+        // The group's position and all deletions precede the first entry, so every entry is unread.
         if group.last_id < self.first_id && self.max_deleted_id < self.first_id {
             return Some(self.length as i64);
         }
@@ -19,7 +20,7 @@ impl Stream {
         }
     }
 
-    /// Notes that the group is given an entry that it had not got before.
+    /// Advances the group's position and read counter to a newly delivered entry.
     pub(super) fn advance(&self, group: &mut ConsumerGroup, id: StreamId) {
         let is_next = self.first_id <= group.last_id && !self.has_deleted_from(group.last_id);
         group.entries_read = match group.entries_read {
@@ -30,7 +31,7 @@ impl Stream {
         group.last_id = id;
     }
 
-    /// Whether an entry from `start` on may have been deleted.
+    /// Whether an entry at or after `start` may have been deleted.
     fn has_deleted_from(&self, start: StreamId) -> bool {
         self.length > 0
             && self.max_deleted_id != StreamId::MIN
@@ -38,7 +39,7 @@ impl Stream {
             && start <= self.max_deleted_id
     }
 
-    /// How many entries were ever added up to an id; `None` if that cannot be told.
+    /// The number of entries ever added up to and including `id`, or `None` if it cannot be determined.
     pub(crate) fn entries_up_to(&self, id: StreamId) -> Option<u64> {
         if self.entries_added == 0 {
             return Some(0);

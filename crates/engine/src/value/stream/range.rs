@@ -1,11 +1,11 @@
-//! Entries of a range of ids, in either direction.
+//! Iteration over the stream entries in a range of ids, in either direction.
 
 use super::{
     Stream, StreamId,
     node::{Fields, NodeEntry},
 };
 
-/// An entry that is there.
+/// A stream entry that has not been deleted.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamEntry<'a> {
     pub(crate) id: StreamId,
@@ -13,7 +13,7 @@ pub(crate) struct StreamEntry<'a> {
 }
 
 impl<'a> StreamEntry<'a> {
-    /// Unless it was deleted.
+    /// Returns `None` for a deleted entry.
     fn of(found: NodeEntry<'a>) -> Option<StreamEntry<'a>> {
         (!found.is_deleted).then_some(StreamEntry { id: found.id, fields: found.fields })
     }
@@ -28,7 +28,7 @@ impl Stream {
         found.take_while(move |found| found.id <= end).filter_map(StreamEntry::of)
     }
 
-    /// The same entries, the last first.
+    /// The entries from `start` to `end` inclusive, in reverse order.
     pub(crate) fn range_backwards(
         &self,
         start: StreamId,
@@ -50,7 +50,7 @@ impl Stream {
             .filter_map(StreamEntry::of)
     }
 
-    /// The entry of that id.
+    /// Looks up an entry by id.
     pub(crate) fn get(&self, id: StreamId) -> Option<StreamEntry<'_>> {
         self.range(id, id).next()
     }
@@ -60,12 +60,12 @@ impl Stream {
         self.range_backwards(StreamId::MIN, StreamId::MAX).next()
     }
 
-    /// Bytes of the node that a look-up of this id walks. One large entry makes a large node.
+    /// The size in bytes of the node that a lookup of `id` scans. A single large entry makes the node large.
     pub(crate) fn node_bytes_at(&self, id: StreamId) -> usize {
         self.nodes.get(self.node_from(id)).or(self.nodes.back()).map_or(0, |node| node.listpack_bytes())
     }
 
-    /// The first node that reaches to `start`.
+    /// The index of the first node whose last id is at least `start`.
     pub(super) fn node_from(&self, start: StreamId) -> usize {
         self.nodes.partition_point(|node| node.last < start)
     }

@@ -1,4 +1,4 @@
-//! Streams against a plain list of entries.
+//! Tests of streams, with a plain list of entries as the model.
 
 use proptest::prelude::*;
 
@@ -99,7 +99,7 @@ proptest! {
     }
 }
 
-/// A snapshot holds everything, and nothing that was cut or changed is taken for one.
+/// Checks that a snapshot round-trips, that a truncated one is rejected, and that a corrupted one is handled safely.
 fn reads_back(stream: &Stream) -> Result<(), TestCaseError> {
     let mut bytes = Vec::new();
     stream.encode_all(&mut bytes);
@@ -116,7 +116,7 @@ fn reads_back(stream: &Stream) -> Result<(), TestCaseError> {
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] ^= 0x81;
-        // It may still be a stream, but reading and walking it must end.
+        // The corrupted bytes may still be a valid stream, but decoding and iteration must terminate.
         if let Ok(stream) = Stream::decode_all(&mut Input::new(&damaged)) {
             let forwards = stream.range(StreamId::MIN, StreamId::MAX).count();
             prop_assert_eq!(forwards, stream.range_backwards(StreamId::MIN, StreamId::MAX).count());
@@ -141,7 +141,7 @@ fn what_a_group_needs_stays_if_it_is_to() {
     stream.make_group(b"g", ConsumerGroup::new(StreamId::MIN, None));
     let (owner, _) = stream.change_group(b"g", |group| group.find_or_make(b"c", 1)).expect("made");
     stream.deliver(b"g", owner, 12, Some(1), |_| {});
-    // Read, but two of them not acknowledged.
+    // The group has read 12 entries, and acknowledges all but two.
     for ms in (1..=12).filter(|ms| ![3, 9].contains(ms)) {
         stream.change_group(b"g", |group| group.acknowledge(StreamId::new(ms, 0)));
     }
@@ -150,7 +150,7 @@ fn what_a_group_needs_stays_if_it_is_to() {
     assert_eq!(stream.remove(StreamId::new(4, 0), References::Acked), Removal::Removed);
     let by = TrimBy::Length(5);
     let trim = Trim { by, is_approximate: false, limit: 0, references: References::Acked };
-    // Of the 14 oldest: 3 and 9 are pending, 13 to 15 not read.
+    // Of the 14 oldest entries, 3 and 9 are pending, and 13 to 15 are unread.
     assert_eq!(stream.trim(trim), 9);
     let left: Vec<u64> = stream.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id.ms).collect();
     assert_eq!(left, [3, 9, 13, 14, 15, 16, 17, 18, 19, 20]);
@@ -190,9 +190,9 @@ fn the_radix_tree_is_counted_as_it_would_be() {
     let count = |keys: &[u128]| radix_nodes(keys, 0);
     assert_eq!(count(&[]), 1);
     assert_eq!(count(&[7]), 2);
-    // A run, the parting, two ends.
+    // The shared prefix, the branching node, and two leaves.
     assert_eq!(count(&[7, 8]), 4);
-    // A run, the parting, and for each a run and its end.
+    // The shared prefix, the branching node, and a suffix and a leaf for each key.
     assert_eq!(count(&[0x0100, 0x0200]), 6);
 }
 

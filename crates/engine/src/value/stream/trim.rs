@@ -1,53 +1,54 @@
-//! Taking entries away: single ones, and the oldest.
+//! Removal of stream entries: deleting single entries, and trimming the oldest ones.
 
 use super::{Stream, StreamId, node::StreamNode};
 
-/// What becomes of the groups that still need an entry that is to go.
+/// How a removal treats the groups' references to an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum References {
-    /// They keep their notes of it.
+    /// `KEEPREF`: the entry is removed, but stays in the groups' pending entries.
     #[default]
     Keep,
-    /// They forget it.
+    /// `DELREF`: the entry is also removed from the groups' pending entries.
     Delete,
-    /// It stays as long as there are any.
+    /// `ACKED`: the entry is removed only if all groups have read and acknowledged it.
     Acked,
 }
 
-/// What became of an entry that was to go.
+/// The result of an attempt to remove an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Removal {
-    /// There is none of that id.
+    /// No entry has that id.
     Absent,
     Removed,
-    /// A group has not got it yet, or not acknowledged it.
+    /// The entry was kept, because a group has not yet read or acknowledged it.
     Needed,
 }
 
-/// Which entries are too many.
+/// The threshold of a trim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TrimBy {
-    /// All but the last so many.
+    /// `MAXLEN`: keep only this many of the newest entries.
     Length(u64),
-    /// All below an id.
+    /// `MINID`: remove all entries with lower ids.
     Id(StreamId),
 }
 
-/// How the oldest entries are taken away.
+/// The parameters of a trim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trim {
     pub(crate) by: TrimBy,
-    /// Whole nodes only.
+    /// Remove only whole nodes.
     pub(crate) is_approximate: bool,
-    /// At most so many; 0 for any number.
+    /// The maximum number of entries to remove; 0 for no limit.
     pub(crate) limit: u64,
     pub(crate) references: References,
 }
 
 impl Stream {
-    /// Removes one entry, as XDEL does: the largest id that was removed so is remembered.
+    /// Removes one entry as XDEL does, and updates the largest deleted id.
     ///
-    /// References are seen to whether there is such an entry or not: those of one that is gone may still be there.
+    /// References are handled even if the entry does not exist, because an entry that is already gone may still be
+    /// pending.
     pub(crate) fn remove(&mut self, id: StreamId, references: References) -> Removal {
         if !self.release(id, references) {
             return Removal::Needed;
@@ -70,9 +71,10 @@ impl Stream {
         Removal::Removed
     }
 
-    /// Takes the oldest entries away and says how many.
+    /// Removes the oldest entries, and returns how many it removed.
     pub(crate) fn trim(&mut self, trim: Trim) -> usize {
-        // Of a length the excess is fixed now: entries that a group needs count as if they had gone.
+        // When trimming by length, the excess is fixed up front. Entries that are kept because a group needs them
+        // count as removed.
         let mut excess = match trim.by {
             TrimBy::Length(length) => {
                 self.length.saturating_sub(usize::try_from(length).unwrap_or(usize::MAX))
@@ -100,7 +102,7 @@ impl Stream {
             }
             let gone = self.trim_node(index, trim, excess);
             (removed, excess) = (removed + gone, excess.saturating_sub(live));
-            // What is left of a node may all have been deleted before.
+            // The node's remaining entries may all have been deleted earlier.
             let is_empty = self.nodes.get(index).is_some_and(|node| node.live == 0);
             if is_empty {
                 self.drop_node(index);
@@ -117,7 +119,8 @@ impl Stream {
         removed
     }
 
-    /// Deletes entries of a node that are too many, `excess` at most, as far as no group keeps them.
+    /// Deletes up to `excess` of a node's entries that are beyond the threshold, except those that must be kept for a
+    /// group.
     fn trim_node(&mut self, index: usize, trim: Trim, excess: usize) -> usize {
         let below = match trim.by {
             TrimBy::Length(_) => StreamId::MAX,
@@ -138,7 +141,7 @@ impl Stream {
         removed
     }
 
-    /// Whether an entry may go; where its references are to go with it, they do.
+    /// Returns whether an entry may be removed. With `References::Delete`, also removes the groups' references to it.
     fn release(&mut self, id: StreamId, references: References) -> bool {
         match references {
             References::Keep => true,
@@ -150,12 +153,12 @@ impl Stream {
         }
     }
 
-    /// Whether a group has not got an entry yet, or not acknowledged it.
+    /// Whether any group has yet to read or acknowledge the entry.
     pub(crate) fn is_needed(&self, id: StreamId) -> bool {
         self.groups.values().any(|group| group.needs(id))
     }
 
-    /// Lets all groups forget that they were given an entry.
+    /// Removes the entry from the pending entries of all groups.
     pub(crate) fn forget(&mut self, id: StreamId) {
         for (name, group) in &mut self.groups {
             let before = super::Tally::of(name, group);
@@ -168,7 +171,7 @@ impl Stream {
         if let Some(node) = self.nodes.remove(index) {
             self.node_bytes -= node.heap_size();
         }
-        // A queue that was long keeps no more than four times what it needs.
+        // Keeps the queue's capacity within four times its length.
         if self.nodes.len() < self.nodes.capacity() / 4 {
             self.nodes.shrink_to(self.nodes.len() * 2);
         }

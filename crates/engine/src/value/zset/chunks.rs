@@ -1,15 +1,15 @@
-//! A vector in chunks, which its copies share until they are written to.
+//! A chunked vector whose clones share the chunks copy-on-write.
 
 use std::ops::{Index, IndexMut};
 
 use meridian_topology::CopyOnWrite;
 
-/// Elements of a chunk: a write during a snapshot copies so many.
+/// Elements per chunk, which is how many a write during a snapshot has to copy.
 const CHUNK: usize = 64;
 
 #[derive(Clone, Debug)]
 pub(super) struct Chunks<T> {
-    /// All are full but the last, and none is empty.
+    /// All chunks except the last are full, and none is empty.
     chunks: Vec<CopyOnWrite<Vec<T>>>,
 }
 
@@ -22,7 +22,7 @@ impl<T: Clone> Chunks<T> {
         self.chunks.last().map_or(0, |last| (self.chunks.len() - 1) * CHUNK + last.len())
     }
 
-    /// Bytes on the heap, but for what the elements point to.
+    /// Bytes on the heap, excluding the elements' own allocations.
     pub(super) fn heap_size(&self) -> usize {
         let full = self.chunks.len().saturating_sub(1) * CHUNK;
         (full + self.chunks.last().map_or(0, |last| last.capacity())) * size_of::<T>()

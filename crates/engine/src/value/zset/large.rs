@@ -1,4 +1,5 @@
-//! A large sorted set: members with numbers, a table that finds a member, and a tree that keeps them in order.
+//! The large encoding of sorted sets: members with numeric ids, a hash table for lookup by member, and a tree for
+//! their order.
 
 use std::{cmp::Ordering, ops::Range};
 
@@ -19,8 +20,8 @@ struct ScoredMember {
 
 /// A large sorted set.
 ///
-/// A member's number is where it stands in `members`, and no part of the state: where one goes, the last
-/// takes its place, so that no removal is dearer than others.
+/// A member's id is its index in `members`, and is not replicated state. When a member is removed, the last one takes
+/// over its id, so every removal costs about the same.
 #[derive(Clone, Debug)]
 pub(super) struct Large {
     seed: u64,
@@ -30,7 +31,7 @@ pub(super) struct Large {
     tree: Tree,
 }
 
-/// The members of a large sorted set in order, as they were at one moment. It shares their memory with the set.
+/// A point-in-time copy of a large sorted set's members in order. It shares memory with the set, copy-on-write.
 #[derive(Clone, Debug)]
 pub(crate) struct Ranked {
     pub(in crate::value) seed: u64,
@@ -61,7 +62,7 @@ impl Large {
         self.member_bytes
     }
 
-    /// `seed` orders the table: clients must not know it.
+    /// `seed` keys the table's hash function, and must be kept secret from clients.
     pub(super) fn new(seed: u64) -> Large {
         Large {
             seed,
@@ -107,7 +108,7 @@ impl Large {
         self.tree.rank_where(&|entry| is_before(entry.score, &self.member(entry.id).bytes))
     }
 
-    /// The rank that a member of that score has or would have.
+    /// The rank that `member` has, or would have, with `score`.
     fn rank(&self, score: f64, member: &[u8]) -> usize {
         self.rank_where(|other, bytes| order((other, bytes), (score, member)) == Ordering::Less)
     }
@@ -161,7 +162,7 @@ impl Large {
     fn remove_at(&mut self, rank: usize) {
         let Some(TreeEntry { id, .. }) = self.tree.remove(rank) else { return };
         let bytes = std::mem::take(&mut self.members[id as usize].bytes);
-        // Its bytes are out: it is found by its number.
+        // The member's bytes have been moved out, so its cell is matched by id.
         if let Ok(position) = self.table.locate(self.hash(&bytes), |other| other == id) {
             self.table.remove(position);
         }
@@ -170,7 +171,7 @@ impl Large {
         self.members.swap_remove(id as usize);
     }
 
-    /// Gives the last member the number of one that is gone.
+    /// Gives the last member the id of a removed one, in the tree and in the table.
     fn renumber_last(&mut self, id: u32) {
         let last = self.members.len() as u32 - 1;
         if last == id {
@@ -205,7 +206,7 @@ impl Large {
             let member = self.member(cell.id);
             found.push((cell.hash, &member.bytes, member.score));
         }
-        // How members of one hash stand in the table depends on its past.
+        // The table order of members with equal hashes depends on its history, so they are sorted for determinism.
         found.sort_by_key(|(hash, member, _)| (*hash, *member));
         (found.into_iter().map(|(_, member, score)| (member, score)).collect(), next)
     }

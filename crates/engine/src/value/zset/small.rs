@@ -1,7 +1,7 @@
-//! A small sorted set: members in order in one allocation.
+//! The small encoding of sorted sets: members in order in one allocation.
 //!
-//! Each is `score | length as LEB128 | bytes`. A score of 0 to 239 is one byte; otherwise a byte that says which of 16
-//! or 32 bits of an integer, or the 64 of a double, follow.
+//! Each entry is `score | length as LEB128 | bytes`. An integer score from 0 to 239 takes one byte. Any other score is
+//! a tag byte followed by a 16-bit integer, a 32-bit integer or a 64-bit double.
 
 use std::{cmp::Ordering, ops::Range};
 
@@ -21,20 +21,20 @@ pub(super) struct Small {
     bytes: Box<[u8]>,
 }
 
-/// What one walk finds out about a member and a score.
+/// The result of a single scan for a member and for its insertion point with a new score.
 #[derive(Clone, Debug)]
 pub(super) struct MemberPosition {
-    /// Where the member stands, if it is there.
+    /// The byte range of the member's current entry, if it is present.
     pub(super) old: Option<Range<usize>>,
-    /// Where it belongs with that score.
+    /// The byte offset at which the member belongs with the new score.
     at: usize,
-    /// How many members there are, if it is not there.
+    /// The number of members in the set. Valid only if the member is absent.
     pub(super) others: usize,
 }
 
 type SmallEntry = SmallVec<[u8; 64]>;
 
-/// Walks members with their positions.
+/// An iterator over members and scores that also tracks the byte offset.
 #[derive(Clone, Debug)]
 pub(super) struct SmallMembers<'a> {
     bytes: &'a [u8],
@@ -76,7 +76,7 @@ fn read_score(bytes: &[u8]) -> Option<(f64, usize)> {
 
 fn write_score(out: &mut SmallEntry, score: f64) {
     let integer = score as i32;
-    // The number, not the bits: as in Redis, a small set knows no -0.
+    // Compares values, not bits: as in Redis, a small set stores -0 as 0.
     if f64::from(integer) != score {
         out.push(DOUBLE);
         out.extend_from_slice(&score.to_bits().to_le_bytes());
@@ -113,7 +113,7 @@ impl Small {
         &self.bytes
     }
 
-    /// From bytes that [`Small::bytes`] gave.
+    /// Rebuilds a set from the output of [`Small::bytes`].
     pub(super) fn from_bytes(bytes: &[u8]) -> Small {
         Small { bytes: bytes.into() }
     }
@@ -134,7 +134,7 @@ impl Small {
         self.iter().find(|(other, _)| equal(other, member)).map(|(_, score)| score)
     }
 
-    /// Looks for a member, and for where it belongs with a score.
+    /// Finds a member's current entry, and its insertion point for `score`.
     pub(super) fn place(&self, member: &[u8], score: f64) -> MemberPosition {
         let mut members = self.iter();
         let (mut old, mut at, mut others, mut start) = (None, None, 0, 0);
@@ -153,12 +153,12 @@ impl Small {
         MemberPosition { old, at: at.unwrap_or(self.bytes.len()), others }
     }
 
-    /// Puts a member where [`Small::place`] says that it belongs with that score.
+    /// Inserts or moves a member to the position that [`Small::place`] computed for `score`.
     pub(super) fn put(&mut self, MemberPosition { old, at, .. }: MemberPosition, member: &[u8], score: f64) {
         let mut new = entry(member, score);
         let range = match old {
             None => at..at,
-            // What stands between the two places moves along.
+            // The entries between the old and the new position shift in the same splice.
             Some(old) if at <= old.start => {
                 new.extend_from_slice(&self.bytes[at..old.start]);
                 at..old.end
@@ -171,7 +171,7 @@ impl Small {
         splice(&mut self.bytes, range, &new);
     }
 
-    /// Puts a member in behind all others.
+    /// Appends a member, which must sort after all others.
     pub(super) fn push(&mut self, member: &[u8], score: f64) {
         let end = self.bytes.len();
         splice(&mut self.bytes, end..end, &entry(member, score));

@@ -1,9 +1,9 @@
-//! Which members there are, by their keyed hashes: open addressing in which walking the cells is walking in the order
-//! of hashes, as in the keyspace's own tables. So a cursor is a hash, and stays good whatever happens to the table.
+//! The member index of a large sorted set: an open-addressing table whose cells are ordered by keyed hash, like the
+//! keyspace's tables. A scan cursor is therefore a hash, and stays valid across any change to the table.
 
 use crate::search::first_from;
 
-/// A hash, and the number of a member. A hash of 0 marks a vacant cell.
+/// A member's hash and id. A hash of 0 marks a vacant cell.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct IndexCell {
     pub(super) hash: u32,
@@ -12,8 +12,8 @@ pub(super) struct IndexCell {
 
 /// The hash table that finds the members of a large sorted set.
 ///
-/// A cell's home is monotone in its hash, no cell between a home and its cell is vacant, and the last
-/// cell always is.
+/// Invariants: the home (preferred) position is monotone in the hash, there is no vacant cell between an entry's home
+/// and its actual position, and the last cell is always vacant.
 #[derive(Clone, Debug)]
 pub(super) struct MemberIndex {
     cells: Vec<IndexCell>,
@@ -38,9 +38,9 @@ impl MemberIndex {
         ((u64::from(hash) * self.homes as u64) >> 32) as usize
     }
 
-    /// The position of the member that `is_it` knows, or the position where it belongs.
+    /// Finds the position of the member whose id satisfies `is_it`, or its insertion point.
     pub(super) fn locate(&self, hash: u32, is_it: impl Fn(u32) -> bool) -> Result<usize, usize> {
-        // Behind a vacant cell there are only hashes whose home is behind it too.
+        // All hashes after a vacant cell also have their home after it, so the search can stop there.
         let is_reached = |cell: &IndexCell| cell.hash >= hash || cell.hash == 0;
         let mut at = first_from(self.home(hash), |at| self.cells.get(at).is_none_or(is_reached));
         while self.cells[at].hash == hash {
@@ -52,17 +52,17 @@ impl MemberIndex {
         Err(at)
     }
 
-    /// The member at a position.
+    /// The id of the member at a position.
     pub(super) fn at(&self, position: usize) -> u32 {
         self.cells[position].id
     }
 
-    /// Gives the member at a position another number.
+    /// Changes the id of the member at a position.
     pub(super) fn renumber(&mut self, position: usize, id: u32) {
         self.cells[position].id = id;
     }
 
-    /// Puts a member in where [`Table::locate`] said that it belongs.
+    /// Inserts a member at the insertion point that [`MemberIndex::locate`] returned.
     pub(super) fn insert(&mut self, position: usize, cell: IndexCell) {
         let vacant =
             self.cells[position..].iter().position(|cell| cell.hash == 0).map_or(0, |run| position + run);
@@ -77,7 +77,7 @@ impl MemberIndex {
         }
     }
 
-    /// Takes out the member at a position.
+    /// Removes the member at a position.
     pub(super) fn remove(&mut self, position: usize) {
         let mut at = position + 1;
         while self.cells[at].hash != 0 && self.home(self.cells[at].hash) < at {

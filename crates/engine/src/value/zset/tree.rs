@@ -1,12 +1,12 @@
-//! The order of a large sorted set: a B-tree whose branches count what is below them.
+//! Keeps the members of a large sorted set in order: a B-tree whose branches store the entry counts of their subtrees.
 //!
-//! It keeps scores and the numbers of members; what the order of two members of equal score is, the caller says.
+//! It stores only scores and member ids. The caller's predicate orders members of equal score.
 
 use std::ops::Range;
 
 use meridian_topology::CopyOnWrite;
 
-/// A member in its place.
+/// A member's score and id.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TreeEntry {
     pub(super) score: f64,
@@ -24,16 +24,16 @@ pub(super) struct Tree {
 
 #[derive(Clone, Debug)]
 enum TreeNode {
-    /// A copy of the tree shares it.
+    /// Shared copy-on-write with clones of the tree.
     Leaf(CopyOnWrite<Vec<TreeEntry>>),
     Inner(Vec<Branch>),
 }
 
 #[derive(Clone, Debug)]
 struct Branch {
-    /// The first entry below.
+    /// The first entry of the subtree.
     first: TreeEntry,
-    /// How many entries are below.
+    /// The number of entries in the subtree.
     count: usize,
     node: TreeNode,
 }
@@ -56,7 +56,8 @@ impl Tree {
         self.heap
     }
 
-    /// How many entries `is_before` holds for; it must hold up to some entry and for none from there on.
+    /// Counts the entries for which `is_before` is true. The predicate must be monotone: true up to some entry, and
+    /// false from there on.
     pub(super) fn rank_where(&self, is_before: &impl Fn(&TreeEntry) -> bool) -> usize {
         let (mut node, mut rank) = (&self.root, 0);
         loop {
@@ -71,7 +72,7 @@ impl Tree {
         }
     }
 
-    /// Puts an entry in behind those that `is_before` holds for.
+    /// Inserts an entry after all those for which `is_before` is true.
     pub(super) fn insert(&mut self, entry: TreeEntry, is_before: &impl Fn(&TreeEntry) -> bool) {
         self.len += 1;
         if let Some(right) = self.root.insert(entry, is_before, &mut self.heap) {
@@ -81,7 +82,7 @@ impl Tree {
         }
     }
 
-    /// Takes out the entry of a rank.
+    /// Removes the entry at `rank`.
     pub(super) fn remove(&mut self, rank: usize) -> Option<TreeEntry> {
         let removed = self.root.remove(rank, &mut self.heap)?;
         self.len -= 1;
@@ -95,12 +96,12 @@ impl Tree {
         Some(removed)
     }
 
-    /// Gives the entry of a rank another number.
+    /// Changes the member id of the entry at `rank`.
     pub(super) fn renumber(&mut self, rank: usize, id: u32) {
         self.root.renumber(rank, id, &mut self.heap);
     }
 
-    /// Calls `each` with the entries of a range of ranks until it says false; the last first if `reverse`.
+    /// Calls `each` for the entries in a range of ranks, in descending order if `reverse`, until it returns false.
     pub(super) fn visit(&self, range: Range<usize>, reverse: bool, each: &mut impl FnMut(TreeEntry) -> bool) {
         let range = range.start.min(self.len)..range.end.min(self.len);
         if !range.is_empty() {
@@ -109,7 +110,8 @@ impl Tree {
     }
 }
 
-/// The branch below which the first entry is that is not before, or behind whose last entry it would be.
+/// The index of the branch to descend into: the last one whose first entry satisfies `is_before`, or 0 if there is
+/// none.
 fn branch_of(branches: &[Branch], is_before: &impl Fn(&TreeEntry) -> bool) -> usize {
     branches.partition_point(|branch| is_before(&branch.first)).saturating_sub(1)
 }
@@ -119,7 +121,7 @@ impl Branch {
         Some(Branch { first: node.first()?, count: node.count(), node })
     }
 
-    /// What the branch says of its node, again.
+    /// Refreshes the cached count and first entry from the node.
     fn note(&mut self) {
         self.count = self.node.count();
         self.first = self.node.first().unwrap_or(self.first);
@@ -134,7 +136,7 @@ impl TreeNode {
         }
     }
 
-    /// Gives a leaf entries of its own before it is changed. A copy has another capacity, which `heap` has to follow.
+    /// Unshares a leaf's entries before a change. The copy may have a different capacity, so `heap` is adjusted.
     fn unshare(&mut self, heap: &mut usize) {
         if let TreeNode::Leaf(entries) = self {
             let before = entries.capacity();
@@ -150,7 +152,7 @@ impl TreeNode {
         }
     }
 
-    /// Bytes on the heap, without those of the nodes below.
+    /// Bytes on the heap, excluding child nodes.
     fn own_size(&self) -> usize {
         match self {
             TreeNode::Leaf(entries) => entries.capacity() * size_of::<TreeEntry>(),
@@ -158,7 +160,7 @@ impl TreeNode {
         }
     }
 
-    /// Puts an entry in; what has to stand to the right of the node if it grew too large. `heap` follows.
+    /// Inserts an entry, and updates `heap`. If the node splits, returns its new right sibling.
     fn insert(
         &mut self,
         entry: TreeEntry,
@@ -173,7 +175,7 @@ impl TreeNode {
                 let at = entries.partition_point(is_before);
                 entries.insert(at, entry);
                 (entries.len() > LEAF_MAX).then(|| {
-                    // Whoever adds at the end goes on there: the left part stays nearly full.
+                    // An append is usually followed by more appends, so the left node is kept nearly full.
                     let middle = if at + 1 == entries.len() { LEAF_MAX * 7 / 8 } else { LEAF_MAX / 2 };
                     let right = entries.split_off(middle);
                     entries.shrink_to(LEAF_MAX);
@@ -265,7 +267,7 @@ impl TreeNode {
     }
 }
 
-/// Joins a branch with a neighbour if both together are no more than half of one.
+/// Merges a branch with a neighbour if together they fill at most half a node.
 fn join(branches: &mut Vec<Branch>, at: usize, heap: &mut usize) {
     let at = if at + 1 < branches.len() { at } else { at.saturating_sub(1) };
     let Some([left, right]) = branches.get_mut(at..at + 2) else { return };

@@ -1,5 +1,5 @@
-//! Whatever is done, and wherever the power is cut: what is found is what was asked for up to some moment, and that
-//! moment is not before the last acknowledgement.
+//! Tests crash recovery: after any operations and a crash at any point, the recovered state is that of a prefix of the
+//! operations which includes every acknowledged one.
 
 use std::collections::BTreeMap;
 
@@ -63,14 +63,14 @@ fn found(log: &Log) -> Model {
     log.groups().into_iter().map(read).collect()
 }
 
-/// Drives a log and remembers what it should hold after each step.
+/// Applies steps to a log and records the expected state after each.
 struct Driver {
     log: Log,
     history: Vec<Model>,
     sender: mpsc::Sender<(usize, bool)>,
     receiver: mpsc::Receiver<(usize, bool)>,
     pending: usize,
-    /// How many steps are certainly durable.
+    /// The number of steps that are known to be durable.
     acknowledged: usize,
     unique: u64,
 }
@@ -92,7 +92,7 @@ impl Driver {
         }
     }
 
-    /// Notes what the log should hold now. Of an empty group nothing is remembered.
+    /// Records the currently expected state. Empty groups are left out, as in the log.
     fn note(&mut self, mut model: Model) {
         model.retain(|_, group| *group != Group::default());
         self.history.push(model);

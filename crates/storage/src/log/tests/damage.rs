@@ -1,4 +1,4 @@
-//! What is cut, and what is refused.
+//! Tests which damage recovery discards as a torn tail, and which it reports as corruption.
 
 use std::path::PathBuf;
 
@@ -30,7 +30,7 @@ fn put(disk: &SimDisk, generation: u32, bytes: &[u8]) {
     file.write_at(bytes, 0).unwrap();
 }
 
-/// A segment with a few batches, each of one append to each of two groups, and where each batch ends.
+/// Returns a segment with four batches of two entries each, and the end offsets of its header and of each batch.
 fn few_batches() -> (Vec<u8>, Vec<usize>) {
     let disk = SimDisk::new(1);
     let log = open_with(&disk, small()).unwrap();
@@ -48,7 +48,7 @@ fn entries_found(disk: &SimDisk) -> Result<usize, OpenError> {
     let found = everything(&log.group(1));
     let next = found.len() as u64 + 1;
     assert_eq!(found.last().map_or(0, |entry| entry.index) + 1, next, "a prefix");
-    // The log must go on from here, and be found again.
+    // The log must accept further appends, and recover them after a crash.
     append(&log.group(1), &[entry(next, 9, b"more")]).unwrap();
     drop(log);
     disk.crash();
@@ -64,7 +64,7 @@ fn a_tail_cut_at_any_byte_leaves_the_whole_batches_before() {
         assert_eq!(entries_found(&disk_with(1, &whole[..cut])).unwrap(), batches * 2, "cut at {cut}");
         let mut zeroed = whole.clone();
         zeroed[cut..].fill(0);
-        // Of a record's padding nothing is missed.
+        // Zeroing only a record's padding loses nothing.
         let found = entries_found(&disk_with(1, &zeroed)).unwrap();
         assert!(found == batches * 2 || found == batches * 2 + 2 && ends.contains(&cut.next_multiple_of(8)));
     }
@@ -162,7 +162,7 @@ fn what_is_cut_is_counted() {
     assert_eq!(cut_bytes(&whole), 0);
     assert_eq!(cut_bytes(&whole[..ends[3]]), 0);
     let last = (ends[4] - ends[3]) as u64;
-    // The first record of the last batch is damaged, and the second.
+    // Corrupts the first record of the last batch, and then the second.
     for at in [ends[3] + 40, ends[4] - 40] {
         let mut damaged = whole.clone();
         damaged[at] ^= 1;

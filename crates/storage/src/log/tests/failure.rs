@@ -1,4 +1,4 @@
-//! Disks that fail and disks that are full.
+//! Tests the log on failing and full disks.
 
 use super::*;
 
@@ -125,7 +125,7 @@ fn a_small_disk_has_small_segments_and_what_is_purged_can_be_used_again() {
             next += 1;
         }
         assert!(log.is_cramped() && free() > CAPACITY / 5, "{} are free", free());
-        // Small things are still written, and with them what was given up becomes free.
+        // Small records can still be written, and writing them releases the purged segments.
         wait(|done| group.purge(LogPosition { term: 1, index: next - 1 }, done)).unwrap();
         while !log.has_room() || log.is_cramped() {
             assert!(begun.elapsed() < Duration::from_secs(20), "{:?}, {} are free", log.stats(), free());

@@ -1,8 +1,8 @@
-//! Segments come and go.
+//! Tests the rotation, garbage collection and recycling of segments.
 
 use super::*;
 
-/// Appends to a group and purges all but the last few, many segments long.
+/// Appends `count` entries to a group, enough for many segments, and keeps purging all but the last few.
 fn churn(log: &Log, group: u32, from: u64, count: u64) {
     let group = log.group(group);
     for index in from..from + count {
@@ -35,7 +35,7 @@ fn purged_segments_are_recycled_and_their_old_records_stay_dead() {
         disk.crash();
         let log = open_with(&disk, small()).unwrap();
         assert_eq!(indexes(&log), expected);
-        // The worker that recycles may be behind.
+        // The background worker may not have recycled the segments yet.
         let begun = std::time::Instant::now();
         while files(&disk) > 8 {
             let left = disk.mount().list(Path::new(DIRECTORY));

@@ -1,14 +1,15 @@
-//! Which of the operations that wait make the next batch.
+//! Selects the queued operations for the next batch.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use super::Op;
 
-/// More than this is not written in one batch, unless it is a single append.
+/// The size limit of a batch in bytes. A single larger append forms a batch of its own.
 const BATCH_BYTES: u64 = 4 << 20;
 
 impl Op {
-    /// Whose order it has to keep; `None` for closing, which keeps everybody's.
+    /// The group within which the operation must keep its order. `None` for `Close`, which is ordered against all
+    /// groups.
     fn group(&self) -> Option<u32> {
         match self {
             Op::Append { cell, .. } => Some(cell.id),
@@ -22,11 +23,12 @@ impl Op {
     }
 }
 
-/// Moves the operations of the next batch into `batch`, in the order of each group, and says how many bytes they take.
+/// Moves the operations of the next batch into `batch`, preserving each group's order, and returns their size in
+/// bytes.
 ///
-/// They come in the order in which they were asked for. But after a batch of `last_bytes` that took long, being a single
-/// large append, what is small goes once before the next of that kind: a few large values at a time do not keep the
-/// other groups waiting until the last of them is written.
+/// Operations are normally taken in queue order. But if the previous batch (`last_bytes`) was an oversized append and
+/// the next operation is one too, one batch of small operations goes first. A series of large values therefore does
+/// not block other groups until all of it is written.
 pub(super) fn choose(waiting: &mut VecDeque<Op>, batch: &mut Vec<Op>, last_bytes: u64) -> u64 {
     let is_large = |op: &Op| op.bytes() > BATCH_BYTES;
     if last_bytes > BATCH_BYTES && waiting.front().is_some_and(is_large) {
@@ -46,7 +48,7 @@ pub(super) fn choose(waiting: &mut VecDeque<Op>, batch: &mut Vec<Op>, last_bytes
     bytes
 }
 
-/// Takes what fits into a batch and has nothing of its group before it.
+/// Takes the operations that fit into one batch and are not behind a waiting operation of their group or a `Close`.
 fn overtake(waiting: &mut VecDeque<Op>, batch: &mut Vec<Op>) -> u64 {
     let mut held = BTreeSet::new();
     let (mut bytes, mut closing) = (0, false);

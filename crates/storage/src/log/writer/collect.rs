@@ -1,11 +1,11 @@
-//! Frees old segments that little still matters in, by repeating that little at the log's head.
+//! Garbage-collects old segments that hold little live data, by rewriting their live records at the head of the log.
 //!
-//! Entries of a group that lags, and what a quiet group last voted, would otherwise keep a segment, and with it all
-//! later ones, for ever. Some is repeated with each batch, so that nobody waits for it.
+//! The entries of a lagging group, or the last vote of an idle one, would otherwise pin a segment and all later ones
+//! forever. Each batch rewrites a limited amount, so that no append waits long.
 //!
-//! A repeated record is correct wherever it comes to stand: it was live when it was collected, so whatever undoes it
-//! is queued and will be written behind it. And the old segment is given up only when what was collected from it is
-//! durable and everything else in it was undone by records that are durable too.
+//! A rewritten record is correct at any position: it was live when it was collected, so any record that undoes it is
+//! queued later and written after it. The old segment is released only when the rewritten records are durable, and all
+//! its other records have been undone by records that are durable too.
 
 use std::{io, sync::atomic::Ordering::Relaxed};
 
@@ -19,20 +19,20 @@ use crate::log::{
     usage::Markers,
 };
 
-/// At most about this much is repeated with one batch.
+/// The approximate limit on the bytes rewritten with one batch.
 const STEP_BYTES: u64 = 1 << 20;
-/// A segment is emptied when at most one part in so many of it matters,
+/// The oldest segment is collected when at most 1/`WORTH_PARTS` of its bytes are live.
 const WORTH_PARTS: u64 = 8;
-/// or when the log is twice as long as what matters in it, and so many segments longer.
+/// The oldest segment is also collected when the log exceeds twice its live bytes by more than this many segments.
 const SLACK_SEGMENTS: u64 = 4;
 
-/// A record to be repeated.
+/// A live record that is being rewritten.
 pub(super) struct Moved {
     pub(super) header: RecordHeader,
     pub(super) payload: Bytes,
-    /// Where an entry was, `None` for what is no entry.
+    /// The old location of an entry; `None` for a vote, commit or purge record.
     from: Option<RecordLocation>,
-    /// Where it was repeated.
+    /// The record's new offset in the active segment.
     pub(super) offset: u64,
 }
 
@@ -47,7 +47,7 @@ impl Moved {
 }
 
 impl LogWriter {
-    /// Chooses what to repeat with the next batch, usually nothing.
+    /// Selects the records to rewrite with the next batch, usually none.
     pub(super) fn collect(&self) -> io::Result<Vec<Moved>> {
         let Some((generation, usage)) = self.usage.oldest() else { return Ok(Vec::new()) };
         let live = usage.live_bytes;
@@ -105,7 +105,7 @@ impl LogWriter {
         Ok(bytes)
     }
 
-    /// Notes where the repeated records, now durable, are.
+    /// Updates the locations of the rewritten records after they have become durable.
     pub(super) fn account_moved(&mut self) {
         let generation = self.active.generation();
         for moved in self.flight.moved.drain(..) {
@@ -115,7 +115,8 @@ impl LogWriter {
                 Some(from @ RecordLocation::At { generation: old, .. }) => {
                     let to = RecordLocation::At { generation, offset: moved.offset as u32 };
                     let Some(cell) = self.groups.get(group) else { continue };
-                    // Otherwise it was undone meanwhile, and who undid it will free it in the old segment.
+                    // If the entry was removed meanwhile, the operation that removed it frees its bytes in the old
+                    // segment.
                     if cell.memory.lock().relocate(moved.header.index, from, to) {
                         self.usage.free(group, &vec![(old, bytes)]);
                         self.usage.add(generation, group, bytes);

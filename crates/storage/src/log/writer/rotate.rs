@@ -1,4 +1,4 @@
-//! Ends a segment, begins the next, and gives up those that are no longer needed.
+//! Rotates segments: seals the active one, begins the next, and releases those without live records.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -16,13 +16,15 @@ use crate::log::{
 };
 
 impl LogWriter {
-    /// Whether so many bytes, and the seal after them, fit into the active segment. An empty one takes anything.
+    /// Whether `bytes` bytes and a seal record fit into the active segment. An empty segment accepts a batch of any
+    /// size.
     pub(super) fn fits(&self, bytes: u64) -> bool {
         let empty = self.active.offset == SEGMENT_HEADER as u64;
         empty || self.active.offset + bytes + record_bytes(0) <= self.active.capacity
     }
 
-    /// What the next segment should have room for: small logs have small segments.
+    /// The target size of the next segment. Sizes quadruple up to the configured one, so that a small log has small
+    /// segments.
     pub(super) fn next_capacity(&self) -> u64 {
         (self.active.capacity * 4).min(self.options.segment_bytes)
     }
@@ -43,11 +45,11 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Writes down which segments there are. Where that fails, the file must at least not name one that is about to go.
-    /// Returns false if it may.
+    /// Durably records the range of segments in the file `head`. If that fails, it deletes the file, which must not
+    /// list a segment that is about to be released. Returns false if a stale file may remain.
     pub(super) fn save_head(&self) -> bool {
         let written = self.active.segment.file.len().and_then(|length| {
-            // A file that grows may be padded beyond what a sync has covered.
+            // A growing file may be padded beyond the synced data, so its length is not a reliable lower bound.
             let length = if length == self.active.capacity { length } else { 0 };
             self.head(length).write(&*self.disk, &self.directory, true)
         });
@@ -60,7 +62,8 @@ impl LogWriter {
             .is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
-    /// Writes down how far a segment has grown that was not made in its full length: nothing else would show its truncation.
+    /// Records the write position of a segment that was not preallocated, because its truncation would otherwise be
+    /// undetectable.
     pub(super) fn note_growth(&self) {
         if self.active.grows
             && let Err(error) = self.head(0).write(&*self.disk, &self.directory, false)
@@ -76,7 +79,7 @@ impl LogWriter {
         Head { oldest, newest, length, used: self.active.offset }
     }
 
-    /// Gives up the oldest segments, as long as nothing in them matters any more.
+    /// Releases the oldest segments, up to the first one with live records.
     pub(super) fn retire(&mut self) {
         let has_dead = self.usage.oldest().is_some_and(|(generation, _)| self.usage.is_dead(generation));
         if !has_dead || !self.save_head() {
@@ -93,8 +96,8 @@ impl LogWriter {
     }
 }
 
-/// Begins a segment in a spare file. If none is ready, in a new one that grows up to `capacity`: that is slower, but
-/// not as slow as to wait.
+/// Begins a segment in a spare file. If none is ready, it uses a new file that grows up to `capacity`, which is slower
+/// than a spare but faster than waiting for one.
 pub(in crate::log) fn begin_segment(
     disk: &dyn Disk,
     directory: &Path,

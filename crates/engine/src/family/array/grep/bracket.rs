@@ -1,16 +1,16 @@
-//! `[…]` in a regular expression: the bytes that it stands for.
+//! Parses a bracket expression (`[…]`) of a regular expression into the set of bytes that it matches.
 
 use super::expression::{Fault, MISSING_BRACKET, UNKNOWN_CLASS, UNKNOWN_ELEMENT, WRONG_RANGE};
 
 /// A set of bytes.
 pub(super) type Set = [bool; 256];
 
-/// The bytes that a test admits.
+/// Returns the set of bytes for which `admits` is true.
 pub(super) fn set_of(admits: impl Fn(u8) -> bool) -> Set {
     std::array::from_fn(|byte| admits(byte as u8))
 }
 
-/// What `[:name:]` stands for.
+/// Returns the membership test of the POSIX character class `[:name:]`, or `None` for an unknown name.
 fn class(name: &[u8]) -> Option<fn(u8) -> bool> {
     Some(match name {
         b"alnum" => |byte| byte.is_ascii_alphanumeric(),
@@ -29,12 +29,12 @@ fn class(name: &[u8]) -> Option<fn(u8) -> bool> {
     })
 }
 
-/// As C has it.
+/// Whether a byte is whitespace according to C's `isspace`.
 pub(super) fn is_space(byte: u8) -> bool {
     matches!(byte, b'\t'..=b'\r' | b' ')
 }
 
-/// Reads what follows a `[`: the set, and how many bytes of the text it took.
+/// Parses the text after a `[`. Returns the set and the number of bytes consumed, including the closing `]`.
 pub(super) fn read(text: &[u8], ignores_case: bool) -> Result<(Set, usize), Fault> {
     let is_negated = text.first() == Some(&b'^');
     let first = usize::from(is_negated);
@@ -57,7 +57,7 @@ pub(super) fn read(text: &[u8], ignores_case: bool) -> Result<(Set, usize), Faul
                 (0..=u8::MAX).filter(|byte| admits(*byte)).for_each(|byte| set[usize::from(byte)] = true);
                 at += length + 4;
             }
-            // Two ranges cannot share an end.
+            // Two ranges cannot share an endpoint, as in `[a-c-e]`.
             [b'-', rest @ ..] if at > first && rest.first() != Some(&b']') => return Err(WRONG_RANGE),
             [byte, ..] => {
                 set[usize::from(*byte)] = true;

@@ -1,7 +1,7 @@
-//! Regular expressions as Redis reads them: the extended ones of POSIX, with the additions of the library TRE. They are
-//! written anew for `regex`, which takes time in proportion to the text whatever the expression is.
+//! Translates Redis' regular expression syntax (POSIX extended, plus the extensions of the TRE library) for the
+//! `regex` crate, which matches in time linear in the text for any expression.
 //!
-//! Only whether a text matches is asked, so it makes no difference which match is the longest or how groups are numbered.
+//! Callers only test whether a text matches, so longest-match semantics and group numbering need not be preserved.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ use regex::bytes::{Regex, RegexBuilder};
 
 use super::bracket::{self, Set, is_space, set_of};
 
-/// What is wrong with an expression, in the words of TRE.
+/// The error message for an invalid expression, worded as in TRE.
 pub(super) type Fault = &'static str;
 
 pub(super) const MISSING_BRACKET: Fault = "Missing ']'";
@@ -27,19 +27,19 @@ const LARGE_COUNT: Fault = "Maximum repetition in {} larger than 255";
 const REPEATED_OPERATOR: Fault = "Invalid use of repetition operators";
 const TOO_LARGE: Fault = "Out of memory";
 
-/// The largest number in `{}`.
+/// The maximum repetition count in `{}`.
 const COUNT_MAX: u32 = 255;
-/// Groups that may stand in each other.
+/// The maximum nesting depth of groups.
 const DEPTH_MAX: usize = 100;
-/// What an expression may take in memory.
+/// The memory limit of a compiled expression, and separately of its DFA cache, in bytes.
 const BYTES_MAX: usize = 2 << 20;
-/// Matches nothing, not even an empty text.
+/// A character class that never matches, not even the empty string.
 const NOTHING: &str = r"[^\x00-\xFF]";
 
-/// The expression of a text.
+/// Compiles a regular expression written in Redis' syntax.
 ///
 /// # Errors
-/// If it is none, or one of those that take more than proportional time.
+/// Fails if the expression is invalid or too large, or has a back reference, which cannot be matched in linear time.
 pub(super) fn compile(text: &[u8], ignores_case: bool) -> Result<Regex, ReplyError> {
     let refuse = |fault: Fault| ReplyError::regular_expression(fault);
     let flags = Flags { ignores_case, by_line: false };
@@ -59,7 +59,7 @@ pub(super) fn compile(text: &[u8], ignores_case: bool) -> Result<Regex, ReplyErr
 #[derive(Clone, Copy, Debug)]
 struct Flags {
     ignores_case: bool,
-    /// `^` and `$` stand for the ends of lines, and `.` for no line break.
+    /// Multi-line mode: `^` and `$` match at line boundaries, and `.` does not match a newline.
     by_line: bool,
 }
 
@@ -67,12 +67,12 @@ struct Parser<'t> {
     text: &'t [u8],
     at: usize,
     flags: Flags,
-    /// Parentheses that are open.
+    /// The number of open parentheses.
     open: usize,
-    /// Groups that are being read, those without parentheses of their own included.
+    /// The current nesting depth, including the implicit groups that an inline flag such as `(?i)` opens.
     depth: usize,
     groups: usize,
-    /// The largest group that is referred to.
+    /// The highest group number that a back reference names.
     reference: Option<usize>,
     out: String,
 }
@@ -88,14 +88,14 @@ impl Parser<'_> {
         Some(byte)
     }
 
-    /// Takes a byte if it is next.
+    /// Consumes the next byte if it is `wanted`, and returns whether it was.
     fn takes(&mut self, wanted: u8) -> bool {
         let is_next = self.peek() == Some(wanted);
         self.at += usize::from(is_next);
         is_next
     }
 
-    /// Up to the end, or to the parenthesis that closes the group.
+    /// Translates alternatives up to the end of the text or the parenthesis that closes the current group.
     fn alternatives(&mut self) -> Result<(), Fault> {
         loop {
             while let Some(byte) = self.peek().filter(|byte| *byte != b'|') {
@@ -117,7 +117,7 @@ impl Parser<'_> {
         let Some(byte) = self.take() else { return Ok(()) };
         match byte {
             b'*' | b'+' | b'?' | b'{' => {
-                // Nothing stands before it, and that is repeated.
+                // A repetition operator without an operand repeats the empty string.
                 self.at -= 1;
                 self.out.push_str("(?:)");
             }
@@ -140,7 +140,8 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// What stands in a group, or in what is left of one.
+    /// Translates the contents of a group with the given flags. Without `has_parenthesis`, translates the rest of the
+    /// enclosing group.
     fn group(&mut self, has_parenthesis: bool, flags: Flags) -> Result<(), Fault> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
@@ -160,14 +161,15 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// `(?i-n:…)`, `(?i)` for what is left of the group, and `(?#…)`.
+    /// Translates the text after `(?`: a group with flags `(?i-n:…)`, inline flags `(?i)` that apply to the rest of
+    /// the enclosing group, or a comment `(?#…)`.
     fn extension(&mut self) -> Result<(), Fault> {
         let (mut flags, mut on) = (self.flags, true);
         loop {
             match self.take() {
                 Some(b'i') => flags.ignores_case = on,
                 Some(b'n') => flags.by_line = on,
-                // Which match is preferred.
+                // These flags only select the preferred match, which does not affect whether the text matches.
                 Some(b'r' | b'U') => {}
                 Some(b'-') => on = false,
                 Some(b':') => return self.group(true, flags),
@@ -182,7 +184,7 @@ impl Parser<'_> {
         }
     }
 
-    /// What follows a backslash.
+    /// Translates the escape sequence after a backslash.
     fn escape(&mut self) -> Result<(), Fault> {
         let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
         match self.take().ok_or(NOTHING_ESCAPED)? {
@@ -212,7 +214,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// `\Q…\E`. What follows it repeats nothing.
+    /// Translates `\Q…\E` as literal text. A repetition operator after it applies to the empty string.
     fn quoted(&mut self) {
         while let Some(byte) = self.take() {
             if byte == b'\\' && self.takes(b'E') {
@@ -223,7 +225,7 @@ impl Parser<'_> {
         self.out.push_str("(?:)");
     }
 
-    /// `\x4f` or `\x{4f}`.
+    /// Translates a hexadecimal escape: `\x4f` or `\x{4f}`.
     fn hexadecimal(&mut self) -> Result<(), Fault> {
         let in_braces = self.takes(b'{');
         let digits_max = if in_braces { 8 } else { 2 };
@@ -243,7 +245,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// The operators behind an atom, which begins at `start`.
+    /// Translates the repetition operators after an atom, whose translation begins at offset `start` of the output.
     fn repetitions(&mut self, start: usize) -> Result<(), Fault> {
         let start = if self.out[start..].ends_with("(?:)") { self.out.len() - 4 } else { start };
         let mut is_repeated = false;
@@ -257,7 +259,7 @@ impl Parser<'_> {
                 _ => break,
             };
             match self.peek() {
-                // The shortest match is preferred.
+                // A lazy quantifier only prefers the shortest match, so it can be dropped.
                 Some(b'?') => self.at += 1,
                 Some(b'*' | b'+') => return Err(REPEATED_OPERATOR),
                 _ => {}
@@ -272,7 +274,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// `{2}`, `{2,}`, `{,3}` or `{2,3}`.
+    /// Translates a counted repetition: `{2}`, `{2,}`, `{,3}` or `{2,3}`.
     fn count(&mut self) -> Result<String, Fault> {
         self.at += 1;
         let start = self.at;
@@ -304,7 +306,7 @@ impl Parser<'_> {
         number
     }
 
-    /// A byte, in either case where that does not matter.
+    /// Emits a literal byte. In case-insensitive mode, a letter matches both cases.
     fn literal(&mut self, byte: u8) {
         if self.flags.ignores_case && byte.is_ascii_alphabetic() {
             let letter = char::from(byte);

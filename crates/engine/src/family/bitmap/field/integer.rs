@@ -1,4 +1,4 @@
-//! Integers of 1 to 64 bits and what happens where a value does not fit.
+//! The integer types of BITFIELD, of 1 to 64 bits, and their overflow handling.
 
 use meridian_command::{ReplyError, number::parse_i64};
 
@@ -9,14 +9,14 @@ pub(super) struct FieldType {
     pub(super) width: u32,
 }
 
-/// What becomes of a value that does not fit.
+/// The OVERFLOW mode: how to handle a value that does not fit its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Overflow {
-    /// Its low bits are kept.
+    /// Keep the low bits.
     Wrap,
-    /// It becomes the smallest or largest that fits.
+    /// Clamp to the field's minimum or maximum.
     Saturate,
-    /// Nothing is written.
+    /// Leave the field unchanged.
     Fail,
 }
 
@@ -39,20 +39,21 @@ impl FieldType {
         Some(FieldType { signed, width: width as u32 })
     }
 
-    /// The value of a field from its bits.
+    /// Converts a field's raw bits to its value, by sign extension or zero extension.
     pub(super) fn extend(self, bits: u64) -> i64 {
         let unused = 64 - self.width;
         if self.signed { (bits << unused) as i64 >> unused } else { (bits << unused >> unused) as i64 }
     }
 
-    /// A value for this field; `None` if it must not be written.
+    /// Fits a value into this type according to the overflow mode. Returns `None` if it must not be written.
     pub(super) fn fit(self, value: i64, overflow: Overflow) -> Option<i64> {
-        // An unsigned field takes a negative value as the large number of the same bits.
+        // An unsigned field reinterprets a negative value as the large unsigned number with the same bits.
         let value = if self.signed { i128::from(value) } else { i128::from(value as u64) };
         self.fit_wide(value, overflow)
     }
 
-    /// The sum of the field's value and an increment.
+    /// Adds an increment to a field's value according to the overflow mode. Returns `None` if the sum must not be
+    /// written.
     pub(super) fn add(self, value: i64, increment: i64, overflow: Overflow) -> Option<i64> {
         self.fit_wide(i128::from(value) + i128::from(increment), overflow)
     }

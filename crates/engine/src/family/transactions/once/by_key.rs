@@ -1,5 +1,5 @@
-//! Idempotency records of `MSET`, `DEL` and `UNLINK`. A retry may be split over the shards in another way than the first call,
-//! so the record says for each key whether it was executed, and with which result.
+//! Per-key idempotency records for `MSET`, `DEL` and `UNLINK`. A retry may be split across shards differently from the
+//! first attempt, so the record stores for each key whether it was executed, and with which result.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,8 @@ use crate::{
     keyspace::Writer,
 };
 
-/// How many arguments each key of a command has with it; `None` unless the command writes and is split by key.
+/// Returns the number of arguments per key, including the key itself. `None` unless the command is a write that can be
+/// split by key.
 pub(super) fn step(call: &Record<'_>) -> Option<usize> {
     let spec = call.head.command.spec();
     let step = if spec.merge == Merge::AllOk { 2 } else { 1 };
@@ -23,10 +24,11 @@ pub(super) fn step(call: &Record<'_>) -> Option<usize> {
     (is_split && !call.args().is_empty() && call.args().len().is_multiple_of(step)).then_some(step)
 }
 
-/// The results in a record of the same command; `None` for a record of an earlier format, or of another command.
+/// Decodes the per-key results of a stored record. Returns `None` if the record has an earlier format or belongs to
+/// another command.
 ///
 /// # Errors
-/// If the results were too many to keep.
+/// Fails if the results were too large to store.
 pub(super) fn results_in(known: &IdempotencyRecord, whole: u128) -> Result<Option<KeyResults>, ReplyError> {
     if known.fingerprint != whole {
         return Ok(None);
@@ -40,10 +42,10 @@ pub(super) fn missing<'a>(call: &'a Record<'_>, step: usize, results: &KeyResult
     shares.filter(|share| results.get(share[0]).is_none()).flatten().copied().collect()
 }
 
-/// Executes a command with these arguments, and adds the results of their keys.
+/// Executes the command with only these arguments, and adds the result of each key to `results`.
 ///
 /// # Errors
-/// The reply, if it is an error. Nothing has changed then.
+/// Returns the command's reply if it is an error. Nothing has changed in that case.
 pub(super) fn execute(
     writer: &mut Writer<'_>,
     call: &Record<'_>,
@@ -64,7 +66,7 @@ pub(super) fn execute(
     Ok(())
 }
 
-/// Writes the reply to a command all of whose keys have a result.
+/// Writes the command's reply from `results`, which must cover all of its keys.
 pub(super) fn answer(call: &Record<'_>, results: &KeyResults, reply: &mut ReplyWriter<'_>) {
     if call.head.command.spec().merge == Merge::AllOk {
         return reply.ok();

@@ -1,4 +1,5 @@
-//! What sorted sets are put together from: sorted sets, and sets whose members all have a score of 1.
+//! Gives uniform access to the inputs of ZUNION, ZINTER and ZDIFF: sorted sets, and plain sets, whose members have a
+//! score of 1.
 
 use std::borrow::Cow;
 
@@ -43,7 +44,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Calls `each` with all members until it says false.
+    /// Calls `each` with every member and its score, until it returns false.
     pub(super) fn visit(&self, mut each: impl FnMut(&[u8], f64) -> bool) {
         match self {
             Source::Absent => {}

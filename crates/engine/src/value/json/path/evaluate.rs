@@ -1,4 +1,4 @@
-//! Walks a document along the steps of a path.
+//! Evaluates a JSON path against a document.
 
 use std::cell::Cell;
 
@@ -10,20 +10,20 @@ use crate::{
     value::json::{Json, Location},
 };
 
-/// How many values one command may look at.
+/// The maximum number of values that one command may visit.
 pub(super) const VISITS_MAX: usize = 1 << 24;
 
-/// The same where the place of each is remembered.
+/// The lower limit on visits that applies when the location of each match is recorded.
 pub(super) const VISITS_LOCATED_MAX: usize = 1 << 22;
 
-/// Units of work to look at a value.
+/// Work units charged per visited value.
 const VISIT: usize = 4;
 
-/// What is remembered of the way to a value.
+/// The record kept of the way to a value: its location, or `()` if only the value is needed.
 pub(super) trait Trail: Clone {
     fn to(&self, position: usize) -> Self;
 
-    /// Its steps.
+    /// The size of the record in steps, which determines the work and memory charged for it.
     fn steps(&self) -> usize {
         0
     }
@@ -40,13 +40,13 @@ impl Trail for Location {
 
     fn to(&self, position: usize) -> Location {
         let mut location = self.clone();
-        // Documents are texts of at most 512 MB: fewer elements than a u32 counts.
+        // A document's text is at most 512 MB, so positions fit in a u32.
         location.push(position as u32);
         location
     }
 }
 
-/// One walk through a document.
+/// The state of one path evaluation.
 pub(super) struct Walk<'j> {
     pub(super) root: &'j Json,
     visits_left: Cell<usize>,
@@ -58,7 +58,7 @@ impl<'j> Walk<'j> {
         Walk { root, visits_left: Cell::new(visits_max), meter }
     }
 
-    /// Follows the steps from each of `found`.
+    /// Applies `steps` to each value in `found`, and returns the matches.
     pub(super) fn steps<T: Trail>(
         &self,
         steps: &[PathStep],
@@ -78,13 +78,13 @@ impl<'j> Walk<'j> {
         Ok(found)
     }
 
-    /// Counts values that are looked at.
+    /// Charges `count` visited values against the visit limit and the meter.
     pub(super) fn visit(&self, count: usize) -> Result<(), ReplyError> {
         self.visits_left.set(self.visits_left.get().checked_sub(count).ok_or(ReplyError::JSON_TOO_MUCH)?);
         self.meter.spend(count.saturating_mul(VISIT))
     }
 
-    /// Selects from a value and from everything in it: a value before what is in it.
+    /// Applies the selector to a value and to all its descendants, parents before children.
     fn deep<T: Trail>(
         &self,
         selector: &Selector,
@@ -102,7 +102,7 @@ impl<'j> Walk<'j> {
         Ok(())
     }
 
-    /// Adds a value to those that were found.
+    /// Adds a value to the matches, and charges for it.
     fn keep<T: Trail>(
         &self,
         value: &'j Json,
@@ -110,7 +110,7 @@ impl<'j> Walk<'j> {
         found: &mut Vec<(&'j Json, T)>,
     ) -> Result<(), ReplyError> {
         self.meter.spend(trail.steps() * 4)?;
-        // The many short lists of a filter are freed at once.
+        // Short lists are not charged for memory: filters create many of them, but free each immediately.
         if found.len() >= 64 {
             self.meter.reserve(16 + trail.steps() * 8)?;
         }
@@ -160,7 +160,7 @@ impl<'j> Walk<'j> {
         trail: &T,
         found: &mut Vec<(&'j Json, T)>,
     ) -> Result<(), ReplyError> {
-        // What holds nothing is looked at itself, as in RedisJSON.
+        // A scalar has no children, so the filter tests the scalar itself, as in RedisJSON.
         if !matches!(value, Json::Array(_) | Json::Object(_)) && filter.admits(self, value)? {
             self.keep(value, trail.clone(), found)?;
         }
@@ -191,7 +191,7 @@ fn named(value: &Json, name: &str) -> Option<usize> {
     }
 }
 
-/// An index from the beginning, or from the end if it is negative: then one before the beginning is the beginning.
+/// Resolves an array index. A negative index counts from the end, and is clamped to the first element.
 fn indexed(value: &Json, index: i64) -> Option<usize> {
     let Json::Array(elements) = value else { return None };
     let from_end = || (elements.len() as i64).saturating_add(index).max(0);

@@ -1,4 +1,4 @@
-//! Conditions in paths: `[?(@.price < 10 && @.name =~ "^a")]`.
+//! Filter expressions in JSON paths, such as `[?(@.price < 10 && @.name =~ "^a")]`.
 
 use std::cmp::Ordering;
 
@@ -11,10 +11,10 @@ use crate::{
     value::json::Json,
 };
 
-/// What a pattern may take in memory.
+/// The memory limit of a compiled regular expression, in bytes.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
-/// What making a pattern out of a value costs, as values looked at.
+/// The cost of compiling a regular expression taken from the document, in visited values.
 const PATTERN_VISITS: usize = 4096;
 
 /// A condition on a value.
@@ -23,7 +23,7 @@ pub(super) enum Filter {
     Any(Vec<Filter>),
     All(Vec<Filter>),
     Not(Box<Filter>),
-    /// There is such a value.
+    /// True if the operand matches any value, or is a literal other than `false` and `null`.
     Exists(Operand),
     Compare(Operand, FilterOperator, Operand),
     Matches(Operand, Operand),
@@ -44,15 +44,15 @@ pub(super) enum FilterOperator {
 #[derive(Debug)]
 pub(super) enum Operand {
     Literal(Json),
-    /// From the value that is tested.
+    /// A path relative to the value being tested (`@`).
     Here(Vec<PathStep>),
-    /// From the root of the document.
+    /// A path relative to the document's root (`$`).
     Root(Vec<PathStep>),
-    /// A text on the right of `=~`; without the pattern if it is none.
+    /// A string literal on the right of `=~`, compiled. `None` if it does not compile.
     Pattern(Option<Regex>),
 }
 
-/// A pattern of bounded size, or nothing if the text is none.
+/// Compiles a regular expression. Returns `None` if it is invalid or exceeds the size limit.
 pub(super) fn pattern(text: &str) -> Option<Regex> {
     RegexBuilder::new(text).size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX).build().ok()
 }
@@ -150,7 +150,7 @@ impl FilterOperator {
     }
 }
 
-/// How two values stand to each other, if they are of kinds that have an order.
+/// Compares two values, or returns `None` if their types have no common order.
 fn order(left: &Json, right: &Json) -> Option<Ordering> {
     match (left, right) {
         (Json::Int(a), Json::Int(b)) => Some(a.cmp(b)),

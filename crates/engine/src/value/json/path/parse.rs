@@ -1,4 +1,4 @@
-//! Reads paths of the `$` syntax.
+//! The parser for JSON paths in `$` syntax.
 
 use super::{
     NESTING_MAX, PathStep, Selector,
@@ -6,7 +6,7 @@ use super::{
 };
 use crate::value::json::Json;
 
-/// What is wrong with a path: where, and what should stand there.
+/// A syntax error in a path: its position, and the input that was expected there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PathFault {
     position: usize,
@@ -18,13 +18,13 @@ impl PathFault {
         PathFault { position: 0, expected: "UTF-8" }
     }
 
-    /// In the words of RedisJSON.
+    /// The error message, worded as in RedisJSON.
     pub(crate) fn text(&self) -> String {
         format!("Error occurred on position {}, expected {}", self.position, self.expected)
     }
 }
 
-/// Reads a whole path that begins with `$`.
+/// Parses a complete path that begins with `$`.
 pub(super) fn path(text: &str) -> Result<Vec<PathStep>, PathFault> {
     let mut reader = PathParser { text, at: 0, nesting: 0 };
     reader.expect("$", "'$'")?;
@@ -65,7 +65,7 @@ impl<'t> PathParser<'t> {
         }
     }
 
-    /// Runs `read` one level deeper.
+    /// Runs `read` one nesting level deeper, and fails if that exceeds the nesting limit.
     fn nested<T>(
         &mut self,
         read: impl FnOnce(&mut PathParser<'t>) -> Result<T, PathFault>,
@@ -79,7 +79,7 @@ impl<'t> PathParser<'t> {
         outcome
     }
 
-    /// As many steps as there are.
+    /// Parses steps until the input no longer continues the path.
     fn steps(&mut self) -> Result<Vec<PathStep>, PathFault> {
         let mut steps = Vec::new();
         loop {
@@ -100,7 +100,7 @@ impl<'t> PathParser<'t> {
         }
     }
 
-    /// A name without quotes.
+    /// Parses an unquoted member name.
     fn name(&mut self) -> Result<Box<str>, PathFault> {
         let part_of_name =
             |char: char| char.is_alphanumeric() || !char.is_ascii() || "_-$^:+/%~#".contains(char);
@@ -176,7 +176,7 @@ impl<'t> PathParser<'t> {
         Ok(if indexes.len() == 1 { Selector::Index(first) } else { Selector::Indexes(indexes) })
     }
 
-    /// An integer, if one stands there.
+    /// Parses an optional integer.
     fn index(&mut self) -> Result<Option<i64>, PathFault> {
         let rest = self.rest();
         let digits = rest.strip_prefix('-').unwrap_or(rest);
@@ -190,7 +190,7 @@ impl<'t> PathParser<'t> {
         Ok(Some(index))
     }
 
-    /// A text in either kind of quotes.
+    /// Parses a string in single or double quotes.
     fn quoted(&mut self) -> Result<String, PathFault> {
         let Some(quote @ ('"' | '\'')) = self.rest().chars().next() else { return self.fault("quotes") };
         self.at += 1;
@@ -206,7 +206,7 @@ impl<'t> PathParser<'t> {
         self.fault("a quote")
     }
 
-    /// What stands for one character behind a backslash.
+    /// Parses the escape sequence after a backslash.
     fn escaped(&mut self) -> Result<char, PathFault> {
         let Some(char) = self.rest().chars().next() else { return self.fault("an escape") };
         self.at += char.len_utf8();

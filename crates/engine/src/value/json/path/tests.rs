@@ -1,4 +1,5 @@
-//! Paths against documents, most of them from Goessner's article and RedisJSON's documentation.
+//! Tests of JSON path parsing and evaluation. Most cases come from Goessner's JSONPath article and the RedisJSON
+//! documentation.
 
 use proptest::prelude::*;
 
