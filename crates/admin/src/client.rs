@@ -11,7 +11,7 @@ use tonic::{Response, Status};
 
 use crate::{
     AdminStub, Error, ErrorKind, NodeClient,
-    leader::{self, Policy, Resend},
+    leader::{self, Policy, Resend, Retry},
     node_client::stub,
 };
 
@@ -76,13 +76,20 @@ impl Client {
         }
     }
 
-    /// Makes a read-only call that any node forwards to the meta leader.
-    pub(crate) async fn query<T, F>(&self, call: impl Fn(AdminStub) -> F) -> Result<T, Error>
+    /// Makes a read-only call that any node forwards to the meta leader. `retry` applies to a client with a map; one with
+    /// seeds always waits out an election.
+    pub(crate) async fn query<T, F>(
+        &self,
+        retry: Option<Retry>,
+        call: impl Fn(AdminStub) -> F,
+    ) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         match &self.discovery {
-            Discovery::Map(maps) => self.call_any_node(maps, Policy::new(Resend::Always), call).await,
+            Discovery::Map(maps) => {
+                self.call_any_node(maps, Policy { retry, ..Policy::new(Resend::Always) }, call).await
+            }
             Discovery::Seeds(seeds) => {
                 let call = &call;
                 first_seed(seeds, |seed| async move { seed.query_leader(SEED_TIMEOUT, call).await }).await

@@ -97,7 +97,10 @@ pub async fn wait<E>(
         match scope.blockers(&review).find(|blocker| !blocker.only_redundancy) {
             Some(blocker) => {
                 if blocked_since.get_or_insert_with(Instant::now).elapsed() >= BLOCKER_GRACE_PERIOD {
-                    return Ok(Convergence::Blocked(blocker.clone()));
+                    // A meta leader that has lost its quorum gets no heartbeats, not even its own, and would name every
+                    // node as lost. So the nodes are asked directly.
+                    let lost_quorum = status::meta_quorum_blocker(&poller.node, reviewer).await;
+                    return Ok(Convergence::Blocked(lost_quorum.unwrap_or_else(|| blocker.clone())));
                 }
             }
             None if timeout.is_some_and(|timeout| begun.elapsed() >= timeout) => {

@@ -6,14 +6,15 @@ use meridian_proto::{
     admin::{ChangeDatabaseRequest, ListDatabasesRequest, ListNodesRequest, blocker::Subject},
     convert::bytes_of_u128,
 };
-use meridian_rt::random;
+use meridian_rt::{clock::Instant, random};
 use meridian_topology::{ClusterMap, Database, DatabaseChange, Format, ListedDatabase, ShardId, UserChange};
 use tokio::sync::watch;
 
 use crate::{
     AdminStub, Client, Error, NodeClient,
     client::{ADMIN_CALL_TIMEOUT, Discovery, current, locate},
-    node_client::change_policy,
+    leader::Retry,
+    node_client::{ELECTION_BACKOFF, change_policy},
     spec::{DatabasePatch, DatabaseSpec},
 };
 
@@ -159,7 +160,8 @@ impl Client {
             let request = request.clone();
             async move { stub.list_databases(request).await }
         };
-        self.query(call).await?.try_into().map_err(Error::malformed)
+        let retry = Retry::every(ELECTION_BACKOFF, Instant::now() + ADMIN_CALL_TIMEOUT);
+        self.query(Some(retry), call).await?.try_into().map_err(Error::malformed)
     }
 
     /// The shards that no node can serve, according to the meta leader.
@@ -171,7 +173,7 @@ impl Client {
             let request = ListNodesRequest { cluster: self.cluster_id() };
             async move { stub.list_nodes(request).await }
         };
-        let blockers = self.query(call).await?.review.unwrap_or_default().blockers;
+        let blockers = self.query(None, call).await?.review.unwrap_or_default().blockers;
         let down = blockers.into_iter().filter_map(|blocker| match blocker.subject {
             Some(Subject::Shard(shard)) if blocker.shard_is_down => Some(ShardId(shard)),
             _ => None,

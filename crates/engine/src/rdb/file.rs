@@ -326,7 +326,7 @@ impl<R: Read> RdbFile<R> {
             2 if first == 0x81 => FileLength::Plain(u64::from_be_bytes(self.array()?)),
             3 if first & 0x3f < 3 => FileLength::Number(1 << (first & 0x3f)),
             3 if first & 0x3f == 3 => FileLength::Packed,
-            _ => return Err(self.unknown("a length is none")),
+            _ => return Err(self.unknown("invalid length encoding")),
         })
     }
 

@@ -38,9 +38,8 @@ impl From<Error> for ManageFailure {
             Error::Exists(_) | Error::Conflict => StatusCode::CONFLICT,
             // `Denied` concerns the credential of this process, not the caller's token.
             Error::Invalid(_) | Error::Denied(_) => StatusCode::BAD_REQUEST,
-            Error::Tls(_) | Error::NoLeader(_) | Error::NotApplied(_) | Error::Unknown(_) => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+            Error::Tls(_) | Error::NoLeader(_) | Error::NotApplied(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Error::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
         };
         ManageFailure::new(status, error)
     }
@@ -132,8 +131,13 @@ mod tests {
     #[test]
     fn the_status_follows_the_kind_of_the_error_and_not_its_text() {
         let text = || "there is no node in the region \"sin\", only in fra".to_owned();
-        let errors =
-            [Error::NotFound(text()), Error::Exists(text()), Error::Invalid(text()), Error::Unknown(text())];
-        assert_eq!(errors.map(|error| ManageFailure::from(error).status.as_u16()), [404, 409, 400, 503]);
+        let errors = [
+            Error::NotFound(text()),
+            Error::Exists(text()),
+            Error::Invalid(text()),
+            Error::NotApplied(text()),
+            Error::Unknown(text()),
+        ];
+        assert_eq!(errors.map(|error| ManageFailure::from(error).status.as_u16()), [404, 409, 400, 503, 504]);
     }
 }

@@ -93,7 +93,7 @@ fn known_cluster(member: &Member, claimed: &[u8]) -> Result<(), Status> {
 
 fn refused(error: control::Error) -> Status {
     let kind = match &error {
-        control::Error::NotLeader(_) => ErrorKind::NotApplied,
+        control::Error::NotLeader(_) | control::Error::NoQuorum(_) => ErrorKind::NotApplied,
         control::Error::Unknown => ErrorKind::Unknown,
         control::Error::Refused(CommandRejection::Databases(ChangeDatabaseError::Unknown(_))) => {
             ErrorKind::NotFound
@@ -101,11 +101,11 @@ fn refused(error: control::Error) -> Status {
         control::Error::Refused(CommandRejection::Databases(ChangeDatabaseError::Exists(_))) => {
             ErrorKind::Exists
         }
-        control::Error::Refused(_) | control::Error::OlderNodes(_) | control::Error::NoQuorum(_) => {
-            ErrorKind::Invalid
-        }
+        control::Error::Refused(_) | control::Error::OlderNodes(_) => ErrorKind::Invalid,
     };
-    let code = if kind.is_refusal() { Code::FailedPrecondition } else { Code::Unavailable };
+    // Another node would not find a quorum either, so the code does not invite a failover.
+    let is_final = kind.is_refusal() || matches!(error, control::Error::NoQuorum(_));
+    let code = if is_final { Code::FailedPrecondition } else { Code::Unavailable };
     kind.attach(Status::new(code, error.to_string()))
 }
 

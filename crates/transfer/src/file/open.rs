@@ -53,7 +53,7 @@ fn detect(input: InputFile, settings: &[ReplaySetting]) -> Result<VerifiedSnapsh
         [b'{', ..] => jsonl::read(&input),
         [] => Err(TransferError::invalid(format!("{name} is empty"))),
         _ => Err(TransferError::invalid(format!(
-            "{name}: this is no snapshot file of Redis or Valkey, no append-only file, and no JSON Lines in UTF-8"
+            "{name}: unknown format: expected an RDB file, an append-only file or JSON Lines in UTF-8"
         ))),
     }
 }

@@ -109,6 +109,29 @@ fn a_node_is_recovered_while_writes_wait_and_commands_outlast_a_failover() {
 }
 
 #[test]
+fn a_backup_without_a_quorum_does_not_call_the_surviving_node_lost() {
+    Setup::new(3).shards(1).run(|cluster| {
+        let left = cluster.leaders()?[0];
+        let status = cluster.status(left)?;
+        let mut lost = Vec::new();
+        for node in (0..3).filter(|node| *node != left) {
+            let known = status.node(&cluster.nodes()[node].listen().to_string());
+            lost.extend(known.map(|(id, _)| id.to_string()));
+            cluster.node(node).kill();
+        }
+        lost.sort();
+        meridian_testkit::until(WITHIN, "the loss of the quorum", || {
+            run(cluster, left, &["db", "create", "late"])
+                .is_ok_and(|(_, said)| said.contains("has no quorum"))
+        })?;
+        let store = tempfile::tempdir()?;
+        let backup = ["backup", "create", &store.path().to_string_lossy()];
+        expect(cluster, left, &backup, 3, &format!("--lost {}`", lost.join(",")))?;
+        Ok(())
+    });
+}
+
+#[test]
 fn concurrent_changes_of_a_database_all_hold_and_a_refused_one_changes_nothing() {
     Setup::new(1).shards(1).run(|cluster| {
         db(cluster, &["create", "shop"])?;

@@ -161,7 +161,7 @@ fn everything_comes_along_from_a_redis() -> Result<()> {
     let said = import(&server, &dev, &[])?;
     ensure!(said.starts_with("0 keys imported") && said.contains("exist already"), "{said}");
     let wrong = import("Cargo.toml", &dev, &[]);
-    ensure!(wrong.is_err_and(|error| error.to_string().contains("no snapshot file")));
+    ensure!(wrong.is_err_and(|error| error.to_string().contains("unknown format")));
     Ok(())
 }
 
