@@ -120,7 +120,7 @@ fn a_backup_without_a_quorum_does_not_call_the_surviving_node_lost() {
             cluster.node(node).kill();
         }
         lost.sort();
-        meridian_testkit::until(WITHIN, "the loss of the quorum", || {
+        until(WITHIN, "the loss of the quorum", || {
             run(cluster, left, &["db", "create", "late"])
                 .is_ok_and(|(_, said)| said.contains("has no quorum"))
         })?;
