@@ -3,8 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use meridian_node::{
-    Checker, Shards,
-    grpc::exec,
+    Checker, Shards, exec,
     shard::{Shard, ShardState},
 };
 use meridian_raft::{AddressBook, BootstrapError, Host, HostOptions};
