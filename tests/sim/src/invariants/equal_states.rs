@@ -68,7 +68,7 @@ mod tests {
         assert!(watch.watch(ShardId(1), two, &replicas[1], 6, 98).is_ok());
         assert!(watch.watch(ShardId(1), two, &replicas[1], 7, 99).is_ok());
         assert!(watch.watch(ShardId(1), two, &replicas[1], 6, 98).is_err());
-        watch.restarted(two.0);
+        watch.restarted(two);
         assert!(watch.watch(ShardId(1), two, &replicas[1], 6, 98).is_ok());
         assert!(watch.watch(ShardId(1), two, &replicas[1], 7, 100).is_err());
         assert!(watch.watch(ShardId(1), two, &replicas[2], 6, 98).is_ok(), "placed there again");
