@@ -4,7 +4,7 @@
 //! From one entry of its log on, the source shard stops serving the slots and rejects commands routed with an older
 //! slot version. The target shard serves them from an entry of its own log on; in between, no shard does. So this
 //! process asks the source where the slots went, and polls the target until it has opened them, once on behalf of all
-//! waiting commands. Commands whose slots are served are planned again ([`crate::redirect::replan`]) and sent in each
+//! waiting commands. Commands whose slots are served are planned again ([`mod@crate::redirect::replan`]) and sent in each
 //! client's order. Once all slots are served, the router's table is corrected with the shards' reports
 //! ([`crate::redirect::slot_overrides`]). Connections then send directly to the new owner, as soon as their earlier
 //! commands are answered.

@@ -31,7 +31,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// One with so many hosts. `None`, after a [`skip`], without the right to make namespaces.
+    /// One with so many hosts. `None`, after a [`skip()`], without the right to make namespaces.
     ///
     /// # Errors
     /// If `ip` is missing, or refuses something after it was allowed to begin.

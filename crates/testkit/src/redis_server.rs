@@ -25,7 +25,7 @@ pub struct RedisServer {
 }
 
 impl RedisServer {
-    /// Starts a server with further arguments. `None`, after a [`skip`], if there is no redis-server on `PATH`.
+    /// Starts a server with further arguments. `None`, after a [`skip()`], if there is no redis-server on `PATH`.
     ///
     /// # Errors
     /// If there is one, but it does not start.
@@ -36,7 +36,7 @@ impl RedisServer {
     /// The programs of real servers: redis-server, and those of `MERIDIAN_PEERS`, which is written like `PATH`.
     ///
     /// # Panics
-    /// If that lacks Redis or Valkey, and the test may not [`skip`] them.
+    /// If that lacks Redis or Valkey, and the test may not [`skip()`] them.
     pub fn programs() -> Vec<String> {
         let peers = std::env::var("MERIDIAN_PEERS").unwrap_or_default();
         for name in ["redis-server", "valkey-server"] {

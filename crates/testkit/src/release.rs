@@ -23,7 +23,7 @@ pub struct Release {
 
 impl Release {
     /// Unpacks `meridian-NAME-x86_64-linux.xz`, or the file for this kind of machine, from the folder that `MERIDIAN_RELEASES`
-    /// names or from below it. `None`, after a [`skip`], if there is no such file.
+    /// names or from below it. `None`, after a [`skip()`], if there is no such file.
     ///
     /// # Errors
     /// If the folder or the file cannot be read.

@@ -4,7 +4,7 @@ use std::{env, fmt::Display, fs::OpenOptions, io::Write, path::Path, thread};
 
 use anyhow::{Context, Result, ensure};
 
-/// The variable that names the file to which [`skip`] appends a line. `cargo xtask` prints that file after the tests.
+/// The variable that names the file to which [`skip()`] appends a line. `cargo xtask` prints that file after the tests.
 pub const SKIP_REPORT_VARIABLE: &str = "TEST_SKIP_REPORT";
 
 /// Records that the calling test leaves something out, and why.

@@ -17,7 +17,7 @@ pub struct Tmpfs {
 }
 
 impl Tmpfs {
-    /// Mounts one of so many bytes at `path`, which is made. `None`, after a [`skip`], without the right to mount.
+    /// Mounts one of so many bytes at `path`, which is made. `None`, after a [`skip()`], without the right to mount.
     ///
     /// # Errors
     /// If the directory cannot be made, or `mount` is missing.

@@ -116,11 +116,19 @@ impl Engine {
     /// Whether these commands must go through the log to be redirected: the shard does not serve all of their slots,
     /// or its slots have changed since the version with which they were planned.
     pub fn sends_away(&self, database: DatabaseId, slot_version: u64, commands: &[u8]) -> bool {
-        let home = self.store.databases.get(&database.0).map(|database| &database.home);
-        home.is_some_and(|home| {
-            home.refusal(FORMAT_OF_OWNERSHIP, slot_version, commands).is_some()
-                && redirect::is_bound(FORMAT_OF_OWNERSHIP, database.0, home, commands)
-        })
+        self.redirect_target(database, slot_version, commands).is_some()
+    }
+
+    /// The redirect that these commands would get in the log, if [`Engine::sends_away`] holds for them.
+    pub fn redirect_target(
+        &self,
+        database: DatabaseId,
+        slot_version: u64,
+        commands: &[u8],
+    ) -> Option<SlotOwner> {
+        let home = &self.store.databases.get(&database.0)?.home;
+        home.refusal(FORMAT_OF_OWNERSHIP, slot_version, commands)
+            .filter(|_| redirect::is_bound(FORMAT_OF_OWNERSHIP, database.0, home, commands))
     }
 
     /// Whether this shard serves a database at this slot version or a later one. A lagging replica may not know yet

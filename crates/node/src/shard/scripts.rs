@@ -63,6 +63,7 @@ pub(super) struct ScriptRead {
     /// The position of the placeholder section in the entry.
     section: usize,
     database: DatabaseId,
+    slot_version: u64,
     count: u32,
     commands: Bytes,
     may_defer: bool,
@@ -120,9 +121,15 @@ impl ReadOnlyScripts {
         applied: &mut AppliedEntry,
     ) {
         let mut spent: BTreeMap<DatabaseId, (Duration, usize)> = BTreeMap::new();
-        for ScriptRead { section, database, count, commands, may_defer } in reads {
+        for ScriptRead { section, database, slot_version, count, commands, may_defer } in reads {
             // Any other outcome of the placeholder section is also the outcome of the reads.
             let Some(SectionResult::Done(learned)) = applied.sections.get(section) else { continue };
+            // An empty placeholder has no command that the log could redirect, and the slots may also have been closed
+            // later in the same entry.
+            if let Some(owner) = state.redirect_target(database, slot_version, &commands) {
+                applied.read.push((section, BatchOutcome::Moved(owner)));
+                continue;
+            }
             let (took, replied) = spent.entry(database).or_default();
             let has_had_its_share = *took > ENTRY_READ_TIME_MAX || *replied > ENTRY_REPLY_BYTES_MAX;
             if may_defer
@@ -132,8 +139,8 @@ impl ReadOnlyScripts {
                 continue;
             }
             let (mut replies, begun) = (Vec::new(), Instant::now());
-            // The slot version was already checked when the placeholder was applied.
-            let read = |mode| state.read(database, 0, Moment::LastEntry, mode, &commands, &mut replies);
+            let read =
+                |mode| state.read(database, slot_version, Moment::LastEntry, mode, &commands, &mut replies);
             let read = AssertUnwindSafe(|| fairness.read(database, may_defer, read));
             let read = self.unless_given_up(|| catch_unwind(read));
             *took += begun.elapsed();
@@ -172,7 +179,8 @@ pub(super) fn take_out(batches: &mut [Batch], own_sections: usize) -> Vec<Script
         if let Some((count, commands)) = in_place_of_reads(&batch.commands) {
             let (count, may_defer) = (mem::replace(&mut batch.count, count), batch.lane != 0);
             let commands = mem::replace(&mut batch.commands, commands.into());
-            reads.push(ScriptRead { section, database: batch.database, count, commands, may_defer });
+            let (database, slot_version) = (batch.database, batch.slot_version);
+            reads.push(ScriptRead { section, database, slot_version, count, commands, may_defer });
         }
     }
     reads

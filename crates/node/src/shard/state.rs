@@ -20,7 +20,7 @@ use meridian_engine::{
 use meridian_raft::{Reply, SnapshotSource, StateMachine};
 use meridian_router::local::{BatchOutcome, BatchTicket};
 use meridian_rt::{blocking, clock::Instant, random};
-use meridian_topology::{DatabaseId, ShardId, Slot};
+use meridian_topology::{DatabaseId, ShardId, Slot, SlotOwner};
 use tokio::sync::Notify;
 
 use super::{
@@ -116,6 +116,16 @@ impl ReplicatedState {
             return Err(ReadError::Moved);
         }
         self.engine.read_with_effects(database, moment, mode, commands, replies)
+    }
+
+    /// See [`Engine::redirect_target`].
+    pub(super) fn redirect_target(
+        &self,
+        database: DatabaseId,
+        slot_version: u64,
+        commands: &[u8],
+    ) -> Option<SlotOwner> {
+        self.engine.redirect_target(database, slot_version, commands)
     }
 
     /// See [`Engine::may_be_due`].

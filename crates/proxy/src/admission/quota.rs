@@ -1,6 +1,6 @@
 //! Enforces the quotas of a database: commands per second and per day, request size, and number of connections.
 //!
-//! The limits apply to the whole cluster. Each process gets a share of the rate limit ([`meridian_router::Rates`]).
+//! The limits apply to the whole cluster. Each process gets a share of the rate limit ([`meridian_router::RateShares`]).
 //! For the daily and connection limits it may use the remainder that the other processes leave, which it learns about
 //! once a second.
 
