@@ -84,7 +84,7 @@ fn three_copies_are_back_after_every_lost_machine() {
 /// A machine that is restored from a copy has forgotten what it had confirmed since.
 #[test]
 fn a_node_that_comes_back_with_an_older_disk_is_built_anew() {
-    Setup::new(3).shards(2).expect_error("the disk of this node is older").run(|cluster| {
+    Setup::new(3).shards(2).expect_error("the disk of this node has lost writes").run(|cluster| {
         let load = Load::start(LoadOptions::new(cluster.client_addresses()[..2].to_vec()));
         load.wait_acknowledged(AROUND, WITHIN)?;
         cluster.node(2).kill();
@@ -113,7 +113,7 @@ pub(crate) fn wait_built_anew(cluster: &Cluster, node: usize, times: usize) -> R
     let log = cluster.nodes()[node].log().to_owned();
     let removed = || {
         let log = fs::read_to_string(&log).unwrap_or_default();
-        let since = log.split("the disk of this node is older").skip(times);
+        let since = log.split("the disk of this node has lost writes").skip(times);
         since.map(|log| log.matches("no longer placed here: removing it").count()).sum::<usize>() >= 3
     };
     until(WITHIN, "the replicas to be built anew", removed)

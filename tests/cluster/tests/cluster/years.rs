@@ -45,7 +45,7 @@ fn a_cluster_outlives_its_machines() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let clock = WallClock::new(folder.path(), 0)?;
     let setup = Setup::new(3).shards(2).setting(REPLACE_AFTER);
-    setup.expect_error("the disk of this node is older").run_unformed(|cluster| {
+    setup.expect_error("the disk of this node has lost writes").run_unformed(|cluster| {
         for node in 0..3 {
             cluster.node(node).kill();
             cluster.node(node).set_environment(clock.environment());
@@ -104,7 +104,7 @@ fn happen(
         Event::OlderDisk => {
             cluster.node(node).kill();
             let log = fs::read_to_string(cluster.nodes()[node].log())?;
-            let earlier = log.matches("the disk of this node is older").count();
+            let earlier = log.matches("the disk of this node has lost writes").count();
             let data = cluster.node(node).data().to_owned();
             let copy = data.with_extension("copy");
             copy_directory(&data, &copy)?;
