@@ -21,7 +21,7 @@ use crate::samples::words;
 const TIME_MS: u64 = 1_790_000_000_000;
 const CHUNK_BYTES: usize = 4 << 10;
 
-/// Whatever type the key `k` has, some of these read it and change it.
+/// For each type that the key `k` may have, some of these commands read it and change it.
 const USES: &str = "DUMP k
 OBJECT ENCODING k
 COPY k l
