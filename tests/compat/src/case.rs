@@ -16,8 +16,13 @@
 //! `>` sends a command and the line below is its reply. `@wait n` lets n milliseconds pass, `@resp3` switches the
 //! protocol, `@sorted` says that the next reply's elements have no order. Arguments are separated by spaces; in double
 //! quotes `\n`, `\r`, `\t`, `\\`, `\"` and `\xHH` are escapes. A case begins in an empty database 0 and in RESP2.
+//!
+//! On a server with a real clock, the replies of `TTL` and `OBJECT IDLETIME` may be off by the seconds that have passed.
 
-use std::fmt::Write as _;
+use std::{
+    fmt::Write as _,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use meridian_resp::{Value, decode};
@@ -46,6 +51,10 @@ pub trait Target {
     fn use_resp3(&mut self);
     /// Lets time pass.
     fn wait(&mut self, milliseconds: u64);
+    /// Whether time also passes between commands.
+    fn has_real_clock(&self) -> bool {
+        false
+    }
 }
 
 /// Runs a case and returns its text with the replies that came.
@@ -55,6 +64,7 @@ pub trait Target {
 pub fn run(text: &str, target: &mut impl Target) -> Result<String, String> {
     let mut replayed = String::new();
     let mut sorted = false;
+    let began = Instant::now();
     let mut lines = text.lines().enumerate().peekable();
     while let Some((number, line)) = lines.next() {
         replayed += line;
@@ -65,12 +75,12 @@ pub fn run(text: &str, target: &mut impl Target) -> Result<String, String> {
             let call: Vec<&[u8]> = call.iter().map(Vec::as_slice).collect();
             let shown =
                 show(&target.call(&call), std::mem::take(&mut sorted)).ok_or_else(|| fault("no reply"))?;
-            replayed += &shown;
+            let recorded = lines.next_if(|(_, next)| !next.is_empty() && !next.starts_with(['>', '@', '#']));
+            let drifted = recorded.map(|(_, recorded)| recorded).filter(|recorded| {
+                target.has_real_clock() && has_drifted(command, recorded, &shown, began.elapsed())
+            });
+            replayed += drifted.unwrap_or(&shown);
             replayed.push('\n');
-            // The reply that was written there before.
-            if lines.peek().is_some_and(|(_, next)| !next.is_empty() && !next.starts_with(['>', '@', '#'])) {
-                lines.next();
-            }
         } else if let Some(milliseconds) = line.strip_prefix("@wait ") {
             target.wait(milliseconds.parse().map_err(|_| fault("no number"))?);
         } else if line.starts_with(SINCE) || line.starts_with(ONE_SHARD) {
@@ -84,6 +94,20 @@ pub fn run(text: &str, target: &mut impl Target) -> Result<String, String> {
         }
     }
     Ok(replayed)
+}
+
+/// Whether a reply in seconds differs from the recorded one only by the time that has passed. A second of the server's
+/// clock may begin at any moment.
+fn has_drifted(command: &str, recorded: &str, shown: &str, elapsed: Duration) -> bool {
+    let seconds = |reply: &str| reply.strip_prefix(':')?.parse::<u64>().ok();
+    let drift = seconds(recorded).zip(seconds(shown)).and_then(|(recorded, shown)| {
+        if command.starts_with("TTL ") {
+            recorded.checked_sub(shown)
+        } else {
+            shown.checked_sub(recorded).filter(|_| command.starts_with("OBJECT IDLETIME "))
+        }
+    });
+    drift.is_some_and(|drift| drift <= elapsed.as_secs() + 1)
 }
 
 /// Splits a line into arguments; `None` if a quote is not closed or an escape is none.
@@ -204,6 +228,15 @@ mod tests {
         fn use_resp3(&mut self) {}
 
         fn wait(&mut self, _: u64) {}
+    }
+
+    #[test]
+    fn only_times_drift_and_only_forward() {
+        let drifted = |command, recorded, shown| has_drifted(command, recorded, shown, Duration::ZERO);
+        assert!(drifted("OBJECT IDLETIME k", ":1000", ":1001") && drifted("TTL k", ":100", ":99"));
+        assert!(!drifted("OBJECT IDLETIME k", ":1000", ":999") && !drifted("TTL k", ":100", ":101"));
+        assert!(!drifted("TTL k", ":100", ":98") && !drifted("TTL k", ":0", ":-1"));
+        assert!(!drifted("INCR k", ":1", ":2"));
     }
 
     #[test]

@@ -105,6 +105,10 @@ impl Target for Client {
         Client::call(self, &[b"HELLO", b"3"]);
     }
 
+    fn has_real_clock(&self) -> bool {
+        true
+    }
+
     fn wait(&mut self, milliseconds: u64) {
         let end = Instant::now() + Duration::from_millis(milliseconds);
         while Instant::now() < end {
