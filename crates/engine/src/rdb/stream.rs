@@ -78,7 +78,7 @@ pub struct PlainProducers {
 
 impl PlainProducers {
     /// The state that Redis writes for a stream that has never had a producer.
-    const UNUSED: PlainProducers =
+    pub const UNUSED: PlainProducers =
         PlainProducers { duration_s: 100, size_max: 100, added: 0, duplicates: 0, ids: Vec::new() };
 }
 

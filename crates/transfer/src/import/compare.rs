@@ -1,6 +1,8 @@
 //! Compares keys of the source with the keys of the target.
 
-use meridian_engine::{Plain, PlainStream};
+mod stream;
+
+use meridian_engine::Plain;
 
 use super::{
     pieces::{self, words},
@@ -59,7 +61,7 @@ pub(super) fn compare(
         Ok(arrived) => Ok(difference(key, arrived.as_ref(), soon)),
         Err(refusal) => match Plain::of_payload(&key.payload) {
             Some(value) => {
-                let mut reader = KeyReader { target: &mut *target, db, key: &key.name, piece };
+                let mut reader = KeyReader { target: &mut *target, db, key: &key.name, piece, clock };
                 match compare_in_pieces(&mut reader, key, value, clock) {
                     Ok(difference) => Ok(difference),
                     Err(ReadBackError::Mismatch) => Ok(Some(KeyDifference::Value)),
@@ -75,12 +77,16 @@ pub(super) fn compare(
 
 fn difference(key: &DumpedKey, arrived: Option<&DumpedKey>, soon: u64) -> Option<KeyDifference> {
     let value = |key: &DumpedKey| Plain::of_payload(&key.payload).map(|value| normalized(value, soon));
+    let is_equal = |own, arrived| match (own, arrived) {
+        (Plain::Stream(own), Plain::Stream(arrived)) => stream::is_equal(own, arrived, soon),
+        (own, arrived) => own == arrived,
+    };
     let Some(arrived) = arrived else {
         return (value(key) != Some(Plain::Hash(Vec::new()))).then_some(KeyDifference::Missing);
     };
     let body = |key: &'_ DumpedKey| key.payload.len().saturating_sub(FOOTER_BYTES);
     let is_same = key.payload[..body(key)] == arrived.payload[..body(arrived)]
-        || value(key).is_some_and(|own| Some(own) == value(arrived));
+        || value(key).zip(value(arrived)).is_some_and(|(own, arrived)| is_equal(own, arrived));
     if is_same { expiry_difference(key.expires_at, arrived.expires_at) } else { Some(KeyDifference::Value) }
 }
 
@@ -90,7 +96,8 @@ fn expiry_difference(one: Option<u64>, other: Option<u64>) -> Option<KeyDifferen
     (!is_same).then_some(KeyDifference::Expiry)
 }
 
-/// Compares a key that the target does not DUMP. It finds the same differences as [`difference`].
+/// Compares a key that the target does not DUMP. It finds the same differences as [`difference`], except in the
+/// message ids of a stream's producers, which no command lists.
 fn compare_in_pieces(
     reader: &mut KeyReader<'_>,
     key: &DumpedKey,
@@ -126,21 +133,16 @@ fn has_value(reader: &mut KeyReader<'_>, value: Plain, clock: TargetClock) -> Re
             let soon = clock.now_ms() + EXPIRY_TOLERANCE_MS;
             Ok(normalized(arrived, soon) == normalized(value, soon))
         }
-        Plain::Stream(mut stream) => {
+        Plain::Stream(mut own) => {
             // The checks have compared the entries.
-            stream.entries.clear();
-            let (last_id, groups) = (reader.last_id()?, reader.groups()?);
-            let mut arrived = PlainStream { last_id, groups, ..PlainStream::default() };
-            normalize_stream(&mut stream);
-            normalize_stream(&mut arrived);
-            Ok(arrived == stream)
+            own.entries.clear();
+            Ok(stream::is_equal(own, reader.stream_state()?, clock.now_ms() + EXPIRY_TOLERANCE_MS))
         }
         _ => Ok(true),
     }
 }
 
-/// A value without the parts in which equal values may differ: the order of members, fields that expire by `soon`, and the
-/// times and statistics of a stream.
+/// A value without the parts in which equal values may differ: the order of members, and fields that expire by `soon`.
 fn normalized(mut value: Plain, soon: u64) -> Plain {
     match &mut value {
         Plain::Set(members) => members.sort_unstable(),
@@ -150,30 +152,9 @@ fn normalized(mut value: Plain, soon: u64) -> Plain {
             fields.sort_unstable();
         }
         Plain::Array(array) => array.elements.sort_unstable(),
-        Plain::Stream(stream) => normalize_stream(stream),
-        Plain::Text(_) | Plain::List(_) | Plain::Json(_) => {}
+        Plain::Stream(_) | Plain::Text(_) | Plain::List(_) | Plain::Json(_) => {}
     }
     value
-}
-
-fn normalize_stream(stream: &mut PlainStream) {
-    (stream.entries_added, stream.max_deleted_id, stream.producers) = (0, (0, 0), None);
-    stream.groups.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-    for group in &mut stream.groups {
-        group.entries_read = None;
-        let names: Vec<Vec<u8>> = group.consumers.iter().map(|consumer| consumer.name.clone()).collect();
-        group.consumers.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-        for consumer in &mut group.consumers {
-            (consumer.seen_ms, consumer.active_ms) = (0, None);
-        }
-        for pending in &mut group.pending {
-            pending.consumer =
-                group.consumers.partition_point(|consumer| consumer.name < names[pending.consumer]);
-            pending.delivered_ms = 0;
-        }
-        group.pending.sort_unstable_by_key(|pending| pending.id);
-        group.released.sort_unstable();
-    }
 }
 
 #[cfg(test)]

@@ -148,7 +148,14 @@ fn stream(key: &[u8], stream: &PlainStream) -> Vec<Words> {
         vec![words!["XGROUP", "CREATE", key, "g", "0", "MKSTREAM"], words!["XGROUP", "DESTROY", key, "g"]];
     commands.extend(entries.into_iter().map(|(_, command)| command));
     commands.extend(stream.groups.iter().flat_map(|one| group(key, one)));
-    commands.extend(deleted.into_iter().map(|entry| words!["XDEL", key, id(entry)]));
+    // XDEL raises the largest deleted id, which XSETID cannot reset to zero. Trimming leaves it as it is.
+    let trimmed =
+        deleted.partition_point(|entry| stream.entries.first().is_none_or(|(first, _)| entry < first));
+    if trimmed > 0 {
+        let kept = stream.entries.len() + deleted.len() - trimmed;
+        commands.push(words!["XTRIM", key, "MAXLEN", kept.to_string()]);
+    }
+    commands.extend(deleted[trimmed..].iter().map(|entry| words!["XDEL", key, id(*entry)]));
     let added = stream.entries_added.to_string();
     commands.push(words![
         "XSETID",
@@ -159,6 +166,18 @@ fn stream(key: &[u8], stream: &PlainStream) -> Vec<Words> {
         "MAXDELETEDID",
         id(stream.max_deleted_id)
     ]);
+    // Only now: servers limit the entries that a group has read to the entries that were added.
+    commands.extend(stream.groups.iter().filter_map(|group| {
+        Some(words![
+            "XGROUP",
+            "SETID",
+            key,
+            group.name,
+            id(group.last_id),
+            "ENTRIESREAD",
+            group.entries_read?.to_string()
+        ])
+    }));
     if let Some(producers) = &stream.producers {
         let (duration, size) = (producers.duration_s.to_string(), producers.size_max.to_string());
         commands.push(words!["XCFGSET", key, "IDMP-DURATION", duration, "IDMP-MAXSIZE", size]);
@@ -175,8 +194,8 @@ fn stream(key: &[u8], stream: &PlainStream) -> Vec<Words> {
 }
 
 fn group(key: &[u8], group: &PlainGroup) -> Vec<Words> {
-    let (name, read) = (&group.name, group.entries_read.map_or("-1".to_owned(), |read| read.to_string()));
-    let mut commands = vec![words!["XGROUP", "CREATE", key, name, id(group.last_id), "ENTRIESREAD", read]];
+    let name = &group.name;
+    let mut commands = vec![words!["XGROUP", "CREATE", key, name, id(group.last_id)]];
     commands.extend(
         group.consumers.iter().map(|consumer| words!["XGROUP", "CREATECONSUMER", key, name, consumer.name]),
     );

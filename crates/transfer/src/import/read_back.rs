@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use meridian_engine::{PlainConsumer, PlainField, PlainGroup, PlainPending};
+use meridian_engine::{PlainConsumer, PlainField, PlainGroup, PlainPending, PlainProducers, PlainStream};
 use meridian_resp::Value;
 
 use super::{
+    compare::TargetClock,
     pieces::{EntryId, id, words},
     request::{RoutedRequest, Words},
     server::{ServerClient, bytes_of, field_of},
@@ -33,6 +34,7 @@ pub(super) struct KeyReader<'r> {
     pub(super) key: &'r [u8],
     /// The size that requests and replies should keep to, in bytes.
     pub(super) piece: usize,
+    pub(super) clock: TargetClock,
 }
 
 impl KeyReader<'_> {
@@ -102,19 +104,31 @@ impl KeyReader<'_> {
         Ok(times)
     }
 
-    /// The last id that a stream has generated.
-    pub(super) fn last_id(&mut self) -> Result<EntryId, ReadBackError> {
-        self.parsed(&words!["XINFO", "STREAM", self.key], |info| {
-            entry_id(field_of(info, "last-generated-id")?)
-        })
+    /// A stream without its entries, its consumers' times and its producers' message ids.
+    pub(super) fn stream_state(&mut self) -> Result<PlainStream, ReadBackError> {
+        let stream = self.parsed(&words!["XINFO", "STREAM", self.key], |info| {
+            let settings = count_of(info, "idmp-duration").zip(count_of(info, "idmp-maxsize"));
+            Some(PlainStream {
+                last_id: entry_id(field_of(info, "last-generated-id")?)?,
+                max_deleted_id: entry_id(field_of(info, "max-deleted-entry-id")?)?,
+                entries_added: count_of(info, "entries-added")?,
+                producers: settings.map(|(duration_s, size_max)| PlainProducers {
+                    duration_s,
+                    size_max,
+                    ..PlainProducers::UNUSED
+                }),
+                ..PlainStream::default()
+            })
+        })?;
+        Ok(PlainStream { groups: self.groups()?, ..stream })
     }
 
-    /// The consumer groups of a stream, without their times and `entries_read`.
-    pub(super) fn groups(&mut self) -> Result<Vec<PlainGroup>, ReadBackError> {
+    fn groups(&mut self) -> Result<Vec<PlainGroup>, ReadBackError> {
         let mut groups = self.parsed(&words!["XINFO", "GROUPS", self.key], |reply| {
             each(reply, |group| {
                 let last_id = entry_id(field_of(group, "last-delivered-id")?)?;
-                Some(PlainGroup { name: name_of(group)?, last_id, ..PlainGroup::default() })
+                let entries_read = count_of(group, "entries-read");
+                Some(PlainGroup { name: name_of(group)?, last_id, entries_read, ..PlainGroup::default() })
             })
         })?;
         for group in &mut groups {
@@ -135,14 +149,16 @@ impl KeyReader<'_> {
                 words!["XPENDING", self.key, group.name, id(first), "+", PAGE_ELEMENTS_MAX.to_string()];
             let page = self.parsed(&command, |reply| each(reply, PendingRow::parse))?;
             start = page.last().and_then(|last| next_id(last.id));
-            for PendingRow { id, consumer, deliveries } in page {
+            let now_ms = self.clock.now_ms();
+            for PendingRow { id, consumer, idle_ms, deliveries } in page {
                 let Some(name) = consumer else {
                     group.released.push((id, deliveries));
                     continue;
                 };
                 let consumer = group.consumers.binary_search_by(|one| one.name.cmp(&name));
                 let consumer = consumer.map_err(|_| ReadBackError::Mismatch)?;
-                group.pending.push(PlainPending { id, delivered_ms: 0, deliveries, consumer });
+                let delivered_ms = now_ms.saturating_sub_signed(idle_ms);
+                group.pending.push(PlainPending { id, delivered_ms, deliveries, consumer });
             }
         }
         Ok(())
@@ -154,6 +170,7 @@ struct PendingRow {
     id: EntryId,
     /// `None` for an entry that XNACK has released, whose idle time is -1.
     consumer: Option<Vec<u8>>,
+    idle_ms: i64,
     deliveries: u64,
 }
 
@@ -161,9 +178,15 @@ impl PendingRow {
     fn parse(row: &Value) -> Option<PendingRow> {
         let [id, consumer, idle_ms, deliveries] = row.as_array()? else { return None };
         let name = bytes_of(consumer).unwrap_or_default();
-        let is_released = name.is_empty() && idle_ms.as_integer()? == -1;
+        let idle_ms = idle_ms.as_integer()?;
+        let is_released = name.is_empty() && idle_ms == -1;
         let consumer = (!is_released).then(|| name.to_vec());
-        Some(PendingRow { id: entry_id(id)?, consumer, deliveries: deliveries.as_integer()?.cast_unsigned() })
+        Some(PendingRow {
+            id: entry_id(id)?,
+            consumer,
+            idle_ms,
+            deliveries: deliveries.as_integer()?.cast_unsigned(),
+        })
     }
 }
 
@@ -173,6 +196,11 @@ fn each<T>(reply: &Value, parse: impl FnMut(&Value) -> Option<T>) -> Option<Vec<
 
 fn name_of(info: &Value) -> Option<Vec<u8>> {
     bytes_of(field_of(info, "name")?).map(<[u8]>::to_vec)
+}
+
+/// `None` if the field is missing or nil.
+fn count_of(info: &Value, name: &str) -> Option<u64> {
+    field_of(info, name)?.as_integer().and_then(|count| u64::try_from(count).ok())
 }
 
 fn entry_id(text: &Value) -> Option<EntryId> {

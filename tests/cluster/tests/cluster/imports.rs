@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Client, Dev, RedisServer, Setup, Value, binary, until};
 
-use crate::WITHIN;
+use crate::{WITHIN, clients::missing};
 
 /// One of everything, small and large, and some that expire.
 const FILL: &str = r"
@@ -129,7 +129,6 @@ fn contents(client: &mut Client) -> Result<Vec<(String, Vec<String>)>> {
 #[test]
 fn everything_comes_along_from_a_redis() -> Result<()> {
     let Some(redis) = RedisServer::start(&[])? else {
-        eprintln!("redis-server is not on PATH: nothing was imported from one");
         return Ok(());
     };
     let mut source = Client::connect(redis.address(), WITHIN)?;
@@ -188,6 +187,7 @@ for i = 1, 1200 do redis.call('XADD', 'stream', i .. '-1', 'f', i) end
 redis.call('XGROUP', 'CREATE', 'stream', 'group', '0')
 redis.call('XREADGROUP', 'GROUP', 'group', 'me', 'COUNT', 1100, 'STREAMS', 'stream', '>')
 redis.call('XNACK', 'stream', 'group', 'FAIL', 'IDS', 1, '2-1')
+redis.call('XCFGSET', 'stream', 'IDMP-MAXSIZE', 50)
 redis.call('HSET', 'expiring', 'a', 1, 'b', 2)
 redis.call('HEXPIRE', 'expiring', 5000, 'FIELDS', 1, 'a')
 redis.call('HSET', 'due', 'a', 1, 'b', 2)
@@ -223,6 +223,8 @@ fn a_target_without_dump_is_compared_as_thoroughly() -> Result<()> {
         ("stream", "XACK stream group 2-1"),
         ("stream", "XCLAIM stream group me 0 1-1 RETRYCOUNT 9"),
         ("stream", "XSETID stream 9999-0"),
+        ("stream", "XCFGSET stream IDMP-MAXSIZE 7"),
+        ("stream", "XCLAIM stream group me 0 3-1 IDLE 600000 JUSTID"),
         ("expiring", "HPERSIST expiring FIELDS 1 a"),
         ("expiring", "HEXPIRE expiring 5000 FIELDS 1 b"),
         ("expiring", "HSET expiring surplus 3"),
@@ -253,7 +255,7 @@ fn fetch(dev: &Dev, file: &Path) -> Result<bool> {
     let mut cli = Command::new("redis-cli");
     cli.args(["-h", host, "-p", port, "--rdb"]).arg(file).stdin(Stdio::null());
     match cli.output() {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => missing("redis-cli").map(|()| false),
         output => {
             let output = output?;
             ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -265,7 +267,6 @@ fn fetch(dev: &Dev, file: &Path) -> Result<bool> {
 #[test]
 fn everything_goes_back_to_a_redis() -> Result<()> {
     let Some(redis) = RedisServer::start(&[])? else {
-        eprintln!("redis-server is not on PATH: nothing was given to one");
         return Ok(());
     };
     let mut source = Client::connect(redis.address(), WITHIN)?;
@@ -321,7 +322,6 @@ fn a_snapshot_is_of_one_moment_on_all_shards() -> Result<()> {
     for round in 0..10 {
         let file = folder.path().join(format!("{round}.rdb"));
         if !fetch(&dev, &file)? {
-            eprintln!("redis-cli is not on PATH: no snapshot was fetched");
             break;
         }
         let Some(redis) = redis_with(&file)? else { break };

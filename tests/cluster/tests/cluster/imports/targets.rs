@@ -22,12 +22,22 @@ end
 redis.call('JSON.ARRAPPEND', 'document', '$.a', redis.call('JSON.GET', 'document'))
 "#;
 
+/// A stream whose group has read more entries than are left, and whose pending entries were trimmed away.
+const TRIMMED: &str = r"
+for i = 1, 500 do redis.call('XADD', 'trimmed', i .. '-1', 'field', string.rep('x', 50) .. i) end
+redis.call('XGROUP', 'CREATE', 'trimmed', 'g', '0')
+redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 5, 'STREAMS', 'trimmed', '>')
+redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 485, 'NOACK', 'STREAMS', 'trimmed', '>')
+redis.call('XTRIM', 'trimmed', 'MAXLEN', 400)
+";
+
 #[test]
 fn limits_of_the_target_only_slow_an_import_down() -> Result<()> {
     let dev = Dev::start(&["--nodes", "1"])?;
     let (mut client, from) = (dev.client()?, format!("redis://{}", dev.said("clients")?));
     client.call(&["EVAL", FILL, "0"])?;
     client.call(&["EVAL", NEWER, "0"])?;
+    client.call(&["EVAL", TRIMMED, "0"])?;
     client.call(&["XREADGROUP", "GROUP", "group", "me", "STREAMS", "stream:3", ">"])?;
     client.call(&["EVAL", "redis.call('XGROUP', 'CREATE', KEYS[1], 'g', 0) redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 5, 'STREAMS', KEYS[1], '>') redis.call('XDEL', KEYS[1], '2-1')", "1", "stream:3000"])?;
     client.call(&["SET", "long", &"0123456789".repeat(10_000), "EX", "5000"])?;

@@ -1,0 +1,138 @@
+//! Compares streams with their groups and producers.
+
+use std::collections::BTreeSet;
+
+use meridian_engine::{PlainGroup, PlainProducers, PlainStream};
+
+use super::EXPIRY_TOLERANCE_MS;
+use crate::import::pieces::EntryId;
+
+/// Whether the stream of the target has the state of the source's. `soon` is the target's time plus
+/// [`EXPIRY_TOLERANCE_MS`].
+///
+/// Statistics that no command can set are left out: the times of consumers, and the counts of message ids and duplicates.
+pub(super) fn is_equal(mut own: PlainStream, mut arrived: PlainStream, soon: u64) -> bool {
+    // A stream without producers gets the target's default settings.
+    if own.producers.is_none() {
+        arrived.producers = None;
+    }
+    if ProducerState::take(&mut own, soon) != ProducerState::take(&mut arrived, soon) {
+        return false;
+    }
+    normalize_groups(&mut own);
+    normalize_groups(&mut arrived);
+    for (own, arrived) in own.groups.iter().zip(&mut arrived.groups) {
+        for (own, arrived) in own.pending.iter().zip(&mut arrived.pending) {
+            // XCLAIM replaces a time that lies in the target's future by the present.
+            let is_ahead = own.delivered_ms > soon.saturating_sub(EXPIRY_TOLERANCE_MS);
+            if is_ahead || own.delivered_ms.abs_diff(arrived.delivered_ms) <= EXPIRY_TOLERANCE_MS {
+                arrived.delivered_ms = own.delivered_ms;
+            }
+        }
+    }
+    own == arrived
+}
+
+/// The part of the state of XADD IDMP that decides whether a message is a duplicate.
+#[derive(PartialEq)]
+struct ProducerState {
+    duration_s: u64,
+    size_max: u64,
+    /// Producer, message id and entry, for the entries that exist and whose message ids do not expire soon.
+    messages: BTreeSet<(Vec<u8>, Vec<u8>, EntryId)>,
+}
+
+impl ProducerState {
+    /// Removes the producers from the stream.
+    fn take(stream: &mut PlainStream, soon: u64) -> ProducerState {
+        let PlainProducers { duration_s, size_max, ids, .. } =
+            stream.producers.take().unwrap_or(PlainProducers::UNUSED);
+        let counts = |entry: &EntryId| {
+            entry.0.saturating_add(duration_s.saturating_mul(1000)) > soon
+                && stream.entries.binary_search_by_key(entry, |(id, _)| *id).is_ok()
+        };
+        let messages = ids.into_iter().flat_map(|(producer, messages)| {
+            messages.into_iter().map(move |(message, entry)| (producer.clone(), message, entry))
+        });
+        ProducerState {
+            duration_s,
+            size_max,
+            messages: messages.filter(|(.., entry)| counts(entry)).collect(),
+        }
+    }
+}
+
+/// Sorts groups, consumers and pending entries, and removes the consumers' times.
+fn normalize_groups(stream: &mut PlainStream) {
+    stream.groups.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    for PlainGroup { entries_read, consumers, pending, released, .. } in &mut stream.groups {
+        // Older servers store a larger count, and newer ones limit it.
+        *entries_read = entries_read.map(|read| read.min(stream.entries_added));
+        let names: Vec<Vec<u8>> = consumers.iter().map(|consumer| consumer.name.clone()).collect();
+        consumers.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        for consumer in &mut *consumers {
+            (consumer.seen_ms, consumer.active_ms) = (0, None);
+        }
+        for one in &mut *pending {
+            one.consumer = consumers.partition_point(|consumer| consumer.name < names[one.consumer]);
+        }
+        pending.sort_unstable_by_key(|one| one.id);
+        released.sort_unstable();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_engine::{PlainConsumer, PlainPending};
+
+    use super::*;
+
+    const NOW_MS: u64 = 1_000_000;
+
+    fn stream() -> PlainStream {
+        let (old, new) = ((1, 0), (NOW_MS, 0));
+        let group = PlainGroup {
+            entries_read: Some(2),
+            consumers: vec![PlainConsumer::default()],
+            pending: vec![PlainPending { id: old, delivered_ms: 100_000, deliveries: 1, consumer: 0 }],
+            ..PlainGroup::default()
+        };
+        let ids = vec![(b"p".to_vec(), vec![(b"expired".to_vec(), old), (b"live".to_vec(), new)])];
+        PlainStream {
+            entries: vec![(old, Vec::new()), (new, Vec::new())],
+            last_id: new,
+            entries_added: 3,
+            groups: vec![group],
+            producers: Some(PlainProducers { ids, ..PlainProducers::UNUSED }),
+            ..PlainStream::default()
+        }
+    }
+
+    fn is_equal_after(change: fn(&mut PlainStream)) -> bool {
+        let mut arrived = stream();
+        change(&mut arrived);
+        is_equal(stream(), arrived, NOW_MS + EXPIRY_TOLERANCE_MS)
+    }
+
+    fn producers(stream: &mut PlainStream) -> &mut PlainProducers {
+        stream.producers.as_mut().expect("it has producers")
+    }
+
+    #[test]
+    fn counters_delivery_times_and_message_ids_must_match() {
+        assert!(!is_equal_after(|stream| stream.entries_added = 4));
+        assert!(!is_equal_after(|stream| stream.max_deleted_id = (2, 0)));
+        assert!(!is_equal_after(|stream| stream.groups[0].entries_read = None));
+        assert!(!is_equal_after(|stream| stream.groups[0].pending[0].delivered_ms = 200_000));
+        assert!(!is_equal_after(|stream| producers(stream).size_max = 5));
+        assert!(!is_equal_after(|stream| drop(producers(stream).ids[0].1.remove(1))));
+    }
+
+    #[test]
+    fn statistics_and_expired_message_ids_may_differ() {
+        assert!(is_equal_after(|stream| stream.groups[0].consumers[0].seen_ms = 7));
+        assert!(is_equal_after(|stream| stream.groups[0].pending[0].delivered_ms += 20));
+        assert!(is_equal_after(|stream| producers(stream).duplicates = 5));
+        assert!(is_equal_after(|stream| drop(producers(stream).ids[0].1.remove(0))));
+    }
+}
