@@ -4,13 +4,21 @@
 //! A leader outside its home region moves there, and one with a slow disk moves to a faster node that is as close to
 //! home. Any other leader moves only from a node that leads at least two more shards than the target. Each such
 //! transfer lowers the sum of the squared counts, so balancing terminates, and small differences cause no transfer.
+//!
+//! Among equally good transfers, the one is chosen that best spreads the leaders of the shard's own databases. Otherwise
+//! one node could end up leading all shards of a database that was spread to use several.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use meridian_topology::{NodeId, ShardId};
 
 use super::{Step, View};
 
+/// A smaller difference in leader counts would only be reversed by a transfer.
+const GAIN_MIN: usize = 2;
 /// These gains outrank any difference in leader counts.
 const GAIN_OF_GOING_HOME: usize = usize::MAX;
 const GAIN_OF_LEAVING_SLOW_DISK: usize = GAIN_OF_GOING_HOME - 1;
@@ -18,19 +26,58 @@ const GAIN_OF_LEAVING_SLOW_DISK: usize = GAIN_OF_GOING_HOME - 1;
 /// Plans leadership transfers for shards that are neither busy nor `unsettled`.
 pub(super) fn leaders(view: &View<'_>, unsettled: &BTreeSet<ShardId>) -> Vec<Step> {
     let mut leads = current(view);
+    let siblings = LazyCell::new(|| siblings(view));
     let mut counts: BTreeMap<NodeId, usize> = view.present.iter().map(|node| (*node, 0)).collect();
     for leader in leads.values() {
         *counts.entry(*leader).or_default() += 1;
     }
     let mut steps = Vec::new();
-    let movable = |shard: &ShardId| !view.busy.contains_key(shard) && !unsettled.contains(shard);
-    while let Some((shard, target)) = best_move(view, &leads, &counts, movable) {
-        let leader = leads.remove(&shard).expect("the best move is among the leaders");
+    let is_movable = |shard: &ShardId| !view.busy.contains_key(shard) && !unsettled.contains(shard);
+    let mut movable: BTreeSet<ShardId> = leads.keys().copied().filter(is_movable).collect();
+    loop {
+        let transfers = best_transfers(view, &leads, &counts, &movable);
+        // `max_by_key` takes the last of equals, and the lowest shard is to go first.
+        let best = transfers.into_iter().rev().max_by_key(|transfer| transfer.spread(&leads, &siblings));
+        let Some(Transfer { shard, leader, target }) = best else { return steps };
+        movable.remove(&shard);
+        leads.insert(shard, target);
         *counts.entry(leader).or_default() -= 1;
         *counts.entry(target).or_default() += 1;
         steps.push(Step::MoveLeader { shard, leader, target });
     }
-    steps
+}
+
+/// A candidate for a leadership transfer.
+struct Transfer {
+    shard: ShardId,
+    leader: NodeId,
+    target: NodeId,
+}
+
+impl Transfer {
+    /// Ranks the transfer by the shard's siblings: how many more of them the leader leads than the target, and then how
+    /// many the leader keeps.
+    fn spread(&self, leads: &BTreeMap<ShardId, NodeId>, siblings: &Siblings) -> (isize, isize) {
+        let led_by = |node: NodeId| {
+            let shards = siblings.get(&self.shard).into_iter().flatten();
+            shards.filter(|shard| leads.get(shard) == Some(&node)).count().cast_signed()
+        };
+        let kept = led_by(self.leader);
+        (kept - led_by(self.target), kept)
+    }
+}
+
+/// For each shard, the other shards of its databases.
+type Siblings = BTreeMap<ShardId, BTreeSet<ShardId>>;
+
+fn siblings(view: &View<'_>) -> Siblings {
+    let mut siblings = Siblings::new();
+    for shards in view.map.databases.values().map(|database| database.slots.shards()) {
+        for shard in &shards {
+            siblings.entry(*shard).or_default().extend(shards.iter().filter(|other| *other != shard));
+        }
+    }
+    siblings
 }
 
 /// The leader of each data shard, counting transfers in flight as done.
@@ -43,16 +90,16 @@ fn current(view: &View<'_>) -> BTreeMap<ShardId, NodeId> {
     .collect()
 }
 
-/// The transfer with the greatest gain, as shard and target, if any is worthwhile.
-fn best_move(
+/// The worthwhile transfers that share the greatest gain, ordered by shard.
+fn best_transfers(
     view: &View<'_>,
     leads: &BTreeMap<ShardId, NodeId>,
     counts: &BTreeMap<NodeId, usize>,
-    movable: impl Fn(&ShardId) -> bool,
-) -> Option<(ShardId, NodeId)> {
-    let mut best: Option<(usize, ShardId, NodeId)> = None;
+    movable: &BTreeSet<ShardId>,
+) -> Vec<Transfer> {
+    let (mut best, mut best_gain) = (Vec::new(), GAIN_MIN);
     for (shard, leader) in
-        leads.iter().filter(|(shard, leader)| movable(shard) && view.present.contains(leader))
+        leads.iter().filter(|(shard, leader)| movable.contains(shard) && view.present.contains(leader))
     {
         // A node that has just come back is not asked to lead before it has opened its replica.
         let can_lead = |node: &NodeId| {
@@ -72,9 +119,12 @@ fn best_move(
             _ if is_slow(&target) && !is_slow(leader) => 0,
             _ => counts[leader].saturating_sub(counts[&target]),
         };
-        if gain >= 2 && best.is_none_or(|(most, _, _)| gain > most) {
-            best = Some((gain, *shard, target));
+        if gain > best_gain {
+            (best, best_gain) = (Vec::new(), gain);
+        }
+        if gain == best_gain {
+            best.push(Transfer { shard: *shard, leader: *leader, target });
         }
     }
-    best.map(|(_, shard, target)| (shard, target))
+    best
 }

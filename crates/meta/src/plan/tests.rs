@@ -1,4 +1,6 @@
-use meridian_topology::{Format, NodeInfo, NodeState, Region, ShardInfo, Survive, Zone};
+use meridian_topology::{
+    Database, DatabaseId, Format, NodeInfo, NodeState, Region, ShardInfo, SlotMap, Survive, Zone,
+};
 use proptest::{collection::vec, prelude::*};
 
 use super::*;
@@ -304,6 +306,29 @@ fn leaders_come_back_to_a_node_that_has_returned() {
     assert_eq!(leaders(&map)[&NodeId(3)], 0);
     settle(&mut map, &present);
     assert_eq!(leaders(&map)[&NodeId(3)], 2);
+}
+
+#[test]
+fn the_leaders_of_a_spread_database_are_on_different_nodes() {
+    let mut map = new_cluster(9, 3, &[("a", "1"), ("b", "1"), ("c", "1")]);
+    let spreads = [[1, 2, 3], [4, 5, 6], [7, 8, 9]].map(|shards| shards.map(ShardId));
+    for (id, shards) in (1..).zip(&spreads) {
+        map.databases
+            .insert(DatabaseId(id), Database::new(&format!("d{id}"), SlotMap::spread(shards)).into());
+    }
+    let present = all(&map);
+    settle(&mut map, &present);
+    for restarted in [1, 2, 3].map(NodeId) {
+        let successor = NodeId(restarted.0 % 3 + 1);
+        for info in map.shards.values_mut().filter(|info| info.leader_hint == Some(restarted)) {
+            info.leader_hint = Some(successor);
+        }
+        settle(&mut map, &present);
+        for shards in &spreads {
+            let leaders: BTreeSet<_> = shards.iter().map(|shard| map.shards[shard].leader_hint).collect();
+            assert_eq!(leaders.len(), 3, "{shards:?} after a restart of {restarted}");
+        }
+    }
 }
 
 #[test]
