@@ -6,7 +6,7 @@
 //!
 //! No redirect is sent while a shard has no leader or its slots are migrating: the command waits for the next leader,
 //! as on other listeners. If the leader has no listener of the same name for clients to reach, this process forwards
-//! the command. So does a node that is shutting down, for some clients: see [`crate::cluster::departure`].
+//! the command. So does a node that stops being a master, for some clients: see [`crate::cluster::departure`].
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -21,6 +21,7 @@ use crate::{
     admission::gate::AdmittedCall,
     clients::ClientFlags,
     cluster::{
+        departure,
         nodes::ClusterNodes,
         view::{host_and_port, resolved},
     },
@@ -106,7 +107,7 @@ fn slot_of_call(spec: &CommandSpec, words: &[&[u8]]) -> Result<Option<Slot>, Rep
 
 /// Fails with `MOVED` to the slot's leader, unless this process should handle the command.
 fn redirect_to_leader(
-    session: &Session,
+    session: &mut Session,
     db: &DatabaseState,
     table: &RoutingTable,
     command: Command,
@@ -117,6 +118,9 @@ fn redirect_to_leader(
         return Ok(());
     }
     let Some(leader) = db.process.router.remote_leader(link) else { return Ok(()) };
+    if departure::follow_leaders(session, db) {
+        return Ok(());
+    }
     let client = session.client();
     let may_follow = match command {
         Command::Engine(command) => {

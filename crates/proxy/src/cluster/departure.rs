@@ -1,26 +1,27 @@
-//! Moves the clients that have sent `CLIENT MAINT_NOTIFICATIONS ON` off a node that is shutting down.
+//! Moves the clients that have sent `CLIENT MAINT_NOTIFICATIONS ON` off a node that stops being a master of their
+//! database, because it is shutting down or has lost its last slots to other leaders.
 //!
 //! `MOVED` is not enough for node-redis: it reloads the topology, and fails every command that is in flight to a node
-//! that is no longer listed. An idle client gets no `MOVED` at all. So a graceful shutdown has these steps:
+//! that is no longer listed. An idle client gets no `MOVED` at all. So a departure has these steps:
 //!
-//! 1. While the leaderships are transferred, the commands of subscribed connections are forwarded, not redirected.
+//! 1. The commands of subscribed connections are forwarded, not redirected. In a shutdown, this begins before the
+//!    leaderships are transferred.
 //! 2. Those connections get the push `SMIGRATED` with the new masters. The client then waits for its in-flight
 //!    commands, sends the queued ones to the new masters, and disconnects.
-//! 3. A connection for which the push is unsafe (see [`migrated_push`]) gets `MOVED` instead. The reply to the
-//!    `CLUSTER SLOTS` that follows is delayed until the subscribed connections are quiet, so that no command is in
-//!    flight when the client drops this node.
+//! 3. A connection for which the push is unsafe (see [`migrated_push`]) gets `MOVED` instead. In a shutdown, the reply
+//!    to the `CLUSTER SLOTS` that follows is delayed until the subscribed connections are quiet, so that no command is
+//!    in flight when the client drops this node.
+//!
+//! A master that keeps some slots answers `MOVED` for the others: node-redis emits an error if two masters announce the
+//! same new destination at once.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use meridian_command::{Protocol, ReplyWriter};
 use meridian_resp::write_command;
 use meridian_router::{Router, pubsub::QueryOutcome};
@@ -38,6 +39,8 @@ pub(crate) const REPLICA_READERS: &[u8] = b"REPLICA-READERS";
 
 /// Timeout for learning the new leaders, and again for their answers to [`REPLICA_READERS`].
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Connections that are notified within this time share an announcement.
+const ANNOUNCEMENT_TTL: Duration = Duration::from_millis(500);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long commands are still forwarded after the push. A client that has ignored it then gets `MOVED`.
 const FORWARD_GRACE_PERIOD: Duration = Duration::from_millis(500);
@@ -51,21 +54,33 @@ const QUIET_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) enum MaintenanceSubscription {
     #[default]
     Off,
-    /// No departure has been announced yet.
+    /// This node has no slots of the connection's database, or the client does not use it as a master.
     Waiting,
+    /// The client uses this node as a master.
+    AtMaster,
+    /// This node has stopped being a master. The connection calls [`notify`] before it reads more commands.
+    Due,
     /// The connection was sent `SMIGRATED` at this time.
     Notified(Instant),
     /// The connection gets `MOVED` instead of the push.
     Redirected,
 }
 
-/// The progress of this node's graceful shutdown.
+impl MaintenanceSubscription {
+    /// Whether the connection is yet to be told of a shutdown.
+    pub(crate) fn awaits_shutdown(self) -> bool {
+        matches!(self, MaintenanceSubscription::Waiting | MaintenanceSubscription::AtMaster)
+    }
+}
+
+/// The progress of this node's graceful shutdown, and the latest announcement.
 #[derive(Debug, Default)]
 pub(crate) struct Departure {
     has_begun: AtomicBool,
-    announcement: OnceLock<DepartureAnnouncement>,
-    /// Cancelled once `announcement` is set.
+    /// Cancelled once the shutdown has transferred the leaderships.
     announced: CancellationToken,
+    /// Locked while other nodes are asked, so that each is asked once for all connections.
+    announcement: tokio::sync::Mutex<Option<DepartureAnnouncement>>,
     /// When a subscribed connection last sent a command with a key, since the departure began.
     last_command: Mutex<Option<Instant>>,
 }
@@ -75,8 +90,16 @@ pub(crate) struct Departure {
 struct DepartureAnnouncement {
     /// Clients handle each id once, whichever node sends it, so it is the wall clock in microseconds.
     sequence_id: u64,
-    /// By node id, the databases whose clients use that node as a replica. Nodes that did not answer are missing.
-    replica_readers: BTreeMap<String, BTreeSet<DatabaseId>>,
+    created: Instant,
+    /// By node id, the databases whose clients use that node as a replica. `None` if the node did not answer.
+    replica_readers: BTreeMap<String, Option<BTreeSet<DatabaseId>>>,
+}
+
+impl DepartureAnnouncement {
+    fn new() -> DepartureAnnouncement {
+        let replica_readers = BTreeMap::new();
+        DepartureAnnouncement { sequence_id: wall_micros(), created: Instant::now(), replica_readers }
+    }
 }
 
 impl Departure {
@@ -85,23 +108,22 @@ impl Departure {
         self.has_begun.store(true, Ordering::Relaxed);
     }
 
-    /// The state of a connection that subscribes now. A push right behind the handshake would make node-redis close
-    /// the connection before its first command.
-    pub(crate) fn subscribe(&self) -> MaintenanceSubscription {
-        match self.announcement.get() {
-            None => MaintenanceSubscription::Waiting,
-            Some(_) => MaintenanceSubscription::Redirected,
-        }
+    fn has_begun(&self) -> bool {
+        self.has_begun.load(Ordering::Relaxed)
     }
 
     /// Notes a command with a key. Returns whether it must be forwarded even if another node leads its slot.
     pub(crate) fn note_command(&self, subscription: MaintenanceSubscription) -> bool {
-        if subscription == MaintenanceSubscription::Off || !self.has_begun.load(Ordering::Relaxed) {
+        if subscription == MaintenanceSubscription::Off {
             return false;
         }
-        *self.last_command.lock() = Some(Instant::now());
+        let has_begun = self.has_begun();
+        if has_begun {
+            *self.last_command.lock() = Some(Instant::now());
+        }
         match subscription {
-            MaintenanceSubscription::Waiting => true,
+            MaintenanceSubscription::Waiting | MaintenanceSubscription::AtMaster => has_begun,
+            MaintenanceSubscription::Due => true,
             MaintenanceSubscription::Notified(at) => at.elapsed() < FORWARD_GRACE_PERIOD,
             MaintenanceSubscription::Off | MaintenanceSubscription::Redirected => false,
         }
@@ -125,6 +147,56 @@ impl Departure {
             sleep_until(until.min(deadline)).await;
         }
     }
+}
+
+/// Subscribes a connection. One that subscribes after a shutdown was announced gets no push: right behind the
+/// handshake, it would make node-redis close the connection before its first command.
+pub(crate) fn subscribe(session: &mut Session, db: &DatabaseState) {
+    session.set_maintenance(if db.process.departure.announced.is_cancelled() {
+        MaintenanceSubscription::Redirected
+    } else if is_master(db) {
+        MaintenanceSubscription::AtMaster
+    } else {
+        MaintenanceSubscription::Waiting
+    });
+}
+
+/// Whether this process handles the commands for at least one slot of the database.
+fn is_master(db: &DatabaseState) -> bool {
+    let router = &db.process.router;
+    let shards =
+        router.map().databases.get(&db.id).map(|database| database.slots.shards()).unwrap_or_default();
+    router
+        .data_links()
+        .iter()
+        .any(|link| shards.contains(&link.shard()) && router.remote_leader(link).is_none())
+}
+
+/// Whether the client uses the connection as one to a master. node-redis keeps reading from a replica that it has closed
+/// because of a push. A connection to a replica has sent READONLY, except for the one that carries Pub/Sub, which may go
+/// to any node.
+fn is_to_master(session: &Session) -> bool {
+    session.listener().kind == ListenerKind::Cluster
+        && !session.client().flags().intersects(ClientFlags::READONLY | ClientFlags::PUBSUB)
+}
+
+/// Updates a subscription after leaders may have changed. Returns whether a push is due. A shutdown has its own timing.
+pub(crate) fn follow_leaders(session: &mut Session, db: &DatabaseState) -> bool {
+    let before = session.maintenance();
+    if before == MaintenanceSubscription::Off || db.process.departure.has_begun() {
+        return false;
+    }
+    if is_master(db) {
+        session.set_maintenance(MaintenanceSubscription::AtMaster);
+    } else if before == MaintenanceSubscription::AtMaster {
+        let is_due = is_to_master(session);
+        session.set_maintenance(if is_due {
+            MaintenanceSubscription::Due
+        } else {
+            MaintenanceSubscription::Waiting
+        });
+    }
+    session.maintenance() == MaintenanceSubscription::Due
 }
 
 /// The name under which a node answers [`REPLICA_READERS`].
@@ -172,37 +244,37 @@ async fn await_new_leaders(router: &Router) {
     }
 }
 
-/// Wakes the subscribed connections, which then call [`notify`]. Called after the leadership transfers.
+/// Wakes the subscribed connections, which then call [`notify`]. Called after a shutdown's leadership transfers.
 pub(crate) async fn announce(db: &DatabaseState) {
-    let mut replica_readers = BTreeMap::new();
     if db.clients.everybody().iter().any(|client| client.flags().contains(ClientFlags::MAINT_NOTIFICATIONS)) {
         await_new_leaders(&db.process.router).await;
-        let nodes = db.cluster.topology("").members.into_iter().filter(|node| !node.lost);
-        let answers = nodes.map(|AdvertisedNode { id, .. }| async move {
-            let databases = ask_for_replica_readers(db, &id).await?;
-            Some((id, databases))
-        });
-        replica_readers.extend(join_all(answers).await.into_iter().flatten());
     }
-    let departure = &db.process.departure;
-    departure
-        .announcement
-        .get_or_init(|| DepartureAnnouncement { sequence_id: wall_micros(), replica_readers });
-    departure.announced.cancel();
+    db.process.departure.announced.cancel();
 }
 
-/// Ends the wait of a subscribed connection after [`announce`]. Returns its push, if it gets one.
-pub(crate) fn notify(session: &mut Session, db: &DatabaseState) -> Option<Vec<u8>> {
-    // node-redis keeps reading from a replica that it has closed because of a push. A connection to a replica has sent
-    // READONLY, except for the one that carries Pub/Sub, which may go to any node.
-    let is_to_master = session.listener().kind == ListenerKind::Cluster
-        && !session.client().flags().intersects(ClientFlags::READONLY | ClientFlags::PUBSUB);
-    let push = db.process.departure.announcement.get().filter(|_| is_to_master).and_then(|announcement| {
-        migrated_push(announcement, &ClusterNodes::of(db, session.listener(), session.client()), db.id)
-    });
+/// Returns the push for a connection that is [`MaintenanceSubscription::Due`], if it gets one. Waits for at most
+/// [`ANNOUNCE_TIMEOUT`] for each new master.
+pub(crate) async fn notify(session: &mut Session, db: &DatabaseState) -> Option<Vec<u8>> {
+    let departure = &db.process.departure;
+    let mut push = None;
+    if is_to_master(session) {
+        let nodes = ClusterNodes::of(db, session.listener(), session.client());
+        let mut latest = departure.announcement.lock().await;
+        latest.take_if(|announcement| announcement.created.elapsed() > ANNOUNCEMENT_TTL);
+        let announcement = latest.get_or_insert_with(DepartureAnnouncement::new);
+        for AdvertisedNode { id, .. } in nodes.groups.iter().map(|group| &nodes.members[group.master]) {
+            if !announcement.replica_readers.contains_key(id) {
+                announcement.replica_readers.insert(id.clone(), ask_for_replica_readers(db, id).await);
+                // Otherwise a timeout would expire the announcement, and each waiting connection would ask again.
+                announcement.created = Instant::now();
+            }
+        }
+        push = migrated_push(announcement, &nodes, db.id);
+    }
     session.set_maintenance(match push {
         Some(_) => MaintenanceSubscription::Notified(Instant::now()),
-        None => MaintenanceSubscription::Redirected,
+        None if departure.announced.is_cancelled() => MaintenanceSubscription::Redirected,
+        None => MaintenanceSubscription::Waiting,
     });
     push
 }
@@ -228,7 +300,9 @@ fn migrated_push(
     writer.array(nodes.groups.len());
     for group in &nodes.groups {
         let master = &nodes.members[group.master];
-        if group.master == nodes.own || announcement.replica_readers.get(&master.id)?.contains(&database) {
+        if group.master == nodes.own
+            || announcement.replica_readers.get(&master.id)?.as_ref()?.contains(&database)
+        {
             return None;
         }
         let slots: Vec<String> = group.runs.iter().map(ToString::to_string).collect();
@@ -260,8 +334,9 @@ mod tests {
 
     #[test]
     fn the_push_is_sent_only_if_clients_can_follow_it() {
-        let replica_readers = BTreeMap::from([("b".to_owned(), BTreeSet::from([DatabaseId(5)]))]);
-        let announcement = DepartureAnnouncement { sequence_id: 42, replica_readers };
+        let replica_readers = BTreeMap::from([("b".to_owned(), Some(BTreeSet::from([DatabaseId(5)])))]);
+        let announcement =
+            DepartureAnnouncement { sequence_id: 42, created: Instant::now(), replica_readers };
         let push = |nodes: &ClusterNodes, database| migrated_push(&announcement, nodes, DatabaseId(database));
         let expected =
             ">3\r\n$9\r\nSMIGRATED\r\n:42\r\n*1\r\n*3\r\n$3\r\na:7\r\n$3\r\nb:7\r\n$6\r\n0-9,11\r\n";
@@ -269,7 +344,8 @@ mod tests {
         assert_eq!(push(&nodes("b"), 5), None, "the destination is used as a replica");
         assert_eq!(push(&nodes("::1"), 1), None);
         assert_eq!(push(&ClusterNodes { own: 1, ..nodes("b") }, 1), None, "this node is still a master");
-        let unanswered = DepartureAnnouncement { sequence_id: 42, replica_readers: BTreeMap::new() };
+        let replica_readers = BTreeMap::from([("b".to_owned(), None)]);
+        let unanswered = DepartureAnnouncement { replica_readers, ..announcement };
         assert_eq!(migrated_push(&unanswered, &nodes("b"), DatabaseId(1)), None);
     }
 
@@ -277,6 +353,7 @@ mod tests {
     async fn commands_are_forwarded_until_shortly_after_the_push() {
         let departure = Departure::default();
         assert!(!departure.note_command(MaintenanceSubscription::Waiting));
+        assert!(departure.note_command(MaintenanceSubscription::Due));
         departure.begin();
         assert!(!departure.note_command(MaintenanceSubscription::Off));
         assert_eq!(departure.busy_until(), None);

@@ -12,7 +12,7 @@ use meridian_rt::clock::Instant;
 use super::{HandlerContext, HandlerOutcome, ImmediateHandler, handshake::is_printable_word, on_or_off};
 use crate::{
     clients::{Client, ClientFilter, ClientKind, UnblockMode},
-    cluster::departure::MaintenanceSubscription,
+    cluster::departure::{self, MaintenanceSubscription},
     idempotency::key,
 };
 
@@ -181,7 +181,7 @@ pub(super) fn maintenance_notifications(
     if !on {
         session.set_maintenance(MaintenanceSubscription::Off);
     } else if session.listener().is_cluster() && session.protocol() == Protocol::Resp3 {
-        session.set_maintenance(context.db.process.departure.subscribe());
+        departure::subscribe(session, context.db);
     } else {
         return Err(ReplyError::new("ERR maintenance notifications need RESP3 and a cluster listener"));
     }

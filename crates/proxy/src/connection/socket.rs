@@ -220,22 +220,27 @@ impl Connection {
                 return false;
             }
             let output = &self.output;
+            if self.session.maintenance() == MaintenanceSubscription::Due
+                && let Some(push) = Box::pin(departure::notify(&mut self.session, &self.db)).await
+            {
+                output.send_message(&push);
+            }
             // A client with little traffic is served even while the others of its database are throttled.
             let is_busy = output.unfinished() > 0 || socket.input.len() >= READ_BYTES;
             let is_slowed = is_busy && self.db.stats.pools.running.is_crowded(0);
             let reads = output.unfinished() < BATCHES_IN_FLIGHT_MAX && !is_slowed;
             let Socket { reader, parser, input, leaders, .. } = socket;
-            let follows_leaders = self.session.subscriptions_by_leader().is_some();
-            let awaits_departure = self.session.maintenance() == MaintenanceSubscription::Waiting;
+            let maintenance = self.session.maintenance();
+            let follows_leaders = maintenance != MaintenanceSubscription::Off
+                || self.session.subscriptions_by_leader().is_some();
             let wanted = parser.wanted(input);
             tokio::select! {
                 biased;
-                () = self.db.process.departure.announced(), if awaits_departure => {
-                    if let Some(push) = departure::notify(&mut self.session, &self.db) {
-                        output.send_message(&push);
-                    }
+                () = self.db.process.departure.announced(), if maintenance.awaits_shutdown() => {
+                    self.session.set_maintenance(MaintenanceSubscription::Due);
                 }
                 () = next_change(leaders.as_mut()), if follows_leaders => {
+                    departure::follow_leaders(&mut self.session, &self.db);
                     let ended = commands::unsubscribe_moved(&mut self.session, &self.db);
                     if !ended.is_empty() {
                         output.send_message(&ended);

@@ -126,6 +126,28 @@ fn node_redis_sees_no_error_in_a_graceful_stop() {
     }
 }
 
+/// The node keeps running, as after a rebalancing of leaders. An idle client learns of the move only from the push.
+#[test]
+fn node_redis_sees_no_error_when_a_master_is_drained_and_killed_later() {
+    Setup::new(4).cluster_clients().run(|cluster| {
+        drop(clients(cluster)?);
+        let master = cluster.busiest()?;
+        let first = cluster.nodes()[master].cluster_listen();
+        let Some(mut writer) = Writer::start("cluster_node_redis_strict.cjs", first, &[])? else {
+            return Ok(());
+        };
+        writer.go_on()?;
+        let address = cluster.nodes()[master].listen().to_string();
+        let (id, _) = cluster.status(master)?.node(&address).context("the master's number")?;
+        let drained = cluster.command(&["node", "drain", &id.to_string(), "--address", &address])?;
+        ensure!(drained.status.success(), "{drained:?}");
+        writer.go_on()?;
+        cluster.node(master).kill();
+        writer.go_on()?;
+        writer.finish()
+    });
+}
+
 #[test]
 fn node_redis_with_replicas_sees_no_error_when_a_master_or_a_replica_stops() {
     Setup::new(3).cluster_clients().run(|cluster| {
