@@ -231,6 +231,20 @@ impl Setup {
         cluster.finish(outcome);
     }
 
+    /// Runs tests that inject no faults on one shared cluster, in turn. Each begins without keys, and a failure names
+    /// its test.
+    ///
+    /// # Panics
+    /// As [`Setup::run`].
+    pub fn run_each(self, tests: &[&dyn SharedTest]) {
+        self.run(|cluster| {
+            tests.iter().try_for_each(|test| {
+                cluster.client(0)?.call(&["FLUSHALL"])?;
+                test.run(cluster)
+            })
+        });
+    }
+
     /// Like [`Setup::run`], with processes that belong to no cluster yet.
     ///
     /// # Panics
@@ -240,6 +254,19 @@ impl Setup {
             self.spawn().unwrap_or_else(|error| panic!("the processes do not start: {error:#}"));
         let outcome = test(&mut cluster);
         cluster.finish(outcome);
+    }
+}
+
+/// A function that [`Setup::run_each`] runs.
+pub trait SharedTest {
+    /// # Errors
+    /// The function's error, with the function's name.
+    fn run(&self, cluster: &mut Cluster) -> Result<()>;
+}
+
+impl<F: Fn(&mut Cluster) -> Result<()>> SharedTest for F {
+    fn run(&self, cluster: &mut Cluster) -> Result<()> {
+        self(cluster).context(std::any::type_name::<F>())
     }
 }
 

@@ -29,7 +29,7 @@ mod wall_clock;
 
 pub use address::Addresses;
 pub use client::{CallError, Client};
-pub use cluster::{Cluster, Node, Setup, Shard, Status, binary};
+pub use cluster::{Cluster, Node, Setup, Shard, SharedTest, Status, binary};
 pub use dev::Dev;
 pub use external::{External, client_folder};
 pub use history::{Event, History, Operation, Recorded};

@@ -119,15 +119,21 @@ fn hold_and_repeat(seed: u64) -> Result<(), String> {
     forget(&[first, second])
 }
 
-#[test]
-fn seeds_hold_and_repeat() {
+/// The seeds that the variables ask for.
+fn requested_seeds() -> Vec<u64> {
     let first = variable("MERIDIAN_SIM_FIRST").unwrap_or(0);
     let count = variable("MERIDIAN_SIM_SEEDS").unwrap_or(SEEDS);
     let mut seeds: Vec<u64> = (first..first + count).collect();
     if count > 1 && first < FIRST_SEED {
         seeds.extend(FIRST_SEED + first..FIRST_SEED + first + count);
     }
-    let twice = |seed: u64| count == 1 || seed.is_multiple_of(TWICE_EVERY);
+    seeds
+}
+
+#[test]
+fn seeds_hold_and_repeat() {
+    let seeds = requested_seeds();
+    let twice = |seed: u64| seeds.len() == 1 || seed.is_multiple_of(TWICE_EVERY);
     let failures =
         on_all_processors(&seeds, |seed| if twice(seed) { hold_and_repeat(seed) } else { hold(seed) });
     assert!(failures.is_empty(), "{} of {} seeds fail", failures.len(), seeds.len());
@@ -135,12 +141,14 @@ fn seeds_hold_and_repeat() {
 
 #[test]
 fn seeds_that_once_failed_hold() {
+    let requested = requested_seeds();
     let known: Vec<u64> = include_str!("../seeds.txt")
         .lines()
         .filter_map(|line| line.split('#').next())
         .map(str::trim)
         .filter(|line| !line.is_empty())
         .map(|line| line.parse().expect("seeds.txt has a number in each line"))
+        .filter(|seed| !requested.contains(seed))
         .collect();
     assert_eq!(on_all_processors(&known, hold), Vec::<String>::new());
 }

@@ -62,57 +62,54 @@ fn scan(client: &mut Client) -> Result<Vec<String>> {
     }
 }
 
-#[test]
-fn every_slot_has_one_node_that_answers_and_all_others_say_which() {
-    Setup::new(3).shards(3).cluster_clients().run(|cluster| {
-        let mut clients = clients(cluster)?;
-        let mut owners = BTreeSet::new();
-        for count in 0..60 {
-            let key = format!("key:{count}");
-            let mut told = BTreeSet::new();
-            for (node, client) in clients.iter_mut().enumerate() {
-                match client.call(&["SET", &key, "x"]) {
-                    Ok(_) => {
-                        ensure!(owners.insert((count, node)), "{key} was set");
-                        told.insert(cluster.nodes()[node].cluster_listen().to_string());
-                    }
-                    Err(CallError::Refused(text)) => {
-                        let moved = text.strip_prefix("MOVED ").and_then(|rest| rest.split_once(' '));
-                        told.insert(moved.with_context(|| text.clone())?.1.to_owned());
-                    }
-                    Err(error) => return Err(error.into()),
+fn every_slot_has_one_node_that_answers_and_all_others_say_which(cluster: &mut Cluster) -> Result<()> {
+    let mut clients = clients(cluster)?;
+    let mut owners = BTreeSet::new();
+    for count in 0..60 {
+        let key = format!("key:{count}");
+        let mut told = BTreeSet::new();
+        for (node, client) in clients.iter_mut().enumerate() {
+            match client.call(&["SET", &key, "x"]) {
+                Ok(_) => {
+                    ensure!(owners.insert((count, node)), "{key} was set");
+                    told.insert(cluster.nodes()[node].cluster_listen().to_string());
                 }
+                Err(CallError::Refused(text)) => {
+                    let moved = text.strip_prefix("MOVED ").and_then(|rest| rest.split_once(' '));
+                    told.insert(moved.with_context(|| text.clone())?.1.to_owned());
+                }
+                Err(error) => return Err(error.into()),
             }
-            ensure!(told.len() == 1, "{key}: {told:?}");
         }
-        ensure!(owners.len() == 60, "every key has one owner: {owners:?}");
+        ensure!(told.len() == 1, "{key}: {told:?}");
+    }
+    ensure!(owners.len() == 60, "every key has one owner: {owners:?}");
 
-        // Whoever asks all masters counts and lists each key once.
-        let (mut sizes, mut keys, mut in_info) = (0, Vec::new(), 0);
-        for client in &mut clients {
-            sizes += number(&client.call(&["DBSIZE"])?)?;
-            keys.extend(scan(client)?);
-            let info = client.call(&["INFO"])?;
-            let info = info.as_str().context("a text")?.to_owned();
-            ensure!(info.contains("redis_mode:cluster") && info.contains("cluster_enabled:1"), "{info}");
-            let counted = info.lines().find_map(|line| line.strip_prefix("db0:keys=")?.split(',').next());
-            in_info += counted.unwrap_or("0").parse::<i64>()?;
-        }
-        ensure!((sizes, keys.len(), in_info) == (60, 60, 60), "{sizes}, {}, {in_info}", keys.len());
-        ensure!(keys.iter().collect::<BTreeSet<_>>().len() == 60);
+    // Whoever asks all masters counts and lists each key once.
+    let (mut sizes, mut keys, mut in_info) = (0, Vec::new(), 0);
+    for client in &mut clients {
+        sizes += number(&client.call(&["DBSIZE"])?)?;
+        keys.extend(scan(client)?);
+        let info = client.call(&["INFO"])?;
+        let info = info.as_str().context("a text")?.to_owned();
+        ensure!(info.contains("redis_mode:cluster") && info.contains("cluster_enabled:1"), "{info}");
+        let counted = info.lines().find_map(|line| line.strip_prefix("db0:keys=")?.split(',').next());
+        in_info += counted.unwrap_or("0").parse::<i64>()?;
+    }
+    ensure!((sizes, keys.len(), in_info) == (60, 60, 60), "{sizes}, {}, {in_info}", keys.len());
+    ensure!(keys.iter().collect::<BTreeSet<_>>().len() == 60);
 
-        let client = &mut clients[0];
-        for (call, error) in [
-            (&["MGET", "a", "b"][..], "CROSSSLOT Keys in request don't hash to the same slot"),
-            (&["SELECT", "1"][..], "ERR SELECT is not allowed in cluster mode"),
-            (&["SWAPDB", "0", "1"][..], "ERR SWAPDB is not allowed in cluster mode"),
-        ] {
-            ensure!(refusal(client.call(call))? == error, "{call:?}");
-        }
-        client.call(&["SELECT", "0"])?;
-        client.call(&["ASKING"])?;
-        transactions(&mut clients)
-    });
+    let client = &mut clients[0];
+    for (call, error) in [
+        (&["MGET", "a", "b"][..], "CROSSSLOT Keys in request don't hash to the same slot"),
+        (&["SELECT", "1"][..], "ERR SELECT is not allowed in cluster mode"),
+        (&["SWAPDB", "0", "1"][..], "ERR SWAPDB is not allowed in cluster mode"),
+    ] {
+        ensure!(refusal(client.call(call))? == error, "{call:?}");
+    }
+    client.call(&["SELECT", "0"])?;
+    client.call(&["ASKING"])?;
+    transactions(&mut clients)
 }
 
 /// Commands are sent on when they are queued, and EXEC refuses keys of several slots.
@@ -342,29 +339,33 @@ fn snapshot(address: SocketAddr) -> Result<Vec<u8>> {
 }
 
 #[test]
-fn snapshots_and_slot_statistics_of_all_masters_have_each_key_once() {
-    Setup::new(3).shards(3).cluster_clients().run(|cluster| {
-        let mut clients = clients(cluster)?;
-        let mut client = cluster.client(0)?;
-        (0..30).try_for_each(|count| client.call(&["SET", &format!("key:{count}"), "x"]).map(drop))?;
-        let mut counted = || -> Result<Vec<(usize, i64, usize)>> {
-            let of_nodes = clients.iter_mut().zip(cluster.nodes()).map(|(client, node)| {
-                let stats = client.call(&["CLUSTER", "SLOT-STATS", "ORDERBY", "key-count", "LIMIT", "30"])?;
-                let keys = |slot: &Value| number(&slot.as_array()?.last()?.as_array()?[1]).ok();
-                let in_slots = stats.as_array().context("slots")?.iter().filter_map(keys).sum();
-                let in_file =
-                    snapshot(node.cluster_listen())?.windows(4).filter(|part| part == b"key:").count();
-                Ok((scan(client)?.len(), in_slots, in_file))
-            });
-            of_nodes.collect()
-        };
-        until(WITHIN, "three masters with their own keys", || {
-            counted().is_ok_and(|nodes| {
-                nodes.iter().all(|(keys, in_slots, in_file)| *in_slots == *keys as i64 && in_file == keys)
-                    && nodes.iter().map(|(keys, ..)| keys).sum::<usize>() == 30
-            })
+fn the_masters_of_a_healthy_cluster_divide_the_slots() {
+    Setup::new(3).shards(3).cluster_clients().run_each(&[
+        &snapshots_and_slot_statistics_of_all_masters_have_each_key_once,
+        &every_slot_has_one_node_that_answers_and_all_others_say_which,
+    ]);
+}
+
+fn snapshots_and_slot_statistics_of_all_masters_have_each_key_once(cluster: &mut Cluster) -> Result<()> {
+    let mut clients = clients(cluster)?;
+    let mut client = cluster.client(0)?;
+    (0..30).try_for_each(|count| client.call(&["SET", &format!("key:{count}"), "x"]).map(drop))?;
+    let mut counted = || -> Result<Vec<(usize, i64, usize)>> {
+        let of_nodes = clients.iter_mut().zip(cluster.nodes()).map(|(client, node)| {
+            let stats = client.call(&["CLUSTER", "SLOT-STATS", "ORDERBY", "key-count", "LIMIT", "30"])?;
+            let keys = |slot: &Value| number(&slot.as_array()?.last()?.as_array()?[1]).ok();
+            let in_slots = stats.as_array().context("slots")?.iter().filter_map(keys).sum();
+            let in_file = snapshot(node.cluster_listen())?.windows(4).filter(|part| part == b"key:").count();
+            Ok((scan(client)?.len(), in_slots, in_file))
+        });
+        of_nodes.collect()
+    };
+    until(WITHIN, "three masters with their own keys", || {
+        counted().is_ok_and(|nodes| {
+            nodes.iter().all(|(keys, in_slots, in_file)| *in_slots == *keys as i64 && in_file == keys)
+                && nodes.iter().map(|(keys, ..)| keys).sum::<usize>() == 30
         })
-    });
+    })
 }
 
 #[test]

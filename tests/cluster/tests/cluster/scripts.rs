@@ -93,22 +93,18 @@ fn message(subscriber: &mut Client) -> Result<(String, String)> {
     Ok((words[1].to_owned(), words[2].to_owned()))
 }
 
-#[test]
-fn a_client_gets_what_its_script_publishes_behind_the_reply() {
-    Setup::new(3).run(|cluster| {
-        for node in 0..3 {
-            let mut client = cluster.client(node)?;
-            client.call(&["HELLO", "3"])?;
-            client.call(&["SUBSCRIBE", "ch"])?;
-            for _ in 0..20 {
-                let reply =
-                    client.call(&["EVAL", "redis.call('PUBLISH', 'ch', 'a') return 'b'", "1", "k"])?;
-                ensure!(reply.as_str() == Some("b"), "{reply:?}");
-                ensure!(message(&mut client)? == ("ch".to_owned(), "a".to_owned()));
-            }
+fn a_client_gets_what_its_script_publishes_behind_the_reply(cluster: &mut Cluster) -> Result<()> {
+    for node in 0..3 {
+        let mut client = cluster.client(node)?;
+        client.call(&["HELLO", "3"])?;
+        client.call(&["SUBSCRIBE", "ch"])?;
+        for _ in 0..20 {
+            let reply = client.call(&["EVAL", "redis.call('PUBLISH', 'ch', 'a') return 'b'", "1", "k"])?;
+            ensure!(reply.as_str() == Some("b"), "{reply:?}");
+            ensure!(message(&mut client)? == ("ch".to_owned(), "a".to_owned()));
         }
-        Ok(())
-    });
+    }
+    Ok(())
 }
 
 #[test]
@@ -279,32 +275,37 @@ fn scripts_that_only_read_keep_their_place_among_writes() {
 }
 
 #[test]
-fn scripts_that_only_read_keep_no_replica_busy_but_the_leader() {
-    Setup::new(3).run(|cluster| {
-        let leader = leader_of_data(cluster)?;
-        let mut client = cluster.client(leader)?;
-        let processes = cluster.process_ids();
-        let used = || -> Result<Vec<Duration>> {
-            processes.iter().map(|process| cpu_time(std::slice::from_ref(process))).collect()
-        };
-        let before = used()?;
-        for flags in ["", "#!lua flags=no-writes\n"] {
-            let script = format!("{flags}for i = 1, 3e7 do end return redis.call('GET', KEYS[1])");
-            let name = if flags.is_empty() { "EVAL_RO" } else { "EVAL" };
-            for value in ["1", "2", "3"] {
-                client.send(&["SET", "k", value])?;
-                client.send(&[name, &script, "1", "k"])?;
-                client.send(&["SET", "k", "behind"])?;
-                let replies = [client.read()?, client.read()?, client.read()?];
-                ensure!(replies[1].as_str() == Some(value), "{name}: {replies:?}");
-            }
+fn scripts_run_on_a_healthy_cluster() {
+    Setup::new(3).run_each(&[
+        &scripts_that_only_read_keep_no_replica_busy_but_the_leader,
+        &a_client_gets_what_its_script_publishes_behind_the_reply,
+    ]);
+}
+
+fn scripts_that_only_read_keep_no_replica_busy_but_the_leader(cluster: &mut Cluster) -> Result<()> {
+    let leader = leader_of_data(cluster)?;
+    let mut client = cluster.client(leader)?;
+    let processes = cluster.process_ids();
+    let used = || -> Result<Vec<Duration>> {
+        processes.iter().map(|process| cpu_time(std::slice::from_ref(process))).collect()
+    };
+    let before = used()?;
+    for flags in ["", "#!lua flags=no-writes\n"] {
+        let script = format!("{flags}for i = 1, 3e7 do end return redis.call('GET', KEYS[1])");
+        let name = if flags.is_empty() { "EVAL_RO" } else { "EVAL" };
+        for value in ["1", "2", "3"] {
+            client.send(&["SET", "k", value])?;
+            client.send(&[name, &script, "1", "k"])?;
+            client.send(&["SET", "k", "behind"])?;
+            let replies = [client.read()?, client.read()?, client.read()?];
+            ensure!(replies[1].as_str() == Some(value), "{name}: {replies:?}");
         }
-        let used: Vec<Duration> = used()?.into_iter().zip(before).map(|(now, before)| now - before).collect();
-        eprintln!("node {leader} leads, they have used {used:?}");
-        let others = (0..3).filter(|node| *node != leader);
-        ensure!(others.into_iter().all(|other| used[other] * 4 < used[leader]), "{used:?}, {leader} leads");
-        Ok(())
-    });
+    }
+    let used: Vec<Duration> = used()?.into_iter().zip(before).map(|(now, before)| now - before).collect();
+    eprintln!("node {leader} leads, they have used {used:?}");
+    let others = (0..3).filter(|node| *node != leader);
+    ensure!(others.into_iter().all(|other| used[other] * 4 < used[leader]), "{used:?}, {leader} leads");
+    Ok(())
 }
 
 /// A library with a function that never ends.

@@ -1,7 +1,7 @@
 //! Client-side caching over processes: who reads through one process hears of changes made through another.
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Setup, Value, until};
+use meridian_testkit::{Client, Cluster, Setup, Value, until};
 
 use crate::{WITHIN, waiting::leader_of_data};
 
@@ -30,51 +30,57 @@ fn invalidated(client: &mut Client) -> Result<Option<Vec<String>>> {
 }
 
 #[test]
-fn a_change_through_another_process_is_told_and_none_that_was_not_read() {
-    Setup::new(3).shards(4).run(|cluster| {
-        let mut reader = tracking(cluster.client(0)?, &[])?;
-        for node in 0..3 {
-            let mut writer = cluster.client(node)?;
-            for index in 0..KEYS {
-                let key = format!("key:{index}");
-                writer.call(&["SET", &format!("other:{index}"), "x"])?;
-                reader.call(&["GET", &key])?;
-                writer.call(&["SET", &key, "x"])?;
-                ensure!(invalidated(&mut reader)? == Some(vec![key.clone()]), "{key} through {node}");
-                // Once told, it is forgotten.
-                writer.call(&["SET", &key, "y"])?;
-            }
-        }
-        ensure!(reader.call(&["PING"])?.as_str() == Some("PONG"), "nothing else was told");
-        // Through the process that reads: of a change through another it may still hear once the key is read.
-        cluster.client(0)?.call(&["SET", "short", "x", "PX", "100"])?;
-        reader.call(&["GET", "short"])?;
-        ensure!(invalidated(&mut reader)? == Some(vec!["short".into()]), "a key that expires");
-        reader.call(&["GET", "key:1"])?;
-        cluster.client(2)?.call(&["FLUSHALL"])?;
-        ensure!(invalidated(&mut reader)?.is_none(), "a flush");
-        Ok(())
-    });
+fn invalidations_reach_clients_of_a_healthy_cluster() {
+    Setup::new(3).shards(4).run_each(&[
+        &a_change_through_another_process_is_told_and_none_that_was_not_read,
+        &a_message_is_there_before_the_reply_to_a_write_through_the_same_process,
+        &resp2_hears_on_another_connection_of_the_same_process,
+        &prefixes_are_told_of_keys_that_nobody_has_read,
+    ]);
 }
 
-#[test]
-fn a_message_is_there_before_the_reply_to_a_write_through_the_same_process() {
-    Setup::new(3).shards(4).run(|cluster| {
-        for node in 0..3 {
-            let mut reader = tracking(cluster.client(node)?, &[])?;
-            let mut writer = cluster.client(node)?;
-            for index in 0..KEYS {
-                let key = format!("key:{index}");
-                reader.call(&["GET", &key])?;
-                writer.call(&["INCR", &key])?;
-                // Whatever the client sends from here on is answered behind the message.
-                reader.send(&["PING"])?;
-                ensure!(invalidated(&mut reader)? == Some(vec![key.clone()]), "{key} through {node}");
-                ensure!(reader.read()?.as_str() == Some("PONG"), "the reply");
-            }
+fn a_change_through_another_process_is_told_and_none_that_was_not_read(cluster: &mut Cluster) -> Result<()> {
+    let mut reader = tracking(cluster.client(0)?, &[])?;
+    for node in 0..3 {
+        let mut writer = cluster.client(node)?;
+        for index in 0..KEYS {
+            let key = format!("key:{index}");
+            writer.call(&["SET", &format!("other:{index}"), "x"])?;
+            reader.call(&["GET", &key])?;
+            writer.call(&["SET", &key, "x"])?;
+            ensure!(invalidated(&mut reader)? == Some(vec![key.clone()]), "{key} through {node}");
+            // Once told, it is forgotten.
+            writer.call(&["SET", &key, "y"])?;
         }
-        Ok(())
-    });
+    }
+    ensure!(reader.call(&["PING"])?.as_str() == Some("PONG"), "nothing else was told");
+    // Through the process that reads: of a change through another it may still hear once the key is read.
+    cluster.client(0)?.call(&["SET", "short", "x", "PX", "100"])?;
+    reader.call(&["GET", "short"])?;
+    ensure!(invalidated(&mut reader)? == Some(vec!["short".into()]), "a key that expires");
+    reader.call(&["GET", "key:1"])?;
+    cluster.client(2)?.call(&["FLUSHALL"])?;
+    ensure!(invalidated(&mut reader)?.is_none(), "a flush");
+    Ok(())
+}
+
+fn a_message_is_there_before_the_reply_to_a_write_through_the_same_process(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    for node in 0..3 {
+        let mut reader = tracking(cluster.client(node)?, &[])?;
+        let mut writer = cluster.client(node)?;
+        for index in 0..KEYS {
+            let key = format!("key:{index}");
+            reader.call(&["GET", &key])?;
+            writer.call(&["INCR", &key])?;
+            // Whatever the client sends from here on is answered behind the message.
+            reader.send(&["PING"])?;
+            ensure!(invalidated(&mut reader)? == Some(vec![key.clone()]), "{key} through {node}");
+            ensure!(reader.read()?.as_str() == Some("PONG"), "the reply");
+        }
+    }
+    Ok(())
 }
 
 /// Reads the key, and passes by what is told before: all is invalid too when a new cluster has just settled.
@@ -109,40 +115,34 @@ fn everything_is_invalid_once_a_leader_is_lost() {
     });
 }
 
-#[test]
-fn resp2_hears_on_another_connection_of_the_same_process() {
-    Setup::new(3).shards(4).run(|cluster| {
-        let mut listener = cluster.client(0)?;
-        let Value::Integer(id) = listener.call(&["CLIENT", "ID"])? else { anyhow::bail!("an id") };
-        let id = id.to_string();
-        listener.call(&["SUBSCRIBE", "__redis__:invalidate"])?;
-        let mut reader = cluster.client(0)?;
-        reader.call(&["CLIENT", "TRACKING", "ON", "REDIRECT", &id])?;
-        let Value::Integer(target) = reader.call(&["CLIENT", "GETREDIR"])? else { anyhow::bail!("an id") };
-        ensure!(target.to_string() == id, "redirected to {target}");
-        for index in 0..KEYS {
-            let key = format!("key:{index}");
-            reader.call(&["GET", &key])?;
-            cluster.client(index % 3)?.call(&["SET", &key, "x"])?;
-            ensure!(keys_of(&listener.read()?, "message")? == Some(vec![key.clone()]), "{key}");
-        }
-        Ok(())
-    });
+fn resp2_hears_on_another_connection_of_the_same_process(cluster: &mut Cluster) -> Result<()> {
+    let mut listener = cluster.client(0)?;
+    let Value::Integer(id) = listener.call(&["CLIENT", "ID"])? else { anyhow::bail!("an id") };
+    let id = id.to_string();
+    listener.call(&["SUBSCRIBE", "__redis__:invalidate"])?;
+    let mut reader = cluster.client(0)?;
+    reader.call(&["CLIENT", "TRACKING", "ON", "REDIRECT", &id])?;
+    let Value::Integer(target) = reader.call(&["CLIENT", "GETREDIR"])? else { anyhow::bail!("an id") };
+    ensure!(target.to_string() == id, "redirected to {target}");
+    for index in 0..KEYS {
+        let key = format!("key:{index}");
+        reader.call(&["GET", &key])?;
+        cluster.client(index % 3)?.call(&["SET", &key, "x"])?;
+        ensure!(keys_of(&listener.read()?, "message")? == Some(vec![key.clone()]), "{key}");
+    }
+    Ok(())
 }
 
-#[test]
-fn prefixes_are_told_of_keys_that_nobody_has_read() {
-    Setup::new(3).shards(4).run(|cluster| {
-        let mut listener = tracking(cluster.client(0)?, &["BCAST", "PREFIX", "a:", "PREFIX", "b:"])?;
-        for index in 0..KEYS {
-            let mut writer = cluster.client(index % 3)?;
-            writer.call(&["SET", &format!("c:{index}"), "x"])?;
-            let key = format!("{}:{index}", ["a", "b"][index % 2]);
-            writer.call(&["SET", &key, "x"])?;
-            ensure!(invalidated(&mut listener)? == Some(vec![key.clone()]), "{key}");
-        }
-        Ok(())
-    });
+fn prefixes_are_told_of_keys_that_nobody_has_read(cluster: &mut Cluster) -> Result<()> {
+    let mut listener = tracking(cluster.client(0)?, &["BCAST", "PREFIX", "a:", "PREFIX", "b:"])?;
+    for index in 0..KEYS {
+        let mut writer = cluster.client(index % 3)?;
+        writer.call(&["SET", &format!("c:{index}"), "x"])?;
+        let key = format!("{}:{index}", ["a", "b"][index % 2]);
+        writer.call(&["SET", &key, "x"])?;
+        ensure!(invalidated(&mut listener)? == Some(vec![key.clone()]), "{key}");
+    }
+    Ok(())
 }
 
 /// While others write, a client that caches what it reads, and drops what it is told of, never keeps an old value: when
