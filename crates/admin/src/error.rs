@@ -78,7 +78,7 @@ impl Error {
         let (kind, text) = (ErrorKind::of(status), status.message());
         match kind.is_refusal() {
             true => Error::of_kind(kind, text.to_owned()),
-            false => Error::of_kind(kind, format!("the cluster does not answer in time: {text}")),
+            false => Error::of_kind(kind, format!("the request to the cluster timed out: {text}")),
         }
     }
 
@@ -86,7 +86,7 @@ impl Error {
     pub(crate) fn no_leader(address: &str, status: &Status) -> Error {
         Error::NoLeader(match TransportFault::of(status) {
             Some(TransportFault::NoListener | TransportFault::Broken) => {
-                "this node reaches no leader of the meta group".to_owned()
+                "the meta leader is unreachable from this node".to_owned()
             }
             _ => Error::from_node(address, status).to_string(),
         })

@@ -118,7 +118,7 @@ impl UsersCall<'_> {
             tokio::time::timeout(CHANGE_USERS_TIMEOUT, stub.change_users(self.request.clone())).await;
         let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
         answer.map(Response::into_inner).inspect_err(|status| {
-            tracing::debug!(%node, status = status.message(), "users were not changed here");
+            tracing::debug!(%node, status = status.message(), "the request to change users failed at this node");
             self.sent.store(true, Ordering::Relaxed);
         })
     }

@@ -112,7 +112,7 @@ impl Current {
             limit,
         };
         if cut > 0 {
-            tracing::warn!(path = %path.display(), bytes = cut, "the audit log was cut at its torn end");
+            tracing::warn!(path = %path.display(), bytes = cut, "truncated a torn write at the end of the audit log");
             current.append(&[LineKind::Cut { cut_bytes: cut }]).map_err(failed)?;
         }
         Ok(current)

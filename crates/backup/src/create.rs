@@ -68,7 +68,7 @@ impl DatabaseCopier<'_> {
             }
             match copied {
                 Err(error @ BackupError::Export { .. }) if attempts < ATTEMPTS_MAX => {
-                    self.store.reporter.note(&format!("{error}; it is copied again"));
+                    self.store.reporter.note(&format!("{error}; retrying the copy"));
                     attempts += 1;
                 }
                 copied => return copied,

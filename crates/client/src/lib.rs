@@ -155,7 +155,7 @@ async fn open(
 }
 
 async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "it does not answer");
+    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the server");
     tokio::time::timeout(timeout, work).await.map_err(timed_out)?
 }
 

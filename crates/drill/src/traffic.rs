@@ -230,7 +230,7 @@ impl TrafficContext {
             match ProxyConnection::open(&proxy.address, &self.login).await {
                 Ok(connection) => return Ok(connection),
                 Err(CommandFailure::NotSent(_)) => {
-                    error = DrillError::Unavailable(format!("nobody answers at {}", proxy.address));
+                    error = DrillError::Unavailable(format!("the proxy at {} is unreachable", proxy.address));
                 }
                 Err(failure) => error = self.failed(&failure),
             }

@@ -325,10 +325,10 @@ impl PlanDriver<'_> {
         let present = liveness.present(map, now);
         for node in present.lost.difference(&self.lost) {
             let address = map.nodes.get(node).map_or("", |node| &node.address);
-            tracing::warn!(%node, address, "a node was silent for too long: its replicas are replaced on other nodes where possible");
+            tracing::warn!(%node, address, "a node's heartbeats have timed out: its replicas are replaced on other nodes where possible");
         }
         for node in self.lost.difference(&present.lost) {
-            tracing::info!(%node, "a node that was silent for too long is back, or was removed");
+            tracing::info!(%node, "a node whose heartbeats had timed out is back, or was removed");
         }
         self.lost.clone_from(&present.lost);
         present
@@ -352,7 +352,7 @@ impl PlanDriver<'_> {
         let leaves = |node: &&NodeInfo| matches!(node.state, NodeState::Leaving | NodeState::Lost);
         for node in map.nodes.values().filter(leaves).map(|node| node.id).filter(|node| !holds(node)) {
             self.shared.propose(Kind::RemoveNode(RemoveNode { node: node.0 })).await?;
-            tracing::info!(%node, "a node was taken out of the cluster");
+            tracing::info!(%node, "a node was removed from the cluster");
         }
         Ok(())
     }
@@ -452,9 +452,9 @@ impl PendingStep {
         self.until = now + pause;
         // Log only the first failure at info level: a step that cannot succeed is retried indefinitely.
         if is_first_failure {
-            tracing::info!(%shard, error, "a step failed and will be retried");
+            tracing::info!(%shard, error, "a control plane step failed and will be retried");
         } else {
-            tracing::debug!(%shard, error, ?pause, "a step failed again");
+            tracing::debug!(%shard, error, ?pause, "a control plane step failed again");
         }
     }
 }

@@ -98,7 +98,7 @@ async fn reopen(shard: &Shard, map: &ClusterMap, done: &mut BTreeSet<(ShardId, D
         match shard.order(*id, MigrationOrder::Reopen { version }).await {
             Ok(_) => drop(done.insert((shard.id(), *id, version))),
             Err(error) => {
-                tracing::debug!(shard = %shard.id(), database = %id, %error, "not reopened yet");
+                tracing::debug!(shard = %shard.id(), database = %id, %error, "failed to reopen the slots of a database; retrying");
                 is_done = false;
             }
         }
@@ -166,7 +166,7 @@ async fn run_migration(
                             .lock()
                             .insert(database, status.message().to_owned());
                     }
-                    tracing::debug!(%database, version, reason = status.message(), "a step of a move has failed");
+                    tracing::debug!(%database, version, reason = status.message(), "a slot migration step has failed");
                     backoff.wait().await;
                 }
             }
@@ -289,7 +289,7 @@ impl MigrationTarget {
             if self.closes >= CLOSE_ATTEMPTS_MAX {
                 tracing::warn!(
                     database = %self.database, left_bytes = closed.left_bytes,
-                    "slots of a database stay where they are: they change faster than they can be copied"
+                    "a slot migration cannot catch up: its keys change faster than they can be copied"
                 );
                 (self.in_flight.given_up, self.refusal) =
                     (true, "its keys change faster than they can be copied");

@@ -370,8 +370,8 @@ impl NodeProcess {
         let leads = tokio::time::timeout(FIRST_ELECTION_TIMEOUT, leadership.wait_for(|now| now.ready)).await;
         leads
             .map_err(|_| refused(&"the meta group has no leader"))?
-            .map_err(|_| refused(&"the process stops"))?;
-        let control = member.control().ok_or_else(|| refused(&"the process stops"))?;
+            .map_err(|_| refused(&"the process is stopping"))?;
+        let control = member.control().ok_or_else(|| refused(&"the process is stopping"))?;
         let node = meta::Node::from(&self.options.describe(clock::wall_ms()));
         // A resumed attempt has not polled the seeds, so estimate from the list, which may include this node.
         let listed = u32::try_from(self.options.join.len().max(1)).unwrap_or(u32::MAX);
@@ -476,7 +476,7 @@ impl NodeProcess {
                     // Log only when the reason changes: the other nodes may take a while to start.
                     Err(status) if status.message() != last_logged => {
                         status.message().clone_into(&mut last_logged);
-                        tracing::info!(address, reason = status.message(), "not joined yet");
+                        tracing::info!(address, reason = status.message(), "waiting to join a cluster");
                     }
                     Err(_) => {}
                 }
@@ -498,7 +498,7 @@ impl NodeProcess {
         let token = self.token().map_err(|error| internal(&error))?;
         let request = JoinRequest { node: Some(node), token: bytes_of_u128(token) };
         let answer = within(JOIN_TIMEOUT, peers.at(address)?.join(request)).await?;
-        let map = answer.map.ok_or_else(|| internal(&"the answer holds no map"))?;
+        let map = answer.map.ok_or_else(|| internal(&"the join response has no cluster map"))?;
         let map = ClusterMap::try_from(map).map_err(|error| internal(&error))?;
         let (cluster, node) = (map.cluster, NodeId(answer.node));
         // Save the map first, so that a directory with an identity always has its cluster's map.

@@ -315,7 +315,7 @@ impl Replica for Shard {
         if batch.commands.len() > PART_BYTES {
             // Only older proxies, which do not know the limit, send this. `DiskFull` is the only outcome known to them
             // that stops their retries.
-            tracing::warn!(bytes = batch.commands.len(), "refused: too large for an entry of the log");
+            tracing::warn!(bytes = batch.commands.len(), "refused a batch too large for a log entry");
             return Err(BatchOutcome::DiskFull);
         }
         if batch.session != 0 {

@@ -205,7 +205,7 @@ impl Connection {
         let exceeded = self.guard.exceeded(limit, self.output.waiting_bytes(), Instant::now());
         if exceeded {
             self.db.stats.totals.output_limit_closed.fetch_add(1, Ordering::Relaxed);
-            tracing::info!(client = self.session.id(), "closed: output buffer limit");
+            tracing::info!(client = self.session.id(), "closed: the client exceeded the output buffer limit");
             self.output.give_up();
         }
         exceeded

@@ -339,7 +339,7 @@ impl Group {
                 || metrics.state != ServerState::Leader
         };
         if self.0.raft.wait(Some(timeout)).metrics(has_it, "the log of a new leader").await.is_err() {
-            tracing::debug!(shard = %self.0.shard, %to, "handing over to a voter that is behind");
+            tracing::debug!(shard = %self.0.shard, %to, "transferring the leadership to a lagging voter");
         }
     }
 

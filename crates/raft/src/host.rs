@@ -481,7 +481,7 @@ async fn hand_over(group: Group) {
         match group.transfer(target).await {
             Ok(()) => return,
             Err(error) => {
-                tracing::info!(shard = %group.shard(), %target, %error, "leadership not handed over");
+                tracing::info!(shard = %group.shard(), %target, %error, "the leadership transfer failed");
             }
         }
     }

@@ -134,7 +134,7 @@ impl PeerLinks {
 
     fn open_channel(&self, address: &str) -> Option<Channel> {
         let opened = self.dialer.channel(address);
-        opened.inspect_err(|error| tracing::warn!(address, %error, "not an address")).ok()
+        opened.inspect_err(|error| tracing::warn!(address, %error, "invalid peer address")).ok()
     }
 }
 
@@ -180,7 +180,7 @@ impl RaftPeer {
         let mut refusal = self.refusal.lock();
         if *refusal != status.message() {
             status.message().clone_into(&mut refusal);
-            tracing::warn!(peer = self.node, reason = status.message(), "another node refuses this one");
+            tracing::warn!(peer = self.node, reason = status.message(), "a peer rejects the Raft stream");
         }
     }
 
@@ -380,7 +380,7 @@ async fn live(
             return false;
         }
         Err(_) => {
-            tracing::debug!(peer = peer.node, "no link in time");
+            tracing::debug!(peer = peer.node, "timed out opening the replication stream");
             return false;
         }
     };
@@ -422,7 +422,7 @@ async fn carry(
             },
             () = address_change(changed) => {
                 if links.addresses.address(NodeId(peer.node)) != address {
-                    return "the peer has moved";
+                    return "the peer's address has changed";
                 }
             }
             _ = check.tick() => {

@@ -141,7 +141,7 @@ async fn in_time<T>(
     match tokio::time::timeout(limit, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(refused(&status)),
-        Err(_) => Err(unreachable("no answer in time")),
+        Err(_) => Err(unreachable("the Raft RPC timed out")),
     }
 }
 
@@ -240,7 +240,7 @@ impl RaftNetworkV2<RaftTypeConfig> for ReplicaConnection {
                 let actual = response.last.map(wire::position_from_wire);
                 Ok(Err(TransferLeaderError::LogNotFlushed { expected, actual }))
             }
-            pb::TransferStatus::Unspecified => Err(unreachable("an unknown answer")),
+            pb::TransferStatus::Unspecified => Err(unreachable("unknown Raft response")),
         }
     }
 }

@@ -180,7 +180,7 @@ impl RollbackDetector {
 /// Decodes a saved record, whose checksum is already verified. A later version may encode it differently; it then
 /// counts as empty.
 fn decode<T: Message + Default>(saved: Option<Bytes>) -> T {
-    let read = |bytes| T::decode(bytes).inspect_err(|error| tracing::warn!(%error, "marks cannot be read"));
+    let read = |bytes| T::decode(bytes).inspect_err(|error| tracing::warn!(%error, "invalid rollback marks"));
     saved.and_then(|bytes| read(bytes).ok()).unwrap_or_default()
 }
 

@@ -98,7 +98,7 @@ impl Router {
         };
         let attempt = |database| async move {
             let tried = tokio::time::timeout(ATTEMPT_TIMEOUT, self.try_export(database, only)).await;
-            tried.unwrap_or_else(|_| Err(Status::unavailable("a shard does not answer")))
+            tried.unwrap_or_else(|_| Err(Status::unavailable("timed out waiting for a shard")))
         };
         // The only candidate is the database: an attempt calls all of its shards, at the leaders that the links know.
         // Trying one shard's replicas in turn would prolong the write pause of the other shards.
@@ -126,9 +126,7 @@ impl Router {
             request.runs.push(run_of(run, *shard));
         }
         if only.is_some_and(|only| only.slot_version != known.version) {
-            return Err(Status::failed_precondition(
-                "slots have moved since the backup began: begin it again",
-            ));
+            return Err(Status::failed_precondition("slots have migrated since the backup began: retry it"));
         }
         requests.retain(|shard, _| only.is_none_or(|only| only.shards.contains(shard)));
         let begun = requests.into_iter().map(|(shard, request)| self.begin_export(shard, request));

@@ -236,11 +236,11 @@ async fn open(
     match tokio::time::timeout(OPEN_TIMEOUT, client.exec(requests)).await {
         Ok(Ok(response)) => Some(response.into_inner()),
         Ok(Err(status)) => {
-            tracing::debug!(%address, %status, "stream not opened");
+            tracing::debug!(%address, %status, "failed to open the command stream");
             None
         }
         Err(_) => {
-            tracing::debug!(%address, "stream not opened in time");
+            tracing::debug!(%address, "timed out opening the command stream");
             None
         }
     }

@@ -177,7 +177,7 @@ fn read_identity(disk: &dyn Disk, path: &Path, newest: u32) -> Result<Option<(Id
         Some(found) if found > newest => {
             return Err(OpenError::NewerFormat { path: path.to_owned(), found, known: newest });
         }
-        _ => return Err(OpenError::corrupt(path, 0, "no identity of a data directory")),
+        _ => return Err(OpenError::corrupt(path, 0, "not a valid identity file of a data directory")),
     };
     match decode(text) {
         Some(identity) if encode(identity, format) == text => Ok(Some((identity, format))),

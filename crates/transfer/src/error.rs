@@ -9,7 +9,7 @@ pub enum TransferError {
     #[error("{0}")]
     Invalid(String),
     /// The target is not a meridian server, and [`crate::ImportOptions::meridian_only`] is set. No key was written.
-    #[error("{address} is no meridian")]
+    #[error("{address} is not a meridian server")]
     NoMeridian { address: String },
     /// The target refuses a numbered database that the import needs.
     #[error(

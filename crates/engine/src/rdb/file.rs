@@ -25,7 +25,7 @@ pub enum RdbError {
     #[error("{0}")]
     Io(#[from] io::Error),
     /// The file has no RDB header.
-    #[error("this is no snapshot file of Redis or Valkey")]
+    #[error("this is not a Redis or Valkey snapshot (RDB) file")]
     NotRdb,
     /// The checksum does not match, so the file has changed since it was written.
     #[error("its checksum is wrong, so it has changed since it was written")]
@@ -250,7 +250,7 @@ impl<R: Read> RdbFile<R> {
             | kind::STREAM_LISTPACKS_4
             | kind::STREAM_LISTPACKS_5 => self.stream(kind),
             kind::ARRAY => self.elements(),
-            _ => Err(self.unknown(&format!("values of type {kind} are not known"))),
+            _ => Err(self.unknown(&format!("unknown value type {kind}"))),
         }
     }
 
@@ -294,7 +294,7 @@ impl<R: Read> RdbFile<R> {
                 3 => self.bytes(4)?,
                 4 => self.bytes(8)?,
                 5 => has_text = self.skip_text().map(|()| true)?,
-                _ => return Err(self.unknown("a part of a module's value is not known")),
+                _ => return Err(self.unknown("unknown opcode in a module value")),
             }
         }
     }
@@ -313,7 +313,7 @@ impl<R: Read> RdbFile<R> {
     fn count(&mut self) -> Result<u64, RdbError> {
         match self.length()? {
             FileLength::Plain(count) => Ok(count),
-            _ => Err(self.unknown("there is no number where one has to be")),
+            _ => Err(self.unknown("expected a number")),
         }
     }
 
@@ -365,7 +365,7 @@ impl<R: Read> RdbFile<R> {
             }
             FileLength::Packed => {
                 let size = usize::try_from(sizes.1).unwrap_or(usize::MAX);
-                lzf::unpack(&bytes, size).ok_or_else(|| self.unknown("a compressed text is damaged"))
+                lzf::unpack(&bytes, size).ok_or_else(|| self.unknown("an LZF-compressed string is damaged"))
             }
         }
     }

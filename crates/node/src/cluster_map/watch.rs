@@ -81,7 +81,7 @@ pub(crate) async fn begin(
     let mut client = peers.at(source)?;
     let mut maps = within(FIRST_MAP_TIMEOUT, client.watch_map(WatchMapRequest { cluster })).await?;
     let first = tokio::time::timeout(FIRST_MAP_TIMEOUT, maps.message());
-    let first = first.await.map_err(|_| Status::deadline_exceeded("no map arrived"))??;
+    let first = first.await.map_err(|_| Status::deadline_exceeded("the cluster map stream timed out"))??;
     take(current_map, first)?;
     Ok(maps)
 }
@@ -97,13 +97,13 @@ async fn watch(
     if this.is_none() {
         current_map.note_fresh();
     }
-    tracing::debug!(source, "following the map");
+    tracing::debug!(source, "watching the cluster map");
     loop {
         let next = match maps.message().await {
             Ok(Some(next)) => next,
             Ok(None) => return Ok(()),
             Err(status) => {
-                tracing::debug!(source, status = status.message(), "the map's source is gone");
+                tracing::debug!(source, status = status.message(), "the cluster map stream broke");
                 return Ok(());
             }
         };
@@ -112,7 +112,8 @@ async fn watch(
 }
 
 fn take(current_map: &CurrentMap, message: Option<WatchMapResponse>) -> Result<(), Status> {
-    let map = message.and_then(|message| message.map).ok_or_else(|| Status::unavailable("no map yet"))?;
+    let map =
+        message.and_then(|message| message.map).ok_or_else(|| Status::unavailable("no cluster map yet"))?;
     let map = ClusterMap::try_from(map).map_err(|error| Status::internal(error.to_string()))?;
     let cluster = current_map.map().cluster;
     if cluster != ClusterId::default() && map.cluster != cluster {

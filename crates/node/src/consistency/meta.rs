@@ -117,7 +117,7 @@ impl Checker {
                 .pop()
                 .filter(|replica| replica.index == index)
                 .and_then(|mut replica| replica.hashes.pop());
-            hash.ok_or_else(|| "it is at another entry".to_owned())
+            hash.ok_or_else(|| "it is at a different log index".to_owned())
         };
         let members = members(&status);
         let hashes: MetaHashes =

@@ -85,7 +85,7 @@ impl SalvageFolder {
             let partial = path.with_extension("partial");
             let keys = this.write(&partial, export, now_ms / 1000).inspect_err(|_| {
                 if let Err(error) = this.disk.remove(&partial) {
-                    tracing::debug!(%error, "a partial file is left");
+                    tracing::debug!(%error, "failed to remove a partial salvage file");
                 }
             })?;
             this.disk.rename(&partial, &path)?;

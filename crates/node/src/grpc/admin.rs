@@ -164,8 +164,9 @@ impl AdminService for AdminHandler {
         };
         match proposed {
             Ok(applied) => {
-                let node = applied.node.ok_or_else(|| Status::internal("meta gave the node no id"))?;
-                let control = member.control().ok_or_else(|| Status::unavailable("meta has moved"))?;
+                let node = applied.node.ok_or_else(|| Status::internal("meta assigned no node id"))?;
+                let control =
+                    member.control().ok_or_else(|| Status::unavailable("the meta replica is closed"))?;
                 let map = meta::ClusterMap::from(&**control.map().borrow());
                 Ok(Response::new(JoinResponse { node: node.0, map: Some(map) }))
             }

@@ -99,7 +99,7 @@ async fn step(step: ExportPhase) -> Result<Option<(CopyResponse, ExportPhase)>, 
     match step {
         ExportPhase::Begun(mut copy, mut requests) => {
             if requests.message().await?.is_none() {
-                return Err(Status::cancelled("the caller has given up"));
+                return Err(Status::cancelled("the caller has cancelled the export"));
             }
             copy.release().map_err(status)?;
             Ok(Some((CopyResponse::default(), ExportPhase::Reads(copy, Bytes::new()))))

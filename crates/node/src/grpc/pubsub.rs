@@ -68,7 +68,7 @@ impl PubSubService for PubSubHandler {
 }
 
 fn known(space: Option<ChannelSpace>) -> Result<ChannelSpace, Status> {
-    space.ok_or_else(|| Status::invalid_argument("unknown kind of names"))
+    space.ok_or_else(|| Status::invalid_argument("unknown pub/sub channel namespace"))
 }
 
 /// An open subscription stream. Polling it for messages also applies the subscription changes that the remote process

@@ -109,7 +109,7 @@ async fn hand_over_group(group: &Group, unfit: &BTreeSet<NodeId>) {
     for (_, target) in targets {
         match group.transfer(target).await {
             Ok(()) => return,
-            Err(error) => tracing::debug!(shard = %group.shard(), %target, %error, "not handed over"),
+            Err(error) => tracing::debug!(shard = %group.shard(), %target, %error, "leader transfer failed"),
         }
     }
 }

@@ -237,7 +237,7 @@ impl HeartbeatSender {
     async fn send(&self, node: NodeId, report: ReportRequest) -> Result<ReportResponse, Status> {
         if node == self.local_replicas.node {
             let control = self.local_replicas.control.borrow().clone();
-            let control = control.ok_or_else(|| Status::unavailable("no replica of meta here"))?;
+            let control = control.ok_or_else(|| Status::unavailable("this node has no meta replica"))?;
             // A timeout even for the local call: the replica may still believe that it leads after it was removed from
             // the group.
             return within(

@@ -146,7 +146,7 @@ pub(crate) async fn transfer(shard: ShardId, group: &Group, target: NodeId) -> R
     let Leadership { leader, term, .. } = *group.leadership().borrow();
     match leader {
         Some(leader) if leader == target => {
-            tracing::info!(%shard, %leader, "leadership handed over");
+            tracing::info!(%shard, %leader, "leadership transferred");
             Ok(GroupRecord { term, ..record(target, shard, group) })
         }
         other => Err(Status::aborted(format!("{other:?} was elected instead"))),
@@ -203,7 +203,7 @@ impl Leaders for ShardLeaderClient {
             return Box::pin(async move {
                 tokio::time::timeout(MEMBERSHIP_CHANGE_TIMEOUT, change)
                     .await
-                    .unwrap_or_else(|_| Err("took too long".to_owned()))
+                    .unwrap_or_else(|_| Err("the membership change timed out".to_owned()))
             });
         }
         let client = self.peers.node(leader);

@@ -55,7 +55,7 @@ impl Shard {
         wire::encode(&mut commands, head, std::iter::once(&order.encode()[..]));
         if commands.len() > PART_BYTES {
             return Err(MigrationOrderError::Wrong(
-                "a value is larger than an entry of the log may be".to_owned(),
+                "a value exceeds the maximum size of a log entry".to_owned(),
             ));
         }
         let mut builder = super::proposer::own_entry(self.format.get(), &self.state);
@@ -63,7 +63,7 @@ impl Shard {
         let applied =
             self.commit(builder.finish()).await.map_err(|_: ProposeError| MigrationOrderError::Unsure)?;
         let Some(SectionResult::Done(reply)) = applied.sections.into_iter().next() else {
-            return Err(MigrationOrderError::Wrong("the order was not carried out".to_owned()));
+            return Err(MigrationOrderError::Wrong("the migration command was not applied".to_owned()));
         };
         let reply = reply.slice(4.min(reply.len())..);
         match MigrationReply::read(&reply) {
@@ -129,9 +129,9 @@ impl Shard {
             match &dropped {
                 Ok(_) => {
                     let (shard, to) = (self.id, to.shard);
-                    tracing::info!(%shard, %database, %to, keeps, "slots of a database have moved away");
+                    tracing::info!(%shard, %database, %to, keeps, "slots of a database have migrated to another shard");
                 }
-                Err(error) => tracing::debug!(shard = %self.id, %database, %error, "not dropped yet"),
+                Err(error) => tracing::debug!(shard = %self.id, %database, %error, "failed to drop slots"),
             }
             done &= dropped.is_ok();
         }

@@ -75,7 +75,7 @@ impl Backlog {
         }
         if verdict == BacklogVerdict::Close {
             db.stats.totals.output_limit_closed.fetch_add(1, Ordering::Relaxed);
-            tracing::info!(waiting, "closed: sends commands and does not read the replies");
+            tracing::info!(waiting, "closed: the client sends commands and does not read the replies");
             output.give_up();
         }
         verdict

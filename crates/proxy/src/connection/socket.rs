@@ -142,7 +142,7 @@ impl Requests for Socket {
     /// Rejects HTTP requests, and commands that exceed the request size limit.
     fn is_turned_away(&self, words: &[&[u8]], session: &Session, db: &DatabaseState) -> bool {
         if gate::is_http(words) {
-            tracing::info!(client = session.id(), "closed: speaks HTTP");
+            tracing::info!(client = session.id(), "closed: the client sent HTTP to a Redis port");
             return true;
         }
         let limit = db.process.config.load().request_limit();
@@ -152,7 +152,7 @@ impl Requests for Socket {
             return false;
         }
         db.stats.totals.query_limit_closed.fetch_add(1, Ordering::Relaxed);
-        tracing::info!(client = session.id(), "closed: query buffer limit");
+        tracing::info!(client = session.id(), "closed: the client exceeded the query buffer limit");
         true
     }
 
@@ -207,7 +207,7 @@ impl Connection {
         }
         if exceeded {
             self.db.stats.totals.query_limit_closed.fetch_add(1, Ordering::Relaxed);
-            tracing::info!(client = self.session.id(), "closed: query buffer limit");
+            tracing::info!(client = self.session.id(), "closed: the client exceeded the query buffer limit");
         }
         exceeded
     }

@@ -250,7 +250,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> Stream for ReplicationSession<S> {
                 Poll::Ready(Some(request)) => {
                     if !session.send(request) {
                         session.ended = true;
-                        return Poll::Ready(Some(Err(unreachable("no link to the node"))));
+                        return Poll::Ready(Some(Err(unreachable("the node is unreachable"))));
                     }
                 }
             }
@@ -270,7 +270,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> Stream for ReplicationSession<S> {
                 }
                 Poll::Ready(None) => {
                     session.ended = true;
-                    return Poll::Ready(Some(Err(unreachable("the link broke"))));
+                    return Poll::Ready(Some(Err(unreachable("the replication stream broke"))));
                 }
             }
         }

@@ -160,7 +160,7 @@ impl InboundLink {
             Err(error) => {
                 if self.unreadable.insert(shard) {
                     let (theirs, ours) = (self.peer_format, Format::NEWEST);
-                    tracing::warn!(shard, peer = self.peer, %error, %theirs, %ours, "a request cannot be read: formats differ?");
+                    tracing::warn!(shard, peer = self.peer, %error, %theirs, %ours, "a Raft request cannot be decoded; the nodes may use different formats");
                 }
                 self.ready.push(answer(session, sequence, pb::AppendStatus::Unavailable));
                 return;

@@ -46,7 +46,7 @@ pub(crate) async fn send(
     let mut client = link::client(channel);
     let refused = |status: tonic::Status| unreachable(status.message());
     let offered = tokio::time::timeout(OFFER_TIMEOUT, client.offer_snapshot(offer.clone()));
-    let reply = offered.await.map_err(|_| unreachable("no answer in time"))?.map_err(refused)?;
+    let reply = offered.await.map_err(|_| unreachable("the snapshot offer timed out"))?.map_err(refused)?;
     let offset = reply.into_inner().offset.min(file.bytes());
     tracing::info!(shard, target, bytes = file.bytes(), offset, "sending a snapshot");
     let opened = offload(move || file.reader_at(offset)).await;

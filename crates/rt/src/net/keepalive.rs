@@ -118,7 +118,7 @@ impl KeepaliveState {
                     if now >= due {
                         return Err(io::Error::new(
                             io::ErrorKind::TimedOut,
-                            "the other side does not answer",
+                            "keepalive timeout: the peer is unreachable",
                         ));
                     }
                     due.min(now + PROBE_POLL_INTERVAL)

@@ -50,7 +50,7 @@ pub(super) fn recover(disk: &dyn Disk, directory: &Path) -> Result<Recovered, Op
             Named::Segment(generation) => generations.push(generation),
             Named::Spare => spares.push(directory.join(file)),
             Named::Head => {}
-            Named::Other => tracing::info!(file, "not a file of the log; left alone"),
+            Named::Other => tracing::info!(file, "ignoring a file that is not a log segment"),
         }
     }
     check_complete(directory, &generations)?;
@@ -104,7 +104,7 @@ fn open_segment(
     let file = file.map_err(OpenError::io(&path))?;
     let stamp = read_stamp(&path, &*file)?;
     if stamp.generation != generation {
-        let what = format!("generation {} under the name of another", stamp.generation);
+        let what = format!("generation {} in the header does not match the file name", stamp.generation);
         return Err(OpenError::corrupt(&path, 0, what));
     }
     Ok(Arc::new(Segment { path, stamp, file }))
@@ -114,7 +114,7 @@ fn read_stamp(path: &Path, file: &dyn File) -> Result<Stamp, OpenError> {
     let mut bytes = [0; SEGMENT_HEADER];
     let filled = file.read_at(&mut bytes, 0).map_err(OpenError::io(path))?;
     record::decode_segment_header(&bytes[..filled]).map_err(|bad| match bad {
-        BadHeader::Damaged => OpenError::corrupt(path, 0, "no header of a log segment"),
+        BadHeader::Damaged => OpenError::corrupt(path, 0, "invalid log segment header"),
         BadHeader::NewerFormat(found) => {
             OpenError::NewerFormat { path: path.to_owned(), found, known: record::FORMAT }
         }

@@ -129,7 +129,7 @@ pub(super) fn read_segment(
         return Ok(end);
     }
     if !newest {
-        return Err(OpenError::corrupt(path, offset, "no record, but the log goes on in the next segment"));
+        return Err(OpenError::corrupt(path, offset, "invalid record in a segment that is not the newest"));
     }
     let remains_end = judge_tail(path, &mut window, stamp, offset, end.batch + 1)?;
     end.remains = remains_end > offset || !batch.is_empty();
@@ -139,7 +139,7 @@ pub(super) fn read_segment(
         // Later corruption of the last batch looks the same as a torn write, and only other replicas could tell the
         // difference.
         let (path, offset, bytes) = (path.display(), end.offset, end.cut_bytes);
-        tracing::warn!(%path, offset, bytes, "the log was cut at its torn end");
+        tracing::warn!(%path, offset, bytes, "truncated a torn write at the end of the log");
     }
     Ok(end)
 }

@@ -256,13 +256,13 @@ impl Preparer {
         pool.refused = is_full && fitting.is_some();
         // Logs only the first failure, because creation is retried indefinitely.
         if pool.failed_at.replace(Instant::now()).is_none() {
-            tracing::warn!(path = %path.display(), %error, "no file for the log's next segment");
+            tracing::warn!(path = %path.display(), %error, "failed to prepare the next log segment");
         }
         drop(pool);
         if fitting.is_some()
             && let Err(error) = disk.remove(&path)
         {
-            tracing::debug!(path = %path.display(), %error, "an unfinished spare stays");
+            tracing::debug!(path = %path.display(), %error, "failed to remove an unfinished spare segment");
         }
     }
 }
@@ -305,7 +305,7 @@ fn recycle(shared: &SparesState, path: &Path, wanted: u64) -> io::Result<()> {
         false => Ok(()),
     });
     if let Err(error) = shortened {
-        tracing::info!(path = %spare.display(), %error, "a spare is left for the next start");
+        tracing::info!(path = %spare.display(), %error, "a spare log segment is left for the next start");
         return Ok(());
     }
     shared.pool.lock().succeeded(spare);

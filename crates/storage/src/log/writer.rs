@@ -228,7 +228,7 @@ impl Work for LogWriter {
 impl LogWriter {
     fn fail(&mut self, what: &str, error: &io::Error) {
         let text = format!("{}: {what} failed: {error}", self.active.segment.path.display());
-        tracing::error!(error = %text, "the log accepts nothing more");
+        tracing::error!(error = %text, "the log has failed and rejects all further writes");
         self.counters.failed.store(true, Relaxed);
         self.flight.failure = Some(LogFailure { kind: error.kind(), text });
         self.flight.written = false;

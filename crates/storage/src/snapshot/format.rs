@@ -49,7 +49,7 @@ impl SnapshotHeader {
 
     /// Reads and verifies the header, and returns it with its end offset.
     pub(super) fn read(path: &Path, file: &dyn File) -> Result<(SnapshotHeader, u64), OpenError> {
-        let damaged = || OpenError::corrupt(path, 0, "no header of a snapshot");
+        let damaged = || OpenError::corrupt(path, 0, "invalid snapshot header");
         let mut head = [0; HEADER_BYTES];
         let filled = file.read_at(&mut head, 0).map_err(OpenError::io(path))?;
         if filled < HEADER_BYTES || head[..8] != MAGIC {
@@ -140,7 +140,7 @@ impl Trailer {
         if trailer.encode() == bytes {
             Ok((trailer, start))
         } else {
-            Err(OpenError::corrupt(path, start, "no trailer of a snapshot"))
+            Err(OpenError::corrupt(path, start, "invalid snapshot trailer"))
         }
     }
 }

@@ -47,7 +47,7 @@ impl SnapshotReader {
         if self.read.bytes == bytes {
             Ok(())
         } else {
-            let text = format!("no chunk begins behind {bytes} bytes of the snapshot");
+            let text = format!("offset {bytes} of the snapshot is not a chunk boundary");
             Err(io::Error::new(io::ErrorKind::InvalidInput, text))
         }
     }

@@ -198,7 +198,7 @@ impl Drop for SnapshotWriter {
         let kept = if goes_on { Ok(()) } else { self.snapshots.0.disk.remove(&self.path) };
         self.snapshots.stop_receiving(&self.path);
         if let Err(error) = kept {
-            tracing::info!(path = %self.path.display(), %error, "an unfinished snapshot is left as it is");
+            tracing::info!(path = %self.path.display(), %error, "failed to remove an unfinished snapshot");
         }
     }
 }

@@ -126,7 +126,7 @@ impl ImportWriter {
                             // One element is the cause, so other keys need no small pieces.
                             self.piece = PIECE_BYTES_MAX;
                         }
-                        WriteOutcome::Refused(format!("the target cannot take it: {error}"))
+                        WriteOutcome::Refused(format!("the target rejected it: {error}"))
                     }
                 },
                 Value::Integer(0) => WriteOutcome::Exists,

@@ -284,7 +284,7 @@ fn a_lost_leader_delays_a_backup() {
         ensure!(log.contains("copy database"), "{log}");
         let output = slow.wait_with_output()?;
         let complained = String::from_utf8_lossy(&output.stderr).into_owned();
-        ensure!(complained.contains("it is copied again"), "{complained}");
+        ensure!(complained.contains("retrying the copy"), "{complained}");
         let said = done(output)?;
         ensure!(said.contains(": 1 database, 40 keys, "), "{said}");
         ensure!(done(command_at(&other, &["verify", place])?.output()?)?.contains(" ok"));

@@ -63,7 +63,7 @@ fn a_torn_end_of_the_log_is_cut() {
         cluster.start_node(0)?;
         cluster.wait_ready()?;
         let log = fs::read_to_string(cluster.node(0).log())?;
-        let told = log.lines().filter(|line| line.contains("the log was cut at its torn end"));
+        let told = log.lines().filter(|line| line.contains("truncated a torn write at the end of the log"));
         ensure!(told.filter(|line| line.contains(" WARN ") && line.contains("bytes=")).count() == 1, "{log}");
         // And with something behind the end that is no record.
         cluster.node(0).kill();

@@ -132,7 +132,7 @@ impl Accepted {
                 return None;
             }
             Ok(Err(error)) => peers::what_is_wrong(&error),
-            Err(_) => "it took too long".to_owned(),
+            Err(_) => "the TLS handshake timed out".to_owned(),
         };
         tracing::info!(?peer, why, "closed: no TLS");
         None

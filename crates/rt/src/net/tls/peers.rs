@@ -76,10 +76,10 @@ impl PeerTls {
             // A port probe, or a peer that has just exited, is not worth a warning.
             Ok(Err(error)) if has_left(&error) => return None,
             Ok(Err(error)) => what_is_wrong(&error),
-            Err(_) => "it took too long".to_owned(),
+            Err(_) => "the TLS handshake timed out".to_owned(),
         };
         if self.logged.is_news(peer, &why) {
-            tracing::warn!(%peer, why, "a process was refused: no TLS with it");
+            tracing::warn!(%peer, why, "rejected a peer: the TLS handshake failed");
         }
         None
     }

@@ -68,7 +68,7 @@ impl LogWriter {
         if self.active.grows
             && let Err(error) = self.head(0).write(&*self.disk, &self.directory, false)
         {
-            tracing::debug!(%error, "the length of the newest log segment was not written down");
+            tracing::debug!(%error, "failed to record the length of the newest log segment");
         }
     }
 
