@@ -81,6 +81,7 @@ async fn record(audit: &Audit, event: Event) -> Result<(), Status> {
     audit.record(vec![event]).await.map_err(|error| Status::failed_precondition(error.to_string()))
 }
 
+/// Rejects a request unless its `claimed` cluster id is that of this node.
 fn known_cluster(member: &Member, claimed: &[u8]) -> Result<(), Status> {
     let claimed = u128_of_bytes(claimed).map(ClusterId);
     if claimed == Some(member.cluster) {
@@ -91,6 +92,7 @@ fn known_cluster(member: &Member, claimed: &[u8]) -> Result<(), Status> {
     Err(ErrorKind::WrongCluster.attach(status))
 }
 
+/// Converts a control plane error to a gRPC status, whose code and [`ErrorKind`] tell the client whether to retry.
 fn refused(error: control::Error) -> Status {
     let kind = match &error {
         control::Error::NotLeader(_) | control::Error::NoQuorum(_) => ErrorKind::NotApplied,
@@ -234,6 +236,7 @@ impl AdminService for AdminHandler {
         Ok(Response::new(status))
     }
 
+    /// Handles a node's heartbeat to the meta leader.
     async fn report(&self, request: Request<ReportRequest>) -> Result<Response<ReportResponse>, Status> {
         let member = self.member()?;
         let request = request.into_inner();
@@ -379,6 +382,7 @@ impl AdminService for AdminHandler {
         Ok(Response::new(recovery::replicas(&member)))
     }
 
+    /// Forces this node to become the only voter of a shard that has lost its quorum, for `meridian recover`.
     async fn go_on_alone(
         &self,
         request: Request<GoOnAloneRequest>,
@@ -421,6 +425,7 @@ impl AdminService for AdminHandler {
         Ok(Response::new(TransferLeaderResponse { group: Some(group) }))
     }
 
+    /// Injects a fault for `meridian drill`. Without a fault, only checks that this node allows drills.
     async fn r#break(&self, request: Request<BreakRequest>) -> Result<Response<BreakResponse>, Status> {
         let member = self.member()?;
         let asked = request.get_ref();

@@ -1,3 +1,6 @@
+//! Tests a [`Link`] against a fake replica: command order, retries after a failover, deduplication by session and
+//! sequence number, and whether a failed command is reported as "not applied" or as "outcome unknown".
+
 use std::{mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -63,6 +66,7 @@ impl Replica for Fake {
     }
 }
 
+/// Records the leader hints of the link's leader searches, and the parts that it redirects.
 #[derive(Debug, Default)]
 struct Searches(Mutex<Vec<Option<NodeId>>>, Mutex<Vec<(usize, SlotOwner)>>);
 
@@ -464,6 +468,7 @@ async fn deferred_commands_keep_their_order_and_are_executed_once() {
     }
 }
 
+/// A model of a shard that defers the commands beyond a budget, and deduplicates retried writes.
 #[derive(Default)]
 struct Deferring {
     counters: [u8; 3],

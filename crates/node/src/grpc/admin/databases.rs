@@ -55,6 +55,7 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
     }
 }
 
+/// Proposes a change to the meta group. A concurrent change is reported as `conflict`, not as an error.
 pub(super) async fn change(
     member: &Member,
     request: ChangeDatabaseRequest,
@@ -117,6 +118,7 @@ pub(super) async fn relocate(
     }
 }
 
+/// Lists the databases with their load and usage, or only the one that the request names.
 pub(super) async fn list(
     member: &Member,
     request: ListDatabasesRequest,
