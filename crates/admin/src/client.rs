@@ -11,7 +11,7 @@ use tonic::{Response, Status};
 
 use crate::{
     AdminStub, Error, ErrorKind, NodeClient,
-    leader::{self, Policy, Resend, Retry},
+    leader::{self, Resend, Retry, RetryPolicy},
     node_client::stub,
 };
 
@@ -88,7 +88,8 @@ impl Client {
     {
         match &self.discovery {
             Discovery::Map(maps) => {
-                self.call_any_node(maps, Policy { retry, ..Policy::new(Resend::Always) }, call).await
+                self.call_any_node(maps, RetryPolicy { retry, ..RetryPolicy::new(Resend::Always) }, call)
+                    .await
             }
             Discovery::Seeds(seeds) => {
                 let call = &call;
@@ -101,7 +102,7 @@ impl Client {
     pub(crate) async fn call_any_node<T, F>(
         &self,
         maps: &watch::Receiver<Arc<ClusterMap>>,
-        policy: Policy,
+        policy: RetryPolicy,
         call: impl Fn(AdminStub) -> F,
     ) -> Result<T, Error>
     where
@@ -117,7 +118,8 @@ impl Client {
             async move { answer?.await }
         };
         let answer =
-            leader::call(Policy { timeout: Some(ADMIN_CALL_TIMEOUT), ..policy }, candidates, attempt).await;
+            leader::call(RetryPolicy { timeout: Some(ADMIN_CALL_TIMEOUT), ..policy }, candidates, attempt)
+                .await;
         answer.map(|(_, answer)| answer.into_inner()).map_err(|status| Error::from_cluster(&status))
     }
 

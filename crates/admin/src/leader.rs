@@ -35,7 +35,7 @@ impl Retry {
 
 /// When [`call`] makes another attempt.
 #[derive(Clone, Copy, Debug)]
-pub struct Policy {
+pub struct RetryPolicy {
     /// Whether the request may arrive twice.
     pub resend: Resend,
     /// An attempt that takes longer ends the call. To try the next candidate instead, time out inside the attempt.
@@ -46,10 +46,15 @@ pub struct Policy {
     pub is_final: fn(&Status) -> bool,
 }
 
-impl Policy {
+impl RetryPolicy {
     /// One round without a timeout, which a [refusal](ErrorKind::is_refusal) ends.
-    pub fn new(resend: Resend) -> Policy {
-        Policy { resend, timeout: None, retry: None, is_final: |status| ErrorKind::of(status).is_refusal() }
+    pub fn new(resend: Resend) -> RetryPolicy {
+        RetryPolicy {
+            resend,
+            timeout: None,
+            retry: None,
+            is_final: |status| ErrorKind::of(status).is_refusal(),
+        }
     }
 }
 
@@ -73,7 +78,7 @@ pub(crate) fn distinct(nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
 /// # Errors
 /// The error of the last attempt. Its [`ErrorKind`] is `NotApplied` or `WrongCluster` only if no attempt can take effect.
 pub async fn call<N: Clone + Display, T, F>(
-    mut policy: Policy,
+    mut policy: RetryPolicy,
     mut candidates: impl FnMut() -> Vec<N>,
     mut attempt: impl FnMut(N) -> F,
 ) -> Result<(N, T), Status>
@@ -117,7 +122,7 @@ mod tests {
     use super::*;
 
     /// Calls the nodes 0, 1 and 2, whose attempts fail with these kinds and then succeed. Also returns the nodes that were tried.
-    async fn run(policy: Policy, failures: &[ErrorKind]) -> (Result<u8, ErrorKind>, Vec<u8>) {
+    async fn run(policy: RetryPolicy, failures: &[ErrorKind]) -> (Result<u8, ErrorKind>, Vec<u8>) {
         let mut tried = Vec::new();
         let attempt = |node| {
             let failure = failures.get(tried.len()).map(|kind| kind.attach(Status::unavailable("failed")));
@@ -131,30 +136,30 @@ mod tests {
     #[tokio::test]
     async fn an_unknown_outcome_is_resent_only_if_that_is_safe() {
         let failures = [ErrorKind::NotApplied, ErrorKind::Unknown];
-        assert_eq!(run(Policy::new(Resend::Always), &failures).await, (Ok(2), vec![0, 1, 2]));
-        let once = run(Policy::new(Resend::IfNotApplied), &failures).await;
+        assert_eq!(run(RetryPolicy::new(Resend::Always), &failures).await, (Ok(2), vec![0, 1, 2]));
+        let once = run(RetryPolicy::new(Resend::IfNotApplied), &failures).await;
         assert_eq!(once, (Err(ErrorKind::Unknown), vec![0, 1]));
     }
 
     #[tokio::test]
     async fn a_refusal_ends_the_call() {
-        let refused = run(Policy::new(Resend::Always), &[ErrorKind::Exists]).await;
+        let refused = run(RetryPolicy::new(Resend::Always), &[ErrorKind::Exists]).await;
         assert_eq!(refused, (Err(ErrorKind::Exists), vec![0]));
     }
 
     #[tokio::test]
     async fn one_unknown_attempt_makes_the_outcome_unknown() {
         let failures = [ErrorKind::Unknown, ErrorKind::NotApplied, ErrorKind::NotApplied];
-        assert_eq!(run(Policy::new(Resend::Always), &failures).await.0, Err(ErrorKind::Unknown));
+        assert_eq!(run(RetryPolicy::new(Resend::Always), &failures).await.0, Err(ErrorKind::Unknown));
         let none = [ErrorKind::NotApplied; 3];
-        assert_eq!(run(Policy::new(Resend::Always), &none).await.0, Err(ErrorKind::NotApplied));
+        assert_eq!(run(RetryPolicy::new(Resend::Always), &none).await.0, Err(ErrorKind::NotApplied));
     }
 
     #[tokio::test(start_paused = true)]
     async fn rounds_are_repeated_until_the_deadline() {
         let policy = || {
             let retry = Retry::every(Duration::from_millis(200), Instant::now() + Duration::from_secs(1));
-            Policy { retry: Some(retry), ..Policy::new(Resend::IfNotApplied) }
+            RetryPolicy { retry: Some(retry), ..RetryPolicy::new(Resend::IfNotApplied) }
         };
         assert_eq!(run(policy(), &[ErrorKind::NotApplied; 4]).await, (Ok(1), vec![0, 1, 2, 0, 1]));
         assert_eq!(run(policy(), &[ErrorKind::NotApplied; 100]).await.0, Err(ErrorKind::NotApplied));
@@ -162,7 +167,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_timeout_ends_the_call_with_an_unknown_outcome() {
-        let policy = Policy { timeout: Some(Duration::from_secs(1)), ..Policy::new(Resend::Always) };
+        let policy =
+            RetryPolicy { timeout: Some(Duration::from_secs(1)), ..RetryPolicy::new(Resend::Always) };
         let silent = call(policy, || vec![1, 2], |_| std::future::pending::<Result<(), Status>>()).await;
         let status = silent.unwrap_err();
         assert_eq!((ErrorKind::of(&status), status.message()), (ErrorKind::Unknown, "node 1 is silent"));

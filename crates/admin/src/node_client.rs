@@ -19,7 +19,7 @@ use tonic::{Code, Response, Status};
 
 use crate::{
     Error, LeaderView,
-    leader::{self, Policy, Resend, Retry},
+    leader::{self, Resend, Retry, RetryPolicy},
 };
 
 /// Fits a map with thousands of shards or databases.
@@ -106,10 +106,10 @@ impl NodeClient {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let retry = Retry::every(ELECTION_BACKOFF, Instant::now() + FAILOVER_TIMEOUT.min(timeout / 2));
-        let policy = Policy {
+        let policy = RetryPolicy {
             retry: Some(retry),
             is_final: |status| !lacks_leader(status),
-            ..Policy::new(Resend::Always)
+            ..RetryPolicy::new(Resend::Always)
         };
         let attempts = leader::call(policy, || vec![self.address.clone()], |_| call(self.stub()));
         match self.within(timeout, attempts).await? {
@@ -126,7 +126,7 @@ impl NodeClient {
     pub async fn send_change(&self, change: Change, format: Format) -> Result<ChangeDatabaseResponse, Error> {
         let id = bytes_of_u128(random::next_u128());
         let request = ChangeDatabaseRequest { change: Some(change), request: id, ..Default::default() };
-        let policy = Policy {
+        let policy = RetryPolicy {
             is_final: |status| !is_transient(status),
             ..change_policy(format, CHANGE_RETRY_DEADLINE)
         };
@@ -176,12 +176,12 @@ impl NodeClient {
 
 /// The policy of a change with a request id. Formats before [`Format::CONVERGENCE`] ignore the id, and would take a retry
 /// for a new request.
-pub(crate) fn change_policy(format: Format, retry_for: Duration) -> Policy {
+pub(crate) fn change_policy(format: Format, retry_for: Duration) -> RetryPolicy {
     if format < Format::CONVERGENCE {
-        return Policy::new(Resend::IfNotApplied);
+        return RetryPolicy::new(Resend::IfNotApplied);
     }
     let retry = Retry::every(ELECTION_BACKOFF, Instant::now() + retry_for);
-    Policy { retry: Some(retry), ..Policy::new(Resend::Always) }
+    RetryPolicy { retry: Some(retry), ..RetryPolicy::new(Resend::Always) }
 }
 
 /// Whether an error may be caused by a failover, so that a retry can succeed.

@@ -19,7 +19,7 @@ use tonic::{Code, Response, Status};
 use crate::{
     Client, ErrorKind,
     client::{Discovery, current},
-    leader::{self, Policy, Resend, Retry},
+    leader::{self, Resend, Retry, RetryPolicy},
 };
 
 /// How long the meta leader may take to answer.
@@ -69,10 +69,10 @@ impl Client {
         let change = meta::ChangeUsers { database: database.0, changes };
         let request = ChangeUsersRequest { cluster: bytes_of_u128(first.cluster.0), change: Some(change) };
         let call = UsersCall { client: self, request, deadline, sent: AtomicBool::new(false) };
-        let policy = Policy {
+        let policy = RetryPolicy {
             retry: Some(Retry::every(ROUND_BACKOFF, deadline)),
             is_final: is_refusal,
-            ..Policy::new(Resend::Always)
+            ..RetryPolicy::new(Resend::Always)
         };
         let attempt = |node| {
             let (call, map) = (&call, map());

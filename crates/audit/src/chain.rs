@@ -41,19 +41,19 @@ struct Line<'w> {
 
 /// The number and hash of a record, to which the next record is chained.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Link {
+pub(crate) struct ChainLink {
     pub(crate) number: u64,
     hash: [u8; HASH_DIGITS],
 }
 
-impl Default for Link {
+impl Default for ChainLink {
     /// The predecessor of the first record.
-    fn default() -> Link {
-        Link { number: 0, hash: [b'0'; HASH_DIGITS] }
+    fn default() -> ChainLink {
+        ChainLink { number: 0, hash: [b'0'; HASH_DIGITS] }
     }
 }
 
-impl Link {
+impl ChainLink {
     /// Appends the next record to `out` as a line, and advances this link to that record.
     pub(crate) fn append(&mut self, micros: u64, what: &LineKind, out: &mut Vec<u8>) {
         let begin = out.len();
@@ -71,25 +71,25 @@ impl Link {
 
     /// Parses the link of a line (without its newline), and does not verify the hash. `None` if the line is not a
     /// record.
-    pub(crate) fn read(line: &[u8]) -> Option<Link> {
+    pub(crate) fn read(line: &[u8]) -> Option<ChainLink> {
         Some(parts(line)?.1)
     }
 
     /// The link of a line, if its number and hash show it to be the successor of this record.
-    pub(crate) fn next(&self, line: &[u8]) -> Option<Link> {
+    pub(crate) fn next(&self, line: &[u8]) -> Option<ChainLink> {
         let (body, link) = parts(line)?;
         (link.number == self.number + 1 && link.hash == hash(&self.hash, body)).then_some(link)
     }
 }
 
 /// Splits a line into its hashed part and its link.
-fn parts(line: &[u8]) -> Option<(&[u8], Link)> {
+fn parts(line: &[u8]) -> Option<(&[u8], ChainLink)> {
     let (body, tail) =
         line.split_at_checked(line.len().checked_sub(HASH.len() + HASH_DIGITS + END.len())?)?;
     let hash = tail.strip_prefix(HASH)?.strip_suffix(END)?.try_into().ok()?;
     let digits = body.strip_prefix(BEGIN)?.split(|byte| *byte == b',').next()?;
     let number = std::str::from_utf8(digits).ok()?.parse().ok()?;
-    Some((body, Link { number, hash }))
+    Some((body, ChainLink { number, hash }))
 }
 
 fn hash(before: &[u8; HASH_DIGITS], body: &[u8]) -> [u8; HASH_DIGITS] {
@@ -118,7 +118,7 @@ mod tests {
             allowed: true,
             ..Event::default()
         };
-        let (mut link, mut text) = (Link::default(), Vec::new());
+        let (mut link, mut text) = (ChainLink::default(), Vec::new());
         let mut links = vec![link.clone()];
         for what in
             [LineKind::Event(event), LineKind::Cut { cut_bytes: 7 }, LineKind::Refused { more_refused: 2 }]
@@ -132,7 +132,7 @@ mod tests {
         for (at, line) in lines.iter().enumerate() {
             assert_eq!(links[at].next(line), Some(links[at + 1].clone()));
             assert_eq!(links[at + 1].next(line), None);
-            assert_eq!(Link::read(line), Some(links[at + 1].clone()));
+            assert_eq!(ChainLink::read(line), Some(links[at + 1].clone()));
             let record: serde_json::Value = serde_json::from_slice(line).unwrap();
             assert_eq!(record["number"], at + 1);
         }

@@ -15,7 +15,7 @@ use meridian_rt::{
     disk::{Disk, File, Lock},
 };
 
-use crate::chain::{BEGIN, LineKind, Link};
+use crate::chain::{BEGIN, ChainLink, LineKind};
 
 /// The maximum size of one write, unless a single record is longer. This bounds the incomplete tail that a crash can
 /// leave.
@@ -70,7 +70,7 @@ pub(crate) struct Current {
     length: u64,
     /// The file may have bytes beyond `length`, from a failed or torn write.
     is_dirty: bool,
-    last: Link,
+    last: ChainLink,
     /// The size limit in bytes. The file is rotated before a write would exceed it.
     limit: u64,
 }
@@ -183,16 +183,16 @@ fn full(path: &Path, last: u64) -> PathBuf {
 }
 
 /// The last record of the newest rotated file, or the start of the chain if there is no such file.
-fn last_of_full(disk: &dyn Disk, path: &Path) -> io::Result<Link> {
+fn last_of_full(disk: &dyn Disk, path: &Path) -> io::Result<ChainLink> {
     let prefix = format!("{}.", path.file_name().unwrap_or_default().to_string_lossy());
     let number = |name: &String| name.strip_prefix(&prefix)?.parse::<u64>().ok();
     let Some(last) = disk.list(folder(path))?.iter().filter_map(number).max() else {
-        return Ok(Link::default());
+        return Ok(ChainLink::default());
     };
     let file = disk.open(&full(path, last), false)?;
     let tail = tail(&*file, file.len()?)?;
     let line = tail.strip_suffix(b"\n").and_then(|lines| lines.rsplit(|byte| *byte == b'\n').next());
-    let link = line.and_then(Link::read).filter(|link| link.number == last);
+    let link = line.and_then(ChainLink::read).filter(|link| link.number == last);
     link.ok_or_else(|| {
         io::Error::new(
             io::ErrorKind::InvalidData,
@@ -211,13 +211,13 @@ fn tail(file: &dyn File, length: u64) -> io::Result<Vec<u8>> {
 
 /// Finds the last record of a file that continues the chain, and the offset at which its line ends. `tail` is the end
 /// of the file, and `before` is the last record of the previous file. `None` if the file is not an audit log.
-fn follow(tail: &[u8], length: u64, before: Link) -> Option<(Link, u64)> {
+fn follow(tail: &[u8], length: u64, before: ChainLink) -> Option<(ChainLink, u64)> {
     let begin = length - tail.len() as u64;
     let line = |at: usize| Some(&tail[at..at + tail[at..].iter().position(|byte| *byte == b'\n')?]);
     // A tail that starts in the middle of the file begins with a partial line, so the next record's predecessor is
     // unknown.
     let first = if begin == 0 { 0 } else { line(0)?.len() + 1 };
-    let (mut last, mut at) = match line(first).and_then(Link::read) {
+    let (mut last, mut at) = match line(first).and_then(ChainLink::read) {
         // The predecessor is also unknown if the earlier files were removed.
         Some(link) if begin > 0 || link.number != before.number + 1 => (link, first + line(first)?.len() + 1),
         None if begin > 0 => return None,

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::chain::Link;
+use crate::chain::ChainLink;
 
 /// The extent of an intact chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub fn verify(paths: &[PathBuf]) -> Result<VerifiedChain, ChainError> {
             // An empty file was just created, and is skipped.
             let mut line = Vec::new();
             if open(&path)?.read_until(b'\n', &mut line).map_err(failed(&path))? > 0 {
-                files.push((Link::read(without_end(&line)).map_or(0, |link| link.number), path));
+                files.push((ChainLink::read(without_end(&line)).map_or(0, |link| link.number), path));
             }
         }
     }
@@ -73,12 +73,12 @@ pub fn verify(paths: &[PathBuf]) -> Result<VerifiedChain, ChainError> {
                 break;
             }
             let text = without_end(&line);
-            let read = Link::read(text);
+            let read = ChainLink::read(text);
             let next = match &last {
                 // The hash of the first record can be verified only if it is record 1, whose predecessor is fixed.
                 None if read.as_ref().is_some_and(|link| link.number > 1) => read.clone(),
-                None => Link::default().next(text),
-                Some(before) => Link::next(before, text),
+                None => ChainLink::default().next(text),
+                Some(before) => ChainLink::next(before, text),
             };
             let Some(next) = next else {
                 let found =

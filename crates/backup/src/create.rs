@@ -6,8 +6,8 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    BackupError, BackupEvent, BackupStore, Manifest, SavedDatabase, SavedSettings, SavedUser, StoredBackup,
-    Throttle,
+    BackupError, BackupEvent, BackupStore, ByteThrottle, Manifest, SavedDatabase, SavedSettings, SavedUser,
+    StoredBackup,
     error::interruptible,
     manifest::{backup_name, now},
     store::{CLEANUP_TIMEOUT, FileUpload, root_cause},
@@ -24,7 +24,7 @@ pub async fn create(
     store: &BackupStore,
     router: &Router,
     databases: &[ListedDatabase],
-    throttle: Throttle,
+    throttle: ByteThrottle,
     stop: &CancellationToken,
 ) -> Result<StoredBackup, BackupError> {
     let mut manifest = Manifest::begin(router.map().cluster.to_string());
@@ -51,7 +51,7 @@ struct DatabaseCopier<'c> {
     store: &'c BackupStore,
     router: &'c Router,
     backup: &'c str,
-    throttle: Throttle,
+    throttle: ByteThrottle,
     stop: &'c CancellationToken,
 }
 

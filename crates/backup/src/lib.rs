@@ -22,5 +22,5 @@ pub use manifest::{Manifest, ManifestError, SavedDatabase, SavedSettings, SavedU
 pub use progress::{BackupEvent, BackupReporter};
 pub use restore::{Restore, RestoreCounts, RestoreOptions, RestoreTask, RestoredDatabase, RestoredUsers};
 pub use store::{BackupState, BackupStore, ListedBackup, RETRY_TIMEOUT_MAX, StoredBackup};
-pub use throttle::Throttle;
+pub use throttle::ByteThrottle;
 pub use verify::verify;

@@ -9,7 +9,7 @@ use object_store::Error;
 use sha2::{Digest, Sha256};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
-use crate::{BackupError, BackupStore, SavedDatabase, Throttle, store::hex};
+use crate::{BackupError, BackupStore, ByteThrottle, SavedDatabase, store::hex};
 
 /// The capacity of the channels to and from the parser's thread.
 const QUEUE_LENGTH: usize = 2;
@@ -33,7 +33,7 @@ impl FileReader<'_> {
     /// [`BackupError::Damaged`], possibly only after the last item; an error of the store; or the error of `consume`.
     pub(crate) async fn read(
         self,
-        throttle: &mut Throttle,
+        throttle: &mut ByteThrottle,
         mut consume: impl AsyncFnMut(Vec<RdbItem>) -> Result<(), BackupError>,
     ) -> Result<(), BackupError> {
         let FileReader { store, backup, saved, in_pieces } = self;

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Response};
 
 use crate::{
-    BackupCluster, BackupError, BackupEvent, BackupStore, StoredBackup, Throttle, error::interruptible,
+    BackupCluster, BackupError, BackupEvent, BackupStore, ByteThrottle, StoredBackup, error::interruptible,
     read::FileReader,
 };
 pub use plan::{RestoreOptions, RestoreTask};
@@ -35,7 +35,7 @@ pub struct Restore<'r> {
     /// The node whose audit log records the restore.
     pub audit_node: &'r NodeClient,
     /// Limits the verification and the restore.
-    pub throttle: Throttle,
+    pub throttle: ByteThrottle,
 }
 
 /// The outcome for one database.

@@ -6,17 +6,17 @@ use meridian_rt::clock::Instant;
 
 /// A rate limit in bytes, without bursts.
 #[derive(Debug)]
-pub struct Throttle {
+pub struct ByteThrottle {
     /// Bytes per second.
     rate: Option<f64>,
     /// The earliest time for the next byte.
     next: Instant,
 }
 
-impl Throttle {
+impl ByteThrottle {
     /// A limit in bytes per second; 0 means none.
-    pub fn new(bytes_per_second: u64) -> Throttle {
-        Throttle { rate: (bytes_per_second > 0).then_some(bytes_per_second as f64), next: Instant::now() }
+    pub fn new(bytes_per_second: u64) -> ByteThrottle {
+        ByteThrottle { rate: (bytes_per_second > 0).then_some(bytes_per_second as f64), next: Instant::now() }
     }
 
     /// Waits until this many bytes may pass. Idle time earns no credit.
@@ -37,13 +37,13 @@ mod tests {
 
     #[tokio::test]
     async fn the_rate_is_kept() {
-        let (begun, mut throttle) = (Instant::now(), Throttle::new(1_000_000));
+        let (begun, mut throttle) = (Instant::now(), ByteThrottle::new(1_000_000));
         for _ in 0..6 {
             throttle.wait(20_000).await;
         }
         // The last chunk waits for the time of the five before it.
         assert!(begun.elapsed() >= Duration::from_millis(99), "{:?}", begun.elapsed());
-        let (begun, mut throttle) = (Instant::now(), Throttle::new(0));
+        let (begun, mut throttle) = (Instant::now(), ByteThrottle::new(0));
         throttle.wait(usize::MAX).await;
         throttle.wait(usize::MAX).await;
         assert!(begun.elapsed() < Duration::from_secs(10));

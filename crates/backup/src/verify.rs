@@ -1,6 +1,6 @@
 //! Verifies a backup by reading every byte of it.
 
-use crate::{BackupError, BackupEvent, BackupStore, StoredBackup, Throttle, read::FileReader};
+use crate::{BackupError, BackupEvent, BackupStore, ByteThrottle, StoredBackup, read::FileReader};
 
 /// Returns one entry per database of the manifest: the damage of its file, or `None` if the file is intact.
 ///
@@ -9,7 +9,7 @@ use crate::{BackupError, BackupEvent, BackupStore, StoredBackup, Throttle, read:
 pub async fn verify(
     store: &BackupStore,
     backup: &StoredBackup,
-    throttle: &mut Throttle,
+    throttle: &mut ByteThrottle,
 ) -> Result<Vec<Option<String>>, BackupError> {
     let (mut damage, mut keys, total) = (Vec::new(), 0, backup.manifest.keys());
     for saved in &backup.manifest.databases {

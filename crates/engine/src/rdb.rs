@@ -19,7 +19,7 @@ mod write;
 
 pub(crate) use export::items;
 pub use file::{RdbError, RdbFile, RdbItem};
-pub(crate) use large::Export;
+pub(crate) use large::LargeKeyExport;
 pub use portable::{Dialect, PlainJson};
 pub(crate) use read::read;
 pub use stream::{PlainConsumer, PlainGroup, PlainPending, PlainProducers, PlainStream};

@@ -41,7 +41,7 @@ pub(crate) struct Block {
     pub(crate) replies: Bytes,
 }
 
-impl Session {
+impl ShardSession {
     /// Whether the session has expired, and is only a tombstone.
     fn is_forgotten(&self) -> bool {
         self.last == FORGOTTEN
@@ -71,7 +71,7 @@ fn framed_len(replies: &[u8]) -> Option<usize> {
 
 /// The state of one session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Session {
+pub(crate) struct ShardSession {
     /// The last executed sequence number.
     pub(crate) last: u64,
     /// The log time at which the session was last used.
@@ -82,7 +82,7 @@ pub(crate) struct Session {
 
 /// How a section is to be treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Admission {
+pub(crate) enum SectionAdmission {
     /// Answer the first `remembered` commands from the reply cache, and execute the others.
     Execute { remembered: u32 },
     /// Earlier commands are missing.
@@ -96,7 +96,7 @@ pub(crate) enum Admission {
 /// All sessions of the shard.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sessions {
-    known: BTreeMap<u64, Session>,
+    known: BTreeMap<u64, ShardSession>,
 }
 
 impl Sessions {
@@ -105,12 +105,12 @@ impl Sessions {
         if last_ms / SWEEP_MS == now_ms / SWEEP_MS {
             return;
         }
-        let is_idle = |session: &Session| now_ms.saturating_sub(session.used_ms) > IDLE_MS_MAX;
+        let is_idle = |session: &ShardSession| now_ms.saturating_sub(session.used_ms) > IDLE_MS_MAX;
         if format < WITH_TRACES {
             return self.known.retain(|_, session| !is_idle(session));
         }
         for session in self.known.values_mut().filter(|session| !session.is_forgotten() && is_idle(session)) {
-            *session = Session { last: FORGOTTEN, used_ms: now_ms, blocks: VecDeque::new() };
+            *session = ShardSession { last: FORGOTTEN, used_ms: now_ms, blocks: VecDeque::new() };
         }
         let traces = self.known.iter().filter(|(_, session)| session.is_forgotten());
         let mut traces: Vec<(u64, u64)> = traces.map(|(id, session)| (session.used_ms, *id)).collect();
@@ -123,28 +123,32 @@ impl Sessions {
 
     /// Decides how to treat a section, drops the replies that its watermark acknowledges, and marks the session as
     /// used.
-    pub(crate) fn admit(&mut self, head: &SectionHead, now_ms: u64) -> Admission {
+    pub(crate) fn admit(&mut self, head: &SectionHead, now_ms: u64) -> SectionAdmission {
         if head.session == 0 {
             // The progress of an expired session is unknown, so its tombstone counts as having overtaken the read.
             let before = self.known.get(&head.watermark).filter(|_| head.first_sequence != 0);
             let overtaken = before.is_some_and(|session| session.last >= head.first_sequence);
-            return if overtaken { Admission::Overtaken } else { Admission::Execute { remembered: 0 } };
+            return if overtaken {
+                SectionAdmission::Overtaken
+            } else {
+                SectionAdmission::Execute { remembered: 0 }
+            };
         }
         if head.first_sequence == 1 {
             self.known.entry(head.session).or_default();
         }
         let known = self.known.get_mut(&head.session).filter(|session| !session.is_forgotten());
-        let Some(session) = known else { return Admission::Expired };
+        let Some(session) = known else { return SectionAdmission::Expired };
         session.used_ms = now_ms;
         while session.blocks.front().is_some_and(|block| block.end() <= head.watermark.saturating_add(1)) {
             session.blocks.pop_front();
         }
         let expected = session.last.saturating_add(1);
         if head.first_sequence > expected || head.first_sequence == 0 {
-            return Admission::Gap { expected };
+            return SectionAdmission::Gap { expected };
         }
         let remembered = u32::try_from(expected - head.first_sequence).unwrap_or(u32::MAX).min(head.count);
-        Admission::Execute { remembered }
+        SectionAdmission::Execute { remembered }
     }
 
     /// Appends the cached reply, with its length prefix, for an already executed sequence number.
@@ -188,12 +192,12 @@ impl Sessions {
     }
 
     /// All sessions in id order, including the tombstones of expired ones.
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (u64, &Session)> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (u64, &ShardSession)> {
         self.known.iter().map(|(id, session)| (*id, session))
     }
 
     /// Inserts a session from a snapshot.
-    pub(crate) fn restore(&mut self, id: u64, session: Session) {
+    pub(crate) fn restore(&mut self, id: u64, session: ShardSession) {
         self.known.insert(id, session);
     }
 }
@@ -224,13 +228,13 @@ mod tests {
     #[test]
     fn sequences_are_executed_once_and_answered_again() {
         let mut sessions = Sessions::default();
-        assert_eq!(sessions.admit(&head(2, 1, 0), 0), Admission::Expired);
-        assert_eq!(sessions.admit(&head(1, 2, 0), 0), Admission::Execute { remembered: 0 });
+        assert_eq!(sessions.admit(&head(2, 1, 0), 0), SectionAdmission::Expired);
+        assert_eq!(sessions.admit(&head(1, 2, 0), 0), SectionAdmission::Execute { remembered: 0 });
         sessions.remember(7, Block { first: 1, count: 2, replies: framed(&["a", "bb"]) });
-        assert_eq!(sessions.admit(&head(4, 1, 0), 0), Admission::Gap { expected: 3 });
-        assert_eq!(sessions.admit(&head(2, 3, 0), 0), Admission::Execute { remembered: 1 });
+        assert_eq!(sessions.admit(&head(4, 1, 0), 0), SectionAdmission::Gap { expected: 3 });
+        assert_eq!(sessions.admit(&head(2, 3, 0), 0), SectionAdmission::Execute { remembered: 1 });
         sessions.remember(7, Block { first: 3, count: 2, replies: framed(&["c", "d"]) });
-        assert_eq!(sessions.admit(&head(1, 2, 0), 0), Admission::Execute { remembered: 2 });
+        assert_eq!(sessions.admit(&head(1, 2, 0), 0), SectionAdmission::Execute { remembered: 2 });
         assert_eq!(answer(&sessions, 2), framed(&["bb"]));
         assert_eq!(answer(&sessions, 4), framed(&["d"]));
         assert_eq!(sessions.last(7), Some(4));
@@ -240,13 +244,13 @@ mod tests {
     fn what_must_come_before_a_command_is_refused_behind_it() {
         let mut sessions = Sessions::default();
         let read = SectionHead { first_sequence: 2, watermark: 7, count: 1, ..SectionHead::default() };
-        assert_eq!(sessions.admit(&read, 0), Admission::Execute { remembered: 0 });
+        assert_eq!(sessions.admit(&read, 0), SectionAdmission::Execute { remembered: 0 });
         for sequence in 1..=2 {
-            assert_eq!(sessions.admit(&read, 0), Admission::Execute { remembered: 0 });
+            assert_eq!(sessions.admit(&read, 0), SectionAdmission::Execute { remembered: 0 });
             sessions.admit(&head(sequence, 1, 0), 0);
             sessions.remember(7, Block { first: sequence, count: 1, replies: framed(&["a"]) });
         }
-        assert_eq!(sessions.admit(&read, 0), Admission::Overtaken);
+        assert_eq!(sessions.admit(&read, 0), SectionAdmission::Overtaken);
     }
 
     #[test]
@@ -270,9 +274,9 @@ mod tests {
         sessions.sweep(IDLE_MS_MAX, IDLE_MS_MAX + SWEEP_MS, WITH_TRACES);
         assert_eq!((sessions.last(7), sessions.len()), (None, 0));
         // A retry of the first command must not start the session again.
-        assert_eq!(sessions.admit(&head(1, 1, 0), IDLE_MS_MAX), Admission::Expired);
+        assert_eq!(sessions.admit(&head(1, 1, 0), IDLE_MS_MAX), SectionAdmission::Expired);
         let read = SectionHead { first_sequence: 2, watermark: 7, count: 1, ..SectionHead::default() };
-        assert_eq!(sessions.admit(&read, IDLE_MS_MAX), Admission::Overtaken);
+        assert_eq!(sessions.admit(&read, IDLE_MS_MAX), SectionAdmission::Overtaken);
     }
 
     #[test]
@@ -287,7 +291,7 @@ mod tests {
         let later = (count + 100) * SWEEP_MS;
         sessions.sweep(0, later, WITH_TRACES);
         assert_eq!((sessions.known.len(), sessions.len()), (TRACES, 0));
-        assert_eq!(sessions.admit(&begin(count), later), Admission::Expired);
-        assert_eq!(sessions.admit(&begin(1), later), Admission::Execute { remembered: 0 });
+        assert_eq!(sessions.admit(&begin(count), later), SectionAdmission::Expired);
+        assert_eq!(sessions.admit(&begin(1), later), SectionAdmission::Execute { remembered: 0 });
     }
 }

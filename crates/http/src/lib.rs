@@ -20,4 +20,4 @@ mod server;
 mod service;
 
 pub use operators::{MonitoredProcess, serve_monitoring};
-pub use server::Server;
+pub use server::HttpServer;

@@ -71,15 +71,15 @@ pub(crate) struct RequestCommands {
 
 /// The error line for a body that cannot be parsed into commands.
 #[derive(Debug)]
-pub(crate) struct Malformed(String);
+pub(crate) struct MalformedBody(String);
 
-impl Malformed {
-    fn new(reason: impl fmt::Display, example: &str) -> Malformed {
-        Malformed(format!("ERR invalid request: {reason}; a command is written like {example}"))
+impl MalformedBody {
+    fn new(reason: impl fmt::Display, example: &str) -> MalformedBody {
+        MalformedBody(format!("ERR invalid request: {reason}; a command is written like {example}"))
     }
 }
 
-impl fmt::Display for Malformed {
+impl fmt::Display for MalformedBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -122,7 +122,7 @@ impl RequestCommands {
         query: &str,
         body: &[u8],
         largest_word: u64,
-    ) -> Result<RequestCommands, Malformed> {
+    ) -> Result<RequestCommands, MalformedBody> {
         match endpoint {
             RestEndpoint::Command(words) if words.is_empty() => {
                 RequestCommands::one(without_bom(body), largest_word)
@@ -156,11 +156,11 @@ impl RequestCommands {
     }
 
     /// Parses one command from a JSON array.
-    fn one(body: &[u8], largest_word: u64) -> Result<RequestCommands, Malformed> {
+    fn one(body: &[u8], largest_word: u64) -> Result<RequestCommands, MalformedBody> {
         let words: Vec<&RawValue> =
-            serde_json::from_slice(body).map_err(|error| Malformed::new(error, ONE))?;
+            serde_json::from_slice(body).map_err(|error| MalformedBody::new(error, ONE))?;
         if words.is_empty() {
-            return Err(Malformed::new("it is empty", ONE));
+            return Err(MalformedBody::new("it is empty", ONE));
         }
         let mut commands = RequestCommands::default();
         commands.read(&words, largest_word);
@@ -168,14 +168,14 @@ impl RequestCommands {
     }
 
     /// Parses several commands from a JSON array of arrays.
-    fn many(body: &[u8], largest_word: u64) -> Result<RequestCommands, Malformed> {
+    fn many(body: &[u8], largest_word: u64) -> Result<RequestCommands, MalformedBody> {
         let all: Vec<Vec<&RawValue>> =
-            serde_json::from_slice(body).map_err(|error| Malformed::new(error, MANY))?;
+            serde_json::from_slice(body).map_err(|error| MalformedBody::new(error, MANY))?;
         if all.is_empty() {
-            return Err(Malformed::new("there is no command", MANY));
+            return Err(MalformedBody::new("there is no command", MANY));
         }
         if let Some(place) = all.iter().position(Vec::is_empty) {
-            return Err(Malformed::new(format!("command {}: it is empty", place + 1), MANY));
+            return Err(MalformedBody::new(format!("command {}: it is empty", place + 1), MANY));
         }
         let mut commands = RequestCommands::default();
         for words in &all {
@@ -191,7 +191,7 @@ impl RequestCommands {
             Ok(mut read) => self.add(&mut read, largest_word),
             Err(reason) => {
                 let place = self.len();
-                let error = ReplyError::from_text(Malformed::new(reason, ONE).0);
+                let error = ReplyError::from_text(MalformedBody::new(reason, ONE).0);
                 self.answered.insert(place, LocalReply::of(&error));
             }
         }

@@ -20,7 +20,7 @@ use meridian_rt::{
     clock::Instant,
     net::{
         TcpStream,
-        tls::{Accepted, Listener, MaybeTls, Protocol},
+        tls::{Accepted, ApplicationProtocol, ClientSocketListener, MaybeTls},
     },
 };
 use tokio::{
@@ -43,22 +43,22 @@ const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 const USE_TLS: &[u8] = b"ERR this port speaks TLS only: use https://";
 
 /// The server for the HTTP listeners of a proxy.
-pub struct Server {
-    listeners: Vec<Listener>,
+pub struct HttpServer {
+    listeners: Vec<ClientSocketListener>,
     db: Arc<DatabaseState>,
 }
 
-impl Server {
+impl HttpServer {
     /// Creates a server for `listeners`. `db` is the default database of the proxy that executes the commands.
-    pub fn new(listeners: Vec<Listener>, db: Arc<DatabaseState>) -> Server {
-        Server { listeners, db }
+    pub fn new(listeners: Vec<ClientSocketListener>, db: Arc<DatabaseState>) -> HttpServer {
+        HttpServer { listeners, db }
     }
 
     /// Serves until `drain` is cancelled. Then stops accepting, and waits up to `shutdown-timeout` for the requests in
     /// flight to complete.
     pub fn run(self, drain: CancellationToken) -> BoxFuture<'static, ()> {
         async move {
-            let Server { listeners, db } = self;
+            let HttpServer { listeners, db } = self;
             let connections = TaskTracker::new();
             let mut peers: Vec<Weak<HttpConnection>> = Vec::new();
             let mut tick = interval(SWEEP_INTERVAL);
@@ -131,7 +131,7 @@ fn refusal(status: &str, error: &[u8]) -> Vec<u8> {
 }
 
 /// Completes the TLS handshake, if the listener uses TLS. `None` if it fails.
-async fn open(accepted: Accepted, protocol: Protocol) -> Option<MaybeTls<TcpStream>> {
+async fn open(accepted: Accepted, protocol: ApplicationProtocol) -> Option<MaybeTls<TcpStream>> {
     let advice = if accepted.is_tls() { refusal("400 Bad Request", USE_TLS) } else { Vec::new() };
     accepted.open(protocol, &advice).await
 }
@@ -140,7 +140,8 @@ async fn open(accepted: Accepted, protocol: Protocol) -> Option<MaybeTls<TcpStre
 async fn refuse(accepted: Accepted) {
     let answer = refusal("503 Service Unavailable", ReplyError::MAX_CLIENTS.line());
     let told = async {
-        let mut stream = open(accepted, Protocol::Http1).await.ok_or(io::ErrorKind::ConnectionAborted)?;
+        let mut stream =
+            open(accepted, ApplicationProtocol::Http1).await.ok_or(io::ErrorKind::ConnectionAborted)?;
         stream.write_all(&answer).await?;
         stream.shutdown().await?;
         // Closing with unread data would reset the connection, and the client might lose the response.
@@ -156,7 +157,7 @@ async fn serve(accepted: Accepted, peer: Arc<HttpConnection>, drain: Cancellatio
     let (address, leaves) = (peer.address, peer.leaves.clone());
     let opened = tokio::select! {
         biased;
-        opened = open(accepted, Protocol::Http) => opened,
+        opened = open(accepted, ApplicationProtocol::Http) => opened,
         () = leaves.cancelled() => None,
     };
     let Some(stream) = opened else { return };

@@ -226,7 +226,7 @@ async fn respond(
     let body = decoded(body, &head.headers, limit, |bytes| lease.arrived(bytes))?;
     let largest = settings.max_bulk;
     let has_body = matches!(head.method, Method::POST | Method::PUT);
-    let malformed = |error: request::Malformed| refuse(error.to_string().as_bytes());
+    let malformed = |error: request::MalformedBody| refuse(error.to_string().as_bytes());
     let key = head.headers.get(IDEMPOTENCY_KEY).map(HeaderValue::as_bytes);
     let under_key = |commands: &mut RequestCommands| match key {
         Some(key) => commands.set_idempotency_key(key).map_err(|error| refuse(error.line())),

@@ -10,16 +10,16 @@ mod verify;
 
 use std::{sync::Arc, time::Duration};
 
-use meridian_backup::{BackupError, BackupEvent, BackupReporter, RETRY_TIMEOUT_MAX, Throttle};
+use meridian_backup::{BackupError, BackupEvent, BackupReporter, ByteThrottle, RETRY_TIMEOUT_MAX};
 use rustix::fs::Mode;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    config::{ByteSize, Span},
+    config::{ByteSize, DurationSetting},
     failure::Failure,
     output::size,
     process,
-    progress::Progress,
+    progress::ProgressDisplay,
     signals,
 };
 
@@ -58,16 +58,16 @@ struct StoreArguments {
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 
 fn retry_timeout(text: &str) -> Result<Duration, String> {
-    match text.parse::<Span>()?.0 {
+    match text.parse::<DurationSetting>()?.0 {
         timeout if timeout <= RETRY_TIMEOUT_MAX => Ok(timeout),
-        _ => Err(format!("the maximum is {}, because signatures expire", Span(RETRY_TIMEOUT_MAX))),
+        _ => Err(format!("the maximum is {}, because signatures expire", DurationSetting(RETRY_TIMEOUT_MAX))),
     }
 }
 
 pub(crate) fn run(arguments: &BackupArguments) -> Result<(), Failure> {
     // A backup contains all data, so its files must be readable only by their owner.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    let progress = Arc::new(Progress::new());
+    let progress = Arc::new(ProgressDisplay::new());
     let reporter = reporter(Arc::clone(&progress));
     let outcome = process::run_client(async {
         let stop = signals::watch().map_err(Failure::running)?;
@@ -87,7 +87,7 @@ pub(crate) fn run(arguments: &BackupArguments) -> Result<(), Failure> {
 }
 
 /// Creates a reporter that shows backup progress and notes on standard error.
-fn reporter(progress: Arc<Progress>) -> BackupReporter {
+fn reporter(progress: Arc<ProgressDisplay>) -> BackupReporter {
     let percent = |keys: u64, total: u64| 100 * keys.min(total) / total.max(1);
     BackupReporter::new(move |event| match event {
         BackupEvent::Note(line) => progress.note(line),
@@ -104,8 +104,8 @@ fn reporter(progress: Arc<Progress>) -> BackupReporter {
 }
 
 /// Creates the throttle for `--rate`, in bytes per second. Without the flag, the rate is unlimited.
-fn throttle(rate: Option<ByteSize>) -> Throttle {
-    Throttle::new(rate.map_or(0, |rate| rate.0))
+fn throttle(rate: Option<ByteSize>) -> ByteThrottle {
+    ByteThrottle::new(rate.map_or(0, |rate| rate.0))
 }
 
 impl From<BackupError> for Failure {

@@ -25,11 +25,11 @@ use address::{
     advertised_address, client_address, client_tls_address, cluster_address, http_address, https_address,
     metrics_address,
 };
-pub(crate) use listener::{CLUSTER, ListenerKind, NamedListener};
+pub(crate) use listener::{CLUSTER, ListenerKindSetting, NamedListener};
 pub(crate) use log_filter::log_filter;
 pub(crate) use paths::{directory, expanded, path};
 pub(crate) use secret::{cluster_secrets, move_secret_to_environment, read_cluster_secret};
-pub(crate) use units::{ByteSize, EntryName, Span, count};
+pub(crate) use units::{ByteSize, DurationSetting, EntryName, count};
 
 /// A role of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
@@ -258,7 +258,7 @@ settings! {
     /// Longest usual round-trip time between nodes. Failure detection timeouts are extended to allow for it [default:
     /// 0ms]
     #[arg(value_name = "DURATION")]
-    round_trip: Span = Span(std::time::Duration::ZERO);
+    round_trip: DurationSetting = DurationSetting(std::time::Duration::ZERO);
 
     /// Emulate latency between regions, for labs: `known` for the round-trip times between well-known regions, pairs
     /// such as a:b=80ms,… or a TOML file with lines like "a:b" = "80ms". Cannot be combined with `node_cert`
@@ -273,21 +273,21 @@ settings! {
     /// How long replication to followers that the quorum does not need may be delayed, to batch messages and syncs.
     /// 10ms saves up to a quarter of the CPU time of unpipelined writes; 0 sends entries immediately [default: 0ms]
     #[arg(value_name = "DURATION")]
-    surplus_delay: Span = Span(std::time::Duration::ZERO);
+    surplus_delay: DurationSetting = DurationSetting(std::time::Duration::ZERO);
 
     /// Replace a node that has been unresponsive for this long; 0 disables it. Must be the same on all nodes [default:
     /// 5m]
     #[arg(value_name = "DURATION")]
-    replace_after: Span = Span(meridian_node::REPLACE_AFTER);
+    replace_after: DurationSetting = DurationSetting(meridian_node::REPLACE_AFTER);
 
     /// When a shard has been overloaded for this long, move one of its databases to a dedicated shard; 0 disables it.
     /// Must be the same on all nodes [default: 5m]
     #[arg(value_name = "DURATION")]
-    rebalance_after: Span = Span(meridian_node::REBALANCE_AFTER);
+    rebalance_after: DurationSetting = DurationSetting(meridian_node::REBALANCE_AFTER);
 
     /// How long a command may wait for its shard before the client gets an error [default: 10s]
     #[arg(value_name = "DURATION")]
-    command_timeout: Span = Span(std::time::Duration::from_secs(10));
+    command_timeout: DurationSetting = DurationSetting(std::time::Duration::from_secs(10));
 
     /// Maximum number of connected clients [default: 10000]
     #[arg(value_name = "COUNT", value_parser = count::<u64>)]
@@ -295,12 +295,12 @@ settings! {
 
     /// Close client connections that have been idle for this long; 0 disables it [default: 0ms]
     #[arg(value_name = "DURATION")]
-    idle_timeout: Span = Span(std::time::Duration::ZERO);
+    idle_timeout: DurationSetting = DurationSetting(std::time::Duration::ZERO);
 
     /// How long idempotency keys are remembered. A write that is retried with the same key gets the original reply and
     /// is not executed again [default: 1h]
     #[arg(value_name = "DURATION")]
-    idempotency_window: Span = Span(std::time::Duration::from_secs(3600));
+    idempotency_window: DurationSetting = DurationSetting(std::time::Duration::from_secs(3600));
 
     /// Maximum size of a value, or of any other argument of a command [default: 64MB]
     #[arg(value_name = "SIZE")]
@@ -321,7 +321,7 @@ settings! {
 
     /// How long clients may take to finish their commands at shutdown [default: 10s]
     #[arg(value_name = "DURATION")]
-    drain_timeout: Span = Span(std::time::Duration::from_secs(10));
+    drain_timeout: DurationSetting = DurationSetting(std::time::Duration::from_secs(10));
 
     /// Number of worker threads; 0 means the number of cores minus one [default: 0]
     #[arg(value_name = "COUNT", value_parser = count::<usize>)]

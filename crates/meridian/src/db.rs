@@ -34,7 +34,7 @@ enum DbVerb {
     /// Create a database
     Create(ChangeArguments),
     /// List all databases with their usage
-    List(ListArguments),
+    List(DatabaseListArguments),
     /// Show a database's limits and usage
     Show(ShowArguments),
     /// Change a database's limits, placement or read consistency. Omitted options keep their values
@@ -144,7 +144,7 @@ impl LimitFlags {
 }
 
 #[derive(Debug, clap::Args)]
-struct ListArguments {
+struct DatabaseListArguments {
     #[command(flatten)]
     target: ClusterTarget,
     /// Print JSON
@@ -214,7 +214,7 @@ pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
     }))
 }
 
-async fn list(seed: &NodeClient, arguments: &ListArguments) -> Result<(), Failure> {
+async fn list(seed: &NodeClient, arguments: &DatabaseListArguments) -> Result<(), Failure> {
     let listed = Client::from(seed.clone()).list_databases(None).await?;
     output::print(&show::all(&listed, arguments.json)?)?;
     show::warn_of_stale_usage(&listed, &seed.leader_view(RPC_TIMEOUT).await?);

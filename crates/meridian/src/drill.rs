@@ -5,8 +5,8 @@ mod expect;
 use meridian_drill::{Drill, DrillError, DrillEvent, DrillKind, DrillLogin, DrillOptions, DrillReport};
 
 use crate::{
-    cluster::target::connect, config::Span, failure::Failure, output, process, progress::Progress,
-    security::tls::AdminAccess, signals,
+    cluster::target::connect, config::DurationSetting, failure::Failure, output, process,
+    progress::ProgressDisplay, security::tls::AdminAccess, signals,
 };
 use expect::DrillObjectives;
 
@@ -29,7 +29,7 @@ pub(crate) struct DrillArguments {
     expect: Option<DrillObjectives>,
     /// How long the fault lasts [default: 5s; 0 for rolling-restart, which restarts each node immediately]
     #[arg(long = "for", value_name = "DURATION")]
-    duration: Option<Span>,
+    duration: Option<DurationSetting>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -92,12 +92,12 @@ async fn run_drill(arguments: &DrillArguments) -> Result<DrillReport, Failure> {
     };
     let drill = Drill::prepare(&options, seed).await?;
     let password = std::env::var("REDISCLI_AUTH").unwrap_or_default();
-    let (login, progress) = (DrillLogin { user: arguments.user.clone(), password }, Progress::new());
+    let (login, progress) = (DrillLogin { user: arguments.user.clone(), password }, ProgressDisplay::new());
     Ok(drill.run(login, &|event| show(&progress, event), &stop).await?)
 }
 
 /// Shows a drill event: as one redrawn line on a terminal, or as one line per step in a file or pipe.
-fn show(progress: &Progress, event: DrillEvent<'_>) {
+fn show(progress: &ProgressDisplay, event: DrillEvent<'_>) {
     match event {
         DrillEvent::Note(line) => progress.note(line),
         DrillEvent::Step(step) if !progress.is_terminal() => progress.note(step),

@@ -14,7 +14,7 @@ use meridian_transfer::{
 
 use crate::{
     backup::cluster::ClusterConnection, cluster::target::ClusterTarget, failure::Failure, import::reporter,
-    output, process, progress::Progress,
+    output, process, progress::ProgressDisplay,
 };
 
 #[derive(Debug, clap::Args)]
@@ -94,7 +94,7 @@ pub(crate) fn run(arguments: &ExportArguments) -> Result<(), Failure> {
         "-" => ExportOutput::stream(to, Box::new(io::stdout().lock())),
         _ => ExportOutput::create(Path::new(to))?,
     };
-    let (is_stream, progress) = (out.is_stream(), Arc::new(Progress::new()));
+    let (is_stream, progress) = (out.is_stream(), Arc::new(ProgressDisplay::new()));
     let data = process::run_client(fetch(arguments, &reporter(&progress)))?;
     progress.clear();
     let ExportReport { keys, omissions } = out.write(&data, format, is_gzip, reporter(&progress))?;

@@ -11,7 +11,7 @@ use meridian_transfer::{
     TransferEvent, TransferReporter,
 };
 
-use crate::{failure::Failure, output, progress::Progress};
+use crate::{failure::Failure, output, progress::ProgressDisplay};
 
 const DEFAULT_TARGET: &str = "redis://127.0.0.1:6379";
 
@@ -70,7 +70,7 @@ pub(crate) fn run(arguments: &ImportArguments) -> Result<(), Failure> {
         source_db: arguments.source_db,
         tls: ImportTls { ca: ca.clone(), cert: cert.clone(), key: key.clone(), insecure: *insecure },
     };
-    let progress = Arc::new(Progress::new());
+    let progress = Arc::new(ProgressDisplay::new());
     let import = Import::prepare(options, reporter(&progress)).map_err(|error| match error {
         TransferError::NoMeridian { address } => Failure::usage(format!(
             "{origin} names {address}, which is not a meridian server: nothing was written. Name the target with --to"
@@ -117,7 +117,7 @@ fn summary(counts: &ImportCounts) -> String {
 }
 
 /// Creates a reporter that shows the progress of an import or export on standard error.
-pub(crate) fn reporter(progress: &Arc<Progress>) -> TransferReporter {
+pub(crate) fn reporter(progress: &Arc<ProgressDisplay>) -> TransferReporter {
     let progress = Arc::clone(progress);
     Arc::new(move |event| match event {
         TransferEvent::Note(line) => progress.note(&line),

@@ -19,15 +19,15 @@ const CLEAR_LINE: &str = "\r\x1b[K";
 
 /// The progress display of one command. Dropping it erases the line on a terminal.
 #[derive(Debug)]
-pub(crate) struct Progress {
+pub(crate) struct ProgressDisplay {
     is_terminal: bool,
     is_drawn: AtomicBool,
     last_shown: Mutex<Instant>,
 }
 
-impl Progress {
-    pub(crate) fn new() -> Progress {
-        Progress {
+impl ProgressDisplay {
+    pub(crate) fn new() -> ProgressDisplay {
+        ProgressDisplay {
             is_terminal: io::stderr().is_terminal(),
             is_drawn: AtomicBool::new(false),
             last_shown: Mutex::new(Instant::now()),
@@ -70,7 +70,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressDisplay {
     fn drop(&mut self) {
         self.clear();
     }

@@ -27,9 +27,9 @@ use crate::{
     driver::{self, OverdueShards},
     liveness::{LIVENESS_TIMEOUT, Liveness, NodeHeartbeat, ObservedLiveness},
     loads::DatabaseLoads,
-    machine::{ApplyResult, Machine},
+    machine::{ApplyResult, MetaStateMachine},
     plan::{self, Members, Stalls},
-    state::{Applied, CommandRejection, Usage, would_change},
+    state::{AppliedMetaCommand, CommandRejection, UsageLedger, would_change},
 };
 
 /// The first format in which nodes can be drained and removed.
@@ -97,7 +97,7 @@ pub struct Control {
 }
 
 pub(crate) struct ControlContext {
-    pub(crate) machine: Arc<Machine>,
+    pub(crate) machine: Arc<MetaStateMachine>,
     pub(crate) group: Group,
     pub(crate) liveness: Mutex<Liveness>,
     pub(crate) liveness_changed: Notify,
@@ -114,7 +114,7 @@ impl Control {
     /// The replicas of a node that has been silent for `replace_after` are replaced. A shard that has been overloaded
     /// for `rebalance_after` migrates one database away. `None` turns the automatic action off.
     pub fn new(
-        machine: Arc<Machine>,
+        machine: Arc<MetaStateMachine>,
         group: Group,
         replace_after: Option<Duration>,
         rebalance_after: Option<Duration>,
@@ -157,7 +157,7 @@ impl Control {
     ///
     /// # Errors
     /// If the command is rejected, this node is not the meta leader, or the outcome is unknown.
-    pub async fn propose(&self, kind: Kind) -> Result<Applied, Error> {
+    pub async fn propose(&self, kind: Kind) -> Result<AppliedMetaCommand, Error> {
         self.shared.propose(kind).await
     }
 
@@ -224,7 +224,7 @@ impl Control {
     ///
     /// # Errors
     /// As [`Control::propose`], and if a node runs a version that cannot read the command.
-    pub async fn change_database(&self, kind: Kind, request: Bytes) -> Result<Applied, Error> {
+    pub async fn change_database(&self, kind: Kind, request: Bytes) -> Result<AppliedMetaCommand, Error> {
         self.check_leads()?;
         if let Some(answer) = self.shared.machine.answered(&request) {
             return Ok(answer);
@@ -309,7 +309,7 @@ impl Control {
     /// # Errors
     /// As [`Control::propose`], if the database cannot migrate there now, and if a node's version does not support
     /// migrations.
-    pub async fn migrate_database(&self, name: &str, to: ShardId) -> Result<Applied, Error> {
+    pub async fn migrate_database(&self, name: &str, to: ShardId) -> Result<AppliedMetaCommand, Error> {
         self.migrate_slots(name, to, &[]).await
     }
 
@@ -317,7 +317,12 @@ impl Control {
     ///
     /// # Errors
     /// As for the migration of a whole database.
-    pub async fn migrate_slots(&self, name: &str, to: ShardId, runs: &[SlotRange]) -> Result<Applied, Error> {
+    pub async fn migrate_slots(
+        &self,
+        name: &str,
+        to: ShardId,
+        runs: &[SlotRange],
+    ) -> Result<AppliedMetaCommand, Error> {
         let database = self.movable(name)?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
         if map.format < Format::CONSISTENCY {
@@ -333,7 +338,7 @@ impl Control {
     ///
     /// # Errors
     /// As [`Control::migrate_database`], and if the database is not migrating.
-    pub async fn give_up_migration(&self, name: &str) -> Result<Applied, Error> {
+    pub async fn give_up_migration(&self, name: &str) -> Result<AppliedMetaCommand, Error> {
         let database = self.movable(name)?;
         self.propose(Kind::GiveUpMove(GiveUpMove { database })).await
     }
@@ -368,7 +373,11 @@ impl Control {
     ///
     /// # Errors
     /// As [`Control::propose`], and if a node runs a version that cannot read the command.
-    pub async fn set_node_state(&self, nodes: &[NodeId], state: NodeState) -> Result<Applied, Error> {
+    pub async fn set_node_state(
+        &self,
+        nodes: &[NodeId],
+        state: NodeState,
+    ) -> Result<AppliedMetaCommand, Error> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
         if map.format < FORMAT_OF_NODE_STATES && map.epoch > Epoch(0) {
@@ -430,16 +439,16 @@ impl Control {
 }
 
 impl ControlContext {
-    pub(crate) async fn propose(&self, kind: Kind) -> Result<Applied, Error> {
+    pub(crate) async fn propose(&self, kind: Kind) -> Result<AppliedMetaCommand, Error> {
         self.propose_once(kind, Bytes::new()).await
     }
 
     /// Proposes a command. A non-empty `request` id makes retries idempotent.
-    async fn propose_once(&self, kind: Kind, request: Bytes) -> Result<Applied, Error> {
+    async fn propose_once(&self, kind: Kind, request: Bytes) -> Result<AppliedMetaCommand, Error> {
         let format = self.machine.map().borrow().format.0;
         let command = Command { time_ms: clock::wall_ms(), kind: Some(kind), format, request };
         let (sender, receiver) = oneshot::channel();
-        let done = Box::new(move |result: Result<meridian_raft::Reply, ProposeError>| {
+        let done = Box::new(move |result: Result<meridian_raft::ProposalReply, ProposeError>| {
             // The proposer may have been cancelled.
             let _ = sender.send(result);
         });
@@ -463,7 +472,7 @@ impl ControlContext {
         }
         let (processes, uses, gone) = {
             let mut loads = self.loads.lock();
-            let due = |usage: &Usage| loads.due(usage, Instant::now(), clock::wall_ms());
+            let due = |usage: &UsageLedger| loads.due(usage, Instant::now(), clock::wall_ms());
             let processes = self.machine.with_usage(due);
             self.machine.with_usage(|usage| loads.uses.retain_newer_than(usage.uses()));
             loads.uses.prune(&map);

@@ -21,4 +21,4 @@ pub mod state;
 
 pub use control::{Control, Leaders};
 pub use liveness::ObservedLiveness;
-pub use machine::Machine;
+pub use machine::MetaStateMachine;

@@ -14,7 +14,7 @@ use meridian_topology::{ClusterMap, DatabaseId, Limits, ShardId};
 
 use crate::{
     overload::{OverloadCause, OverloadTracker, ShardLoadReport, choose_database_to_migrate},
-    state::{Usage, UsageCounters, UserLastUse},
+    state::{UsageCounters, UsageLedger, UserLastUse},
 };
 
 /// A process that has not reported for this long is assumed to have exited.
@@ -119,7 +119,7 @@ impl DatabaseLoads {
     }
 
     /// The usage counters to write to the meta log now; empty until the next recording is due.
-    pub(crate) fn due(&mut self, usage: &Usage, now: Instant, now_ms: u64) -> Vec<ProcessUsage> {
+    pub(crate) fn due(&mut self, usage: &UsageLedger, now: Instant, now_ms: u64) -> Vec<ProcessUsage> {
         if self.recorded_at.is_some_and(|at| now < at + USAGE_RECORD_INTERVAL) {
             return Vec::new();
         }
@@ -162,7 +162,7 @@ impl DatabaseLoads {
     pub(crate) fn of(
         &self,
         map: &ClusterMap,
-        usage: &Usage,
+        usage: &UsageLedger,
         now_ms: u64,
         limited: bool,
     ) -> Vec<DatabaseLoad> {
@@ -225,7 +225,7 @@ mod tests {
             .into(),
             ..ClusterMap::default()
         };
-        let (mut loads, usage, start) = (DatabaseLoads::default(), Usage::default(), Instant::now());
+        let (mut loads, usage, start) = (DatabaseLoads::default(), UsageLedger::default(), Instant::now());
         loads.note(&report(1, 100), start);
         // Two nodes may report the same process.
         loads.note(&report(1, 100), start);

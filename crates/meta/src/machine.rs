@@ -10,38 +10,38 @@ use std::{
 
 use bytes::Bytes;
 use meridian_proto::meta::Command;
-use meridian_raft::{Reply, SnapshotSource, StateMachine};
+use meridian_raft::{ProposalReply, SnapshotSource, StateMachine};
 use meridian_topology::{ClusterMap, Format};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
 
-use crate::state::{Applied, CommandRejection, MetaState, Usage};
+use crate::state::{AppliedMetaCommand, CommandRejection, MetaState, UsageLedger};
 
 /// The result of a command, returned to its proposer.
-pub type ApplyResult = Result<Applied, CommandRejection>;
+pub type ApplyResult = Result<AppliedMetaCommand, CommandRejection>;
 
 /// A larger snapshot of the map is rejected as corrupt.
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
 
 /// A replica of the control plane's state.
 #[derive(Debug)]
-pub struct Machine {
+pub struct MetaStateMachine {
     state: Mutex<MetaState>,
     /// The index of the last applied entry; 0 after a restore. Written under the lock of `state`.
     index: AtomicU64,
     map: watch::Sender<Arc<ClusterMap>>,
 }
 
-impl Default for Machine {
+impl Default for MetaStateMachine {
     fn default() -> Self {
         let state = MetaState::default();
         let map = watch::Sender::new(Arc::new(state.map().clone()));
-        Machine { state: Mutex::new(state), index: AtomicU64::new(0), map }
+        MetaStateMachine { state: Mutex::new(state), index: AtomicU64::new(0), map }
     }
 }
 
-impl Machine {
+impl MetaStateMachine {
     /// Subscribes to this replica's map. It starts at epoch 0 and goes through past epochs while the log is replayed.
     pub fn map(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.map.subscribe()
@@ -55,12 +55,12 @@ impl Machine {
     }
 
     /// The answer to an earlier command with this request id.
-    pub(crate) fn answered(&self, request: &[u8]) -> Option<Applied> {
+    pub(crate) fn answered(&self, request: &[u8]) -> Option<AppliedMetaCommand> {
         self.state.lock().answered(request)
     }
 
     /// Calls `look` with the recorded usage of databases.
-    pub(crate) fn with_usage<R>(&self, look: impl FnOnce(&Usage) -> R) -> R {
+    pub(crate) fn with_usage<R>(&self, look: impl FnOnce(&UsageLedger) -> R) -> R {
         look(self.state.lock().usage())
     }
 
@@ -70,8 +70,8 @@ impl Machine {
     }
 }
 
-impl StateMachine for Machine {
-    fn apply(&self, index: u64, payload: &Bytes) -> Reply {
+impl StateMachine for MetaStateMachine {
+    fn apply(&self, index: u64, payload: &Bytes) -> ProposalReply {
         let command = match Command::decode(payload.clone()) {
             Ok(command) if command.kind.is_some() => command,
             // Skipping the entry is safe only if all replicas skip it, which this one cannot know: stop before they
@@ -143,6 +143,6 @@ mod tests {
     )]
     fn an_unknown_command_names_both_formats() {
         let command = Command { format: 9, ..Command::default() };
-        Machine::default().apply(7, &command.encode_to_vec().into());
+        MetaStateMachine::default().apply(7, &command.encode_to_vec().into());
     }
 }

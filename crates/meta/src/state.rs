@@ -29,7 +29,7 @@ pub(crate) use databases::shard_limit;
 pub use recovery::adoption;
 use requests::RecentRequests;
 pub(crate) use usage::UserLastUse;
-pub use usage::{Usage, UsageCounters};
+pub use usage::{UsageCounters, UsageLedger};
 
 /// The newest snapshot version that this build can read.
 const SNAPSHOT_VERSION: u32 = 6;
@@ -53,13 +53,13 @@ pub struct MetaState {
     next_database: u32,
     tokens: BTreeMap<u128, NodeId>,
     time_ms: u64,
-    usage: Usage,
+    usage: UsageLedger,
     requests: RecentRequests,
 }
 
 /// The result of an accepted command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedMetaCommand {
     /// The epoch after the command.
     pub epoch: Epoch,
     /// Whether the command changed the map.
@@ -154,7 +154,7 @@ impl Default for MetaState {
             next_database: 1,
             tokens: BTreeMap::new(),
             time_ms: 0,
-            usage: Usage::default(),
+            usage: UsageLedger::default(),
             requests: RecentRequests::default(),
         }
     }
@@ -167,14 +167,14 @@ impl MetaState {
     }
 
     /// The recorded usage of databases.
-    pub fn usage(&self) -> &Usage {
+    pub fn usage(&self) -> &UsageLedger {
         &self.usage
     }
 
     /// The answer to an earlier command with this request id.
-    pub(crate) fn answered(&self, request: &[u8]) -> Option<Applied> {
+    pub(crate) fn answered(&self, request: &[u8]) -> Option<AppliedMetaCommand> {
         let epoch = self.requests.epoch_of(u128_of_bytes(request)?)?;
-        Some(Applied { epoch, changed: false, node: None })
+        Some(AppliedMetaCommand { epoch, changed: false, node: None })
     }
 
     /// Whether the rules of [`Format::CONVERGENCE`] hold.
@@ -186,7 +186,7 @@ impl MetaState {
     ///
     /// # Errors
     /// If the command is rejected; the state is then unchanged.
-    pub fn apply(&mut self, command: meta::Command) -> Result<Applied, CommandRejection> {
+    pub fn apply(&mut self, command: meta::Command) -> Result<AppliedMetaCommand, CommandRejection> {
         let mut kind = command.kind.ok_or(CommandRejection::Invalid("the command has no kind"))?;
         let initialises = matches!(kind, Kind::Initialise(_));
         if !initialises && self.map.epoch == Epoch(0) {
@@ -220,7 +220,7 @@ impl MetaState {
         if let Some(request) = u128_of_bytes(&command.request).filter(|_| self.converges()) {
             self.requests.add(request, self.map.epoch);
         }
-        Ok(Applied { epoch: self.map.epoch, changed, node })
+        Ok(AppliedMetaCommand { epoch: self.map.epoch, changed, node })
     }
 
     /// Applies a command that returns no node id.
@@ -490,7 +490,7 @@ impl MetaState {
             next_database: snapshot.next_database.max(1),
             tokens,
             time_ms: snapshot.time_ms,
-            usage: snapshot.usage.map(Usage::from).unwrap_or_default(),
+            usage: snapshot.usage.map(UsageLedger::from).unwrap_or_default(),
             requests: RecentRequests::decode(&snapshot.requests).ok_or(DecodeError::Token)?,
         })
     }

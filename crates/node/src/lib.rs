@@ -24,7 +24,7 @@ pub use drills::{FaultHooks, StopOrder};
 pub use grpc::access::Secrets;
 pub use grpc::exec;
 pub use health::clock::{ClockStanding, NodeClock};
-pub use health::status::Observer;
+pub use health::status::NodeObserver;
 pub use member::{ClientListeners, Member};
 pub use meridian_storage::Latency;
 pub use node::{InitError, LogLimits, Node, NodeOptions, REBALANCE_AFTER, REPLACE_AFTER, StartError};

@@ -15,7 +15,7 @@ use std::{
 
 use meridian_meta::{Control, control};
 use meridian_proto::admin::Review;
-use meridian_raft::{Applying, Host, HostOptions};
+use meridian_raft::{Applying, HostOptions, RaftHost};
 use meridian_rt::{blocking, clock, disk::Disk};
 use meridian_storage::{Completions, DataDir, Log, LogOptions, Snapshots};
 use meridian_topology::{
@@ -69,7 +69,7 @@ pub struct Member {
     pub(crate) local_replicas: Arc<LocalReplicas>,
     pub(crate) peers: Arc<PeerClients>,
     pub(crate) tasks: MemberTasks,
-    pub(crate) raft: Arc<Host>,
+    pub(crate) raft: Arc<RaftHost>,
     pub(crate) log: Log,
     pub(crate) draining: watch::Sender<bool>,
     /// Set once the node is asked to stop; it will not lead again.
@@ -353,9 +353,9 @@ fn start_raft(
     current_map: &Arc<CurrentMap>,
     log: &Log,
     snapshots: &Snapshots,
-) -> Arc<Host> {
+) -> Arc<RaftHost> {
     let addresses = Arc::new(MapAddressBook(Arc::clone(current_map)));
-    Host::new(HostOptions {
+    RaftHost::new(HostOptions {
         timing: options.timing,
         dialer: options.dialer.clone(),
         snapshot_log_bytes: options.limits.snapshot_log_bytes,

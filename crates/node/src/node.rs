@@ -54,7 +54,7 @@ use crate::{
         pubsub,
         server::{GuardedRouter, MemberRoutesCell, ServiceRouter},
     },
-    health::status::Observer,
+    health::status::NodeObserver,
     lifecycle::bootstrap::{self, SeedNodes},
     member::Member,
 };
@@ -297,8 +297,8 @@ impl Node {
     }
 
     /// A weak handle for monitoring the node.
-    pub fn observer(&self) -> Observer {
-        Observer(Arc::downgrade(&self.process))
+    pub fn observer(&self) -> NodeObserver {
+        NodeObserver(Arc::downgrade(&self.process))
     }
 
     /// Transfers the node's leaderships, lets in-flight requests finish, and stops.

@@ -30,7 +30,7 @@ use meridian_topology::{Format, ReadLevel, Slot};
 
 use crate::{DatabaseState, session::Session, transaction::queues};
 use audit::AuditRecord;
-use gate::{AdmittedCall, Refusal};
+use gate::{AdmittedCall, GateRefusal};
 use paused::PausedCall;
 use quota::QuotaRole;
 
@@ -54,7 +54,7 @@ pub(crate) enum AdmissionStage {
 pub(crate) enum AdmissionDecision<'a> {
     /// The command may run. On a cluster listener, the slot of its keys is included.
     Admit(AdmittedCall<'a>, Option<Slot>),
-    Refuse(Refusal),
+    Refuse(GateRefusal),
     Wait(AdmissionWait),
 }
 
@@ -148,7 +148,7 @@ impl AdmissionAttempt {
         let may_wait = self.reads_command();
         let checked = match self.resume {
             Ok(stage) => check(session, db, table, stage, words),
-            Err(error) => Err(Refusal::of(error, gate::meant(words))),
+            Err(error) => Err(GateRefusal::of(error, gate::meant(words))),
         };
         let (call, slot) = match checked {
             Ok(admitted) => admitted,
@@ -188,9 +188,9 @@ fn check<'a>(
     table: &RoutingTable,
     stage: AdmissionStage,
     words: &'a [&'a [u8]],
-) -> Result<(AdmittedCall<'a>, Option<Slot>), Refusal> {
+) -> Result<(AdmittedCall<'a>, Option<Slot>), GateRefusal> {
     let call = gate::admit(session, words)?;
-    let refuse = |error| Refusal::of(error, Some(call.command));
+    let refuse = |error| GateRefusal::of(error, Some(call.command));
     let spec = call.command.spec();
     // Most commands exist in format 1, so the cluster map is rarely consulted.
     if spec.format > 1 && db.process.router.map().format < Format(spec.format.into()) {
@@ -198,7 +198,7 @@ fn check<'a>(
     }
     if stage == AdmissionStage::New && db.limiter.is_on() && session.authenticated() {
         let role = QuotaRole::of(call.command, session.transaction().map(|transaction| &*transaction));
-        db.limiter.admit(words, role).map_err(|error| Refusal { is_for_limit: true, ..refuse(error) })?;
+        db.limiter.admit(words, role).map_err(|error| GateRefusal { is_for_limit: true, ..refuse(error) })?;
     }
     let slot = redirect::check(session, db, table, &call, words).map_err(refuse)?;
     Ok((call, slot))

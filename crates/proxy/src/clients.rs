@@ -27,7 +27,7 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::auth::users::Account;
+use crate::auth::users::UserAccount;
 
 use crate::connection::Output;
 pub(crate) use filter::{ClientFilter, ClientKind};
@@ -128,7 +128,7 @@ pub(crate) struct Client {
     /// Number of subscribed channels, patterns and shard channels.
     subscriptions: [AtomicU32; 3],
     labels: Mutex<ClientLabels>,
-    account: Mutex<Arc<Account>>,
+    account: Mutex<Arc<UserAccount>>,
     wake: Notify,
     waiting: Mutex<BlockState>,
     unblocked: Notify,
@@ -333,11 +333,11 @@ impl Client {
     }
 
     /// The account of the client's user.
-    pub(crate) fn account(&self) -> Arc<Account> {
+    pub(crate) fn account(&self) -> Arc<UserAccount> {
         Arc::clone(&self.account.lock())
     }
 
-    pub(crate) fn set_account(&self, account: Arc<Account>) {
+    pub(crate) fn set_account(&self, account: Arc<UserAccount>) {
         *self.account.lock() = account;
     }
 

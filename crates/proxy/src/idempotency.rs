@@ -20,13 +20,13 @@ const KNOWN: Format = Format(EngineCommand::ExecuteOnce.spec().format as u32);
 
 /// A key as the shards store it: prefixed with the command's index in the request, so that each command of a pipeline
 /// has its own key.
-pub(crate) type IdempotencyKey = Box<[u8]>;
+pub(crate) type ScopedIdempotencyKey = Box<[u8]>;
 
 /// Builds the key for the command at index `place` of a request.
 ///
 /// # Errors
 /// Fails if `text` is empty or too long.
-pub(crate) fn key(text: &[u8], place: u32) -> Result<IdempotencyKey, ReplyError> {
+pub(crate) fn key(text: &[u8], place: u32) -> Result<ScopedIdempotencyKey, ReplyError> {
     if !LENGTH.contains(&text.len()) {
         return Err(ReplyError::KEY_LENGTH);
     }
@@ -36,7 +36,7 @@ pub(crate) fn key(text: &[u8], place: u32) -> Result<IdempotencyKey, ReplyError>
 /// The idempotency key and retention time that wrap a command's record.
 #[derive(Clone, Debug)]
 pub(crate) struct IdempotencyEnvelope {
-    key: IdempotencyKey,
+    key: ScopedIdempotencyKey,
     keep_ms: u64,
     /// The fingerprint of the whole command, if the record is one shard's share of it. See [`wire::Once::whole`].
     pub(crate) whole: Option<u128>,
@@ -47,7 +47,10 @@ impl IdempotencyEnvelope {
     ///
     /// # Errors
     /// Fails if the cluster format is too old, so that some replicas may not support idempotency keys.
-    pub(crate) fn new(key: IdempotencyKey, db: &DatabaseState) -> Result<IdempotencyEnvelope, ReplyError> {
+    pub(crate) fn new(
+        key: ScopedIdempotencyKey,
+        db: &DatabaseState,
+    ) -> Result<IdempotencyEnvelope, ReplyError> {
         if db.process.router.map().format < KNOWN {
             return Err(ReplyError::KEY_TOO_EARLY);
         }

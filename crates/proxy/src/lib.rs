@@ -30,7 +30,7 @@ pub use admission::rejection::Rejection;
 pub use cluster::router_view::{REPLICA_TIMEOUT, RouterView};
 pub use cluster::view::{
     AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, FollowerState, FollowerView,
-    KeyspaceContents, KeyspaceStats, LeaderCounters, MemoryUse, Replication, ScriptStats, ShardView,
+    KeyspaceContents, KeyspaceTotals, LeaderCounters, MemoryUse, Replication, ScriptTotals, ShardView,
     Topology,
 };
 pub use config::{OutputLimit, OutputLimits, ProcessSettings, StoredSettings, settings_page};
@@ -38,8 +38,8 @@ pub use connection::{CallError, Caller, Calls, LoginOutcome};
 pub use follower_read::counters::FollowerReadStats;
 pub use follower_read::session_token::{SessionToken, TOKEN_BYTES};
 pub use listener::{AdvertisedTopology, Listener, ListenerKind};
-pub use server::{BindError, Server, ServerOptions, accept_any, listen, prepare};
+pub use server::{BindError, RespServer, ServerOptions, accept_any, listen, prepare};
 pub use state::buffer_pool::BufferLease;
 pub use state::database::DatabaseState;
-pub use state::process::{Identity, ProcessState};
+pub use state::process::{ProcessIdentity, ProcessState};
 pub use stats::metrics::{CommandMetrics, DatabaseMetrics, LATENCY_LIMITS, ProcessMetrics};

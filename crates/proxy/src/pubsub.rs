@@ -29,7 +29,7 @@ use meridian_router::{
 use meridian_topology::DatabaseId;
 use parking_lot::{Mutex, RwLock};
 
-use crate::{clients::Client, config::Config, connection::Output, stats::counters::Stats};
+use crate::{clients::Client, config::Config, connection::Output, stats::counters::DatabaseCounters};
 
 pub(crate) use own::ClientSubscriptions;
 
@@ -45,14 +45,19 @@ pub(crate) struct PubSub {
 
 impl PubSub {
     /// Creates the pub/sub state of the default database.
-    pub(crate) fn new(router: Arc<Router>, config: Arc<Config>, stats: Arc<Stats>) -> PubSub {
+    pub(crate) fn new(router: Arc<Router>, config: Arc<Config>, stats: Arc<DatabaseCounters>) -> PubSub {
         let all = Arc::new(AllSubscriptions::default());
         let follower = HubClient::new(router, Arc::<AllSubscriptions>::clone(&all));
         PubSub::with(DatabaseId::DEFAULT, all, follower, config, stats)
     }
 
     /// Creates the pub/sub state of another database in the same process.
-    pub(crate) fn of(&self, database: DatabaseId, config: Arc<Config>, stats: Arc<Stats>) -> PubSub {
+    pub(crate) fn of(
+        &self,
+        database: DatabaseId,
+        config: Arc<Config>,
+        stats: Arc<DatabaseCounters>,
+    ) -> PubSub {
         PubSub::with(database, Arc::clone(&self.all), Arc::clone(&self.follower), config, stats)
     }
 
@@ -61,7 +66,7 @@ impl PubSub {
         all: Arc<AllSubscriptions>,
         follower: Arc<HubClient>,
         config: Arc<Config>,
-        stats: Arc<Stats>,
+        stats: Arc<DatabaseCounters>,
     ) -> PubSub {
         let table = Arc::new(Subscriptions { names: RwLock::default(), config, stats });
         all.0.write().insert(database, Arc::clone(&table));
@@ -115,7 +120,7 @@ type Subscribers = BTreeMap<u64, Arc<Subscriber>>;
 pub(crate) struct Subscriptions {
     names: RwLock<SubscribedNames>,
     config: Arc<Config>,
-    stats: Arc<Stats>,
+    stats: Arc<DatabaseCounters>,
 }
 
 #[derive(Debug, Default)]

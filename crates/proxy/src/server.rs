@@ -12,7 +12,10 @@ use meridian_rt::{
     clock::Instant,
     net::{
         TcpStream,
-        tls::{Accepted, Credentials, ListenEndpoint, Listener as SocketListener, Protocol},
+        tls::{
+            Accepted, ApplicationProtocol, ClientSocketListener as SocketListener, Credentials,
+            ListenEndpoint,
+        },
     },
 };
 use thiserror::Error;
@@ -20,7 +23,7 @@ use tokio::{io::AsyncWriteExt, sync::watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    ClusterView, DatabaseState, Identity, Listener, ProcessSettings, ProcessState,
+    ClientSocketListener, ClusterView, DatabaseState, ProcessIdentity, ProcessSettings, ProcessState,
     auth::users::follow,
     clients::ClientFlags,
     cluster::departure,
@@ -56,7 +59,7 @@ pub struct BindError {
 /// The settings and services that a server needs.
 pub struct ServerOptions {
     /// The address in it is replaced by the actual listening address.
-    pub identity: Identity,
+    pub identity: ProcessIdentity,
     pub settings: ProcessSettings,
     pub cluster: Arc<dyn ClusterView>,
     /// Routes commands to the shards.
@@ -66,17 +69,17 @@ pub struct ServerOptions {
 
 /// The listeners for Redis clients, and the state that their connections share.
 #[derive(Debug)]
-pub struct Server {
+pub struct RespServer {
     listeners: Vec<SocketListener>,
     /// The name and kind of each entry of `listeners`, in the same order.
-    client_listeners: Vec<Arc<Listener>>,
+    client_listeners: Vec<Arc<ClientSocketListener>>,
     db: Arc<DatabaseState>,
 }
 
-impl Server {
+impl RespServer {
     /// Creates a server for these listeners, of which there must be at least one. Must be called within a Tokio
     /// runtime.
-    pub fn new(listeners: Vec<SocketListener>, options: ServerOptions) -> Server {
+    pub fn new(listeners: Vec<SocketListener>, options: ServerOptions) -> RespServer {
         let (tls, plain): (Vec<&SocketListener>, Vec<&SocketListener>) =
             listeners.iter().partition(|listener| listener.tls().is_some());
         let port = |of: &[&SocketListener]| of.first().map_or(0, |first| first.address().port());
@@ -89,7 +92,7 @@ impl Server {
                 .iter()
                 .any(|listener| listener.tls().is_some_and(Credentials::asks_for_certificates)),
         };
-        let identity = Identity { address, ..options.identity };
+        let identity = ProcessIdentity { address, ..options.identity };
         let ServerOptions { settings, cluster, router, audit, .. } = options;
         let served = Arc::clone(router.served());
         let process = ProcessState::new(identity, Config::new(settings, listens), router, audit);
@@ -99,11 +102,11 @@ impl Server {
         db.pubsub.follower.attach(Arc::downgrade(&db) as _);
         tokio::spawn(follow::run(Arc::downgrade(&db)));
         let client_listeners = vec![Arc::default(); listeners.len()];
-        Server { listeners, client_listeners, db }
+        RespServer { listeners, client_listeners, db }
     }
 
     /// Adds another listener.
-    pub fn add_listener(&mut self, socket: SocketListener, listener: &Arc<Listener>) {
+    pub fn add_listener(&mut self, socket: SocketListener, listener: &Arc<ClientSocketListener>) {
         self.listeners.push(socket);
         self.client_listeners.push(Arc::clone(listener));
     }
@@ -118,7 +121,7 @@ impl Server {
     /// `shutdown-timeout`.
     pub fn run(self, drain: CancellationToken) -> BoxFuture<'static, ()> {
         async move {
-            let Server { listeners, client_listeners, db } = self;
+            let RespServer { listeners, client_listeners, db } = self;
             let connections = TaskTracker::new();
             let is_reachable = listeners.iter().any(is_beyond_loopback);
             let cluster_clients = ClusterClients {
@@ -137,7 +140,7 @@ impl Server {
             });
             let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
             tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-            for (listener, Listener { name, kind }) in
+            for (listener, ClientSocketListener { name, kind }) in
                 listeners.iter().zip(client_listeners.iter().map(|one| &**one))
             {
                 let (address, tls) = (listener.address(), listener.tls().is_some());
@@ -252,7 +255,7 @@ fn accept(
     cluster_clients: &ClusterClients,
     accepted: Accepted,
     peer: SocketAddr,
-    listener: &Arc<Listener>,
+    listener: &Arc<ClientSocketListener>,
 ) {
     let settings = db.process.config.load();
     if db.exceeds_maxclients(0) {
@@ -289,7 +292,7 @@ async fn refuse(accepted: Accepted) {
     let mut reply = Vec::new();
     ReplyError::MAX_CLIENTS.write(&mut reply);
     let refusal = async {
-        let mut stream = accepted.open(Protocol::Redis, &reply).await?;
+        let mut stream = accepted.open(ApplicationProtocol::Redis, &reply).await?;
         stream.write_all(&reply).await.ok()?;
         stream.shutdown().await.ok()
     };
@@ -303,7 +306,7 @@ async fn deny(accepted: Accepted) {
     let mut reply = Vec::new();
     ReplyError::PROTECTED.write(&mut reply);
     let refusal = async {
-        let mut stream = accepted.open(Protocol::Redis, &reply).await?;
+        let mut stream = accepted.open(ApplicationProtocol::Redis, &reply).await?;
         stream.write_all(&reply).await.ok()?;
         stream.shutdown().await.ok()?;
         // Closing with unread input would reset the connection, and the client might not see the error.

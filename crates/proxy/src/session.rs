@@ -11,12 +11,12 @@ use meridian_topology::{ReadLevel, ShardId};
 
 use crate::{
     DatabaseState,
-    auth::users::{Account, Accounts, Login, LoginProof, Users},
+    auth::users::{Accounts, Login, LoginProof, UserAccount, Users},
     clients::{Client, ClientFlags, ClientRegistry, QueuedSize, Registration},
     cluster::departure::MaintenanceSubscription,
     commands::SyncOptions,
     follower_read::level::SessionReads,
-    idempotency::IdempotencyKey,
+    idempotency::ScopedIdempotencyKey,
     listener::{Listener, ListenerKind},
     pubsub::ClientSubscriptions,
     stats::{held_keys::HeldKeysGuard, monitor::MonitorGuard},
@@ -62,7 +62,7 @@ pub(crate) struct Session {
     /// Set when the client has logged in as a user of another database, until the connection switches to it.
     moves: Option<DatabaseSwitch>,
     /// The idempotency key of the next command.
-    key: Option<IdempotencyKey>,
+    key: Option<ScopedIdempotencyKey>,
     /// The read level and session positions.
     reads: SessionReads,
     /// The options set with REPLCONF.
@@ -145,12 +145,12 @@ impl Session {
     }
 
     /// Sets the idempotency key of the next command.
-    pub(crate) fn set_key(&mut self, key: IdempotencyKey) {
+    pub(crate) fn set_key(&mut self, key: ScopedIdempotencyKey) {
         self.key = Some(key);
     }
 
     /// Takes the idempotency key of the next command.
-    pub(crate) fn take_key(&mut self) -> Option<IdempotencyKey> {
+    pub(crate) fn take_key(&mut self) -> Option<ScopedIdempotencyKey> {
         self.key.take()
     }
 
@@ -190,7 +190,7 @@ impl Session {
     }
 
     /// The connection's current user.
-    pub(crate) fn account(&self) -> &Arc<Account> {
+    pub(crate) fn account(&self) -> &Arc<UserAccount> {
         self.login.account()
     }
 

@@ -34,7 +34,7 @@ use crate::{
     config::Config,
     connection::Output,
     state::databases::InvalidationFanout,
-    stats::counters::Stats,
+    stats::counters::DatabaseCounters,
 };
 
 pub(crate) use flight::InFlightGuard;
@@ -76,7 +76,7 @@ pub(crate) struct Tracking {
     registry: ClientRegistry,
     remote_clients: Arc<RemoteClients>,
     config: Arc<Config>,
-    stats: Arc<Stats>,
+    stats: Arc<DatabaseCounters>,
     /// Serializes enabling and disabling tracking.
     switching: Mutex<()>,
     clients: RwLock<BTreeMap<u64, Arc<TrackedClient>>>,
@@ -104,7 +104,7 @@ impl Tracking {
         database: DatabaseId,
         registry: ClientRegistry,
         remote_clients: Arc<RemoteClients>,
-        stats: Arc<Stats>,
+        stats: Arc<DatabaseCounters>,
     ) -> Arc<Tracking> {
         let (caches, router) = (Arc::clone(&process.caches), Arc::clone(&process.router));
         let config = Arc::clone(&process.config);

@@ -12,16 +12,16 @@ use meridian_command::{
     Command, EngineCommand, Protocol, ProxyCommand, ReplyError, acl::Denial, number::parse_i64, wire,
 };
 use meridian_router::{
-    Link, Part, RoutingTable, ShardCall, WaitFor, Waiter,
+    Link, Part, PartWaiter, RoutingTable, ShardCall, WaitFor,
     plan::{Plan, plan},
 };
 use meridian_topology::{DatabaseId, Format, ShardId, Slot};
 
 use crate::{
     DatabaseState,
-    auth::users::Account,
+    auth::users::UserAccount,
     clients::Client,
-    idempotency::{IdempotencyEnvelope, IdempotencyKey},
+    idempotency::{IdempotencyEnvelope, ScopedIdempotencyKey},
     session::DB_COUNT,
     state::buffer_pool::BufferLease,
     stats::held_keys::{HeldKeys, HeldKeysGuard},
@@ -73,7 +73,7 @@ pub(crate) struct Transaction {
     /// The error that EXEC will return, set by the first rejected command.
     refusal: Option<ReplyError>,
     /// The idempotency key of the whole transaction.
-    key: Option<IdempotencyKey>,
+    key: Option<ScopedIdempotencyKey>,
     /// For cluster clients: the slot of the first queued key, and whether any key has another slot.
     slot: Option<Slot>,
     crosses_slots: bool,
@@ -187,7 +187,7 @@ pub(crate) struct TransactionContext {
 
 impl Transaction {
     /// Creates an empty transaction with an optional idempotency key.
-    pub(crate) fn under(key: Option<IdempotencyKey>) -> Transaction {
+    pub(crate) fn under(key: Option<ScopedIdempotencyKey>) -> Transaction {
         Transaction { key, ..Transaction::default() }
     }
 
@@ -200,7 +200,7 @@ impl Transaction {
         watched: &[WatchedKey],
         table: &RoutingTable,
         setting: TransactionContext,
-        account: &Account,
+        account: &UserAccount,
         db: &DatabaseState,
     ) -> Result<PreparedTransaction, ReplyError> {
         let key = self.key.take();
@@ -324,7 +324,7 @@ impl Transaction {
     }
 
     /// Marks the queued commands that the user is no longer permitted to run.
-    fn check(&mut self, account: &Account) {
+    fn check(&mut self, account: &UserAccount) {
         if account.is_unrestricted() {
             return;
         }
@@ -343,7 +343,7 @@ impl Transaction {
         watched: &[WatchedKey],
         table: &RoutingTable,
         mut setting: TransactionContext,
-        account: &Account,
+        account: &UserAccount,
     ) -> Result<PreparedTransaction, ReplyError> {
         if let Some(refusal) = self.refusal {
             return Err(refusal);
@@ -499,7 +499,7 @@ pub(crate) fn unwatch(watched: Vec<WatchedKey>, db: &DatabaseState) {
             slot_version: db.process.router.table().version_on(db.id, shard),
             deadline: db.process.router.deadline(),
             client: 0,
-            waiter: Waiter { target: Arc::new(DiscardReply), part: 0 },
+            waiter: PartWaiter { target: Arc::new(DiscardReply), part: 0 },
         });
     }
 }

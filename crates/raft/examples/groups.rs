@@ -19,7 +19,7 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use meridian_raft::{
-    AddressBook, Group, Host, HostOptions, ProposeError, Reply, SnapshotSource, StateMachine,
+    AddressBook, Group, HostOptions, ProposalReply, ProposeError, RaftHost, SnapshotSource, StateMachine,
 };
 use meridian_rt::{disk::RealDisk, net};
 use meridian_storage::{Log, LogOptions, Snapshots};
@@ -61,7 +61,7 @@ struct Map {
 }
 
 impl StateMachine for Map {
-    fn apply(&self, _: u64, payload: &Bytes) -> Reply {
+    fn apply(&self, _: u64, payload: &Bytes) -> ProposalReply {
         let mut entries = self.entries.lock();
         for record in payload.chunks_exact(RECORD_BYTES) {
             let (key, value) = record.split_at(KEY_BYTES);
@@ -113,7 +113,7 @@ impl AddressBook for Book {
 type Command = (Bytes, oneshot::Sender<Result<(), ProposeError>>);
 
 struct Cluster {
-    hosts: Vec<Arc<Host>>,
+    hosts: Vec<Arc<RaftHost>>,
     servers: Vec<tokio::task::JoinHandle<()>>,
     machines: Vec<Arc<Map>>,
     _directory: tempfile::TempDir,
@@ -130,7 +130,8 @@ impl Cluster {
             let path = cluster._directory.path().join(node.to_string());
             let log = Log::open(disk.clone(), &path.join("log"), options()).unwrap();
             let snapshots = Snapshots::open(disk, &path.join("snapshots")).unwrap();
-            let host = Host::new(HostOptions::new(ClusterId(1), NodeId(node), log, snapshots, book.clone()));
+            let host =
+                RaftHost::new(HostOptions::new(ClusterId(1), NodeId(node), log, snapshots, book.clone()));
             let listener = net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             book.0.lock().insert(node, listener.local_addr().unwrap().to_string());
             let serving =
@@ -212,7 +213,7 @@ async fn propose(group: Group, mut commands: mpsc::UnboundedReceiver<Command>, p
         in_flight.fetch_add(1, Ordering::AcqRel);
         proposed.fetch_add(1, Ordering::Relaxed);
         let (in_flight, landed) = (in_flight.clone(), landed.clone());
-        let done = move |outcome: Result<Reply, ProposeError>| {
+        let done = move |outcome: Result<ProposalReply, ProposeError>| {
             for reply in replies {
                 let _ = reply.send(outcome.as_ref().map(drop).map_err(|error| *error));
             }
@@ -328,7 +329,7 @@ async fn failover(cluster: &mut Cluster, groups: u32) {
     for group in &led {
         loop {
             let (sender, outcome) = oneshot::channel();
-            let done = |outcome: Result<Reply, ProposeError>| sender.send(outcome.is_ok()).unwrap();
+            let done = |outcome: Result<ProposalReply, ProposeError>| sender.send(outcome.is_ok()).unwrap();
             let record = record(&mut u64::from(group + 1), KEYS);
             cluster.leader(*group).await.propose(record, Box::new(done));
             if outcome.await.unwrap() {

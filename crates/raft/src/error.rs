@@ -20,7 +20,7 @@ pub enum ProposeError {
 
 /// Why a replica could not be opened.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
+pub enum OpenReplicaError {
     /// The shard is already open.
     #[error("the shard is open already")]
     AlreadyOpen,
@@ -57,7 +57,7 @@ pub enum BootstrapError {
 
 /// Why a leadership transfer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TransferError {
+pub enum LeaderTransferError {
     /// This node is not the leader.
     #[error("this node does not lead")]
     NotLeader {

@@ -20,8 +20,8 @@ use openraft::{
 use tokio::{runtime::Handle, sync::watch};
 
 use crate::{
-    error::{BootstrapError, MembershipError, ProposeError, TransferError},
-    machine::Reply,
+    error::{BootstrapError, LeaderTransferError, MembershipError, ProposeError},
+    machine::ProposalReply,
     replica::{RaftReplica, send_now},
     types::{Metrics, Proposal, ProposalResponder, RaftTypeConfig},
     wire,
@@ -112,7 +112,7 @@ pub struct GroupStatus {
 }
 
 /// The callback that receives a proposal's outcome.
-pub type Done = Box<dyn FnOnce(Result<Reply, ProposeError>) + Send>;
+pub type ProposalCallback = Box<dyn FnOnce(Result<ProposalReply, ProposeError>) + Send>;
 
 /// A replica of a shard on this node.
 #[derive(Clone)]
@@ -159,7 +159,7 @@ impl Group {
     /// block.
     ///
     /// Those proposals of one task that are logged keep the order in which they were made.
-    pub fn propose(&self, payload: Bytes, done: Done) {
+    pub fn propose(&self, payload: Bytes, done: ProposalCallback) {
         thread_local! {
             static IS_PROPOSING: Cell<bool> = const { Cell::new(false) };
         }
@@ -294,7 +294,7 @@ impl Group {
     /// # Errors
     /// If this node does not lead, the target is not fit to lead, or it is not elected in time; in the last case the
     /// group holds a normal election.
-    pub async fn transfer(&self, to: NodeId) -> Result<(), TransferError> {
+    pub async fn transfer(&self, to: NodeId) -> Result<(), LeaderTransferError> {
         self.check_transfer(to)?;
         self.flush(to).await;
         // Check again: the term or the leader may have changed during the wait.
@@ -308,7 +308,7 @@ impl Group {
             .trigger()
             .transfer_leader(to.0)
             .await
-            .map_err(|fatal| TransferError::Stopped(fatal.to_string()))?;
+            .map_err(|fatal| LeaderTransferError::Stopped(fatal.to_string()))?;
         // openraft may have received the request in a later term, if this node was re-elected meanwhile.
         let handed_over_in = self.0.with_metrics(|metrics| metrics.current_term);
         if self.0.with_metrics(|metrics| metrics.state == ServerState::Leader) {
@@ -319,8 +319,8 @@ impl Group {
             leadership.wait_for(|now| now.term > term && now.leader.is_some_and(|leader| leader != node));
         match tokio::time::timeout(self.0.timeouts.timing().election_max * 2, elected).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(TransferError::Stopped("the replica was closed".to_owned())),
-            Err(_) => Err(TransferError::TimedOut),
+            Ok(Err(_)) => Err(LeaderTransferError::Stopped("the replica was closed".to_owned())),
+            Err(_) => Err(LeaderTransferError::TimedOut),
         }
     }
 
@@ -343,35 +343,35 @@ impl Group {
         }
     }
 
-    fn check_transfer(&self, to: NodeId) -> Result<u64, TransferError> {
+    fn check_transfer(&self, to: NodeId) -> Result<u64, LeaderTransferError> {
         let replica = &self.0;
         let checked = replica.with_metrics(|metrics| {
             if metrics.state != ServerState::Leader {
-                return Err(TransferError::NotLeader { leader: metrics.current_leader.map(NodeId) });
+                return Err(LeaderTransferError::NotLeader { leader: metrics.current_leader.map(NodeId) });
             }
             let voters = metrics.membership_config.membership().get_joint_config();
             if to == replica.node || !voters.iter().all(|voters| voters.contains(&to.0)) {
-                return Err(TransferError::NotAVoter);
+                return Err(LeaderTransferError::NotAVoter);
             }
             if replica.progress.is_fenced(to) {
-                return Err(TransferError::Fenced);
+                return Err(LeaderTransferError::Fenced);
             }
             let has = matched(metrics).find(|(node, _)| *node == to.0).map_or(0, |(_, index)| index);
             let behind = metrics.last_log_index.unwrap_or(0).saturating_sub(has);
             if behind > TRANSFER_LAG_MAX {
-                return Err(TransferError::Behind { entries: behind });
+                return Err(LeaderTransferError::Behind { entries: behind });
             }
             Ok(metrics.current_term)
         })?;
-        let up_since = replica.links.up_since(to.0).ok_or(TransferError::Unreachable)?;
+        let up_since = replica.links.up_since(to.0).ok_or(LeaderTransferError::Unreachable)?;
         // The transfer request is sent only once, and a restarted node has a link before it has opened its replicas.
         // So require an acknowledgement on the current link.
         let followed = replica.lease.followed_at(checked, to.0);
         let follows =
             followed.is_some_and(|at| at >= up_since && at.elapsed() < replica.timeouts.timing().silence());
         match follows {
-            false => Err(TransferError::Silent),
-            true if replica.lease.is_restoring(to.0) => Err(TransferError::Restoring),
+            false => Err(LeaderTransferError::Silent),
+            true if replica.lease.is_restoring(to.0) => Err(LeaderTransferError::Restoring),
             true => Ok(checked),
         }
     }
@@ -520,7 +520,7 @@ fn matched(metrics: &Metrics) -> impl Iterator<Item = (u64, u64)> + '_ {
     replication.map(|(node, matched)| (*node, matched.as_ref().map_or(0, |id| id.index())))
 }
 
-fn conclude(outcome: Option<ClientWriteResult<RaftTypeConfig>>) -> Result<Reply, ProposeError> {
+fn conclude(outcome: Option<ClientWriteResult<RaftTypeConfig>>) -> Result<ProposalReply, ProposeError> {
     match outcome {
         Some(Ok(response)) => Ok(response.data.into_reply()),
         Some(Err(ClientWriteError::ForwardToLeader(forward))) => {

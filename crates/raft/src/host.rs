@@ -27,7 +27,7 @@ use crate::{
     applying::Applying,
     compaction::{self, CompactionLimit},
     deferred_replication::DeferredReplication,
-    error::OpenError,
+    error::OpenReplicaError,
     group::{Group, Leadership},
     lease::LeaderLease,
     link::{AddressBook, MESSAGE_BYTES_MAX, PeerLinks},
@@ -38,7 +38,7 @@ use crate::{
     progress::ApplyProgress,
     replica::{LeaderContact, RaftReplica, send_now},
     rollback_detector::{self, RollbackDetector},
-    service::{Service, ServiceContext},
+    service::{RaftPeerService, ServiceContext},
     snapshot::SnapshotStore,
     staleness::Staleness,
     ticker,
@@ -49,7 +49,7 @@ use crate::{
 };
 
 /// The gRPC service that a node adds to its server.
-pub type RaftServer = RaftServiceServer<Service>;
+pub type RaftServer = RaftServiceServer<RaftPeerService>;
 
 /// The default log size at which a replica takes a snapshot.
 pub const SNAPSHOT_LOG_BYTES: u64 = 128 << 20;
@@ -60,7 +60,7 @@ const TRANSFER_TARGET_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// openraft's backoff after replication failures.
 const REPLICATION_BACKOFF: &str = "5ms 10ms 20ms ...250ms";
 
-/// The dependencies and settings of a [`Host`].
+/// The dependencies and settings of a [`RaftHost`].
 pub struct HostOptions {
     /// The cluster id; nodes of other clusters are rejected.
     pub cluster: ClusterId,
@@ -151,7 +151,7 @@ impl OpenReplicas {
 }
 
 /// The Raft layer of a node: its replicas and its links to other nodes.
-pub struct Host {
+pub struct RaftHost {
     node: NodeId,
     log: Log,
     snapshots: Snapshots,
@@ -165,16 +165,16 @@ pub struct Host {
     applying: Applying,
     groups: Arc<OpenReplicas>,
     links: Arc<PeerLinks>,
-    service: Service,
+    service: RaftPeerService,
     rollback_detector: Arc<RollbackDetector>,
     /// One lock per shard, which serializes opening and closing it without blocking other shards.
     turns: Mutex<BTreeMap<u32, Arc<tokio::sync::Mutex<()>>>>,
     stop: CancellationToken,
 }
 
-impl Host {
+impl RaftHost {
     /// A host without replicas. Must be called in a runtime.
-    pub fn new(options: HostOptions) -> Arc<Host> {
+    pub fn new(options: HostOptions) -> Arc<RaftHost> {
         let HostOptions { cluster, node, log, snapshots, addresses, dialer, timing, .. } = options;
         let groups = Arc::new(OpenReplicas::default());
         let stop = CancellationToken::new();
@@ -190,7 +190,7 @@ impl Host {
             rollback_detector: Arc::clone(&rollback_detector),
             stop: stop.clone(),
         });
-        let service = Service::new(ServiceContext {
+        let service = RaftPeerService::new(ServiceContext {
             cluster,
             node,
             groups: Arc::clone(&groups),
@@ -204,7 +204,7 @@ impl Host {
             Arc::clone(&groups),
             stop.clone(),
         ));
-        Arc::new(Host {
+        Arc::new(RaftHost {
             node,
             log,
             snapshots,
@@ -234,18 +234,22 @@ impl Host {
         &self,
         shard: ShardId,
         machine: Arc<dyn StateMachine>,
-    ) -> BoxFuture<'_, Result<Group, OpenError>> {
+    ) -> BoxFuture<'_, Result<Group, OpenReplicaError>> {
         // Boxed so that openraft is compiled once, in this crate, and not in every crate that opens a replica.
         self.open_locked(shard, machine).boxed()
     }
 
-    async fn open_locked(&self, shard: ShardId, machine: Arc<dyn StateMachine>) -> Result<Group, OpenError> {
+    async fn open_locked(
+        &self,
+        shard: ShardId,
+        machine: Arc<dyn StateMachine>,
+    ) -> Result<Group, OpenReplicaError> {
         let turn = self.turn(shard);
         let _turn = turn.lock().await;
         if self.groups.get(shard.0).is_some() {
-            return Err(OpenError::AlreadyOpen);
+            return Err(OpenReplicaError::AlreadyOpen);
         }
-        let failed = |error: std::io::Error| OpenError::Restore(error.to_string());
+        let failed = |error: std::io::Error| OpenReplicaError::Restore(error.to_string());
         let log = self.log.group(shard.0);
         let snapshots = SnapshotStore::new(self.snapshots.clone(), shard.0);
         let (vote, record) = self.last_vote(shard, &snapshots).await?;
@@ -307,7 +311,7 @@ impl Host {
         if self.stop.is_cancelled() {
             self.groups.remove(shard);
             halt(&replica).await;
-            return Err(OpenError::ShuttingDown);
+            return Err(OpenReplicaError::ShuttingDown);
         }
         Ok(Group(replica))
     }
@@ -317,15 +321,15 @@ impl Host {
         &self,
         shard: ShardId,
         snapshots: &SnapshotStore,
-    ) -> Result<(Option<Vote>, VoteRecord), OpenError> {
+    ) -> Result<(Option<Vote>, VoteRecord), OpenReplicaError> {
         let (log, failed) =
-            (self.log.group(shard.0), |error: std::io::Error| OpenError::Restore(error.to_string()));
+            (self.log.group(shard.0), |error: std::io::Error| OpenReplicaError::Restore(error.to_string()));
         if VoteRecord::load(&log).map_err(failed)?.1.has_leftovers {
             // The process ended in the middle of removing an earlier replica.
             tombstone::write_tombstone(&self.log, snapshots, shard.0).await.map_err(failed)?;
         }
         match self.snapshots.damage(shard.0) {
-            Some(why) => Err(OpenError::Damaged(why)),
+            Some(why) => Err(OpenReplicaError::Damaged(why)),
             None => VoteRecord::load(&log).map_err(failed),
         }
     }
@@ -426,7 +430,7 @@ impl Host {
     }
 }
 
-impl Drop for Host {
+impl Drop for RaftHost {
     /// A host that was not shut down stops asynchronously, as if it had crashed.
     fn drop(&mut self) {
         self.stop.cancel();
@@ -451,14 +455,14 @@ fn not_restored(
     progress: &ApplyProgress,
     log: &GroupLog,
     snapshots: &SnapshotStore,
-) -> OpenError {
+) -> OpenReplicaError {
     let is_missing = log.state().purged.is_some() && snapshots.latest().is_ok_and(|latest| latest.is_none());
     if is_missing {
-        OpenError::Damaged("its file is missing".to_owned())
+        OpenReplicaError::Damaged("its file is missing".to_owned())
     } else if progress.is_damaged.load(Ordering::Acquire) {
-        OpenError::Damaged(why)
+        OpenReplicaError::Damaged(why)
     } else {
-        OpenError::Restore(why)
+        OpenReplicaError::Restore(why)
     }
 }
 

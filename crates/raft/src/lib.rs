@@ -1,6 +1,6 @@
 //! Runs the Raft groups of a node, one per shard. This is the only crate that uses openraft.
 //!
-//! A [`Host`] holds the groups of a node; a [`Group`] is one replica. Entries are opaque bytes, applied to a
+//! A [`RaftHost`] holds the groups of a node; a [`Group`] is one replica. Entries are opaque bytes, applied to a
 //! [`StateMachine`]. All groups share the node's log and one stream to every other node.
 //!
 //! Invariants: a proposal's outcome is reported exactly once, and *not leader* means that it was definitely not
@@ -38,11 +38,11 @@ mod wire;
 
 pub use applying::Applying;
 pub use bootstrap::bootstrap_closed;
-pub use error::{BootstrapError, MembershipError, OpenError, ProposeError, TransferError};
-pub use group::{Done, Group, GroupStatus, Leadership, Role};
-pub use host::{Host, HostOptions, RaftServer, SNAPSHOT_LOG_BYTES};
+pub use error::{BootstrapError, LeaderTransferError, MembershipError, OpenReplicaError, ProposeError};
+pub use group::{Group, GroupStatus, Leadership, ProposalCallback, Role};
+pub use host::{HostOptions, RaftHost, RaftServer, SNAPSHOT_LOG_BYTES};
 pub use link::AddressBook;
-pub use machine::{Reply, SnapshotSource, StateMachine};
+pub use machine::{ProposalReply, SnapshotSource, StateMachine};
 pub use recover::force_single_voter;
-pub use service::Service;
+pub use service::RaftPeerService;
 pub use timing::Timing;

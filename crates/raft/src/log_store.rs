@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::{Stream, stream};
-use meridian_storage::{Done, GroupLog, LogPosition};
+use meridian_storage::{GroupLog, LogPosition, SyncCallback};
 use openraft::{
     EntryPayload, LogState, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
@@ -85,7 +85,7 @@ impl LogStore {
 }
 
 /// Runs an operation of the log and waits until it is done.
-pub(crate) async fn wait(operation: impl FnOnce(Done)) -> io::Result<()> {
+pub(crate) async fn wait(operation: impl FnOnce(SyncCallback)) -> io::Result<()> {
     let (sender, receiver) = oneshot::channel();
     operation(Box::new(move |result| {
         // The receiver is gone if the replica has stopped.

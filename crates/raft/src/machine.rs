@@ -35,13 +35,13 @@ use crate::{
 const APPLY_TIME_SLICE: Duration = Duration::from_millis(2);
 
 /// The state machine's reply to a proposal.
-pub type Reply = Box<dyn Any + Send>;
+pub type ProposalReply = Box<dyn Any + Send>;
 
 /// The replicated state: a function of the entries that were applied to it.
 pub trait StateMachine: Send + Sync + 'static {
     /// Applies a proposal. Called in log order, once for every entry in a run of the process. If the entry cannot be
     /// applied it must panic with a message for the operator, which stops the replica.
-    fn apply(&self, index: u64, payload: &Bytes) -> Reply;
+    fn apply(&self, index: u64, payload: &Bytes) -> ProposalReply;
 
     /// Whether no client waits for this proposal's reply, so that it may be synced and applied a few milliseconds
     /// later.
@@ -103,7 +103,7 @@ impl Applier {
 
     /// Applies a proposal. A panic stops this replica and blocks reads of the half-applied state, so that it cannot
     /// diverge silently.
-    fn apply_proposal(&self, index: u64, payload: &Bytes) -> io::Result<Reply> {
+    fn apply_proposal(&self, index: u64, payload: &Bytes) -> io::Result<ProposalReply> {
         if self.skipped.contains(&index) {
             tracing::warn!(
                 shard = self.snapshots.group(),

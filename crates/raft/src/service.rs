@@ -29,7 +29,7 @@ use crate::{
 
 /// Serves the Raft requests of other nodes for all replicas of this node.
 #[derive(Clone)]
-pub struct Service(Arc<ServiceContext>);
+pub struct RaftPeerService(Arc<ServiceContext>);
 
 pub(crate) struct ServiceContext {
     pub(crate) cluster: ClusterId,
@@ -40,9 +40,9 @@ pub(crate) struct ServiceContext {
     pub(crate) stop: CancellationToken,
 }
 
-impl Service {
+impl RaftPeerService {
     pub(crate) fn new(shared: ServiceContext) -> Self {
-        Service(Arc::new(shared))
+        RaftPeerService(Arc::new(shared))
     }
 }
 
@@ -95,7 +95,7 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 type ReplicateResponses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl RaftService for Service {
+impl RaftService for RaftPeerService {
     type ReplicateStream = ReplicateResponses<pb::AppendAnswers>;
 
     async fn replicate(

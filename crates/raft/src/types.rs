@@ -9,7 +9,7 @@ use bytes::Bytes;
 use openraft::{EmptyNode, EntryPayload, impls, raft::responder::Responder, vote::RaftLeaderId};
 use parking_lot::Mutex;
 
-use crate::machine::Reply;
+use crate::machine::ProposalReply;
 
 /// Binds openraft's type parameters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,14 +72,14 @@ impl fmt::Display for Proposal {
 ///
 /// The lock is never contended: it only makes the type `Sync`, which openraft requires.
 #[derive(Default)]
-pub(crate) struct ApplyReply(Mutex<Option<Reply>>);
+pub(crate) struct ApplyReply(Mutex<Option<ProposalReply>>);
 
 impl ApplyReply {
-    pub(crate) fn new(reply: Reply) -> Self {
+    pub(crate) fn new(reply: ProposalReply) -> Self {
         ApplyReply(Mutex::new(Some(reply)))
     }
 
-    pub(crate) fn into_reply(self) -> Reply {
+    pub(crate) fn into_reply(self) -> ProposalReply {
         self.0.into_inner().unwrap_or_else(|| Box::new(()) as Box<dyn Any + Send>)
     }
 }

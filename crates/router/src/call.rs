@@ -11,7 +11,7 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::{Link, Part, Router, WaitFor, Waiter, link::CollectedReplies, merge};
+use crate::{Link, Part, PartWaiter, Router, WaitFor, link::CollectedReplies, merge};
 
 /// Commands for one shard, executed in order by [`Router::execute`].
 #[derive(Clone, Debug)]
@@ -129,10 +129,10 @@ pub(crate) struct CallWaiter {
 impl CallWaiter {
     /// Returns the waiter to put in the part, and the receiver of the result.
     #[expect(clippy::new_ret_no_self, reason = "the link holds it")]
-    pub(crate) fn new() -> (Waiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
+    pub(crate) fn new() -> (PartWaiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
         let (sender, receiver) = oneshot::channel();
         let target = Arc::new(CallWaiter { sender: Mutex::new(Some(sender)), collected: Mutex::default() });
-        (Waiter { target, part: 0 }, receiver)
+        (PartWaiter { target, part: 0 }, receiver)
     }
 }
 

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use meridian_admin::leader::{self, Policy, Resend, Retry};
+use meridian_admin::leader::{self, Resend, Retry, RetryPolicy};
 use meridian_proto::{
     convert::{bytes_of_u128, run_of},
     copies::{CopyRequest, CopyResponse, copies_client::CopiesClient},
@@ -91,10 +91,10 @@ impl Router {
         database: DatabaseId,
         only: Option<&DatabasePart>,
     ) -> Result<DatabaseExport, DatabaseExportError> {
-        let policy = Policy {
+        let policy = RetryPolicy {
             retry: Some(Retry { until: Instant::now() + RETRY_DEADLINE, backoff: BACKOFF }),
             is_final: |status| !matches!(status.code(), Code::Unavailable | Code::Aborted | Code::Cancelled),
-            ..Policy::new(Resend::Always)
+            ..RetryPolicy::new(Resend::Always)
         };
         let attempt = |database| async move {
             let tried = tokio::time::timeout(ATTEMPT_TIMEOUT, self.try_export(database, only)).await;

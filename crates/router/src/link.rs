@@ -84,12 +84,12 @@ pub struct Part {
     /// The id of the client connection in this process that sent the commands; 0 for none.
     pub client: u64,
     /// The recipient of the replies.
-    pub waiter: Waiter,
+    pub waiter: PartWaiter,
 }
 
 /// The recipient of a part's replies.
 #[derive(Clone, Debug)]
-pub struct Waiter {
+pub struct PartWaiter {
     /// Receives the replies.
     pub target: Arc<dyn WaitFor>,
     /// The index by which the target tells its parts apart.
@@ -126,7 +126,7 @@ pub trait WaitFor: Send + Sync + fmt::Debug {
 
     /// For a part that has been redirected before by a slot migration: its position in the redirect queue, and the
     /// wrapped waiter.
-    fn redirect(&self) -> Option<(Vec<u64>, Waiter)> {
+    fn redirect(&self) -> Option<(Vec<u64>, PartWaiter)> {
         None
     }
 }
@@ -198,7 +198,7 @@ struct QueuedPart {
     deadline: Instant,
     client: u64,
     /// Taken when the client gets its reply or an error.
-    waiter: Option<Waiter>,
+    waiter: Option<PartWaiter>,
     /// 0 until it is first sent, and for reads outside the log.
     first_sequence: u64,
     /// For a read that needs a position in the log: the first sequence number whose write it must not see. Otherwise 0.
@@ -249,7 +249,7 @@ pub(crate) struct LeaderReport {
 }
 
 /// Results that are delivered to their waiters after the lock is released.
-type CompletedParts = Vec<(Waiter, Result<Bytes, ReplyError>)>;
+type CompletedParts = Vec<(PartWaiter, Result<Bytes, ReplyError>)>;
 
 fn hand_out(answers: CompletedParts) {
     for (waiter, result) in answers {

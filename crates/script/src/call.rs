@@ -20,7 +20,7 @@ use scoped_tls_hkt::scoped_thread_local;
 use smallvec::SmallVec;
 
 use crate::{
-    Host, Refused,
+    Refused, ScriptHost,
     budget::Budget,
     float, order, raise,
     reply::{self, Scalar},
@@ -40,7 +40,7 @@ const BYTES_PER_INSTRUCTION: usize = 4;
 
 scoped_thread_local! {
     /// The host of the current run on this thread. The Lua callbacks outlive every host, so they cannot capture it.
-    pub(crate) static mut HOST: for<'h> &'h mut (dyn Host + 'h)
+    pub(crate) static mut HOST: for<'h> &'h mut (dyn ScriptHost + 'h)
 }
 
 /// The inline capacity for a command's words, which is enough for most calls.
@@ -110,7 +110,7 @@ impl Gate {
         self.host_runs.get()
     }
 
-    fn ask<T>(&self, ask: impl FnOnce(&mut dyn Host) -> T) -> T {
+    fn ask<T>(&self, ask: impl FnOnce(&mut dyn ScriptHost) -> T) -> T {
         self.host_runs.set(true);
         let answer = HOST.with(|host| ask(host));
         self.host_runs.set(false);

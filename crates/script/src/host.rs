@@ -12,7 +12,7 @@ pub enum Refused {
 }
 
 /// Executes the commands of one script.
-pub trait Host {
+pub trait ScriptHost {
     /// Whether the command exists for this script. Replicas of older versions do not know newer commands, so all
     /// replicas must treat those as unknown while the cluster may contain such a replica.
     fn knows(&mut self, _command: Command) -> bool {

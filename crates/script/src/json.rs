@@ -23,7 +23,7 @@ enum Invalid {
 
 /// The settings of one script.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Config {
+pub(crate) struct CjsonSettings {
     convert_sparse: bool,
     sparse_ratio: i64,
     sparse_safe: i64,
@@ -35,7 +35,7 @@ pub(crate) struct Config {
     keep_buffer: bool,
 }
 
-const DEFAULTS: Config = Config {
+const DEFAULTS: CjsonSettings = CjsonSettings {
     convert_sparse: false,
     sparse_ratio: 2,
     sparse_safe: 10,
@@ -47,14 +47,14 @@ const DEFAULTS: Config = Config {
     keep_buffer: true,
 };
 
-impl Default for Config {
-    fn default() -> Config {
+impl Default for CjsonSettings {
+    fn default() -> CjsonSettings {
         DEFAULTS
     }
 }
 
 /// The settings shared by the functions of one `cjson` instance.
-pub(crate) type SharedConfig = Rc<Cell<Config>>;
+pub(crate) type SharedConfig = Rc<Cell<CjsonSettings>>;
 
 /// The cost of `cjson.new`, in instructions.
 const LIBRARY_INSTRUCTIONS: usize = 2000;
@@ -93,17 +93,18 @@ pub(crate) fn library(lua: &Lua, config: &SharedConfig) -> mlua::Result<Table> {
 }
 
 fn settings(lua: &Lua, table: &Table, config: &SharedConfig) -> mlua::Result<()> {
-    let number = |name: &'static str, range: RangeInclusive<i64>, field: fn(&mut Config) -> &mut i64| {
-        let own = Rc::clone(config);
-        let set = move |lua: &Lua, args: MultiValue| {
-            at_most(lua, &args, 1, name)?;
-            let mut config = own.get();
-            integer_option(lua, &args, 0, name, range.clone(), field(&mut config))?;
-            own.set(config);
-            Ok(*field(&mut config) as f64)
+    let number =
+        |name: &'static str, range: RangeInclusive<i64>, field: fn(&mut CjsonSettings) -> &mut i64| {
+            let own = Rc::clone(config);
+            let set = move |lua: &Lua, args: MultiValue| {
+                at_most(lua, &args, 1, name)?;
+                let mut config = own.get();
+                integer_option(lua, &args, 0, name, range.clone(), field(&mut config))?;
+                own.set(config);
+                Ok(*field(&mut config) as f64)
+            };
+            table.raw_set(name, lua.create_function(set)?)
         };
-        table.raw_set(name, lua.create_function(set)?)
-    };
     number("encode_max_depth", 1..=i64::from(i32::MAX), |config| &mut config.encode_depth)?;
     number("decode_max_depth", 1..=i64::from(i32::MAX), |config| &mut config.decode_depth)?;
     number("encode_number_precision", 1..=14, |config| &mut config.precision)?;

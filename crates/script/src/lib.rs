@@ -1,4 +1,4 @@
-//! Runs Lua scripts and function libraries in a deterministic sandbox with a single callback, [`Host`].
+//! Runs Lua scripts and function libraries in a deterministic sandbox with a single callback, [`ScriptHost`].
 //!
 //! Every replica runs every script, so a run depends only on the script, its arguments, the host's replies and the
 //! [`RunOptions`] (time, seed, limits). Each run gets a Lua state that is indistinguishable from a new one
@@ -48,7 +48,7 @@ mod work;
 
 pub use meridian_command::shebang::{LibraryHead, ScriptFlags, ScriptHead, library_head, script_head};
 
-pub use host::{Host, Refused};
+pub use host::{Refused, ScriptHost};
 pub use library::{FunctionInfo, LibraryInfo, load_library};
 pub use log::{LogLimit, ScriptLog};
 pub use program::Program;

@@ -8,7 +8,7 @@ use std::{
 use meridian_command::{Protocol, ReplyError, ReplyWriter};
 
 use crate::{
-    Host, Program, ScriptLog,
+    Program, ScriptHost, ScriptLog,
     call::HOST,
     float, library, raise, reply,
     sandbox::{Ran, Sandbox, ScriptFailure, contained},
@@ -62,7 +62,7 @@ pub struct Call<'a> {
 /// # Errors
 /// The error reply, if the script fails or returns an error.
 pub fn eval(
-    host: &mut dyn Host,
+    host: &mut dyn ScriptHost,
     terms: &RunOptions,
     call: &Call<'_>,
     out: &mut ReplyWriter<'_>,
@@ -77,7 +77,7 @@ pub fn eval(
 /// # Errors
 /// The error reply, if the function does not exist, fails or returns an error.
 pub fn call_function(
-    host: &mut dyn Host,
+    host: &mut dyn ScriptHost,
     terms: &RunOptions,
     call: &Call<'_>,
     out: &mut ReplyWriter<'_>,
@@ -95,7 +95,7 @@ pub fn call_function(
 }
 
 fn run(
-    host: &mut dyn Host,
+    host: &mut dyn ScriptHost,
     terms: &RunOptions,
     call: &Call<'_>,
     out: &mut ReplyWriter<'_>,

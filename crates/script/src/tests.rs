@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use meridian_command::{Command, EngineCommand, Protocol, ReplyWriter};
 
-use crate::{Call, Host, Program, Refused, RunOptions, call_function, eval, load_library, sha1_hex};
+use crate::{Call, Program, Refused, RunOptions, ScriptHost, call_function, eval, load_library, sha1_hex};
 
 #[derive(Default)]
 struct Keys {
     keys: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-impl Host for Keys {
+impl ScriptHost for Keys {
     /// Permits every command except STRLEN.
     fn permit(&mut self, command: Command, _: &[&[u8]], _: usize, _: bool) -> Result<(), Vec<u8>> {
         match command {
@@ -311,7 +311,7 @@ fn what_a_library_has_kept_registers_no_more() {
 #[derive(Default)]
 struct Counts(Vec<usize>);
 
-impl Host for Counts {
+impl ScriptHost for Counts {
     fn permit(&mut self, _: Command, _: &[&[u8]], _: usize, _: bool) -> Result<(), Vec<u8>> {
         Ok(())
     }

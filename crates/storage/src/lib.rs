@@ -12,7 +12,7 @@ mod snapshot;
 pub use directory::{DataDir, Identity, make_private};
 pub use error::OpenError;
 pub use log::{
-    Completions, Done, ENTRY_BYTES_MAX, GroupLog, GroupState, Latency, Log, LogEntry, LogOptions,
-    LogPosition, LogStats, Mark, Runner, Times,
+    Completions, ENTRY_BYTES_MAX, GroupLog, GroupState, Latency, Log, LogEntry, LogOptions, LogPosition,
+    LogStats, Mark, Runner, SyncCallback, Times,
 };
 pub use snapshot::{SnapshotFile, SnapshotReader, SnapshotWriter, Snapshots};

@@ -87,10 +87,10 @@ impl Mark {
 }
 
 /// Called once with the outcome, when an operation is durable or the log has failed.
-pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub type SyncCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// The callbacks, with their results, of operations that one sync covered.
-pub struct Completions(Vec<(Done, io::Result<()>)>);
+pub struct Completions(Vec<(SyncCallback, io::Result<()>)>);
 
 /// An executor that chooses where [`Completions::run`] is called.
 pub type Runner = Arc<dyn Fn(Completions) + Send + Sync>;
@@ -207,7 +207,7 @@ impl Log {
     }
 
     /// Removes all state of a group. If `vote` is given, it is saved atomically with the removal.
-    pub fn remove_group(&self, group: u32, vote: Option<Bytes>, done: Done) {
+    pub fn remove_group(&self, group: u32, vote: Option<Bytes>, done: SyncCallback) {
         let group = self.group(group);
         let mut memory = group.cell.memory.lock();
         let freed = memory.remove();
@@ -274,7 +274,7 @@ impl Log {
     /// If the log has failed.
     pub async fn close(&self) -> io::Result<()> {
         let (sender, closed) = tokio::sync::oneshot::channel();
-        let done: Done = Box::new(move |result| drop(sender.send(result)));
+        let done: SyncCallback = Box::new(move |result| drop(sender.send(result)));
         send(&self.0.queue, Op::Close { done });
         closed.await.unwrap_or_else(|_| Err(ended()))
     }
@@ -344,13 +344,13 @@ impl GroupLog {
     ///
     /// Their indexes must continue the log, so conflicting entries must be truncated first. Otherwise `done` gets
     /// [`io::ErrorKind::InvalidInput`] and nothing is appended.
-    pub fn append(&self, entries: Vec<LogEntry>, done: Done) {
+    pub fn append(&self, entries: Vec<LogEntry>, done: SyncCallback) {
         self.append_within(entries, Duration::ZERO, done);
     }
 
     /// Appends entries, but allows the write to be delayed by up to `patience`, so that it can share a sync with other
     /// operations.
-    pub fn append_within(&self, entries: Vec<LogEntry>, patience: Duration, done: Done) {
+    pub fn append_within(&self, entries: Vec<LogEntry>, patience: Duration, done: SyncCallback) {
         let mut memory = self.cell.memory.lock();
         if let Err(error) = check(&memory, &entries) {
             drop(memory);
@@ -361,7 +361,7 @@ impl GroupLog {
     }
 
     /// Saves the vote; durable when `done` is called.
-    pub fn save_vote(&self, vote: Bytes, done: Done) {
+    pub fn save_vote(&self, vote: Bytes, done: SyncCallback) {
         let mut memory = self.cell.memory.lock();
         memory.vote = Some(vote.clone());
         self.queue(memory, Op::Vote { group: self.cell.id, vote, done });
@@ -376,14 +376,14 @@ impl GroupLog {
     }
 
     /// Removes the entries after `index`, or all for `None`.
-    pub fn truncate_after(&self, index: Option<u64>, done: Done) {
+    pub fn truncate_after(&self, index: Option<u64>, done: SyncCallback) {
         let mut memory = self.cell.memory.lock();
         let freed = memory.truncate_after(index);
         self.queue(memory, Op::Truncate { group: self.cell.id, after: index, freed, done });
     }
 
     /// Removes the entries up to and including `upto`. That entry need not exist; the log then continues after it.
-    pub fn purge(&self, upto: LogPosition, done: Done) {
+    pub fn purge(&self, upto: LogPosition, done: SyncCallback) {
         let mut memory = self.cell.memory.lock();
         let freed = memory.purge(upto);
         // The purge position never moves backwards, in memory or on disk.

@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 
 use crate::{
     DumpedKey, Omissions, TransferError, TransferReporter, VerifiedSnapshot,
-    file::{jsonl, snapshot::SnapshotWriter},
+    file::{jsonl, snapshot::RdbFileWriter},
 };
 
 /// The format of an export.
@@ -165,7 +165,7 @@ impl ExportEncoder<'_> {
             version = version.max(value.version(dialect));
             Ok(())
         })?;
-        let mut file = SnapshotWriter::begin(out, version.into(), libraries).map_err(failed)?;
+        let mut file = RdbFileWriter::begin(out, version.into(), libraries).map_err(failed)?;
         self.each(|key, value| {
             file.add(&value.item(dialect, key.db, &key.name, key.expires_at)).map_err(failed)
         })?;

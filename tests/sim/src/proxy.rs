@@ -9,7 +9,8 @@ use std::{
 
 use bytes::{Buf, Bytes, BytesMut};
 use meridian_proxy::{
-    Caller, Calls, DatabaseState, Identity, ProcessSettings, RouterView, Server, ServerOptions, listen,
+    Caller, Calls, DatabaseState, ProcessIdentity, ProcessSettings, RespServer, RouterView, ServerOptions,
+    listen,
 };
 use meridian_resp::{Value, decode, write_command};
 use meridian_router::Router;
@@ -42,13 +43,13 @@ pub(crate) fn call<'w>(words: impl IntoIterator<Item = &'w str>) -> Call {
 pub(crate) async fn start(router: &Arc<Router>) -> Arc<DatabaseState> {
     let listener = listen(ADDRESS).await.expect("a host has one proxy");
     let options = ServerOptions {
-        identity: Identity::new("simulated", String::new()),
+        identity: ProcessIdentity::new("simulated", String::new()),
         settings: ProcessSettings::default(),
         cluster: Arc::new(RouterView::new(Arc::clone(router))),
         router: Arc::clone(router),
         audit: Default::default(),
     };
-    let server = Server::new(vec![listener], options);
+    let server = RespServer::new(vec![listener], options);
     let database = Arc::clone(server.default_database());
     tokio::spawn(server.run(CancellationToken::new()));
     database

@@ -6,7 +6,7 @@
 use super::{
     Denial,
     command_set::CommandSet,
-    selector::{Caller, KeyAccess, KeyPattern, Selector},
+    selector::{CallOrigin, KeyAccess, KeyPattern, Selector},
     user::{User, check, reads_all_keys},
 };
 use crate::{Command, Steps};
@@ -36,7 +36,7 @@ impl Grant {
         name: usize,
         steps: &mut Steps,
     ) -> Result<(), Denial> {
-        check(self.selectors.iter(), command, words, name, Caller::Script, steps)
+        check(self.selectors.iter(), command, words, name, CallOrigin::Script, steps)
     }
 
     /// Whether the call may read keys that it does not name (BY and GET of SORT).

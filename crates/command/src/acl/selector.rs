@@ -93,19 +93,19 @@ impl Default for Selector {
 #[derive(Debug)]
 pub(super) struct Keys {
     found: Option<Vec<(usize, KeyAccess)>>,
-    caller: Caller,
+    caller: CallOrigin,
 }
 
 /// The origin of a call, which determines how its keys are found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Caller {
+pub(super) enum CallOrigin {
     Client,
     /// Keys are found as by [`CommandSpec::specified_key_positions`].
     Script,
 }
 
 impl Keys {
-    pub(super) fn new(caller: Caller) -> Keys {
+    pub(super) fn new(caller: CallOrigin) -> Keys {
         Keys { found: None, caller }
     }
 
@@ -118,8 +118,8 @@ impl Keys {
                 let mut found = KeyPositions::new();
                 // If the call lacks the keys that it declares, the command itself rejects it.
                 let positions = match caller {
-                    Caller::Client => keys.positions(words, &mut found),
-                    Caller::Script => keys.specified(words, &mut found),
+                    CallOrigin::Client => keys.positions(words, &mut found),
+                    CallOrigin::Script => keys.specified(words, &mut found),
                 };
                 if positions.is_err() {
                     return Vec::new();

@@ -5,7 +5,7 @@ use sha2::{Digest as _, Sha256};
 use super::{
     AclDenial, Denial, RuleError,
     rules::has_space,
-    selector::{Caller, Keys, Selector},
+    selector::{CallOrigin, Keys, Selector},
 };
 use crate::{Command, Steps};
 
@@ -257,7 +257,14 @@ impl User {
     /// # Errors
     /// Returns the part of the call that is denied.
     pub fn check(&self, command: Command, words: &[&[u8]], name: usize) -> Result<(), Denial> {
-        check(self.all_selectors(), command, words, name, Caller::Client, &mut Steps::for_call(words.len()))
+        check(
+            self.all_selectors(),
+            command,
+            words,
+            name,
+            CallOrigin::Client,
+            &mut Steps::for_call(words.len()),
+        )
     }
 
     /// Whether the call may read keys that it does not name (BY and GET of SORT).
@@ -287,7 +294,7 @@ pub(super) fn check<'a>(
     command: Command,
     words: &[&[u8]],
     name: usize,
-    caller: Caller,
+    caller: CallOrigin,
     steps: &mut Steps,
 ) -> Result<(), Denial> {
     let mut keys = Keys::new(caller);
@@ -309,7 +316,7 @@ pub(super) fn reads_all_keys<'a>(
     words: &[&[u8]],
     name: usize,
 ) -> bool {
-    let mut keys = Keys::new(Caller::Client);
+    let mut keys = Keys::new(CallOrigin::Client);
     let (mut selectors, mut steps) = (selectors, Steps::for_call(words.len()));
     selectors.any(|selector| {
         selector.reads_all_keys() && selector.check(command, words, name, &mut keys, &mut steps).is_ok()

@@ -33,7 +33,7 @@ pub struct ExportChunk {
     chunk: Vec<u8>,
     large: VecDeque<LargeRecord>,
     /// The large record that is being encoded piece by piece.
-    export: Option<rdb::Export>,
+    export: Option<rdb::LargeKeyExport>,
 }
 
 /// The export cannot continue, because the replica's state has been replaced since it began.
@@ -68,7 +68,7 @@ impl ExportChunk {
             let record = self.large.pop_front()?;
             let is_wanted = slots.contains(&slot_of(&record.key));
             if let Some((head, export)) =
-                is_wanted.then(|| rdb::Export::begin(record, self.time_ms)).flatten()
+                is_wanted.then(|| rdb::LargeKeyExport::begin(record, self.time_ms)).flatten()
             {
                 self.export = Some(export);
                 return Some(Ok((head, 1)));

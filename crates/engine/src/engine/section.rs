@@ -18,7 +18,7 @@ use crate::{
     key_watch::Origin,
     keyspace::{Database, StoreContext, Writer},
     random::Random,
-    session::{Admission, Block},
+    session::{Block, SectionAdmission},
 };
 
 /// Bytes to reserve per reply; most replies are shorter.
@@ -90,10 +90,10 @@ impl Engine {
         late: &mut Vec<LateReply>,
     ) -> Result<SectionResult, CorruptEntry> {
         let remembered = match self.sessions.admit(head, self.time_ms) {
-            Admission::Execute { remembered } => remembered,
-            Admission::Gap { expected } => return Ok(SectionResult::Gap { expected }),
-            Admission::Expired => return Ok(SectionResult::SessionExpired),
-            Admission::Overtaken => return Ok(SectionResult::Overtaken),
+            SectionAdmission::Execute { remembered } => remembered,
+            SectionAdmission::Gap { expected } => return Ok(SectionResult::Gap { expected }),
+            SectionAdmission::Expired => return Ok(SectionResult::SessionExpired),
+            SectionAdmission::Overtaken => return Ok(SectionResult::Overtaken),
         };
         // A command record with a short key takes about 40 bytes.
         let mut replies =

@@ -16,7 +16,7 @@ use crate::{
 
 /// An iterator over the encoded pieces of a large key, which follow its header.
 #[derive(Debug)]
-pub(crate) struct Export {
+pub(crate) struct LargeKeyExport {
     value: Frozen,
     time_ms: u64,
     /// The earliest field expiry of a hash. The other expiries are encoded relative to it.
@@ -30,10 +30,10 @@ enum ExportCursor {
     Entry(StreamId),
 }
 
-impl Export {
+impl LargeKeyExport {
     /// Returns the header of a key's RDB record and an iterator over its pieces, omitting data that had expired by
     /// `time_ms`. Returns `None` if the key or all its fields had expired.
-    pub(crate) fn begin(record: LargeRecord, time_ms: u64) -> Option<(Vec<u8>, Export)> {
+    pub(crate) fn begin(record: LargeRecord, time_ms: u64) -> Option<(Vec<u8>, LargeKeyExport)> {
         if record.expiry.is_some_and(|at_ms| at_ms <= time_ms) {
             return None;
         }
@@ -43,7 +43,7 @@ impl Export {
             head.push(opcode::EXPIRY_MS);
             head.extend(at_ms.to_le_bytes());
         }
-        let mut export = Export { value: record.value, time_ms, earliest: None, next: None };
+        let mut export = LargeKeyExport { value: record.value, time_ms, earliest: None, next: None };
         // RDB needs the element count before the elements, so a first pass must count them.
         let (kind, count) = export.survey()?;
         head.push(kind);
@@ -124,7 +124,7 @@ impl Export {
     }
 }
 
-impl Iterator for Export {
+impl Iterator for LargeKeyExport {
     type Item = Vec<u8>;
 
     fn next(&mut self) -> Option<Vec<u8>> {

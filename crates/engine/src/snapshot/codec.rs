@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::restore::CorruptSnapshot;
 use crate::{
     keyspace::Record,
-    session::{Block, Session, Sessions},
+    session::{Block, Sessions, ShardSession},
     value::{STRING_KIND, StringForm, Value},
 };
 
@@ -60,7 +60,8 @@ pub(super) fn decode_sessions(input: &mut Input<'_>) -> Result<Sessions, Corrupt
     let mut sessions = Sessions::default();
     for _ in 0..input.varint()? {
         let id = input.varint()?;
-        let mut session = Session { last: input.varint()?, used_ms: input.varint()?, ..Session::default() };
+        let mut session =
+            ShardSession { last: input.varint()?, used_ms: input.varint()?, ..ShardSession::default() };
         for _ in 0..input.varint()? {
             let first = input.varint()?;
             let count = u32::try_from(input.varint()?).map_err(|_| CorruptSnapshot::Malformed)?;

@@ -12,7 +12,7 @@ use crate::{
     config::ByteSize,
     failure::Failure,
     output::{self, size},
-    progress::Progress,
+    progress::ProgressDisplay,
 };
 
 #[derive(Debug, clap::Args)]
@@ -35,7 +35,7 @@ pub(super) struct BackupCreateArguments {
 pub(super) async fn run(
     arguments: &BackupCreateArguments,
     reporter: BackupReporter,
-    progress: &Progress,
+    progress: &ProgressDisplay,
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
     let StoreArguments { destination, retry_timeout } = &arguments.store;

@@ -6,11 +6,13 @@ use meridian_backup::{
 };
 use meridian_command::quotes::printable;
 use meridian_topology::AdminRole;
-use serde_json::{Value, json};
+use serde_json::{SeriesValue, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{RETRY_TIMEOUT, StoreArguments, cluster::ClusterConnection, interruptible, throttle};
-use crate::{cluster::target::ClusterTarget, config::ByteSize, failure::Failure, output, progress::Progress};
+use crate::{
+    cluster::target::ClusterTarget, config::ByteSize, failure::Failure, output, progress::ProgressDisplay,
+};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreArguments {
@@ -48,7 +50,7 @@ pub(super) struct RestoreArguments {
 pub(super) async fn run(
     arguments: &RestoreArguments,
     reporter: BackupReporter,
-    progress: &Progress,
+    progress: &ProgressDisplay,
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
     if arguments.renamed.is_some() && arguments.databases.len() != 1 {
@@ -129,7 +131,7 @@ fn text(restored: &RestoredDatabase) -> String {
     printable(text.as_bytes()) + "\n"
 }
 
-fn restored_json(restored: &RestoredDatabase) -> Value {
+fn restored_json(restored: &RestoredDatabase) -> SeriesValue {
     let RestoredDatabase { name, created, counts, users } = restored;
     json!({
         "name": name,

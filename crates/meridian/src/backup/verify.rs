@@ -1,7 +1,7 @@
 //! `meridian backup verify`: reads every byte of a backup and reports damaged databases.
 
 use meridian_backup::{BackupReporter, BackupStore, Manifest, SavedDatabase, StoredBackup};
-use serde_json::{Value, json};
+use serde_json::{SeriesValue, json};
 use tabled::builder::Builder;
 
 use super::{RETRY_TIMEOUT, StoreArguments, throttle};
@@ -9,7 +9,7 @@ use crate::{
     config::ByteSize,
     failure::Failure,
     output::{self, size},
-    progress::Progress,
+    progress::ProgressDisplay,
 };
 
 #[derive(Debug, clap::Args)]
@@ -29,7 +29,7 @@ pub(super) struct VerifyArguments {
 pub(super) async fn run(
     arguments: &VerifyArguments,
     reporter: BackupReporter,
-    progress: &Progress,
+    progress: &ProgressDisplay,
 ) -> Result<(), Failure> {
     let StoreArguments { destination, retry_timeout } = &arguments.store;
     let store = BackupStore::open(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?;
@@ -43,7 +43,7 @@ pub(super) async fn run(
         let rows = rows.map(|(SavedDatabase { name, keys, bytes, .. }, why)| {
             json!({ "name": name, "keys": keys, "bytes": bytes, "error": why })
         });
-        let databases: Vec<Value> = rows.collect();
+        let databases: Vec<SeriesValue> = rows.collect();
         let object = json!({ "backup": backup, "whole": damaged == 0, "databases": databases });
         output::print(&format!("{object}\n"))?;
     } else {

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use crate::{
     cluster::{target, wait::until_converged},
-    config::Span,
+    config::DurationSetting,
     failure::Failure,
     output, process,
     security::tls::AdminAccess,
@@ -44,7 +44,7 @@ pub(crate) struct InitArguments {
     replication: u32,
     /// How long to wait for nodes that are still starting
     #[arg(long, value_name = "DURATION", default_value = "1m")]
-    wait: Span,
+    wait: DurationSetting,
 }
 
 fn replication(text: &str) -> Result<u32, String> {

@@ -30,7 +30,7 @@ pub(crate) struct NodeArguments {
 #[derive(Debug, clap::Subcommand)]
 enum NodeVerb {
     /// List all nodes with their state
-    List(ListArguments),
+    List(NodeListArguments),
     /// Move all replicas off nodes, but keep the nodes in the cluster
     Drain(NodesArguments),
     /// Permanently remove nodes from the cluster, whether running or dead. Their data is first copied to other nodes
@@ -38,7 +38,7 @@ enum NodeVerb {
 }
 
 #[derive(Debug, clap::Args)]
-struct ListArguments {
+struct NodeListArguments {
     #[command(flatten)]
     target: ClusterTarget,
     /// Print JSON
@@ -91,7 +91,7 @@ struct NodeRow {
     replicas: usize,
 }
 
-async fn list(seed: &NodeClient, arguments: &ListArguments) -> Result<(), Failure> {
+async fn list(seed: &NodeClient, arguments: &NodeListArguments) -> Result<(), Failure> {
     let LeaderView { map, seen, .. } = seed.leader_view(RPC_TIMEOUT).await?;
     let rows = map.nodes.values().map(|node| NodeRow {
         id: node.id.0,

@@ -15,7 +15,7 @@ const KEYS: &str = "name, kind, listen, advertise and tls";
 /// How a listener presents the cluster to its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum ListenerKind {
+pub(crate) enum ListenerKindSetting {
     /// A single server, which forwards each command to its shard.
     Proxy,
     /// A Redis Cluster node, which redirects clients.
@@ -30,7 +30,7 @@ pub(crate) enum ListenerKind {
 pub(crate) struct NamedListener {
     /// Redirects and topology replies on this listener use the addresses of the other nodes' listeners with this name.
     pub(crate) name: String,
-    pub(crate) kind: ListenerKind,
+    pub(crate) kind: ListenerKindSetting,
     pub(crate) listen: String,
     /// The address advertised to clients. If empty, it is derived from `listen` and the node's address.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -55,9 +55,9 @@ impl FromStr for NamedListener {
                 "name" => name = Some(value.to_owned()),
                 "kind" => {
                     kind = Some(match value {
-                        "proxy" => ListenerKind::Proxy,
-                        "cluster" => ListenerKind::Cluster,
-                        "replica" => ListenerKind::Replica,
+                        "proxy" => ListenerKindSetting::Proxy,
+                        "cluster" => ListenerKindSetting::Cluster,
+                        "replica" => ListenerKindSetting::Replica,
                         _ => {
                             return Err(format!(
                                 "kind: {value}: write \"proxy\" or \"cluster\", or \"replica\" beside a cluster listener"
@@ -95,7 +95,7 @@ impl NamedListener {
     pub(super) fn of_cluster(listen: &str, advertise: &str) -> NamedListener {
         NamedListener {
             name: CLUSTER.to_owned(),
-            kind: ListenerKind::Cluster,
+            kind: ListenerKindSetting::Cluster,
             listen: listen.to_owned(),
             advertise: advertise.to_owned(),
             tls: false,
@@ -113,7 +113,7 @@ impl NamedListener {
 /// Rejects duplicate listener names, and replica listeners without a cluster listener of the same name and TLS
 /// setting.
 pub(super) fn check(listeners: &[NamedListener]) -> Result<(), String> {
-    let is_replica = |listener: &NamedListener| listener.kind == ListenerKind::Replica;
+    let is_replica = |listener: &NamedListener| listener.kind == ListenerKindSetting::Replica;
     for (at, listener) in listeners.iter().enumerate() {
         let name = &listener.name;
         if listeners[..at]
@@ -123,7 +123,7 @@ pub(super) fn check(listeners: &[NamedListener]) -> Result<(), String> {
             return Err(format!("listener: two listeners have the name {name}"));
         }
         let is_its_own = |other: &NamedListener| {
-            other.name == *name && other.kind == ListenerKind::Cluster && other.tls == listener.tls
+            other.name == *name && other.kind == ListenerKindSetting::Cluster && other.tls == listener.tls
         };
         if is_replica(listener) && !listeners.iter().any(is_its_own) {
             return Err(format!(
@@ -144,7 +144,7 @@ mod tests {
         let read: NamedListener = "name=inside, kind=cluster, listen=10.0.0.1".parse().expect("a listener");
         assert_eq!(
             (read.listen.as_str(), read.kind, read.tls),
-            ("10.0.0.1:7000", ListenerKind::Cluster, false)
+            ("10.0.0.1:7000", ListenerKindSetting::Cluster, false)
         );
         assert_eq!(read.advertised(7000), Ok(None));
         let read: NamedListener = "name=outside,kind=proxy,listen=0.0.0.0:1,advertise=db.example,tls=true"

@@ -27,7 +27,7 @@ fn flags_count_over_the_file_and_the_file_over_defaults() {
     let given = flags(&["--region", "us-east", "--max-value", "1MB"]);
     let config = with_file(file, |path| Config::load(given, Some(path)).unwrap());
     assert_eq!(config.region, "us-east");
-    assert_eq!(config.round_trip, Span(Duration::from_millis(80)));
+    assert_eq!(config.round_trip, DurationSetting(Duration::from_millis(80)));
     assert_eq!(config.roles, [ProcessRole::Node]);
     assert_eq!(config.join, ["a:1", "b:1"]);
     assert_eq!(config.max_value, ByteSize(1 << 20));
@@ -133,9 +133,9 @@ fn defaults_in_the_help_are_those_in_force() {
         let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
         let Some((_, stated)) = help.split_once("[default: ") else { continue };
         let value = match &toml[arg.get_id().as_str()] {
-            toml::Value::String(text) => text.clone(),
-            toml::Value::Array(items) => {
-                items.iter().filter_map(toml::Value::as_str).collect::<Vec<_>>().join(",")
+            toml::SeriesValue::String(text) => text.clone(),
+            toml::SeriesValue::Array(items) => {
+                items.iter().filter_map(toml::SeriesValue::as_str).collect::<Vec<_>>().join(",")
             }
             other => other.to_string(),
         };

@@ -7,7 +7,7 @@ use serde::Serialize;
 /// A duration: `250ms`, `0.5s`, `10min`, `1h30m`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(into = "String")]
-pub(crate) struct Span(pub(crate) Duration);
+pub(crate) struct DurationSetting(pub(crate) Duration);
 
 /// A number of bytes: `512B`, `64KB`, `64MB`, `1.5GB`. As in `redis.conf`, `KB`, `MB` and `GB` are powers of 1024, and `k`,
 /// `m` and `g` powers of 1000.
@@ -82,13 +82,13 @@ fn write(amount: u64, units: &[UnitNames], f: &mut fmt::Formatter<'_>) -> fmt::R
     write!(f, "{}{}", amount / unit, names[0])
 }
 
-impl FromStr for Span {
+impl FromStr for DurationSetting {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         match parse(text, &SPANS) {
-            Some(millis) => Ok(Span(Duration::from_millis(millis))),
+            Some(millis) => Ok(DurationSetting(Duration::from_millis(millis))),
             None if lacks_unit(text) => {
                 Err(format!("the unit is missing, write \"{text}s\" or \"{text}ms\""))
             }
@@ -97,7 +97,7 @@ impl FromStr for Span {
     }
 }
 
-impl fmt::Display for Span {
+impl fmt::Display for DurationSetting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write(u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX), &SPANS, f)
     }
@@ -160,7 +160,7 @@ macro_rules! into_text {
     )+};
 }
 
-into_text!(Span, ByteSize, EntryName);
+into_text!(DurationSetting, ByteSize, EntryName);
 
 #[cfg(test)]
 mod tests {
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn durations_and_sizes_survive_text() {
         for text in ["250ms", "5s", "10m", "2h", "0ms"] {
-            assert_eq!(text.parse::<Span>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<DurationSetting>().unwrap().to_string(), text);
         }
         for text in ["512B", "64KB", "3MB", "1GB"] {
             assert_eq!(text.parse::<ByteSize>().unwrap().to_string(), text);
@@ -190,7 +190,7 @@ mod tests {
             ("1.5h", 5_400_000),
             ("0.1ms", 1),
         ] {
-            assert_eq!(text.parse(), Ok(Span(Duration::from_millis(millis))), "{text}");
+            assert_eq!(text.parse(), Ok(DurationSetting(Duration::from_millis(millis))), "{text}");
         }
         for (text, bytes) in [
             ("64mb", 64 << 20),
@@ -229,10 +229,10 @@ mod tests {
             "99999999999999999999h",
             "99999999999999h",
         ] {
-            assert!(text.parse::<Span>().is_err(), "{text}");
+            assert!(text.parse::<DurationSetting>().is_err(), "{text}");
             assert!(text.parse::<ByteSize>().is_err(), "{text}");
         }
-        assert!("10".parse::<Span>().unwrap_err().contains("\"10s\""));
+        assert!("10".parse::<DurationSetting>().unwrap_err().contains("\"10s\""));
         assert!("64".parse::<ByteSize>().unwrap_err().contains("\"64MB\""));
     }
 }

@@ -14,7 +14,7 @@ use tabled::builder::Builder;
 use super::find;
 use crate::{
     cluster::target::{ClusterTarget, RPC_TIMEOUT, apply_change, report_revocation},
-    config::Span,
+    config::DurationSetting,
     failure::Failure,
     output,
 };
@@ -43,7 +43,7 @@ struct CredentialFlags {
     label: String,
     /// Expire the credential after this duration, such as 90d
     #[arg(long, value_name = "DURATION")]
-    expires: Option<Span>,
+    expires: Option<DurationSetting>,
 }
 
 impl CredentialFlags {

@@ -4,7 +4,7 @@ use std::{str::FromStr, time::Duration};
 
 use meridian_drill::DrillReport;
 
-use crate::config::Span;
+use crate::config::DurationSetting;
 
 /// The limits that a drill must meet. Those that are `None` are not checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl FromStr for DrillObjectives {
         let mut expect = DrillObjectives::default();
         for part in text.split(',') {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
-            let span = || value.parse::<Span>().map(|span| Some(span.0));
+            let span = || value.parse::<DurationSetting>().map(|span| Some(span.0));
             let count = || value.parse().map(Some).map_err(|_| format!("{value:?} is not a number"));
             let wrong = |why| format!("{}: {why}", name.trim());
             match name.trim() {
@@ -54,7 +54,7 @@ impl DrillObjectives {
             missed.push(format!(
                 "clients were not served for {} ms, expected rto={}",
                 outage.as_millis(),
-                Span(rto)
+                DurationSetting(rto)
             ));
         }
         if let Some(rpo) = self.rpo.filter(|rpo| lost > *rpo || report.unwanted_writes > 0) {
@@ -64,7 +64,7 @@ impl DrillObjectives {
                 report.lost_writes,
                 lost.as_millis(),
                 report.unwanted_writes,
-                Span(rpo)
+                DurationSetting(rpo)
             ));
         }
         let errors = report.errors.values().sum::<u64>();

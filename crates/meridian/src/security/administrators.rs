@@ -9,7 +9,7 @@ use tabled::builder::Builder;
 
 use crate::{
     cluster::target::{ClusterTarget, RPC_TIMEOUT, report_revocation},
-    config::Span,
+    config::DurationSetting,
     failure::Failure,
     output, process,
 };
@@ -38,7 +38,7 @@ enum AdminVerb {
         role: AdminRole,
         /// Time after which the token expires, such as 90d
         #[arg(long, value_name = "DURATION")]
-        expires: Option<Span>,
+        expires: Option<DurationSetting>,
         #[command(flatten)]
         target: ClusterTarget,
     },
@@ -90,7 +90,7 @@ async fn list(target: &ClusterTarget, json: bool) -> Result<(), Failure> {
         let shown = tokens.map(|(name, role, created, expires)| {
             json!({ "name": name, "role": role, "created": created, "expires": expires })
         });
-        return output::print(&format!("{}\n", shown.collect::<serde_json::Value>()));
+        return output::print(&format!("{}\n", shown.collect::<serde_json::SeriesValue>()));
     }
     let mut table = Builder::default();
     table.push_record(["NAME", "ROLE", "CREATED", "EXPIRES"]);

@@ -37,7 +37,7 @@ use crate::{
     signals,
 };
 
-use machine::{Machine, MachineClients, MachineSetup};
+use machine::{DevMachine, MachineClients, MachineSetup};
 use ports::PortAllocator;
 use secret::secret;
 use settle::settle;
@@ -192,7 +192,7 @@ impl DataDirectory {
 
 /// The emulated machines that make up the cluster.
 struct DevCluster {
-    machines: Vec<Machine>,
+    machines: Vec<DevMachine>,
 }
 
 impl DevCluster {
@@ -219,7 +219,7 @@ impl DevCluster {
         for (index, listener) in listeners.into_iter().enumerate() {
             let own = addresses[index].clone();
             let others = addresses.iter().filter(|other| index > 0 && **other != own).cloned().collect();
-            let machine = Machine::new(MachineSetup {
+            let machine = DevMachine::new(MachineSetup {
                 data: data.node(index as u64 + 1),
                 address: own,
                 region: region(index).to_owned(),
@@ -238,7 +238,7 @@ impl DevCluster {
         Ok(cluster)
     }
 
-    async fn add(&mut self, machine: Machine, listener: TcpListener, shards: u32) -> Result<(), Failure> {
+    async fn add(&mut self, machine: DevMachine, listener: TcpListener, shards: u32) -> Result<(), Failure> {
         let first = self.machines.is_empty();
         self.machines.push(machine);
         let last = self.machines.len() - 1;
@@ -311,7 +311,7 @@ impl DevCluster {
             end
         });
         let ends = join_all(lives).await;
-        join_all(self.machines.iter_mut().map(Machine::drain)).await;
+        join_all(self.machines.iter_mut().map(DevMachine::drain)).await;
         let ends = ends.into_iter().collect::<Result<Vec<ServerExit>, Failure>>()?;
         match ends.into_iter().find(|end| *end != ServerExit::Stop) {
             None => Ok(ServerExit::Stop),
@@ -344,7 +344,7 @@ impl DevCluster {
             let region = &machine.place.region;
             text += &format!("  clients   {}  http://{http}  {region}\n", redis.join("  "));
         }
-        if let Some(address) = self.machines.first().and_then(Machine::cluster_address) {
+        if let Some(address) = self.machines.first().and_then(DevMachine::cluster_address) {
             text += &format!("  cluster   {address}  for Redis Cluster clients\n");
         }
         if let Some(address) = metrics {
@@ -368,7 +368,7 @@ impl DevCluster {
 
     async fn stop(mut self) {
         // All nodes stop together, so leadership transfers would be pointless.
-        join_all(self.machines.iter_mut().map(Machine::halt)).await;
+        join_all(self.machines.iter_mut().map(DevMachine::halt)).await;
     }
 }
 

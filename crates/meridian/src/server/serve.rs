@@ -4,11 +4,13 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use meridian_audit::Audit;
 use meridian_proto::admin::ClientPorts;
-use meridian_proxy::{DatabaseState, Identity, ProcessSettings, RouterView, Server, ServerOptions};
+use meridian_proxy::{
+    DatabaseState, HttpServer, ProcessIdentity, ProcessSettings, RouterView, ServerOptions,
+};
 use meridian_router::{Router, RouterOptions, local::LocalNode};
 use meridian_rt::net::{
     Dialer,
-    tls::{Credentials, ListenEndpoint, Listener},
+    tls::{ClientSocketListener, Credentials, ListenEndpoint},
 };
 use meridian_topology::ClusterMap;
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
@@ -36,7 +38,7 @@ pub(crate) struct ListenAddresses {
 #[derive(Clone, Debug)]
 pub(crate) struct NamedAddresses {
     /// The listener's name and kind, which determine how it serves clients.
-    pub(crate) listener: Arc<meridian_proxy::Listener>,
+    pub(crate) listener: Arc<meridian_proxy::ClientSocketListener>,
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) tls: bool,
 }
@@ -89,7 +91,7 @@ impl Proxy {
         let mut settings = options.settings;
         settings.max_clients = process::client_limit(settings.max_clients);
         let server = ServerOptions {
-            identity: Identity::new(env!("CARGO_PKG_VERSION"), options.config_file),
+            identity: ProcessIdentity::new(env!("CARGO_PKG_VERSION"), options.config_file),
             settings,
             cluster: Arc::new(RouterView::new(Arc::clone(&router))),
             router,
@@ -99,23 +101,23 @@ impl Proxy {
         let ListenAddresses { redis, redis_tls, http, https, named: with_names } = &options.listen;
         let mut listeners = listen(redis, None).await?;
         listeners.extend(listen(redis_tls, options.tls.as_ref()).await?);
-        let addresses = listeners.iter().map(Listener::address).collect();
+        let addresses = listeners.iter().map(ClientSocketListener::address).collect();
         let mut for_http = listen(http, None).await?;
         for_http.extend(listen(https, options.tls.as_ref()).await?);
-        let http_address = for_http.first().map(Listener::address);
+        let http_address = for_http.first().map(ClientSocketListener::address);
         served.set_ports(ports(&listeners, &for_http));
-        let mut server = Server::new(listeners, server);
+        let mut server = HttpServer::new(listeners, server);
         let mut named = Vec::new();
         for NamedAddresses { listener: policy, addresses, tls } in with_names {
             let listeners = listen(addresses, options.tls.as_ref().filter(|_| *tls)).await?;
-            named.push(listeners.iter().map(Listener::address).collect());
+            named.push(listeners.iter().map(ClientSocketListener::address).collect());
             listeners.into_iter().for_each(|listener| server.add_listener(listener, policy));
         }
         let drain = CancellationToken::new();
         let db = Arc::clone(server.default_database());
         let mut tasks = Vec::new();
         if !for_http.is_empty() {
-            let http = meridian_http::Server::new(for_http, Arc::clone(&db));
+            let http = meridian_http::HttpServer::new(for_http, Arc::clone(&db));
             tasks.push(tokio::spawn(http.run(drain.clone())));
         }
         tasks.push(tokio::spawn(server.run(drain.clone())));
@@ -158,8 +160,8 @@ impl Proxy {
 }
 
 /// The first port for each kind of client.
-fn ports(redis: &[Listener], http: &[Listener]) -> ClientPorts {
-    let port = |listeners: &[Listener], tls: bool| {
+fn ports(redis: &[ClientSocketListener], http: &[ClientSocketListener]) -> ClientPorts {
+    let port = |listeners: &[ClientSocketListener], tls: bool| {
         let first = listeners.iter().find(|listener| listener.tls().is_some() == tls);
         first.map_or(0, |listener| listener.address().port().into())
     };
@@ -173,8 +175,11 @@ fn ports(redis: &[Listener], http: &[Listener]) -> ClientPorts {
 
 /// Binds all addresses to the port of the first. If any port was allowed (0), later addresses that cannot be bound are
 /// skipped.
-async fn listen(addresses: &[SocketAddr], tls: Option<&Arc<Credentials>>) -> Result<Vec<Listener>, Failure> {
-    let mut listeners: Vec<Listener> = Vec::new();
+async fn listen(
+    addresses: &[SocketAddr],
+    tls: Option<&Arc<Credentials>>,
+) -> Result<Vec<ClientSocketListener>, Failure> {
+    let mut listeners: Vec<ClientSocketListener> = Vec::new();
     for wanted in addresses {
         let mut address = *wanted;
         if let Some(first) = listeners.first() {

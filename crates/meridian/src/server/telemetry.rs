@@ -16,7 +16,7 @@ use std::{
 
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_http::MonitoredProcess;
-use meridian_node::Observer;
+use meridian_node::NodeObserver;
 use meridian_proxy::DatabaseState;
 use meridian_rt::{
     clock::wall_ms,
@@ -40,7 +40,7 @@ pub(crate) struct Telemetry {
     stop: CancellationToken,
     /// Whether the process is configured to serve clients.
     is_proxy: bool,
-    nodes: RwLock<Vec<Observer>>,
+    nodes: RwLock<Vec<NodeObserver>>,
     proxy: RwLock<Weak<DatabaseState>>,
     credentials: RwLock<Vec<Arc<Credentials>>>,
     /// The id of this process's node, for traces. Set once the node has joined a cluster.
@@ -72,7 +72,7 @@ impl Telemetry {
     }
 
     /// Registers a node of this process, and drops the nodes that have stopped.
-    pub(crate) fn watch_node(&self, node: Observer) {
+    pub(crate) fn watch_node(&self, node: NodeObserver) {
         let mut nodes = self.nodes.write();
         nodes.retain(|node| !node.has_ended());
         nodes.push(node);
@@ -92,7 +92,7 @@ impl Telemetry {
         self.proxy.read().upgrade()
     }
 
-    fn nodes(&self) -> Vec<Observer> {
+    fn nodes(&self) -> Vec<NodeObserver> {
         self.nodes.read().clone()
     }
 }
@@ -133,7 +133,7 @@ impl MonitoredProcess for Telemetry {
 }
 
 /// The readiness check of a node without a proxy: all its replicas are running and know their leader.
-fn check_node_readiness(node: &Observer) -> Result<(), String> {
+fn check_node_readiness(node: &NodeObserver) -> Result<(), String> {
     let (Some(member), Some(status)) = (node.member(), node.status()) else {
         return Err("the process belongs to no cluster yet".to_owned());
     };

@@ -11,7 +11,7 @@ use meridian_rt::net::Dialer;
 use meridian_topology::ClusterMap;
 use tokio::sync::watch;
 
-use crate::{config::Span, failure::Failure};
+use crate::{config::DurationSetting, failure::Failure};
 
 /// A symmetric table of round-trip times between regions.
 #[derive(Clone, Debug)]
@@ -168,7 +168,8 @@ fn entry(regions: &str, span: &str) -> Result<((String, String), Duration), Fail
     let (one, other) = pair.ok_or_else(|| {
         Failure::usage(format!("--wan: {regions:?} is not a pair of regions; write it like us-east:eu-west"))
     })?;
-    let span: Span = span.parse().map_err(|error| Failure::usage(format!("--wan: {span:?}: {error}")))?;
+    let span: DurationSetting =
+        span.parse().map_err(|error| Failure::usage(format!("--wan: {span:?}: {error}")))?;
     Ok(((one.trim().to_owned(), other.trim().to_owned()), span.0))
 }
 

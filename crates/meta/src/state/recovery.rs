@@ -8,7 +8,7 @@ use meridian_proto::meta::{self, command::Kind};
 use meridian_topology::{ClusterMap, Format};
 use prost::Message;
 
-use super::{Applied, CommandRejection, MetaState};
+use super::{AppliedMetaCommand, CommandRejection, MetaState};
 
 /// The log entry that makes a recovered meta group continue from `known`; `None` before format 5.
 pub fn adoption(known: &ClusterMap) -> Option<Bytes> {
@@ -19,7 +19,10 @@ pub fn adoption(known: &ClusterMap) -> Option<Bytes> {
 }
 
 impl MetaState {
-    pub(super) fn adopt_map(&mut self, map: meta::ClusterMap) -> Result<Applied, CommandRejection> {
+    pub(super) fn adopt_map(
+        &mut self,
+        map: meta::ClusterMap,
+    ) -> Result<AppliedMetaCommand, CommandRejection> {
         let map = ClusterMap::try_from(map).map_err(|_| CommandRejection::Invalid("the map is invalid"))?;
         let changed = map.cluster == self.map.cluster && map.epoch > self.map.epoch;
         if changed {
@@ -30,6 +33,6 @@ impl MetaState {
             self.tokens.retain(|_, node| map.nodes.contains_key(node));
             self.map = map;
         }
-        Ok(Applied { epoch: self.map.epoch, changed, node: None })
+        Ok(AppliedMetaCommand { epoch: self.map.epoch, changed, node: None })
     }
 }

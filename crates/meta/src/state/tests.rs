@@ -61,7 +61,7 @@ fn three_nodes() -> MetaState {
 fn a_new_cluster_has_every_slot_on_its_first_node() {
     let mut state = MetaState::default();
     let applied = state.apply(initialise()).unwrap();
-    assert_eq!(applied, Applied { epoch: Epoch(1), changed: true, node: Some(NodeId(1)) });
+    assert_eq!(applied, AppliedMetaCommand { epoch: Epoch(1), changed: true, node: Some(NodeId(1)) });
     let shard = state.map().shard_of(DatabaseId::DEFAULT, slot_of(b"key")).unwrap();
     assert_eq!(state.map().shards[&shard].voters().collect::<Vec<_>>(), [NodeId(1)]);
     assert_eq!(state.map().shards.len(), 5);

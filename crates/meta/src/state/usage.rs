@@ -11,7 +11,7 @@ use meridian_topology::{ClusterMap, DatabaseId};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// A process that was not recorded for this long is assumed to have exited. Live ones are recorded more often, see
-/// [`Usage::is_due`].
+/// [`UsageLedger::is_due`].
 const FORGET_AFTER_MS: u64 = 2 * DAY_MS;
 
 /// The usage counters of one database.
@@ -101,7 +101,7 @@ type UsageByDatabase = BTreeMap<DatabaseId, UsageCounters>;
 
 /// The recorded usage of all databases, with the last counts of each process so that only increases are added.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct UsageLedger {
     totals: UsageByDatabase,
     at_midnight: UsageByDatabase,
     day: u64,
@@ -110,7 +110,7 @@ pub struct Usage {
     uses: UserLastUse,
 }
 
-impl Usage {
+impl UsageLedger {
     pub(super) fn record(&mut self, processes: Vec<ProcessUsage>, now_ms: u64) {
         let day = now_ms / DAY_MS;
         if day > self.day {
@@ -189,8 +189,8 @@ fn by_database(listed: &[DatabaseUsage]) -> UsageByDatabase {
     listed.iter().map(|usage| (DatabaseId(usage.database), UsageCounters::from(usage))).collect()
 }
 
-impl From<&Usage> for meta::Usage {
-    fn from(usage: &Usage) -> meta::Usage {
+impl From<&UsageLedger> for meta::Usage {
+    fn from(usage: &UsageLedger) -> meta::Usage {
         let seen = usage.seen.iter().map(|(process, (seen, at_ms))| SeenUsage {
             usage: Some(ProcessUsage { process: *process, databases: listed(seen) }),
             at_ms: *at_ms,
@@ -205,15 +205,15 @@ impl From<&Usage> for meta::Usage {
     }
 }
 
-impl From<meta::Usage> for Usage {
-    fn from(usage: meta::Usage) -> Usage {
+impl From<meta::Usage> for UsageLedger {
+    fn from(usage: meta::Usage) -> UsageLedger {
         let seen = usage.seen.into_iter().filter_map(|seen| {
             let process = seen.usage?;
             Some((process.process, (by_database(&process.databases), seen.at_ms)))
         });
         let mut uses = UserLastUse::default();
         uses.add(usage.uses);
-        Usage {
+        UsageLedger {
             uses,
             totals: by_database(&usage.totals),
             at_midnight: by_database(&usage.at_midnight),
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn what_is_recorded_twice_counts_once() {
-        let mut usage = Usage::default();
+        let mut usage = UsageLedger::default();
         usage.record(vec![process(1, 5), process(2, 7)], DAY_MS);
         usage.record(vec![process(1, 5)], DAY_MS + 1);
         usage.record(vec![process(1, 6)], DAY_MS + 2);
@@ -248,12 +248,12 @@ mod tests {
         );
         assert!(!usage.is_due(&process(2, 7), DAY_MS + 3) && usage.is_due(&process(2, 8), DAY_MS + 3));
         assert!(usage.is_due(&process(2, 7), 2 * DAY_MS), "or it would be taken for gone");
-        assert_eq!(Usage::from(meta::Usage::from(&usage)), usage);
+        assert_eq!(UsageLedger::from(meta::Usage::from(&usage)), usage);
     }
 
     #[test]
     fn a_day_begins_at_midnight() {
-        let mut usage = Usage::default();
+        let mut usage = UsageLedger::default();
         usage.record(vec![process(1, 5)], 2 * DAY_MS - 1);
         assert_eq!(usage.today(SHOP, &[], 2 * DAY_MS - 1).commands, 5);
         assert_eq!(usage.today(SHOP, &[process(1, 6)], 2 * DAY_MS).commands, 1);
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn processes_that_are_gone_are_forgotten() {
-        let mut usage = Usage::default();
+        let mut usage = UsageLedger::default();
         usage.record(vec![process(1, 5), process(2, 5)], 0);
         usage.record(vec![process(2, 5)], FORGET_AFTER_MS / 2);
         usage.record(Vec::new(), FORGET_AFTER_MS);

@@ -22,16 +22,19 @@ use meridian_proto::{
         SetNodeStateResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
         WatchMapRequest, WatchMapResponse, admin_service_server::AdminService,
     },
-    convert::{bytes_of_u128, u128_of_bytes},
+    convert::bytes_of_u128,
     meta::{self, command::Kind},
 };
 use meridian_rt::blocking;
-use meridian_topology::{ChangeDatabaseError, ChangeUsersError, ClusterId, Epoch, NodeId, NodeInfo, ShardId};
+use meridian_topology::{ChangeDatabaseError, ChangeUsersError, Epoch, NodeId, NodeInfo, ShardId};
 use tonic::{Code, Request, Response, Status};
 
 use crate::{
     InitError, drills,
-    grpc::access::GrpcCaller,
+    grpc::{
+        access::GrpcCaller,
+        cluster_id::{self, OnMismatch},
+    },
     health::{heartbeat, status},
     lifecycle::{decommission, membership},
     member::Member,
@@ -83,13 +86,8 @@ async fn record(audit: &Audit, event: Event) -> Result<(), Status> {
 
 /// Rejects a request unless its `claimed` cluster id is that of this node.
 fn known_cluster(member: &Member, claimed: &[u8]) -> Result<(), Status> {
-    let claimed = u128_of_bytes(claimed).map(ClusterId);
-    if claimed == Some(member.cluster) {
-        return Ok(());
-    }
-    let status =
-        Status::failed_precondition(format!("this process belongs to the cluster {}", member.cluster));
-    Err(ErrorKind::WrongCluster.attach(status))
+    cluster_id::check(member.cluster, claimed, OnMismatch::FailedPrecondition)
+        .map_err(|status| ErrorKind::WrongCluster.attach(status))
 }
 
 /// Converts a control plane error to a gRPC status, whose code and [`ErrorKind`] tell the client whether to retry.

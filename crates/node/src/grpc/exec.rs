@@ -54,17 +54,17 @@ const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Creates the exec service for the shards of a node.
 pub fn service(shards: Arc<Shards>) -> ExecServiceServer<impl ExecService> {
-    ExecServiceServer::new(Service { shards })
+    ExecServiceServer::new(ExecHandler { shards })
         .max_decoding_message_size(MESSAGE_BYTES)
         .max_encoding_message_size(MESSAGE_BYTES)
 }
 
-struct Service {
+struct ExecHandler {
     shards: Arc<Shards>,
 }
 
 #[tonic::async_trait]
-impl ExecService for Service {
+impl ExecService for ExecHandler {
     type ExecStream = Execution;
     type ReadReplicaStream = BoxStream<'static, Result<ExecResponse, Status>>;
 

@@ -31,7 +31,7 @@ pub(crate) struct AccessGuard {
 }
 
 /// An admitted call, whose credentials are rechecked while it lasts.
-pub(crate) struct AdmittedCall {
+pub(crate) struct AdmittedRpc {
     guard: Arc<AccessGuard>,
     credentials: CallCredentials,
     maps: Option<watch::Receiver<Arc<ClusterMap>>>,
@@ -46,7 +46,7 @@ impl AccessGuard {
     ///
     /// # Errors
     /// If its credentials do not permit the call.
-    pub(crate) fn admit(self: &Arc<Self>, request: &mut http::Request<Body>) -> Result<AdmittedCall, Status> {
+    pub(crate) fn admit(self: &Arc<Self>, request: &mut http::Request<Body>) -> Result<AdmittedRpc, Status> {
         let authorization = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let credentials = CallCredentials {
             remote: request.extensions().get().cloned().unwrap_or_default(),
@@ -59,7 +59,7 @@ impl AccessGuard {
         };
         let maps = self.process.member.borrow().as_ref().map(|member| member.current_map.watch());
         request.extensions_mut().insert(self.check(&credentials)?);
-        Ok(AdmittedCall { guard: Arc::clone(self), credentials, maps })
+        Ok(AdmittedRpc { guard: Arc::clone(self), credentials, maps })
     }
 
     fn check(&self, credentials: &CallCredentials) -> Result<GrpcCaller, Status> {
@@ -88,7 +88,7 @@ impl AccessGuard {
     }
 }
 
-impl AdmittedCall {
+impl AdmittedRpc {
     /// Wraps the response body to recheck the credentials whenever the map changes: a stream may last for days, and
     /// its credentials may be revoked meanwhile.
     pub(crate) fn follow(mut self, body: Body) -> Body {

@@ -19,9 +19,9 @@ use crate::{VERSION, member::Member, node::NodeProcess};
 
 /// A weak handle for inspecting a node; it does not keep the node alive.
 #[derive(Clone)]
-pub struct Observer(pub(crate) Weak<NodeProcess>);
+pub struct NodeObserver(pub(crate) Weak<NodeProcess>);
 
-impl Observer {
+impl NodeObserver {
     /// The node's status as `meridian status` shows it. `None` once the node has ended.
     pub fn status(&self) -> Option<StatusResponse> {
         self.0.upgrade().map(|process| of(&process))

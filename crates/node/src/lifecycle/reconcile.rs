@@ -14,8 +14,8 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
-use meridian_meta::{Control, Leaders, Machine, state::adoption};
-use meridian_raft::{Group, Host, OpenError};
+use meridian_meta::{Control, Leaders, MetaStateMachine, state::adoption};
+use meridian_raft::{Group, OpenReplicaError, RaftHost};
 use meridian_router::local::Replicas;
 use meridian_rt::{blocking, clock::Instant};
 use meridian_storage::{Log, LogPosition, Snapshots};
@@ -42,7 +42,7 @@ const DISK_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct LocalReplicas {
     pub(crate) node: NodeId,
     pub(crate) current_map: Arc<CurrentMap>,
-    pub(crate) host: Arc<Host>,
+    pub(crate) host: Arc<RaftHost>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) leaders: Arc<dyn Leaders>,
     pub(crate) cache: MapFile,
@@ -160,13 +160,13 @@ impl LocalReplicas {
         });
         let mut unopened = BTreeSet::new();
         for (shard, error) in opened.into_iter().filter_map(Result::err) {
-            if matches!(error, OpenError::Damaged(_)) && has_other_voters(map, shard, self.node) {
+            if matches!(error, OpenReplicaError::Damaged(_)) && has_other_voters(map, shard, self.node) {
                 tracing::error!(%shard, %error, "a replica cannot be opened: rebuilding it from the other replicas");
                 self.unfit.lock().insert(shard);
                 continue;
             }
             done = false;
-            if !matches!(error, OpenError::ShuttingDown) {
+            if !matches!(error, OpenReplicaError::ShuttingDown) {
                 tracing::error!(%shard, %error, "a replica cannot be opened");
                 unopened.insert(shard);
             }
@@ -193,7 +193,10 @@ impl LocalReplicas {
     ///
     /// Each gets its own thread, because replaying a log occupies a CPU throughout. Those with the least to replay go
     /// first, usually including the meta group, and serve while the others are still replaying.
-    async fn open_missing(self: &Arc<Self>, map: &Arc<ClusterMap>) -> Vec<Result<(), (ShardId, OpenError)>> {
+    async fn open_missing(
+        self: &Arc<Self>,
+        map: &Arc<ClusterMap>,
+    ) -> Vec<Result<(), (ShardId, OpenReplicaError)>> {
         let open =
             |shard: &ShardId| self.groups.read().contains_key(shard) || self.unfit.lock().contains(shard);
         let missing = map.shards.keys().copied().filter(|shard| self.placed(map, *shard) && !open(shard));
@@ -228,7 +231,7 @@ impl LocalReplicas {
         map: &ClusterMap,
         shard: ShardId,
         info: &ShardInfo,
-    ) -> Result<(), OpenError> {
+    ) -> Result<(), OpenReplicaError> {
         if shard == ShardId::META {
             self.open_meta().await?;
         } else {
@@ -251,12 +254,12 @@ impl LocalReplicas {
     }
 
     /// Opens the meta group's replica, if it is not open.
-    pub(crate) async fn open_meta(&self) -> Result<Group, OpenError> {
+    pub(crate) async fn open_meta(&self) -> Result<Group, OpenReplicaError> {
         if let Some(group) = self.groups.read().get(&ShardId::META) {
             return Ok(group.clone());
         }
-        let machine = Arc::new(Machine::default());
-        let group = self.host.open(ShardId::META, Arc::<Machine>::clone(&machine)).await?;
+        let machine = Arc::new(MetaStateMachine::default());
+        let group = self.host.open(ShardId::META, Arc::<MetaStateMachine>::clone(&machine)).await?;
         self.watch(ShardId::META, group.clone());
         let control = Control::new(machine, group.clone(), self.replace_after, self.rebalance_after);
         let driver = self.tasks.spawn("driver", control.clone().drive(Arc::clone(&self.leaders)));

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use meridian_admin::leader::{self, Policy, Resend};
+use meridian_admin::leader::{self, Resend, RetryPolicy};
 use meridian_proto::slots::{
     CloseRequest, CloseResponse, LendRequest, LendResponse, ReadRequest, ReadResponse, ReopenRequest,
     ReopenResponse, slots_client::SlotsClient,
@@ -74,7 +74,7 @@ impl SourceClient {
     pub(super) async fn ask<R: SourceRequest>(&mut self, request: R) -> Result<R::Reply, Status> {
         // Migration orders are idempotent, and only the leader answers with `FailedPrecondition`.
         let is_final = |status: &Status| status.code() == Code::FailedPrecondition;
-        let policy = Policy { is_final, ..Policy::new(Resend::Always) };
+        let policy = RetryPolicy { is_final, ..RetryPolicy::new(Resend::Always) };
         let member = &*self.member;
         let candidates = || leader::candidates(&member.current_map.map(), self.shard, self.leader);
         match leader::call(policy, candidates, |node| send(member, node, request.clone())).await {

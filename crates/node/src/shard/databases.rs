@@ -14,7 +14,7 @@ use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, settings::Settings, wire};
 use meridian_engine::{Engine, MemoryLimit, entry::SectionHead};
 use meridian_proto::admin::HeldDatabase;
-use meridian_raft::{ProposeError, Reply};
+use meridian_raft::{ProposalReply, ProposeError};
 use meridian_topology::{ClusterMap, Database, DatabaseId};
 use tokio::sync::watch;
 
@@ -117,7 +117,7 @@ impl Shard {
     pub(super) async fn commit(&self, entry: Bytes) -> Result<AppliedEntry, ProposeError> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let hub = Arc::clone(&self.hub);
-        let done = Box::new(move |result: Result<Reply, ProposeError>| {
+        let done = Box::new(move |result: Result<ProposalReply, ProposeError>| {
             let applied = result.map(|reply| {
                 let applied = reply.downcast::<AppliedEntry>().expect("a shard replies with what it did");
                 notifications::publish(&hub, &applied.effects);

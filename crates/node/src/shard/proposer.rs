@@ -26,7 +26,7 @@ use meridian_engine::{
     SectionResult, Victim,
     entry::{self, Header, SectionHead},
 };
-use meridian_raft::{Group, ProposeError, Reply};
+use meridian_raft::{Group, ProposalReply, ProposeError};
 use meridian_router::{
     limits::{ENTRY_BYTES, ENTRY_ROOM, PART_BYTES},
     local::{Batch, BatchOutcome, BatchTicket, OutcomeSink},
@@ -695,7 +695,7 @@ fn propose_with(
 }
 
 /// Publishes the notifications of an applied entry, and returns its result.
-fn announce(hub: &Hub, reply: Reply) -> AppliedEntry {
+fn announce(hub: &Hub, reply: ProposalReply) -> AppliedEntry {
     let applied = reply.downcast::<AppliedEntry>().expect("a shard's state machine replies with what it did");
     notifications::publish(hub, &applied.effects);
     *applied
@@ -707,7 +707,7 @@ fn answer(
     hub: &Hub,
     tickets: Vec<BatchTicket>,
     own_sections: usize,
-    result: Result<Reply, ProposeError>,
+    result: Result<ProposalReply, ProposeError>,
 ) -> Option<Duration> {
     let outcome = match result {
         Ok(reply) => {

@@ -17,7 +17,7 @@ use meridian_engine::{
     MemoryLimit, Moment, Observer, ReadError, ReadMode, ReadOutcome, Restorer, SectionResult, Stats, Victim,
     entry,
 };
-use meridian_raft::{Reply, SnapshotSource, StateMachine};
+use meridian_raft::{ProposalReply, SnapshotSource, StateMachine};
 use meridian_router::local::{BatchOutcome, BatchTicket};
 use meridian_rt::{blocking, clock::Instant, random};
 use meridian_topology::{DatabaseId, ShardId, Slot, SlotOwner};
@@ -433,7 +433,7 @@ impl ShardState {
 }
 
 impl StateMachine for ShardState {
-    fn apply(&self, index: u64, payload: &Bytes) -> Reply {
+    fn apply(&self, index: u64, payload: &Bytes) -> ProposalReply {
         let corrupted = corrupted(payload);
         let payload = corrupted.as_ref().unwrap_or(payload);
         let begun = Instant::now();

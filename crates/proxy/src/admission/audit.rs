@@ -10,7 +10,7 @@ use meridian_command::{Command, EngineCommand, ProxyCommand, ReplyError, setting
 
 use crate::{
     DatabaseState,
-    admission::gate::{AdmittedCall, Refusal},
+    admission::gate::{AdmittedCall, GateRefusal},
     clients::Client,
     session::Session,
 };
@@ -57,7 +57,7 @@ pub(crate) fn before_call(
 pub(crate) fn before_refusal(
     session: &Session,
     db: &DatabaseState,
-    refusal: &Refusal,
+    refusal: &GateRefusal,
     words: &[&[u8]],
 ) -> Option<AuditRecord> {
     let scope = db.process.audit.scope()?;

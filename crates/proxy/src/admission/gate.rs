@@ -21,7 +21,7 @@ pub(crate) struct AdmittedCall<'a> {
 
 /// The reason why a call was refused.
 #[derive(Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct GateRefusal {
     pub(crate) error: ReplyError,
     /// The intended command, if known. Its `rejected_calls` counter is incremented.
     pub(crate) command: Option<Command>,
@@ -31,10 +31,10 @@ pub(crate) struct Refusal {
     pub(crate) is_for_limit: bool,
 }
 
-impl Refusal {
+impl GateRefusal {
     /// Creates a refusal that is caused neither by ACL rules nor by a quota.
-    pub(crate) fn of(error: ReplyError, command: Option<Command>) -> Refusal {
-        Refusal { error, command, denial: None, is_for_limit: false }
+    pub(crate) fn of(error: ReplyError, command: Option<Command>) -> GateRefusal {
+        GateRefusal { error, command, denial: None, is_for_limit: false }
     }
 }
 
@@ -62,12 +62,14 @@ const CHECKS: &[(&str, GateCheck)] = &[
 ];
 
 /// Admits a call or returns the reason for refusing it. `words` is the whole call, name first.
-pub(crate) fn admit<'a>(session: &Session, words: &'a [&'a [u8]]) -> Result<AdmittedCall<'a>, Refusal> {
-    let (command, name) = resolve(words).map_err(|error| Refusal::of(error, meant(words)))?;
+pub(crate) fn admit<'a>(session: &Session, words: &'a [&'a [u8]]) -> Result<AdmittedCall<'a>, GateRefusal> {
+    let (command, name) = resolve(words).map_err(|error| GateRefusal::of(error, meant(words)))?;
     let call = AdmittedCall { command, args: Args::new(words.get(name..).unwrap_or_default()), words };
     for (_, check) in CHECKS {
-        check(session, &call)
-            .map_err(|GateError { error, denial }| Refusal { denial, ..Refusal::of(error, Some(command)) })?;
+        check(session, &call).map_err(|GateError { error, denial }| GateRefusal {
+            denial,
+            ..GateRefusal::of(error, Some(command))
+        })?;
     }
     Ok(call)
 }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::{
-    Identity, Listener, ListenerKind, ProcessSettings, ProcessState, RouterView,
+    Listener, ListenerKind, ProcessIdentity, ProcessSettings, ProcessState, RouterView,
     auth::users::Login,
     config::{Config, ListenInfo},
 };
@@ -31,8 +31,12 @@ impl Fixture {
             ListenInfo::USUAL,
         );
         let audit = Audit::new(meridian_audit::Scope::Administration);
-        let process =
-            ProcessState::new(Identity::new("test", String::new()), config, Arc::clone(&router), audit);
+        let process = ProcessState::new(
+            ProcessIdentity::new("test", String::new()),
+            config,
+            Arc::clone(&router),
+            audit,
+        );
         let db = DatabaseState::first(process, Arc::new(RouterView::new(router)));
         assert!(db.users.add_own(b"bob", User::all_powerful(Some(b"secret"))));
         let (address, accounts) = ("127.0.0.1:1".parse().expect("an address"), db.users.load());

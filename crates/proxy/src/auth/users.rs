@@ -35,7 +35,7 @@ const USE_REPORT_INTERVAL_MS: u64 = 60_000;
 
 /// A user and its rules.
 #[derive(Debug)]
-pub(crate) struct Account {
+pub(crate) struct UserAccount {
     pub(crate) name: Vec<u8>,
     /// The epochs in which the user was created and last changed; 0 for the initial `default` user.
     made: u64,
@@ -51,18 +51,18 @@ pub(crate) struct Account {
     grant: OnceLock<Vec<u8>>,
 }
 
-impl Account {
-    fn new(name: &[u8], made: u64, revision: u64, rules: User) -> Arc<Account> {
-        Arc::new(Account::of(name, made, revision, rules))
+impl UserAccount {
+    fn new(name: &[u8], made: u64, revision: u64, rules: User) -> Arc<UserAccount> {
+        Arc::new(UserAccount::of(name, made, revision, rules))
     }
 
-    fn of(name: &[u8], made: u64, revision: u64, rules: User) -> Account {
+    fn of(name: &[u8], made: u64, revision: u64, rules: User) -> UserAccount {
         let unrestricted = rules.is_unrestricted();
         // An unknown level is ignored: it may come from a newer version.
         let reads = rules.reads().and_then(|level| level.parse().ok());
         let (name, grant) = (name.to_vec(), OnceLock::new());
         let (has_expired, is_used, use_reported_ms) = Default::default();
-        Account {
+        UserAccount {
             name,
             made,
             revision,
@@ -90,7 +90,7 @@ impl Account {
 
     /// Whether this is an unexpired later revision of `earlier`, as opposed to a user recreated under the same name.
     /// `default` always keeps its identity.
-    pub(crate) fn is_still(&self, earlier: &Account) -> bool {
+    pub(crate) fn is_still(&self, earlier: &UserAccount) -> bool {
         !self.has_expired
             && self.name == earlier.name
             && (self.made == earlier.made || self.name == DEFAULT_USER)
@@ -115,19 +115,19 @@ impl Account {
 #[derive(Debug, Default)]
 pub(crate) struct Accounts {
     version: u64,
-    by_name: BTreeMap<Vec<u8>, Arc<Account>>,
+    by_name: BTreeMap<Vec<u8>, Arc<UserAccount>>,
     /// Users that exist only in this process, see [`Users::add_own`].
-    own: BTreeMap<Vec<u8>, Arc<Account>>,
+    own: BTreeMap<Vec<u8>, Arc<UserAccount>>,
     allowed: AllowList,
 }
 
 impl Accounts {
-    pub(crate) fn get(&self, name: &[u8]) -> Option<&Arc<Account>> {
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&Arc<UserAccount>> {
         self.by_name.get(name).or_else(|| self.own.get(name))
     }
 
     /// Iterates over the cluster's users in name order, without process-local ones.
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Account>> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<UserAccount>> {
         self.by_name.values()
     }
 
@@ -135,7 +135,7 @@ impl Accounts {
     ///
     /// # Panics
     /// In any database but the first, which alone has a `default` user.
-    pub(crate) fn default_account(&self) -> &Arc<Account> {
+    pub(crate) fn default_account(&self) -> &Arc<UserAccount> {
         self.get(DEFAULT_USER).expect("the first database always has a default user")
     }
 
@@ -177,7 +177,7 @@ pub(crate) struct Users {
     epoch: watch::Sender<u64>,
     /// The `default` user until it is first changed; `None` in databases other than the first, which have no such
     /// user.
-    initial: Option<Arc<Account>>,
+    initial: Option<Arc<UserAccount>>,
     database: DatabaseId,
 }
 
@@ -186,7 +186,7 @@ impl Users {
     /// means no password.
     pub(crate) fn new(password: &str) -> Users {
         let password = Some(password.as_bytes()).filter(|password| !password.is_empty());
-        let initial = Account::new(DEFAULT_USER, 0, 0, User::all_powerful(password));
+        let initial = UserAccount::new(DEFAULT_USER, 0, 0, User::all_powerful(password));
         let by_name = [(DEFAULT_USER.to_vec(), Arc::clone(&initial))].into();
         let accounts = RwLock::new(Arc::new(Accounts { by_name, ..Accounts::default() }));
         let (version, epoch) = (AtomicU64::new(0), watch::Sender::new(0));
@@ -232,7 +232,7 @@ impl Users {
     pub(crate) fn add_own(&self, name: &[u8], rules: User) -> bool {
         let mut accounts = self.accounts.write();
         let (mut own, version) = (accounts.own.clone(), accounts.version + 1);
-        own.insert(name.to_vec(), Account::new(name, 0, 0, rules));
+        own.insert(name.to_vec(), UserAccount::new(name, 0, 0, rules));
         let is_free = !accounts.by_name.contains_key(name);
         *accounts = Arc::new(Accounts {
             version,
@@ -256,7 +256,7 @@ impl Users {
         // Older versions allowed a user named `default` in any database. It is ignored outside the first.
         for (name, user) in kept.iter().filter(|(name, _)| self.initial.is_some() || *name != DEFAULT_USER) {
             let has_expired = user.token.has_expired(now_ms);
-            let is_same = |account: &&Arc<Account>| {
+            let is_same = |account: &&Arc<UserAccount>| {
                 (account.revision, account.has_expired) == (user.revision, has_expired)
             };
             let same = before.get(name).filter(is_same);
@@ -267,7 +267,7 @@ impl Users {
                     tracing::error!(%name, reason = error.text(), "user disabled in this process: this version cannot parse its ACL rules");
                     User::default()
                 });
-                Arc::new(Account { has_expired, ..Account::of(name, user.made, user.revision, without_listing(rules)) })
+                Arc::new(UserAccount { has_expired, ..UserAccount::of(name, user.made, user.revision, without_listing(rules)) })
             });
             by_name.insert(name.clone(), account);
         }
@@ -379,7 +379,7 @@ mod tests {
         let accounts = users.load();
         assert_eq!(&*accounts.default_account().granted(Route::Script, "0-9", false), b"0-9");
         assert_eq!(&*accounts.default_account().granted(Route::Script, "0-9", true), b"!0-9");
-        let bob = Account::new(b"bob", 1, 1, User::default());
+        let bob = UserAccount::new(b"bob", 1, 1, User::default());
         assert_eq!(&*bob.granted(Route::Keys, "0-9", true), b"0-9");
         let granted = bob.granted(Route::Script, "0-9", false);
         assert_eq!(Grant::decode(&granted[4..]).expect("a grant").name, b"bob");

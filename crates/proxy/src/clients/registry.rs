@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{AtomicBufferSizes, Client, ClientFlags, ids::ClientIds};
-use crate::auth::users::Account;
+use crate::auth::users::UserAccount;
 
 /// One database's view of the connections of a process. Its users see only that database's connections.
 #[derive(Clone, Debug, Default)]
@@ -50,7 +50,7 @@ impl ClientRegistry {
         address: SocketAddr,
         local: SocketAddr,
         descriptor: i32,
-        account: Arc<Account>,
+        account: Arc<UserAccount>,
     ) -> Registration {
         let id = self.inner.ids.draw();
         let client = Arc::new(Client {
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
     use crate::auth::users::Users;
 
-    fn account() -> Arc<Account> {
+    fn account() -> Arc<UserAccount> {
         Arc::clone(Users::new("").load().default_account())
     }
 

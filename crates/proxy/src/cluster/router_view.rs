@@ -10,7 +10,7 @@ use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, Slot, UserChang
 
 use crate::{
     AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, FollowerState, FollowerView,
-    KeyspaceContents, KeyspaceStats, LeaderCounters, MemoryUse, Replication, ScriptStats, ShardView,
+    KeyspaceContents, KeyspaceTotals, LeaderCounters, MemoryUse, Replication, ScriptTotals, ShardView,
     Topology, cluster::view::host_and_port, listener::replica_listener,
 };
 
@@ -53,9 +53,9 @@ fn average(parts: [MeanTtl; 2]) -> u64 {
 }
 
 /// Adds one shard's statistics for a database index to the totals.
-fn add(sums: &mut BTreeMap<u8, KeyspaceStats>, keyspace: &KeyspaceStatistics) {
+fn add(sums: &mut BTreeMap<u8, KeyspaceTotals>, keyspace: &KeyspaceStatistics) {
     let Some(db_index) = u8::try_from(keyspace.db_index).ok().filter(|_| keyspace.keys > 0) else { return };
-    let sum = sums.entry(db_index).or_insert(KeyspaceStats { db_index, ..KeyspaceStats::default() });
+    let sum = sums.entry(db_index).or_insert(KeyspaceTotals { db_index, ..KeyspaceTotals::default() });
     sum.keys += keyspace.keys;
     sum.avg_ttl_ms = average([
         MeanTtl { ms: sum.avg_ttl_ms, keys: sum.expires },
@@ -207,9 +207,9 @@ impl ClusterView for RouterView {
     fn contents(&self, only: Option<Vec<ShardId>>) -> BoxFuture<'static, KeyspaceContents> {
         let (router, database) = (Arc::clone(&self.router), self.database);
         Box::pin(async move {
-            let mut sums: BTreeMap<u8, KeyspaceStats> = BTreeMap::new();
+            let mut sums: BTreeMap<u8, KeyspaceTotals> = BTreeMap::new();
             let mut counted = LeaderCounters::default();
-            let (mut scripts, mut loaded) = (ScriptStats::default(), 0);
+            let (mut scripts, mut loaded) = (ScriptTotals::default(), 0);
             let mut memory = MemoryUse { policy: "noeviction".to_owned(), ..MemoryUse::default() };
             let mut replication: Option<Replication> = None;
             let is_wanted = |shard: &ShardStatistics| {

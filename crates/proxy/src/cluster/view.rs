@@ -8,7 +8,7 @@ use meridian_topology::{DatabaseId, ShardId, UserChange};
 
 /// Statistics of one database index, summed over all shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KeyspaceStats {
+pub struct KeyspaceTotals {
     /// 0 to 15.
     pub db_index: u8,
     pub keys: u64,
@@ -28,10 +28,10 @@ pub struct KeyspaceStats {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceContents {
     /// The non-empty database indexes, in ascending order.
-    pub keyspaces: Vec<KeyspaceStats>,
+    pub keyspaces: Vec<KeyspaceTotals>,
     pub counted: LeaderCounters,
     pub memory: MemoryUse,
-    pub scripts: ScriptStats,
+    pub scripts: ScriptTotals,
     pub replication: Replication,
 }
 
@@ -114,7 +114,7 @@ impl MemoryUse {
 
 /// Statistics of scripts and functions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ScriptStats {
+pub struct ScriptTotals {
     /// Scripts that were loaded or run.
     pub cached: u64,
     /// Libraries of functions.

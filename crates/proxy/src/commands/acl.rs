@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use super::{HandlerContext, ImmediateHandler};
 use crate::{
     admission::gate,
-    auth::{throttle, users::Account},
+    auth::{throttle, users::UserAccount},
 };
 
 pub(super) use users::{delete_users, set_user};
@@ -163,7 +163,7 @@ pub(super) fn rest_token(
     let (user, password) = (&args[0], &args[1]);
     // A user without a password has no token.
     let has_token =
-        |account: &Arc<Account>| !account.rules.takes_any_password() && account.rules.admits(password);
+        |account: &Arc<UserAccount>| !account.rules.takes_any_password() && account.rules.admits(password);
     let is_right = context.db.users.load().get(user).is_some_and(has_token);
     let client = Arc::clone(context.session.client());
     context.late = throttle::hold_back(context.db, &client, user, password, is_right, context.called);

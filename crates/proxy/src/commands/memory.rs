@@ -8,7 +8,7 @@ use super::{
     HandlerContext, HandlerOutcome, ImmediateHandler,
     info::{Excess, ProcessStats},
 };
-use crate::{KeyspaceContents, KeyspaceStats, cluster::nodes::ClusterNodes};
+use crate::{KeyspaceContents, KeyspaceTotals, cluster::nodes::ClusterNodes};
 
 /// Allowance for the memory that a process needs besides its data: the program, recent Raft log entries, and buffers
 /// for clients and other nodes.
@@ -50,7 +50,7 @@ pub(super) fn stats(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> Ha
     let only = ClusterNodes::of_cluster(&db, context.session).map(|cluster_nodes| cluster_nodes.own_shards());
     HandlerOutcome::Async(Box::pin(async move {
         let KeyspaceContents { keyspaces, memory, scripts, .. } = db.cluster.contents(only).await;
-        let sum = |of: fn(&KeyspaceStats) -> u64| keyspaces.iter().map(of).sum::<u64>();
+        let sum = |of: fn(&KeyspaceTotals) -> u64| keyspaces.iter().map(of).sum::<u64>();
         let keys = sum(|keyspace| keyspace.keys);
         let (resident, allocated) = match db.is_first() {
             true => {
@@ -123,7 +123,7 @@ impl StatPairs {
         self.0.push((bytes.into(), StatValue::Number(excess.bytes)));
     }
 
-    fn database(&mut self, stats: &KeyspaceStats) {
+    fn database(&mut self, stats: &KeyspaceTotals) {
         let mut own = StatPairs::default();
         own.number("overhead.hashtable.main", stats.table_bytes);
         own.number("overhead.hashtable.expires", stats.expiry_bytes);

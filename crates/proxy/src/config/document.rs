@@ -7,7 +7,7 @@ use meridian_command::settings;
 use super::{
     ListenInfo, ProcessSettings,
     no_effect::NO_EFFECT,
-    table::{SETTINGS, Setting},
+    table::{ProxySetting, SETTINGS},
 };
 
 const HEADER: &str = "\
@@ -48,11 +48,11 @@ const PASSWORD: &str = "requirepass";
 /// Renders the whole page as Markdown.
 pub fn page() -> String {
     let (own, listens) = (ProcessSettings::default(), ListenInfo::USUAL);
-    let shown = |setting: &Setting| setting.value(&own, listens);
+    let shown = |setting: &ProxySetting| setting.value(&own, listens);
     let mut page = String::from(HEADER);
     let mut cluster_rows = BTreeMap::new();
     for setting in SETTINGS {
-        let Setting { name, summary, .. } = setting;
+        let ProxySetting { name, summary, .. } = setting;
         if *name == PASSWORD {
             cluster_rows.insert(*name, format!("| `{name}` | {} | {summary} |\n", code(&shown(setting))));
             continue;

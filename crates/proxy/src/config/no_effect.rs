@@ -6,30 +6,35 @@
 
 use super::{
     stored::{StoredSetting, ValueShape},
-    table::{INT_MAX, Setting},
+    table::{INT_MAX, ProxySetting},
 };
 
 /// Settings that have no effect for the same reason.
 pub(super) struct NoEffectGroup {
     pub(super) why: &'static str,
-    pub(super) settings: &'static [Setting],
+    pub(super) settings: &'static [ProxySetting],
 }
 
-const fn stored(name: &'static str, default: &'static str, shape: ValueShape) -> Setting {
-    Setting::stored(name, StoredSetting::new(name, default, shape))
+const fn stored(name: &'static str, default: &'static str, shape: ValueShape) -> ProxySetting {
+    ProxySetting::stored(name, StoredSetting::new(name, default, shape))
 }
 
 /// An older name of `key`.
-const fn alias(name: &'static str, key: &'static str, default: &'static str, shape: ValueShape) -> Setting {
-    Setting::stored(name, StoredSetting::new(key, default, shape))
+const fn alias(
+    name: &'static str,
+    key: &'static str,
+    default: &'static str,
+    shape: ValueShape,
+) -> ProxySetting {
+    ProxySetting::stored(name, StoredSetting::new(key, default, shape))
 }
 
-const fn fixed(name: &'static str, value: &'static str) -> Setting {
-    Setting::fixed(name, value, false)
+const fn fixed(name: &'static str, value: &'static str) -> ProxySetting {
+    ProxySetting::fixed(name, value, false)
 }
 
-const fn constant(name: &'static str, value: &'static str) -> Setting {
-    Setting::fixed(name, value, true)
+const fn constant(name: &'static str, value: &'static str) -> ProxySetting {
+    ProxySetting::fixed(name, value, true)
 }
 
 const COUNT: ValueShape = ValueShape::Number { least: 0, most: INT_MAX };

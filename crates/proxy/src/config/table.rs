@@ -8,15 +8,15 @@ use super::{
 use crate::session::DB_COUNT;
 
 /// One setting.
-pub(super) struct Setting {
+pub(super) struct ProxySetting {
     pub(super) name: &'static str,
     /// The description for the settings reference; empty if the setting's group in [`NO_EFFECT`] explains why it has
     /// no effect.
     pub(super) summary: &'static str,
-    kind: SettingKind,
+    kind: ProxySettingKind,
 }
 
-enum SettingKind {
+enum ProxySettingKind {
     /// A number within bounds.
     Number { least: i64, most: i64, field: fn(&mut ProcessSettings) -> &mut u64 },
     /// A number that may be -1, which stands for none.
@@ -48,221 +48,221 @@ enum SettingKind {
     AtStart(fn(listens: ListenInfo) -> String),
 }
 
-/// The error for changing the value of a [`SettingKind::Fixed`].
+/// The error for changing the value of a [`ProxySettingKind::Fixed`].
 const ONLY_THIS: &str = "only its current value is supported";
-/// The error for changing the value of a [`SettingKind::AtStart`].
+/// The error for changing the value of a [`ProxySettingKind::AtStart`].
 pub(super) const SET_AT_START: &str = "it is set when the process starts";
 
 pub(super) const INT_MAX: i64 = i32::MAX as i64;
 const MIB: i64 = 1 << 20;
 
 /// The settings that have an effect or describe the process, sorted by name.
-pub(super) const SETTINGS: &[Setting] = &[
-    Setting {
+pub(super) const SETTINGS: &[ProxySetting] = &[
+    ProxySetting {
         name: "acl-pubsub-default",
         summary: "Whether a new user may use all channels or none.",
-        kind: SettingKind::Either {
+        kind: ProxySettingKind::Either {
             off: "resetchannels",
             on: "allchannels",
             field: |settings| &mut settings.new_users_have_channels,
         },
     },
-    Setting {
+    ProxySetting {
         name: "aclfile",
         summary: "Always empty: users are stored in the cluster map.",
-        kind: SettingKind::Constant(String::new),
+        kind: ProxySettingKind::Constant(String::new),
     },
-    Setting {
+    ProxySetting {
         name: "acllog-max-len",
         summary: "Maximum number of entries in `ACL LOG`.",
-        kind: SettingKind::Number {
+        kind: ProxySettingKind::Number {
             least: 0,
             most: i64::MAX,
             field: |settings| &mut settings.acl_log_length,
         },
     },
-    Setting {
+    ProxySetting {
         name: "bind",
         summary: "The address that clients connect to.",
-        kind: SettingKind::AtStart(|listens| listens.ip.to_string()),
+        kind: ProxySettingKind::AtStart(|listens| listens.ip.to_string()),
     },
-    Setting {
+    ProxySetting {
         name: "client-output-buffer-limit",
         summary: "Limits on unsent replies and messages, per kind of client. A client that exceeds them is closed.",
-        kind: SettingKind::OutputLimits,
+        kind: ProxySettingKind::OutputLimits,
     },
-    Setting {
+    ProxySetting {
         name: "client-query-buffer-limit",
         summary: "Maximum size of a request, in bytes.",
-        kind: SettingKind::Memory { least: MIB, field: |settings| &mut settings.query_buffer_limit },
+        kind: ProxySettingKind::Memory { least: MIB, field: |settings| &mut settings.query_buffer_limit },
     },
-    Setting {
+    ProxySetting {
         name: "cluster-enabled",
         summary: "`yes` on connections to a Redis Cluster listener.",
-        kind: SettingKind::Constant(|| "no".to_owned()),
+        kind: ProxySettingKind::Constant(|| "no".to_owned()),
     },
-    Setting {
+    ProxySetting {
         name: "daemonize",
         summary: "Always no: the process runs in the foreground, under a supervisor.",
-        kind: SettingKind::Constant(|| "no".to_owned()),
+        kind: ProxySettingKind::Constant(|| "no".to_owned()),
     },
-    Setting {
+    ProxySetting {
         name: "databases",
         summary: "The number of numbered databases, for `SELECT`.",
-        kind: SettingKind::Constant(|| DB_COUNT.to_string()),
+        kind: ProxySettingKind::Constant(|| DB_COUNT.to_string()),
     },
-    Setting {
+    ProxySetting {
         name: "dir",
         summary: "Where `SAVE` and `BGSAVE` write their file: the data directory of `meridian start`, the working directory of \
                   `meridian dev`.",
-        kind: SettingKind::Found(directory),
+        kind: ProxySettingKind::Found(directory),
     },
-    Setting {
+    ProxySetting {
         name: "idempotency-window",
         summary: "Seconds during which a retried write with an idempotency key returns its original reply.",
-        kind: SettingKind::Number {
+        kind: ProxySettingKind::Number {
             least: 1,
             most: 7 * 24 * 3600,
             field: |settings| &mut settings.idempotency_seconds,
         },
     },
-    Setting {
+    ProxySetting {
         name: "io-threads",
         summary: "The number of threads that serve clients.",
-        kind: SettingKind::Found(|_| threads().to_string()),
+        kind: ProxySettingKind::Found(|_| threads().to_string()),
     },
-    Setting {
+    ProxySetting {
         name: "io-threads-do-reads",
         summary: "Whether these threads also read and parse requests.",
-        kind: SettingKind::Constant(|| "yes".to_owned()),
+        kind: ProxySettingKind::Constant(|| "yes".to_owned()),
     },
-    Setting {
+    ProxySetting {
         name: "latency-monitor-threshold",
         summary: "Threshold in milliseconds at which `LATENCY` records a command; 0 disables it.",
-        kind: SettingKind::Number {
+        kind: ProxySettingKind::Number {
             least: 0,
             most: i64::MAX,
             field: |settings| &mut settings.latency_threshold_ms,
         },
     },
-    Setting {
+    ProxySetting {
         name: "latency-tracking",
         summary: "Whether per-command latency statistics are collected.",
-        kind: SettingKind::Bool { field: |settings| &mut settings.latency_tracking },
+        kind: ProxySettingKind::Bool { field: |settings| &mut settings.latency_tracking },
     },
-    Setting {
+    ProxySetting {
         name: "latency-tracking-info-percentiles",
         summary: "The percentiles that `INFO latencystats` shows.",
-        kind: SettingKind::Percentiles { field: |settings| &mut settings.latency_percentiles },
+        kind: ProxySettingKind::Percentiles { field: |settings| &mut settings.latency_percentiles },
     },
-    Setting {
+    ProxySetting {
         name: "logfile",
         summary: "Always empty: the log goes to standard error.",
-        kind: SettingKind::Constant(String::new),
+        kind: ProxySettingKind::Constant(String::new),
     },
-    Setting {
+    ProxySetting {
         name: "maxclients",
         summary: "Maximum number of connected clients.",
-        kind: SettingKind::Number {
+        kind: ProxySettingKind::Number {
             least: 1,
             most: u32::MAX as i64,
             field: |settings| &mut settings.max_clients,
         },
     },
-    Setting {
+    ProxySetting {
         name: "port",
         summary: "The plaintext client port; 0 if there is none.",
-        kind: SettingKind::AtStart(|listens| listens.port.to_string()),
+        kind: ProxySettingKind::AtStart(|listens| listens.port.to_string()),
     },
-    Setting {
+    ProxySetting {
         name: "protected-mode",
         summary: "Whether clients of other machines are refused while the user `default` needs no password. `no` in a cluster \
                   created by a version without this setting.",
-        kind: SettingKind::Choice { field: |settings| &mut settings.protected_mode },
+        kind: ProxySettingKind::Choice { field: |settings| &mut settings.protected_mode },
     },
-    Setting {
+    ProxySetting {
         name: "proto-max-bulk-len",
         summary: "Maximum size of one argument, in bytes. `CONFIG SET` also stores it on all shards, as the limit on \
                   strings that commands such as `APPEND` build.",
-        kind: SettingKind::Memory { least: MIB, field: |settings| &mut settings.max_bulk },
+        kind: ProxySettingKind::Memory { least: MIB, field: |settings| &mut settings.max_bulk },
     },
-    Setting {
+    ProxySetting {
         name: "replicaof",
         summary: "Always empty: replication is per shard, not per process.",
-        kind: SettingKind::Constant(String::new),
+        kind: ProxySettingKind::Constant(String::new),
     },
-    Setting {
+    ProxySetting {
         name: "requirepass",
         summary: "The password of the user `default`.",
-        kind: SettingKind::Text { field: |settings| &mut settings.password },
+        kind: ProxySettingKind::Text { field: |settings| &mut settings.password },
     },
-    Setting {
+    ProxySetting {
         name: "shutdown-timeout",
         summary: "Grace period in seconds for clients to finish at shutdown.",
-        kind: SettingKind::Number {
+        kind: ProxySettingKind::Number {
             least: 0,
             most: INT_MAX,
             field: |settings| &mut settings.shutdown_timeout_seconds,
         },
     },
-    Setting {
+    ProxySetting {
         name: "slaveof",
         summary: "An alias of `replicaof`.",
-        kind: SettingKind::Constant(String::new),
+        kind: ProxySettingKind::Constant(String::new),
     },
-    Setting {
+    ProxySetting {
         name: "slowlog-log-slower-than",
         summary: "Threshold in microseconds at which `SLOWLOG` records a call; -1 disables it.",
-        kind: SettingKind::Signed { field: |settings| &mut settings.slow_log_slower_than },
+        kind: ProxySettingKind::Signed { field: |settings| &mut settings.slow_log_slower_than },
     },
-    Setting {
+    ProxySetting {
         name: "slowlog-max-len",
         summary: "Maximum number of entries in `SLOWLOG`.",
-        kind: SettingKind::Number {
+        kind: ProxySettingKind::Number {
             least: 0,
             most: i64::MAX,
             field: |settings| &mut settings.slow_log_length,
         },
     },
-    Setting {
+    ProxySetting {
         name: "tcp-backlog",
         summary: "Maximum number of connections waiting to be accepted.",
-        kind: SettingKind::Constant(|| "128".to_owned()),
+        kind: ProxySettingKind::Constant(|| "128".to_owned()),
     },
-    Setting {
+    ProxySetting {
         name: "tcp-keepalive",
         summary: "Idle seconds before TCP keepalive probes are sent; 0 disables them.",
-        kind: SettingKind::Number {
+        kind: ProxySettingKind::Number {
             least: 0,
             most: INT_MAX,
             field: |settings| &mut settings.tcp_keepalive_seconds,
         },
     },
-    Setting {
+    ProxySetting {
         name: "timeout",
         summary: "Idle seconds after which a client is disconnected; 0 disables the timeout.",
-        kind: SettingKind::Number {
+        kind: ProxySettingKind::Number {
             least: 0,
             most: INT_MAX,
             field: |settings| &mut settings.timeout_seconds,
         },
     },
-    Setting {
+    ProxySetting {
         name: "tls-auth-clients",
         summary: "Whether TLS clients must present a certificate.",
-        kind: SettingKind::AtStart(|listens| {
+        kind: ProxySettingKind::AtStart(|listens| {
             if listens.asks_for_certificates { "yes" } else { "no" }.to_owned()
         }),
     },
-    Setting {
+    ProxySetting {
         name: "tls-port",
         summary: "The TLS client port; 0 if there is none.",
-        kind: SettingKind::AtStart(|listens| listens.tls_port.to_string()),
+        kind: ProxySettingKind::AtStart(|listens| listens.tls_port.to_string()),
     },
-    Setting {
+    ProxySetting {
         name: "tracking-table-max-keys",
         summary: "Maximum number of keys that the process tracks for client-side caching; 0 is no limit.",
-        kind: SettingKind::Number {
+        kind: ProxySettingKind::Number {
             least: 0,
             most: i64::MAX,
             field: |settings| &mut settings.tracking_table_max_keys,
@@ -282,51 +282,53 @@ fn threads() -> usize {
 }
 
 /// All settings.
-pub(super) fn all() -> impl Iterator<Item = &'static Setting> {
+pub(super) fn all() -> impl Iterator<Item = &'static ProxySetting> {
     SETTINGS.iter().chain(NO_EFFECT.iter().flat_map(|group| group.settings))
 }
 
 /// Looks up a setting by name, ignoring case.
-pub(super) fn find(name: &[u8]) -> Option<&'static Setting> {
+pub(super) fn find(name: &[u8]) -> Option<&'static ProxySetting> {
     all().find(|setting| setting.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-impl Setting {
-    pub(super) const fn stored(name: &'static str, row: StoredSetting) -> Setting {
-        Setting { name, summary: "", kind: SettingKind::Stored(row) }
+impl ProxySetting {
+    pub(super) const fn stored(name: &'static str, row: StoredSetting) -> ProxySetting {
+        ProxySetting { name, summary: "", kind: ProxySettingKind::Stored(row) }
     }
 
-    pub(super) const fn fixed(name: &'static str, value: &'static str, immutable: bool) -> Setting {
-        Setting { name, summary: "", kind: SettingKind::Fixed { value, immutable } }
+    pub(super) const fn fixed(name: &'static str, value: &'static str, immutable: bool) -> ProxySetting {
+        ProxySetting { name, summary: "", kind: ProxySettingKind::Fixed { value, immutable } }
     }
 
     /// The canonical name, which all aliases of a setting share.
     pub(super) fn key(&self) -> &'static str {
-        if let SettingKind::Stored(row) = &self.kind { row.key() } else { self.name }
+        if let ProxySettingKind::Stored(row) = &self.kind { row.key() } else { self.name }
     }
 
     pub(super) fn is_constant(&self) -> bool {
         matches!(
             self.kind,
-            SettingKind::Constant(_) | SettingKind::Found(_) | SettingKind::Fixed { immutable: true, .. }
+            ProxySettingKind::Constant(_)
+                | ProxySettingKind::Found(_)
+                | ProxySettingKind::Fixed { immutable: true, .. }
         )
     }
 
     /// Whether the value is the same in every process.
     pub(super) fn is_fixed(&self) -> bool {
-        matches!(self.kind, SettingKind::Fixed { .. })
+        matches!(self.kind, ProxySettingKind::Fixed { .. })
     }
 
     /// Whether the value depends on the machine and on how the process is run.
     pub(super) fn is_found(&self) -> bool {
-        matches!(self.kind, SettingKind::Found(_))
+        matches!(self.kind, ProxySettingKind::Found(_))
     }
 
     /// For a setting that can only be set to its current value, returns that value.
     pub(super) fn at_start(&self, listens: ListenInfo) -> Option<String> {
         match self.kind {
-            SettingKind::AtStart(value) => Some(value(listens)),
-            SettingKind::Fixed { value, immutable: false } => Some(value.to_owned()),
+            ProxySettingKind::AtStart(value) => Some(value(listens)),
+            ProxySettingKind::Fixed { value, immutable: false } => Some(value.to_owned()),
             _ => None,
         }
     }
@@ -334,64 +336,68 @@ impl Setting {
     pub(super) fn value(&self, settings: &ProcessSettings, listens: ListenInfo) -> String {
         let mut settings = settings.clone();
         match self.kind {
-            SettingKind::Number { field, .. } | SettingKind::Memory { field, .. } => {
+            ProxySettingKind::Number { field, .. } | ProxySettingKind::Memory { field, .. } => {
                 field(&mut settings).to_string()
             }
-            SettingKind::Signed { field } => field(&mut settings).to_string(),
-            SettingKind::Either { off, on, field } => if *field(&mut settings) { on } else { off }.to_owned(),
-            SettingKind::Bool { field } => yes_or_no(*field(&mut settings)).to_owned(),
-            SettingKind::Choice { field } => field(&mut settings).map_or("", yes_or_no).to_owned(),
-            SettingKind::Text { field } | SettingKind::Percentiles { field } => field(&mut settings).clone(),
-            SettingKind::Stored(row) => row.value(&settings.stored),
-            SettingKind::OutputLimits => format_limits(&settings.output_limits),
-            SettingKind::Fixed { value, .. } => value.to_owned(),
-            SettingKind::Constant(value) => value(),
-            SettingKind::Found(value) => value(&settings),
-            SettingKind::AtStart(value) => value(listens),
+            ProxySettingKind::Signed { field } => field(&mut settings).to_string(),
+            ProxySettingKind::Either { off, on, field } => {
+                if *field(&mut settings) { on } else { off }.to_owned()
+            }
+            ProxySettingKind::Bool { field } => yes_or_no(*field(&mut settings)).to_owned(),
+            ProxySettingKind::Choice { field } => field(&mut settings).map_or("", yes_or_no).to_owned(),
+            ProxySettingKind::Text { field } | ProxySettingKind::Percentiles { field } => {
+                field(&mut settings).clone()
+            }
+            ProxySettingKind::Stored(row) => row.value(&settings.stored),
+            ProxySettingKind::OutputLimits => format_limits(&settings.output_limits),
+            ProxySettingKind::Fixed { value, .. } => value.to_owned(),
+            ProxySettingKind::Constant(value) => value(),
+            ProxySettingKind::Found(value) => value(&settings),
+            ProxySettingKind::AtStart(value) => value(listens),
         }
     }
 
     /// Parses and sets the value, or returns the reason why it is invalid.
     pub(super) fn set(&self, settings: &mut ProcessSettings, value: &[u8]) -> Result<(), String> {
         match self.kind {
-            SettingKind::Number { least, most, field } => {
+            ProxySettingKind::Number { least, most, field } => {
                 let number = parse_i64(value).ok_or("argument couldn't be parsed into an integer")?;
                 *field(settings) = within(number, least, most)?;
             }
-            SettingKind::Signed { field } => {
+            ProxySettingKind::Signed { field } => {
                 let number = parse_i64(value).ok_or("argument couldn't be parsed into an integer")?;
                 if number < -1 {
                     return Err(format!("argument must be between -1 and {} inclusive", i64::MAX));
                 }
                 *field(settings) = number;
             }
-            SettingKind::Bool { field } => *field(settings) = says_yes(value)?,
-            SettingKind::Choice { field } => *field(settings) = Some(says_yes(value)?),
-            SettingKind::Either { off, on, field } => {
+            ProxySettingKind::Bool { field } => *field(settings) = says_yes(value)?,
+            ProxySettingKind::Choice { field } => *field(settings) = Some(says_yes(value)?),
+            ProxySettingKind::Either { off, on, field } => {
                 *field(settings) = match std::str::from_utf8(value).unwrap_or_default() {
                     word if word.eq_ignore_ascii_case(on) => true,
                     word if word.eq_ignore_ascii_case(off) => false,
                     _ => return Err(format!("argument(s) must be one of the following: {on}, {off}")),
                 };
             }
-            SettingKind::Percentiles { field } => *field(settings) = percentiles(value)?,
-            SettingKind::Memory { least, field } => {
+            ProxySettingKind::Percentiles { field } => *field(settings) = percentiles(value)?,
+            ProxySettingKind::Memory { least, field } => {
                 let bytes = text(value).and_then(parse_memory).ok_or("argument must be a memory value")?;
                 // Redis uses signed 64-bit numbers, so larger values count as negative.
                 *field(settings) = within(i64::try_from(bytes).unwrap_or(-1), least, i64::MAX)?;
             }
-            SettingKind::Text { field } => {
+            ProxySettingKind::Text { field } => {
                 *field(settings) = text(value).ok_or("argument must be UTF-8")?.to_owned();
             }
-            SettingKind::Stored(row) => row.set(&mut settings.stored, value)?,
-            SettingKind::OutputLimits => {
+            ProxySettingKind::Stored(row) => row.set(&mut settings.stored, value)?,
+            ProxySettingKind::OutputLimits => {
                 settings.output_limits = parse_limits(value, settings.output_limits)?
             }
-            SettingKind::Constant(_) | SettingKind::Found(_) => {
+            ProxySettingKind::Constant(_) | ProxySettingKind::Found(_) => {
                 return Err("can't set immutable config".to_owned());
             }
-            SettingKind::Fixed { .. } => return Err(ONLY_THIS.to_owned()),
-            SettingKind::AtStart(_) => return Err(SET_AT_START.to_owned()),
+            ProxySettingKind::Fixed { .. } => return Err(ONLY_THIS.to_owned()),
+            ProxySettingKind::AtStart(_) => return Err(SET_AT_START.to_owned()),
         }
         Ok(())
     }

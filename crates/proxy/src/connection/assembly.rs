@@ -20,7 +20,7 @@ use crate::{
     admission::audit,
     clients::Client,
     stats::{
-        counters::{BatchTally, Stats},
+        counters::{BatchTally, DatabaseCounters},
         diagnostics::Diagnostics,
     },
 };
@@ -127,7 +127,7 @@ pub(super) fn write(
         if let Some(command) = slot.command {
             let failed = stats.reply(&out[start..]);
             audit::outcome(db, client, command, &out[start..]);
-            if failed && Stats::is_rejection(&out[start..]) {
+            if failed && DatabaseCounters::is_rejection(&out[start..]) {
                 stats.rejected(Some(command));
             } else {
                 tally.add(stats, command, took, failed);

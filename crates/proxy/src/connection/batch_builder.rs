@@ -9,7 +9,7 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 use meridian_command::{Command, EngineCommand, Protocol, ProxyCommand, ReplyWriter, Route, wire};
 use meridian_router::{
-    Link, Part, RoutingTable, Waiter,
+    Link, Part, PartWaiter, RoutingTable,
     limits::PART_BYTES,
     plan::{ByKey, Plan, SplitCommand},
 };
@@ -29,7 +29,7 @@ use super::{
 use crate::{
     DatabaseState,
     admission::paused::declares_no_writes,
-    auth::users::Account,
+    auth::users::UserAccount,
     follower_read::level::{ReadRequirement, SharedPositions, is_follower_readable},
     idempotency::IdempotencyEnvelope,
     script_sync,
@@ -247,7 +247,7 @@ impl BatchBuilder {
         context: CommandContext,
         call: &[&[u8]],
         name: usize,
-        account: &Account,
+        account: &UserAccount,
     ) {
         self.is_barrier = command.spec().route.is_about_all();
         // A script that declares `no-writes` is executed like EVAL_RO.
@@ -452,7 +452,7 @@ impl BatchBuilder {
         for index in pending {
             let (head, commands) = &mut parts[index];
             let (OpenPartHead { of, database, count, placed }, commands) = (*head, std::mem::take(commands));
-            let waiter = Waiter { target: Arc::clone(&batch) as _, part: index };
+            let waiter = PartWaiter { target: Arc::clone(&batch) as _, part: index };
             let link = self.table.link(of.link);
             link.submit(Part {
                 database,

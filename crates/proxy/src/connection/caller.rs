@@ -22,7 +22,7 @@ use crate::{
     auth::{throttle, users::DEFAULT_USER},
     clients::ClientFlags,
     follower_read::session_token::TokenScope,
-    idempotency::{self, IdempotencyKey},
+    idempotency::{self, ScopedIdempotencyKey},
     session::Session,
 };
 
@@ -40,7 +40,7 @@ pub struct Calls {
     /// Number of commands that the connection has consumed.
     taken: usize,
     /// The idempotency key of each command; empty if there are none.
-    keys: Vec<IdempotencyKey>,
+    keys: Vec<ScopedIdempotencyKey>,
 }
 
 impl Calls {
@@ -378,7 +378,7 @@ impl Requests for CallerRequests<'_> {
         false
     }
 
-    fn key(&self) -> Option<IdempotencyKey> {
+    fn key(&self) -> Option<ScopedIdempotencyKey> {
         self.calls.keys.get(self.calls.taken - 1).cloned()
     }
 
@@ -408,7 +408,7 @@ mod tests {
         let mut calls = Calls::default();
         calls.add(&[b"SET", b"", b"a b"]);
         calls.add(&[b"PING"]);
-        let output = Output::kept(0, Arc::new(crate::stats::counters::Stats::new()));
+        let output = Output::kept(0, Arc::new(crate::stats::counters::DatabaseCounters::new()));
         let mut handed = CallerRequests { calls: &mut calls, output };
         let limits = RequestLimits::default();
         let expected: [&[&[u8]]; 3] = [&[b"SET", b"", b"a b"], &[b"PING"], &[b"PING"]];
@@ -424,7 +424,7 @@ mod tests {
 
     #[test]
     fn replies_are_kept_up_to_a_limit() {
-        let output = Output::kept(5, Arc::new(crate::stats::counters::Stats::new()));
+        let output = Output::kept(5, Arc::new(crate::stats::counters::DatabaseCounters::new()));
         output.write(None, |out| out.extend_from_slice(b"abc"));
         output.write(None, |out| out.extend_from_slice(b"de"));
         assert_eq!(output.take(), b"abcde");

@@ -17,7 +17,7 @@ use crate::{
     DatabaseState,
     admission::{
         AdmissionAttempt, AdmissionDecision,
-        gate::{AdmittedCall, Refusal},
+        gate::{AdmittedCall, GateRefusal},
     },
     auth::acl_log::{AclLogContext, AclLogKey, AclLogReason},
     clients::{BufferSizes, ClientFlags},
@@ -202,7 +202,7 @@ fn answer_refusal(
     db: &DatabaseState,
     builder: &mut BatchBuilder,
     context: CommandContext,
-    mut refusal: Refusal,
+    mut refusal: GateRefusal,
     words: &[&[u8]],
 ) -> CommandStep {
     if let (Some(denial), Some(command)) = (refusal.denial, refusal.command) {

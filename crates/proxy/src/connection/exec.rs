@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     DatabaseState,
-    admission::gate::{AdmittedCall, Refusal},
+    admission::gate::{AdmittedCall, GateRefusal},
     auth::acl_log::{AclLogContext, AclLogKey, AclLogReason},
     commands::{self, HandlerOutcome},
     script_sync::ScriptCall,
@@ -69,7 +69,7 @@ pub(super) fn queue(
 
 /// Applies a refusal to the transaction state. A refused queued command makes EXEC fail, and so does a WATCH refused
 /// by a quota. A refused EXEC ends the transaction.
-pub(super) fn refused(session: &mut Session, db: &DatabaseState, refusal: &mut Refusal) {
+pub(super) fn refused(session: &mut Session, db: &DatabaseState, refusal: &mut GateRefusal) {
     if refusal.command == Some(EXEC) {
         session.take_transaction();
         unwatch(session.take_watched(), db);

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::batch::ReadBatch;
-use crate::{state::buffer_pool::BufferLease, stats::counters::Stats, tracking::InFlightGuard};
+use crate::{state::buffer_pool::BufferLease, stats::counters::DatabaseCounters, tracking::InFlightGuard};
 
 /// A buffer larger than this is freed once it is empty.
 const KEEP_BYTES: usize = 64 << 10;
@@ -87,7 +87,7 @@ struct OutputState {
     last_taken: Arc<LastWrite>,
     /// `None` once the connection is closed.
     way: Option<OutputSink>,
-    stats: Arc<Stats>,
+    stats: Arc<DatabaseCounters>,
     lease: BufferLease,
 }
 
@@ -104,23 +104,23 @@ enum OutputSink {
 
 impl Output {
     /// Creates an output that writes to a socket.
-    pub(crate) fn new(writer: ClientWriter, stats: Arc<Stats>) -> Arc<Output> {
+    pub(crate) fn new(writer: ClientWriter, stats: Arc<DatabaseCounters>) -> Arc<Output> {
         Output::along(OutputSink::Socket(writer), stats)
     }
 
     /// Creates an output that buffers replies for [`Output::take`]. It breaks if more than `limit` bytes accumulate.
-    pub(crate) fn kept(limit: usize, stats: Arc<Stats>) -> Arc<Output> {
+    pub(crate) fn kept(limit: usize, stats: Arc<DatabaseCounters>) -> Arc<Output> {
         Output::along(OutputSink::Kept { replies: Vec::new(), limit }, stats)
     }
 
     /// Charges the output to another database's statistics and buffers from now on.
-    pub(super) fn counts_for(&self, stats: &Arc<Stats>) {
+    pub(super) fn counts_for(&self, stats: &Arc<DatabaseCounters>) {
         let mut state = self.state.lock();
         (state.stats, state.lease) = (Arc::clone(stats), stats.pools.replies.lease());
         self.account(&mut state);
     }
 
-    fn along(way: OutputSink, stats: Arc<Stats>) -> Arc<Output> {
+    fn along(way: OutputSink, stats: Arc<DatabaseCounters>) -> Arc<Output> {
         let last_taken = Arc::new(LastWrite { created: Instant::now(), ms: AtomicU64::new(0) });
         let state = OutputState {
             queue: VecDeque::new(),

@@ -3,7 +3,7 @@
 use meridian_command::ReplyError;
 use meridian_resp::RequestLimits;
 
-use crate::{DatabaseState, idempotency::IdempotencyKey, session::Session};
+use crate::{DatabaseState, idempotency::ScopedIdempotencyKey, session::Session};
 
 /// The used and free space of an input buffer, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,7 +28,7 @@ pub(crate) trait Requests: Send {
     fn is_turned_away(&self, words: &[&[u8]], session: &Session, db: &DatabaseState) -> bool;
 
     /// The idempotency key of the current command, if it has one.
-    fn key(&self) -> Option<IdempotencyKey> {
+    fn key(&self) -> Option<ScopedIdempotencyKey> {
         None
     }
 

@@ -12,7 +12,7 @@ use std::{
 
 use meridian_command::ReplyError;
 use meridian_resp::{Progress, RequestLimits, RequestParser};
-use meridian_rt::net::tls::{Accepted, ClientReader, Protocol};
+use meridian_rt::net::tls::{Accepted, ApplicationProtocol, ClientReader};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, ReadBuf},
     sync::watch,
@@ -90,7 +90,7 @@ pub(crate) async fn run(
     let client = Arc::clone(registration.client());
     let opened = tokio::select! {
         biased;
-        opened = accepted.open(Protocol::Redis, USE_TLS) => opened,
+        opened = accepted.open(ApplicationProtocol::Redis, USE_TLS) => opened,
         () = client.killed() => None,
         () = db.process.drain.cancelled() => None,
     };
@@ -99,7 +99,7 @@ pub(crate) async fn run(
     let output = Output::new(writer, Arc::clone(&db.stats));
     let mut connection = Connection::new(registration, output, db);
     connection.session.set_listener(listener);
-    let mut socket = Socket {
+    let mut socket = SocketInput {
         reader,
         parser: RequestParser::new(),
         input: Vec::new(),
@@ -116,7 +116,7 @@ pub(crate) async fn run(
 }
 
 /// The input side of a client's socket.
-struct Socket {
+struct SocketInput {
     reader: ClientReader,
     parser: RequestParser,
     input: Vec<u8>,
@@ -127,7 +127,7 @@ struct Socket {
     leaders: Option<watch::Receiver<()>>,
 }
 
-impl Requests for Socket {
+impl Requests for SocketInput {
     fn advance(&mut self, limits: &RequestLimits) -> Result<bool, ReplyError> {
         match self.parser.parse(&self.input, limits) {
             Ok(progress) => Ok(progress == Progress::Command),
@@ -185,7 +185,7 @@ impl Requests for Socket {
 }
 
 impl Connection {
-    async fn serve(&mut self, socket: &mut Socket) {
+    async fn serve(&mut self, socket: &mut SocketInput) {
         loop {
             let open = self.execute_all(socket).await && !self.exceeds_request_limit(socket);
             self.report_buffers(socket);
@@ -197,7 +197,7 @@ impl Connection {
     }
 
     /// Whether an incomplete command already exceeds the request size limit or the database's request buffers.
-    fn exceeds_request_limit(&self, socket: &mut Socket) -> bool {
+    fn exceeds_request_limit(&self, socket: &mut SocketInput) -> bool {
         let mut exceeded = socket.input.len() as u64 > self.settings.request_limit();
         if socket.input.len() > READ_BYTES {
             let lease = socket.lease.get_or_insert_with(|| self.db.stats.pools.requests.lease());
@@ -213,7 +213,7 @@ impl Connection {
     }
 
     /// Waits for more input while flushing the output. Returns whether there is more.
-    async fn read(&mut self, socket: &mut Socket) -> bool {
+    async fn read(&mut self, socket: &mut SocketInput) -> bool {
         let drain = self.db.process.drain.clone();
         loop {
             if self.output.is_broken() || self.exceeds_limit() {
@@ -229,7 +229,7 @@ impl Connection {
             let is_busy = output.unfinished() > 0 || socket.input.len() >= READ_BYTES;
             let is_slowed = is_busy && self.db.stats.pools.running.is_crowded(0);
             let reads = output.unfinished() < BATCHES_IN_FLIGHT_MAX && !is_slowed;
-            let Socket { reader, parser, input, leaders, .. } = socket;
+            let SocketInput { reader, parser, input, leaders, .. } = socket;
             let maintenance = self.session.maintenance();
             let follows_leaders = maintenance != MaintenanceSubscription::Off
                 || self.session.subscriptions_by_leader().is_some();

@@ -18,7 +18,7 @@ use crate::{
     follower_read::{access_samples::AccessSamples, session_token::TokenScope},
     pubsub::PubSub,
     script_sync::ScriptPresence,
-    stats::{counters::Stats, diagnostics::Diagnostics, held_keys::HeldKeys},
+    stats::{counters::DatabaseCounters, diagnostics::Diagnostics, held_keys::HeldKeys},
     tracking::Tracking,
 };
 
@@ -37,7 +37,7 @@ pub struct DatabaseState {
     pub(crate) clients: ClientRegistry,
     /// The clients of other processes.
     pub(crate) remote_clients: Arc<RemoteClients>,
-    pub(crate) stats: Arc<Stats>,
+    pub(crate) stats: Arc<DatabaseCounters>,
     pub(crate) pubsub: Arc<PubSub>,
     pub(crate) users: Users,
 
@@ -63,7 +63,7 @@ impl DatabaseState {
         let (router, users) = (&process.router, Users::new(&process.config.load().password));
         // Load the users before the first client connects, so that a configured password is enforced from the start.
         users.take(&router.map(), router.wall_ms());
-        let stats = Arc::new(Stats::new());
+        let stats = Arc::new(DatabaseCounters::new());
         let pubsub = PubSub::new(Arc::clone(router), Arc::clone(&process.config), Arc::clone(&stats));
         DatabaseState::new(
             process,
@@ -78,7 +78,7 @@ impl DatabaseState {
 
     /// Creates the state of another database in the same process.
     pub(crate) fn of_database(&self, id: DatabaseId) -> DatabaseState {
-        let (process, stats) = (Arc::clone(&self.process), Arc::new(Stats::new()));
+        let (process, stats) = (Arc::clone(&self.process), Arc::new(DatabaseCounters::new()));
         let pubsub = self.pubsub.of(id, Arc::clone(&process.config), Arc::clone(&stats));
         let (users, map) = (Users::of(id), process.router.map());
         users.take(&map, process.router.wall_ms());
@@ -97,7 +97,7 @@ impl DatabaseState {
         users: Users,
         clients: ClientRegistry,
         pubsub: PubSub,
-        stats: Arc<Stats>,
+        stats: Arc<DatabaseCounters>,
         cluster: Arc<dyn ClusterView>,
     ) -> DatabaseState {
         let id = pubsub.database;

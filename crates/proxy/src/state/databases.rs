@@ -18,7 +18,7 @@ use crate::{
     DatabaseState,
     auth::users::DEFAULT_USER,
     clients::ClientRegistry,
-    stats::counters::{Stats, UsageTotals},
+    stats::counters::{DatabaseCounters, UsageTotals},
     tracking::Tracking,
 };
 
@@ -95,7 +95,7 @@ impl Databases {
 #[derive(Debug)]
 pub(crate) struct DatabaseMeter {
     database: DatabaseId,
-    stats: Arc<Stats>,
+    stats: Arc<DatabaseCounters>,
     clients: ClientRegistry,
 }
 

@@ -24,7 +24,7 @@ use crate::{
 
 /// The identity of this process, for `INFO` and `HELLO`.
 #[derive(Clone, Debug)]
-pub struct Identity {
+pub struct ProcessIdentity {
     /// 40 random hexadecimal digits, generated at startup.
     pub run_id: String,
     /// The address that clients connect to.
@@ -35,20 +35,20 @@ pub struct Identity {
     pub config_file: String,
 }
 
-impl Identity {
+impl ProcessIdentity {
     /// An identity with a fresh run id.
-    pub fn new(version: &'static str, config_file: String) -> Identity {
+    pub fn new(version: &'static str, config_file: String) -> ProcessIdentity {
         let words = [meridian_rt::random::next_u64(), meridian_rt::random::next_u64()];
         let run_id =
             format!("{:016x}{:016x}{:08x}", words[0], words[1], meridian_rt::random::next_u64() as u32);
         let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        Identity { run_id, address, version, config_file }
+        ProcessIdentity { run_id, address, version, config_file }
     }
 }
 
 /// The settings, the router and the services that exist once per process.
 pub struct ProcessState {
-    pub(crate) identity: Identity,
+    pub(crate) identity: ProcessIdentity,
     pub(crate) config: Arc<Config>,
     /// The databases that this process serves.
     pub(crate) databases: Databases,
@@ -69,7 +69,7 @@ pub struct ProcessState {
 impl ProcessState {
     /// A process that serves no database yet.
     pub(crate) fn new(
-        identity: Identity,
+        identity: ProcessIdentity,
         config: Config,
         router: Arc<Router>,
         audit: Audit,

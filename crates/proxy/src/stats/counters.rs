@@ -44,12 +44,12 @@ const COUNTERS_PER_GROUP: usize = 8;
 
 /// The counters of commands, by their ids.
 #[derive(Debug)]
-struct Counters(Box<[OnceLock<Box<[CommandCounter; COUNTERS_PER_GROUP]>>]>);
+struct CommandCounterTable(Box<[OnceLock<Box<[CommandCounter; COUNTERS_PER_GROUP]>>]>);
 
-impl Counters {
-    fn new(ids: impl Iterator<Item = u16>) -> Counters {
+impl CommandCounterTable {
+    fn new(ids: impl Iterator<Item = u16>) -> CommandCounterTable {
         let groups = ids.max().map_or(0, |last| usize::from(last) / COUNTERS_PER_GROUP + 1);
-        Counters(std::iter::repeat_with(OnceLock::new).take(groups).collect())
+        CommandCounterTable(std::iter::repeat_with(OnceLock::new).take(groups).collect())
     }
 
     fn get(&self, id: u16) -> Option<&CommandCounter> {
@@ -119,14 +119,14 @@ struct RateSample {
 
 /// All counters of one database in this process.
 #[derive(Debug)]
-pub(crate) struct Stats {
+pub(crate) struct DatabaseCounters {
     pub(crate) started: Instant,
     pub(crate) totals: Totals,
     pub(crate) pools: BufferPools,
     /// The counters of follower reads.
     pub(crate) follower_reads: FollowerReadCounters,
-    engine: Counters,
-    proxy: Counters,
+    engine: CommandCounterTable,
+    proxy: CommandCounterTable,
     errors: Mutex<BTreeMap<String, u64>>,
     sampled: Mutex<(RateSample, Rates)>,
     /// The value of the setting `latency-tracking`.
@@ -137,18 +137,18 @@ pub(crate) struct Stats {
     before_reset: Mutex<UsageTotals>,
 }
 
-impl Stats {
+impl DatabaseCounters {
     /// Creates the counters, all zero.
-    pub(crate) fn new() -> Stats {
+    pub(crate) fn new() -> DatabaseCounters {
         let started = Instant::now();
         let sample = RateSample { at: started, commands: 0, input_bytes: 0, output_bytes: 0 };
-        Stats {
+        DatabaseCounters {
             started,
             totals: Totals::default(),
             pools: BufferPools::default(),
             follower_reads: FollowerReadCounters::default(),
-            engine: Counters::new(EngineCommand::ALL.iter().map(|command| command.id())),
-            proxy: Counters::new(ProxyCommand::ALL.iter().map(|command| command.id())),
+            engine: CommandCounterTable::new(EngineCommand::ALL.iter().map(|command| command.id())),
+            proxy: CommandCounterTable::new(ProxyCommand::ALL.iter().map(|command| command.id())),
             errors: Mutex::default(),
             sampled: Mutex::new((sample, Rates::default())),
             tracks_latency: AtomicBool::new(true),
@@ -252,7 +252,7 @@ impl Stats {
         self.errors.lock().clone()
     }
 
-    /// Takes a sample for [`Stats::rates`]; called once a second.
+    /// Takes a sample for [`DatabaseCounters::rates`]; called once a second.
     pub(crate) fn sample(&self, now: Instant) {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let next = RateSample {
@@ -345,7 +345,7 @@ impl Stats {
     }
 }
 
-/// Counts of a batch, handed to [`Stats`] when the command changes or the batch ends.
+/// Counts of a batch, handed to [`DatabaseCounters`] when the command changes or the batch ends.
 #[derive(Debug, Default)]
 pub(crate) struct BatchTally {
     command: Option<Command>,
@@ -356,7 +356,7 @@ pub(crate) struct BatchTally {
 
 impl BatchTally {
     /// Counts one executed call.
-    pub(crate) fn add(&mut self, stats: &Stats, command: Command, took: Duration, failed: bool) {
+    pub(crate) fn add(&mut self, stats: &DatabaseCounters, command: Command, took: Duration, failed: bool) {
         if self.command != Some(command) {
             self.flush(stats);
             self.command = Some(command);
@@ -367,7 +367,7 @@ impl BatchTally {
     }
 
     /// Adds the tally to `stats` and clears it.
-    pub(crate) fn flush(&mut self, stats: &Stats) {
+    pub(crate) fn flush(&mut self, stats: &DatabaseCounters) {
         let BatchTally { command, calls, failed, took } = std::mem::take(self);
         if let Some(command) = command {
             stats.executed(command, calls, took, failed);
@@ -381,7 +381,7 @@ mod tests {
 
     #[test]
     fn a_batch_is_counted_as_if_one_by_one() {
-        let stats = Stats::new();
+        let stats = DatabaseCounters::new();
         let get = Command::Engine(EngineCommand::Get);
         let ping = Command::Proxy(ProxyCommand::Ping);
         let mut tally = BatchTally::default();
@@ -404,7 +404,7 @@ mod tests {
 
     #[test]
     fn errors_are_counted_by_code_and_the_codes_are_bounded() {
-        let stats = Stats::new();
+        let stats = DatabaseCounters::new();
         assert!(!stats.reply(b"+OK\r\n"));
         assert!(stats.reply(b"-ERR no\r\n"));
         assert!(stats.reply(b"-NOCODE\r\n"));
@@ -425,7 +425,7 @@ mod tests {
     #[test]
     fn usage_is_exact_during_concurrent_resets() {
         const COMMANDS: u64 = 200_000;
-        let stats = Stats::new();
+        let stats = DatabaseCounters::new();
         std::thread::scope(|scope| {
             let counting = scope.spawn(|| {
                 for counted in 1..=COMMANDS {
@@ -442,7 +442,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn rates_are_per_second() {
-        let stats = Stats::new();
+        let stats = DatabaseCounters::new();
         stats.executed(Command::Proxy(ProxyCommand::Ping), 30, Duration::ZERO, 0);
         tokio::time::advance(Duration::from_secs(2)).await;
         stats.sample(Instant::now());

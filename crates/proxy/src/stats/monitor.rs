@@ -146,11 +146,12 @@ mod tests {
     use meridian_command::EngineCommand;
 
     use super::*;
-    use crate::stats::counters::Stats;
+    use crate::stats::counters::DatabaseCounters;
 
     #[test]
     fn monitoring_ends_with_the_last_monitor() {
-        let (monitors, output) = (Monitors::default(), Output::kept(1 << 10, Arc::new(Stats::new())));
+        let (monitors, output) =
+            (Monitors::default(), Output::kept(1 << 10, Arc::new(DatabaseCounters::new())));
         let (first, second) = (monitors.add(1, &output), monitors.add(2, &output));
         drop(first);
         assert!(monitors.any());

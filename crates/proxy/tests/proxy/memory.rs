@@ -16,8 +16,8 @@ use meridian_command::{
     wire::{Record, Records},
 };
 use meridian_proxy::{
-    AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, Identity, KeyspaceContents, KeyspaceStats,
-    LeaderCounters, ProcessSettings, Server, ServerOptions, ShardView, Topology, listen,
+    AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, KeyspaceContents, KeyspaceTotals,
+    LeaderCounters, ProcessIdentity, ProcessSettings, RespServer, ServerOptions, ShardView, Topology, listen,
 };
 use meridian_router::{
     Router, RouterOptions,
@@ -349,7 +349,7 @@ impl ClusterView for View {
     }
 
     fn contents(&self, _: Option<Vec<ShardId>>) -> BoxFuture<'static, KeyspaceContents> {
-        let stats = KeyspaceStats {
+        let stats = KeyspaceTotals {
             db_index: 3,
             keys: 5,
             expires: 2,
@@ -426,7 +426,7 @@ impl Running {
             deadline,
         });
         let options = ServerOptions {
-            identity: Identity::new("0.0.0-test", String::new()),
+            identity: ProcessIdentity::new("0.0.0-test", String::new()),
             settings,
             cluster: Arc::new(View(map)),
             router,
@@ -434,7 +434,7 @@ impl Running {
         };
         let listener = listen(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
         let address = listener.address();
-        let server = Server::new(vec![listener], options);
+        let server = RespServer::new(vec![listener], options);
         let drain = CancellationToken::new();
         let task = tokio::spawn(server.run(drain.clone()));
         Running { address, gate, trackers, queued, health, drain, task }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use meridian_raft::{ProposeError, Role, TransferError};
+use meridian_raft::{LeaderTransferError, ProposeError, Role};
 use meridian_topology::NodeId;
 
 use crate::{
@@ -127,16 +127,16 @@ async fn a_leadership_is_not_handed_to_just_anybody() {
     let mut cluster = Cluster::of_three([1]).await;
     let leader = cluster.leader(1).await;
     let group = cluster.group(leader, 1);
-    assert_eq!(group.transfer(NodeId(leader)).await, Err(TransferError::NotAVoter));
-    assert_eq!(group.transfer(NodeId(9)).await, Err(TransferError::NotAVoter));
+    assert_eq!(group.transfer(NodeId(leader)).await, Err(LeaderTransferError::NotAVoter));
+    assert_eq!(group.transfer(NodeId(9)).await, Err(LeaderTransferError::NotAVoter));
     let follower = leader % 3 + 1;
     let knows = || cluster.group(follower, 1).status().leader == Some(NodeId(leader));
     until("the follower to hear the leader", || knows().then_some(())).await;
     let refused = cluster.group(follower, 1).transfer(NodeId(leader)).await;
-    assert_eq!(refused, Err(TransferError::NotLeader { leader: Some(NodeId(leader)) }));
+    assert_eq!(refused, Err(LeaderTransferError::NotLeader { leader: Some(NodeId(leader)) }));
     cluster.kill(follower).await;
     until("the link to break", || (!cluster.host(leader).is_connected(NodeId(follower))).then_some(())).await;
-    assert_eq!(group.transfer(NodeId(follower)).await, Err(TransferError::Unreachable));
+    assert_eq!(group.transfer(NodeId(follower)).await, Err(LeaderTransferError::Unreachable));
     assert!(group.can_read());
 }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_raft::{AddressBook, Group, Host, HostOptions, ProposeError, Reply, Timing};
+use meridian_raft::{AddressBook, Group, HostOptions, ProposalReply, ProposeError, RaftHost, Timing};
 use meridian_rt::{disk::RealDisk, net};
 use meridian_storage::{Log, LogOptions, Snapshots};
 use meridian_topology::{ClusterId, NodeId, ShardId};
@@ -50,7 +50,7 @@ impl AddressBook for Book {
 }
 
 struct Node {
-    host: Arc<Host>,
+    host: Arc<RaftHost>,
     log: Log,
     server: tokio::task::JoinHandle<()>,
     ledgers: BTreeMap<u32, Arc<Ledger>>,
@@ -201,7 +201,7 @@ impl Cluster {
         let (log, snapshots) = self.open(node);
         let new = || Arc::new(Book { addresses: Mutex::default(), version: watch::Sender::new(0) });
         let book = Arc::clone(self.books.entry(node).or_insert_with(new));
-        let host = Host::new(HostOptions {
+        let host = RaftHost::new(HostOptions {
             timing: self.timing,
             snapshot_log_bytes: self.snapshot_log_bytes,
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
@@ -247,7 +247,7 @@ impl Cluster {
         &self.addresses[&NodeId(node)]
     }
 
-    pub(crate) fn host(&self, node: u64) -> &Arc<Host> {
+    pub(crate) fn host(&self, node: u64) -> &Arc<RaftHost> {
         &self.nodes[&node].host
     }
 
@@ -326,7 +326,7 @@ fn copy_files(from: &Path, to: &Path) {
     }
 }
 
-pub(crate) async fn propose(group: &Group, payload: Bytes) -> Result<Reply, ProposeError> {
+pub(crate) async fn propose(group: &Group, payload: Bytes) -> Result<ProposalReply, ProposeError> {
     let (sender, receiver) = oneshot::channel();
     group.propose(payload, Box::new(move |outcome| drop(sender.send(outcome))));
     receiver.await.expect("an outcome is always reported")

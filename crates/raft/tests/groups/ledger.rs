@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
-use meridian_raft::{Reply, SnapshotSource, StateMachine};
+use meridian_raft::{ProposalReply, SnapshotSource, StateMachine};
 use parking_lot::Mutex;
 
 /// The state.
@@ -58,7 +58,7 @@ impl Ledger {
 }
 
 impl StateMachine for Ledger {
-    fn apply(&self, index: u64, payload: &Bytes) -> Reply {
+    fn apply(&self, index: u64, payload: &Bytes) -> ProposalReply {
         self.in_order(index);
         let mut state = self.state.lock();
         assert!(!payload.ends_with(FATAL), "no ledger can apply this");

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use meridian_raft::TransferError;
+use meridian_raft::LeaderTransferError;
 use meridian_topology::NodeId;
 
 use crate::{
@@ -142,7 +142,7 @@ async fn a_voter_that_restores_a_snapshot_votes_and_does_not_lead() {
         (status.matched.get(&NodeId(behind)) == Some(&status.last_index)).then_some(())
     })
     .await;
-    assert_eq!(group.transfer(NodeId(behind)).await, Err(TransferError::Restoring));
+    assert_eq!(group.transfer(NodeId(behind)).await, Err(LeaderTransferError::Restoring));
     drop(group);
     cluster.kill(leader).await;
     let next = cluster.leader(1).await;

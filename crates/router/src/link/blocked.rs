@@ -14,7 +14,7 @@ use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 use tokio::sync::oneshot;
 
-use super::{Link, LinkState, LinkTarget, Part, WaitFor, Waiter};
+use super::{Link, LinkState, LinkTarget, Part, PartWaiter, WaitFor};
 use crate::local::{BatchOutcome, BatchTicket, OutcomeSink};
 
 /// The bit that marks the tickets of polls.
@@ -32,7 +32,7 @@ const ACK_BATCH_MAX: usize = 256;
 const PARKED: u8 = 0;
 
 /// Session and sequence of a command.
-type CommandOrigin = (u64, u64);
+type CommandSequence = (u64, u64);
 
 /// The outcome of a command that has blocked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,11 +53,11 @@ struct PendingPoll {
 
 #[derive(Debug)]
 pub(super) struct BlockedPolls {
-    asked: BTreeMap<CommandOrigin, PendingPoll>,
-    tickets: BTreeMap<u64, CommandOrigin>,
+    asked: BTreeMap<CommandSequence, PendingPoll>,
+    tickets: BTreeMap<u64, CommandSequence>,
     next: u64,
     /// Blocked commands still to be acknowledged: their replies have arrived or are no longer needed.
-    done: Vec<CommandOrigin>,
+    done: Vec<CommandSequence>,
     acked_at: Instant,
     /// Acknowledge without delay: the shard has a blocked command whose client has gone, and an element served to it
     /// would be lost.
@@ -88,7 +88,7 @@ impl BlockedPolls {
         }
     }
 
-    fn ticket(&mut self, origin: CommandOrigin) -> u64 {
+    fn ticket(&mut self, origin: CommandSequence) -> u64 {
         self.next = (self.next + 1) & (TICKET - 1);
         let ticket = TICKET | self.next;
         if let Some(asked) = self.asked.get_mut(&origin) {
@@ -98,7 +98,7 @@ impl BlockedPolls {
         ticket
     }
 
-    fn remove(&mut self, origin: CommandOrigin) -> Option<oneshot::Sender<BlockedReply>> {
+    fn remove(&mut self, origin: CommandSequence) -> Option<oneshot::Sender<BlockedReply>> {
         let asked = self.asked.remove(&origin)?;
         self.tickets.remove(&asked.ticket);
         Some(asked.sender)
@@ -145,7 +145,7 @@ pub(super) fn nothing(count: u32) -> Bytes {
 #[derive(Debug)]
 pub struct BlockedReplyFuture {
     link: Arc<Link>,
-    origin: CommandOrigin,
+    origin: CommandSequence,
     answer: oneshot::Receiver<BlockedReply>,
     over: bool,
 }
@@ -202,13 +202,13 @@ impl Link {
 
     /// Resends all pending polls to a new leader.
     pub(super) fn ask_again(&self, state: &mut LinkState) {
-        let origins: Vec<CommandOrigin> = state.waiting.asked.keys().copied().collect();
+        let origins: Vec<CommandSequence> = state.waiting.asked.keys().copied().collect();
         for origin in origins {
             self.ask(state, origin);
         }
     }
 
-    fn ask(&self, state: &mut LinkState, origin: CommandOrigin) {
+    fn ask(&self, state: &mut LinkState, origin: CommandSequence) {
         let Some((_, target)) = state.target.clone() else {
             self.search(state, None);
             return;
@@ -281,16 +281,16 @@ impl Link {
             slot_version: 0,
             deadline: Instant::now() + ACK_TIMEOUT,
             client: 0,
-            waiter: Waiter { target: Arc::new(DiscardReply), part: 0 },
+            waiter: PartWaiter { target: Arc::new(DiscardingWaiter), part: 0 },
         });
     }
 }
 
 /// A waiter that discards the replies and only logs errors.
 #[derive(Debug)]
-struct DiscardReply;
+struct DiscardingWaiter;
 
-impl WaitFor for DiscardReply {
+impl WaitFor for DiscardingWaiter {
     fn part_advanced(&self, _: usize, _: Bytes) {}
 
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {

@@ -10,7 +10,7 @@ use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{ClientCaches, LeaderReport, Link, LinkTarget, Part, SESSION_IDLE_TIMEOUT, WaitFor, Waiter};
+use super::{ClientCaches, LeaderReport, Link, LinkTarget, Part, PartWaiter, SESSION_IDLE_TIMEOUT, WaitFor};
 use crate::{
     limits::PART_BYTES,
     local::{Batch, BatchOutcome, LocalReadReply, Replica},
@@ -148,7 +148,7 @@ impl World {
             slot_version: 1,
             deadline: Instant::now() + Duration::from_secs(5),
             client: 7,
-            waiter: Waiter { target: Arc::clone(&self.client) as _, part },
+            waiter: PartWaiter { target: Arc::clone(&self.client) as _, part },
         }
     }
 
@@ -178,7 +178,7 @@ async fn parts_wait_for_a_leader_and_keep_their_order() {
 }
 
 #[tokio::test]
-async fn the_index_of_what_was_answered_never_goes_back() {
+async fn the_acknowledged_log_index_never_decreases() {
     let world = world();
     assert_eq!(world.link.index(), 0);
     world.link.complete(0, BatchOutcome::NotLeader(None), LeaderReport { memory_full: false, index: 5 });
@@ -194,7 +194,7 @@ async fn the_index_of_what_was_answered_never_goes_back() {
 }
 
 #[tokio::test]
-async fn what_was_refused_is_sent_again_with_its_sequences() {
+async fn rejected_writes_are_retried_with_their_sequences() {
     let world = world();
     world.lead();
     world.submit(0, true, 1);
@@ -226,7 +226,7 @@ async fn a_part_that_no_entry_has_room_for_is_refused_and_the_next_one_is_not() 
 }
 
 #[tokio::test]
-async fn the_watermark_follows_what_is_answered_without_a_hole() {
+async fn the_watermark_advances_over_contiguous_replies() {
     let world = world();
     world.lead();
     world.submit(0, true, 1);
@@ -241,7 +241,7 @@ async fn the_watermark_follows_what_is_answered_without_a_hole() {
 }
 
 #[tokio::test]
-async fn out_of_time_says_whether_it_may_be_applied() {
+async fn a_timeout_reports_whether_the_write_may_be_applied() {
     let world = world();
     world.submit(0, true, 1);
     let later = Instant::now() + Duration::from_secs(60);
@@ -274,7 +274,7 @@ async fn a_forgotten_session_is_replaced_and_nothing_is_executed_twice() {
 
 /// Large replies are sent in pieces, so a later response can overtake them.
 #[tokio::test]
-async fn what_was_sent_before_the_session_was_forgotten_is_not_sent_again() {
+async fn writes_sent_before_the_session_expired_are_not_retried() {
     let world = world();
     world.lead();
     world.submit(0, true, 1);
@@ -302,7 +302,7 @@ async fn a_read_does_not_overtake_one_that_waits_in_the_queue() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_told_and_the_next_writes_begin_anew() {
+async fn a_full_disk_is_reported_and_later_writes_leave_no_gap() {
     let world = world();
     world.lead();
     *world.fake.refuses.lock() = Some(BatchOutcome::DiskFull);
@@ -362,7 +362,7 @@ async fn a_shard_that_has_lost_acknowledged_writes_gets_a_new_session() {
 }
 
 #[tokio::test]
-async fn a_full_queue_is_tried_again() {
+async fn a_full_queue_is_retried() {
     let world = world();
     *world.fake.refuses.lock() = Some(BatchOutcome::Busy);
     world.lead();
@@ -519,7 +519,7 @@ async fn sequences_of_a_forgotten_session_mean_nothing_in_the_next() {
 }
 
 #[tokio::test]
-async fn a_full_disk_says_nothing_of_what_was_sent_before() {
+async fn a_full_disk_leaves_the_outcome_of_earlier_attempts_unknown() {
     let world = world();
     world.lead();
     world.submit(0, true, 1);
@@ -533,7 +533,7 @@ async fn a_full_disk_says_nothing_of_what_was_sent_before() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_sent_again_that_the_shard_may_have_executed_and_forgotten() {
+async fn a_write_that_the_shard_can_no_longer_deduplicate_is_not_retried() {
     let world = world();
     world.lead();
     world.submit(0, true, 1);
@@ -548,7 +548,7 @@ async fn nothing_is_sent_again_that_the_shard_may_have_executed_and_forgotten() 
 }
 
 #[tokio::test]
-async fn a_read_with_a_place_in_the_log_keeps_it_whoever_leads() {
+async fn a_logged_read_keeps_its_position_across_a_failover() {
     let world = world();
     world.lead();
     world.submit(0, true, 3);

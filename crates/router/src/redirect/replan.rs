@@ -44,7 +44,7 @@ enum ReplyPlan {
     /// The next reply of the piece with this index.
     Next(usize),
     /// The next replies of several pieces, merged into one.
-    MergedReply(MergedReply),
+    MergedReply(ReplannedReply),
     /// The reply to the command for all shards with this index.
     ForAll(usize),
     /// The command cannot be executed with the current slot assignment.
@@ -52,7 +52,7 @@ enum ReplyPlan {
 }
 
 #[derive(Debug)]
-struct MergedReply {
+struct ReplannedReply {
     command: EngineCommand,
     protocol: Protocol,
     pieces: SmallVec<[usize; 4]>,
@@ -155,7 +155,7 @@ impl Replanned {
         let inner = wire::without_key(record.clone());
         let command = inner.head.command;
         let merged = |pieces, by_key, is_all| {
-            ReplyPlan::MergedReply(MergedReply {
+            ReplyPlan::MergedReply(ReplannedReply {
                 command,
                 protocol: inner.head.protocol,
                 pieces,
@@ -248,7 +248,7 @@ impl Replanned {
     }
 }
 
-impl MergedReply {
+impl ReplannedReply {
     fn write(&self, answers: &[ShareReply<'_>], out: &mut Vec<u8>) {
         let spec = self.command.spec();
         if self.is_all {

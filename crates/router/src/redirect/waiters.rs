@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::QueuePosition;
 use crate::{
-    AllShardsCall, Link, Part, Router, WaitFor, Waiter,
+    AllShardsCall, Link, Part, PartWaiter, Router, WaitFor,
     link::CollectedReplies,
     merge::{ShareReply, merge},
     redirect::replan::Replanned,
@@ -27,14 +27,19 @@ pub(super) struct RedirectWaiter {
     database: DatabaseId,
     client: u64,
     place: QueuePosition,
-    inner: Waiter,
+    inner: PartWaiter,
 }
 
 impl RedirectWaiter {
     /// Wraps `inner` for a part, or a piece of it, that is sent from the queue position `place`.
-    pub(super) fn wrap(router: &Arc<Router>, part: &Part, place: QueuePosition, inner: Waiter) -> Waiter {
+    pub(super) fn wrap(
+        router: &Arc<Router>,
+        part: &Part,
+        place: QueuePosition,
+        inner: PartWaiter,
+    ) -> PartWaiter {
         let (router, database, client) = (Arc::downgrade(router), part.database, part.client);
-        Waiter { target: Arc::new(RedirectWaiter { router, database, client, place, inner }), part: 0 }
+        PartWaiter { target: Arc::new(RedirectWaiter { router, database, client, place, inner }), part: 0 }
     }
 }
 
@@ -55,7 +60,7 @@ impl WaitFor for RedirectWaiter {
         if let Some(router) = self.router.upgrade() {
             router.redirects.settled(self.database, self.client);
         }
-        let Waiter { target, part } = self.inner.clone();
+        let PartWaiter { target, part } = self.inner.clone();
         target.part_done(part, result);
     }
 
@@ -63,7 +68,7 @@ impl WaitFor for RedirectWaiter {
         self.inner.target.is_wanted()
     }
 
-    fn redirect(&self) -> Option<(QueuePosition, Waiter)> {
+    fn redirect(&self) -> Option<(QueuePosition, PartWaiter)> {
         Some((self.place.clone(), self.inner.clone()))
     }
 }
@@ -74,12 +79,12 @@ impl WaitFor for RedirectWaiter {
 pub(super) struct CountedWaiter {
     link: Arc<Link>,
     bytes: usize,
-    inner: Waiter,
+    inner: PartWaiter,
 }
 
 impl CountedWaiter {
-    pub(super) fn wrap(inner: Waiter, link: Arc<Link>, bytes: usize) -> Waiter {
-        Waiter { target: Arc::new(CountedWaiter { link, bytes, inner }), part: 0 }
+    pub(super) fn wrap(inner: PartWaiter, link: Arc<Link>, bytes: usize) -> PartWaiter {
+        PartWaiter { target: Arc::new(CountedWaiter { link, bytes, inner }), part: 0 }
     }
 }
 
@@ -98,7 +103,7 @@ impl WaitFor for CountedWaiter {
 
     fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
         self.link.has_returned(self.bytes);
-        let Waiter { target, part } = self.inner.clone();
+        let PartWaiter { target, part } = self.inner.clone();
         target.part_done(part, result);
     }
 
@@ -110,7 +115,7 @@ impl WaitFor for CountedWaiter {
 /// Gathers the replies of several shards for a waiter that expects those of a single part.
 #[derive(Debug)]
 pub(super) struct ReplyGatherer {
-    inner: Waiter,
+    inner: PartWaiter,
     planned: Replanned,
     answers: Mutex<Vec<Option<Result<Bytes, ReplyError>>>>,
     collected: Mutex<Vec<CollectedReplies>>,
@@ -119,15 +124,15 @@ pub(super) struct ReplyGatherer {
 
 impl ReplyGatherer {
     /// Creates a gatherer that waits for `count` results.
-    pub(super) fn new(inner: Waiter, planned: Replanned, count: usize) -> Arc<ReplyGatherer> {
+    pub(super) fn new(inner: PartWaiter, planned: Replanned, count: usize) -> Arc<ReplyGatherer> {
         let (answers, missing) = (Mutex::new(vec![None; count]), AtomicUsize::new(count));
         let collected = Mutex::new(vec![CollectedReplies::default(); count]);
         Arc::new(ReplyGatherer { inner, planned, answers, collected, missing })
     }
 
     /// The waiter for the result with the index `part`.
-    pub(super) fn waiter(self: &Arc<ReplyGatherer>, part: usize) -> Waiter {
-        Waiter { target: Arc::clone(self) as _, part }
+    pub(super) fn waiter(self: &Arc<ReplyGatherer>, part: usize) -> PartWaiter {
+        PartWaiter { target: Arc::clone(self) as _, part }
     }
 
     /// Assembles and delivers the replies. Called once all results have arrived.
@@ -135,7 +140,7 @@ impl ReplyGatherer {
         let answers = std::mem::take(&mut *self.answers.lock());
         let missing = || Err(ReplyError::OUTCOME_UNKNOWN);
         let answers: Vec<_> = answers.into_iter().map(|answer| answer.unwrap_or_else(missing)).collect();
-        let Waiter { target, part } = self.inner.clone();
+        let PartWaiter { target, part } = self.inner.clone();
         target.part_done(part, Ok(self.planned.assemble(&answers).into()));
     }
 }
@@ -159,7 +164,13 @@ impl WaitFor for ReplyGatherer {
 }
 
 /// Executes a command on all shards that was originally sent to the database's only shard.
-pub(super) async fn call_all(router: Arc<Router>, part: Part, head: Head, record: Vec<u8>, waiter: Waiter) {
+pub(super) async fn call_all(
+    router: Arc<Router>,
+    part: Part,
+    head: Head,
+    record: Vec<u8>,
+    waiter: PartWaiter,
+) {
     // The redirect queue already keeps the client's order. With the client's id, a call that is redirected again would
     // wait for itself in that queue.
     let call = AllShardsCall {

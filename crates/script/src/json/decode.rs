@@ -2,11 +2,11 @@
 
 use mlua::{Lua, Value};
 
-use super::{Config, NESTED_MAX};
+use super::{CjsonSettings, NESTED_MAX};
 use crate::{raise::positioned, work};
 
 /// Decodes a complete JSON document.
-pub(super) fn decode(lua: &Lua, config: &Config, text: &[u8]) -> mlua::Result<Value> {
+pub(super) fn decode(lua: &Lua, config: &CjsonSettings, text: &[u8]) -> mlua::Result<Value> {
     if text.len() >= 2 && text[..2].contains(&0) {
         return Err(positioned(lua, "JSON parser does not support UTF-16 or UTF-32"));
     }
@@ -15,20 +15,20 @@ pub(super) fn decode(lua: &Lua, config: &Config, text: &[u8]) -> mlua::Result<Va
     let token = parser.next();
     let value = parser.value(token)?;
     match parser.next() {
-        Token { kind: TokenKind::End, .. } => Ok(value),
+        JsonToken { kind: TokenKind::End, .. } => Ok(value),
         token => Err(parser.expected("the end", &token)),
     }
 }
 
 struct Parser<'a> {
     lua: &'a Lua,
-    config: &'a Config,
+    config: &'a CjsonSettings,
     text: &'a [u8],
     at: usize,
     depth: i64,
 }
 
-struct Token {
+struct JsonToken {
     kind: TokenKind,
     at: usize,
 }
@@ -68,12 +68,12 @@ impl TokenKind {
 }
 
 impl Parser<'_> {
-    fn expected(&self, wanted: &str, token: &Token) -> mlua::Error {
+    fn expected(&self, wanted: &str, token: &JsonToken) -> mlua::Error {
         let found = token.kind.name();
         positioned(self.lua, format!("Expected {wanted} but found {found} at character {}", token.at + 1))
     }
 
-    fn value(&mut self, token: Token) -> mlua::Result<Value> {
+    fn value(&mut self, token: JsonToken) -> mlua::Result<Value> {
         work::spend(2 * work::VALUE)?;
         match token.kind {
             TokenKind::Text(text) => Ok(Value::String(self.lua.create_string(text)?)),
@@ -149,7 +149,7 @@ impl Parser<'_> {
         self.text.get(self.at + ahead).copied().unwrap_or(0)
     }
 
-    fn next(&mut self) -> Token {
+    fn next(&mut self) -> JsonToken {
         while matches!(self.byte(0), b' ' | b'\t' | b'\n' | b'\r') {
             self.at += 1;
         }
@@ -165,18 +165,18 @@ impl Parser<'_> {
         };
         if let Some(kind) = single {
             self.at += 1;
-            return Token { kind, at };
+            return JsonToken { kind, at };
         }
         let kind = match self.byte(0) {
             0 => TokenKind::End,
             b'"' => match self.string() {
                 Ok(text) => TokenKind::Text(text),
-                Err(problem) => return Token { kind: TokenKind::Error(problem), at: self.at },
+                Err(problem) => return JsonToken { kind: TokenKind::Error(problem), at: self.at },
             },
             b'-' | b'0'..=b'9' => self.number(),
             _ => self.word(),
         };
-        Token { kind, at }
+        JsonToken { kind, at }
     }
 
     fn word(&mut self) -> TokenKind {

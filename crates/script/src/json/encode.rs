@@ -2,7 +2,7 @@
 
 use mlua::{Table, Value};
 
-use super::{Config, Invalid, NESTED_MAX};
+use super::{CjsonSettings, Invalid, NESTED_MAX};
 use crate::{
     budget::text_max,
     float,
@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Encodes a value as JSON, or returns the error message.
-pub(super) fn encode(config: &Config, value: &Value) -> Result<Vec<u8>, String> {
+pub(super) fn encode(config: &CjsonSettings, value: &Value) -> Result<Vec<u8>, String> {
     let mut out = Vec::new();
     put(config, &mut out, value, 0)?;
     Ok(out)
@@ -23,7 +23,7 @@ fn cannot(kind: &str, reason: &str) -> String {
     format!("Cannot serialise {kind}: {reason}")
 }
 
-fn put(config: &Config, out: &mut Vec<u8>, value: &Value, depth: i64) -> Result<(), String> {
+fn put(config: &CjsonSettings, out: &mut Vec<u8>, value: &Value, depth: i64) -> Result<(), String> {
     if out.len() > text_max() {
         return Err("Cannot serialise, the text is too long".to_owned());
     }
@@ -42,7 +42,7 @@ fn put(config: &Config, out: &mut Vec<u8>, value: &Value, depth: i64) -> Result<
     Ok(())
 }
 
-fn put_number(config: &Config, out: &mut Vec<u8>, number: f64) -> Result<(), String> {
+fn put_number(config: &CjsonSettings, out: &mut Vec<u8>, number: f64) -> Result<(), String> {
     if !number.is_finite() {
         match config.encode_invalid {
             Invalid::Refuse => return Err(cannot("number", "must not be NaN or Inf")),
@@ -79,7 +79,7 @@ fn unordered_key(table: &Table) -> &'static str {
     walked.ok().and(found).unwrap_or("table")
 }
 
-fn put_table(config: &Config, out: &mut Vec<u8>, table: &Table, depth: i64) -> Result<(), String> {
+fn put_table(config: &CjsonSettings, out: &mut Vec<u8>, table: &Table, depth: i64) -> Result<(), String> {
     if depth > config.encode_depth.min(NESTED_MAX) {
         return Err(format!("Cannot serialise, excessive nesting ({depth})"));
     }
@@ -121,7 +121,7 @@ fn put_table(config: &Config, out: &mut Vec<u8>, table: &Table, depth: i64) -> R
 }
 
 /// The array length of a table with these keys, or `None` if it is encoded as an object, as an empty table is.
-fn array_length(config: &Config, keys: &[OrderedKey]) -> Result<Option<i64>, String> {
+fn array_length(config: &CjsonSettings, keys: &[OrderedKey]) -> Result<Option<i64>, String> {
     let mut longest = 0;
     for key in keys {
         match key.number().and_then(float::integer) {

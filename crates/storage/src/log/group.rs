@@ -24,7 +24,7 @@ pub(super) enum RecordLocation {
 }
 
 /// An entry in the index.
-pub(super) struct Slot {
+pub(super) struct IndexEntry {
     pub(super) term: u64,
     pub(super) place: RecordLocation,
     /// The payload, kept until it is written and then until the cache evicts it.
@@ -33,7 +33,7 @@ pub(super) struct Slot {
     pub(super) kind: u8,
 }
 
-impl Slot {
+impl IndexEntry {
     pub(super) fn bytes(&self) -> u64 {
         record_bytes(self.length as usize)
     }
@@ -50,7 +50,7 @@ pub(super) struct Memory {
     pub(super) purged: Option<LogPosition>,
     /// Index of the first slot.
     pub(super) first: u64,
-    pub(super) slots: VecDeque<Slot>,
+    pub(super) slots: VecDeque<IndexEntry>,
     /// Bytes of the records of all slots.
     pub(super) bytes: u64,
     /// The number of appends so far, which is also the sequence number of the last one.
@@ -74,11 +74,11 @@ impl Memory {
         self.first + self.slots.len() as u64
     }
 
-    pub(super) fn slot(&self, index: u64) -> Option<&Slot> {
+    pub(super) fn slot(&self, index: u64) -> Option<&IndexEntry> {
         self.slots.get(usize::try_from(index.checked_sub(self.first)?).ok()?)
     }
 
-    fn slot_mut(&mut self, index: u64) -> Option<&mut Slot> {
+    fn slot_mut(&mut self, index: u64) -> Option<&mut IndexEntry> {
         self.slots.get_mut(usize::try_from(index.checked_sub(self.first)?).ok()?)
     }
 
@@ -98,7 +98,7 @@ impl Memory {
             self.first = entries.first().map_or(self.first, |entry| entry.index);
         }
         for entry in entries {
-            let slot = Slot {
+            let slot = IndexEntry {
                 term: entry.term,
                 place: RecordLocation::Queued(self.appends),
                 payload: Some(entry.data.clone()),
@@ -178,7 +178,7 @@ impl Memory {
         freed
     }
 
-    fn freed(&mut self, dropped: VecDeque<Slot>) -> Freed {
+    fn freed(&mut self, dropped: VecDeque<IndexEntry>) -> Freed {
         let mut freed: BTreeMap<u32, u64> = BTreeMap::new();
         for slot in dropped {
             self.bytes -= slot.bytes();

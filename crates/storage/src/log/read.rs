@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     LogEntry,
-    group::{Memory, RecordLocation, SharedGroup, Slot},
+    group::{IndexEntry, Memory, RecordLocation, SharedGroup},
     record::{self, RECORD_HEADER, RecordKind, record_bytes},
     segment::Segments,
 };
@@ -27,7 +27,7 @@ pub(super) struct PendingRead {
 }
 
 impl PendingRead {
-    pub(super) fn of(index: u64, slot: &Slot) -> PendingRead {
+    pub(super) fn of(index: u64, slot: &IndexEntry) -> PendingRead {
         PendingRead {
             index,
             term: slot.term,

@@ -11,7 +11,7 @@ use meridian_rt::disk::{Disk, File};
 
 use super::{
     LogPosition,
-    group::{Groups, Memory, RecordLocation, Slot},
+    group::{Groups, IndexEntry, Memory, RecordLocation},
     record::{self, BadHeader, RecordHeader, RecordKind, SEGMENT_HEADER, Stamp},
     scan::{self, ScannedRecord, SegmentEnd},
     segment::{Named, Segment, Segments, name, segment_path},
@@ -34,7 +34,7 @@ pub(super) struct Recovered {
 #[derive(Default)]
 struct Replayed {
     markers: Markers,
-    entries: BTreeMap<u64, Slot>,
+    entries: BTreeMap<u64, IndexEntry>,
 }
 
 #[derive(Default)]
@@ -156,8 +156,13 @@ impl Replayed {
         if !header.moved {
             self.entries.split_off(&header.index);
         }
-        let slot =
-            Slot { term: header.term, place, payload: None, length: header.length, kind: header.entry_kind };
+        let slot = IndexEntry {
+            term: header.term,
+            place,
+            payload: None,
+            length: header.length,
+            kind: header.entry_kind,
+        };
         self.entries.insert(header.index, slot);
     }
 

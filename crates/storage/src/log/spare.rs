@@ -40,7 +40,7 @@ const RESERVE_BYTES: u64 = 64 << 20;
 const CRAMPED_BYTES: u64 = 256 << 20;
 
 #[derive(Default)]
-struct Pool {
+struct SparePool {
     ready: Vec<PathBuf>,
     requested: bool,
     /// The most recently requested spare size, in bytes.
@@ -52,7 +52,7 @@ struct Pool {
     refused: bool,
 }
 
-impl Pool {
+impl SparePool {
     fn succeeded(&mut self, spare: PathBuf) {
         self.failed_at = None;
         self.refused = false;
@@ -65,7 +65,7 @@ struct SparesState {
     directory: PathBuf,
     /// Size of the smallest segment, which a new log begins with.
     first_bytes: u64,
-    pool: Mutex<Pool>,
+    pool: Mutex<SparePool>,
     next: AtomicU32,
 }
 
@@ -97,7 +97,7 @@ impl Spares {
         segment_bytes: u64,
     ) -> io::Result<Spares> {
         let highest = left.iter().filter_map(|path| path.to_str()?.rsplit('-').next()?.parse().ok()).max();
-        let pool = Pool { ready: left, ..Pool::default() };
+        let pool = SparePool { ready: left, ..SparePool::default() };
         let shared = Arc::new(SparesState {
             disk,
             directory: directory.to_owned(),
@@ -116,7 +116,7 @@ impl Spares {
         self.request(&mut pool);
     }
 
-    fn request(&self, pool: &mut Pool) {
+    fn request(&self, pool: &mut SparePool) {
         let waits = pool.failed_at.is_some_and(|at| at.elapsed() < RETRY_DELAY);
         if pool.ready.is_empty() && !pool.requested && !waits {
             pool.requested = self.sender.push(Task::Make(pool.wanted)).is_ok();

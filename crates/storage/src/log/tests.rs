@@ -36,7 +36,7 @@ fn entry(index: u64, term: u64, data: &[u8]) -> LogEntry {
     LogEntry { index, term, kind: 1, data: Bytes::copy_from_slice(data) }
 }
 
-fn wait(start: impl FnOnce(Done)) -> io::Result<()> {
+fn wait(start: impl FnOnce(SyncCallback)) -> io::Result<()> {
     let (sender, receiver) = mpsc::channel();
     start(Box::new(move |result| sender.send(result).unwrap()));
     receiver.recv().unwrap()

@@ -25,7 +25,7 @@ use meridian_rt::{clock::Instant, disk::Disk, worker::Work};
 use self::collect::Moved;
 pub(super) use self::rotate::begin_segment;
 use super::{
-    Completions, Done, LogEntry, LogOptions, LogPosition, Mark,
+    Completions, LogEntry, LogOptions, LogPosition, Mark, SyncCallback,
     batch::RecordBatch,
     cache::Cache,
     group::{Freed, Groups, SharedGroup},
@@ -42,12 +42,12 @@ pub(super) enum Op {
         cell: Arc<SharedGroup>,
         append: u64,
         entries: Vec<LogEntry>,
-        done: Done,
+        done: SyncCallback,
     },
     Vote {
         group: u32,
         vote: Bytes,
-        done: Done,
+        done: SyncCallback,
     },
     Committed {
         group: u32,
@@ -57,13 +57,13 @@ pub(super) enum Op {
         group: u32,
         after: Option<u64>,
         freed: Freed,
-        done: Done,
+        done: SyncCallback,
     },
     Purge {
         group: u32,
         upto: LogPosition,
         freed: Freed,
-        done: Done,
+        done: SyncCallback,
     },
     /// Removes the group, and saves the vote if one is given. Both records are in one batch, so a crash leaves both or
     /// neither.
@@ -71,10 +71,10 @@ pub(super) enum Op {
         group: u32,
         vote: Option<Bytes>,
         freed: Freed,
-        done: Done,
+        done: SyncCallback,
     },
     Close {
-        done: Done,
+        done: SyncCallback,
     },
 }
 
@@ -93,7 +93,7 @@ impl Op {
         }
     }
 
-    pub(super) fn into_done(self) -> Option<Done> {
+    pub(super) fn into_done(self) -> Option<SyncCallback> {
         match self {
             Op::Append { done, .. }
             | Op::Vote { done, .. }
@@ -305,7 +305,7 @@ impl LogWriter {
         self.run(completions);
     }
 
-    fn run(&self, completions: Vec<(Done, io::Result<()>)>) {
+    fn run(&self, completions: Vec<(SyncCallback, io::Result<()>)>) {
         if completions.is_empty() {
             return;
         }

@@ -174,16 +174,16 @@ impl VerifiedSnapshot {
 }
 
 /// Writes a snapshot file.
-pub(crate) struct SnapshotWriter<W> {
+pub(crate) struct RdbFileWriter<W> {
     out: W,
     frame: RdbWriter,
 }
 
-impl<W: Write> SnapshotWriter<W> {
-    pub(crate) fn begin(mut out: W, version: u32, libraries: &[Bytes]) -> io::Result<SnapshotWriter<W>> {
+impl<W: Write> RdbFileWriter<W> {
+    pub(crate) fn begin(mut out: W, version: u32, libraries: &[Bytes]) -> io::Result<RdbFileWriter<W>> {
         let mut frame = RdbWriter::new(version);
         out.write_all(&frame.begin(wall_ms() / 1000, REDIS_VERSION, libraries))?;
-        Ok(SnapshotWriter { out, frame })
+        Ok(RdbFileWriter { out, frame })
     }
 
     pub(crate) fn add(&mut self, items: &[u8]) -> io::Result<()> {
@@ -217,7 +217,7 @@ pub(crate) fn spool(
         InputBacking::Memory(bytes) => bytes,
     };
     let mut writer =
-        SnapshotWriter::begin(BufWriter::new(out), TEMPORARY_VERSION, libraries).map_err(no_room)?;
+        RdbFileWriter::begin(BufWriter::new(out), TEMPORARY_VERSION, libraries).map_err(no_room)?;
     fill(&mut |items| writer.add(items).map_err(no_room))?;
     writer.end().map_err(no_room)?;
     VerifiedSnapshot::own(scratch)

@@ -5,7 +5,7 @@ use std::{io, iter::once, path::Path, sync::mpsc};
 
 use bytes::Bytes;
 use meridian_rt::disk::SimDisk;
-use meridian_storage::{Done, GroupState, Log, LogEntry, LogOptions, LogPosition, OpenError};
+use meridian_storage::{GroupState, Log, LogEntry, LogOptions, LogPosition, OpenError, SyncCallback};
 
 use crate::files::{self, put_crc, u32_at};
 
@@ -82,7 +82,7 @@ fn entry(index: u64, term: u64) -> LogEntry {
     LogEntry { index, term, kind: 1, data: Bytes::from_static(b"data") }
 }
 
-fn wait(start: impl FnOnce(Done)) -> io::Result<()> {
+fn wait(start: impl FnOnce(SyncCallback)) -> io::Result<()> {
     let (sender, receiver) = mpsc::channel();
     start(Box::new(move |result| drop(sender.send(result))));
     receiver.recv().expect("every operation is answered")

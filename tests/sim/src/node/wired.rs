@@ -6,7 +6,7 @@ use meridian_node::{
     Checker, Shards, exec,
     shard::{Shard, ShardState},
 };
-use meridian_raft::{AddressBook, BootstrapError, Host, HostOptions};
+use meridian_raft::{AddressBook, BootstrapError, HostOptions, RaftHost};
 use meridian_router::{
     Router, RouterOptions,
     local::{LocalNode, Replicas},
@@ -46,7 +46,7 @@ impl AddressBook for Book {
 struct Life {
     world: Arc<World>,
     node: NodeId,
-    host: Arc<Host>,
+    host: Arc<RaftHost>,
     shards: Arc<Shards>,
     checker: Arc<Checker>,
     log: Log,
@@ -78,7 +78,7 @@ async fn start(world: &Arc<World>, node: NodeId) -> Result<(Life, mpsc::Unbounde
     let mut options = HostOptions::new(CLUSTER, node, log.clone(), snapshots, addresses);
     options.snapshot_log_bytes = world.scenario.snapshot_log_bytes;
     options.surplus_delay = world.scenario.surplus_delay();
-    let host = Host::new(options);
+    let host = RaftHost::new(options);
     let shards = Arc::new(Shards::default());
     shards.format().raise(Format::NEWEST);
     // There is no control plane to tell it.

@@ -8,7 +8,7 @@ use meridian_command::{
     introspect,
     number::parse_i64,
 };
-use meridian_script::{Host, Refused, charge_run};
+use meridian_script::{Refused, ScriptHost, charge_run};
 use meridian_topology::{SLOT_COUNT, slot_of};
 
 use super::{slots::Slots, work::work};
@@ -76,7 +76,7 @@ fn is_introspection(command: ProxyCommand) -> bool {
     name.starts_with("COMMAND") || name.ends_with("|HELP")
 }
 
-impl Host for ShardHost<'_, '_> {
+impl ScriptHost for ShardHost<'_, '_> {
     fn knows(&mut self, command: Command) -> bool {
         command.spec().format <= self.format()
     }

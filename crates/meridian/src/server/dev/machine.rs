@@ -72,7 +72,7 @@ pub(super) struct MachineClients {
 }
 
 /// A node and its proxy, which stop and restart together.
-pub(super) struct Machine {
+pub(super) struct DevMachine {
     pub(super) place: MachineSetup,
     pub(super) clients: Option<MachineClients>,
     node: Option<Node>,
@@ -83,11 +83,18 @@ pub(super) struct Machine {
     ordered: watch::Sender<Option<StopOrder>>,
 }
 
-impl Machine {
+impl DevMachine {
     /// Creates a machine without starting it.
-    pub(super) fn new(place: MachineSetup) -> Machine {
+    pub(super) fn new(place: MachineSetup) -> DevMachine {
         let dialer = place.dialer.clone();
-        Machine { place, clients: None, node: None, proxy: None, dialer, ordered: watch::Sender::new(None) }
+        DevMachine {
+            place,
+            clients: None,
+            node: None,
+            proxy: None,
+            dialer,
+            ordered: watch::Sender::new(None),
+        }
     }
 
     /// Starts the node.

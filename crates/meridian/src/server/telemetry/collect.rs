@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use meridian_node::{Latency, Member, Observer};
+use meridian_node::{Latency, Member, NodeObserver};
 use meridian_proto::admin::{Blocker, ReplicaStatus, StatusResponse, blocker::Subject};
 use meridian_proxy::{DatabaseMetrics, DatabaseState, LATENCY_LIMITS, ProcessMetrics, REPLICA_TIMEOUT};
 use meridian_router::{
@@ -13,7 +13,7 @@ use meridian_router::{
 use meridian_rt::net::tls::Expiry;
 use meridian_topology::{ClusterMap, DatabaseId, ShardId, slot_count};
 
-use super::metrics::{Metric, Samples, Value};
+use super::metrics::{Metric, Samples, SeriesValue};
 
 /// Adds the metrics of the process itself. `started` is its start time in seconds since 1970.
 pub(super) fn process(samples: &mut Samples, started: f64) {
@@ -93,9 +93,9 @@ fn follower_read_staleness(samples: &mut Samples, databases: &[DatabaseMetrics])
 
 /// Builds a histogram in seconds from a sum in microseconds and the counts of the buckets that [`LATENCY_LIMITS`]
 /// bounds.
-fn histogram(micros: u64, counts: Vec<u64>) -> Value {
+fn histogram(micros: u64, counts: Vec<u64>) -> SeriesValue {
     let limits = LATENCY_LIMITS.iter().map(|limit| seconds(*limit)).chain([f64::INFINITY]);
-    Value::Histogram { sum: seconds(micros), buckets: limits.zip(counts).collect() }
+    SeriesValue::Histogram { sum: seconds(micros), buckets: limits.zip(counts).collect() }
 }
 
 /// Adds the command latencies, summed over all databases: a label for the database would create too many series.
@@ -118,7 +118,7 @@ fn seconds(micros: u64) -> f64 {
 }
 
 /// Adds the metrics of a node and its replicas. There are none until the node has joined a cluster.
-pub(super) fn node(samples: &mut Samples, observer: &Observer) {
+pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     let (Some(member), Some(status)) = (observer.member(), observer.status()) else { return };
     let node = status.node;
     samples.add(Metric::Data, &[&node], member.shards.data_bytes());
@@ -132,7 +132,7 @@ pub(super) fn node(samples: &mut Samples, observer: &Observer) {
     for (part, all, took) in member.write_parts() {
         let limits = (0..Latency::BUCKETS - 1).map(|power| seconds(1 << power)).chain([f64::INFINITY]);
         let buckets = limits.zip(all.0).collect();
-        let value = Value::Histogram { sum: took.as_secs_f64(), buckets };
+        let value = SeriesValue::Histogram { sum: took.as_secs_f64(), buckets };
         samples.add(Metric::WriteParts, &[&node, &part], value);
     }
     samples.add(Metric::DiskFull, &[&node], status.disk_full);

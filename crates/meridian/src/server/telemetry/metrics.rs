@@ -184,7 +184,7 @@ metrics! {
 
 /// The value of a series.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Value {
+pub(super) enum SeriesValue {
     Integer(u64),
     Number(f64),
     /// The sum of all observations, and each bucket's upper bound and count. Counts are not cumulative: a bucket holds
@@ -195,28 +195,28 @@ pub(super) enum Value {
     },
 }
 
-impl From<u64> for Value {
-    fn from(value: u64) -> Value {
-        Value::Integer(value)
+impl From<u64> for SeriesValue {
+    fn from(value: u64) -> SeriesValue {
+        SeriesValue::Integer(value)
     }
 }
 
-impl From<f64> for Value {
-    fn from(value: f64) -> Value {
-        Value::Number(value)
+impl From<f64> for SeriesValue {
+    fn from(value: f64) -> SeriesValue {
+        SeriesValue::Number(value)
     }
 }
 
-impl From<bool> for Value {
-    fn from(value: bool) -> Value {
-        Value::Integer(u64::from(value))
+impl From<bool> for SeriesValue {
+    fn from(value: bool) -> SeriesValue {
+        SeriesValue::Integer(u64::from(value))
     }
 }
 
 #[derive(Debug)]
 struct Series {
     labels: Vec<(&'static str, String)>,
-    value: Value,
+    value: SeriesValue,
 }
 
 /// The values of all metrics at one moment.
@@ -225,7 +225,7 @@ pub(super) struct Samples(BTreeMap<Metric, Vec<Series>>);
 
 impl Samples {
     /// Adds a series. `labels` are the values of the metric's labels, in their order.
-    pub(super) fn add(&mut self, metric: Metric, labels: &[&dyn Display], value: impl Into<Value>) {
+    pub(super) fn add(&mut self, metric: Metric, labels: &[&dyn Display], value: impl Into<SeriesValue>) {
         let names = metric.description().labels;
         debug_assert_eq!(names.len(), labels.len(), "{metric:?}");
         let labels = names.iter().zip(labels).map(|(name, value)| (*name, value.to_string()));
@@ -255,15 +255,15 @@ impl Collector for Samples {
                 let mut series = described.encode_family(labels)?;
                 let is_counter = kind == MetricType::Counter;
                 match value {
-                    Value::Integer(value) if is_counter => {
+                    SeriesValue::Integer(value) if is_counter => {
                         series.encode_counter::<NoLabelSet, _, u64>(value, None)?;
                     }
-                    Value::Number(value) if is_counter => {
+                    SeriesValue::Number(value) if is_counter => {
                         series.encode_counter::<NoLabelSet, _, u64>(value, None)?;
                     }
-                    Value::Integer(value) => series.encode_gauge(value)?,
-                    Value::Number(value) => series.encode_gauge(value)?,
-                    Value::Histogram { sum, buckets } => {
+                    SeriesValue::Integer(value) => series.encode_gauge(value)?,
+                    SeriesValue::Number(value) => series.encode_gauge(value)?,
+                    SeriesValue::Histogram { sum, buckets } => {
                         let count = buckets.iter().map(|(_, count)| count).sum();
                         series.encode_histogram::<NoLabelSet>(*sum, count, buckets, None)?;
                     }
@@ -286,7 +286,7 @@ mod tests {
         samples.add(Metric::Commands, &[&"default", &"get"], 7);
         samples.add(Metric::Commands, &[&"default", &"config get"], 1);
         let buckets = vec![(0.00005, 2), (0.5, 1), (f64::INFINITY, 1)];
-        samples.add(Metric::Latency, &[&"get"], Value::Histogram { sum: 1.5, buckets });
+        samples.add(Metric::Latency, &[&"get"], SeriesValue::Histogram { sum: 1.5, buckets });
         let (kind, text) = samples.text();
         assert_eq!(kind, "text/plain; version=0.0.4; charset=utf-8");
         let values: Vec<&str> = text.lines().filter(|line| !line.starts_with("# HELP ")).collect();

@@ -4,19 +4,19 @@ use std::{net::IpAddr, sync::Arc};
 
 use meridian_command::ReplyError;
 
-use super::{Account, Accounts, DEFAULT_USER};
+use super::{Accounts, DEFAULT_USER, UserAccount};
 use crate::Rejection;
 
 /// Proof of a successful credential check. Only this module can create one, and a session has permissions only while
 /// it holds one.
 #[derive(Clone, Debug)]
-pub(crate) struct LoginProof(Arc<Account>);
+pub(crate) struct LoginProof(Arc<UserAccount>);
 
 /// The authentication state of a connection.
 #[derive(Clone, Debug)]
 pub(crate) enum Login {
     /// An unauthenticated connection. It is displayed as the user `default` but has none of that user's permissions.
-    Guest(Arc<Account>),
+    Guest(Arc<UserAccount>),
     Proven(LoginProof),
 }
 
@@ -34,7 +34,7 @@ impl LoginError {
 }
 
 impl Login {
-    pub(crate) fn account(&self) -> &Arc<Account> {
+    pub(crate) fn account(&self) -> &Arc<UserAccount> {
         match self {
             Login::Guest(account) | Login::Proven(LoginProof(account)) => account,
         }

@@ -36,20 +36,20 @@ impl From<SocketAddr> for ListenEndpoint {
 }
 
 /// A listener for clients.
-pub struct Listener {
+pub struct ClientSocketListener {
     socket: TcpListener,
     address: SocketAddr,
     tls: Option<Arc<Credentials>>,
 }
 
-impl Listener {
+impl ClientSocketListener {
     /// Binds a listener to the endpoint.
     ///
     /// # Errors
     /// If the address cannot be bound.
-    pub async fn bind(place: ListenEndpoint) -> io::Result<Listener> {
+    pub async fn bind(place: ListenEndpoint) -> io::Result<ClientSocketListener> {
         let socket = TcpListener::bind(place.address).await?;
-        Ok(Listener { address: socket.local_addr()?, socket, tls: place.tls })
+        Ok(ClientSocketListener { address: socket.local_addr()?, socket, tls: place.tls })
     }
 
     /// The bound address.
@@ -72,7 +72,7 @@ impl Listener {
     }
 }
 
-impl fmt::Debug for Listener {
+impl fmt::Debug for ClientSocketListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Listener")
             .field("address", &self.address)
@@ -90,7 +90,7 @@ pub struct Accepted {
 
 /// The application protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
+pub enum ApplicationProtocol {
     /// RESP
     Redis,
     /// HTTP/1.1 or HTTP/2, as the client chooses.
@@ -112,13 +112,13 @@ impl Accepted {
 
     /// Performs the TLS handshake, if the listener requires one, and returns the usable connection. Logs a failed
     /// handshake and returns `None`. A plaintext client is sent `advice` first.
-    pub async fn open(self, protocol: Protocol, advice: &[u8]) -> Option<MaybeTls<TcpStream>> {
+    pub async fn open(self, protocol: ApplicationProtocol, advice: &[u8]) -> Option<MaybeTls<TcpStream>> {
         let Some(credentials) = self.tls else { return Some(MaybeTls::Plain(self.stream)) };
         let current = credentials.current();
         let config = match protocol {
             // Without ALPN, HTTP clients use HTTP/1.1.
-            Protocol::Redis | Protocol::Http1 => &current.server,
-            Protocol::Http => &current.http_server,
+            ApplicationProtocol::Redis | ApplicationProtocol::Http1 => &current.server,
+            ApplicationProtocol::Http => &current.http_server,
         };
         let peer = self.stream.peer_addr().ok();
         let opened = timeout(HANDSHAKE_TIMEOUT, Box::pin(begin(self.stream, config, advice))).await;

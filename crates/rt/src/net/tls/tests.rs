@@ -170,12 +170,12 @@ async fn without_tls_others_are_let_in_as_long_as_it_is_not_required() {
 }
 
 /// A TLS listener for clients, its address, and a connector that it accepts.
-async fn for_clients() -> (Listener, SocketAddr, TlsConnector) {
+async fn for_clients() -> (ClientSocketListener, SocketAddr, TlsConnector) {
     let authority = Authority::new("ours");
     let credentials = authority.credentials("127.0.0.1");
     let config = credentials.current().client.clone().unwrap();
     let place = ListenEndpoint { address: "127.0.0.1:0".parse().unwrap(), tls: Some(credentials) };
-    let listener = Listener::bind(place).await.unwrap();
+    let listener = ClientSocketListener::bind(place).await.unwrap();
     let address = listener.address();
     (listener, address, TlsConnector::from(config))
 }
@@ -192,7 +192,7 @@ async fn a_client_without_tls_is_told_so() {
         drop(client);
         said
     };
-    let (opened, said) = tokio::join!(accepted.open(Protocol::Redis, b"-use TLS"), read);
+    let (opened, said) = tokio::join!(accepted.open(ApplicationProtocol::Redis, b"-use TLS"), read);
     assert!(opened.is_none());
     assert_eq!(said, "-use TLS");
 }
@@ -205,7 +205,8 @@ async fn bytes_count_as_written_once_the_socket_has_them() {
         let stream = TcpStream::connect(address).await.unwrap();
         connector.connect(address.ip().into(), stream).await.unwrap()
     };
-    let server = async { listener.accept().await.unwrap().0.open(Protocol::Redis, b"").await.unwrap() };
+    let server =
+        async { listener.accept().await.unwrap().0.open(ApplicationProtocol::Redis, b"").await.unwrap() };
     let (mut client, server) = tokio::join!(client, server);
     let (_reader, mut writer) = server.into_split();
     let sent: Vec<u8> = (0..BYTES).map(|at| (at % 251) as u8).collect();
