@@ -30,6 +30,8 @@ const BUCKETS: usize = (COUNT * 4).next_power_of_two();
 /// The row index of an empty bucket, and the `parent` of a top-level command.
 const NONE: u16 = u16::MAX;
 
+/// Collected once, because each call of `spec` is slow in the compiler's evaluator.
+const NAMES: &[&[u8]; COUNT] = &names();
 static ROWS: [Row; COUNT] = table();
 static INDEX: [u16; BUCKETS] = index();
 
@@ -53,12 +55,12 @@ const fn table() -> [Row; COUNT] {
     let mut at = 0;
     while at < COUNT {
         let entry = entries[at];
-        let name = entry.spec().name.as_bytes();
+        let spec = entry.spec();
+        let name = spec.name.as_bytes();
         let (parent, word) = match bar(name) {
-            Some(bar) => (number_of(&entries, name.split_at(bar).0), name.split_at(bar + 1).1),
+            Some(bar) => (number_of(name.split_at(bar).0), name.split_at(bar + 1).1),
             None => (NONE, name),
         };
-        let spec = entry.spec();
         let (has_subcommands, is_internal) = (spec.is_container(), spec.flags.contains(Flags::INTERNAL));
         rows[at] = Row { word, parent, has_subcommands, is_internal, entry };
         at += 1;
@@ -90,10 +92,21 @@ const fn entries() -> [IndexEntry; COUNT] {
     all
 }
 
-const fn number_of(entries: &[IndexEntry; COUNT], name: &[u8]) -> u16 {
+const fn names() -> [&'static [u8]; COUNT] {
+    let entries = entries();
+    let mut names: [&[u8]; COUNT] = [b""; COUNT];
     let mut at = 0;
     while at < COUNT {
-        if entries[at].spec().name.as_bytes().eq_ignore_ascii_case(name) {
+        names[at] = entries[at].spec().name.as_bytes();
+        at += 1;
+    }
+    names
+}
+
+const fn number_of(name: &[u8]) -> u16 {
+    let mut at = 0;
+    while at < COUNT {
+        if NAMES[at].len() == name.len() && NAMES[at].eq_ignore_ascii_case(name) {
             return at as u16;
         }
         at += 1;
@@ -114,7 +127,7 @@ const fn bar(name: &[u8]) -> Option<usize> {
 }
 
 const fn index() -> [u16; BUCKETS] {
-    let rows = table();
+    let rows = &ROWS;
     let mut index = [NONE; BUCKETS];
     let mut at = 0;
     while at < COUNT {
