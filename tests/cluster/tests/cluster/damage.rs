@@ -25,7 +25,8 @@ fn small_disk() -> Result<Option<(TempDir, Tmpfs)>> {
 #[test]
 fn a_node_alone_on_a_full_disk_refuses_writes_until_there_is_room() -> Result<()> {
     let Some((_folder, disk)) = small_disk()? else { return Ok(()) };
-    Setup::new(1).run_unformed(|cluster| {
+    // A snapshot may be due while the disk is full.
+    Setup::new(1).expect_error("os error 28").run_unformed(|cluster| {
         cluster.node(0).kill();
         cluster.node(0).set_data(disk.path().join("data"));
         cluster.start_node(0)?;
