@@ -20,7 +20,7 @@ use meridian_rt::{
     clock::Instant,
     net::{
         TcpStream,
-        tls::{Accepted, ApplicationProtocol, ClientSocketListener, MaybeTls},
+        tls::{Accepted, ApplicationProtocol, MaybeTls, SocketListener},
     },
 };
 use tokio::{
@@ -44,13 +44,13 @@ const USE_TLS: &[u8] = b"ERR this port speaks TLS only: use https://";
 
 /// The server for the HTTP listeners of a proxy.
 pub struct HttpServer {
-    listeners: Vec<ClientSocketListener>,
+    listeners: Vec<SocketListener>,
     db: Arc<DatabaseState>,
 }
 
 impl HttpServer {
     /// Creates a server for `listeners`. `db` is the default database of the proxy that executes the commands.
-    pub fn new(listeners: Vec<ClientSocketListener>, db: Arc<DatabaseState>) -> HttpServer {
+    pub fn new(listeners: Vec<SocketListener>, db: Arc<DatabaseState>) -> HttpServer {
         HttpServer { listeners, db }
     }
 

@@ -1,6 +1,6 @@
 //! Conversions between protobuf messages and the workspace's domain types, in one file per message.
 //!
-//! Converting to a message always succeeds. Converting from one fails with [`InvalidField`] if a field is invalid, because
+//! Converting to a message always succeeds. Converting from one fails with [`Error`] if a field is invalid, because
 //! data from the network or a disk is never trusted.
 
 mod access;
@@ -16,21 +16,21 @@ pub use database::{range_of, run_of, runs_of};
 
 /// A field of a protobuf message has an invalid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InvalidField {
+pub struct Error {
     /// The field, as `message.field`.
     pub field: &'static str,
 }
 
-impl InvalidField {
-    pub(crate) fn at(field: &'static str) -> InvalidField {
-        InvalidField { field }
+impl Error {
+    pub(crate) fn at(field: &'static str) -> Error {
+        Error { field }
     }
 }
 
-impl std::fmt::Display for InvalidField {
+impl std::fmt::Display for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "the field {} of a message is invalid", self.field)
     }
 }
 
-impl std::error::InvalidField for InvalidField {}
+impl std::error::Error for Error {}

@@ -19,7 +19,7 @@ use crate::AdvertisedTopology;
 
 pub use document::page as settings_page;
 pub use stored::StoredSettings;
-use table::Setting;
+use table::ProxySetting;
 pub(crate) use table::yes_or_no;
 
 /// The limits at which a connection that does not read its replies is closed. 0 means unlimited.
@@ -270,7 +270,7 @@ impl Config {
     /// # Errors
     /// As in Redis, fails on the first setting that is unknown, immutable, given twice, or has an invalid value.
     pub(crate) fn changed(&self, pairs: &[SettingChange<'_>]) -> Result<ProcessSettings, ReplyError> {
-        let mut changes: Vec<(&'static Setting, &[u8], &[u8])> = Vec::with_capacity(pairs.len());
+        let mut changes: Vec<(&'static ProxySetting, &[u8], &[u8])> = Vec::with_capacity(pairs.len());
         for SettingChange { name, value } in pairs {
             let setting = table::find(name).ok_or_else(|| ReplyError::unknown_setting(name))?;
             if setting.is_constant() {

@@ -12,10 +12,7 @@ use meridian_rt::{
     clock::Instant,
     net::{
         TcpStream,
-        tls::{
-            Accepted, ApplicationProtocol, ClientSocketListener as SocketListener, Credentials,
-            ListenEndpoint,
-        },
+        tls::{Accepted, ApplicationProtocol, Credentials, ListenEndpoint, SocketListener},
     },
 };
 use thiserror::Error;
@@ -23,7 +20,7 @@ use tokio::{io::AsyncWriteExt, sync::watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    ClientSocketListener, ClusterView, DatabaseState, ProcessIdentity, ProcessSettings, ProcessState,
+    ClusterView, DatabaseState, Listener, ProcessIdentity, ProcessSettings, ProcessState,
     auth::users::follow,
     clients::ClientFlags,
     cluster::departure,
@@ -72,7 +69,7 @@ pub struct ServerOptions {
 pub struct RespServer {
     listeners: Vec<SocketListener>,
     /// The name and kind of each entry of `listeners`, in the same order.
-    client_listeners: Vec<Arc<ClientSocketListener>>,
+    client_listeners: Vec<Arc<Listener>>,
     db: Arc<DatabaseState>,
 }
 
@@ -106,7 +103,7 @@ impl RespServer {
     }
 
     /// Adds another listener.
-    pub fn add_listener(&mut self, socket: SocketListener, listener: &Arc<ClientSocketListener>) {
+    pub fn add_listener(&mut self, socket: SocketListener, listener: &Arc<Listener>) {
         self.listeners.push(socket);
         self.client_listeners.push(Arc::clone(listener));
     }
@@ -140,7 +137,7 @@ impl RespServer {
             });
             let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
             tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-            for (listener, ClientSocketListener { name, kind }) in
+            for (listener, Listener { name, kind }) in
                 listeners.iter().zip(client_listeners.iter().map(|one| &**one))
             {
                 let (address, tls) = (listener.address(), listener.tls().is_some());
@@ -255,7 +252,7 @@ fn accept(
     cluster_clients: &ClusterClients,
     accepted: Accepted,
     peer: SocketAddr,
-    listener: &Arc<ClientSocketListener>,
+    listener: &Arc<Listener>,
 ) {
     let settings = db.process.config.load();
     if db.exceeds_maxclients(0) {

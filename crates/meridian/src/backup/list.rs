@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use meridian_backup::{BackupReporter, BackupState, BackupStore, ListedBackup, Manifest, SavedDatabase};
-use serde_json::{SeriesValue, json};
+use serde_json::{Value, json};
 use tabled::builder::Builder;
 
 use super::StoreArguments;
@@ -29,7 +29,7 @@ pub(super) async fn run(arguments: &BackupListArguments, reporter: BackupReporte
     let listed =
         BackupStore::open(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?.list().await?;
     if arguments.json {
-        return output::print(&format!("{}\n", listed.iter().map(listed_json).collect::<SeriesValue>()));
+        return output::print(&format!("{}\n", listed.iter().map(listed_json).collect::<Value>()));
     }
     if listed.is_empty() {
         return output::print("no backups\n");
@@ -53,7 +53,7 @@ pub(super) async fn run(arguments: &BackupListArguments, reporter: BackupReporte
     output::print(&output::columns(table))
 }
 
-fn listed_json(listed: &ListedBackup) -> SeriesValue {
+fn listed_json(listed: &ListedBackup) -> Value {
     match &listed.state {
         BackupState::Complete(manifest) => manifest_json(&listed.name, manifest),
         BackupState::Damaged(manifest, reason) => {
@@ -70,7 +70,7 @@ fn listed_json(listed: &ListedBackup) -> SeriesValue {
 }
 
 /// Renders a complete backup as JSON. Omits settings, and omits users because they include password hashes.
-pub(super) fn manifest_json(backup: &str, manifest: &Manifest) -> SeriesValue {
+pub(super) fn manifest_json(backup: &str, manifest: &Manifest) -> Value {
     let databases = manifest.databases.iter().map(|saved| {
         let SavedDatabase { name, taken, keys, bytes, sha256, .. } = saved;
         json!({ "name": name, "taken": taken, "keys": keys, "bytes": bytes, "sha256": sha256 })
@@ -84,6 +84,6 @@ pub(super) fn manifest_json(backup: &str, manifest: &Manifest) -> SeriesValue {
         "meridian": manifest.meridian,
         "keys": manifest.keys(),
         "bytes": manifest.bytes(),
-        "databases": databases.collect::<Vec<SeriesValue>>(),
+        "databases": databases.collect::<Vec<Value>>(),
     })
 }

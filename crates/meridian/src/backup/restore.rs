@@ -6,7 +6,7 @@ use meridian_backup::{
 };
 use meridian_command::quotes::printable;
 use meridian_topology::AdminRole;
-use serde_json::{SeriesValue, json};
+use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{RETRY_TIMEOUT, StoreArguments, cluster::ClusterConnection, interruptible, throttle};
@@ -131,7 +131,7 @@ fn text(restored: &RestoredDatabase) -> String {
     printable(text.as_bytes()) + "\n"
 }
 
-fn restored_json(restored: &RestoredDatabase) -> SeriesValue {
+fn restored_json(restored: &RestoredDatabase) -> Value {
     let RestoredDatabase { name, created, counts, users } = restored;
     json!({
         "name": name,

@@ -1,7 +1,7 @@
 //! `meridian backup verify`: reads every byte of a backup and reports damaged databases.
 
 use meridian_backup::{BackupReporter, BackupStore, Manifest, SavedDatabase, StoredBackup};
-use serde_json::{SeriesValue, json};
+use serde_json::{Value, json};
 use tabled::builder::Builder;
 
 use super::{RETRY_TIMEOUT, StoreArguments, throttle};
@@ -43,7 +43,7 @@ pub(super) async fn run(
         let rows = rows.map(|(SavedDatabase { name, keys, bytes, .. }, why)| {
             json!({ "name": name, "keys": keys, "bytes": bytes, "error": why })
         });
-        let databases: Vec<SeriesValue> = rows.collect();
+        let databases: Vec<Value> = rows.collect();
         let object = json!({ "backup": backup, "whole": damaged == 0, "databases": databases });
         output::print(&format!("{object}\n"))?;
     } else {

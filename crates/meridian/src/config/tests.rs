@@ -133,9 +133,9 @@ fn defaults_in_the_help_are_those_in_force() {
         let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
         let Some((_, stated)) = help.split_once("[default: ") else { continue };
         let value = match &toml[arg.get_id().as_str()] {
-            toml::SeriesValue::String(text) => text.clone(),
-            toml::SeriesValue::Array(items) => {
-                items.iter().filter_map(toml::SeriesValue::as_str).collect::<Vec<_>>().join(",")
+            toml::Value::String(text) => text.clone(),
+            toml::Value::Array(items) => {
+                items.iter().filter_map(toml::Value::as_str).collect::<Vec<_>>().join(",")
             }
             other => other.to_string(),
         };

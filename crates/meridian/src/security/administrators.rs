@@ -90,7 +90,7 @@ async fn list(target: &ClusterTarget, json: bool) -> Result<(), Failure> {
         let shown = tokens.map(|(name, role, created, expires)| {
             json!({ "name": name, "role": role, "created": created, "expires": expires })
         });
-        return output::print(&format!("{}\n", shown.collect::<serde_json::SeriesValue>()));
+        return output::print(&format!("{}\n", shown.collect::<serde_json::Value>()));
     }
     let mut table = Builder::default();
     table.push_record(["NAME", "ROLE", "CREATED", "EXPIRES"]);

@@ -5,12 +5,12 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use meridian_audit::Audit;
 use meridian_proto::admin::ClientPorts;
 use meridian_proxy::{
-    DatabaseState, HttpServer, ProcessIdentity, ProcessSettings, RouterView, ServerOptions,
+    DatabaseState, ProcessIdentity, ProcessSettings, RespServer, RouterView, ServerOptions,
 };
 use meridian_router::{Router, RouterOptions, local::LocalNode};
 use meridian_rt::net::{
     Dialer,
-    tls::{ClientSocketListener, Credentials, ListenEndpoint},
+    tls::{Credentials, ListenEndpoint, SocketListener},
 };
 use meridian_topology::ClusterMap;
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
@@ -38,7 +38,7 @@ pub(crate) struct ListenAddresses {
 #[derive(Clone, Debug)]
 pub(crate) struct NamedAddresses {
     /// The listener's name and kind, which determine how it serves clients.
-    pub(crate) listener: Arc<meridian_proxy::ClientSocketListener>,
+    pub(crate) listener: Arc<meridian_proxy::Listener>,
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) tls: bool,
 }
@@ -101,16 +101,16 @@ impl Proxy {
         let ListenAddresses { redis, redis_tls, http, https, named: with_names } = &options.listen;
         let mut listeners = listen(redis, None).await?;
         listeners.extend(listen(redis_tls, options.tls.as_ref()).await?);
-        let addresses = listeners.iter().map(ClientSocketListener::address).collect();
+        let addresses = listeners.iter().map(SocketListener::address).collect();
         let mut for_http = listen(http, None).await?;
         for_http.extend(listen(https, options.tls.as_ref()).await?);
-        let http_address = for_http.first().map(ClientSocketListener::address);
+        let http_address = for_http.first().map(SocketListener::address);
         served.set_ports(ports(&listeners, &for_http));
-        let mut server = HttpServer::new(listeners, server);
+        let mut server = RespServer::new(listeners, server);
         let mut named = Vec::new();
         for NamedAddresses { listener: policy, addresses, tls } in with_names {
             let listeners = listen(addresses, options.tls.as_ref().filter(|_| *tls)).await?;
-            named.push(listeners.iter().map(ClientSocketListener::address).collect());
+            named.push(listeners.iter().map(SocketListener::address).collect());
             listeners.into_iter().for_each(|listener| server.add_listener(listener, policy));
         }
         let drain = CancellationToken::new();
@@ -160,8 +160,8 @@ impl Proxy {
 }
 
 /// The first port for each kind of client.
-fn ports(redis: &[ClientSocketListener], http: &[ClientSocketListener]) -> ClientPorts {
-    let port = |listeners: &[ClientSocketListener], tls: bool| {
+fn ports(redis: &[SocketListener], http: &[SocketListener]) -> ClientPorts {
+    let port = |listeners: &[SocketListener], tls: bool| {
         let first = listeners.iter().find(|listener| listener.tls().is_some() == tls);
         first.map_or(0, |listener| listener.address().port().into())
     };
@@ -178,8 +178,8 @@ fn ports(redis: &[ClientSocketListener], http: &[ClientSocketListener]) -> Clien
 async fn listen(
     addresses: &[SocketAddr],
     tls: Option<&Arc<Credentials>>,
-) -> Result<Vec<ClientSocketListener>, Failure> {
-    let mut listeners: Vec<ClientSocketListener> = Vec::new();
+) -> Result<Vec<SocketListener>, Failure> {
+    let mut listeners: Vec<SocketListener> = Vec::new();
     for wanted in addresses {
         let mut address = *wanted;
         if let Some(first) = listeners.first() {

@@ -1,7 +1,7 @@
 //! TLS for clients and between processes, with certificates that can be reloaded at runtime.
 //!
 //! [`Credentials`] are read from PEM files, and reloaded on request. An established connection keeps the credentials
-//! of its handshake. [`accept::ClientSocketListener`] serves clients, and [`peers::PeerTls`] connects the processes of a cluster.
+//! of its handshake. [`accept::SocketListener`] serves clients, and [`peers::PeerTls`] connects the processes of a cluster.
 
 mod accept;
 mod certificate;
@@ -26,7 +26,7 @@ use rustls::{
     sign::SingleCertAndKey,
 };
 
-pub use accept::{Accepted, ApplicationProtocol, ClientSocketListener, ListenEndpoint};
+pub use accept::{Accepted, ApplicationProtocol, ListenEndpoint, SocketListener};
 pub use certificate::{Certificate, Remote};
 pub use expiry::{CertificateRole, Expiry, WARNING_DAYS};
 pub use peers::{NO_TLS, PeerTls};

@@ -11,7 +11,7 @@ use meridian_node::ClientListeners;
 use meridian_proxy::Listener;
 
 use crate::{
-    config::{CLUSTER, Config, ListenerKind, complete},
+    config::{CLUSTER, Config, ListenerKindSetting, complete},
     failure::Failure,
     process,
     server::serve::{ListenAddresses, NamedAddresses},
@@ -59,7 +59,7 @@ pub(super) async fn for_clients(config: &Config, node: &str) -> Result<ClientAdd
         config.named_listeners().iter().zip(&listen.named)
     {
         let setting = match listener.name.as_str() {
-            CLUSTER if !config.cluster_listen.is_empty() && listener.kind == ListenerKind::Cluster => {
+            CLUSTER if !config.cluster_listen.is_empty() && listener.kind == ListenerKindSetting::Cluster => {
                 "cluster_advertise".to_owned()
             }
             name => format!("advertise of the listener {name}"),
@@ -107,9 +107,9 @@ pub(super) async fn listen(config: &Config) -> Result<ListenAddresses, Failure> 
     let mut named = Vec::new();
     for listener in config.named_listeners() {
         let kind = match listener.kind {
-            ListenerKind::Proxy => meridian_proxy::ListenerKind::Proxy,
-            ListenerKind::Cluster => meridian_proxy::ListenerKind::Cluster,
-            ListenerKind::Replica => meridian_proxy::ListenerKind::Replica,
+            ListenerKindSetting::Proxy => meridian_proxy::ListenerKind::Proxy,
+            ListenerKindSetting::Cluster => meridian_proxy::ListenerKind::Cluster,
+            ListenerKindSetting::Replica => meridian_proxy::ListenerKind::Replica,
         };
         let addresses = at(&format!("listener {}", listener.name), &listener.listen).await?;
         named.push(NamedAddresses {

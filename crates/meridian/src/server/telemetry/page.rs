@@ -55,7 +55,7 @@ fn alerts_boards_and_the_manual_name_metrics_that_there_are() {
     let boards: Vec<(String, usize)> = boards.map(|board| (board, 5)).collect();
     assert_eq!(boards.len(), 4);
     for (board, _) in &boards {
-        serde_json::from_str::<serde_json::SeriesValue>(&read(board)).expect(board);
+        serde_json::from_str::<serde_json::Value>(&read(board)).expect(board);
     }
     let others =
         [("../../deploy/alerts.yml".to_owned(), 8), ("../../docs/operate/monitoring.md".to_owned(), 5)];

@@ -4,9 +4,9 @@ use std::{fs, sync::Arc, time::Duration};
 
 use opentelemetry_proto::tonic::{
     collector::trace::v1::{ExportTraceServiceRequest, trace_service_client::TraceServiceClient},
-    common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::SeriesValue},
+    common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value},
     resource::v1::Resource,
-    trace::v1::{DurationSetting as WireSpan, ResourceSpans, ScopeSpans, span::SpanKind},
+    trace::v1::{ResourceSpans, ScopeSpans, Span as WireSpan, span::SpanKind},
 };
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -65,7 +65,7 @@ pub(crate) fn export(config: &Config, telemetry: &Arc<Telemetry>) -> Result<Opti
     let (process, telemetry) = (resource_attributes(config), Arc::clone(telemetry));
     let resource = move || {
         let node = telemetry.node.get().and_then(|node| i64::try_from(node.0).ok());
-        let node = node.map(|node| attribute("meridian.node", SeriesValue::IntValue(node)));
+        let node = node.map(|node| attribute("meridian.node", Value::IntValue(node)));
         Resource { attributes: process.iter().cloned().chain(node).collect(), ..Resource::default() }
     };
     let closing = CancellationToken::new();
@@ -87,7 +87,7 @@ fn resource_attributes(config: &Config) -> Vec<KeyValue> {
         ("cloud.availability_zone", &config.zone),
     ];
     let known = attributes.into_iter().filter(|(_, value)| !value.is_empty());
-    known.map(|(key, value)| attribute(key, SeriesValue::StringValue(value.to_owned()))).collect()
+    known.map(|(key, value)| attribute(key, Value::StringValue(value.to_owned()))).collect()
 }
 
 async fn run(
@@ -123,7 +123,7 @@ async fn run(
     }
 }
 
-fn attribute(key: &str, value: SeriesValue) -> KeyValue {
+fn attribute(key: &str, value: Value) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }), ..KeyValue::default() }
 }
 
@@ -157,9 +157,7 @@ fn on_the_wire(span: SpanData) -> WireSpan {
         kind: kind.into(),
         start_time_unix_nano: begun,
         end_time_unix_nano: begun.saturating_add(took),
-        attributes: attributes
-            .map(|(key, value)| attribute(key, SeriesValue::IntValue(value as i64)))
-            .collect(),
+        attributes: attributes.map(|(key, value)| attribute(key, Value::IntValue(value as i64))).collect(),
         ..WireSpan::default()
     }
 }

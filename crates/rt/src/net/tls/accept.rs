@@ -36,20 +36,20 @@ impl From<SocketAddr> for ListenEndpoint {
 }
 
 /// A listener for clients.
-pub struct ClientSocketListener {
+pub struct SocketListener {
     socket: TcpListener,
     address: SocketAddr,
     tls: Option<Arc<Credentials>>,
 }
 
-impl ClientSocketListener {
+impl SocketListener {
     /// Binds a listener to the endpoint.
     ///
     /// # Errors
     /// If the address cannot be bound.
-    pub async fn bind(place: ListenEndpoint) -> io::Result<ClientSocketListener> {
+    pub async fn bind(place: ListenEndpoint) -> io::Result<SocketListener> {
         let socket = TcpListener::bind(place.address).await?;
-        Ok(ClientSocketListener { address: socket.local_addr()?, socket, tls: place.tls })
+        Ok(SocketListener { address: socket.local_addr()?, socket, tls: place.tls })
     }
 
     /// The bound address.
@@ -72,7 +72,7 @@ impl ClientSocketListener {
     }
 }
 
-impl fmt::Debug for ClientSocketListener {
+impl fmt::Debug for SocketListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Listener")
             .field("address", &self.address)

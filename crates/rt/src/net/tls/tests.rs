@@ -170,12 +170,12 @@ async fn without_tls_others_are_let_in_as_long_as_it_is_not_required() {
 }
 
 /// A TLS listener for clients, its address, and a connector that it accepts.
-async fn for_clients() -> (ClientSocketListener, SocketAddr, TlsConnector) {
+async fn for_clients() -> (SocketListener, SocketAddr, TlsConnector) {
     let authority = Authority::new("ours");
     let credentials = authority.credentials("127.0.0.1");
     let config = credentials.current().client.clone().unwrap();
     let place = ListenEndpoint { address: "127.0.0.1:0".parse().unwrap(), tls: Some(credentials) };
-    let listener = ClientSocketListener::bind(place).await.unwrap();
+    let listener = SocketListener::bind(place).await.unwrap();
     let address = listener.address();
     (listener, address, TlsConnector::from(config))
 }
