@@ -96,8 +96,8 @@ fn expiry_difference(one: Option<u64>, other: Option<u64>) -> Option<KeyDifferen
     (!is_same).then_some(KeyDifference::Expiry)
 }
 
-/// Compares a key that the target does not DUMP. It finds the same differences as [`difference`], except in the
-/// message ids of a stream's producers, which no command lists.
+/// Compares a key that the target does not DUMP. It finds the same differences as [`difference`], except in a
+/// stream's message ids and in the order of its released entries.
 fn compare_in_pieces(
     reader: &mut KeyReader<'_>,
     key: &DumpedKey,
@@ -134,8 +134,10 @@ fn has_value(reader: &mut KeyReader<'_>, value: Plain, clock: TargetClock) -> Re
             Ok(normalized(arrived, soon) == normalized(value, soon))
         }
         Plain::Stream(mut own) => {
-            // The checks have compared the entries.
+            // The checks have compared the entries. No command lists message ids, or released entries in their order.
             own.entries.clear();
+            own.producers.iter_mut().for_each(|producers| producers.ids.clear());
+            own.groups.iter_mut().for_each(|group| group.released.sort_unstable());
             Ok(stream::is_equal(own, reader.stream_state()?, clock.now_ms() + EXPIRY_TOLERANCE_MS))
         }
         _ => Ok(true),

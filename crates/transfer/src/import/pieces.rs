@@ -1,6 +1,6 @@
 //! Ordinary commands that build a value piece by piece, and that read it back, for keys too large for RESTORE and DUMP.
 
-use meridian_engine::{Plain, PlainGroup, PlainJson, PlainStream};
+use meridian_engine::{Plain, PlainGroup, PlainJson, PlainProducers, PlainStream};
 use meridian_resp::Value;
 
 use super::{request::Words, server::bytes_of};
@@ -132,13 +132,17 @@ fn stream(key: &[u8], stream: &PlainStream) -> Vec<Words> {
     let add = |entry, fields: &Words| [words!["XADD", key, id(entry)], fields.clone()].concat();
     let mut entries: Vec<(EntryId, Words)> =
         stream.entries.iter().map(|(entry, fields)| (*entry, add(*entry, fields))).collect();
-    // Only an existing entry can be made pending, so placeholders stand in for deleted entries until the groups are
-    // built.
+    // Only an existing entry can be made pending or get a message id, so placeholders stand in for deleted entries until
+    // the groups and producers are built.
     let pending = stream.groups.iter().flat_map(|group| {
         group.pending.iter().map(|one| one.id).chain(group.released.iter().map(|one| one.0))
     });
-    let mut deleted: Vec<_> =
-        pending.filter(|entry| stream.entries.binary_search_by_key(entry, |(id, _)| *id).is_err()).collect();
+    let producers = stream.producers.iter().flat_map(|producers| &producers.ids);
+    let produced = producers.flat_map(|(_, messages)| messages.iter().map(|(_, entry)| *entry));
+    let mut deleted: Vec<_> = pending
+        .chain(produced)
+        .filter(|entry| stream.entries.binary_search_by_key(entry, |(id, _)| *id).is_err())
+        .collect();
     deleted.sort_unstable();
     deleted.dedup();
     entries.extend(deleted.iter().map(|entry| (*entry, add(*entry, &words!["", ""]))));
@@ -148,6 +152,7 @@ fn stream(key: &[u8], stream: &PlainStream) -> Vec<Words> {
         vec![words!["XGROUP", "CREATE", key, "g", "0", "MKSTREAM"], words!["XGROUP", "DESTROY", key, "g"]];
     commands.extend(entries.into_iter().map(|(_, command)| command));
     commands.extend(stream.groups.iter().flat_map(|one| group(key, one)));
+    commands.extend(stream.producers.iter().flat_map(|producers| producer_commands(key, producers)));
     // XDEL raises the largest deleted id, which XSETID cannot reset to zero. Trimming leaves it as it is.
     let trimmed =
         deleted.partition_point(|entry| stream.entries.first().is_none_or(|(first, _)| entry < first));
@@ -178,17 +183,16 @@ fn stream(key: &[u8], stream: &PlainStream) -> Vec<Words> {
             group.entries_read?.to_string()
         ])
     }));
-    if let Some(producers) = &stream.producers {
-        let (duration, size) = (producers.duration_s.to_string(), producers.size_max.to_string());
-        commands.push(words!["XCFGSET", key, "IDMP-DURATION", duration, "IDMP-MAXSIZE", size]);
-        for (producer, messages) in &producers.ids {
-            let kept = messages
-                .iter()
-                .filter(|(_, entry)| stream.entries.binary_search_by_key(entry, |(id, _)| *id).is_ok());
-            commands.extend(
-                kept.map(|(message, entry)| words!["XIDMPRECORD", key, producer, message, id(*entry)]),
-            );
-        }
+    commands
+}
+
+fn producer_commands(key: &[u8], producers: &PlainProducers) -> Vec<Words> {
+    let (duration, size) = (producers.duration_s.to_string(), producers.size_max.to_string());
+    let mut commands = vec![words!["XCFGSET", key, "IDMP-DURATION", duration, "IDMP-MAXSIZE", size]];
+    for (producer, messages) in &producers.ids {
+        commands.extend(
+            messages.iter().map(|(message, entry)| words!["XIDMPRECORD", key, producer, message, id(*entry)]),
+        );
     }
     commands
 }

@@ -12,11 +12,13 @@ use crate::import::pieces::EntryId;
 ///
 /// Statistics that no command can set are left out: the times of consumers, and the counts of message ids and duplicates.
 pub(super) fn is_equal(mut own: PlainStream, mut arrived: PlainStream, soon: u64) -> bool {
-    // A stream without producers gets the target's default settings.
-    if own.producers.is_none() {
-        arrived.producers = None;
-    }
-    if ProducerState::take(&mut own, soon) != ProducerState::take(&mut arrived, soon) {
+    // A stream without settings of its own gets the target's defaults.
+    let has_settings = own.producers.is_some();
+    let (own_state, arrived_state) =
+        (ProducerState::take(&mut own, soon), ProducerState::take(&mut arrived, soon));
+    if own_state.messages != arrived_state.messages
+        || has_settings && own_state.settings != arrived_state.settings
+    {
         return false;
     }
     normalize_groups(&mut own);
@@ -34,11 +36,10 @@ pub(super) fn is_equal(mut own: PlainStream, mut arrived: PlainStream, soon: u64
 }
 
 /// The part of the state of XADD IDMP that decides whether a message is a duplicate.
-#[derive(PartialEq)]
 struct ProducerState {
-    duration_s: u64,
-    size_max: u64,
-    /// Producer, message id and entry, for the entries that exist and whose message ids do not expire soon.
+    /// `IDMP-DURATION` in seconds, and `IDMP-MAXSIZE`.
+    settings: [u64; 2],
+    /// Producer, message id and entry, for the message ids that do not expire soon.
     messages: BTreeSet<(Vec<u8>, Vec<u8>, EntryId)>,
 }
 
@@ -47,16 +48,12 @@ impl ProducerState {
     fn take(stream: &mut PlainStream, soon: u64) -> ProducerState {
         let PlainProducers { duration_s, size_max, ids, .. } =
             stream.producers.take().unwrap_or(PlainProducers::UNUSED);
-        let counts = |entry: &EntryId| {
-            entry.0.saturating_add(duration_s.saturating_mul(1000)) > soon
-                && stream.entries.binary_search_by_key(entry, |(id, _)| *id).is_ok()
-        };
+        let counts = |entry: &EntryId| entry.0.saturating_add(duration_s.saturating_mul(1000)) > soon;
         let messages = ids.into_iter().flat_map(|(producer, messages)| {
             messages.into_iter().map(move |(message, entry)| (producer.clone(), message, entry))
         });
         ProducerState {
-            duration_s,
-            size_max,
+            settings: [duration_s, size_max],
             messages: messages.filter(|(.., entry)| counts(entry)).collect(),
         }
     }
@@ -65,7 +62,7 @@ impl ProducerState {
 /// Sorts groups, consumers and pending entries, and removes the consumers' times.
 fn normalize_groups(stream: &mut PlainStream) {
     stream.groups.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-    for PlainGroup { entries_read, consumers, pending, released, .. } in &mut stream.groups {
+    for PlainGroup { entries_read, consumers, pending, .. } in &mut stream.groups {
         // Older servers store a larger count, and newer ones limit it.
         *entries_read = entries_read.map(|read| read.min(stream.entries_added));
         let names: Vec<Vec<u8>> = consumers.iter().map(|consumer| consumer.name.clone()).collect();
@@ -77,7 +74,6 @@ fn normalize_groups(stream: &mut PlainStream) {
             one.consumer = consumers.partition_point(|consumer| consumer.name < names[one.consumer]);
         }
         pending.sort_unstable_by_key(|one| one.id);
-        released.sort_unstable();
     }
 }
 
@@ -126,6 +122,18 @@ mod tests {
         assert!(!is_equal_after(|stream| stream.groups[0].pending[0].delivered_ms = 200_000));
         assert!(!is_equal_after(|stream| producers(stream).size_max = 5));
         assert!(!is_equal_after(|stream| drop(producers(stream).ids[0].1.remove(1))));
+    }
+
+    #[test]
+    fn surplus_message_ids_and_the_order_of_released_entries_count() {
+        let soon = NOW_MS + EXPIRY_TOLERANCE_MS;
+        assert!(!is_equal(PlainStream { producers: None, ..stream() }, stream(), soon));
+        let with_released = |released: [u64; 2]| {
+            let mut stream = stream();
+            stream.groups[0].released = released.map(|ms| ((ms, 0), 1)).into();
+            stream
+        };
+        assert!(!is_equal(with_released([2, 3]), with_released([3, 2]), soon));
     }
 
     #[test]

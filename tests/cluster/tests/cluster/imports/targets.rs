@@ -22,13 +22,15 @@ end
 redis.call('JSON.ARRAPPEND', 'document', '$.a', redis.call('JSON.GET', 'document'))
 "#;
 
-/// A stream whose group has read more entries than are left, and whose pending entries were trimmed away.
+/// A stream whose group has read more entries than are left, and whose pending entries were trimmed away. The entry of
+/// its message id was deleted.
 const TRIMMED: &str = r"
 for i = 1, 500 do redis.call('XADD', 'trimmed', i .. '-1', 'field', string.rep('x', 50) .. i) end
 redis.call('XGROUP', 'CREATE', 'trimmed', 'g', '0')
 redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 5, 'STREAMS', 'trimmed', '>')
 redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 485, 'NOACK', 'STREAMS', 'trimmed', '>')
 redis.call('XTRIM', 'trimmed', 'MAXLEN', 400)
+redis.call('XDEL', 'trimmed', redis.call('XADD', 'trimmed', 'IDMP', 'p', 'm', '*', 'f', 'v'))
 ";
 
 #[test]
