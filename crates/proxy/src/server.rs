@@ -126,7 +126,7 @@ impl RespServer {
                 leaders: client_listeners
                     .iter()
                     .any(|one| one.is_cluster())
-                    .then(|| leader_changes(Arc::clone(&db.process.router))),
+                    .then(|| leader_changes(Arc::clone(&db.process))),
             };
             if cluster_clients.leaders.is_some() {
                 departure::register(&db);

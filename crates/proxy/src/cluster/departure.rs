@@ -11,9 +11,13 @@
 //! 3. A connection for which the push is unsafe (see [`migrated_push`]) gets `MOVED` instead. In a shutdown, the reply
 //!    to the `CLUSTER SLOTS` that follows is delayed until the subscribed connections are quiet, so that no command is
 //!    in flight when the client drops this node.
+//! 4. Meanwhile, a `MOVED` for other slots can make the client reload the topology. So every node delays a
+//!    `CLUSTER SLOTS` that would omit a recent master, until that master's push has had time to take effect.
 //!
 //! A master that keeps some slots answers `MOVED` for the others: node-redis emits an error if two masters announce the
 //! same new destination at once.
+
+mod push;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,15 +26,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_command::{Protocol, ReplyWriter};
 use meridian_resp::write_command;
 use meridian_router::{Router, pubsub::QueryOutcome};
 use meridian_rt::clock::{Instant, wall_micros};
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::push::migrated_push;
 use super::nodes::ClusterNodes;
 use crate::{AdvertisedNode, DatabaseState, ListenerKind, clients::ClientFlags, session::Session};
 
@@ -83,6 +87,8 @@ pub(crate) struct Departure {
     announcement: tokio::sync::Mutex<Option<DepartureAnnouncement>>,
     /// When a subscribed connection last sent a command with a key, since the departure began.
     last_command: Mutex<Option<Instant>>,
+    /// The leaders at the last two polls, newest first.
+    recent_leaders: Mutex<[BTreeMap<ShardId, NodeId>; 2]>,
 }
 
 /// The facts from which each connection builds its push.
@@ -129,19 +135,29 @@ impl Departure {
         }
     }
 
+    /// Records the current leaders. Called at every poll for leader changes.
+    pub(crate) fn note_leaders(&self, router: &Router) {
+        let links = router.data_links();
+        let leaders =
+            links.iter().filter_map(|link| Some((link.shard(), router.leader(link.shard())?))).collect();
+        let mut recent = self.recent_leaders.lock();
+        recent.swap(0, 1);
+        recent[0] = leaders;
+    }
+
     /// Completes once [`announce`] has finished.
     pub(crate) async fn announced(&self) {
         self.announced.cancelled().await;
     }
 
     /// The time at which the subscribed connections will be quiet, unless they already are.
-    pub(crate) fn busy_until(&self) -> Option<Instant> {
+    fn busy_until(&self) -> Option<Instant> {
         let last = *self.last_command.lock();
         last.map(|last| last + QUIET_PERIOD).filter(|until| *until > Instant::now())
     }
 
     /// Waits until the subscribed connections are quiet, for at most [`QUIET_TIMEOUT`].
-    pub(crate) async fn quiet(&self) {
+    async fn quiet(&self) {
         let deadline = Instant::now() + QUIET_TIMEOUT;
         while let Some(until) = self.busy_until().filter(|_| Instant::now() < deadline) {
             sleep_until(until.min(deadline)).await;
@@ -161,15 +177,48 @@ pub(crate) fn subscribe(session: &mut Session, db: &DatabaseState) {
     });
 }
 
+/// The shards that own slots of the database.
+fn shards(db: &DatabaseState) -> Vec<ShardId> {
+    db.process.router.map().databases.get(&db.id).map(|database| database.slots.shards()).unwrap_or_default()
+}
+
 /// Whether this process handles the commands for at least one slot of the database.
 fn is_master(db: &DatabaseState) -> bool {
-    let router = &db.process.router;
-    let shards =
-        router.map().databases.get(&db.id).map(|database| database.slots.shards()).unwrap_or_default();
+    let (router, shards) = (&db.process.router, shards(db));
     router
         .data_links()
         .iter()
         .any(|link| shards.contains(&link.shard()) && router.remote_leader(link).is_none())
+}
+
+/// Whether a node that led a shard of the database at one of the last two polls leads none now.
+fn has_lost_master(db: &DatabaseState) -> bool {
+    let shards = shards(db);
+    let masters: BTreeSet<NodeId> =
+        shards.iter().filter_map(|shard| db.process.router.leader(*shard)).collect();
+    let recent = db.process.departure.recent_leaders.lock();
+    let mut before = recent.iter().flat_map(|leaders| shards.iter().filter_map(|shard| leaders.get(shard)));
+    before.any(|leader| !masters.contains(leader))
+}
+
+fn has_subscribers(db: &DatabaseState) -> bool {
+    db.clients.everybody().iter().any(|client| client.flags().contains(ClientFlags::MAINT_NOTIFICATIONS))
+}
+
+/// Whether the reply to `CLUSTER SLOTS` must wait for [`await_departures`].
+pub(crate) fn delays_topology(db: &DatabaseState) -> bool {
+    db.process.departure.busy_until().is_some() || has_lost_master(db) && has_subscribers(db)
+}
+
+/// Waits until clients have left the nodes that are no longer masters, for at most [`QUIET_TIMEOUT`].
+pub(crate) async fn await_departures(db: &DatabaseState) {
+    let pushed = async {
+        let deadline = Instant::now() + QUIET_TIMEOUT;
+        while has_lost_master(db) && Instant::now() < deadline {
+            sleep(LEADER_POLL_INTERVAL).await;
+        }
+    };
+    tokio::join!(pushed, db.process.departure.quiet());
 }
 
 /// Whether the client uses the connection as one to a master. node-redis keeps reading from a replica that it has closed
@@ -246,7 +295,7 @@ async fn await_new_leaders(router: &Router) {
 
 /// Wakes the subscribed connections, which then call [`notify`]. Called after a shutdown's leadership transfers.
 pub(crate) async fn announce(db: &DatabaseState) {
-    if db.clients.everybody().iter().any(|client| client.flags().contains(ClientFlags::MAINT_NOTIFICATIONS)) {
+    if has_subscribers(db) {
         await_new_leaders(&db.process.router).await;
     }
     db.process.departure.announced.cancel();
@@ -269,7 +318,11 @@ pub(crate) async fn notify(session: &mut Session, db: &DatabaseState) -> Option<
                 announcement.created = Instant::now();
             }
         }
-        push = migrated_push(announcement, &nodes, db.id);
+        let map = db.process.router.map();
+        push = map
+            .databases
+            .get(&db.id)
+            .and_then(|known| migrated_push(announcement, &nodes, db.id, &known.slots));
     }
     session.set_maintenance(match push {
         Some(_) => MaintenanceSubscription::Notified(Instant::now()),
@@ -279,75 +332,9 @@ pub(crate) async fn notify(session: &mut Session, db: &DatabaseState) -> Option<
     push
 }
 
-/// Encodes `SMIGRATED id [[source, destination, slots], …]`. It lists all slots, because an idle client may take this
-/// node for the master of any of them, and keeps using a node that has one left.
-///
-/// `None` if this node is still a master, or if node-redis would mishandle the push: it cannot parse IPv6 addresses,
-/// and it emits an error if a destination is one of its replicas.
-fn migrated_push(
-    announcement: &DepartureAnnouncement,
-    nodes: &ClusterNodes,
-    database: DatabaseId,
-) -> Option<Vec<u8>> {
-    let address =
-        |node: &AdvertisedNode| (!node.host.contains(':')).then(|| format!("{}:{}", node.host, node.port));
-    let source = address(&nodes.members[nodes.own])?;
-    let mut push = Vec::new();
-    let mut writer = ReplyWriter::new(&mut push, Protocol::Resp3);
-    writer.push(3);
-    writer.bulk(b"SMIGRATED");
-    writer.integer(announcement.sequence_id.cast_signed());
-    writer.array(nodes.groups.len());
-    for group in &nodes.groups {
-        let master = &nodes.members[group.master];
-        if group.master == nodes.own
-            || announcement.replica_readers.get(&master.id)?.as_ref()?.contains(&database)
-        {
-            return None;
-        }
-        let slots: Vec<String> = group.runs.iter().map(ToString::to_string).collect();
-        writer.array(3);
-        writer.bulk(source.as_bytes());
-        writer.bulk(address(master)?.as_bytes());
-        writer.bulk(slots.join(",").as_bytes());
-    }
-    Some(push)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{AdvertisedRange, cluster::nodes::MasterGroup};
-
-    /// This node is `a`. The master `host` has all slots.
-    fn nodes(host: &str) -> ClusterNodes {
-        let node = |id: &str, host: &str| AdvertisedNode {
-            id: id.to_owned(),
-            host: host.to_owned(),
-            port: 7,
-            ..AdvertisedNode::default()
-        };
-        let runs = vec![AdvertisedRange { first: 0, last: 9 }, AdvertisedRange { first: 11, last: 11 }];
-        let groups = vec![MasterGroup { master: 1, runs, ..MasterGroup::default() }];
-        ClusterNodes { members: vec![node("a", "a"), node("b", host)], own: 0, groups, tls: false }
-    }
-
-    #[test]
-    fn the_push_is_sent_only_if_clients_can_follow_it() {
-        let replica_readers = BTreeMap::from([("b".to_owned(), Some(BTreeSet::from([DatabaseId(5)])))]);
-        let announcement =
-            DepartureAnnouncement { sequence_id: 42, created: Instant::now(), replica_readers };
-        let push = |nodes: &ClusterNodes, database| migrated_push(&announcement, nodes, DatabaseId(database));
-        let expected =
-            ">3\r\n$9\r\nSMIGRATED\r\n:42\r\n*1\r\n*3\r\n$3\r\na:7\r\n$3\r\nb:7\r\n$6\r\n0-9,11\r\n";
-        assert_eq!(push(&nodes("b"), 1), Some(expected.into()));
-        assert_eq!(push(&nodes("b"), 5), None, "the destination is used as a replica");
-        assert_eq!(push(&nodes("::1"), 1), None);
-        assert_eq!(push(&ClusterNodes { own: 1, ..nodes("b") }, 1), None, "this node is still a master");
-        let replica_readers = BTreeMap::from([("b".to_owned(), None)]);
-        let unanswered = DepartureAnnouncement { replica_readers, ..announcement };
-        assert_eq!(migrated_push(&unanswered, &nodes("b"), DatabaseId(1)), None);
-    }
 
     #[tokio::test(start_paused = true)]
     async fn commands_are_forwarded_until_shortly_after_the_push() {

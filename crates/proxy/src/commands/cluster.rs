@@ -11,7 +11,7 @@ use super::{HandlerContext, HandlerOutcome, ImmediateHandler};
 use crate::{
     AdvertisedNode, AdvertisedRange,
     cluster::{
-        departure::MaintenanceSubscription,
+        departure::{self, MaintenanceSubscription},
         nodes::{ClusterNodes, MasterGroup},
     },
 };
@@ -104,19 +104,19 @@ pub(super) fn nodes(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_
     Ok(())
 }
 
-/// CLUSTER SLOTS. A node that is shutting down may delay the reply: see [`crate::cluster::departure`].
+/// CLUSTER SLOTS. The reply may be delayed while a master departs: see [`crate::cluster::departure`].
 pub(super) fn slots(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerOutcome {
     let (listener, client) = (context.session.listener(), context.session.client());
     // node-redis loads the topology over a separate connection, which does not subscribe.
     let may_wait = listener.is_cluster() && context.session.maintenance() == MaintenanceSubscription::Off;
-    if !may_wait || context.db.process.departure.busy_until().is_none() {
+    if !may_wait || !departure::delays_topology(context.db) {
         write_slots(&cluster_nodes(context), reply);
         return HandlerOutcome::Done;
     }
     let (db, listener, client) = (Arc::clone(context.db), Arc::clone(listener), Arc::clone(client));
     let protocol = reply.protocol();
     HandlerOutcome::Async(Box::pin(async move {
-        db.process.departure.quiet().await;
+        departure::await_departures(&db).await;
         let mut bytes = Vec::new();
         write_slots(&ClusterNodes::of(&db, &listener, &client), &mut ReplyWriter::new(&mut bytes, protocol));
         bytes

@@ -5,22 +5,22 @@
 
 use std::{sync::Arc, time::Duration};
 
-use meridian_router::Router;
 use meridian_topology::{NodeId, slot_of};
 use tokio::sync::watch;
 
-use crate::DatabaseState;
+use crate::{DatabaseState, ProcessState};
 
 /// How often to poll for leader changes.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns a receiver that is notified when slots migrate or a shard's leader changes. One task polls for all
 /// connections, until the last receiver is dropped.
-pub(crate) fn leader_changes(router: Arc<Router>) -> watch::Receiver<()> {
+pub(crate) fn leader_changes(process: Arc<ProcessState>) -> watch::Receiver<()> {
     let (changed, changes) = watch::channel(());
     tokio::spawn(async move {
-        let mut before = None;
+        let (router, mut before) = (&process.router, None);
         while tokio::time::timeout(LEADER_POLL_INTERVAL, changed.closed()).await.is_err() {
+            process.departure.note_leaders(router);
             let version = router.version();
             let leaders: Vec<_> = router.data_links().iter().map(|link| router.remote_leader(link)).collect();
             let now = Some((version, leaders));
