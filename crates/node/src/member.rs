@@ -324,6 +324,15 @@ impl Member {
         self.raft.hand_over().await;
     }
 
+    /// Transfers every leadership that this node wins until `done` is cancelled. A stopping node still takes part in
+    /// elections, and cluster clients cannot leave it while it leads.
+    pub async fn keep_handing_over(&self, done: &CancellationToken) {
+        const HAND_OVER_INTERVAL: Duration = Duration::from_millis(100);
+        while done.run_until_cancelled(tokio::time::sleep(HAND_OVER_INTERVAL)).await.is_some() {
+            self.raft.hand_over().await;
+        }
+    }
+
     /// Stops the replicas and all tasks, and closes the log.
     pub(crate) async fn halt(&self) {
         self.tasks.stop();

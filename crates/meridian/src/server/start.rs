@@ -223,7 +223,12 @@ async fn serve(
     // Transfer the leaderships before draining, so that the remaining clients follow them to the new leaders.
     member.hand_over().await;
     if let Some(proxy) = proxy {
-        proxy.leave().await;
+        let left = CancellationToken::new();
+        let leave = async {
+            proxy.leave().await;
+            left.cancel();
+        };
+        tokio::join!(leave, member.keep_handing_over(&left));
     }
     result
 }

@@ -41,8 +41,10 @@ use crate::{AdvertisedNode, DatabaseState, ListenerKind, clients::ClientFlags, s
 /// The request to another node for [`replica_readers`].
 pub(crate) const REPLICA_READERS: &[u8] = b"REPLICA-READERS";
 
-/// Timeout for learning the new leaders, and again for their answers to [`REPLICA_READERS`].
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a shutdown waits to learn the new leaders. It allows for an election and another leadership transfer.
+const NEW_LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for a node's answer to [`REPLICA_READERS`].
+const REPLICA_READERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Connections that are notified within this time share an announcement.
 const ANNOUNCEMENT_TTL: Duration = Duration::from_millis(500);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -275,14 +277,14 @@ async fn ask_for_replica_readers(db: &DatabaseState, node_id: &str) -> Option<BT
     let mut request = Vec::new();
     write_command(&mut request, std::iter::once(REPLICA_READERS));
     let asked = db.pubsub.follower.ask(&query_name(node_id), request.into());
-    let Ok(QueryOutcome::Given(answer)) = timeout(ANNOUNCE_TIMEOUT, asked).await else { return None };
+    let Ok(QueryOutcome::Given(answer)) = timeout(REPLICA_READERS_TIMEOUT, asked).await else { return None };
     let numbers = std::str::from_utf8(&answer).ok()?.split_ascii_whitespace();
     numbers.map(|number| number.parse().ok().map(DatabaseId)).collect()
 }
 
-/// Waits until the router knows another node as the leader of every shard, for at most [`ANNOUNCE_TIMEOUT`].
+/// Waits until the router knows another node as the leader of every shard, for at most [`NEW_LEADERS_TIMEOUT`].
 async fn await_new_leaders(router: &Router) {
-    let deadline = Instant::now() + ANNOUNCE_TIMEOUT;
+    let deadline = Instant::now() + NEW_LEADERS_TIMEOUT;
     let are_known = || {
         router.data_links().iter().all(|link| {
             router.remote_leader(link).is_some_and(|leader| router.leader(link.shard()) == Some(leader))
@@ -302,7 +304,7 @@ pub(crate) async fn announce(db: &DatabaseState) {
 }
 
 /// Returns the push for a connection that is [`MaintenanceSubscription::Due`], if it gets one. Waits for at most
-/// [`ANNOUNCE_TIMEOUT`] for each new master.
+/// [`REPLICA_READERS_TIMEOUT`] for each new master.
 pub(crate) async fn notify(session: &mut Session, db: &DatabaseState) -> Option<Vec<u8>> {
     let departure = &db.process.departure;
     let mut push = None;
