@@ -37,6 +37,7 @@ pub(super) fn begin(
         client: context.client,
         database: context.database,
         head: wire::Head { command, protocol: context.protocol, db_index: context.db_index },
+        manner: context.manner,
         call: words.iter().map(|word| word.to_vec()).collect(),
     };
     let (command, words) = (Command::Engine(command), owned(words));
@@ -50,6 +51,7 @@ struct Scan {
     table: Arc<RoutingTable>,
     database: DatabaseId,
     head: wire::Head,
+    manner: wire::ExecutionMode,
     /// The whole call, its name first.
     call: Vec<Vec<u8>>,
 }
@@ -165,9 +167,12 @@ impl Scan {
 
         let link = self.table.link(link);
         let version = self.table.version_on(self.database, link.shard());
-        let mut page = ShardCall::new(self.database).for_client(self.client).planned_at(version);
-        page.push(self.head, args.into_iter());
-        let replies = self.router.execute(link, page.logged(false)).await?;
+        let mut record = Vec::new();
+        wire::encode(&mut record, self.head, args.into_iter());
+        self.manner.note(&mut record);
+        let page =
+            ShardCall::encoded(self.database, false, 1, record).for_client(self.client).planned_at(version);
+        let replies = self.router.execute(link, page).await?;
         let reply = replies.first()?;
         if let Some(line) = reply.strip_prefix(b"-") {
             return Err(ReplyError::from_bytes(line.to_vec()));

@@ -86,6 +86,18 @@ fn a_write_that_is_sent_again_is_answered_again_by_every_process_after_its_leade
 }
 
 #[test]
+fn a_scan_of_several_shards_calls_documents_json() {
+    Setup::new(1).shards(4).http().run(|cluster| {
+        let_in(cluster)?;
+        let mut client = connect(cluster, 0)?;
+        client.post("/pipeline", &[], r#"[["JSON.SET","document","$","{}"],["SET","text","x"]]"#)?;
+        let page = client.post("/", &[], r#"["SCAN",0,"TYPE","json","WITHTYPE"]"#)?.body;
+        ensure!(page.contains(r#"["document","json"]"#), "{page}");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_key_belongs_to_the_command_behind_it() {
     Setup::new(1).run(|cluster| {
         let mut client = cluster.client(0)?;
