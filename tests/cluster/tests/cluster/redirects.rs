@@ -85,7 +85,7 @@ fn every_slot_has_one_node_that_answers_and_all_others_say_which(cluster: &mut C
     }
     ensure!(owners.len() == 60, "every key has one owner: {owners:?}");
 
-    // Whoever asks all masters counts and lists each key once.
+    // A client that asks all masters counts and lists each key once.
     let (mut sizes, mut keys, mut in_info) = (0, Vec::new(), 0);
     for client in &mut clients {
         sizes += number(&client.call(&["DBSIZE"])?)?;

@@ -74,7 +74,7 @@ fn a_message_is_there_before_the_reply_to_a_write_through_the_same_process(
             let key = format!("key:{index}");
             reader.call(&["GET", &key])?;
             writer.call(&["INCR", &key])?;
-            // Whatever the client sends from here on is answered behind the message.
+            // The replies to later commands arrive after the message.
             reader.send(&["PING"])?;
             ensure!(invalidated(&mut reader)? == Some(vec![key.clone()]), "{key} through {node}");
             ensure!(reader.read()?.as_str() == Some("PONG"), "the reply");
