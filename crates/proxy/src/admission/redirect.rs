@@ -118,9 +118,6 @@ fn redirect_to_leader(
         return Ok(());
     }
     let Some(leader) = db.process.router.remote_leader(link) else { return Ok(()) };
-    if departure::follow_leaders(session, db) {
-        return Ok(());
-    }
     let client = session.client();
     let may_follow = match command {
         Command::Engine(command) => {
@@ -133,6 +130,11 @@ fn redirect_to_leader(
     if may_follow && !db.process.is_leaving() && db.process.router.has_replica(link.shard()) {
         return Ok(());
     }
+    let reached = client.local_address.ip();
+    // This allocates, so it comes after the check for follower reads.
+    if departure::follow_leaders(session, db) {
+        return Ok(());
+    }
     let map = db.process.router.map();
     // Nodes learn of a slot migration at different times. Until this node has, others may redirect clients here, so it
     // must not send them back.
@@ -142,7 +144,7 @@ fn redirect_to_leader(
     }
     let listeners = map.nodes.get(&leader).map(|node| &node.listeners);
     match listeners.and_then(|listeners| listeners.get(&session.listener().name)) {
-        Some(address) => Err(ReplyError::moved(slot.number(), &shown(address, client.local_address.ip()))),
+        Some(address) => Err(ReplyError::moved(slot.number(), &shown(address, reached))),
         None => Ok(()),
     }
 }

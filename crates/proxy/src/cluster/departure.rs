@@ -60,9 +60,9 @@ const QUIET_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) enum MaintenanceSubscription {
     #[default]
     Off,
-    /// This node has no slots of the connection's database, or the client does not use it as a master.
+    /// This node is not a master of the connection's database.
     Waiting,
-    /// The client uses this node as a master.
+    /// This node is a master of the connection's database.
     AtMaster,
     /// This node has stopped being a master. The connection calls [`notify`] before it reads more commands.
     Due,
