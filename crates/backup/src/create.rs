@@ -1,5 +1,6 @@
 //! Creates a backup. Each database is copied as of one moment; different databases are of different moments.
 
+use futures_util::{FutureExt, TryFutureExt};
 use meridian_router::{RdbStream, Router};
 use meridian_topology::ListedDatabase;
 use tokio::time::timeout;
@@ -29,7 +30,7 @@ pub async fn create(
 ) -> Result<StoredBackup, BackupError> {
     let mut manifest = Manifest::begin(router.map().cluster.to_string());
     let name = backup_name(&manifest.begun);
-    interruptible(stop, store.begin(&name)).await?;
+    store.write_unless_stopped(stop, store.begin(&name)).await?;
     let mut copier = DatabaseCopier { store, router, backup: &name, throttle, stop };
     let created = async {
         for (index, listed) in databases.iter().enumerate() {
@@ -37,7 +38,7 @@ pub async fn create(
             manifest.databases.push(copier.copy(listed, &label).await?);
         }
         manifest.ended = now();
-        interruptible(stop, store.complete(&name, &manifest)).await
+        store.write_unless_stopped(stop, store.complete(&name, &manifest)).await
     };
     let Err(cause) = created.await else { return Ok(StoredBackup { name, manifest }) };
     Err(match store.remove(&name).await {
@@ -62,7 +63,7 @@ impl DatabaseCopier<'_> {
             let file = format!("{}.rdb", listed.database.name);
             // The memory usage is an upper bound of the file's size.
             let mut upload = self.store.create(self.backup, &file, listed.memory_bytes);
-            let copied = interruptible(self.stop, self.attempt(listed, label, &file, &mut upload)).await;
+            let copied = self.attempt(listed, label, &file, &mut upload).await;
             if copied.is_err() {
                 self.abort(upload, &file).await;
             }
@@ -83,21 +84,22 @@ impl DatabaseCopier<'_> {
         file: &str,
         upload: &mut FileUpload,
     ) -> Result<SavedDatabase, BackupError> {
-        let (store, path) = (self.store, format!("{}/{file}", self.backup));
+        let (store, stop, path) = (self.store, self.stop, format!("{}/{file}", self.backup));
         let store_failed = |error| store.failed(&path, &error);
         let export_failed = |cause| BackupError::Export { label: label.to_owned(), cause };
-        let mut stream = RdbStream::begin(self.router, listed.id).await.map_err(export_failed)?;
+        let mut stream =
+            interruptible(stop, RdbStream::begin(self.router, listed.id).map_err(export_failed)).await?;
         let taken = now();
-        while let Some(chunk) = stream.next().await.map_err(export_failed)? {
-            self.throttle.wait(chunk.len()).await;
-            upload.write(chunk).await.map_err(store_failed)?;
+        while let Some(chunk) = interruptible(stop, stream.next().map_err(export_failed)).await? {
+            interruptible(stop, self.throttle.wait(chunk.len()).map(Ok)).await?;
+            store.write_unless_stopped(stop, upload.write(chunk).map_err(store_failed)).await?;
             let (keys, bytes) = (stream.keys, upload.bytes);
             store.reporter.report(BackupEvent::Copied { label, keys, total: listed.keys, bytes });
         }
         let keys = stream.keys;
         // Lets the shards free overwritten values while the last parts are uploaded.
         drop(stream);
-        let sha256 = upload.finish().await.map_err(store_failed)?;
+        let sha256 = store.write_unless_stopped(stop, upload.finish().map_err(store_failed)).await?;
         Ok(SavedDatabase {
             name: listed.database.name.clone(),
             taken,

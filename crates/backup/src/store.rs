@@ -19,9 +19,11 @@ use object_store::{
     path::{Path as ObjectPath, PathPart},
 };
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     BackupError, BackupReporter, Manifest,
+    error::interruptible,
     manifest::{MANIFEST_FILE, is_backup_name},
 };
 pub use s3::RETRY_TIMEOUT_MAX;
@@ -252,6 +254,23 @@ impl BackupStore {
         Err(missing("", "there is no complete backup"))
     }
 
+    /// Runs a write to the destination. `stop` cancels a request to S3, but not a write to a folder: that would go on in
+    /// a blocking thread, and recreate the files that [`BackupStore::remove`] has deleted.
+    ///
+    /// # Errors
+    /// The write's error, or [`BackupError::Interrupted`].
+    pub(crate) async fn write_unless_stopped<T>(
+        &self,
+        stop: &CancellationToken,
+        write: impl Future<Output = Result<T, BackupError>>,
+    ) -> Result<T, BackupError> {
+        if self.folder.is_some() && !stop.is_cancelled() {
+            write.await
+        } else {
+            interruptible(stop, write).await
+        }
+    }
+
     /// Begins a backup. It reads no other backup, and needs no permission to read or list.
     ///
     /// # Errors
@@ -385,6 +404,20 @@ mod tests {
             root_cause(&Error::Generic { store: "", source: disk.into() })
                 .starts_with("No space left on device")
         );
+    }
+
+    #[tokio::test]
+    async fn a_write_to_a_folder_is_finished_once_it_has_begun() {
+        let store = BackupStore::open(".", Duration::ZERO, BackupReporter::new(|_| ())).expect("a folder");
+        let stop = CancellationToken::new();
+        let write = async {
+            stop.cancel();
+            tokio::task::yield_now().await;
+            Ok(())
+        };
+        assert!(store.write_unless_stopped(&stop, write).await.is_ok());
+        let next = store.write_unless_stopped(&stop, async { Ok(()) }).await;
+        assert!(matches!(next, Err(BackupError::Interrupted)));
     }
 
     #[test]
