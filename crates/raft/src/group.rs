@@ -317,7 +317,9 @@ impl Group {
         let node = self.0.node;
         let elected =
             leadership.wait_for(|now| now.term > term && now.leader.is_some_and(|leader| leader != node));
-        match tokio::time::timeout(self.0.timeouts.timing().election_max * 2, elected).await {
+        let timing = self.0.timeouts.timing();
+        match tokio::time::timeout(timing.election_min + timing.election_max + timing.stagger, elected).await
+        {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(LeaderTransferError::Stopped("the replica was closed".to_owned())),
             Err(_) => Err(LeaderTransferError::TimedOut),

@@ -508,14 +508,15 @@ async fn wait_for_target(group: &Group) -> Option<NodeId> {
 fn config() -> Config {
     let timing = Timing::for_round_trip(Timing::ROUND_TRIP_MAX);
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1);
-    let (election_min, election_max) = (millis(timing.election_min), millis(timing.election_max));
+    let (election_min, election_max) =
+        (millis(timing.election_min), millis(timing.election_min + timing.election_max));
     let config = Config {
         cluster_name: "meridian".to_owned(),
         // The ticker sends the heartbeats; this is only the timeout for their responses.
         heartbeat_interval: election_min * 6 / 10,
         heartbeat_min_interval: Some(millis(Timing::default().heartbeat * 6 / 10)),
         election_timeout_min: election_min,
-        election_timeout_max: election_max.max(election_min + 1),
+        election_timeout_max: election_max,
         // The ticker keeps time for all groups.
         enable_tick: false,
         enable_pre_vote: Some(true),

@@ -96,6 +96,12 @@ impl PeerLinks {
         peers.iter().filter_map(time).collect()
     }
 
+    /// Measures the links that carry no traffic, such as those between followers: a new leader needs their round trips.
+    pub(crate) fn probe_idle(&self) {
+        let links: Vec<_> = self.peers.lock().values().filter_map(|peer| peer.link.lock().clone()).collect();
+        links.iter().filter(|link| link.needs_probe()).for_each(|link| link.question.notify_one());
+    }
+
     /// Since when the stream to a node is up, if it is.
     pub(crate) fn up_since(&self, node: u64) -> Option<Instant> {
         self.peers.lock().get(&node)?.link().map(|link| link.since)
@@ -224,7 +230,7 @@ pub(crate) struct PeerLink {
     asked: AtomicU64,
     /// The shards whose replicas on the peer serve follower reads.
     reads: Mutex<BTreeSet<u32>>,
-    /// Wakes the writer when a peer that serves follower reads has a new staleness query.
+    /// Wakes the writer when a peer that serves follower reads has a new staleness query, or a probe is due.
     question: Notify,
     round_trip: Mutex<RoundTripEstimator>,
 }
@@ -248,6 +254,11 @@ impl PeerLink {
     /// The number of the peer's newest staleness query; 0 if there was none.
     fn asked(&self) -> u64 {
         self.asked.load(Ordering::Acquire)
+    }
+
+    /// Whether the link has been idle for so long that its round-trip time should be measured again.
+    fn needs_probe(&self) -> bool {
+        self.round_trip.lock().is_stale(Instant::now())
     }
 
     /// Whether the peer's replica of a shard serves follower reads.

@@ -5,11 +5,13 @@
 //! here.
 
 use std::{
+    cmp::Reverse,
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -18,7 +20,7 @@ use parking_lot::Mutex;
 use crate::{
     network,
     replica::{RaftReplica, send_now},
-    types::{RpcError, Vote, VoteRequest, VoteResponse},
+    types::{LogId, RpcError, Vote, VoteRequest, VoteResponse},
 };
 
 /// A replica's pre-vote state.
@@ -26,8 +28,8 @@ use crate::{
 pub(crate) struct PreVote {
     /// Whether a pre-vote is in flight.
     is_asking: AtomicBool,
-    /// Another candidate to which this replica has granted a pre-vote meanwhile; 0: none.
-    pub(crate) rival: AtomicU64,
+    /// Whether a candidate that takes precedence has asked for a pre-vote meanwhile.
+    has_rival: AtomicBool,
     /// Whether this replica yielded to a rival last time.
     has_yielded: AtomicBool,
     /// Held while starting an election, and while accepting a request that asks for a lease. So either the lease is
@@ -40,7 +42,7 @@ pub(crate) fn stand(replica: &Arc<RaftReplica>) {
     if replica.pre_vote.is_asking.swap(true, Ordering::AcqRel) {
         return;
     }
-    replica.pre_vote.rival.store(0, Ordering::Release);
+    replica.pre_vote.has_rival.store(false, Ordering::Release);
     let replica = Arc::clone(replica);
     tokio::spawn(async move {
         let stop = replica.stop.clone();
@@ -77,7 +79,9 @@ async fn ask(replica: &RaftReplica) {
         };
         note(voter, answer, &own, &mut granted, &mut newer);
     }
-    if lets_rival_go_first(replica) {
+    replica.wait_out_lease(Duration::ZERO).await;
+    let has_voted_since = replica.with_metrics(|metrics| metrics.vote.leader_id.term > own.leader_id.term);
+    if has_voted_since || lets_rival_go_first(replica) {
         return;
     }
     let _turn = replica.pre_vote.turn.lock();
@@ -90,12 +94,20 @@ async fn ask(replica: &RaftReplica) {
     }
 }
 
-/// Whether to yield to a concurrent candidate. Two simultaneous candidates would split the vote again and again, so
-/// the one with the lower id goes first. But only once in a row, as the other voters may be unable to reach it.
+/// Notes another candidate's pre-vote request. It takes precedence if its log is longer, or equally long and it is
+/// earlier in the election order.
+pub(crate) fn note_rival(replica: &RaftReplica, candidate: u64, last: Option<LogId>) {
+    let precedence = |voter: u64, last| (last, Reverse((replica.election_rank(voter), voter)));
+    if precedence(candidate, last) > precedence(replica.node.0, replica.progress.last_logged()) {
+        replica.pre_vote.has_rival.store(true, Ordering::Release);
+    }
+}
+
+/// Whether to yield to a concurrent candidate. Two simultaneous candidates would split the vote again and again. A
+/// replica yields only once in a row, as the other voters may be unable to reach its rival.
 fn lets_rival_go_first(replica: &RaftReplica) -> bool {
-    let rival = replica.pre_vote.rival.load(Ordering::Acquire);
-    let yields =
-        rival != 0 && rival < replica.node.0 && !replica.pre_vote.has_yielded.load(Ordering::Acquire);
+    let yields = replica.pre_vote.has_rival.load(Ordering::Acquire)
+        && !replica.pre_vote.has_yielded.load(Ordering::Acquire);
     replica.pre_vote.has_yielded.store(yields, Ordering::Release);
     yields
 }

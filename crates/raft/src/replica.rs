@@ -29,6 +29,7 @@ use crate::{
     rollback_detector::RollbackDetector,
     snapshot::SnapshotStore,
     staleness::Staleness,
+    ticker::rank,
     types::{Metrics, Raft, RaftTypeConfig, VoteRequest, VoteResponse},
     vote_record::VoteRecord,
 };
@@ -75,11 +76,12 @@ impl RaftReplica {
         self.metrics.borrow_watched().clone()
     }
 
-    /// Whether a leader may still rely on this replica not to elect another: it has granted an unexpired lease, or may
-    /// have before it was reopened.
-    pub(crate) fn owes_a_lease(&self) -> bool {
+    /// Whether a leader may still rely on this replica not to elect another, `ahead` from now: it has granted a lease
+    /// that lasts until then, or may have before it was reopened.
+    pub(crate) fn owes_a_lease(&self, ahead: Duration) -> bool {
         let longest = self.record.longest_lease().max(self.timeouts.timing().election_max);
-        self.is_promised() || self.reopened && Instant::now() < self.leader_contact.epoch + longest
+        let then = Instant::now() + ahead;
+        then < self.leader_contact.led_until() || self.reopened && then < self.leader_contact.epoch + longest
     }
 
     /// Whether a lease that this replica granted since it was opened is still unexpired.
@@ -87,10 +89,20 @@ impl RaftReplica {
         Instant::now() < self.leader_contact.led_until()
     }
 
-    /// The time left on the granted lease, if it is short enough for a candidate to wait for the response.
-    pub(crate) fn lease_left(&self) -> Option<Duration> {
-        let left = self.leader_contact.led_until().saturating_duration_since(Instant::now());
-        (!left.is_zero() && left <= self.timeouts.timing().stagger).then_some(left)
+    /// Waits until at most `ahead` is left of the granted lease, if that is soon enough for an election in progress.
+    pub(crate) async fn wait_out_lease(&self, ahead: Duration) {
+        let left = self.leader_contact.led_until().saturating_duration_since(Instant::now() + ahead);
+        if !left.is_zero() && left <= self.timeouts.timing().stagger {
+            tokio::time::sleep(left).await;
+        }
+    }
+
+    /// A voter's place in the election order, from 0.
+    pub(crate) fn election_rank(&self, voter: u64) -> u32 {
+        let (voters, last_leader) = self.with_metrics(|metrics| {
+            (metrics.membership_config.membership().voter_ids().collect(), metrics.current_leader)
+        });
+        rank(&voters, &self.at_home.read(), last_leader, voter, self.shard.0)
     }
 
     /// Keeps the links to the other voters up: a new leader needs them at once, and connecting takes several round

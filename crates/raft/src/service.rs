@@ -3,10 +3,7 @@
 mod assembler;
 mod inbound;
 
-use std::{
-    pin::Pin,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures_util::Stream;
 use meridian_proto::raft::{self as pb, raft_service_server::RaftService};
@@ -20,6 +17,7 @@ pub(crate) use assembler::AppendAssembler;
 use crate::{
     host::OpenReplicas,
     link::AddressBook,
+    pre_vote,
     replica::RaftReplica,
     rollback_detector::RollbackDetector,
     snapshot,
@@ -120,14 +118,17 @@ impl RaftService for RaftPeerService {
             return Err(Status::invalid_argument("a vote request with a committed vote"));
         }
         let last = request.last.map(wire::position_from_wire);
-        if request.preliminary
-            && let Some(left) = replica.lease_left()
-        {
-            // Wait out the rest of the lease: a candidate closer to the old leader times out slightly earlier than
-            // this voter.
-            tokio::time::sleep(left).await;
+        // A pre-vote promises nothing, so it is granted a round trip before the lease ends: the vote follows no sooner.
+        let ahead = if request.preliminary { replica.timeouts.timing().round_trip() } else { Duration::ZERO };
+        if request.preliminary {
+            pre_vote::note_rival(&replica, candidate, last);
         }
-        let may_be_led = || !request.leadership_transfer && (replica.owes_a_lease() || replica.is_leading());
+        if !request.leadership_transfer {
+            // A candidate closer to the old leader times out slightly earlier than this voter.
+            replica.wait_out_lease(ahead).await;
+        }
+        let may_be_led =
+            || !request.leadership_transfer && (replica.owes_a_lease(ahead) || replica.is_leading());
         let mut response = if may_be_led() || last < replica.record.removed {
             VoteResponse::new(replica.with_metrics(|metrics| metrics.vote), None, false)
         } else {
@@ -151,9 +152,6 @@ impl RaftService for RaftPeerService {
             } else {
                 timing.retry(0)
             });
-            if request.preliminary {
-                replica.pre_vote.rival.store(candidate, Ordering::Release);
-            }
         }
         Ok(Response::new(pb::VoteResponse {
             vote: Some(wire::vote_to_wire(&response.vote)),

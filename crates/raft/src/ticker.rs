@@ -4,8 +4,9 @@
 //! the heartbeats over time so that each needs its own message. Here all groups send theirs together.
 //!
 //! An election begins with a pre-vote, which voters refuse while a leader's lease lasts. So starting too early costs
-//! only the messages, and no randomness is needed: the voters take turns in an order that depends on the shard, so
-//! that a failed node's shards spread over the others.
+//! only the messages, and no randomness is needed: the voters start in an order that depends on the shard, so
+//! that a failed node's shards spread over the others. Across regions their pre-votes overlap, and the order only breaks
+//! ties, so that a first candidate with a short log costs no round trip.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,6 +68,7 @@ pub(crate) async fn run(groups: Arc<OpenReplicas>, links: Arc<PeerLinks>, stop: 
         let round_trips = if measures { links.round_trips() } else { BTreeMap::new() };
         if measures {
             beats_since = 0;
+            links.probe_idle();
         }
         attempts.retain(|shard, _| replicas.iter().any(|replica| replica.shard.0 == *shard));
         for replica in &replicas {
@@ -96,14 +98,9 @@ fn leads(replica: &RaftReplica) -> bool {
 /// Starts an election if one is due. Returns when the next one is due.
 fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Instant) -> Option<Instant> {
     let timing = replica.timeouts.timing();
-    let (voters, last_leader) = replica.with_metrics(|metrics| {
+    let voters: BTreeSet<u64> = replica.with_metrics(|metrics| {
         let eligible = metrics.state != ServerState::Leader && metrics.running_state.is_ok();
-        let voters: BTreeSet<u64> = if eligible {
-            metrics.membership_config.membership().voter_ids().collect()
-        } else {
-            BTreeSet::new()
-        };
-        (voters, metrics.current_leader)
+        if eligible { metrics.membership_config.membership().voter_ids().collect() } else { BTreeSet::new() }
     });
     if !voters.contains(&replica.node.0) {
         return None;
@@ -116,7 +113,7 @@ fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Insta
     if attempts.since != Some(leader_contact) {
         *attempts = ElectionAttempts { since: Some(leader_contact), count: 0 };
     }
-    let rank = rank(&voters, &replica.at_home.read(), last_leader, replica.node.0, replica.shard.0);
+    let rank = replica.election_rank(replica.node.0);
     let alone = voters.len() == 1;
     let fence = if replica.progress.is_fenced(replica.node) {
         timing.election_max * FENCED_ELECTION_TIMEOUTS
@@ -126,7 +123,7 @@ fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Insta
     let first = if alone {
         leader_contact
     } else {
-        leader_contact + timing.election_max + LEASE_SLACK + timing.stagger * rank + fence
+        leader_contact + timing.pre_vote_after() + LEASE_SLACK + Timing::default().stagger * rank + fence
     };
     let due = (first + timing.retry(voters.len()) * attempts.count).max(replica.leader_contact.quiet_until());
     if now < due {
@@ -144,7 +141,7 @@ fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Insta
 }
 
 /// A voter's place in the election order: home voters first, rotated by shard id, and the last leader at the end.
-fn rank(
+pub(crate) fn rank(
     voters: &BTreeSet<u64>,
     at_home: &BTreeSet<u64>,
     last_leader: Option<u64>,

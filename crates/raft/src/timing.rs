@@ -7,12 +7,12 @@ use std::time::Duration;
 pub struct Timing {
     /// The interval between an idle leader's heartbeats.
     pub heartbeat: Duration,
-    /// The timeout of a vote request. Longer than two heartbeats, shorter than `election_max`.
+    /// The timeout of a vote request. Longer than two heartbeats.
     pub election_min: Duration,
     /// The leader's lease: no other node is elected for this long after a majority last heard from the leader.
     pub election_max: Duration,
-    /// The interval at which the voters start elections one after another once a lease has expired. Longer than an
-    /// election takes: two round trips and two syncs.
+    /// How long an election may take: two round trips and two syncs. A voter that has granted a pre-vote or a vote
+    /// waits a multiple of it before it campaigns itself.
     pub stagger: Duration,
     /// A stream between two nodes is dropped if its messages stay unconfirmed for this long.
     pub receipt: Duration,
@@ -36,12 +36,15 @@ impl Timing {
     pub const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 
     /// The timing for replicas with this round-trip time.
+    ///
+    /// Heartbeats are pipelined, so distance does not lengthen the silence that a follower sees. The lease grows by
+    /// one round trip only because the leader learns of each renewal that much later.
     pub fn for_round_trip(round_trip: Duration) -> Self {
         let local = Timing::default();
         Timing {
             heartbeat: local.heartbeat + round_trip,
             election_min: local.election_min + round_trip * 4,
-            election_max: local.election_max + round_trip * 5,
+            election_max: local.election_max + round_trip,
             stagger: local.stagger + round_trip * 2,
             receipt: local.receipt + round_trip * 4,
         }
@@ -54,13 +57,20 @@ impl Timing {
 
     /// The timing of a leader that requests this lease.
     pub(crate) fn of_lease(lease: Duration) -> Timing {
-        Timing::for_round_trip(lease.saturating_sub(Timing::default().election_max) / 5)
+        Timing::for_round_trip(lease.saturating_sub(Timing::default().election_max))
     }
 
     /// The lease that a leader requests, in milliseconds. Followers grant exactly that, so nodes may have different
     /// timings.
     pub(crate) fn lease_ms(&self) -> u64 {
         u64::try_from(self.election_max.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)
+    }
+
+    /// The silence after which the first voter sends its pre-vote requests. Across regions they leave before the lease
+    /// ends, so that their round trip overlaps it.
+    pub(crate) fn pre_vote_after(&self) -> Duration {
+        let local = Timing::default();
+        local.election_max - self.round_trip().min(local.heartbeat)
     }
 
     /// A follower that has been silent for this long (three heartbeats) is no target for a leadership transfer.

@@ -13,6 +13,7 @@ mod auth_lease;
 mod call;
 mod export;
 mod follower_read;
+mod leader_search;
 pub mod limits;
 mod link;
 pub mod local;

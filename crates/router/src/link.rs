@@ -11,6 +11,7 @@ mod lanes;
 mod moved;
 mod queue;
 mod slices;
+mod stall;
 mod tracking;
 
 use std::{
@@ -47,6 +48,7 @@ use blocked::BlockedPolls;
 pub use blocked::{BlockedReply, BlockedReplyFuture};
 use lanes::Lanes;
 pub(crate) use slices::CollectedReplies;
+use stall::StallDetector;
 pub use tracking::ClientCaches;
 use tracking::LinkTracking;
 
@@ -186,6 +188,7 @@ struct LinkState {
     lanes: Lanes,
     waiting: BlockedPolls,
     tracking: LinkTracking,
+    stall: StallDetector,
 }
 
 struct QueuedPart {
@@ -284,6 +287,7 @@ impl Link {
                 lanes: Lanes::default(),
                 waiting: BlockedPolls::new(),
                 tracking: LinkTracking::default(),
+                stall: StallDetector::default(),
             }),
             room: Notify::new(),
             leader: AtomicU64::new(0),

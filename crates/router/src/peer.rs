@@ -111,9 +111,14 @@ impl Peer {
         peer
     }
 
+    /// `false` if the stream is known to be down.
+    pub(crate) fn is_up(&self) -> bool {
+        self.up.load(Ordering::Acquire)
+    }
+
     /// Queues a request; `false` if the stream is known to be down.
     pub(crate) fn send(&self, request: ExecRequest) -> bool {
-        self.up.load(Ordering::Acquire) && self.sender.send(request).is_ok()
+        self.is_up() && self.sender.send(request).is_ok()
     }
 
     /// Asks the node whether it leads a shard. `None` if the stream is down.

@@ -12,11 +12,11 @@ use std::{
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use meridian_command::ReplyError;
 use meridian_rt::{
-    Backoff, clock,
+    clock,
     clock::Instant,
     net::{Channel, Dialer, Pool},
 };
-use meridian_topology::{ClusterId, ClusterMap, Epoch, Format, NodeId, ShardId, SlotOwner};
+use meridian_topology::{ClusterId, ClusterMap, Epoch, Format, NodeId, ShardId, ShardInfo, SlotOwner};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
@@ -24,6 +24,7 @@ use crate::{
     ClientCaches, CrossSlotWarnings, Link, Part, RoutingTable, ServedUsage,
     auth_lease::AuthLease,
     follower_read::Distances,
+    leader_search::{find_leader, follow_replica, verify, watch_stalled},
     link::{LeaderReport, LinkTarget},
     local::{BatchOutcome, LocalNode, Replicas, TouchedKeys},
     peer::{Peer, PeerEvents},
@@ -34,11 +35,8 @@ use crate::{
 
 /// How often parts are checked for expired deadlines.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a node may take to answer whether it leads a shard.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
-/// Initial and maximum backoff between two rounds of leader probes.
-const LEADER_SEARCH_BACKOFF_FIRST: Duration = Duration::from_millis(2);
-const LEADER_SEARCH_BACKOFF_MAX: Duration = Duration::from_millis(20);
+/// How long a node may take to answer whether it leads a shard. It covers the round trip between any two regions.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The inputs for creating a router.
 #[derive(Debug)]
@@ -360,6 +358,11 @@ impl Router {
             if self.tracks.load(Ordering::Acquire) {
                 link.track(true);
             }
+            if map.spans_regions(*shard) {
+                // Connecting to a distant node takes several round trips, which would add to a failover.
+                let voters = map.shards.get(shard).into_iter().flat_map(ShardInfo::voters);
+                voters.filter(|node| self.node() != Some(*node)).for_each(|node| drop(self.peer(node)));
+            }
             let hint = map.shards.get(shard).and_then(|info| info.leader_hint);
             match (hint, link.target()) {
                 (Some(hint), Some(target)) if hint != target => {
@@ -400,30 +403,27 @@ impl Router {
     }
 
     /// Follows the leader changes seen by the replica in this process, which learns of a new leader first.
-    fn watch_replica(&self, shard: ShardId, link: &Arc<Link>) {
+    pub(crate) fn watch_replica(&self, shard: ShardId, link: &Arc<Link>) {
         let Some(LocalNode { replicas, .. }) = &self.local else { return };
         if self.watched.lock().contains(&shard) {
             return;
         }
         let Some(replica) = replicas.replica(shard) else { return };
         self.watched.lock().insert(shard);
-        let mut changes = replica.leader_changes();
+        let changes = replica.leader_changes();
         drop(replica);
         let link = Arc::clone(link);
         let this = Weak::clone(&self.this);
         tokio::spawn(async move {
-            while changes.changed().await.is_ok() {
-                let leader = *changes.borrow_and_update();
-                let Some(leader) = leader.filter(|leader| link.target() != Some(*leader)) else { continue };
-                verify(Weak::clone(&this), Arc::clone(&link), leader).await;
-            }
+            follow_replica(&this, &link, changes).await;
             if let Some(router) = this.upgrade() {
                 router.watched.lock().remove(&shard);
             }
         });
     }
 
-    fn peer(&self, node: NodeId) -> Arc<Peer> {
+    /// The command stream to a node, which is opened on first use.
+    pub(crate) fn peer(&self, node: NodeId) -> Arc<Peer> {
         let mut peers = self.peers.lock();
         let peer = peers.entry(node).or_insert_with(|| {
             let this: Weak<dyn PeerEvents> = Weak::clone(&self.this) as _;
@@ -498,52 +498,6 @@ impl PeerEvents for Router {
     }
 }
 
-async fn find_leader(router: Weak<Router>, link: Arc<Link>, mut hint: Option<NodeId>) {
-    // Avoid a busy loop: a leader may reject a retry at once, for example with a full queue or before it has its
-    // lease.
-    if let Some(earliest) =
-        link.found_at().map(|at| at + LEADER_SEARCH_BACKOFF_FIRST).filter(|at| *at > Instant::now())
-    {
-        tokio::time::sleep_until(earliest).await;
-    }
-    let mut backoff = Backoff::new(LEADER_SEARCH_BACKOFF_FIRST, LEADER_SEARCH_BACKOFF_MAX);
-    loop {
-        let Some(held) = router.upgrade() else { return };
-        if !held.map().shards.contains_key(&link.shard()) && link.is_idle() {
-            // The shard has been removed, and its link is no longer used.
-            return;
-        }
-        let found = match hint.take() {
-            Some(node) => match held.ask(link.shard(), node).await {
-                Ok(target) => Some((node, target)),
-                Err(next) => {
-                    hint = next.filter(|next| *next != node);
-                    None
-                }
-            },
-            None => held.ask_all(link.shard()).await,
-        };
-        held.watch_replica(link.shard(), &link);
-        drop(held);
-        if let Some((node, target)) = found {
-            tracing::debug!(shard = %link.shard(), %node, "leader found");
-            link.retarget(node, target);
-            return;
-        }
-        backoff.wait().await;
-    }
-}
-
-/// Retargets a link to a presumed leader, if that node confirms its leadership.
-async fn verify(router: Weak<Router>, link: Arc<Link>, node: NodeId) {
-    let Some(router) = router.upgrade() else { return };
-    if let Ok(target) = router.ask(link.shard(), node).await
-        && link.target() != Some(node)
-    {
-        link.retarget(node, target);
-    }
-}
-
 async fn follow_map(router: Weak<Router>, mut map: watch::Receiver<Arc<ClusterMap>>) {
     while map.changed().await.is_ok() {
         let Some(router) = router.upgrade() else { return };
@@ -559,6 +513,9 @@ async fn expire(router: Weak<Router>) {
         let now = Instant::now();
         for link in links {
             link.expire(now);
+            if link.note_progress(now) && !router.has_replica(link.shard()) {
+                tokio::spawn(watch_stalled(Arc::downgrade(&router), link));
+            }
         }
         router.redirects.expire(now);
     }

@@ -63,6 +63,13 @@ impl ClusterMap {
         self.nodes.get(&node).is_some_and(|node| node.state == NodeState::Active)
     }
 
+    /// Whether a shard has replicas in more than one region.
+    pub fn spans_regions(&self, shard: ShardId) -> bool {
+        let replicas = self.shards.get(&shard).into_iter().flat_map(|info| info.replicas.keys());
+        let mut regions = replicas.filter_map(|node| Some(&self.nodes.get(node)?.region));
+        regions.next().is_some_and(|first| regions.any(|region| region != first))
+    }
+
     /// Whether a shard has permanently lost all its replicas.
     pub fn is_abandoned(&self, shard: ShardId) -> bool {
         self.shards.get(&shard).is_some_and(|info| info.abandoned)

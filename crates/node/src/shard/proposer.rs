@@ -26,7 +26,7 @@ use meridian_engine::{
     SectionResult, Victim,
     entry::{self, Header, SectionHead},
 };
-use meridian_raft::{Group, ProposalReply, ProposeError};
+use meridian_raft::{Group, Leadership, ProposalReply, ProposeError};
 use meridian_router::{
     limits::{ENTRY_BYTES, ENTRY_ROOM, PART_BYTES},
     local::{Batch, BatchOutcome, BatchTicket, OutcomeSink},
@@ -334,6 +334,7 @@ impl Drop for Proposer {
 
 async fn run(shard: ShardId, node: NodeId, queue: Weak<ProposalQueue>, state: Arc<ShardState>, group: Group) {
     let mut pressure = state.memory().node().pressure();
+    let mut leadership = group.leadership();
     loop {
         let Some(queue) = queue.upgrade() else { return };
         let wake = tokio::select! {
@@ -349,6 +350,11 @@ async fn run(shard: ShardId, node: NodeId, queue: Weak<ProposalQueue>, state: Ar
         };
         if !state.clock().is_known() {
             learn_time(node, &state, &group).await;
+        }
+        if is_new_leader(node, *leadership.borrow()) {
+            // Proxies send commands as soon as they hear of the election. Entries depend on the applied state, so they
+            // wait for the first entry of the term. The wait also ends when the replica is closed.
+            drop(leadership.wait_for(|now| !is_new_leader(node, *now)).await);
         }
         let _turn = queue.turn.lock();
         match wake {
@@ -371,6 +377,11 @@ async fn run(shard: ShardId, node: NodeId, queue: Weak<ProposalQueue>, state: Ar
         }
         evict_if_needed(&queue, &state, &group);
     }
+}
+
+/// Whether `node` is elected, but has not yet applied the entries of earlier leaders.
+fn is_new_leader(node: NodeId, leadership: Leadership) -> bool {
+    leadership.leader == Some(node) && !leadership.ready
 }
 
 /// Waits until the shard's time is known, or this node does not lead. Until then no command may touch keys, which may

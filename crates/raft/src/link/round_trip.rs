@@ -10,12 +10,16 @@ use meridian_rt::clock::Instant;
 /// The number of recent samples kept. Only one message is timed at a time.
 const ROUND_TRIP_SAMPLES: usize = 16;
 
+/// An idle link is probed when its last sample is this old.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The recent round-trip samples of one link.
 #[derive(Debug, Default)]
 pub(super) struct RoundTripEstimator {
     /// The sequence number and send time of the message being timed.
     waits: Option<(u64, Instant)>,
     samples: VecDeque<Duration>,
+    sampled_at: Option<Instant>,
 }
 
 impl RoundTripEstimator {
@@ -29,7 +33,13 @@ impl RoundTripEstimator {
         if let Some((_, at)) = self.waits.take_if(|(waits, _)| *waits <= sequence) {
             self.samples.truncate(ROUND_TRIP_SAMPLES - 1);
             self.samples.push_front(now.saturating_duration_since(at));
+            self.sampled_at = Some(now);
         }
+    }
+
+    /// Whether the samples are old, and no message is being timed.
+    pub(super) fn is_stale(&self, now: Instant) -> bool {
+        self.waits.is_none() && self.sampled_at.is_some_and(|at| now >= at + PROBE_INTERVAL)
     }
 
     /// The estimate; `None` before the first sample.
@@ -60,5 +70,6 @@ mod tests {
             way.received(sequence, start + ms(50));
         }
         assert_eq!(way.get(), Some(ms(50)), "the way has become longer");
+        assert!(!way.is_stale(start + PROBE_INTERVAL) && way.is_stale(start + PROBE_INTERVAL * 2));
     }
 }

@@ -106,7 +106,11 @@ impl LinkWriter {
     async fn next(&mut self) -> Option<pb::AppendBatch> {
         // The first message identifies this node, even if there is nothing to replicate yet.
         if let Some(envelope) = self.envelope.take() {
-            return Some(self.number(pb::AppendBatch { envelope: Some(envelope), ..Default::default() }));
+            return Some(self.number(pb::AppendBatch {
+                envelope: Some(envelope),
+                probe: true,
+                ..Default::default()
+            }));
         }
         loop {
             if self.batcher.is_idle() && !self.wait().await {
@@ -139,6 +143,9 @@ impl LinkWriter {
                 if !batch.reached.is_empty() {
                     return Some(self.number(batch));
                 }
+            }
+            if self.link.needs_probe() {
+                return Some(self.number(pb::AppendBatch { probe: true, ..Default::default() }));
             }
         }
     }

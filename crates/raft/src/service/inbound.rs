@@ -135,6 +135,9 @@ impl InboundLink {
             self.peer_format = batch.envelope.map_or(Format::FIRST, |envelope| envelope.format.into());
         }
         self.received = batch.sequence;
+        if batch.probe {
+            self.receipt_due_at = Some(Instant::now());
+        }
         self.receipt_due_at.get_or_insert_with(|| Instant::now() + RECEIPT_DELAY);
         for mark in &batch.marks {
             // The rollback of a third node is no reason to reject the sender.
