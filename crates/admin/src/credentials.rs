@@ -3,8 +3,10 @@
 //! Removing the user revokes the credential and closes its connections. A database may have several credentials, so
 //! they can be rotated without downtime. The cluster stores only password hashes, so a credential is shown only once.
 
+mod addresses;
 mod description;
 
+pub use addresses::{AuthorityNeed, ClientAddresses, HostOverride};
 pub use description::{CreatedToken, NewToken, TokenDescription, format_time};
 
 use std::{borrow::Cow, time::Duration};
@@ -200,9 +202,14 @@ pub struct ClientEnvironment<'a> {
     pub read_only_token: Option<&'a str>,
 }
 
-impl ClientEnvironment<'_> {
-    /// One assignment per line, as in a `.env` file. Variables without a value are left out.
+impl<'a> ClientEnvironment<'a> {
+    /// One assignment per line, as in a `.env` file.
     pub fn to_dotenv(self) -> String {
+        self.variables().map(|(name, value)| format!("{name}=\"{value}\"\n")).collect()
+    }
+
+    /// The names and values of the variables. Those without a value are left out.
+    pub fn variables(self) -> impl Iterator<Item = (&'static str, &'a str)> {
         let ClientEnvironment { redis_url, rest_url, token, read_only_token } = self;
         let variables = [
             ("KV_REST_API_URL", rest_url),
@@ -213,8 +220,7 @@ impl ClientEnvironment<'_> {
             ("KV_URL", redis_url),
             ("REDIS_URL", redis_url),
         ];
-        let lines = variables.iter().filter_map(|(name, value)| Some(format!("{name}=\"{}\"\n", (*value)?)));
-        lines.collect()
+        variables.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }
 }
 

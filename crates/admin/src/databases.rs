@@ -22,7 +22,7 @@ use crate::{
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The error for a change that needs format 5, in a cluster with an older format.
-const NEEDS_ACCESS_FORMAT: &str = "labels, expiries, allow-lists and tokens of administrators need all nodes to run this version: `meridian status` names the others";
+const NEEDS_ACCESS_FORMAT: &str = "labels, expiries, allow-lists, endpoints and tokens of administrators need all nodes to run this version: `meridian status` names the others";
 
 /// The result of [`Client::alter_database`].
 #[derive(Clone, Debug, PartialEq, Eq)]

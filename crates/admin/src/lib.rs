@@ -17,6 +17,7 @@ mod leader_view;
 mod node_client;
 mod propagation;
 pub mod recovery;
+pub mod regions;
 pub mod spec;
 pub mod status;
 mod users;

@@ -21,6 +21,7 @@ mod json;
 mod list;
 mod pubsub;
 mod scripting;
+mod sentinel;
 mod server;
 mod set;
 mod stream;
@@ -544,6 +545,13 @@ commands!(
         HotkeysGet = 292 => introspection::HOTKEYS_GET,
         HotkeysReset = 293 => introspection::HOTKEYS_RESET,
         HotkeysHelp = 294 => introspection::HOTKEYS_HELP,
+        SentinelGetMasterAddrByName = 300 => sentinel::SENTINEL_GET_MASTER_ADDR_BY_NAME,
+        SentinelMaster = 301 => sentinel::SENTINEL_MASTER,
+        SentinelMasters = 302 => sentinel::SENTINEL_MASTERS,
+        SentinelReplicas = 303 => sentinel::SENTINEL_REPLICAS,
+        SentinelSlaves = 304 => sentinel::SENTINEL_SLAVES,
+        SentinelSentinels = 305 => sentinel::SENTINEL_SENTINELS,
+        SentinelHelp = 306 => sentinel::SENTINEL_HELP,
     }
 );
 
@@ -563,6 +571,7 @@ commands!(
         Module = 28 => administration::MODULE,
         Acl = 29 => administration::ACL,
         Hotkeys = 30 => introspection::HOTKEYS,
+        Sentinel = 36 => sentinel::SENTINEL,
         Xgroup = 20 => stream::XGROUP,
         Xinfo = 21 => stream::XINFO,
         Script = 22 => scripting::SCRIPT,

@@ -1,4 +1,4 @@
-//! The management API for provisioning tools, `/v1/databases…`: authorizes a request, and records it in the audit log.
+//! The management API for provisioning tools, `/v1/…`: authorizes a request, and records it in the audit log.
 
 mod openapi;
 mod operations;

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_proxy::{Caller, DatabaseState};
+use meridian_proxy::{Caller, DatabaseState, TrustedProxies};
 use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -24,6 +24,8 @@ pub(crate) struct HttpConnection {
     pub(crate) db: Arc<DatabaseState>,
     pub(crate) address: SocketAddr,
     pub(crate) local: SocketAddr,
+    /// Set if the peer is a load balancer that may send `X-Forwarded-For`.
+    pub(crate) balancers: Option<Box<TrustedProxies>>,
     /// The callers that are not serving a request.
     #[expect(
         clippy::vec_box,
@@ -80,7 +82,10 @@ impl HttpConnection {
         leaves: CancellationToken,
     ) -> Arc<HttpConnection> {
         let requests = RequestActivity { any: false, in_flight: 0, quiet_since: Instant::now() };
+        let trusted = &db.process().settings().trusted_proxies;
+        let balancers = trusted.sends_forwarded_for(address.ip()).then(|| Box::new(trusted.clone()));
         Arc::new(HttpConnection {
+            balancers,
             db,
             address,
             local,

@@ -15,7 +15,7 @@ use hyper_util::{
     server::conn::auto::Builder,
 };
 use meridian_command::ReplyError;
-use meridian_proxy::{DatabaseState, accept_any, prepare};
+use meridian_proxy::{ClientAcceptor, DatabaseState, IncomingClient, prepare, without_proxy_header};
 use meridian_rt::{
     clock::Instant,
     net::{
@@ -35,8 +35,6 @@ use crate::{hangup::HangupDetector, json, peer::HttpConnection};
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between keep-alive pings to HTTP/2 clients.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
-/// The backoff after a failed accept. Without it, the loop would spin when file descriptors run out.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a rejected connection may take to receive its error response.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The error for a plaintext request to a TLS port.
@@ -67,6 +65,8 @@ impl HttpServer {
                 let (address, tls) = (listener.address(), listener.tls().is_some());
                 tracing::info!(%address, tls, "listening for HTTP clients");
             }
+            let trusted = db.process().settings().trusted_proxies.clone();
+            let mut acceptor = ClientAcceptor::new(listeners, trusted, bad_request);
             loop {
                 tokio::select! {
                     biased;
@@ -75,28 +75,23 @@ impl HttpServer {
                         let now = Instant::now();
                         peers.retain(|peer| peer.upgrade().inspect(|peer| peer.tidy(now)).is_some());
                     }
-                    accepted = accept_any(&listeners) => match accepted {
-                        Ok((accepted, _)) if db.exceeds_maxclients(connections.len()) => {
+                    IncomingClient { accepted, address, .. } = acceptor.next() => {
+                        if db.exceeds_maxclients(connections.len()) {
                             tokio::spawn(refuse(accepted));
+                            continue;
                         }
-                        Ok((accepted, address)) => match enter(&accepted, address, &db, &drain) {
+                        match enter(&accepted, address, &db, &drain) {
                             Ok(peer) => {
                                 peers.push(Arc::downgrade(&peer));
                                 let is_cut = peer.is_cut.clone();
                                 connections.spawn(is_cut.run_until_cancelled_owned(serve(accepted, peer, drain.clone())));
                             }
-                            Err(error) => {
-                                tracing::debug!(%error, %address, "connection closed before it was served");
-                            }
-                        },
-                        Err(error) => {
-                            tracing::info!(%error, "accept failed");
-                            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                            Err(error) => tracing::debug!(%error, %address, "connection closed before it was served"),
                         }
-                    },
+                    }
                 }
             }
-            drop(listeners);
+            drop(acceptor);
             connections.close();
             let drain_timeout = Duration::from_secs(db.process().settings().shutdown_timeout_seconds);
             if timeout(drain_timeout, connections.wait()).await.is_err() {
@@ -130,9 +125,13 @@ fn refusal(status: &str, error: &[u8]) -> Vec<u8> {
     [head.as_bytes(), &body].concat()
 }
 
+fn bad_request(error: &[u8]) -> Vec<u8> {
+    refusal("400 Bad Request", error)
+}
+
 /// Completes the TLS handshake, if the listener uses TLS. `None` if it fails.
 async fn open(accepted: Accepted, protocol: ApplicationProtocol) -> Option<MaybeTls<TcpStream>> {
-    let advice = if accepted.is_tls() { refusal("400 Bad Request", USE_TLS) } else { Vec::new() };
+    let advice = if accepted.is_tls() { bad_request(USE_TLS) } else { Vec::new() };
     accepted.open(protocol, &advice).await
 }
 
@@ -155,9 +154,11 @@ async fn refuse(accepted: Accepted) {
 /// Answers the requests of one connection.
 async fn serve(accepted: Accepted, peer: Arc<HttpConnection>, drain: CancellationToken) {
     let (address, leaves) = (peer.address, peer.leaves.clone());
+    let opening =
+        async { open(without_proxy_header(accepted, bad_request).await?, ApplicationProtocol::Http).await };
     let opened = tokio::select! {
         biased;
-        opened = open(accepted, ApplicationProtocol::Http) => opened,
+        opened = opening => opened,
         () = leaves.cancelled() => None,
     };
     let Some(stream) = opened else { return };

@@ -9,7 +9,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::{Bytes, BytesMut};
 use http::{
     HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version,
-    header::{AUTHORIZATION, CONTENT_LENGTH, EXPECT},
+    header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, EXPECT},
     request::Parts,
 };
 use http_body_util::{BodyExt, Either};
@@ -38,6 +38,8 @@ const NOT_EXECUTED: &[u8] =
     b"ERR not executed, try again: the server is stopping, or the user of the token was changed";
 /// The header that makes a write idempotent: it is executed once, however often the request is retried.
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
+/// The header in which a load balancer states the address of a client.
+const FORWARDED_FOR: &str = "x-forwarded-for";
 /// The number of bytes of an oversized request that are read and discarded, so that the client gets to read the error
 /// response.
 const DISCARD_BYTES_MAX: u64 = 1 << 30;
@@ -85,16 +87,26 @@ impl HttpConnection {
         self: Arc<HttpConnection>,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Infallible> {
+        let version = request.version();
+        let mut response = self.route(request).await;
+        if self.db.process().is_stopping() && version < Version::HTTP_2 {
+            // The client reconnects to another process before this one closes the connection under its next request.
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        Ok(response)
+    }
+
+    async fn route(self: &Arc<HttpConnection>, request: Request<Incoming>) -> Response<Body> {
         let in_flight = self.begin();
         self.streams_events.store(false, Ordering::Relaxed);
         if let Some(question) = HealthProbe::of(request.method(), request.uri().path()) {
-            return Ok(question.answer(self.db.process().ready()).await.map(Either::Left));
+            return question.answer(self.db.process().ready()).await.map(Either::Left);
         }
         if manage::is_for(request.uri().path()) && request.method() != Method::OPTIONS {
-            return Ok(manage::answer(&self, request).await);
+            return manage::answer(self, request).await;
         }
         let method = request.method().clone();
-        Ok(match method {
+        match method {
             Method::OPTIONS => answer::preflight(request.headers()),
             Method::GET | Method::HEAD | Method::POST | Method::PUT => {
                 self.execute(request, in_flight).await.unwrap_or_else(|refused| *refused)
@@ -103,7 +115,7 @@ impl HttpConnection {
                 StatusCode::METHOD_NOT_ALLOWED,
                 b"ERR the method must be GET, HEAD, POST or PUT",
             ),
-        })
+        }
     }
 
     async fn execute(
@@ -166,8 +178,16 @@ impl HttpConnection {
         headers: &HeaderMap,
         query: &str,
     ) -> Result<Box<Caller>, Box<Response<Body>>> {
+        let address = match &self.balancers {
+            Some(balancers) => {
+                let stated = headers.get_all(FORWARDED_FOR).into_iter().map(HeaderValue::as_bytes);
+                let client = balancers.forwarded_client(self.address, self.local, stated);
+                client.map_err(|error| refuse(error.to_string().as_bytes()))?
+            }
+            None => self.address,
+        };
         let wrong = || {
-            Box::new(match self.db.lacks_passwords(self.address.ip(), self.local.ip()) {
+            Box::new(match self.db.lacks_passwords(address.ip(), self.local.ip()) {
                 // Protected mode applies and no user has a password, so no token could succeed.
                 true => answer::error_as(StatusCode::FORBIDDEN, ReplyError::PROTECTED.line()),
                 false => answer::error_as(StatusCode::UNAUTHORIZED, WRONG_TOKEN),
@@ -185,11 +205,13 @@ impl HttpConnection {
             return Err(wrong());
         }
         loop {
-            let idle = std::iter::from_fn(|| self.idle.lock().pop()).find(|caller| caller.is_open());
+            // A load balancer sends the requests of many clients over one connection, and a caller belongs to one.
+            let idle = std::iter::from_fn(|| self.idle.lock().pop())
+                .find(|caller| caller.is_open() && caller.address() == address);
             let is_new = idle.is_none();
             let mut caller = match idle {
                 Some(caller) => caller,
-                None => Caller::new(&self.db, self.address, self.local).map(Box::new).map_err(|error| {
+                None => Caller::new(&self.db, address, self.local).map(Box::new).map_err(|error| {
                     Box::new(answer::error_as(StatusCode::SERVICE_UNAVAILABLE, error.line()))
                 })?,
             };

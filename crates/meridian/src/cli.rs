@@ -6,7 +6,7 @@ use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand, error::E
 
 use crate::{
     backup,
-    cluster::{check, init, node, recover, status},
+    cluster::{check, endpoint, init, node, recover, status},
     complaint,
     config::{self, Config, Settings},
     db, drill, export,
@@ -43,6 +43,8 @@ enum Verb {
     Db(db::DbArguments),
     /// List, drain and remove nodes
     Node(node::NodeArguments),
+    /// Set and list the public endpoints at which applications reach each region
+    Endpoint(endpoint::EndpointArguments),
     /// Inject a fault into a cluster and measure the impact on clients
     Drill(drill::DrillArguments),
     /// Restore service after the permanent loss of a majority of the nodes
@@ -120,6 +122,7 @@ pub(crate) fn run() -> Result<(), Failure> {
         Verb::Check(arguments) => check::run(&arguments),
         Verb::Db(arguments) => db::run(&arguments),
         Verb::Node(arguments) => node::run(&arguments),
+        Verb::Endpoint(arguments) => endpoint::run(&arguments),
         Verb::Drill(arguments) => drill::run(&arguments),
         Verb::Recover(arguments) => recover::run(&arguments),
         Verb::Backup(arguments) => backup::run(&arguments),

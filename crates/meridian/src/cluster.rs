@@ -2,6 +2,7 @@
 //! `meridian_admin`.
 
 pub(crate) mod check;
+pub(crate) mod endpoint;
 pub(crate) mod init;
 pub(crate) mod node;
 pub(crate) mod recover;

@@ -16,6 +16,8 @@ mod units;
 use std::path::PathBuf;
 
 use clap::{Args, Command};
+use meridian_proxy::TrustedProxies;
+use meridian_topology::AllowList;
 use serde::Serialize;
 
 use crate::{failure::Failure, server::logging::LogFormat};
@@ -319,6 +321,20 @@ settings! {
     #[arg(value_name = "YES|NO|AUTO", ignore_case = true)]
     protected_mode: ProtectedMode = ProtectedMode::Auto;
 
+    /// Addresses or networks of load balancers that send the PROXY protocol, version 1 or 2. Their connections to any
+    /// client listener must begin with its header
+    #[arg(value_delimiter = ',', value_name = "NETWORK", value_parser = address::network)]
+    proxy_protocol_from: Vec<String> = Vec::new();
+
+    /// Addresses or networks of HTTP load balancers whose X-Forwarded-For header names the client
+    #[arg(value_delimiter = ',', value_name = "NETWORK", value_parser = address::network)]
+    forwarded_for_from: Vec<String> = Vec::new();
+
+    /// How long a stopping process keeps serving after its readiness check has begun to fail, so that load balancers
+    /// can move on [default: 0ms]
+    #[arg(value_name = "DURATION")]
+    shutdown_delay: DurationSetting = DurationSetting(std::time::Duration::ZERO);
+
     /// How long clients may take to finish their commands at shutdown [default: 10s]
     #[arg(value_name = "DURATION")]
     drain_timeout: DurationSetting = DurationSetting(std::time::Duration::from_secs(10));
@@ -405,12 +421,18 @@ const ROLE_SETTINGS: [(ProcessRole, &[&str]); 2] = [
             "password",
             "password_file",
             "protected_mode",
+            "proxy_protocol_from",
+            "forwarded_for_from",
+            "shutdown_delay",
             "drain_timeout",
         ],
     ),
 ];
 /// The maximum of `threads`. A larger value is assumed to be a mistake.
 const THREADS_MAX: usize = 1024;
+
+/// The maximum of `shutdown_delay`.
+const SHUTDOWN_DELAY_MAX: std::time::Duration = std::time::Duration::from_secs(3600);
 
 /// The allowed range of `max_value`, in bytes.
 const VALUE_BYTES: std::ops::RangeInclusive<u64> = 1 << 20..=512 << 20;
@@ -455,7 +477,9 @@ impl Config {
         secret::prefer(&given, &mut in_file);
         let mut config = given.over(in_file).or_default();
         // An empty variable or a trailing comma yields empty addresses.
-        config.join.retain(|address| !address.is_empty());
+        for list in [&mut config.join, &mut config.proxy_protocol_from, &mut config.forwarded_for_from] {
+            list.retain(|address| !address.is_empty());
+        }
         config.check()?;
         secret::read(&mut config)?;
         Ok(config)
@@ -470,6 +494,22 @@ impl Config {
         let cluster = (!self.cluster_listen.is_empty())
             .then(|| NamedListener::of_cluster(&self.cluster_listen, &self.cluster_advertise));
         cluster.into_iter().chain(self.listener.iter().cloned()).collect()
+    }
+
+    /// The load balancers that may state a client's address.
+    ///
+    /// # Errors
+    /// Fails if a list is too long.
+    pub(crate) fn trusted_proxies(&self) -> Result<TrustedProxies, Failure> {
+        // An empty allow-list would allow every address.
+        let trusted = |name: &str, networks: &[String]| {
+            let list = (!networks.is_empty()).then(|| AllowList::parse(networks)).transpose();
+            list.map_err(|error| Failure::usage(format!("{name}: {error}")))
+        };
+        Ok(TrustedProxies {
+            proxy_protocol: trusted("proxy_protocol_from", &self.proxy_protocol_from)?,
+            forwarded_for: trusted("forwarded_for_from", &self.forwarded_for_from)?,
+        })
     }
 
     /// Returns the non-default settings that have no effect because the process lacks a role, each with that role.
@@ -496,6 +536,10 @@ impl Config {
             );
         }
         listener::check(&self.named_listeners()).map_err(Failure::usage)?;
+        self.trusted_proxies()?;
+        if self.shutdown_delay.0 > SHUTDOWN_DELAY_MAX {
+            return refuse("shutdown_delay: must be at most 1h");
+        }
         for (name, value) in [("region", &self.region), ("zone", &self.zone)] {
             if value.trim().is_empty() {
                 return Err(Failure::usage(format!("{name}: the name is empty")));

@@ -1,6 +1,7 @@
 //! `meridian db`: manages databases, their quotas, their placement and their credentials.
 
 mod credentials;
+mod env;
 mod explain;
 mod placement;
 mod relocate;
@@ -48,11 +49,11 @@ enum DbVerb {
     /// Move a database to another shard while it stays online
     Move(relocate::MoveArguments),
     /// Create new credentials and print an application's connection settings as environment variables
-    Env(credentials::EnvArguments),
+    Env(env::EnvArguments),
     /// Create, list and revoke credentials
     Token(credentials::TokenArguments),
     /// Print new credentials like `env`, and revoke all others
-    Rotate(credentials::EnvArguments),
+    Rotate(env::EnvArguments),
 }
 
 #[derive(Debug, clap::Args)]
@@ -208,9 +209,9 @@ pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
         DbVerb::Drop(arguments) => delete(seed, arguments).await,
         DbVerb::AcceptLoss(arguments) => accept_loss(seed, arguments).await,
         DbVerb::Move(arguments) => relocate::run(seed, arguments).await,
-        DbVerb::Env(arguments) => credentials::env(seed, arguments, false).await,
+        DbVerb::Env(arguments) => env::run(seed, arguments, false).await,
         DbVerb::Token(arguments) => credentials::run(seed, arguments).await,
-        DbVerb::Rotate(arguments) => credentials::env(seed, arguments, true).await,
+        DbVerb::Rotate(arguments) => env::run(seed, arguments, true).await,
     }))
 }
 

@@ -78,7 +78,7 @@ pub enum Error {
 /// The oldest format in which all nodes can read this database command.
 fn needed_format(kind: &Kind) -> Format {
     match kind {
-        Kind::ChangeAdministrators(_) => Format::ACCESS,
+        Kind::ChangeAdministrators(_) | Kind::SetEndpoints(_) => Format::ACCESS,
         Kind::AlterDatabase(_) | Kind::AbandonShards(_) | Kind::AcceptLoss(_) => Format::CONVERGENCE,
         Kind::SetPlacement(_) | Kind::SetDatabaseReads(_) => Format::REGIONS,
         Kind::CreateDatabase(create) if create.placement.is_some() || create.spread > 0 => Format::REGIONS,

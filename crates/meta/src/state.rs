@@ -20,8 +20,8 @@ use meridian_proto::{
 };
 use meridian_topology::{
     AdministratorError, ChangeDatabaseError, ChangeUsersError, ClusterId, ClusterMap, DATABASES, Database,
-    DatabaseId, Epoch, Format, MigrationError, NodeId, NodeInfo, NodeState, ReplicaRole, SLOT_COUNT, ShardId,
-    ShardInfo, SlotMap, SlotRange,
+    DatabaseId, EndpointError, Epoch, Format, MigrationError, NodeId, NodeInfo, NodeState, ReplicaRole,
+    SLOT_COUNT, ShardId, ShardInfo, SlotMap, SlotRange,
 };
 use prost::Message;
 
@@ -137,6 +137,9 @@ pub enum CommandRejection {
     /// The change of administrators is invalid.
     #[error(transparent)]
     Administrators(#[from] AdministratorError),
+    /// The change of endpoints is invalid.
+    #[error(transparent)]
+    Endpoints(#[from] EndpointError),
     /// The migration is invalid.
     #[error(transparent)]
     Migration(#[from] MigrationError),
@@ -263,6 +266,11 @@ impl MetaState {
             Kind::RecordUsage(command) => {
                 self.usage.record(command.processes, time_ms);
                 self.usage.record_uses(command.uses, &self.map);
+            }
+            Kind::SetEndpoints(command) => {
+                let (region, endpoints) =
+                    command.parsed().map_err(|_| CommandRejection::Invalid("an endpoint is invalid"))?;
+                self.map.set_endpoints(region, endpoints)?;
             }
             Kind::ChangeAdministrators(command) => {
                 let change =

@@ -6,6 +6,7 @@
 mod access;
 mod cluster_map;
 mod database;
+mod endpoint;
 mod manage;
 mod node;
 mod placement;

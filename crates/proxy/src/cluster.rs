@@ -3,4 +3,5 @@
 pub(crate) mod departure;
 pub(crate) mod nodes;
 pub(crate) mod router_view;
+pub(crate) mod sentinel;
 pub(crate) mod view;

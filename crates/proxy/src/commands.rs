@@ -22,6 +22,7 @@ mod pubsub;
 mod remote_clients;
 mod saving;
 mod script;
+mod sentinel;
 mod slot_stats;
 mod slow_log;
 mod time;
@@ -178,6 +179,10 @@ fn answer(
         C::HotkeysStop => return Ok(hot_keys::stop(context, reply)),
         C::HotkeysReset => return Ok(hot_keys::reset(context, reply)),
         C::HotkeysGet => return Ok(hot_keys::get(context, reply)),
+        C::SentinelGetMasterAddrByName => sentinel::master_address(context, args, reply)?,
+        C::SentinelMaster | C::SentinelMasters => sentinel::master(context, args, reply)?,
+        C::SentinelReplicas | C::SentinelSlaves => sentinel::replicas(context, args, reply)?,
+        C::SentinelSentinels => sentinel::sentinels(context, args, reply)?,
         C::LatencyLatest => latency::latest(context, reply)?,
         C::LatencyHistory => latency::history(context, args, reply)?,
         C::LatencyReset => latency::reset(context, args, reply)?,
@@ -242,6 +247,7 @@ fn answer(
         C::AclLog => acl::log(context, args, reply)?,
         C::SlowlogHelp
         | C::HotkeysHelp
+        | C::SentinelHelp
         | C::LatencyHelp
         | C::MemoryHelp
         | C::ModuleHelp

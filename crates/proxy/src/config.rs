@@ -15,7 +15,7 @@ use meridian_command::{ReplyError, glob_match};
 use meridian_router::limits::PART_BYTES;
 use parking_lot::{Mutex, RwLock};
 
-use crate::AdvertisedTopology;
+use crate::{AdvertisedTopology, TrustedProxies};
 
 pub use document::page as settings_page;
 pub use stored::StoredSettings;
@@ -83,6 +83,8 @@ pub struct ProcessSettings {
     pub tracking_table_max_keys: u64,
     /// The topology advertised to clients of forwarding listeners. Fixed at startup.
     pub advertised_topology: AdvertisedTopology,
+    /// The load balancers that may state a client's address. Fixed at startup.
+    pub trusted_proxies: TrustedProxies,
     /// The directory in which SAVE writes its file. Fixed at startup.
     pub directory: PathBuf,
     /// Values of the settings that have no effect.
@@ -134,6 +136,7 @@ impl Default for ProcessSettings {
             tracking_table_max_keys: 1_000_000,
             advertised_topology: AdvertisedTopology::default(),
             directory: PathBuf::from("."),
+            trusted_proxies: TrustedProxies::default(),
             stored: StoredSettings::default(),
         }
     }

@@ -52,7 +52,7 @@ use dispatch::{SLOW_WORDS, note_denial, owned, refuse};
 pub(crate) use output::Output;
 use output_limit::OutputGuard;
 use requests::{InputFill, Requests};
-pub(crate) use socket::run;
+pub(crate) use socket::{error_line, run};
 
 /// Size of a socket read in bytes, unless a large command is known to be arriving.
 const READ_BYTES: usize = 16 << 10;

@@ -5,6 +5,7 @@
 //! Shared state lives in [`ProcessState`] (settings, the router) and in one [`DatabaseState`] per database (users,
 //! clients, channels, counters).
 
+mod acceptor;
 mod admission;
 mod auth;
 mod clients;
@@ -24,7 +25,9 @@ mod state;
 mod stats;
 mod tracking;
 mod transaction;
+mod trusted_proxies;
 
+pub use acceptor::{ClientAcceptor, ErrorEncoder, IncomingClient, without_proxy_header};
 pub use admission::quota::QuotaAllowance;
 pub use admission::rejection::Rejection;
 pub use cluster::router_view::{REPLICA_TIMEOUT, RouterView};
@@ -38,8 +41,9 @@ pub use connection::{CallError, Caller, Calls, LoginOutcome};
 pub use follower_read::counters::FollowerReadStats;
 pub use follower_read::session_token::{SessionToken, TOKEN_BYTES};
 pub use listener::{AdvertisedTopology, Listener, ListenerKind};
-pub use server::{BindError, RespServer, ServerOptions, accept_any, listen, prepare};
+pub use server::{BindError, RespServer, ServerOptions, listen, prepare};
 pub use state::buffer_pool::BufferLease;
 pub use state::database::DatabaseState;
 pub use state::process::{ProcessIdentity, ProcessState};
 pub use stats::metrics::{CommandMetrics, DatabaseMetrics, LATENCY_LIMITS, ProcessMetrics};
+pub use trusted_proxies::{InvalidForwardedFor, TrustedProxies};

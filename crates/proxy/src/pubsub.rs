@@ -29,7 +29,10 @@ use meridian_router::{
 use meridian_topology::DatabaseId;
 use parking_lot::{Mutex, RwLock};
 
-use crate::{clients::Client, config::Config, connection::Output, stats::counters::DatabaseCounters};
+use crate::{
+    clients::Client, cluster::sentinel::is_forged_switch, config::Config, connection::Output,
+    stats::counters::DatabaseCounters,
+};
 
 pub(crate) use own::ClientSubscriptions;
 
@@ -48,27 +51,30 @@ impl PubSub {
     pub(crate) fn new(router: Arc<Router>, config: Arc<Config>, stats: Arc<DatabaseCounters>) -> PubSub {
         let all = Arc::new(AllSubscriptions::default());
         let follower = HubClient::new(router, Arc::<AllSubscriptions>::clone(&all));
-        PubSub::with(DatabaseId::DEFAULT, all, follower, config, stats)
+        let table =
+            Subscriptions { database_name: "default".to_owned(), names: RwLock::default(), config, stats };
+        PubSub::with(DatabaseId::DEFAULT, all, follower, table)
     }
 
     /// Creates the pub/sub state of another database in the same process.
     pub(crate) fn of(
         &self,
         database: DatabaseId,
+        database_name: String,
         config: Arc<Config>,
         stats: Arc<DatabaseCounters>,
     ) -> PubSub {
-        PubSub::with(database, Arc::clone(&self.all), Arc::clone(&self.follower), config, stats)
+        let table = Subscriptions { database_name, names: RwLock::default(), config, stats };
+        PubSub::with(database, Arc::clone(&self.all), Arc::clone(&self.follower), table)
     }
 
     fn with(
         database: DatabaseId,
         all: Arc<AllSubscriptions>,
         follower: Arc<HubClient>,
-        config: Arc<Config>,
-        stats: Arc<DatabaseCounters>,
+        table: Subscriptions,
     ) -> PubSub {
-        let table = Arc::new(Subscriptions { names: RwLock::default(), config, stats });
+        let table = Arc::new(table);
         all.0.write().insert(database, Arc::clone(&table));
         PubSub { database, table, follower, all }
     }
@@ -118,6 +124,7 @@ type Subscribers = BTreeMap<u64, Arc<Subscriber>>;
 /// The subscribers of each channel, pattern and shard channel of one database.
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
+    database_name: String,
     names: RwLock<SubscribedNames>,
     config: Arc<Config>,
     stats: Arc<DatabaseCounters>,
@@ -257,6 +264,9 @@ impl Subscriptions {
 
 impl Subscriptions {
     fn deliver(&self, message: &Message, publisher: u64) -> u64 {
+        if is_forged_switch(message, &self.database_name) {
+            return 0;
+        }
         let names = self.names.read();
         let mut count = 0;
         if let Some(subscribers) = names.of(message.space).get(&message.channel) {

@@ -2,10 +2,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use futures_util::{
-    FutureExt,
-    future::{BoxFuture, select_all},
-};
+use futures_util::{FutureExt, future::BoxFuture};
 use meridian_audit::Audit;
 use meridian_command::ReplyError;
 use meridian_rt::{
@@ -20,7 +17,8 @@ use tokio::{io::AsyncWriteExt, sync::watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    ClusterView, DatabaseState, Listener, ProcessIdentity, ProcessSettings, ProcessState,
+    ClientAcceptor, ClusterView, DatabaseState, IncomingClient, Listener, ProcessIdentity, ProcessSettings,
+    ProcessState,
     auth::users::follow,
     clients::ClientFlags,
     cluster::departure,
@@ -34,8 +32,6 @@ use meridian_topology::DatabaseId;
 
 /// How often to close idle clients, sample rates, and announce this process's clients to the other processes.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// Backoff after a failed accept. Without free file descriptors an immediate retry would only spin.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long to wait for killed connections to close.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for sending the error to a rejected connection.
@@ -121,14 +117,9 @@ impl RespServer {
             let RespServer { listeners, client_listeners, db } = self;
             let connections = TaskTracker::new();
             let is_reachable = listeners.iter().any(is_beyond_loopback);
-            let cluster_clients = ClusterClients {
-                connections: TaskTracker::new(),
-                leaders: client_listeners
-                    .iter()
-                    .any(|one| one.is_cluster())
-                    .then(|| leader_changes(Arc::clone(&db.process))),
-            };
-            if cluster_clients.leaders.is_some() {
+            let leaders = leader_changes(Arc::clone(&db.process));
+            let cluster_clients = ClusterClients { connections: TaskTracker::new() };
+            if client_listeners.iter().any(|one| one.is_cluster()) {
                 departure::register(&db);
             }
             let mut stop = std::pin::pin!(async {
@@ -146,6 +137,8 @@ impl RespServer {
                     name => tracing::info!(%address, tls, name, ?kind, "listening for clients"),
                 }
             }
+            let trusted = db.process.config.load().trusted_proxies.clone();
+            let mut acceptor = ClientAcceptor::new(listeners, trusted, connection::error_line);
             loop {
                 tokio::select! {
                     biased;
@@ -154,18 +147,13 @@ impl RespServer {
                         run_maintenance(&db, Instant::now());
                         db.warn_if_open(is_reachable);
                     }
-                    (accepted, at) = accept_next(&listeners) => match accepted {
-                        Ok((accepted, peer)) => {
-                            accept(&db, &connections, &cluster_clients, accepted, peer, &client_listeners[at]);
-                        }
-                        Err(error) => {
-                            tracing::info!(%error, "accept failed");
-                            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                        }
-                    },
+                    client = acceptor.next() => {
+                        let listener = &client_listeners[client.listener];
+                        accept(&db, &connections, &cluster_clients, client, listener, leaders.clone());
+                    }
                 }
             }
-            drop(listeners);
+            drop(acceptor);
             finish(&db, &connections).await;
             db.process.databases.end();
             tracing::info!("no clients left");
@@ -177,8 +165,6 @@ impl RespServer {
 /// The clients of cluster listeners.
 struct ClusterClients {
     connections: TaskTracker,
-    /// Notified of leader changes. `None` if there is no cluster listener.
-    leaders: Option<watch::Receiver<()>>,
 }
 
 impl ClusterClients {
@@ -211,20 +197,6 @@ pub async fn listen(place: impl Into<ListenEndpoint>) -> Result<SocketListener, 
     SocketListener::bind(place).await.map_err(|source| BindError { address, source })
 }
 
-/// Accepts the next connection on any of the listeners, of which there must be at least one. Cancel safe.
-///
-/// # Errors
-/// Fails if the operating system's accept fails, for example without free file descriptors.
-pub async fn accept_any(listeners: &[SocketListener]) -> io::Result<(Accepted, SocketAddr)> {
-    accept_next(listeners).await.0
-}
-
-/// Like `accept_any`, but also returns the index of the listener.
-async fn accept_next(listeners: &[SocketListener]) -> (io::Result<(Accepted, SocketAddr)>, usize) {
-    let (accepted, at, _) = select_all(listeners.iter().map(|listener| Box::pin(listener.accept()))).await;
-    (accepted, at)
-}
-
 /// Whether other machines can connect to the listener.
 fn is_beyond_loopback(listener: &SocketListener) -> bool {
     !listener.address().ip().to_canonical().is_loopback()
@@ -250,9 +222,9 @@ fn accept(
     db: &Arc<DatabaseState>,
     connections: &TaskTracker,
     cluster_clients: &ClusterClients,
-    accepted: Accepted,
-    peer: SocketAddr,
+    IncomingClient { accepted, address: peer, .. }: IncomingClient,
     listener: &Arc<Listener>,
+    leaders: watch::Receiver<()>,
 ) {
     let settings = db.process.config.load();
     if db.exceeds_maxclients(0) {
@@ -278,10 +250,10 @@ fn accept(
     registration.client().set(ClientFlags::TLS, accepted.is_tls());
     let (listener, db) = (Arc::clone(listener), Arc::clone(db));
     if listener.is_cluster() {
-        let served = connection::run(accepted, registration, listener, cluster_clients.leaders.clone(), db);
+        let served = connection::run(accepted, registration, listener, leaders, db);
         connections.spawn(cluster_clients.connections.track_future(served));
     } else {
-        connections.spawn(connection::run(accepted, registration, listener, None, db));
+        connections.spawn(connection::run(accepted, registration, listener, leaders, db));
     }
 }
 

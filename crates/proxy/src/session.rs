@@ -284,7 +284,7 @@ impl Session {
         self.subscriptions.get_or_insert_with(|| Box::new(make(client)))
     }
 
-    /// The connection's subscriptions, if a leader change may end one of them.
+    /// The connection's subscriptions, if a leader change may affect them.
     pub(crate) fn subscriptions_by_leader(&mut self) -> Option<&mut ClientSubscriptions> {
         self.subscriptions.as_deref_mut().filter(|own| own.follows_leaders())
     }

@@ -7,6 +7,7 @@ mod administrators;
 mod allow_list;
 mod copy_on_write;
 mod database;
+mod endpoint;
 mod format;
 mod id;
 mod manage;
@@ -23,6 +24,7 @@ pub use administrators::{AdminRole, Administrator, AdministratorChange, Administ
 pub use allow_list::{AllowList, AllowListError};
 pub use copy_on_write::CopyOnWrite;
 pub use database::{ChangeDatabaseError, DATABASES, Database, Limits};
+pub use endpoint::{Endpoint, EndpointError, EndpointProtocol, RegionEndpoints, UrlHost};
 pub use format::{Format, WrittenFormat};
 pub use id::{ClusterId, DatabaseId, Epoch, NodeId, ParseClusterIdError, Region, ShardId, Zone};
 pub use manage::{DatabaseChange, ListedDatabase, Traffic};

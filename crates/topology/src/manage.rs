@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AdministratorChange, AllowList, Database, DatabaseId, Format, Limits, Placement, ReadLevel, UserChange,
+    AdministratorChange, AllowList, Database, DatabaseId, Format, Limits, Placement, ReadLevel, Region,
+    RegionEndpoints, UserChange,
 };
 
 /// A change that the meta group applies or rejects atomically.
@@ -79,6 +80,13 @@ pub enum DatabaseChange {
     },
     /// Changes the cluster's administrator tokens or revoked certificates.
     Administrators(AdministratorChange),
+    /// Replaces the public endpoints of a region.
+    Endpoints {
+        /// The region.
+        region: Region,
+        /// The new endpoints. Without any, those of the region are removed.
+        endpoints: RegionEndpoints,
+    },
 }
 
 impl DatabaseChange {
@@ -98,7 +106,7 @@ impl DatabaseChange {
                 limits.allowed != AllowList::default()
             }
             DatabaseChange::Users { changes, .. } => changes.iter().any(is_new),
-            DatabaseChange::Administrators(_) => true,
+            DatabaseChange::Administrators(_) | DatabaseChange::Endpoints { .. } => true,
             DatabaseChange::SetPlacement { .. }
             | DatabaseChange::SetReads { .. }
             | DatabaseChange::Alter { .. }

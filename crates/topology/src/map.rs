@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     Administrators, ClusterId, CopyOnWrite, Database, DatabaseId, Epoch, Format, NodeId, Placement, Region,
-    ShardId, Slot, Zone,
+    RegionEndpoints, ShardId, Slot, Zone,
 };
 
 /// Everything a proxy or node knows of the cluster, at one [`Epoch`].
@@ -37,6 +37,8 @@ pub struct ClusterMap {
     /// The number of nodes that `join` named at `init`, until the first shards are bootstrapped; 0 afterwards. Since
     /// format 5.
     pub expected_nodes: u32,
+    /// The addresses at which applications reach each region. Since format 5.
+    pub endpoints: BTreeMap<Region, RegionEndpoints>,
 }
 
 impl ClusterMap {

@@ -267,6 +267,7 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
         format: Format::NEWEST,
         protected: true,
         expected_nodes: 0,
+        endpoints: BTreeMap::new(),
         removed: BTreeSet::new(),
         administrators: Administrators::default().into(),
     }

@@ -12,7 +12,6 @@ use crate::Error;
 
 /// A database with its settings and its usage.
 #[derive(Debug, Serialize, JsonSchema)]
-#[schemars(rename = "Database")]
 pub struct DatabaseDescription {
     name: String,
     limits: LimitsPatch,

@@ -104,8 +104,8 @@ mod tests {
         names.sort_unstable();
         assert_eq!(
             names.join(" "),
-            "Alteration CreatedDatabase CreatedToken Database Databases Document Error Limits NewDatabase NewToken \
-             Placement Token Tokens"
+            "Alteration CreatedDatabase CreatedToken Database Databases Document Endpoint Endpoints Error Limits \
+             NewDatabase NewToken Placement Region Regions Token Tokens"
         );
         for (pointer, expected) in [
             ("/Alteration/additionalProperties", Some(json!(false))),

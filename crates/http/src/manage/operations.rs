@@ -6,9 +6,10 @@ use http::StatusCode;
 use meridian_admin::{
     Client, Error,
     credentials::{CreatedToken, Credential, NewToken, TokenAccess, TokenDescription},
+    regions::{EndpointsDescription, RegionDescription},
     spec::{DatabaseDescription, DatabasePatch, NewDatabase},
 };
-use meridian_topology::{DatabaseChange, UserChange};
+use meridian_topology::{ClusterMap, DatabaseChange, ListedDatabase, UserChange};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -45,10 +46,37 @@ impl From<Error> for ManageFailure {
     }
 }
 
+/// A database with its settings and its usage.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Database")]
+pub(super) struct ReachableDatabase {
+    #[serde(flatten)]
+    database: DatabaseDescription,
+    /// The public endpoints of its home region. Without a home, those of the first region that has any.
+    endpoints: EndpointsDescription,
+}
+
+impl ReachableDatabase {
+    fn of(map: &ClusterMap, listed: &ListedDatabase) -> ReachableDatabase {
+        let endpoints = EndpointsDescription::of(map, map.client_region(&listed.database));
+        ReachableDatabase { database: DatabaseDescription::of(listed), endpoints }
+    }
+
+    async fn named(admin: &Client, name: &str) -> Result<ReachableDatabase, Error> {
+        let listed = admin.database(name).await?;
+        Ok(ReachableDatabase::of(&*admin.map().await?, &listed))
+    }
+}
+
+/// All regions.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Regions")]
+pub(super) struct RegionList(Vec<RegionDescription>);
+
 /// All databases.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Databases")]
-pub(super) struct DatabaseList(Vec<DatabaseDescription>);
+pub(super) struct DatabaseList(Vec<ReachableDatabase>);
 
 /// All credentials of a database.
 #[derive(Serialize, JsonSchema)]
@@ -59,7 +87,7 @@ pub(super) struct TokenList(Vec<TokenDescription>);
 #[derive(Serialize, JsonSchema)]
 pub(super) struct CreatedDatabase {
     #[serde(flatten)]
-    database: DatabaseDescription,
+    database: ReachableDatabase,
     tokens: Vec<CreatedToken>,
 }
 
@@ -73,17 +101,17 @@ pub(super) async fn execute(
     let (name, token_id) = (parameter(0), parameter(1));
     Ok(match matched.route.operation {
         ManageOperation::List => {
-            let listed = admin.list_databases(None).await?;
-            json!(DatabaseList(listed.iter().map(DatabaseDescription::of).collect()))
+            let (listed, map) = (admin.list_databases(None).await?, admin.map().await?);
+            json!(DatabaseList(listed.iter().map(|listed| ReachableDatabase::of(&map, listed)).collect()))
         }
         ManageOperation::Create => {
             let created = create_database(admin, NewDatabase::parse(body)?).await?;
             json!(created)
         }
-        ManageOperation::Show => DatabaseDescription::json(&admin.database(name).await?),
+        ManageOperation::Show => json!(ReachableDatabase::named(admin, name).await?),
         ManageOperation::Alter => {
             admin.alter_database(name, &DatabasePatch::parse(body)?).await?;
-            DatabaseDescription::json(&admin.database(name).await?)
+            json!(ReachableDatabase::named(admin, name).await?)
         }
         ManageOperation::Drop => {
             admin.change_database(DatabaseChange::Drop { name: name.to_owned() }).await?;
@@ -107,6 +135,7 @@ pub(super) async fn execute(
             admin.change_database(DatabaseChange::Users { database: listed.id, changes }).await?;
             Value::Null
         }
+        ManageOperation::ListRegions => json!(RegionList(admin.regions().await?)),
         ManageOperation::Document => openapi::document(),
     })
 }
@@ -116,7 +145,7 @@ async fn create_database(admin: &Client, new: NewDatabase) -> Result<CreatedData
         [TokenAccess::Full, TokenAccess::ReadOnly].map(|access| Credential::generate(&new.name, access));
     let users = credentials.iter().map(new_user).collect::<Result<_, _>>()?;
     admin.create_database(&new.name, &new.patch, users).await?;
-    let database = DatabaseDescription::of(&admin.database(&new.name).await?);
+    let database = ReachableDatabase::named(admin, &new.name).await?;
     Ok(CreatedDatabase { database, tokens: credentials.iter().map(CreatedToken::from).collect() })
 }
 

@@ -3,13 +3,13 @@
 use http::{Method, StatusCode};
 use meridian_admin::{
     credentials::{CreatedToken, NewToken},
-    spec::{DatabaseDescription, DatabasePatch, NewDatabase},
+    spec::{DatabasePatch, NewDatabase},
 };
 use schemars::{Schema, SchemaGenerator};
 
 use super::{
     openapi::OpenApiDocument,
-    operations::{CreatedDatabase, DatabaseList, TokenList},
+    operations::{CreatedDatabase, DatabaseList, ReachableDatabase, RegionList, TokenList},
 };
 
 /// The operation of a route. The name of a variant is its `operationId`.
@@ -23,6 +23,7 @@ pub(super) enum ManageOperation {
     ListTokens,
     CreateToken,
     RevokeToken,
+    ListRegions,
     Document,
 }
 
@@ -71,7 +72,7 @@ pub(super) const ROUTES: &[ManageRoute] = &[
         summary: "Show a database with its limits and usage",
         success: StatusCode::OK,
         request: None,
-        response: Some(SchemaGenerator::subschema_for::<DatabaseDescription>),
+        response: Some(SchemaGenerator::subschema_for::<ReachableDatabase>),
     },
     ManageRoute {
         method: Method::PATCH,
@@ -80,7 +81,7 @@ pub(super) const ROUTES: &[ManageRoute] = &[
         summary: "Change a database's limits, placement or read level. Omitted fields keep their values",
         success: StatusCode::OK,
         request: Some(SchemaGenerator::subschema_for::<DatabasePatch>),
-        response: Some(SchemaGenerator::subschema_for::<DatabaseDescription>),
+        response: Some(SchemaGenerator::subschema_for::<ReachableDatabase>),
     },
     ManageRoute {
         method: Method::DELETE,
@@ -117,6 +118,15 @@ pub(super) const ROUTES: &[ManageRoute] = &[
         success: StatusCode::NO_CONTENT,
         request: None,
         response: None,
+    },
+    ManageRoute {
+        method: Method::GET,
+        path: "/v1/regions",
+        operation: ManageOperation::ListRegions,
+        summary: "List the regions with their public endpoints and round-trip times",
+        success: StatusCode::OK,
+        request: None,
+        response: Some(SchemaGenerator::subschema_for::<RegionList>),
     },
     ManageRoute {
         method: Method::GET,

@@ -115,6 +115,12 @@ pub(crate) fn complete(text: &str, default_port: u16) -> Result<String, String> 
     }
 }
 
+/// Parses an IP address or a network. An empty text, as from an empty variable, stays empty.
+pub(super) fn network(text: &str) -> Result<String, meridian_topology::AllowListError> {
+    let text = text.trim();
+    meridian_topology::AllowList::parse(Some(text).filter(|text| !text.is_empty())).map(|_| text.to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

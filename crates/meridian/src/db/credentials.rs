@@ -1,40 +1,25 @@
-//! `meridian db env`, `token` and `rotate`: create, list and revoke a database's credentials.
-
-use std::net::Ipv6Addr;
+//! `meridian db token`: creates, lists and revokes a database's credentials.
 
 use meridian_admin::{
     NodeClient,
-    credentials::{ClientEnvironment, Credential, TokenAccess, TokenDescription, token_details},
+    credentials::{Credential, TokenAccess, TokenDescription, token_details},
 };
 use meridian_command::quotes::printable;
-use meridian_topology::{DEFAULT_USER, DatabaseChange, DatabaseId, ListedDatabase, UserChange};
+use meridian_topology::{DatabaseChange, DatabaseId, ListedDatabase, UserChange};
 use serde_json::json;
 use tabled::builder::Builder;
 
 use super::find;
 use crate::{
-    cluster::target::{ClusterTarget, RPC_TIMEOUT, apply_change, report_revocation},
+    cluster::target::{ClusterTarget, apply_change, report_revocation},
     config::DurationSetting,
     failure::Failure,
     output,
 };
 
-#[derive(Debug, clap::Args)]
-pub(super) struct EnvArguments {
-    /// Name of the database
-    name: String,
-    /// Host to use in the URLs, such as a load balancer. Defaults to the host of the node at `--address`
-    #[arg(long, value_name = "HOST", value_parser = url_host)]
-    host: Option<String>,
-    #[command(flatten)]
-    details: CredentialFlags,
-    #[command(flatten)]
-    pub(super) target: ClusterTarget,
-}
-
 /// The flags that apply to new credentials.
 #[derive(Debug, clap::Args)]
-struct CredentialFlags {
+pub(super) struct CredentialFlags {
     /// Deny administration commands. In the database `default`, these commands control the whole cluster
     #[arg(long)]
     no_admin: bool,
@@ -47,7 +32,7 @@ struct CredentialFlags {
 }
 
 impl CredentialFlags {
-    fn generate(&self, database: &ListedDatabase, read_only: bool) -> Result<Credential, Failure> {
+    pub(super) fn generate(&self, database: &ListedDatabase, read_only: bool) -> Result<Credential, Failure> {
         let access = TokenAccess::from_options(read_only, self.no_admin);
         let mut credential = Credential::generate(&database.database.name, access);
         credential.details =
@@ -59,18 +44,6 @@ impl CredentialFlags {
             );
         }
         Ok(credential)
-    }
-}
-
-/// Validates a host and formats it for a URL. Only host names and IP addresses pass, because a shell may source the
-/// output.
-fn url_host(text: &str) -> Result<String, String> {
-    let is_name =
-        !text.is_empty() && text.chars().all(|letter| letter.is_alphanumeric() || "-_.".contains(letter));
-    match text.trim_start_matches('[').trim_end_matches(']').parse::<Ipv6Addr>() {
-        Ok(address) => Ok(format!("[{address}]")),
-        Err(_) if is_name => Ok(text.to_owned()),
-        Err(_) => Err("write a host name or an IP address, without a scheme or a port".to_owned()),
     }
 }
 
@@ -190,29 +163,8 @@ pub(super) async fn run(seed: &NodeClient, arguments: &TokenArguments) -> Result
     }
 }
 
-/// Creates and prints a read-write and a read-only credential. If `alone` is set, also revokes all other credentials.
-pub(super) async fn env(seed: &NodeClient, arguments: &EnvArguments, alone: bool) -> Result<(), Failure> {
-    let found = find(seed, &arguments.name).await?;
-    let urls = ClientUrls::of(seed, arguments.host.as_deref()).await?;
-    let (full, read_only) =
-        (arguments.details.generate(&found, false)?, arguments.details.generate(&found, true)?);
-    // The user `default` of the default database holds the cluster's password, so rotation keeps it.
-    let stays = |name: &[u8]| found.id == DatabaseId::DEFAULT && name == DEFAULT_USER;
-    let others = found.database.users.iter().filter(|(name, _)| alone && !stays(name));
-    let revoked = others.map(|(name, user)| UserChange::removal(name, user));
-    add(seed, &found, &[&full, &read_only], revoked.collect()).await?;
-    let redis = urls.redis.map(|(scheme, host)| format!("{scheme}{}{host}", full.userinfo()));
-    let (token, read_only_token) = (full.token(), read_only.token());
-    let environment = ClientEnvironment {
-        redis_url: redis.as_deref(),
-        rest_url: urls.http.as_deref(),
-        token: Some(&token),
-        read_only_token: Some(&read_only_token),
-    };
-    output::print(&environment.to_dotenv())
-}
-
-async fn add(
+/// Adds the users of new credentials, together with other changes of users.
+pub(super) async fn add(
     seed: &NodeClient,
     database: &ListedDatabase,
     new: &[&Credential],
@@ -222,50 +174,4 @@ async fn add(
         changes.push(credential.change().map_err(|error| Failure::running(error.text()))?);
     }
     apply_change(seed, DatabaseChange::Users { database: database.id, changes }).await.map(drop)
-}
-
-/// The client endpoints of the node at `--address`, preferring those with TLS.
-struct ClientUrls {
-    /// The scheme and `host:port`, kept apart so that the credentials can be inserted between them.
-    redis: Option<(&'static str, String)>,
-    http: Option<String>,
-}
-
-impl ClientUrls {
-    async fn of(seed: &NodeClient, host: Option<&str>) -> Result<ClientUrls, Failure> {
-        let status = seed.status(RPC_TIMEOUT).await?;
-        let ports = status.client_ports.unwrap_or_default();
-        let nodes = status.map.into_iter().flat_map(|map| map.nodes);
-        let advertised = nodes.filter(|node| node.id == status.node).map(|node| node.client_address).next();
-        let host_of = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
-        let host = host.map(str::to_owned);
-        let host =
-            host.or_else(|| advertised.and_then(|address| host_of(&address)).filter(|host| !host.is_empty()));
-        let host = host.or_else(|| host_of(seed.address())).unwrap_or_default();
-        let host = url_host(&host).map_err(|_| {
-            Failure::running(format!("{host:?} is not a valid host: specify one with --host"))
-        })?;
-        let first = |choices: [(&'static str, u32); 2]| choices.into_iter().find(|(_, port)| *port != 0);
-        let at = |(scheme, port)| (scheme, format!("{host}:{port}"));
-        let redis = first([("rediss://", ports.redis_tls), ("redis://", ports.redis)]).map(at);
-        let http = first([("https://", ports.https), ("http://", ports.http)]).map(at);
-        if redis.is_none() {
-            return Err(Failure::running(format!(
-                "{} serves no clients: use --address to select a node that does",
-                seed.address()
-            )));
-        }
-        if http.is_none() {
-            output::note(
-                "the node serves no HTTP clients (see http_listen): the variables for them are left out",
-            );
-        }
-        if ports.https != 0 || ports.redis_tls != 0 {
-            output::note(
-                "if a private authority signed the certificate, as with `meridian cert`, applications must trust its ca.crt: \
-                 start Node.js with NODE_EXTRA_CA_CERTS=/path/to/ca.crt in its environment",
-            );
-        }
-        Ok(ClientUrls { redis, http: http.map(|(scheme, host)| format!("{scheme}{host}")) })
-    }
 }

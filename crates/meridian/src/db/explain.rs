@@ -5,8 +5,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
-use meridian_admin::{NodeClient, spec::DatabaseSpec};
+use meridian_admin::{NodeClient, regions::RoundTrips, spec::DatabaseSpec};
 use meridian_meta::plan::{self, Members};
 use meridian_topology::{
     ClusterMap, Database, DatabaseId, NodeId, Placement, Region, ReplicaRole, ShardId, ShardInfo, SlotMap,
@@ -42,7 +41,7 @@ pub(super) async fn run(seed: &NodeClient, arguments: &ExplainArguments) -> Resu
         Some((shard, ShardLayout::now(info)))
     });
     let shards: Vec<(ShardId, ShardLayout)> = shards.collect();
-    let distances = RoundTrips::measured(seed, &map).await;
+    let distances = RoundTrips::measured(seed.pool(), &map).await;
     output::print(&text(&arguments.name, &show::place(&map, database), &map, &shards, &distances))
 }
 
@@ -53,7 +52,7 @@ pub(super) async fn dry_run(seed: &NodeClient, name: &str, spec: &DatabaseSpec) 
     let (present, map) = (leader_view.present(), leader_view.map);
     placement.check_consistent().and_then(|()| map.check_placement(placement)).map_err(Failure::running)?;
     let shards = planned(&map, &present, name, placement, spec.spread)?;
-    let distances = RoundTrips::measured(seed, &map).await;
+    let distances = RoundTrips::measured(seed.pool(), &map).await;
     let place = match shards.len() {
         1 => placement.to_string(),
         count => format!("{placement}; spread over {count} shards"),
@@ -124,49 +123,18 @@ fn region(map: &ClusterMap, node: NodeId) -> Option<&Region> {
     map.nodes.get(&node).map(|node| &node.region)
 }
 
-/// The round-trip times that the nodes have measured to each other.
-#[derive(Debug, Default)]
-struct RoundTrips(BTreeMap<(NodeId, NodeId), Duration>);
-
-impl RoundTrips {
-    async fn measured(seed: &NodeClient, map: &ClusterMap) -> RoundTrips {
-        let asked = map.nodes.values().map(|node| async move {
-            // A node that does not answer contributes no measurements; missing times are shown as unknown.
-            let status = seed.to(&node.address).ok()?.status(RPC_TIMEOUT).await.ok()?;
-            let times = status
-                .round_trips
-                .into_iter()
-                .map(move |one| ((node.id, NodeId(one.node)), Duration::from_micros(one.micros)));
-            Some(times.collect::<Vec<_>>())
-        });
-        RoundTrips(join_all(asked).await.into_iter().flatten().flatten().collect())
-    }
-
-    /// Returns the shortest measured round-trip time between nodes of two regions, or zero within one region.
-    fn between(&self, map: &ClusterMap, one: &Region, other: &Region) -> Option<Duration> {
-        if one == other {
-            return Some(Duration::ZERO);
-        }
-        let is_pair = |(a, b): &(NodeId, NodeId)| {
-            let pair = (region(map, *a), region(map, *b));
-            pair == (Some(one), Some(other)) || pair == (Some(other), Some(one))
-        };
-        self.0.iter().filter(|(pair, _)| is_pair(pair)).map(|(_, time)| *time).min()
-    }
-
-    /// Estimates how long the leader waits for a quorum of the voters.
-    fn majority(&self, map: &ClusterMap, layout: &ShardLayout) -> Option<Duration> {
-        let home = region(map, layout.leader?)?;
-        let others = layout.members.voters.iter().filter(|node| Some(**node) != layout.leader);
-        let mut times: Vec<Duration> = others
-            .map(|node| self.between(map, home, region(map, *node)?))
-            .map(|time| time.unwrap_or(Duration::MAX))
-            .collect();
-        times.sort_unstable();
-        match layout.members.voters.len() / 2 {
-            0 => Some(Duration::ZERO),
-            needed => times.get(needed - 1).copied().filter(|time| *time < Duration::MAX),
-        }
+/// Estimates how long the leader waits for a quorum of the voters.
+fn quorum_round_trip(distances: &RoundTrips, map: &ClusterMap, layout: &ShardLayout) -> Option<Duration> {
+    let home = region(map, layout.leader?)?;
+    let others = layout.members.voters.iter().filter(|node| Some(**node) != layout.leader);
+    let mut times: Vec<Duration> = others
+        .map(|node| distances.between(map, home, region(map, *node)?))
+        .map(|time| time.unwrap_or(Duration::MAX))
+        .collect();
+    times.sort_unstable();
+    match layout.members.voters.len() / 2 {
+        0 => Some(Duration::ZERO),
+        needed => times.get(needed - 1).copied().filter(|time| *time < Duration::MAX),
     }
 }
 
@@ -216,7 +184,9 @@ fn expected(
     clients: &Region,
 ) -> [String; 3] {
     let way = |layout: &ShardLayout| distances.between(map, clients, region(map, layout.leader?)?);
-    let write = |layout: &ShardLayout| Some(way(layout)? + distances.majority(map, layout)? + WRITE_OVERHEAD);
+    let write = |layout: &ShardLayout| {
+        Some(way(layout)? + quorum_round_trip(distances, map, layout)? + WRITE_OVERHEAD)
+    };
     let near = |layout: &ShardLayout| {
         let copies = layout.members.voters.iter().chain(&layout.members.readers);
         copies.filter_map(|node| distances.between(map, clients, region(map, *node)?)).min()

@@ -132,6 +132,15 @@ impl Proxy {
         drop(timeout(KILL_TIMEOUT, self.end()).await);
     }
 
+    /// Fails the readiness check, and keeps serving for `delay` while load balancers move on.
+    pub(crate) async fn withdraw(&self, delay: Duration) {
+        self.db.process().begin_stopping();
+        if !delay.is_zero() {
+            tracing::info!(?delay, "no longer ready; serving until shutdown_delay has passed");
+            tokio::time::sleep(delay).await;
+        }
+    }
+
     /// Lets clients finish their commands in flight, then stops.
     pub(crate) async fn drain(self) {
         self.drain.cancel();

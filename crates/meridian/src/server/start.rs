@@ -197,7 +197,7 @@ async fn serve(
             check_password(config, &member.map().borrow());
             let shards: Arc<dyn Replicas> = Arc::<meridian_node::Shards>::clone(&member.shards);
             let local = Some(LocalNode { id: member.id, replicas: shards });
-            let options = proxy_options(context, clients.listen, member.map(), local);
+            let options = proxy_options(context, clients.listen, member.map(), local)?;
             let proxy = Proxy::start(options).await?;
             telemetry.watch_proxy(&proxy.db);
             member.announce_listeners(clients.advertised);
@@ -219,7 +219,12 @@ async fn serve(
             Err(Failure::usage(format!("{data} belongs to the cluster {}, but {reason}", member.cluster)))
         }
     };
-    proxy.iter().for_each(Proxy::begin_departure);
+    if let Some(proxy) = &proxy {
+        // A node that has failed cannot serve, so waiting would only prolong the outage.
+        let is_planned = matches!(result, Ok(ServerExit::Stop | ServerExit::Pause(_)));
+        proxy.withdraw(if is_planned { config.shutdown_delay.0 } else { Duration::ZERO }).await;
+        proxy.begin_departure();
+    }
     // Transfer the leaderships before draining, so that the remaining clients follow them to the new leaders.
     member.hand_over().await;
     if let Some(proxy) = proxy {
@@ -247,10 +252,11 @@ async fn run_proxy(context: &StartContext<'_>) -> Result<ServerExit, Failure> {
     }
     check_password(config, &follower.map().borrow());
     follower.serves_at(listen.first());
-    let options = proxy_options(context, listen, follower.map(), None);
+    let options = proxy_options(context, listen, follower.map(), None)?;
     let proxy = Proxy::start(options).await?;
     telemetry.watch_proxy(&proxy.db);
     stop.cancelled().await;
+    proxy.withdraw(config.shutdown_delay.0).await;
     proxy.drain().await;
     follower.leave().await;
     audit.flush().await;
@@ -262,10 +268,10 @@ fn proxy_options(
     listen: ListenAddresses,
     map: watch::Receiver<Arc<ClusterMap>>,
     local: Option<LocalNode>,
-) -> ProxyOptions {
+) -> Result<ProxyOptions, Failure> {
     let StartContext { config, config_file, tls, audit, .. } = context;
     let seconds = |duration: Duration| duration.as_millis().div_ceil(1000).try_into().unwrap_or(u64::MAX);
-    ProxyOptions {
+    Ok(ProxyOptions {
         listen,
         tls: tls.clients.clone(),
         settings: ClientSettings {
@@ -285,6 +291,7 @@ fn proxy_options(
                 ClientTopology::Leaders => AdvertisedTopology::Leaders,
                 ClientTopology::None => AdvertisedTopology::None,
             },
+            trusted_proxies: config.trusted_proxies()?,
             directory: config.data.clone(),
             ..ClientSettings::default()
         },
@@ -294,7 +301,7 @@ fn proxy_options(
         command_timeout: config.command_timeout.0,
         config_file: config_file.clone(),
         audit: audit.clone(),
-    }
+    })
 }
 
 /// Warns if the setting `password` is overridden by a user `default` that is stored in the cluster.

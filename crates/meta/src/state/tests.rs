@@ -421,6 +421,24 @@ fn how_a_database_is_read_is_part_of_the_map() {
     assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
 }
 
+#[test]
+fn endpoints_are_part_of_the_map_and_of_its_snapshots() {
+    let mut state = three_nodes();
+    let set = |region: &str, host: Option<&str>| {
+        let http = host.map(|host| meta::Endpoint { tls: true, host: host.to_owned(), port: 443 });
+        command(Kind::SetEndpoints(meta::RegionEndpoints { region: region.to_owned(), redis: None, http }))
+    };
+    assert!(state.apply(set("r", Some("kv"))).unwrap().changed);
+    assert!(!state.apply(set("r", Some("kv"))).unwrap().changed);
+    let before = state.map().clone();
+    for refused in [set("elsewhere", Some("kv")), set("elsewhere", None), set("r", Some("k v"))] {
+        assert!(state.apply(refused).is_err());
+    }
+    assert_eq!((state.map(), before.endpoints.len()), (&before, 1));
+    assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
+    assert!(state.apply(set("r", None)).unwrap().changed && state.map().endpoints.is_empty());
+}
+
 /// Executes the driver's steps for a database until none is left.
 fn carry_out(state: &mut MetaState, id: DatabaseId) {
     for _ in 0..50 {

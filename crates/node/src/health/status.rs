@@ -65,6 +65,8 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
         founding: process.bootstrap_guard.lock().map(bytes_of_u128).unwrap_or_default(),
         certificate_expires_s: process.options.dialer.tls().map(|tls| tls.credentials().expires()),
         expiring_certificates: expiring_certificates(process),
+        presents_node_certificate: (process.options.dialer.tls().zip(process.options.client_tls.as_ref()))
+            .is_some_and(|(peers, clients)| peers.credentials().certificate() == clients.certificate()),
         ..StatusResponse::default()
     };
     if let Some(member) = member {

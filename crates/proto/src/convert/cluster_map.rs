@@ -30,6 +30,11 @@ impl From<&ClusterMap> for meta::ClusterMap {
             removed: map.removed.iter().map(|node| node.0).collect(),
             protected: map.protected,
             expected_nodes: map.expected_nodes,
+            endpoints: map
+                .endpoints
+                .iter()
+                .map(|(region, one)| meta::RegionEndpoints::of(region, one))
+                .collect(),
             administrators: map
                 .administrators
                 .tokens
@@ -56,6 +61,11 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
             removed: map.removed.into_iter().map(NodeId).collect(),
             protected: map.protected,
             expected_nodes: map.expected_nodes,
+            endpoints: map
+                .endpoints
+                .into_iter()
+                .map(meta::RegionEndpoints::parsed)
+                .collect::<Result<_, _>>()?,
             ..ClusterMap::default()
         };
         known.administrators.tokens =
@@ -78,8 +88,8 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
 mod tests {
     use meridian_topology::{
         AdminRole, Administrator, Administrators, AllowList, Database, Limits, NodeInfo, NodeState,
-        Placement, ReadLevel, Region, ReplicaRole, ShardInfo, SlotMap, SlotMigration, Survive, Token, User,
-        Zone, all_slots,
+        Placement, ReadLevel, Region, RegionEndpoints, ReplicaRole, ShardInfo, SlotMap, SlotMigration,
+        Survive, Token, User, Zone, all_slots,
     };
 
     use super::*;
@@ -175,6 +185,11 @@ mod tests {
             .into(),
             format: Format(2),
             removed: [NodeId(1), NodeId(2)].into(),
+            endpoints: [(
+                Region("fra".into()),
+                RegionEndpoints { redis: "rediss://[::1]:7".parse().ok(), http: None },
+            )]
+            .into(),
             administrators: Administrators {
                 tokens: [(
                     "ann".to_owned(),

@@ -52,6 +52,9 @@ impl From<DatabaseChange> for Change {
             DatabaseChange::Administrators(change) => {
                 Change::Administrators(meta::ChangeAdministrators { change: Some(change.into()) })
             }
+            DatabaseChange::Endpoints { region, endpoints } => {
+                Change::Endpoints(meta::RegionEndpoints::of(&region, &endpoints))
+            }
             DatabaseChange::Drop { name } => Change::Drop(meta::DropDatabase { name }),
             DatabaseChange::Users { database, changes } => {
                 let changes = changes.into_iter().map(Into::into).collect();

@@ -34,6 +34,14 @@ pub(crate) struct ClusterNodes {
     pub(crate) tls: bool,
 }
 
+/// A [`Topology`] whose members include this process, even if it is not a node.
+pub(super) struct ReachableTopology {
+    pub(super) members: Vec<AdvertisedNode>,
+    /// The index of this process in `members`.
+    pub(super) own: usize,
+    pub(super) shards: Vec<ShardView>,
+}
+
 /// A master with its replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MasterGroup {
@@ -54,8 +62,12 @@ impl ClusterNodes {
         listener.is_cluster().then(|| ClusterNodes::of(db, listener, session.client()))
     }
 
-    /// The topology for a client of the given listener.
-    pub(crate) fn of(db: &DatabaseState, listener: &Listener, client: &Client) -> ClusterNodes {
+    /// The nodes and shards, with the addresses that a client of the given listener can use.
+    pub(super) fn reachable_topology(
+        db: &DatabaseState,
+        listener: &Listener,
+        client: &Client,
+    ) -> ReachableTopology {
         let (address, tls) = (client.local_address, client.flags().contains(ClientFlags::TLS));
         let Topology { mut members, own, shards } = db.cluster.topology(&listener.name);
         let own = own.unwrap_or_else(|| {
@@ -73,6 +85,14 @@ impl ClusterNodes {
                 member.port = address.port();
             }
         }
+        ReachableTopology { members, own, shards }
+    }
+
+    /// The topology for a client of the given listener.
+    pub(crate) fn of(db: &DatabaseState, listener: &Listener, client: &Client) -> ClusterNodes {
+        let (address, tls) = (client.local_address, client.flags().contains(ClientFlags::TLS));
+        let ReachableTopology { members, own, shards } =
+            ClusterNodes::reachable_topology(db, listener, client);
         let is_single = !listener.is_cluster()
             && db.process.config.load().advertised_topology == AdvertisedTopology::Single;
         let groups = if is_single { single(&members, own, &shards) } else { groups(&members, own, &shards) };
@@ -165,7 +185,7 @@ impl ClusterNodes {
 
 /// Chooses the member to advertise as a shard's master: the leader if clients can reach it, otherwise a live follower,
 /// any live member, or this process.
-fn master(members: &[AdvertisedNode], own: usize, shard: &ShardView) -> usize {
+pub(super) fn master(members: &[AdvertisedNode], own: usize, shard: &ShardView) -> usize {
     let can_be_reached = |place: &usize| !members[*place].host.is_empty();
     let is_there = |place: &usize| can_be_reached(place) && !members[*place].lost;
     let leader = shard.leader.filter(can_be_reached);

@@ -10,6 +10,7 @@ use meridian_router::pubsub::{ChannelSpace, Message};
 use super::{HandlerContext, HandlerOutcome};
 use crate::{
     DatabaseState,
+    cluster::sentinel::{SWITCH_MASTER, SentinelView},
     pubsub::{ClientSubscriptions, leaders::other_leader},
     session::Session,
 };
@@ -61,8 +62,13 @@ pub(super) fn subscribe(
     let (db, listener) = (context.db, context.session.listener());
     let cluster_listener =
         (space == ChannelSpace::ShardChannels && listener.is_cluster()).then(|| listener.name.clone());
+    let is_sentinel_client = space != ChannelSpace::ShardChannels
+        && !listener.is_cluster()
+        && args.iter().any(|name| name == SWITCH_MASTER);
+    let master = is_sentinel_client.then(|| SentinelView::of(db, context.session).master);
     let own = own(context);
     own.reserve(args)?;
+    own.sentinel_master = own.sentinel_master.take().or(master);
     let (mut bytes, mut new) = (Vec::new(), Vec::new());
     let mut reply = ReplyWriter::new(&mut bytes, protocol);
     for name in args.iter() {

@@ -156,6 +156,11 @@ impl Caller {
         Ok(Caller { connection, limit, replied: 0, credentials: None })
     }
 
+    /// The client's address.
+    pub fn address(&self) -> SocketAddr {
+        self.connection.session.client().address
+    }
+
     /// Whether the client can still execute commands.
     pub fn is_open(&self) -> bool {
         !self.connection.output.is_broken() && !self.connection.session.client().is_leaving()

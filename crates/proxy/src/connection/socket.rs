@@ -26,10 +26,14 @@ use crate::{
     DatabaseState, Listener,
     admission::gate,
     clients::Registration,
-    cluster::departure::{self, MaintenanceSubscription},
+    cluster::{
+        departure::{self, MaintenanceSubscription},
+        sentinel,
+    },
     commands,
     session::Session,
     state::buffer_pool::BufferLease,
+    without_proxy_header,
 };
 
 /// An input buffer larger than this is freed once it is empty, since most clients are idle most of the time.
@@ -68,29 +72,33 @@ async fn pause() {
     tokio::time::sleep(Duration::from_millis(10)).await;
 }
 
-/// Waits for the next leader change, or forever if leaders are not watched.
-async fn next_change(leaders: Option<&mut watch::Receiver<()>>) {
-    if let Some(leaders) = leaders
-        && leaders.changed().await.is_ok()
-    {
-        return;
+/// Waits for the next leader change, or forever once leaders are no longer watched.
+async fn next_change(leaders: &mut watch::Receiver<()>) {
+    if leaders.changed().await.is_err() {
+        std::future::pending().await
     }
-    std::future::pending().await
 }
 
-/// Serves the client until it disconnects, is killed, or is drained. On a cluster listener, `leaders` signals leader
-/// changes.
+/// Encodes an error line as a reply.
+pub(crate) fn error_line(line: &[u8]) -> Vec<u8> {
+    [b"-", line, b"\r\n"].concat()
+}
+
+/// Serves the client until it disconnects, is killed, or is drained. `leaders` signals leader changes.
 pub(crate) async fn run(
     accepted: Accepted,
     registration: Registration,
     listener: Arc<Listener>,
-    leaders: Option<watch::Receiver<()>>,
+    leaders: watch::Receiver<()>,
     db: Arc<DatabaseState>,
 ) {
     let client = Arc::clone(registration.client());
+    let open = async {
+        without_proxy_header(accepted, error_line).await?.open(ApplicationProtocol::Redis, USE_TLS).await
+    };
     let opened = tokio::select! {
         biased;
-        opened = accepted.open(ApplicationProtocol::Redis, USE_TLS) => opened,
+        opened = open => opened,
         () = client.killed() => None,
         () = db.process.drain.cancelled() => None,
     };
@@ -124,7 +132,7 @@ struct SocketInput {
     before: Option<Box<RequestParser>>,
     /// Counts a large request against the buffers of the database while it arrives.
     lease: Option<BufferLease>,
-    leaders: Option<watch::Receiver<()>>,
+    leaders: watch::Receiver<()>,
 }
 
 impl Requests for SocketInput {
@@ -231,7 +239,8 @@ impl Connection {
             let reads = output.unfinished() < BATCHES_IN_FLIGHT_MAX && !is_slowed;
             let SocketInput { reader, parser, input, leaders, .. } = socket;
             let maintenance = self.session.maintenance();
-            let follows_leaders = maintenance != MaintenanceSubscription::Off
+            let is_cluster = self.session.listener().is_cluster();
+            let follows_leaders = is_cluster && maintenance != MaintenanceSubscription::Off
                 || self.session.subscriptions_by_leader().is_some();
             let wanted = parser.wanted(input);
             tokio::select! {
@@ -239,11 +248,14 @@ impl Connection {
                 () = self.db.process.departure.announced(), if maintenance.awaits_shutdown() => {
                     self.session.set_maintenance(MaintenanceSubscription::Due);
                 }
-                () = next_change(leaders.as_mut()), if follows_leaders => {
-                    departure::follow_leaders(&mut self.session, &self.db);
-                    let ended = commands::unsubscribe_moved(&mut self.session, &self.db);
-                    if !ended.is_empty() {
-                        output.send_message(&ended);
+                () = next_change(leaders), if follows_leaders => {
+                    if is_cluster {
+                        departure::follow_leaders(&mut self.session, &self.db);
+                    }
+                    let mut messages = commands::unsubscribe_moved(&mut self.session, &self.db);
+                    messages.extend(sentinel::announce_switch(&mut self.session, &self.db));
+                    if !messages.is_empty() {
+                        output.send_message(&messages);
                     }
                 }
                 read = read(reader, input, wanted), if reads => match read {

@@ -1,4 +1,4 @@
-//! Watches the leaders of the slots of shard channels.
+//! Watches the shards' leaders, for the subscribers of shard channels and of `+switch-master`.
 //!
 //! Like Redis, a cluster listener ends a subscription when another node takes over the slot. Otherwise the client,
 //! which resubscribes at the new master, would get every message twice.
@@ -22,7 +22,11 @@ pub(crate) fn leader_changes(process: Arc<ProcessState>) -> watch::Receiver<()> 
         while tokio::time::timeout(LEADER_POLL_INTERVAL, changed.closed()).await.is_err() {
             process.departure.note_leaders(router);
             let version = router.version();
-            let leaders: Vec<_> = router.data_links().iter().map(|link| router.remote_leader(link)).collect();
+            let leaders: Vec<_> = router
+                .data_links()
+                .iter()
+                .map(|link| (router.leader(link.shard()), router.remote_leader(link)))
+                .collect();
             let now = Some((version, leaders));
             if now != before {
                 before = now;

@@ -14,7 +14,9 @@ use parking_lot::Mutex;
 
 use super::{PubSub, Subscriber};
 use crate::{
+    AdvertisedNode,
     clients::{Client, ClientFlags},
+    cluster::sentinel::SWITCH_MASTER,
     connection::Output,
     state::buffer_pool::BufferLease,
 };
@@ -28,6 +30,8 @@ pub(crate) struct ClientSubscriptions {
     names: [BTreeSet<Bytes>; 3],
     /// On a cluster listener: for each shard channel, the other node that led its slot at the time of subscription.
     leaders: BTreeMap<Bytes, Option<NodeId>>,
+    /// While subscribed to `+switch-master`: the master that the client was last told of, or could have asked for.
+    pub(crate) sentinel_master: Option<AdvertisedNode>,
     lease: BufferLease,
 }
 
@@ -52,7 +56,14 @@ impl ClientSubscriptions {
         lease: BufferLease,
     ) -> ClientSubscriptions {
         let subscriber = Arc::new(Subscriber { client, output, own: Mutex::default() });
-        ClientSubscriptions { pubsub, subscriber, names: Default::default(), leaders: BTreeMap::new(), lease }
+        ClientSubscriptions {
+            pubsub,
+            subscriber,
+            names: Default::default(),
+            leaders: BTreeMap::new(),
+            sentinel_master: None,
+            lease,
+        }
     }
 
     pub(crate) fn subscriber(&self) -> &Arc<Subscriber> {
@@ -85,9 +96,14 @@ impl ClientSubscriptions {
         self.leaders.insert(name, leader);
     }
 
-    /// Whether a leader change may end one of the subscriptions.
+    /// Whether a leader change may end one of the subscriptions, or cause a message.
     pub(crate) fn follows_leaders(&self) -> bool {
-        !self.leaders.is_empty()
+        !self.leaders.is_empty() || self.sentinel_master.is_some()
+    }
+
+    /// Whether the client subscribes to this name.
+    pub(crate) fn has(&self, space: ChannelSpace, name: &[u8]) -> bool {
+        self.names[place(space)].contains(name)
     }
 
     /// The shard channels whose slot another node has taken over. `leader` returns a channel's current leader, with
@@ -105,6 +121,11 @@ impl ClientSubscriptions {
         if self.names[place(space)].remove(name) {
             if space == ChannelSpace::ShardChannels {
                 self.leaders.remove(name);
+            }
+            if !self.has(ChannelSpace::Channels, SWITCH_MASTER)
+                && !self.has(ChannelSpace::Patterns, SWITCH_MASTER)
+            {
+                self.sentinel_master = None;
             }
             self.lease.set(self.lease.bytes() - weight(name));
             self.pubsub.table.remove(space, name, self.subscriber.client.id);

@@ -79,11 +79,11 @@ impl DatabaseState {
     /// Creates the state of another database in the same process.
     pub(crate) fn of_database(&self, id: DatabaseId) -> DatabaseState {
         let (process, stats) = (Arc::clone(&self.process), Arc::new(DatabaseCounters::new()));
-        let pubsub = self.pubsub.of(id, Arc::clone(&process.config), Arc::clone(&stats));
         let (users, map) = (Users::of(id), process.router.map());
         users.take(&map, process.router.wall_ms());
         users.arrived(&map);
         let name = map.databases.get(&id).map(|known| known.name.clone()).unwrap_or_default();
+        let pubsub = self.pubsub.of(id, name.clone(), Arc::clone(&process.config), Arc::clone(&stats));
         let db =
             DatabaseState::new(process, name, users, self.clients.of(id), pubsub, stats, self.cluster.of(id));
         db.follow_limits(&map);
@@ -230,7 +230,7 @@ fn limiter(router: &Router, database: DatabaseId) -> Arc<QuotaLimiter> {
 }
 
 /// Whether the peer is on this machine: it is a loopback address, or equals the local address.
-fn is_same_host(peer: IpAddr, local: IpAddr) -> bool {
+pub(crate) fn is_same_host(peer: IpAddr, local: IpAddr) -> bool {
     peer.to_canonical().is_loopback() || peer == local
 }
 

@@ -59,6 +59,7 @@ pub struct ProcessState {
     pub(crate) router: Arc<Router>,
     /// Cancelled when connections should finish their in-flight commands and close.
     pub(crate) drain: CancellationToken,
+    is_stopping: AtomicBool,
     is_leaving: AtomicBool,
     pub(crate) departure: Departure,
     pub(crate) readiness: Readiness,
@@ -83,11 +84,22 @@ impl ProcessState {
             audit,
             router,
             drain: CancellationToken::new(),
+            is_stopping: AtomicBool::new(false),
             is_leaving: AtomicBool::new(false),
             departure: Departure::default(),
             readiness: Readiness::default(),
             saving: Arc::default(),
         })
+    }
+
+    /// Fails the readiness check from now on, so that load balancers stop sending clients. They are still served.
+    pub fn begin_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether [`ProcessState::begin_stopping`] was called.
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
     }
 
     /// Suspends `MOVED` for the clients that expect a maintenance notification. Called on a node that is shutting down,

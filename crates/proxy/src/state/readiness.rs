@@ -28,7 +28,7 @@ impl ProcessState {
     /// # Errors
     /// Returns a short reason if the process is not ready.
     pub async fn ready(&self) -> Result<(), String> {
-        if self.drain.is_cancelled() {
+        if self.is_stopping() || self.drain.is_cancelled() {
             return Err("the process is stopping".to_owned());
         }
         let mut last = self.readiness.0.lock().await;

@@ -13,7 +13,7 @@ use meridian_proto::{
 };
 use meridian_router::{Router, RouterOptions};
 use meridian_rt::net::{Channel, Dialer};
-use meridian_topology::{ClusterMap, DatabaseChange, Limits, NodeId, NodeState, Placement};
+use meridian_topology::{ClusterMap, DatabaseChange, Limits, NodeId, NodeState, Placement, RegionEndpoints};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -130,7 +130,15 @@ impl Operator {
                 self.names.insert(database, name.clone());
                 self.world.may_have_few_copies.fetch_or(placement.voters == 1, Ordering::Relaxed);
                 let change = create_or_alter(&map, &name, placement.clone(), spread);
+                let home = placement.home.clone();
                 self.change(name, change, Some((placement, spread))).await;
+                if let Some(region) = home {
+                    // The consistency check of the meta group compares the replicas' endpoints.
+                    let http = format!("https://kv{number}").parse().ok();
+                    let change = DatabaseChange::Endpoints { region, endpoints: RegionEndpoints { redis: None, http } };
+                    let outcome = self.router.admin().change_database(change).await;
+                    self.world.note(format!("the endpoint is to be kv{number}: {outcome:?}"));
+                }
             }
             Command::Drop(database) => {
                 if let Some(name) = self.names.remove(&database) {

@@ -51,6 +51,12 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
             };
             caller.event(command, "", names)
         }
+        Some(Change::Endpoints(endpoints)) => {
+            let urls = endpoints.clone().parsed().map(|(_, urls)| urls).unwrap_or_default();
+            let command = if urls.iter().next().is_some() { "endpoint set" } else { "endpoint remove" };
+            let names = [endpoints.region.clone()].into_iter().chain(urls.iter().map(ToString::to_string));
+            caller.event(command, "", names.collect())
+        }
         Some(Change::Administrators(_)) | None => caller.event("db", "", Vec::new()),
     }
 }
@@ -72,6 +78,7 @@ pub(super) async fn change(
         Some(Change::Abandon(abandon)) => Kind::AbandonShards(abandon),
         Some(Change::Users(users)) => Kind::ChangeUsers(users),
         Some(Change::Administrators(change)) => Kind::ChangeAdministrators(change),
+        Some(Change::Endpoints(endpoints)) => Kind::SetEndpoints(endpoints),
         None => return Err(Status::invalid_argument("the request changes nothing")),
     };
     let result = match member.control() {

@@ -10,12 +10,14 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use super::{Credentials, MaybeTls, peers};
-use crate::net::{TcpListener, TcpStream};
+use crate::net::{TcpListener, TcpStream, proxy_header};
 
 /// The timeout for a client's TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a plaintext client may take to receive the reason for its rejection.
 const REFUSAL_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for a load balancer's PROXY header.
+const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first byte of a TLS connection: the type of a handshake record.
 const HANDSHAKE: u8 = 22;
 
@@ -108,6 +110,26 @@ impl Accepted {
     /// Whether the listener requires TLS.
     pub fn is_tls(&self) -> bool {
         self.tls.is_some()
+    }
+
+    /// Consumes a PROXY header. Returns the client's address, or `None` if the load balancer speaks for itself.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::InvalidData`] or [`io::ErrorKind::TimedOut`] if no valid header arrives, or the socket's error.
+    pub async fn read_proxy_header(&mut self) -> io::Result<Option<SocketAddr>> {
+        timeout(PROXY_HEADER_TIMEOUT, proxy_header::read(&mut self.stream)).await?
+    }
+
+    /// Waits for the first bytes, and returns whether they are a PROXY header. Nothing is consumed. A load balancer writes
+    /// its header at once, so it is not split before its signature ends.
+    pub async fn begins_with_proxy_header(&mut self) -> bool {
+        let mut first = [0; proxy_header::SIGNATURE_BYTES];
+        self.stream.peek(&mut first).await.is_ok_and(|length| proxy_header::is_header(&first[..length]))
+    }
+
+    /// Closes the connection after sending `reason` without TLS.
+    pub async fn refuse(mut self, reason: &[u8]) {
+        tell(&mut self.stream, reason).await;
     }
 
     /// Performs the TLS handshake, if the listener requires one, and returns the usable connection. Logs a failed

@@ -1,0 +1,141 @@
+//! The regions of a cluster, with their public endpoints and the round trips between them.
+//!
+//! The doc comments of the JSON types and their fields become descriptions in the OpenAPI document.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use meridian_proto::admin::StatusResponse;
+use meridian_rt::net::Pool;
+use meridian_topology::{ClusterMap, Endpoint, NodeId, NodeInfo, Region, RegionEndpoints};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{Client, Error, NodeClient};
+
+/// How long a node may take to report its status. A dead node delays a listing by this much.
+const NODE_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The round-trip times that the nodes have measured to each other.
+#[derive(Debug, Default)]
+pub struct RoundTrips(pub BTreeMap<(NodeId, NodeId), Duration>);
+
+/// The status of one node; `None` if it does not answer.
+pub(crate) async fn node_status(pool: &Pool, node: &NodeInfo) -> Option<StatusResponse> {
+    NodeClient::new(&node.address, pool).ok()?.status(NODE_STATUS_TIMEOUT).await.ok()
+}
+
+impl RoundTrips {
+    /// Asks all nodes. One that does not answer contributes no times.
+    pub async fn measured(pool: &Pool, map: &ClusterMap) -> RoundTrips {
+        let asked = map.nodes.values().map(|node| async move {
+            let times = node_status(pool, node).await?.round_trips.into_iter();
+            Some(times.map(move |one| ((node.id, NodeId(one.node)), Duration::from_micros(one.micros))))
+        });
+        RoundTrips(join_all(asked).await.into_iter().flatten().flatten().collect())
+    }
+
+    /// The shortest measured round-trip time between nodes of two regions, or zero within one region.
+    pub fn between(&self, map: &ClusterMap, one: &Region, other: &Region) -> Option<Duration> {
+        if one == other {
+            return Some(Duration::ZERO);
+        }
+        let region = |node: &NodeId| map.nodes.get(node).map(|node| &node.region);
+        let is_pair = |(a, b): &(NodeId, NodeId)| {
+            let pair = (region(a), region(b));
+            pair == (Some(one), Some(other)) || pair == (Some(other), Some(one))
+        };
+        self.0.iter().filter(|(pair, _)| is_pair(pair)).map(|(_, time)| *time).min()
+    }
+}
+
+/// A region.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Region")]
+pub struct RegionDescription {
+    /// The name of the region.
+    pub name: String,
+    /// The number of its nodes.
+    pub nodes: usize,
+    /// Its public endpoints.
+    pub endpoints: EndpointsDescription,
+    /// The round trip to each other region in milliseconds. It is null if no nodes of the two share a shard and answer.
+    pub round_trips_ms: BTreeMap<String, Option<u64>>,
+}
+
+/// The public endpoints of a region. One that is not set is null.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Endpoints")]
+pub struct EndpointsDescription {
+    /// The region. It is null for a database without a home, in a cluster without public endpoints.
+    pub region: Option<String>,
+    /// The endpoint for Redis clients.
+    pub redis: Option<EndpointDescription>,
+    /// The endpoint for HTTP clients.
+    pub http: Option<EndpointDescription>,
+}
+
+/// The address at which clients connect.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Endpoint")]
+pub struct EndpointDescription {
+    /// The URL, without credentials.
+    pub url: String,
+    scheme: &'static str,
+    host: String,
+    port: u16,
+}
+
+impl From<&Endpoint> for EndpointDescription {
+    fn from(endpoint: &Endpoint) -> EndpointDescription {
+        let host = endpoint.host.to_string().trim_matches(['[', ']']).to_owned();
+        EndpointDescription {
+            url: endpoint.to_string(),
+            scheme: endpoint.scheme(),
+            host,
+            port: endpoint.port,
+        }
+    }
+}
+
+impl EndpointsDescription {
+    /// Describes the public endpoints of a region.
+    pub fn of(map: &ClusterMap, region: Option<&Region>) -> EndpointsDescription {
+        let RegionEndpoints { redis, http } =
+            region.and_then(|region| map.endpoints.get(region)).cloned().unwrap_or_default();
+        EndpointsDescription {
+            region: region.map(Region::to_string),
+            redis: redis.as_ref().map(Into::into),
+            http: http.as_ref().map(Into::into),
+        }
+    }
+}
+
+/// All regions that have a node or an endpoint.
+pub fn all_regions(map: &ClusterMap) -> BTreeSet<&Region> {
+    map.nodes.values().map(|node| &node.region).chain(map.endpoints.keys()).collect()
+}
+
+impl Client {
+    /// Describes all regions.
+    ///
+    /// # Errors
+    /// As [`Client::map`].
+    pub async fn regions(&self) -> Result<Vec<RegionDescription>, Error> {
+        let map = self.map().await?;
+        let (regions, times) = (all_regions(&map), RoundTrips::measured(&self.pool, &map).await);
+        let millis = |time: Duration| (time.as_secs_f64() * 1000.0).round() as u64;
+        let describe = |region: &Region| RegionDescription {
+            name: region.to_string(),
+            nodes: map.nodes.values().filter(|node| node.region == *region).count(),
+            endpoints: EndpointsDescription::of(&map, Some(region)),
+            round_trips_ms: (regions.iter().filter(|other| **other != region))
+                .map(|other| (other.to_string(), times.between(&map, region, other).map(millis)))
+                .collect(),
+        };
+        Ok(regions.iter().copied().map(describe).collect())
+    }
+}

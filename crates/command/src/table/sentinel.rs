@@ -1,0 +1,62 @@
+//! Rows of the Redis Sentinel commands with which clients discover a server.
+
+use crate::{Arity::Exactly, CommandSpec as Row, Flags, doc::Arg, spec::Group::Server};
+
+const NAME: &[Arg] = &[Arg::string("master-name")];
+
+/// A subcommand that only reports. Unlike in Redis it is not administrative, because it shows a client its own database.
+const fn report(name: &'static str, arity: crate::Arity) -> Row {
+    Row::local(name, Server, arity).flags(Flags::ANYTIME.union(Flags::NOSCRIPT)).since_format(5)
+}
+
+pub(super) const SENTINEL: Row = Row::container("SENTINEL", Server).since_format(5).doc(
+    "2.8.4",
+    "A container for Redis Sentinel commands.",
+    "Depends on subcommand.",
+);
+
+pub(super) const SENTINEL_GET_MASTER_ADDR_BY_NAME: Row =
+    report("SENTINEL|GET-MASTER-ADDR-BY-NAME", Exactly(3))
+        .args(NAME)
+        .doc(
+            "2.8.4",
+            "Returns the address of the process that a client should use.",
+            "O(N) where N is the number of nodes",
+        )
+        .differs("The only master name is that of the user's database.");
+
+pub(super) const SENTINEL_MASTER: Row = report("SENTINEL|MASTER", Exactly(3)).args(NAME).doc(
+    "2.8.4",
+    "Describes the process that a client should use.",
+    "O(N) where N is the number of nodes",
+);
+
+pub(super) const SENTINEL_MASTERS: Row = report("SENTINEL|MASTERS", Exactly(2)).doc(
+    "2.8.4",
+    "Lists the masters: that of the user's database.",
+    "O(N) where N is the number of nodes",
+);
+
+pub(super) const SENTINEL_REPLICAS: Row = report("SENTINEL|REPLICAS", Exactly(3))
+    .args(NAME)
+    .doc(
+        "5.0.0",
+        "Lists the other nodes with a replica of the database.",
+        "O(N) where N is the number of nodes",
+    )
+    .differs("These nodes accept writes too, and report the role `master`.");
+
+pub(super) const SENTINEL_SLAVES: Row = report("SENTINEL|SLAVES", Exactly(3)).args(NAME).doc(
+    "2.8.0",
+    "The earlier name of SENTINEL REPLICAS.",
+    "O(N) where N is the number of nodes",
+);
+
+pub(super) const SENTINEL_SENTINELS: Row = report("SENTINEL|SENTINELS", Exactly(3)).args(NAME).doc(
+    "2.8.4",
+    "Lists the other nodes that serve clients.",
+    "O(N) where N is the number of nodes",
+);
+
+pub(super) const SENTINEL_HELP: Row =
+    report("SENTINEL|HELP", Exactly(2)).doc("6.2.0", "Lists the subcommands of SENTINEL.", "O(1)");
