@@ -11,7 +11,7 @@ use crate::{
     config::{self, Config, Settings},
     db, drill, export,
     failure::Failure,
-    import, output,
+    health, import, output,
     security::{administrators, audit, cert, tls},
     server::{dev, run, start},
 };
@@ -37,6 +37,8 @@ enum Verb {
     Init(init::InitArguments),
     /// Show nodes, shards, leaders and replication lag
     Status(status::StatusArguments),
+    /// Check that one process is running or ready, as a container health check
+    Health(health::HealthArguments),
     /// Check that each shard's replicas are identical, and repair diverged ones
     Check(check::CheckArguments),
     /// Manage databases: their quotas, placement and credentials
@@ -119,6 +121,7 @@ pub(crate) fn run() -> Result<(), Failure> {
         }
         Verb::Init(arguments) => init::run(&arguments),
         Verb::Status(arguments) => status::run(&arguments),
+        Verb::Health(arguments) => health::run(&arguments),
         Verb::Check(arguments) => check::run(&arguments),
         Verb::Db(arguments) => db::run(&arguments),
         Verb::Node(arguments) => node::run(&arguments),

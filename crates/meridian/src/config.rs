@@ -22,10 +22,9 @@ use serde::Serialize;
 
 use crate::{failure::Failure, server::logging::LogFormat};
 
-pub(crate) use address::{CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, complete, node_address};
+pub(crate) use address::{CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, complete, metrics_address, node_address};
 use address::{
     advertised_address, client_address, client_tls_address, cluster_address, http_address, https_address,
-    metrics_address,
 };
 pub(crate) use listener::{CLUSTER, ListenerKindSetting, NamedListener};
 pub(crate) use log_filter::log_filter;

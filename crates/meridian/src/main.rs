@@ -18,6 +18,7 @@ mod db;
 mod drill;
 mod export;
 mod failure;
+mod health;
 mod import;
 mod output;
 mod process;

@@ -4,6 +4,8 @@ mod aware;
 mod library;
 mod rest;
 mod rust;
+mod sentinel;
 mod tools;
+mod writer;
 
 pub(crate) use library::missing;

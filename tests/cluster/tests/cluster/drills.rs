@@ -61,6 +61,24 @@ fn a_cluster_in_one_process_passes_every_drill() -> Result<()> {
     Ok(())
 }
 
+mod timed {
+    use super::*;
+
+    /// The leader is in `fra`, so the survivors are the two regions that are furthest apart.
+    #[test]
+    fn writes_resume_across_regions_within_a_second_and_a_half() -> Result<()> {
+        let dev = Dev::start(&["--regions", "fra,iad,sin", "--wan"])?;
+        // One repetition allows for a stall of the machine.
+        let mut gaps = Vec::new();
+        while gaps.len() < 2 && gaps.iter().all(|gap| *gap > 1500) {
+            let report = passes(first_node(&dev)?, &["kill-leader", "--for", "2s"])?;
+            gaps.push(report["write_gap_ms"].as_u64().context("the gap")?);
+        }
+        ensure!(gaps.iter().any(|gap| *gap <= 1500), "write gaps in milliseconds: {gaps:?}");
+        Ok(())
+    }
+}
+
 #[test]
 fn a_slow_disk_holds_up_who_has_no_other() -> Result<()> {
     let dev = Dev::start(&["--nodes", "1"])?;

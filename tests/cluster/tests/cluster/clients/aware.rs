@@ -1,72 +1,11 @@
 //! Clients that know Redis Cluster, at the listener for them: they find the leaders, and follow them when these change.
 
-use std::{
-    fs,
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    process::Command,
-};
-
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, Dev, External, Setup, client_folder, until, within};
+use meridian_testkit::{Cluster, Dev, Setup, within};
 use redis::{cluster::ClusterClient, cmd};
-use tempfile::TempDir;
 
-use super::missing;
+use super::writer::Writer;
 use crate::{WITHIN, databases::login, redirects::clients};
-
-/// A script that writes through a library until it is told to stop.
-struct Writer {
-    client: External,
-    folder: TempDir,
-    script: &'static str,
-}
-
-impl Writer {
-    /// `options` are the script's last arguments. `None` if the library is not installed.
-    fn start(script: &'static str, address: SocketAddr, options: &[&str]) -> Result<Option<Writer>> {
-        let (python, modules) =
-            (client_folder()?.join("python/bin/python"), client_folder()?.join("node/node_modules"));
-        let (program, library): (PathBuf, PathBuf) = match script {
-            "cluster_redis_py.py" => (python.clone(), python),
-            "cluster_ioredis.cjs" => ("node".into(), modules.join("ioredis")),
-            _ => ("node".into(), modules.join("@redis/client")),
-        };
-        if !library.exists() {
-            missing(script)?;
-            return Ok(None);
-        }
-        let folder = tempfile::tempdir()?;
-        let mut command = Command::new(program);
-        command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(script));
-        command.arg(address.ip().to_string()).arg(address.port().to_string()).arg(folder.path());
-        command.args(options);
-        let client = External::start(command.env("NODE_PATH", modules))?;
-        Ok(Some(Writer { client, folder, script }))
-    }
-
-    fn number(&self, name: &str) -> u64 {
-        let text = fs::read_to_string(self.folder.path().join(name)).unwrap_or_default();
-        text.trim().parse().unwrap_or(0)
-    }
-
-    /// Waits for some more writes. It ends early only with an error, which [`Writer::finish`] shows.
-    fn go_on(&mut self) -> Result<()> {
-        let wanted = self.number("acknowledged") + 200;
-        until(WITHIN, "writes of the client", || {
-            self.client.has_ended() || self.number("acknowledged") >= wanted
-        })
-    }
-
-    fn finish(self) -> Result<()> {
-        fs::write(self.folder.path().join("stop"), "")?;
-        let errors = self.number("errors");
-        let said = self.client.finish(WITHIN)?;
-        eprintln!("{}: {}", self.script, said.trim());
-        ensure!(errors == 0, "{errors} errors:\n{said}");
-        Ok(())
-    }
-}
 
 /// The node with the most leaders dies and comes back, while the client writes.
 fn through_a_failover(script: &'static str) {

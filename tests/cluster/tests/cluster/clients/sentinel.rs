@@ -1,0 +1,95 @@
+//! The Sentinel protocol: clients find a live process, and follow the leader, without a load balancer.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context, Result, ensure};
+use meridian_testkit::{Client, Cluster, Setup, Value, until};
+
+use super::writer::Writer;
+use crate::{WITHIN, databases::login};
+
+fn words(value: &Value) -> Vec<String> {
+    value
+        .as_array()
+        .unwrap_or_default()
+        .iter()
+        .map(|word| word.as_str().unwrap_or_default().to_owned())
+        .collect()
+}
+
+fn master(client: &mut Client, name: &str) -> Option<SocketAddr> {
+    words(&client.call(&["SENTINEL", "get-master-addr-by-name", name]).ok()?).join(":").parse().ok()
+}
+
+/// Creates the database `shop`, and returns its user and password.
+fn shop(cluster: &Cluster) -> Result<(String, String)> {
+    let address = cluster.nodes()[0].listen().to_string();
+    ensure!(cluster.command(&["db", "create", "shop", "--address", &address])?.status.success());
+    login(&String::from_utf8(cluster.command(&["db", "env", "shop", "--address", &address])?.stdout)?)
+}
+
+#[test]
+fn all_processes_name_the_leader_and_announce_its_successor() {
+    Setup::new(3).run(|cluster| {
+        let ((user, password), leader) = (shop(cluster)?, cluster.busiest()?);
+        let (old, survivor) = (cluster.nodes()[leader].client_listen(), (leader + 1) % 3);
+        let tenant = |cluster: &Cluster, node| -> Result<Client> {
+            let mut client = cluster.client(node)?;
+            client.call(&["AUTH", &user, &password])?;
+            Ok(client)
+        };
+        for node in 0..3 {
+            let mut client = tenant(cluster, node)?;
+            until(WITHIN, "the leader as master", || master(&mut client, "shop") == Some(old))?;
+            ensure!(master(&mut client, "default").is_none(), "a tenant sees another database");
+            ensure!(client.call(&["SENTINEL", "REPLICAS", "default"]).is_err());
+            for (list, length) in
+                [(&["MASTERS"][..], 1), (&["REPLICAS", "shop"], 2), (&["SENTINELS", "shop"], 2)]
+            {
+                let reply = client.call(&[&["SENTINEL"], list].concat())?;
+                ensure!(reply.as_array().map(<[Value]>::len) == Some(length), "{list:?}: {reply:?}");
+            }
+        }
+        let (mut follower, mut bystander) = (tenant(cluster, survivor)?, tenant(cluster, survivor)?);
+        follower.call(&["SUBSCRIBE", "+switch-master"])?;
+        bystander.call(&["PSUBSCRIBE", "*"])?;
+        let mut client = tenant(cluster, survivor)?;
+        let forged = client.call(&["PUBLISH", "+switch-master", "shop 127.0.0.1 1 127.0.0.1 2"])?;
+        ensure!(forged.as_integer() == Some(0), "a forged announcement is delivered");
+
+        cluster.node(leader).kill();
+        let message = words(&follower.read()?);
+        let new = master(&mut client, "shop").context("a master")?;
+        ensure!(new != old);
+        let payload = format!("shop {} {} {} {}", old.ip(), old.port(), new.ip(), new.port());
+        ensure!(message == ["message", "+switch-master", &payload], "{message:?}");
+        client.call(&["PUBLISH", "news", "hello"])?;
+        ensure!(words(&bystander.read()?) == ["pmessage", "*", "news", "hello"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn libraries_come_through_a_killed_and_a_stopped_master() {
+    Setup::new(3).run(|cluster| {
+        let ((user, password), leader) = (shop(cluster)?, cluster.busiest()?);
+        let first = cluster.nodes()[leader].client_listen();
+        let all: Vec<String> = cluster.client_addresses().iter().map(SocketAddr::to_string).collect();
+        let mut writers = Vec::new();
+        for library in ["ioredis", "node-redis"] {
+            writers.extend(Writer::start("sentinel_node.cjs", first, &[library, "shop", &user, &password])?);
+        }
+        let options = ["shop", &user, &password, &all[0], &all[1], &all[2]];
+        writers.extend(Writer::start("sentinel_redis_py.py", first, &options)?);
+        writers.iter_mut().try_for_each(Writer::go_on)?;
+        cluster.node(leader).kill();
+        writers.iter_mut().try_for_each(Writer::go_on)?;
+        cluster.start_node(leader)?;
+        cluster.wait_ready()?;
+        writers.iter_mut().try_for_each(Writer::go_on)?;
+        let leader = cluster.busiest()?;
+        cluster.node(leader).stop(WITHIN)?;
+        writers.iter_mut().try_for_each(Writer::go_on)?;
+        writers.into_iter().try_for_each(Writer::finish)
+    });
+}
