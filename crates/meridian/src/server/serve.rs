@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use meridian_audit::Audit;
+use meridian_node::Member;
 use meridian_proto::admin::ClientPorts;
 use meridian_proxy::{
     DatabaseState, ProcessIdentity, ProcessSettings, RespServer, RouterView, ServerOptions,
@@ -153,10 +154,15 @@ impl Proxy {
     }
 
     /// Drains the proxy of a node that has transferred its leaderships. Clients of cluster listeners are first
-    /// redirected to other nodes.
-    pub(crate) async fn leave(self) {
+    /// redirected to other nodes. A leadership that the node wins meanwhile is transferred too.
+    pub(crate) async fn leave(self, member: &Member) {
         self.db.process().begin_redirecting_clients();
-        self.drain().await;
+        let left = CancellationToken::new();
+        let drain = async {
+            self.drain().await;
+            left.cancel();
+        };
+        tokio::join!(drain, member.keep_handing_over(&left));
     }
 
     async fn end(self) {

@@ -228,12 +228,7 @@ async fn serve(
     // Transfer the leaderships before draining, so that the remaining clients follow them to the new leaders.
     member.hand_over().await;
     if let Some(proxy) = proxy {
-        let left = CancellationToken::new();
-        let leave = async {
-            proxy.leave().await;
-            left.cancel();
-        };
-        tokio::join!(leave, member.keep_handing_over(&left));
+        proxy.leave(&member).await;
     }
     result
 }

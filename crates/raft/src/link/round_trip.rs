@@ -31,7 +31,9 @@ impl RoundTripEstimator {
     /// Notes that the peer has confirmed all messages up to `sequence`.
     pub(super) fn received(&mut self, sequence: u64, now: Instant) {
         if let Some((_, at)) = self.waits.take_if(|(waits, _)| *waits <= sequence) {
-            self.samples.truncate(ROUND_TRIP_SAMPLES - 1);
+            // An idle link has few samples, so all but the last are too old to keep.
+            let was_idle = self.sampled_at.is_some_and(|sampled_at| at >= sampled_at + PROBE_INTERVAL);
+            self.samples.truncate(if was_idle { 1 } else { ROUND_TRIP_SAMPLES - 1 });
             self.samples.push_front(now.saturating_duration_since(at));
             self.sampled_at = Some(now);
         }

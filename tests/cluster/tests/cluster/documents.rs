@@ -44,6 +44,7 @@ const DATABASES_WALK: &[&str] = &[
     "docs/operate/databases.md",
     "docs/start/first-application.md",
     "docs/deploy/load-balancing.md",
+    "docs/develop/sentinel.md",
     "docs/secure/tokens.md",
     "docs/reference/management-api.md",
     "docs/operate/placement.md",

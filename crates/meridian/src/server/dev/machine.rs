@@ -210,13 +210,13 @@ impl DevMachine {
             self.proxy.iter().for_each(Proxy::begin_departure);
             member.hand_over().await;
         }
-        // Release the node's state, so that none of it survives the restart in memory.
-        drop(member);
         match self.proxy.take() {
-            Some(proxy) if graceful => proxy.leave().await,
+            Some(proxy) if graceful => proxy.leave(&member).await,
             Some(proxy) => proxy.kill().await,
             None => {}
         }
+        // Release the node's state, so that none of it survives the restart in memory.
+        drop(member);
         self.halt().await;
         // A process exit would close its connections. Without this, peers would keep sending to the stopped node.
         if let Some(cuts) = self.dialer.cuts() {
