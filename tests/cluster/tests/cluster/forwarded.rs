@@ -2,7 +2,7 @@
 
 use std::{process::Command, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, ensure};
 use meridian_testkit::{Client, HttpClient, Setup, until};
 
 use crate::WITHIN;

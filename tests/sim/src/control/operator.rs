@@ -135,7 +135,10 @@ impl Operator {
                 if let Some(region) = home {
                     // The consistency check of the meta group compares the replicas' endpoints.
                     let http = format!("https://kv{number}").parse().ok();
-                    let change = DatabaseChange::Endpoints { region, endpoints: RegionEndpoints { redis: None, http } };
+                    let change = DatabaseChange::Endpoints {
+                        region,
+                        endpoints: RegionEndpoints { redis: None, http },
+                    };
                     let outcome = self.router.admin().change_database(change).await;
                     self.world.note(format!("the endpoint is to be kv{number}: {outcome:?}"));
                 }
