@@ -7,12 +7,16 @@ import itertools
 import sys
 from pathlib import Path
 
+from redis.backoff import ConstantBackoff
+from redis.retry import Retry
 from redis.sentinel import Sentinel
 
 host, port, folder, name, username, password, *others = sys.argv[1:]
 sentinels = [(host, int(port))] + [(other.split(":")[0], int(other.split(":")[1])) for other in others]
 login = {"username": username, "password": password}
-client = Sentinel(sentinels, sentinel_kwargs={**login, "retry": None}, **login).master_for(name)
+sentinel = Sentinel(sentinels, sentinel_kwargs={**login, "retry": None}, **login)
+# Unlike its plain client, that of a master retries nothing by default.
+client = sentinel.master_for(name, retry=Retry(ConstantBackoff(0.1), 300))
 
 count = 0
 for number in itertools.takewhile(lambda _: not Path(folder, "stop").exists(), itertools.count()):
