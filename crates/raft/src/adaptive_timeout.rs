@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{deferred_replication::DeferredReplication, leader_sync::LeaderSyncNotifier, timing::Timing};
+use crate::{deferred_replication::DeferredReplication, leader_sync::LeaderSyncNotifier, timing::Timing, voter_logs::VoterLogs};
 
 /// Smaller changes of the round-trip time are ignored: a busy machine also answers late.
 const ROUND_TRIP_CHANGE_MIN: Duration = Duration::from_millis(10);
@@ -24,6 +24,8 @@ pub(crate) struct AdaptiveTimeouts {
     pub(crate) deferral: DeferredReplication,
     /// Holds back the notification of the leader's own log sync.
     pub(crate) leader_sync: LeaderSyncNotifier,
+    /// The ends of the followers' logs, from their votes.
+    pub(crate) voter_logs: VoterLogs,
 }
 
 impl AdaptiveTimeouts {
@@ -33,6 +35,7 @@ impl AdaptiveTimeouts {
             round_trip: AtomicU64::new(0),
             deferral,
             leader_sync: LeaderSyncNotifier::default(),
+            voter_logs: VoterLogs::default(),
         };
         timeouts.set(timing.round_trip());
         timeouts

@@ -34,6 +34,7 @@ mod timing;
 mod tombstone;
 mod types;
 mod vote_record;
+mod voter_logs;
 mod wire;
 
 pub use applying::Applying;

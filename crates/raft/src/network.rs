@@ -177,7 +177,9 @@ impl RaftNetworkV2<RaftTypeConfig> for ReplicaConnection {
     }
 
     async fn vote(&mut self, request: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
-        self.ask(request, false, &option).await
+        let response = self.ask(request.clone(), false, &option).await?;
+        self.timeouts.voter_logs.voted(self.peer.node, &request, &response);
+        Ok(response)
     }
 
     async fn pre_vote(&mut self, request: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
@@ -194,6 +196,7 @@ impl RaftNetworkV2<RaftTypeConfig> for ReplicaConnection {
         if self.progress.is_fenced(self.links.node) {
             return Err(unreachable("a fenced replica sends no snapshots").into());
         }
+        self.timeouts.voter_logs.forget(self.peer.node, vote.leader_id.term);
         let send = snapshot::send(
             &self.links,
             self.peer.node,

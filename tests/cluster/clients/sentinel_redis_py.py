@@ -5,6 +5,7 @@ It writes until FOLDER/stop exists, and reads everything back. The library disco
 
 import itertools
 import sys
+from functools import partial
 from pathlib import Path
 
 from redis.backoff import ConstantBackoff
@@ -15,12 +16,13 @@ host, port, folder, name, username, password, *others = sys.argv[1:]
 sentinels = [(host, int(port))] + [(other.split(":")[0], int(other.split(":")[1])) for other in others]
 login = {"username": username, "password": password}
 sentinel = Sentinel(sentinels, sentinel_kwargs={**login, "retry": None}, **login)
-# Unlike its plain client, that of a master retries nothing by default.
-client = sentinel.master_for(name, retry=Retry(ConstantBackoff(0.1), 300))
+client = sentinel.master_for(name)
+# A connection's own retries never ask the sentinels again, so the application repeats the whole call.
+retry = Retry(ConstantBackoff(0.1), 300)
 
 count = 0
 for number in itertools.takewhile(lambda _: not Path(folder, "stop").exists(), itertools.count()):
-    assert client.set(f"redis-py:{number}", number)
+    assert retry.call_with_retry(partial(client.set, f"redis-py:{number}", number), print)
     count += 1
     Path(folder, "acknowledged.new").write_text(str(count))
     Path(folder, "acknowledged.new").replace(Path(folder, "acknowledged"))

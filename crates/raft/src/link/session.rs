@@ -248,6 +248,13 @@ impl<S: Stream<Item = AppendRequest> + Unpin> Stream for ReplicationSession<S> {
                 Poll::Pending => break,
                 Poll::Ready(None) => session.requests = None,
                 Poll::Ready(Some(request)) => {
+                    if !session.heartbeat
+                        && session.sequence == 0
+                        && let Some(answer) = session.timeouts.voter_logs.answer(session.peer.node, &request)
+                    {
+                        session.ended = true;
+                        return Poll::Ready(Some(Ok(answer)));
+                    }
                     if !session.send(request) {
                         session.ended = true;
                         return Poll::Ready(Some(Err(unreachable("the node is unreachable"))));

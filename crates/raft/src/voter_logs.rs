@@ -1,0 +1,111 @@
+//! Lets a new leader skip the search for the end of each follower's log, which the follower's vote has told it.
+//!
+//! openraft finds that end by binary search, with one round trip and up to a thousand entries per step. Here the steps are
+//! answered locally, so the first request that is sent has the first entry of the new term. A local answer confirms only
+//! entries of earlier terms. Those commit nothing and grant no lease, and a wrong one would end in an ordinary conflict.
+
+use std::collections::BTreeMap;
+
+use openraft::raft::StreamAppendError;
+use parking_lot::Mutex;
+
+use crate::types::{AppendRequest, AppendResult, LogId, VoteRequest, VoteResponse};
+
+/// The last log ids that voters have reported to this replica as a candidate.
+#[derive(Debug, Default)]
+pub(crate) struct VoterLogs(Mutex<BTreeMap<u64, VoterLog>>);
+
+#[derive(Clone, Copy, Debug)]
+struct VoterLog {
+    /// The term of the election.
+    term: u64,
+    /// The voter's last entry, which this replica has too. `None` once something was sent that may have changed its log.
+    last: Option<LogId>,
+}
+
+impl VoterLogs {
+    /// Records a voter's response. It is of use if the voter's last entry is from the same leader as the candidate's,
+    /// because then its log is a prefix of the candidate's.
+    pub(crate) fn voted(&self, voter: u64, request: &VoteRequest, response: &VoteResponse) {
+        let term = request.vote.leader_id.term;
+        let is_prefix = |last: &LogId| {
+            request.last_log_id.is_some_and(|own| own.leader_id == last.leader_id && last.index() <= own.index())
+        };
+        let mut logs = self.0.lock();
+        // A late response must not replace the note that replication has begun.
+        if logs.get(&voter).is_none_or(|known| known.term < term) {
+            let last = response.last_log_id.filter(|last| response.vote_granted && is_prefix(last));
+            logs.insert(voter, VoterLog { term, last });
+        }
+    }
+
+    /// Notes that the leader of `term` is sending entries or a snapshot to a voter.
+    pub(crate) fn forget(&self, voter: u64, term: u64) {
+        let mut logs = self.0.lock();
+        if logs.get(&voter).is_none_or(|known| known.term <= term) {
+            logs.insert(voter, VoterLog { term, last: None });
+        }
+    }
+
+    /// The voter's answer to the first request of a session, if that is known. `None` means that the request must be sent.
+    pub(crate) fn answer(&self, voter: u64, request: &AppendRequest) -> Option<AppendResult> {
+        let term = request.vote.leader_id.term;
+        let known = self.0.lock().get(&voter).filter(|known| known.term == term).and_then(|known| known.last);
+        let answer = known.zip(request.entries.last()).and_then(|(known, last)| match request.prev_log_id {
+            Some(previous) if previous.index() > known.index() => Some(Err(StreamAppendError::Conflict(previous))),
+            Some(previous) if previous.index() == known.index() => None,
+            _ => Some(Ok(Some(last.log_id.min(known)))),
+        });
+        if answer.is_none() {
+            self.forget(voter, term);
+        }
+        answer
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_proto::raft as pb;
+    use openraft::EntryPayload;
+
+    use super::*;
+    use crate::{
+        types::{Entry, Vote},
+        wire,
+    };
+
+    fn id(term: u64, index: u64) -> LogId {
+        wire::position_from_wire(pb::LogPosition { term, index })
+    }
+
+    /// The state of a candidate in term 3 with 90 entries, after voter 2 has granted its vote.
+    fn after_vote(last: LogId) -> VoterLogs {
+        let (logs, vote) = (VoterLogs::default(), Vote::new(3, 1));
+        logs.voted(2, &VoteRequest::new(vote, Some(id(2, 90))), &VoteResponse::new(vote, Some(last), true));
+        logs
+    }
+
+    fn probe(previous: u64, last: u64) -> AppendRequest {
+        let entries = (previous + 1..=last).map(|index| Entry { log_id: id(2, index), payload: EntryPayload::Blank });
+        let prev_log_id = Some(id(2, previous));
+        AppendRequest { vote: Vote::new_committed(3, 1), prev_log_id, leader_commit: None, entries: entries.collect() }
+    }
+
+    #[test]
+    fn probes_are_answered_until_one_starts_at_the_end_of_the_voters_log() {
+        let logs = after_vote(id(2, 70));
+        assert_eq!(logs.answer(2, &probe(40, 50)), Some(Ok(Some(id(2, 50)))));
+        assert_eq!(logs.answer(2, &probe(60, 90)), Some(Ok(Some(id(2, 70)))));
+        assert_eq!(logs.answer(2, &probe(80, 90)), Some(Err(StreamAppendError::Conflict(id(2, 80)))));
+        assert_eq!(logs.answer(2, &probe(70, 90)), None);
+        assert_eq!(logs.answer(2, &probe(80, 90)), None, "the voter's log has grown");
+    }
+
+    #[test]
+    fn a_log_that_may_have_diverged_or_changed_is_searched() {
+        assert_eq!(after_vote(id(1, 70)).answer(2, &probe(40, 50)), None);
+        let logs = after_vote(id(2, 70));
+        logs.forget(2, 3);
+        assert_eq!(logs.answer(2, &probe(80, 90)), None);
+    }
+}
