@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use crate::{deferred_replication::DeferredReplication, leader_sync::LeaderSyncNotifier, timing::Timing, voter_logs::VoterLogs};
+use crate::{
+    deferred_replication::DeferredReplication, leader_sync::LeaderSyncNotifier, timing::Timing,
+    voter_logs::VoterLogs,
+};
 
 /// Smaller changes of the round-trip time are ignored: a busy machine also answers late.
 const ROUND_TRIP_CHANGE_MIN: Duration = Duration::from_millis(10);

@@ -29,7 +29,9 @@ impl VoterLogs {
     pub(crate) fn voted(&self, voter: u64, request: &VoteRequest, response: &VoteResponse) {
         let term = request.vote.leader_id.term;
         let is_prefix = |last: &LogId| {
-            request.last_log_id.is_some_and(|own| own.leader_id == last.leader_id && last.index() <= own.index())
+            request
+                .last_log_id
+                .is_some_and(|own| own.leader_id == last.leader_id && last.index() <= own.index())
         };
         let mut logs = self.0.lock();
         // A late response must not replace the note that replication has begun.
@@ -52,7 +54,9 @@ impl VoterLogs {
         let term = request.vote.leader_id.term;
         let known = self.0.lock().get(&voter).filter(|known| known.term == term).and_then(|known| known.last);
         let answer = known.zip(request.entries.last()).and_then(|(known, last)| match request.prev_log_id {
-            Some(previous) if previous.index() > known.index() => Some(Err(StreamAppendError::Conflict(previous))),
+            Some(previous) if previous.index() > known.index() => {
+                Some(Err(StreamAppendError::Conflict(previous)))
+            }
             Some(previous) if previous.index() == known.index() => None,
             _ => Some(Ok(Some(last.log_id.min(known)))),
         });
@@ -86,9 +90,15 @@ mod tests {
     }
 
     fn probe(previous: u64, last: u64) -> AppendRequest {
-        let entries = (previous + 1..=last).map(|index| Entry { log_id: id(2, index), payload: EntryPayload::Blank });
+        let entries =
+            (previous + 1..=last).map(|index| Entry { log_id: id(2, index), payload: EntryPayload::Blank });
         let prev_log_id = Some(id(2, previous));
-        AppendRequest { vote: Vote::new_committed(3, 1), prev_log_id, leader_commit: None, entries: entries.collect() }
+        AppendRequest {
+            vote: Vote::new_committed(3, 1),
+            prev_log_id,
+            leader_commit: None,
+            entries: entries.collect(),
+        }
     }
 
     #[test]
