@@ -4,11 +4,10 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use meridian_testkit::SKIP_REPORT_VARIABLE;
 
 use crate::{
     lint,
-    process::{cargo, root, step, step_in_background},
+    process::{cargo, root, step},
     skipped, tidy,
 };
 
@@ -29,9 +28,6 @@ const DOC_FLAGS: &str = "--deny warnings --allow rustdoc::private_intra_doc_link
 
 /// How code is linted, in both workspaces.
 const LINT: [&str; 7] = ["clippy", "--locked", "--workspace", "--all-targets", "--", "--deny", "warnings"];
-
-/// A part of the name of every test that measures time, and so needs the machine to itself.
-const TIMED_TESTS: &str = "timed::";
 
 /// Seeds of the simulation that the CI runs: in them every kind of fault occurs. `cargo xtask soak` runs more.
 const CI_SEEDS: u32 = 25;
@@ -79,17 +75,8 @@ pub(crate) fn run(options: &CiOptions) -> Result<()> {
     }
     let mut sim = simulate(&SimOptions { seeds: options.seeds, first: 0, args: Vec::new() })?;
     // Clippy compiles it, with its lints: to check all that it depends on once more would take minutes.
-    sim.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
-    let mut timed = runner(&[TIMED_TESTS.to_owned()])?;
-    let mut others = runner(&["--", "--skip", TIMED_TESTS].map(str::to_owned))?;
-    skipped::with_report(|report| {
-        let timed = step("timed tests", timed.env(SKIP_REPORT_VARIABLE, report));
-        // The simulation does not depend on real time, so it can use the cores while clusters wait for timeouts.
-        let others = step_in_background("clippy and seeds of the simulation", &sim, || {
-            step("other tests", others.env(SKIP_REPORT_VARIABLE, report))
-        });
-        timed.and(others)
-    })
+    step("clippy and seeds of the simulation", sim.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver"))?;
+    test(&[])
 }
 
 /// Formats and lets clippy mend what it can.

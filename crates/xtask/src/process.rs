@@ -2,9 +2,8 @@
 
 use std::{
     env,
-    io::{self, Seek},
     path::{Path, PathBuf},
-    process::{Command, ExitStatus, Stdio},
+    process::{Command, Stdio},
     time::Instant,
 };
 
@@ -70,11 +69,6 @@ pub(crate) fn step(name: &str, command: &mut Command) -> Result<()> {
     eprintln!("=== {name}");
     let began = Instant::now();
     let status = command.status().with_context(|| format!("{name}: cannot run {command:?}"))?;
-    conclude(name, status, began)
-}
-
-/// Prints the outcome of a step, and returns it.
-fn conclude(name: &str, status: ExitStatus, began: Instant) -> Result<()> {
     eprintln!(
         "=== {name}: {} after {:.0} s",
         if status.success() { "ok" } else { "FAILED" },
@@ -84,48 +78,6 @@ fn conclude(name: &str, status: ExitStatus, began: Instant) -> Result<()> {
         bail!("{name} failed ({status})");
     }
     Ok(())
-}
-
-/// Runs `command` at idle priority while `foreground` runs, and then finishes it as a [`step`]. Its output is held back
-/// until then.
-///
-/// # Errors
-/// If either fails. Both run to their end.
-pub(crate) fn step_in_background(
-    name: &str,
-    command: &Command,
-    foreground: impl FnOnce() -> Result<()>,
-) -> Result<()> {
-    let mut log = tempfile::tempfile().context("cannot create a temporary file")?;
-    let mut idle = at_idle_priority(command);
-    idle.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?);
-    eprintln!("=== {name}, in the background");
-    let began = Instant::now();
-    let mut child = idle.spawn().with_context(|| format!("{name}: cannot run {idle:?}"))?;
-    let outcome = foreground();
-    eprintln!("=== {name}");
-    let status = child.wait().with_context(|| format!("{name}: cannot wait for {idle:?}"))?;
-    log.rewind()?;
-    io::copy(&mut log, &mut io::stderr())?;
-    outcome.and(conclude(name, status, began))
-}
-
-/// The same command, scheduled only when a core has nothing else to do.
-fn at_idle_priority(command: &Command) -> Command {
-    let (program, arguments) =
-        if cfg!(target_os = "linux") { ("chrt", ["--idle", "0"]) } else { ("nice", ["-n", "19"]) };
-    let mut idle = Command::new(program);
-    idle.args(arguments).arg(command.get_program()).args(command.get_args());
-    for (name, value) in command.get_envs() {
-        match value {
-            Some(value) => idle.env(name, value),
-            None => idle.env_remove(name),
-        };
-    }
-    if let Some(folder) = command.get_current_dir() {
-        idle.current_dir(folder);
-    }
-    idle
 }
 
 /// What a program prints.

@@ -1,6 +1,6 @@
 //! The report of skipped tests. The test runner hides the output of tests that pass, and a skipped test passes.
 
-use std::{collections::BTreeSet, fs, path::Path, process::Command};
+use std::{collections::BTreeSet, fs, process::Command};
 
 use anyhow::{Context, Result};
 use meridian_testkit::SKIP_REPORT_VARIABLE;
@@ -12,17 +12,9 @@ use crate::process::{step, target_directory};
 /// # Errors
 /// If a test fails, or the report cannot be read.
 pub(crate) fn step_with_report(name: &str, runner: &mut Command) -> Result<()> {
-    with_report(|report| step(name, runner.env(SKIP_REPORT_VARIABLE, report)))
-}
-
-/// Calls `run` with the path that test runners need in [`SKIP_REPORT_VARIABLE`], then lists the skipped tests.
-///
-/// # Errors
-/// If `run` fails, or the report cannot be read.
-pub(crate) fn with_report(run: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let path = target_directory()?.join(format!("skipped-{}.txt", std::process::id()));
     fs::write(&path, "").with_context(|| format!("cannot write {}", path.display()))?;
-    let outcome = run(&path);
+    let outcome = step(name, runner.env(SKIP_REPORT_VARIABLE, &path));
     let report = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
     fs::remove_file(&path)?;
     let lines: BTreeSet<&str> = report.lines().collect();
