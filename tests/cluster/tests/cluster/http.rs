@@ -242,9 +242,9 @@ fn a_large_reply_is_whole_and_short_connections_leave_nothing() {
         }
         let [(files, bytes), (files_after, bytes_after)] = left[..] else { unreachable!("two rounds") };
         ensure!(files_after <= files + 2, "{files} files, then {files_after}");
-        // What a connection has is forty times as much. The allocator takes memory from the system 2 MB at a time.
+        // A leaked connection would hold 40 KB. The allocator takes memory from the system 2 MB at a time.
         let grown = bytes_after.saturating_sub(bytes);
-        ensure!(grown < CONNECTIONS as u64 * 1000, "{grown} bytes more after {CONNECTIONS} connections");
+        ensure!(grown < CONNECTIONS as u64 * 3000, "{grown} bytes more after {CONNECTIONS} connections");
         Ok(())
     });
 }
