@@ -82,7 +82,7 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - uses: taiki-e/install-action@nextest
       - uses: Swatinem/rust-cache@v2
-      # .ci/run installs Redis and Valkey with it.
+      # .ci/run installs Redis, Valkey and Helm with it.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -102,5 +102,5 @@ jobs:
       # The cache is saved without root.
       - if: always()
         run: |
-          sudo rm -rf target/clients target/linters target/peers
+          sudo rm -rf target/clients target/helm target/linters target/peers
           sudo chown --recursive "$USER" . ~/.cargo

@@ -1,5 +1,5 @@
 # shellcheck shell=sh disable=SC2154
-# Fails while a replica is missing. A StatefulSet waits for the pods that it has updated, but not for any other pod.
+# Fails while a replica is missing or far behind. A StatefulSet waits only for the pods that it has updated.
 
 advice="To upgrade regardless, set hooks.upgradeCheck=false"
 find_seed || fail "no node reaches the leader of the meta group. $advice"
@@ -7,7 +7,9 @@ leaving=$(echo "$members" | surplus | tr '\n' ' ')
 report=$(status "$seed")
 missing=$(echo "$report" | replicas | awk -v leaving=" $leaving" '
     $2 == "null" && !seen[$1]++ { print "shard " $1 " has no leader" }
-    $5 != "open" && !index(leaving, " " $4 " ") { print "node " $4 " does not run its replica of shard " $1 }')
+    index(leaving, " " $4 " ") { next }
+    $5 != "open" { print "node " $4 " does not run its replica of shard " $1; next }
+    $2 != "null" && $3 - $6 > 10000 { print "node " $4 " is " ($3 - $6) " entries behind in shard " $1 }')
 [ -z "$missing" ] || fail "$missing
 $advice"
 echo "all replicas are running"
