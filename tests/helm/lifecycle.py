@@ -43,8 +43,8 @@ def upgrade(machine: Machine, release: Release, writer: Writer) -> None:
         writer.wait_for_writes()
         committed = {shard["id"]: shard["committed_index"] for shard in other.query("status")["shards"]}
         if ordinal == 2:
-            wait_until("the startup probe fails", lambda: pod.startup_failure or pod.is_ready)
-            assert not pod.is_ready, "a pod is ready although no leader reaches it"
+            wait_until("the pod can serve clients", lambda: pod.passes("readinessProbe"))
+            assert not pod.passes("startupProbe"), "a pod has started although no leader reaches it"
             machine.dns.thaw(release.host_name(ordinal))
         wait_until(f"{pod.name} is ready", lambda: pod.is_ready)
         for shard in other.query("status")["shards"]:

@@ -52,7 +52,9 @@ def regions(release: Release) -> list[str]:
 
 
 def scenario(machine: Machine) -> None:
-    subprocess.run([machine.binary, "cert", "ca", "--dir", certificates(machine)], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        [machine.binary, "cert", "ca", "--dir", certificates(machine)], check=True, stdout=subprocess.DEVNULL
+    )
     auth = {key: secrets.token_hex(16).encode() for key in ["password", "cluster-secret"]}
     fra, iad, sin = (install(machine, region, auth) for region in ["fra", "iad", "sin"])
     for release in (fra, iad, sin):

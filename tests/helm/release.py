@@ -118,8 +118,8 @@ class Release:
         return stateful_set
 
     def _service(self, name: str) -> Object:
-        spec: Object
-        (spec,) = (one["spec"] for one in of_kind(self._resources, "Service") if one["metadata"]["name"] == name)
+        (service,) = (one for one in of_kind(self._resources, "Service") if one["metadata"]["name"] == name)
+        spec: Object = service["spec"]
         return spec
 
     def _apply(self, resources: list[Object]) -> None:
