@@ -11,18 +11,9 @@ x-node: &node
   # While a region is cut off, Docker does not know the names of its nodes. Nobody else is asked, and nobody waits long.
   dns: 127.0.0.1
   dns_opt: ["timeout:1", "attempts:1"]
-  healthcheck:
-    # Fails while this node sees no leader that a majority follows.
-    test: [CMD, meridian, status]
-    interval: 10s
-    timeout: 10s
-    start_period: 1m
 
 x-settings: &settings
   MERIDIAN_LISTEN: 0.0.0.0:7400
-  MERIDIAN_CLIENT_LISTEN: 0.0.0.0:6379
-  MERIDIAN_HTTP_LISTEN: 0.0.0.0:8079
-  MERIDIAN_METRICS_LISTEN: 0.0.0.0:7490
   # For clients of Redis Cluster on the host. Those in containers have the listener `inside`.
   MERIDIAN_CLUSTER_LISTEN: 0.0.0.0:7000
   MERIDIAN_JOIN: fra-1,fra-2,fra-3,iad-1,iad-2,iad-3,sin-1,sin-2,sin-3
@@ -39,6 +30,7 @@ services:
     image: *image
     command: [init, --address, fra-1]
     restart: on-failure
+    healthcheck: {disable: true}
     networks: [wan]
     depends_on: [fra-1, fra-2, fra-3, iad-1, iad-2, iad-3, sin-1, sin-2, sin-3]
 
@@ -170,13 +162,13 @@ services:
 
   # With `--profile metrics`: http://127.0.0.1:3000 has the boards.
   prometheus:
-    image: ${PROMETHEUS_IMAGE:-docker.io/prom/prometheus}
+    image: ${PROMETHEUS_IMAGE:-docker.io/prom/prometheus:v3.5.0}
     profiles: [metrics]
     networks: [fra, iad, sin]
     volumes: ["./prometheus.yml:/etc/prometheus/prometheus.yml:ro", "../alerts.yml:/etc/prometheus/alerts.yml:ro"]
 
   grafana:
-    image: ${GRAFANA_IMAGE:-docker.io/grafana/grafana}
+    image: ${GRAFANA_IMAGE:-docker.io/grafana/grafana:12.1.0}
     profiles: [metrics]
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"

@@ -7,6 +7,7 @@ mod access;
 mod alerts;
 mod audit;
 mod backups;
+mod balancers;
 mod cases;
 mod certificates;
 mod clients;
