@@ -221,6 +221,11 @@ impl Group {
         self.0.leadership.subscribe()
     }
 
+    /// The round-trip time to the nearest quorum, as this or an earlier leader measured it. Zero within a region.
+    pub fn round_trip(&self) -> Duration {
+        self.0.timeouts.timing().round_trip()
+    }
+
     /// Waits until the replica has stopped on a disk error or a bug, and returns the reason. `None`: it was closed.
     pub fn stopped(&self) -> impl Future<Output = Option<String>> + Send + 'static {
         let mut failure = self.0.failure.subscribe();

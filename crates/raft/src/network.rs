@@ -5,7 +5,7 @@
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt, stream};
 use meridian_proto::raft as pb;
 use meridian_rt::clock::Instant;
 use openraft::{
@@ -18,6 +18,7 @@ use openraft::{
         TransferLeaderResponse,
     },
 };
+use tokio::time::timeout;
 
 use crate::{
     adaptive_timeout::AdaptiveTimeouts,
@@ -25,6 +26,7 @@ use crate::{
     link::{self, PeerLinks, RaftPeer, session::ReplicationSession},
     progress::ApplyProgress,
     snapshot,
+    timing::Timing,
     types::{
         AppendRequest, AppendResult, RaftTypeConfig, RpcError, Snapshot, Vote, VoteRequest, VoteResponse,
     },
@@ -93,6 +95,30 @@ pub(crate) struct ReplicaConnection {
 }
 
 impl ReplicaConnection {
+    fn session<S: Stream<Item = AppendRequest> + Unpin>(&self, requests: S) -> ReplicationSession<S> {
+        let (peer, lease, timeouts) =
+            (Arc::clone(&self.peer), Arc::clone(&self.lease), Arc::clone(&self.timeouts));
+        ReplicationSession::new(peer, lease, self.shard, timeouts, self.heartbeat, requests)
+    }
+
+    /// Sends a heartbeat, and repeats it at the usual interval until it is answered, for at most one lease.
+    ///
+    /// openraft keeps one heartbeat in flight. A distant follower of an idle group would then hear nothing for a round
+    /// trip, plus the delays in both directions.
+    async fn pipelined_heartbeat(&self, request: AppendRequest) -> Option<Result<AppendResult, RpcError>> {
+        let (timing, interval) = (self.timeouts.timing(), Timing::default().heartbeat);
+        let mut first = self.session(stream::iter([request.clone()]));
+        for _ in 0..timing.election_max.as_millis() / interval.as_millis() {
+            if let Ok(result) = timeout(interval, first.next()).await {
+                return result;
+            }
+            // The session renews the lease when the copy is answered. A rejection also reaches the next heartbeat.
+            let copy = self.session(stream::iter([request.clone()]));
+            tokio::spawn(timeout(timing.election_max, copy.count()));
+        }
+        first.next().await
+    }
+
     fn client(&self) -> Result<link::PeerClient, RpcError> {
         let channel = self.links.channel(&self.peer).ok_or_else(|| unreachable("the node has no address"))?;
         Ok(link::client(channel))
@@ -138,7 +164,7 @@ async fn in_time<T>(
     limit: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, RpcError> {
-    match tokio::time::timeout(limit, call).await {
+    match timeout(limit, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(refused(&status)),
         Err(_) => Err(unreachable("the Raft RPC timed out")),
@@ -154,9 +180,9 @@ impl RaftNetworkV2<RaftTypeConfig> for ReplicaConnection {
         request: AppendRequest,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<RaftTypeConfig>, RpcError> {
-        let requests = futures_util::stream::iter([request]);
+        let requests = stream::iter([request]);
         let mut results = self.stream_append(requests, option).await?;
-        match futures_util::StreamExt::next(&mut results).await {
+        match results.next().await {
             Some(result) => result.map(AppendEntriesResponse::from),
             None => Err(unreachable("no answer")),
         }
@@ -170,10 +196,13 @@ impl RaftNetworkV2<RaftTypeConfig> for ReplicaConnection {
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
-        let (peer, lease, timeouts) =
-            (Arc::clone(&self.peer), Arc::clone(&self.lease), Arc::clone(&self.timeouts));
-        let session = ReplicationSession::new(peer, lease, self.shard, timeouts, self.heartbeat, requests);
-        Box::pin(std::future::ready(Ok(Box::pin(session) as BoxStream<'s, _>)))
+        let results: BoxStream<'s, _> = if self.heartbeat && !self.timeouts.timing().round_trip().is_zero() {
+            let this = &*self;
+            Box::pin(requests.filter_map(move |request| this.pipelined_heartbeat(request)))
+        } else {
+            Box::pin(self.session(requests))
+        };
+        Box::pin(std::future::ready(Ok(results)))
     }
 
     async fn vote(&mut self, request: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {

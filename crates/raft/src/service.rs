@@ -118,8 +118,9 @@ impl RaftService for RaftPeerService {
             return Err(Status::invalid_argument("a vote request with a committed vote"));
         }
         let last = request.last.map(wire::position_from_wire);
-        // A pre-vote promises nothing, so it is granted a round trip before the lease ends: the vote follows no sooner.
-        let ahead = if request.preliminary { replica.timeouts.timing().round_trip() } else { Duration::ZERO };
+        // A pre-vote promises nothing, so it is granted before the lease ends. The vote waits for that end.
+        let ahead =
+            if request.preliminary { replica.timeouts.timing().pre_vote_lead() } else { Duration::ZERO };
         if request.preliminary {
             pre_vote::note_rival(&replica, candidate, last);
         }

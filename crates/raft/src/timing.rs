@@ -38,13 +38,13 @@ impl Timing {
     /// The timing for replicas with this round-trip time.
     ///
     /// Heartbeats are pipelined, so distance does not lengthen the silence that a follower sees. The lease grows by
-    /// one round trip only because the leader learns of each renewal that much later.
+    /// two round trips: the leader learns of each renewal one later, and a lost packet is sent again after another.
     pub fn for_round_trip(round_trip: Duration) -> Self {
         let local = Timing::default();
         Timing {
             heartbeat: local.heartbeat + round_trip,
             election_min: local.election_min + round_trip * 4,
-            election_max: local.election_max + round_trip,
+            election_max: local.election_max + round_trip * 2,
             stagger: local.stagger + round_trip * 2,
             receipt: local.receipt + round_trip * 4,
         }
@@ -57,7 +57,7 @@ impl Timing {
 
     /// The timing of a leader that requests this lease.
     pub(crate) fn of_lease(lease: Duration) -> Timing {
-        Timing::for_round_trip(lease.saturating_sub(Timing::default().election_max))
+        Timing::for_round_trip(lease.saturating_sub(Timing::default().election_max) / 2)
     }
 
     /// The lease that a leader requests, in milliseconds. Followers grant exactly that, so nodes may have different
@@ -70,7 +70,12 @@ impl Timing {
     /// ends, so that their round trip overlaps it.
     pub(crate) fn pre_vote_after(&self) -> Duration {
         let local = Timing::default();
-        local.election_max - self.round_trip().min(local.heartbeat)
+        local.election_max - self.round_trip().min(local.stagger)
+    }
+
+    /// How long before the end of its lease a voter grants a pre-vote: after the same silence as within a region.
+    pub(crate) fn pre_vote_lead(&self) -> Duration {
+        self.election_max.saturating_sub(Timing::default().election_max)
     }
 
     /// A follower that has been silent for this long (three heartbeats) is no target for a leadership transfer.

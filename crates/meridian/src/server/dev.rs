@@ -68,9 +68,12 @@ pub(crate) struct DevArguments {
     #[arg(long, value_name = "PORT")]
     cluster_port: Option<u16>,
     /// Port for Prometheus (/metrics) and health checks (/healthz, /readyz), on the first --bind address; 0 picks a
-    /// free port. Metrics are off by default
+    /// free port. Metrics are off by default, or at the address in MERIDIAN_METRICS_LISTEN
     #[arg(long, value_name = "PORT")]
     metrics_port: Option<u16>,
+    /// The images set this for their health check. `--metrics-port` overrides it.
+    #[arg(long, hide = true, env = "MERIDIAN_METRICS_LISTEN", value_parser = config::metrics_address)]
+    metrics_listen: Option<String>,
     /// Keep the data in this directory, and reuse it on the next start. By default, the data is deleted on exit
     #[arg(long, value_name = "DIR", value_parser = config::directory)]
     data: Option<PathBuf>,
@@ -105,7 +108,7 @@ fn ip(text: &str) -> Result<IpAddr, String> {
 /// Runs the cluster until a signal ends it.
 pub(crate) fn run(arguments: &DevArguments) -> Result<(), Failure> {
     logging::begin(arguments.log_format, &arguments.log, "warn")?;
-    for variable in config::variables_of_start(&["log", "log_format"]) {
+    for variable in config::variables_of_start(&["log", "log_format", "metrics_listen"]) {
         tracing::warn!(
             "{variable} has no effect: it is a setting of `meridian start`, not of `meridian dev`"
         );
@@ -123,9 +126,16 @@ pub(crate) fn run(arguments: &DevArguments) -> Result<(), Failure> {
         let listen = process::available(&listen.collect::<Vec<_>>()).await;
         let listen = listen.map_err(|failure| failure.with_advice("choose another port with --port"))?;
         let telemetry = Telemetry::new(true, stop.clone());
-        let metrics = match arguments.metrics_port {
-            Some(port) => {
-                let listener = process::listen(SocketAddr::new(listen[0].ip(), port)).await;
+        let metrics = match (arguments.metrics_port, arguments.metrics_listen.as_deref()) {
+            (Some(port), _) => Some(SocketAddr::new(listen[0].ip(), port)),
+            (None, None | Some("")) => None,
+            (None, Some(address)) => {
+                process::resolve("MERIDIAN_METRICS_LISTEN", address).await?.first().copied()
+            }
+        };
+        let metrics = match metrics {
+            Some(address) => {
+                let listener = process::listen(address).await;
                 let advised = listener
                     .map_err(|failure| failure.with_advice("choose another port with --metrics-port"));
                 Some(telemetry.serve(advised?)?)

@@ -355,6 +355,7 @@ async fn run(shard: ShardId, node: NodeId, queue: Weak<ProposalQueue>, state: Ar
             // Proxies send commands as soon as they hear of the election. Entries depend on the applied state, so they
             // wait for the first entry of the term. The wait also ends when the replica is closed.
             drop(leadership.wait_for(|now| !is_new_leader(node, *now)).await);
+            queue.waiting.lock().pacer.assume(group.round_trip());
         }
         let _turn = queue.turn.lock();
         match wake {

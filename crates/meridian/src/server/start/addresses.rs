@@ -53,6 +53,9 @@ pub(super) async fn for_clients(config: &Config, node: &str) -> Result<ClientAdd
     let first = listen.first();
     let given = Some(&config.client_advertise).filter(|address| !address.is_empty());
     let given = given.map(|address| complete(address, first.port())).transpose().map_err(Failure::usage)?;
+    // Clients of this listener need no advertised address, so a single node may listen on all interfaces without one.
+    let given =
+        given.or_else(|| first.ip().is_unspecified().then(|| format!("{}:{}", host_of(node), first.port())));
     let usual = advertised("client_advertise", given, first, node)?;
     let mut named = BTreeMap::new();
     for (listener, NamedAddresses { addresses, listener: client_listener, .. }) in
@@ -78,7 +81,7 @@ fn advertised(
     listen: SocketAddr,
     node: &str,
 ) -> Result<String, Failure> {
-    let host = node.rsplit_once(':').map_or(node, |(host, _)| host);
+    let host = host_of(node);
     if let Some(given) = given {
         Ok(given)
     } else if !listen.ip().is_unspecified() {
@@ -151,6 +154,10 @@ fn is_own(address: SocketAddr) -> io::Result<bool> {
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(address)?;
     Ok(socket.local_addr()?.ip() == address.ip())
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
 fn is_loopback(host: &str) -> bool {

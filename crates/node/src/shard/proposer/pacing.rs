@@ -22,15 +22,22 @@ pub(super) struct EntryPacer {
     /// How long the quickest entry took, in this window and in the one before.
     quickest: [Duration; 2],
     since: Instant,
+    /// Stands in for the latency until an entry has been applied.
+    expected: Duration,
 }
 
 impl Default for EntryPacer {
     fn default() -> EntryPacer {
-        EntryPacer { quickest: [Duration::MAX; 2], since: Instant::now() }
+        EntryPacer { quickest: [Duration::MAX; 2], since: Instant::now(), expected: Duration::ZERO }
     }
 }
 
 impl EntryPacer {
+    /// Sets the latency to assume before the first entry, so that a new leader's second entry need not wait for it.
+    pub(super) fn assume(&mut self, latency: Duration) {
+        self.expected = latency;
+    }
+
     /// Records the latency of an applied entry.
     pub(super) fn took(&mut self, time: Duration, now: Instant) {
         if now.saturating_duration_since(self.since) >= LATENCY_WINDOW {
@@ -43,9 +50,9 @@ impl EntryPacer {
     /// How long after the last entry the next may be proposed. `None` means no pacing: wait until the queue is worth
     /// an entry, or one completes.
     pub(super) fn distance(&self) -> Option<Duration> {
-        let quickest = *self.quickest.iter().min()?;
-        let distance = quickest / ENTRIES_IN_FLIGHT_MAX as u32;
-        (quickest != Duration::MAX && distance >= TIMER_RESOLUTION).then_some(distance)
+        let quickest = self.quickest.into_iter().min().filter(|quickest| *quickest != Duration::MAX);
+        let distance = quickest.unwrap_or(self.expected) / ENTRIES_IN_FLIGHT_MAX as u32;
+        (distance >= TIMER_RESOLUTION).then_some(distance)
     }
 }
 
@@ -60,6 +67,8 @@ mod tests {
         let mut pacer = EntryPacer::default();
         let now = pacer.since;
         assert_eq!(pacer.distance(), None, "nothing is known yet");
+        pacer.assume(MS(32));
+        assert_eq!(pacer.distance(), Some(MS(2)));
         pacer.took(MS(160), now);
         assert_eq!(pacer.distance(), Some(MS(10)));
         pacer.took(MS(80), now);
