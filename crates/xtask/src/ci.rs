@@ -1,6 +1,10 @@
 //! The steps of the CI, and their writing twin.
 
-use std::process::{Command, Stdio};
+use std::{
+    path::PathBuf,
+    process::{Command, Stdio},
+    thread,
+};
 
 use anyhow::{Context, Result};
 use clap::Args;
@@ -47,6 +51,9 @@ pub(crate) struct CiOptions {
     /// Seeds of the simulation.
     #[arg(long, default_value_t = CI_SEEDS)]
     seeds: u32,
+    /// A program to run while the simulation builds and runs. That step only computes, so a test that mostly waits is free.
+    #[arg(long, value_name = "PROGRAM")]
+    beside_simulation: Option<PathBuf>,
 }
 
 /// What `cargo xtask sim` takes.
@@ -82,7 +89,14 @@ pub(crate) fn run(options: &CiOptions) -> Result<()> {
     }
     let mut sim = simulate(&SimOptions { seeds: options.seeds, first: 0, args: Vec::new() })?;
     // Clippy compiles it, with its lints: to check all that it depends on once more would take minutes.
-    step("clippy and seeds of the simulation", sim.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver"))?;
+    sim.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
+    thread::scope(|scope| {
+        let beside = options.beside_simulation.as_ref().map(|program| {
+            scope.spawn(move || step(&program.to_string_lossy(), Command::new(program).stdin(Stdio::null())))
+        });
+        step("clippy and seeds of the simulation", &mut sim)?;
+        beside.map_or(Ok(()), |thread| thread.join().expect("a step does not panic"))
+    })?;
     test(&[])
 }
 

@@ -149,8 +149,8 @@ impl Proxy {
     }
 
     /// Must precede the leadership transfers of a graceful shutdown, and [`Proxy::leave`] must follow them.
-    pub(crate) fn begin_departure(&self) {
-        self.db.process().begin_departure();
+    pub(crate) async fn begin_departure(&self) {
+        self.db.begin_departure().await;
     }
 
     /// Drains the proxy of a node that has transferred its leaderships. Clients of cluster listeners are first

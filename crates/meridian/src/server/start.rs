@@ -223,7 +223,7 @@ async fn serve(
         // A node that has failed cannot serve, so waiting would only prolong the outage.
         let is_planned = matches!(result, Ok(ServerExit::Stop | ServerExit::Pause(_)));
         proxy.withdraw(if is_planned { config.shutdown_delay.0 } else { Duration::ZERO }).await;
-        proxy.begin_departure();
+        proxy.begin_departure().await;
     }
     // Transfer the leaderships before draining, so that the remaining clients follow them to the new leaders.
     member.hand_over().await;

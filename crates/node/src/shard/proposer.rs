@@ -341,6 +341,7 @@ async fn run(shard: ShardId, node: NodeId, queue: Weak<ProposalQueue>, state: Ar
             biased;
             () = queue.wakeup.notified() => WakeReason::QueueChanged,
             () = state.due_moved() => WakeReason::DueMoved,
+            Ok(()) = leadership.changed() => WakeReason::LeadershipChanged,
             // The state keeps the sender alive.
             Ok(()) = pressure.changed() => WakeReason::MemoryPressure,
             () = sleep_until(queue.gathered_at()) => WakeReason::QueueChanged,
@@ -370,7 +371,7 @@ async fn run(shard: ShardId, node: NodeId, queue: Weak<ProposalQueue>, state: Ar
                     return;
                 }
             }
-            WakeReason::DueMoved | WakeReason::MemoryPressure => {}
+            WakeReason::DueMoved | WakeReason::MemoryPressure | WakeReason::LeadershipChanged => {}
             WakeReason::Due => {
                 tracing::trace!(%shard, "proposing a tick: an expiry is due");
                 propose_tick(&queue, &state, &group);
@@ -400,6 +401,7 @@ enum WakeReason {
     QueueChanged,
     DueMoved,
     MemoryPressure,
+    LeadershipChanged,
     Due,
 }
 

@@ -5,7 +5,7 @@
 //! that is no longer listed. An idle client gets no `MOVED` at all. So a departure has these steps:
 //!
 //! 1. The commands of subscribed connections are forwarded, not redirected. In a shutdown, this begins before the
-//!    leaderships are transferred.
+//!    leaderships are transferred, and the other nodes stop listing this one as a replica ([`stopping`]).
 //! 2. Those connections get the push `SMIGRATED` with the new masters. The client then waits for its in-flight
 //!    commands, sends the queued ones to the new masters, and disconnects.
 //! 3. A connection for which the push is unsafe (see [`migrated_push`]) gets `MOVED` instead. In a shutdown, the reply
@@ -18,6 +18,7 @@
 //! same new destination at once.
 
 mod push;
+pub(crate) mod stopping;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +35,7 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use self::push::migrated_push;
+use self::{push::migrated_push, stopping::StoppingNodes};
 use super::nodes::ClusterNodes;
 use crate::{AdvertisedNode, DatabaseState, ListenerKind, clients::ClientFlags, session::Session};
 
@@ -43,8 +44,8 @@ pub(crate) const REPLICA_READERS: &[u8] = b"REPLICA-READERS";
 
 /// How long a shutdown waits to learn the new leaders. It allows for an election and another leadership transfer.
 const NEW_LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for a node's answer to [`REPLICA_READERS`].
-const REPLICA_READERS_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for a node's answer to [`REPLICA_READERS`] or [`stopping::STOPPING`].
+const NODE_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Connections that are notified within this time share an announcement.
 const ANNOUNCEMENT_TTL: Duration = Duration::from_millis(500);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -91,6 +92,8 @@ pub(crate) struct Departure {
     last_command: Mutex<Option<Instant>>,
     /// The leaders at the last two polls, newest first.
     recent_leaders: Mutex<[BTreeMap<ShardId, NodeId>; 2]>,
+    /// The other nodes that are shutting down.
+    pub(crate) stopping: StoppingNodes,
 }
 
 /// The facts from which each connection builds its push.
@@ -112,7 +115,7 @@ impl DepartureAnnouncement {
 
 impl Departure {
     /// Marks the start of the leadership transfers.
-    pub(crate) fn begin(&self) {
+    fn begin(&self) {
         self.has_begun.store(true, Ordering::Relaxed);
     }
 
@@ -164,6 +167,14 @@ impl Departure {
         while let Some(until) = self.busy_until().filter(|_| Instant::now() < deadline) {
             sleep_until(until.min(deadline)).await;
         }
+    }
+}
+
+/// Begins a shutdown, before the leaderships are transferred.
+pub(crate) async fn begin(db: &DatabaseState) {
+    db.process.departure.begin();
+    if has_subscribers(db) {
+        stopping::tell_other_nodes(db).await;
     }
 }
 
@@ -277,7 +288,7 @@ async fn ask_for_replica_readers(db: &DatabaseState, node_id: &str) -> Option<BT
     let mut request = Vec::new();
     write_command(&mut request, std::iter::once(REPLICA_READERS));
     let asked = db.pubsub.follower.ask(&query_name(node_id), request.into());
-    let Ok(QueryOutcome::Given(answer)) = timeout(REPLICA_READERS_TIMEOUT, asked).await else { return None };
+    let Ok(QueryOutcome::Given(answer)) = timeout(NODE_QUERY_TIMEOUT, asked).await else { return None };
     let numbers = std::str::from_utf8(&answer).ok()?.split_ascii_whitespace();
     numbers.map(|number| number.parse().ok().map(DatabaseId)).collect()
 }
@@ -304,7 +315,7 @@ pub(crate) async fn announce(db: &DatabaseState) {
 }
 
 /// Returns the push for a connection that is [`MaintenanceSubscription::Due`], if it gets one. Waits for at most
-/// [`REPLICA_READERS_TIMEOUT`] for each new master.
+/// [`NODE_QUERY_TIMEOUT`] for each new master.
 pub(crate) async fn notify(session: &mut Session, db: &DatabaseState) -> Option<Vec<u8>> {
     let departure = &db.process.departure;
     let mut push = None;

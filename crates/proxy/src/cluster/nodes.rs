@@ -99,8 +99,11 @@ impl ClusterNodes {
         let mut advertised = ClusterNodes { members, own, groups, tls };
         if listener.is_cluster() {
             advertised.list_masters_as_replicas(&shards, listener.kind, address.ip());
-            if db.process.is_leaving() {
-                advertised.fail_as_replica(own);
+            for node in 0..advertised.members.len() {
+                let is_stopping = db.process.departure.stopping.contains(&advertised.members[node].id);
+                if is_stopping || node == own && db.process.is_leaving() {
+                    advertised.fail_as_replica(node);
+                }
             }
         }
         advertised

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     DatabaseState,
     clients::{OF_DATABASE, UnblockMode, words_of},
-    cluster::departure::{REPLICA_READERS, replica_readers},
+    cluster::departure::{REPLICA_READERS, replica_readers, stopping::STOPPING},
 };
 
 const YES: Bytes = Bytes::from_static(b"1");
@@ -75,6 +75,10 @@ impl DatabaseState {
                 client(id).and_then(|client| self.tracking.deliver_redirected(&client, None).then_some(YES)),
             ),
             [REPLICA_READERS] => answer(Some(replica_readers(self))),
+            [STOPPING, node_id] => {
+                self.process.departure.stopping.note(node_id);
+                answer(Some(YES))
+            }
             _ => {
                 tracing::debug!("malformed client request from another process");
                 answer(None)

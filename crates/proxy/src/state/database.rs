@@ -58,6 +58,12 @@ pub struct DatabaseState {
 }
 
 impl DatabaseState {
+    /// Suspends `MOVED` for the clients that expect a maintenance notification, and tells the other nodes. Called on the
+    /// default database of a node that is shutting down, before it transfers its leaderships.
+    pub async fn begin_departure(&self) {
+        crate::cluster::departure::begin(self).await;
+    }
+
     /// Creates the state of the default database, without connections.
     pub(crate) fn first(process: Arc<ProcessState>, cluster: Arc<dyn ClusterView>) -> DatabaseState {
         let (router, users) = (&process.router, Users::new(&process.config.load().password));

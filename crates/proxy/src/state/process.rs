@@ -102,12 +102,6 @@ impl ProcessState {
         self.is_stopping.load(Ordering::Relaxed)
     }
 
-    /// Suspends `MOVED` for the clients that expect a maintenance notification. Called on a node that is shutting down,
-    /// before it transfers its leaderships.
-    pub fn begin_departure(&self) {
-        self.departure.begin();
-    }
-
     /// Starts redirecting the clients of cluster listeners to other nodes. Called on a node that has transferred its
     /// leaderships and is shutting down.
     pub fn begin_redirecting_clients(&self) {

@@ -207,7 +207,9 @@ impl DevMachine {
     /// Stops the proxy and the node and closes their connections, as the exit of a separate process would.
     async fn end(&mut self, member: Arc<Member>, graceful: bool) {
         if graceful {
-            self.proxy.iter().for_each(Proxy::begin_departure);
+            if let Some(proxy) = &self.proxy {
+                proxy.begin_departure().await;
+            }
             member.hand_over().await;
         }
         match self.proxy.take() {

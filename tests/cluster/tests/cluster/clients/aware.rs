@@ -50,9 +50,7 @@ fn node_redis_through_a_stop(cluster: &mut Cluster, after_busiest: usize, option
     writer.go_on()?;
     cluster.node(stops).stop(WITHIN)?;
     writer.go_on()?;
-    writer.finish()?;
-    cluster.start_node(stops)?;
-    cluster.wait_ready()
+    writer.finish()
 }
 
 #[test]
@@ -89,10 +87,11 @@ fn node_redis_sees_no_error_when_a_master_is_drained_and_killed_later() {
 
 #[test]
 fn node_redis_with_replicas_sees_no_error_when_a_master_or_a_replica_stops() {
-    Setup::new(3).cluster_clients().run(|cluster| {
-        node_redis_through_a_stop(cluster, 0, &["replicas"])?;
-        node_redis_through_a_stop(cluster, 1, &["replicas"])
-    });
+    for after_busiest in [0, 1] {
+        Setup::new(3)
+            .cluster_clients()
+            .run(|cluster| node_redis_through_a_stop(cluster, after_busiest, &["replicas"]));
+    }
 }
 
 /// Databases go to the nodes of another region while clients write to them.
