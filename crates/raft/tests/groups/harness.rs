@@ -19,7 +19,10 @@ use tokio::{
     sync::{oneshot, watch},
 };
 
-use crate::ledger::{Ledger, State};
+use crate::{
+    jitter::jittery_line,
+    ledger::{Ledger, State},
+};
 
 /// The subdirectories of a node's data directory.
 const PARTS: [&str; 2] = ["log", "snapshots"];
@@ -70,6 +73,8 @@ pub(crate) struct Cluster {
     pub(crate) skipped: BTreeSet<(ShardId, u64)>,
     /// Nodes whose inbound bandwidth is limited to this many bytes per second, from their next start.
     pub(crate) slow: BTreeMap<u64, u32>,
+    /// Whether nodes that are started from now on are behind a [`jittery_line`].
+    pub(crate) has_jitter: bool,
     /// How long a snapshot restore takes on nodes that are started from now on.
     pub(crate) restore_takes: Duration,
 }
@@ -89,6 +94,7 @@ impl Cluster {
             snapshot_bytes_per_second: 64 << 20,
             skipped: BTreeSet::new(),
             slow: BTreeMap::new(),
+            has_jitter: false,
             restore_takes: Duration::ZERO,
         }
     }
@@ -212,6 +218,7 @@ impl Cluster {
         let address = listener.local_addr().unwrap().to_string();
         let address = match self.slow.get(&node) {
             Some(bytes_per_second) => slow_line(address, *bytes_per_second),
+            None if self.has_jitter => jittery_line(address).await,
             None => address,
         };
         self.addresses.insert(NodeId(node), address);

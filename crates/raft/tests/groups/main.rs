@@ -5,6 +5,7 @@
 
 mod elections;
 mod harness;
+mod jitter;
 mod ledger;
 mod membership;
 mod protocol;
