@@ -231,7 +231,7 @@ fn a_large_reply_is_whole_and_short_connections_leave_nothing() {
             Ok(list.as_str().unwrap_or_default().lines().count())
         };
         let mut left = Vec::new();
-        for _ in 0..2 {
+        for _ in 0..3 {
             for _ in 0..CONNECTIONS {
                 let reply = connect(cluster, 0)?.post("/", &[], r#"["GET","none"]"#)?;
                 ensure!(reply.body == r#"{"result":null}"#, "{reply:?}");
@@ -240,11 +240,11 @@ fn a_large_reply_is_whole_and_short_connections_leave_nothing() {
             until(WITHIN, "the end of all connections", || clients().is_ok_and(|clients| clients == 2))?;
             left.push((files(), memory(process)?));
         }
-        let [(files, bytes), (files_after, bytes_after)] = left[..] else { unreachable!("two rounds") };
+        let [(files, first), (_, second), (files_after, third)] = left[..] else { unreachable!("three rounds") };
         ensure!(files_after <= files + 2, "{files} files, then {files_after}");
-        // A leaked connection would hold 40 KB. The allocator takes memory from the system 2 MB at a time.
-        let grown = bytes_after.saturating_sub(bytes);
-        ensure!(grown < CONNECTIONS as u64 * 3000, "{grown} bytes more after {CONNECTIONS} connections");
+        // A leak grows in every round, whereas the allocator takes several megabytes from the system only now and then.
+        let grown = second.saturating_sub(first).min(third.saturating_sub(second));
+        ensure!(grown < CONNECTIONS as u64 * 1000, "{grown} bytes more after {CONNECTIONS} connections");
         Ok(())
     });
 }
