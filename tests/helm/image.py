@@ -38,6 +38,9 @@ class Image:
         (root / "etc/hosts").write_text(hosts)
         (root / "etc/resolv.conf").write_text(f"nameserver {GATEWAY}\n")
         (root / "etc/nsswitch.conf").write_text("hosts: files dns\n")
+        configuration = root / self.environment["MERIDIAN_CONFIG"].lstrip("/")
+        configuration.parent.mkdir()
+        shutil.copyfile(DEPLOY / "docker/node.toml", configuration)
         for name in ["lib", "lib64"]:
             (root / name).symlink_to(f"usr/{name}")
         system = [(Path(path), path, True) for path in ["/usr", "/proc", "/dev"]]
