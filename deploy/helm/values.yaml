@@ -18,10 +18,11 @@ region: local
 # and later copy from the machine. A pod without that label is in the zone "unknown".
 zone: ""
 
-# The arguments of `meridian init`. They have no effect on an existing cluster.
+# The arguments of `meridian init`. They do not change an existing cluster.
 init:
   enabled: true
   shards: 1
+  # Also the number of nodes that a scale-down must leave.
   replication: 3
 
 # Further startup settings, for example {round_trip: 220ms, log_format: json, proxy_protocol_from: [10.0.0.0/24]}.
@@ -77,7 +78,7 @@ peers:
 hooks:
   # Refuses an upgrade while a replica is missing, because restarting another pod could cost a shard its quorum.
   upgradeCheck: true
-  # Moves the data off the pods that a lower `replicas` deletes.
+  # Drains the nodes whose pods a lower `replicas` deletes, and removes them from the cluster afterwards.
   scaleDown: true
 
 shutdown:

@@ -56,11 +56,11 @@ find_seed() {
     return 1
 }
 
-# Selects from `nodes` the numbers of those whose pods a StatefulSet with REPLICAS pods does not have.
+# Selects from `nodes` those whose pods a StatefulSet with REPLICAS pods does not have.
 surplus() {
     awk -v prefix="$STATEFUL_SET-" -v suffix=".$PEER_DOMAIN:7400" -v replicas="$REPLICAS" '
         { ordinal = substr($2, length(prefix) + 1) + 0 }
-        $2 == prefix ordinal suffix && ordinal >= replicas && !/declared lost/ { print $1 }'
+        $2 == prefix ordinal suffix && ordinal >= replicas && !/declared lost/'
 }
 
 # Prints the `cluster` or the `node` to which the data directory belongs.

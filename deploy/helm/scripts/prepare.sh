@@ -1,6 +1,6 @@
 # shellcheck shell=sh disable=SC2154
 # Renames the data directory of a removed node, so that the pod joins as a new node. It deletes nothing.
-# As an init container it runs once per pod: a pod whose node was just removed does not rejoin before it is deleted.
+# As an init container it runs once per pod: a node that is removed while it runs does not rejoin by itself.
 
 [ -e "$MERIDIAN_DATA/identity" ] || exit 0
 node=$(identity node)

@@ -3,9 +3,9 @@
 
 advice="To upgrade regardless, set hooks.upgradeCheck=false"
 find_seed || fail "no node reaches the leader of the meta group. $advice"
-leaving=$(echo "$members" | surplus | tr '\n' ' ')
+leaving=$(echo "$members" | surplus | awk '{ printf " %s", $1 }')
 report=$(status "$seed")
-missing=$(echo "$report" | replicas | awk -v leaving=" $leaving" '
+missing=$(echo "$report" | replicas | awk -v leaving="$leaving " '
     $2 == "null" && !seen[$1]++ { print "shard " $1 " has no leader" }
     index(leaving, " " $4 " ") { next }
     $5 != "open" { print "node " $4 " does not run its replica of shard " $1; next }
