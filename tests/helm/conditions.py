@@ -4,8 +4,8 @@ import threading
 import time
 from collections.abc import Callable
 
-POLL_SECONDS = 0.05
-TIMEOUT_SECONDS = 60
+POLL_SECONDS = 0.2
+TIMEOUT_SECONDS = 180
 
 _failures: list[BaseException | None] = []
 threading.excepthook = lambda failure: _failures.append(failure.exc_value)

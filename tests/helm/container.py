@@ -19,7 +19,7 @@ class Container:
             else:
                 value = _field(pod["metadata"], variable["valueFrom"]["fieldRef"]["fieldPath"])
             self._variables[variable["name"]] = value
-        self._environment = defaults | self._variables
+        self.environment = defaults | self._variables
         user = pod["spec"]["securityContext"]
         self._enter = [
             *(find_program("nsenter"), f"--net=/run/netns/{interface.namespace}"),
@@ -31,14 +31,14 @@ class Container:
         command = self._enter + [self._expand(word) for word in self.spec["command"]]
         with log.open("ab") as output:
             return subprocess.Popen(
-                command, env=self._environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output
+                command, env=self.environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output
             )
 
     def execute(self, command: list[str], timeout: float) -> subprocess.CompletedProcess[str]:
         """Runs a probe, or a command of `kubectl exec`."""
         return subprocess.run(
             self._enter + [self._expand(word) for word in command],
-            env=self._environment,
+            env=self.environment,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,

@@ -5,7 +5,7 @@ import signal
 
 from conditions import wait_until
 from machine import Machine, run
-from release import HookError, Release
+from release import Release
 from writer import Writer
 
 
@@ -60,12 +60,7 @@ def upgrade(machine: Machine, release: Release, writer: Writer) -> None:
 def lose_volume(machine: Machine, release: Release) -> None:
     (lost,) = (node["id"] for node in release.pods[0].query("node", "list") if "meridian-0." in node["address"])
     release.delete_pods([0], signal.SIGKILL)
-    try:
-        release.upgrade({"image": {"repository": "localhost/meridian", "tag": "3"}})
-    except HookError as error:
-        assert f"node {lost} does not run its replica" in str(error), error
-    else:
-        raise AssertionError("an upgrade has begun while a node was down")
+    release.expect_refusal({"podAnnotations": {"new": "template"}}, f"node {lost} does not run its replica")
 
     shutil.rmtree(release.volume(0))
     release.create_pod(0)

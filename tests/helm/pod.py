@@ -14,7 +14,7 @@ from container import Container
 from helm import Object
 from machine import Machine
 
-_PROBE_SECONDS = 0.4
+_PROBE_SECONDS = 0.7
 
 
 class Pod:
@@ -30,8 +30,8 @@ class Pod:
         self.is_terminating = False
         # The output of the latest startup probe, if it has failed.
         self.startup_failure = ""
-        # The exit code of each run of the main container.
-        self.exit_codes: list[int] = []
+        # Whether the pod of a Job has exited with 0.
+        self.has_succeeded = False
         self._machine = machine
         self._retries = retries
         self._signal = signal.SIGTERM
@@ -52,10 +52,6 @@ class Pod:
     def has_ended(self) -> bool:
         return not self._kubelet.is_alive()
 
-    @property
-    def has_succeeded(self) -> bool:
-        return self.exit_codes[-1:] == [0]
-
     def wait_for_redundancy(self) -> None:
         command = ["meridian", "status", "--strict"]
         wait_until("full redundancy", lambda: self.container.execute(command, TIMEOUT_SECONDS).returncode == 0)
@@ -72,7 +68,11 @@ class Pod:
     def passes(self, probe: str) -> bool:
         spec = self.container.spec[probe]
         if "exec" in spec:
-            done = self.container.execute(spec["exec"]["command"], spec["timeoutSeconds"])
+            try:
+                done = self.container.execute(spec["exec"]["command"], spec["timeoutSeconds"])
+            except subprocess.TimeoutExpired:
+                self._note(f"{probe}: timed out")
+                return False
             output = (done.stdout + done.stderr).strip()
             if output and output != self.startup_failure:
                 self._note(f"{probe}: {output}")
@@ -104,17 +104,22 @@ class Pod:
             code = container.start(self.log).wait()
             assert code == 0, f"an init container of {self.name} has exited with {code}"
         if self.manifest["spec"].get("restartPolicy") == "Never":
-            while not self.has_succeeded and len(self.exit_codes) <= self._retries:
-                self.exit_codes.append(self.container.start(self.log).wait())
+            self.has_succeeded = any(self.container.start(self.log).wait() == 0 for _ in range(1 + self._retries))
             return
-        while not self._deleted.is_set():
-            process = self.container.start(self.log)
-            self._supervise(process)
-            self.is_ready = False
-            if process.poll() is None:
-                process.send_signal(self._signal)
-            self.exit_codes.append(process.wait(self.manifest["spec"]["terminationGracePeriodSeconds"]))
-            self._deleted.wait(_PROBE_SECONDS)
+        process = self.container.start(self.log)
+        self._supervise(process)
+        self.is_ready = False
+        assert process.poll() is None, f"{self.name} has exited by itself, with {process.returncode}"
+        self._stop(process)
+
+    def _stop(self, process: subprocess.Popen[bytes]) -> None:
+        signalled = time.monotonic()
+        process.send_signal(self._signal)
+        code = process.wait(self.manifest["spec"]["terminationGracePeriodSeconds"])
+        if self._signal == signal.SIGTERM:
+            assert code == 0, f"{self.name} has exited with {code} after SIGTERM"
+            delay = int(self.container.environment["MERIDIAN_SHUTDOWN_DELAY"].removesuffix("s"))
+            assert time.monotonic() - signalled >= delay, f"{self.name} has not waited for Services to move on"
 
     def _supervise(self, process: subprocess.Popen[bytes]) -> None:
         """Probes the container until it exits or the pod is deleted."""

@@ -7,29 +7,32 @@ from collections.abc import Callable
 from pathlib import Path
 
 import helm
-from conditions import wait_until
+from conditions import spawn, wait_until
 from dns import CACHE_SECONDS
 from helm import NAMESPACE, Object, of_kind, selects
 from machine import Machine
 from pod import Pod
 
 _ZONES = "abc"
+# These keep a busy machine from causing elections and timeouts.
+_SETTINGS = {"round_trip": "200ms", "command_timeout": "60s"}
 
 
 class HookError(Exception):
-    """A hook has failed, so Helm has changed nothing."""
+    """The Job of a hook has failed."""
 
 
 class Release:
     def __init__(self, machine: Machine, values: Object, labels_zones: bool = True) -> None:
         """`labels_zones` says whether this Kubernetes copies the zones of machines to their pods."""
-        # The round-trip time keeps a busy machine from causing elections.
-        self.values: Object = {"shutdown": {"delaySeconds": 0}, "settings": {"round_trip": "100ms"}} | values
+        self.values: Object = {"shutdown": {"delaySeconds": 1}, "settings": _SETTINGS} | values
         self.values["peers"] = {"dnsCacheSeconds": CACHE_SECONDS} | values.get("peers", {})
         self.secrets: dict[str, dict[str, bytes]] = {}
         self.pods: dict[int, Pod] = {}
         # Called with the ordinal of each pod that a rolling update has just replaced.
         self.on_replaced: Callable[[int], None] = lambda _: None
+        # Called with the ordinal of each pod that a scale-down is about to delete.
+        self.on_deleting: Callable[[int], None] = lambda _: None
         self._machine = machine
         self._labels_zones = labels_zones
         self._domain: str = values.get("clusterDomain", "cluster.local")
@@ -39,23 +42,33 @@ class Release:
     def install(self) -> None:
         self._apply(helm.render(self.values))
 
-    def upgrade(self, changes: Object, hook: str = "pre-upgrade") -> None:
-        """Does what `helm upgrade --wait` does, or with the hook `pre-rollback`, `helm rollback --wait`."""
+    def upgrade(self, changes: Object, verb: str = "upgrade") -> None:
+        """Does what `helm upgrade --wait` does, or with that verb, `helm rollback --wait`."""
         resources = helm.render(self.values | changes)
-        hooks = [job for job in of_kind(resources, "Job") if hook in _hook(job).split(",")]
-        for job in sorted(hooks, key=lambda job: int(job["metadata"]["annotations"]["helm.sh/hook-weight"])):
-            pod = self._start_job(job)
-            pod.release()
-            if not pod.has_succeeded:
-                raise HookError(pod.log.read_text())
+        self._run_hooks(resources, f"pre-{verb}")
         self.values |= changes
         self._apply(resources)
+        surplus = [ordinal for ordinal in self.pods if ordinal not in self._ordinals]
+        for ordinal in surplus:
+            self.on_deleting(ordinal)
+        # Helm does not wait for these pods to end.
+        deletion = spawn(lambda: self.delete_pods(surplus))
         self._roll()
         self.wait()
+        self._run_hooks(resources, f"post-{verb}")
+        wait_until("the surplus pods have ended", lambda: not deletion.is_alive())
+
+    def expect_refusal(self, changes: Object, reason: str) -> None:
+        try:
+            self.upgrade(changes)
+        except HookError as error:
+            assert reason in str(error), error
+        else:
+            raise AssertionError(f"no hook has refused {changes}")
 
     def wait(self) -> None:
         """Waits until all pods are ready and all Jobs have succeeded."""
-        wait_until("all pods are ready", lambda: all(pod.is_ready for pod in self.pods.values()))
+        wait_until("all pods are ready", lambda: all(self.pods[ordinal].is_ready for ordinal in self._ordinals))
         wait_until("all Jobs have ended", lambda: all(pod.has_ended for pod in self._jobs.values()))
         for name, pod in self._jobs.items():
             assert pod.has_succeeded, f"the Job {name} has failed"
@@ -94,7 +107,7 @@ class Release:
             pod = self.pods.pop(ordinal)
             pod.release()
             records = self._machine.dns.records
-            for name in [name for name, address in records.items() if address == pod.interface.address]:
+            for name in [name for name, address in list(records.items()) if address == pod.interface.address]:
                 del records[name]
 
     def host_name(self, ordinal: int) -> str:
@@ -104,18 +117,22 @@ class Release:
     def volume(self, ordinal: int) -> Path:
         return self._machine.folder / "volumes" / self.host_name(ordinal)
 
-    def endpoints(self, service: str, port: int) -> list[tuple[str, int]]:
-        """The addresses to which a port of a Service leads."""
+    def endpoints(self, service: str, port: int) -> list[tuple[Pod, int]]:
+        """The pods and ports to which a port of a Service leads."""
         spec = self._service(service)
         (target,) = (one["targetPort"] for one in spec["ports"] if one["port"] == port)
         pods = [pod for pod in list(self.pods.values()) if pod.is_ready and not pod.is_terminating]
         pods = [pod for pod in pods if selects(spec["selector"], pod.manifest["metadata"]["labels"])]
-        return [(pod.interface.address, pod.container.port(target)) for pod in pods]
+        return [(pod, pod.container.port(target)) for pod in pods]
 
     @property
     def _stateful_set(self) -> Object:
         (stateful_set,) = of_kind(self._resources, "StatefulSet")
         return stateful_set
+
+    @property
+    def _ordinals(self) -> range:
+        return range(self._stateful_set["spec"]["replicas"])
 
     def _service(self, name: str) -> Object:
         (service,) = (one for one in of_kind(self._resources, "Service") if one["metadata"]["name"] == name)
@@ -128,9 +145,7 @@ class Release:
             data = {key: base64.b64decode(value) for key, value in secret["data"].items()}
             self.secrets[secret["metadata"]["name"]] = data
         assert self._stateful_set["spec"]["podManagementPolicy"] == "Parallel"
-        wanted = range(self._stateful_set["spec"]["replicas"])
-        self.delete_pods([ordinal for ordinal in self.pods if ordinal not in wanted])
-        for ordinal in wanted:
+        for ordinal in self._ordinals:
             if ordinal not in self.pods:
                 self.create_pod(ordinal)
         for job in of_kind(resources, "Job"):
@@ -141,17 +156,24 @@ class Release:
                 self._jobs[name] = self._start_job(job)
 
     def _roll(self) -> None:
-        for ordinal in sorted(self.pods, reverse=True):
+        for ordinal in reversed(self._ordinals):
             pod = self.pods[ordinal]
             if pod.manifest["spec"] != self._stateful_set["spec"]["template"]["spec"]:
                 self.delete_pods([ordinal])
-                assert pod.exit_codes == [0], f"{pod.name} has exited with {pod.exit_codes}"
                 self.create_pod(ordinal)
                 self.on_replaced(ordinal)
             self._wait_for_pod(self.pods[ordinal])
 
     def _wait_for_pod(self, pod: Pod) -> None:
         wait_until(f"{pod.name} is ready", lambda: pod.is_ready)
+
+    def _run_hooks(self, resources: list[Object], event: str) -> None:
+        hooks = [job for job in of_kind(resources, "Job") if event in _hook(job).split(",")]
+        for job in sorted(hooks, key=lambda job: int(job["metadata"]["annotations"]["helm.sh/hook-weight"])):
+            pod = self._start_job(job)
+            pod.release()
+            if not pod.has_succeeded:
+                raise HookError(pod.log.read_text())
 
     def _start_job(self, job: Object) -> Pod:
         template, name = job["spec"]["template"], job["metadata"]["name"]

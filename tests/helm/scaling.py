@@ -21,6 +21,11 @@ def scale_up(release: Release, replicas: int) -> None:
     wait_until("all nodes have replicas", lambda: all(node["replicas"] for node in nodes(release).values()))
 
 
+def check_drained(release: Release, ordinal: int) -> None:
+    node = nodes(release)[f"meridian-{ordinal}"]
+    assert node["replicas"] == 0, f"a pod is deleted before it is drained: {node}"
+
+
 def scenario(machine: Machine) -> None:
     release, writer = install(machine)
     first_pods = dict(release.pods)
@@ -29,6 +34,7 @@ def scenario(machine: Machine) -> None:
     writer.wait_for_writes()
     machine.report("scaled up to 5")
 
+    release.on_deleting = lambda ordinal: check_drained(release, ordinal)
     release.upgrade({"replicas": 3})
     assert sorted(nodes(release)) == ["meridian-0", "meridian-1", "meridian-2"]
     release.pods[0].wait_for_redundancy()
@@ -40,7 +46,7 @@ def scenario(machine: Machine) -> None:
     assert (release.volume(3) / f"data.removed-node-{removed}/audit.log").exists()
     machine.report("scaled up to 4")
 
-    release.upgrade({"replicas": 3}, hook="pre-rollback")
+    release.upgrade({"replicas": 3}, verb="rollback")
     assert len(nodes(release)) == 3
     assert release.pods == first_pods, "scaling has restarted a pod"
     machine.report(f"rolled back to 3, and read {writer.finish()} acknowledged writes back")

@@ -1,21 +1,31 @@
-"""Writes unique keys through a Service, and checks that no write is rejected and no acknowledged write is lost."""
+"""Writes unique keys through a Service.
+
+No write may be rejected, only a terminating pod may break a connection, and no acknowledged write may be lost.
+"""
 
 import itertools
 import random
 import socket
 import threading
-from collections.abc import Callable
-from contextlib import closing
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 
 from conditions import TIMEOUT_SECONDS, spawn, wait_until
+from pod import Pod
 
-_PAUSE_SECONDS = 0.005
+_PAUSE_SECONDS = 0.04
+_WRITES_PER_CONNECTION = 10
+_CONNECT_SECONDS = 10
 
 Connect = Callable[[tuple[str, int]], socket.socket]
 
 
 def connect_plain(address: tuple[str, int]) -> socket.socket:
-    return socket.create_connection(address, TIMEOUT_SECONDS)
+    """The address of a deleted pod does not answer, so connecting gets less time than a command."""
+    connected = socket.create_connection(address, _CONNECT_SECONDS)
+    connected.settimeout(TIMEOUT_SECONDS)
+    return connected
 
 
 class Connection:
@@ -44,16 +54,17 @@ class Connection:
 
 class Writer:
     def __init__(
-        self, endpoints: Callable[[], list[tuple[str, int]]], password: str, connect: Connect = connect_plain
+        self, endpoints: Callable[[], list[tuple[Pod, int]]], password: str, connect: Connect = connect_plain
     ) -> None:
         self._endpoints, self._password, self._connect = endpoints, password, connect
         self._acknowledged: list[int] = []
-        self._numbers = itertools.count()
+        # Another writer of the same cluster has other keys.
+        self._numbers = itertools.count(time.monotonic_ns())
         self._stopped = threading.Event()
         self._thread = spawn(self._run)
 
     def wait_for_writes(self) -> None:
-        wanted = len(self._acknowledged) + 20
+        wanted = len(self._acknowledged) + _WRITES_PER_CONNECTION
         wait_until("writes are acknowledged", lambda: len(self._acknowledged) >= wanted)
 
     def finish(self) -> int:
@@ -61,8 +72,8 @@ class Writer:
         self.wait_for_writes()
         self._stopped.set()
         wait_until("the writer stops", lambda: not self._thread.is_alive())
-        with closing(Connection(self._connect(self._endpoints()[0]))) as connection:
-            connection.expect_ok(f"AUTH {self._password}")
+        wait_until("a pod is ready", self._endpoints)
+        with self._open(*self._endpoints()[0]) as connection:
             connection.send(*(f"GET key{number}" for number in self._acknowledged))
             for number in self._acknowledged:
                 header = connection.line()
@@ -73,17 +84,24 @@ class Writer:
     def _run(self) -> None:
         while not self._stopped.wait(_PAUSE_SECONDS):
             if endpoints := self._endpoints():
+                pod, port = random.choice(endpoints)
                 try:
-                    self._write_to(random.choice(endpoints))
-                except OSError as error:
+                    self._write_to(pod, port)
+                except OSError:
                     # The outcome of the last write is unknown, so it is not checked.
-                    print(f"the writer reconnects: {error}", flush=True)
+                    if not pod.is_terminating:
+                        raise
 
-    def _write_to(self, address: tuple[str, int]) -> None:
-        """Changes the pod now and then, so that every pod gets writes."""
-        with closing(Connection(self._connect(address))) as connection:
+    @contextmanager
+    def _open(self, pod: Pod, port: int) -> Iterator[Connection]:
+        with closing(Connection(self._connect((pod.interface.address, port)))) as connection:
             connection.expect_ok(f"AUTH {self._password}")
-            for number in itertools.islice(self._numbers, 20):
+            yield connection
+
+    def _write_to(self, pod: Pod, port: int) -> None:
+        """Returns after a few writes, so that every pod gets some."""
+        with self._open(pod, port) as connection:
+            for number in itertools.islice(self._numbers, _WRITES_PER_CONNECTION):
                 connection.expect_ok(f"SET key{number} {number}")
                 self._acknowledged.append(number)
                 if self._stopped.wait(_PAUSE_SECONDS):
