@@ -32,24 +32,31 @@ def check_installation(release: Release) -> None:
     assert "http://meridian.data.svc.cluster.local:8079" in variables, variables
 
 
+def check_catches_up(machine: Machine, release: Release, ordinal: int) -> None:
+    """The pod's name still leads to its previous address. It must not be ready before its replicas have caught up."""
+    pod = release.pods[ordinal]
+    committed = {shard["id"]: shard["committed_index"] for shard in release.pods[0].query("status")["shards"]}
+    wait_until("the pod can serve clients", lambda: pod.passes("readinessProbe"))
+    assert not pod.passes("startupProbe"), "a pod has started although no leader reaches it"
+    machine.dns.thaw(release.host_name(ordinal))
+    wait_until(f"{pod.name} is ready", lambda: pod.is_ready)
+    status = pod.query("status")
+    (node,) = (node["id"] for node in status["nodes"] if node["address"].startswith(f"{pod.name}."))
+    for shard in status["shards"]:
+        (applied,) = (replica["applied_index"] for replica in shard["replicas"] if replica["node"] == node)
+        assert applied >= committed[shard["id"]], f"{pod.name} is ready before it has caught up: {shard}"
+
+
 def upgrade(machine: Machine, release: Release, writer: Writer) -> None:
     """The other nodes cannot reach the first new pod for a while, so its replicas stay behind."""
     machine.dns.freeze(release.host_name(2))
     replaced = []
 
     def check_replaced(ordinal: int) -> None:
-        pod, other = release.pods[ordinal], release.pods[(ordinal + 1) % 3]
         replaced.append(ordinal)
         writer.wait_for_writes()
-        committed = {shard["id"]: shard["committed_index"] for shard in other.query("status")["shards"]}
         if ordinal == 2:
-            wait_until("the pod can serve clients", lambda: pod.passes("readinessProbe"))
-            assert not pod.passes("startupProbe"), "a pod has started although no leader reaches it"
-            machine.dns.thaw(release.host_name(ordinal))
-        wait_until(f"{pod.name} is ready", lambda: pod.is_ready)
-        for shard in other.query("status")["shards"]:
-            applied = [replica["applied_index"] or 0 for replica in shard["replicas"]]
-            assert min(applied) >= committed[shard["id"]], f"{pod.name} is ready before it has caught up: {shard}"
+            check_catches_up(machine, release, ordinal)
 
     release.on_replaced = check_replaced
     release.upgrade({"image": {"repository": "localhost/meridian", "tag": "2"}})

@@ -9,12 +9,13 @@ import time
 from pathlib import Path
 from typing import Any
 
-from conditions import TIMEOUT_SECONDS, spawn, wait_until
+from conditions import TIMEOUT_SECONDS, pause_after, spawn, wait_until
 from container import Container
 from helm import Object
 from machine import Machine
 
-_PROBE_SECONDS = 0.7
+_PROBE_SECONDS = 1
+_JOB_BACKOFF_SECONDS = 2
 
 
 class Pod:
@@ -53,14 +54,23 @@ class Pod:
         return not self._kubelet.is_alive()
 
     def wait_for_redundancy(self) -> None:
-        command = ["meridian", "status", "--strict"]
-        wait_until("full redundancy", lambda: self.container.execute(command, TIMEOUT_SECONDS).returncode == 0)
+        self.meridian("status", "--strict")
 
     def meridian(self, *arguments: str) -> str:
-        """Runs an administration command as `kubectl exec` would."""
-        done = self.container.execute(["meridian", *arguments], TIMEOUT_SECONDS)
-        assert done.returncode == 0, f"meridian {' '.join(arguments)}: {done.stdout}{done.stderr}"
-        return done.stdout
+        """Runs an administration command as `kubectl exec` would, until it succeeds: an election makes it fail."""
+        command = ["meridian", *arguments]
+        output = ""
+
+        def succeeds() -> bool:
+            nonlocal output
+            done = self.container.execute(command, TIMEOUT_SECONDS)
+            output = done.stdout
+            if done.returncode != 0:
+                self._note(f"{' '.join(command)} has exited with {done.returncode}: {done.stderr.strip()}")
+            return done.returncode == 0
+
+        wait_until(f"{' '.join(command)} succeeds in {self.name}", succeeds)
+        return output
 
     def query(self, *arguments: str) -> Any:
         return json.loads(self.meridian(*arguments, "--json"))
@@ -104,13 +114,21 @@ class Pod:
             code = container.start(self.log).wait()
             assert code == 0, f"an init container of {self.name} has exited with {code}"
         if self.manifest["spec"].get("restartPolicy") == "Never":
-            self.has_succeeded = any(self.container.start(self.log).wait() == 0 for _ in range(1 + self._retries))
+            self._run_job()
             return
         process = self.container.start(self.log)
         self._supervise(process)
         self.is_ready = False
         assert process.poll() is None, f"{self.name} has exited by itself, with {process.returncode}"
         self._stop(process)
+
+    def _run_job(self) -> None:
+        for attempt in range(1 + self._retries):
+            if attempt > 0:
+                time.sleep(_JOB_BACKOFF_SECONDS)
+            self.has_succeeded = self.container.start(self.log).wait() == 0
+            if self.has_succeeded:
+                return
 
     def _stop(self, process: subprocess.Popen[bytes]) -> None:
         signalled = time.monotonic()
@@ -126,8 +144,11 @@ class Pod:
         spec = self.container.spec
         first_probe = time.monotonic() + spec["startupProbe"]["initialDelaySeconds"]
         has_started, unready, unhealthy = False, 0, 0
-        while not self._deleted.wait(_PROBE_SECONDS) and process.poll() is None:
-            has_started = has_started or (time.monotonic() >= first_probe and self.passes("startupProbe"))
+        pause: float = _PROBE_SECONDS
+        while not self._deleted.wait(pause) and process.poll() is None:
+            now = time.monotonic()
+            has_started = has_started or (now >= first_probe and self.passes("startupProbe"))
+            pause = pause_after(now, _PROBE_SECONDS)
             if not has_started:
                 continue
             unready = 0 if self.passes("readinessProbe") else unready + 1

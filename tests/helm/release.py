@@ -15,7 +15,7 @@ from pod import Pod
 
 _ZONES = "abc"
 # These keep a busy machine from causing elections and timeouts.
-_SETTINGS = {"round_trip": "200ms", "command_timeout": "60s"}
+_SETTINGS = {"round_trip": "500ms", "command_timeout": "60s"}
 
 
 class HookError(Exception):

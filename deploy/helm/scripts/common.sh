@@ -7,6 +7,15 @@ fail() {
     exit 1
 }
 
+# Runs a command up to five times, because it fails during an election. Moving replicas changes leaders.
+retry() {
+    for _ in 1 2 3 4; do
+        if "$@"; then return 0; fi
+        sleep 2
+    done
+    "$@"
+}
+
 # Turns JSON into one line per value, after the keys and indexes that lead to it: "shards 0 leader 2".
 flatten() {
     grep -oE '"([^"\\]|\\.)*"|[][{}:,]|[^][{}:," ]+' | awk '

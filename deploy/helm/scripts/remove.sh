@@ -8,5 +8,5 @@ done
 leaving=$(echo "$members" | surplus | awk '{ print $1 }')
 [ -n "$leaving" ] || echo "no node has to be removed"
 for node in $leaving; do
-    meridian node remove --address "$seed" --yes "$node"
+    retry meridian node remove --address "$seed" --yes "$node"
 done

@@ -2,7 +2,7 @@
 # Fails while a replica is missing or far behind. A StatefulSet waits only for the pods that it has updated.
 
 advice="To upgrade regardless, set hooks.upgradeCheck=false"
-find_seed || fail "no node reaches the leader of the meta group. $advice"
+retry find_seed || fail "no node reaches the leader of the meta group. $advice"
 leaving=$(echo "$members" | surplus | awk '{ printf " %s", $1 }')
 report=$(status "$seed")
 missing=$(echo "$report" | replicas | awk -v leaving="$leaving " '
