@@ -7,6 +7,15 @@ fail() {
     exit 1
 }
 
+# Runs a command up to five times, because it fails during an election. Moving replicas changes leaders.
+retry() {
+    for _ in 1 2 3 4; do
+        if "$@"; then return 0; fi
+        sleep 2
+    done
+    "$@"
+}
+
 # Turns JSON into one line per value, after the keys and indexes that lead to it: "shards 0 leader 2".
 flatten() {
     grep -oE '"([^"\\]|\\.)*"|[][{}:,]|[^][{}:," ]+' | awk '
@@ -56,11 +65,11 @@ find_seed() {
     return 1
 }
 
-# Selects from `nodes` the numbers of those whose pods a StatefulSet with REPLICAS pods does not have.
+# Selects from `nodes` those whose pods a StatefulSet with REPLICAS pods does not have.
 surplus() {
     awk -v prefix="$STATEFUL_SET-" -v suffix=".$PEER_DOMAIN:7400" -v replicas="$REPLICAS" '
         { ordinal = substr($2, length(prefix) + 1) + 0 }
-        $2 == prefix ordinal suffix && ordinal >= replicas && !/declared lost/ { print $1 }'
+        $2 == prefix ordinal suffix && ordinal >= replicas && !/declared lost/'
 }
 
 # Prints the `cluster` or the `node` to which the data directory belongs.
