@@ -152,7 +152,9 @@ async fn change(seed: &NodeClient, arguments: &NodesArguments, wanted: NodeState
         state: meta::NodeState::from(state).into(),
         ..SetNodeStateRequest::default()
     };
-    seed.call(RPC_TIMEOUT, |mut stub| async move { stub.set_node_state(request).await }).await?;
+    // Setting a state is idempotent, so it is retried through an election like a query.
+    let request = &request;
+    seed.query_leader(RPC_TIMEOUT, |mut stub| async move { stub.set_node_state(request.clone()).await }).await?;
     if arguments.undo || arguments.no_wait {
         return Ok(());
     }
