@@ -1,79 +1,120 @@
 # shellcheck shell=bash disable=SC2154
-# The part of `scripts/lab-test --ha` that follows the image. It uses the functions and variables of that script.
+# The parts of scripts/lab-test for the image's defaults and for deploy/compose-ha. They use the functions and variables of that script.
 
-in_project() {
-    (cd "$project" && "${compose[@]}" "$@")
-}
 is_healthy() {
     [ "$(docker inspect --format '{{.State.Health.Status}}' "$1")" = healthy ]
 }
-is_ready() {
-    in_project exec -T "$1" meridian health --ready >/dev/null 2>&1
+# succeeds COMMAND…: runs a condition without showing its output.
+succeeds() {
+    "$@" >/dev/null 2>&1
 }
-has_endpoints() {
-    [[ $(in_project exec -T node-1 meridian endpoint list) == *":$HTTP_PORT"* ]]
+# run_container ARGUMENT…: starts the image with its client ports published, and prints the container's ID.
+run_container() {
+    docker run --detach --label meridian.lab-test --health-interval 1s \
+        --publish 127.0.0.1:16379:6379 --publish 127.0.0.1:18079:8079 "$MERIDIAN_IMAGE" "$@"
 }
-# Increments a counter through HAProxy with both protocols, often enough to reach every node.
-counter=0
+# Sets REDIS_URL, KV_REST_API_URL and KV_REST_API_TOKEN: create_database CONTAINER [OPTION OF `db env`…]
+create_database() {
+    local container=$1
+    shift
+    quietly docker exec "$container" meridian db create shop
+    docker exec "$container" meridian db env shop "$@" >"$folder/shop.env" 2>"$folder/env.log" || fail "db env: $(cat "$folder/env.log")"
+    # shellcheck source=/dev/null
+    . "$folder/shop.env"
+    counter=0
+    within_a_minute says_at_url PONG ping
+}
+says_at_url() {
+    [ "$(redis-cli --no-auth-warning -u "$REDIS_URL" "${@:2}" 2>&1)" = "$1" ]
+}
+# Increments a counter with both protocols, often enough to reach each of three nodes. No request may fail.
 increment() {
     local round reply
     for round in 1 2 3; do
-        reply=$(redis-cli --no-auth-warning -u "$REDIS_URL" incr n 2>&1) || true
+        reply=$(redis-cli --no-auth-warning -u "$REDIS_URL" incr n 2>&1) || fail "Redis, round $round: $reply"
         [ "$reply" = $((++counter)) ] || fail "Redis, round $round: $reply instead of $counter"
         reply=$(curl --silent --show-error --header "Authorization: Bearer $KV_REST_API_TOKEN" "$KV_REST_API_URL/incr/n")
         [ "$reply" = "{\"result\":$((++counter))}" ] || fail "HTTP, round $round: $reply instead of $counter"
     done
 }
 
-# Sets HAPROXY_IMAGE to an image of Debian's HAProxy if that of compose.yml cannot be fetched.
-make_haproxy() {
-    local usual release
-    usual=$(sed -n 's/.*{HAPROXY_IMAGE:-\(.*\)}/\1/p' "$project/compose.yml")
-    ! timeout 120 docker pull --quiet "$usual" >/dev/null 2>&1 || return 0
-    command -v debootstrap >/dev/null || lacks "$usual cannot be fetched, and debootstrap is not installed"
-    release=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
-    debootstrap --variant=minbase --include=haproxy "$release" "$folder/haproxy" >"$folder/debootstrap.log" 2>&1 ||
-        lacks "$usual cannot be fetched, and not be made either: $(tail -1 "$folder/debootstrap.log")"
-    export HAPROXY_IMAGE=localhost/meridian-test-haproxy
-    made+=" $HAPROXY_IMAGE"
-    tar -c -C "$folder/haproxy" . | docker import --change 'USER haproxy' - "$HAPROXY_IMAGE" >/dev/null
+test_image_defaults() {
+    local container address status=0
+    echo "=== lab: the image's defaults"
+    container=$(run_container)
+    within_a_minute is_healthy "$container"
+    ! succeeds docker exec "$container" meridian health --ready || fail "a node without a cluster is ready"
+    quietly docker exec "$container" meridian init
+    within_a_minute succeeds docker exec "$container" meridian health --ready
+    [[ $(redis-cli -p 16379 ping 2>&1) == *DENIED* ]] || fail "protected mode admits a client outside the container"
+    address=$(docker inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$container")
+    curl --silent --noproxy '*' --output /dev/null "http://$address:7400" || status=$?
+    [ "$status" = 7 ] || fail "the administration port is not closed: curl exits with $status"
+    create_database "$container" --host redis://127.0.0.1:16379 --host http://127.0.0.1:18079
+    increment
+    docker cp "$container:/etc/ssl/certs/ca-certificates.crt" "$folder/roots.pem"
+    grep -q 'BEGIN CERTIFICATE' "$folder/roots.pem" || fail "the image has no root certificates"
+    quietly docker rm --force --volumes "$container"
+
+    container=$(run_container dev --bind 0.0.0.0)
+    within_a_minute says 16379 OK set greeting hello
+    within_a_minute is_healthy "$container"
+    quietly docker rm --force --volumes "$container"
 }
 
-unset REDISCLI_AUTH
-"$project/create-secrets"
-[ -n "${HAPROXY_IMAGE:-}" ] || make_haproxy
+has_endpoints() {
+    [[ $(docker exec "$1" meridian endpoint list 2>&1) == *":$HTTP_PORT"* ]]
+}
+# Whether three nodes are up, and the meta group and the shard have all their replicas.
+is_complete() {
+    local status
+    status=$(docker exec "$1" meridian status 2>&1) &&
+        [ "$(grep -c ' up ' <<<"$status")" = 3 ] && [ "$(grep -c ' ok$' <<<"$status")" = 2 ]
+}
 
-echo "=== lab: the image's defaults"
-single=$(docker run --detach --health-interval 1s --env MERIDIAN_CLIENT_ADVERTISE=127.0.0.1 \
-    --publish "127.0.0.1:$REDIS_PORT:6379" "$MERIDIAN_IMAGE")
-trap 'docker rm --force --volumes "$single" >/dev/null; end' EXIT
-docker exec "$single" meridian init >/dev/null || fail "no cluster with the defaults: $(docker logs "$single" 2>&1)"
-within_a_minute is_healthy "$single"
-[[ $(redis-cli -p "$REDIS_PORT" ping 2>&1) == *DENIED* ]] || fail "protected mode admits a client outside the container"
-address=$(docker inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$single")
-! "$binary" status --address "$address" >/dev/null 2>&1 || fail "the administration port is open without a secret"
-docker rm --force --volumes "$single" >/dev/null
-trap end EXIT
+test_three_nodes() {
+    local node replacement client
+    echo "=== lab: three nodes behind HAProxy"
+    # A copy with its own name, secrets, ports and network, so that a cluster that runs from the checkout is left alone.
+    local -x COMPOSE_PROJECT_NAME=meridian-ha-test REDIS_PORT=16379 HTTP_PORT=18079 NETWORK_PREFIX=172.29.75
+    mkdir "$folder/ha"
+    cp deploy/compose-ha/{compose.yml,create-secrets,haproxy.cfg} "$folder/ha"
+    # `end` runs outside this function, so it needs these in the file.
+    sed -e "s/^COMPOSE_PROJECT_NAME=.*/COMPOSE_PROJECT_NAME=$COMPOSE_PROJECT_NAME/" \
+        -e "s/^NETWORK_PREFIX=.*/NETWORK_PREFIX=$NETWORK_PREFIX/" deploy/compose-ha/.env >"$folder/ha/.env"
+    project=$folder/ha
+    "$project/create-secrets"
+    quietly in_project up --detach
+    node=$(in_project ps --quiet node-1)
+    within_a_minute has_endpoints "$node"
+    within_a_minute is_complete "$node"
+    create_database "$node"
+    within_a_minute succeeds curl --fail "$KV_REST_API_URL/readyz"
+    increment
+    client=$(redis-cli --no-auth-warning -u "$REDIS_URL" client info)
+    [[ $client == *" addr=$NETWORK_PREFIX.1:"* ]] || fail "the nodes do not see the address of the client: $client"
 
-echo "=== lab: three nodes behind HAProxy"
-in_project up --detach >"$folder/up.log" 2>&1 || fail "the cluster does not start: $(cat "$folder/up.log")"
-within_a_minute has_endpoints
-in_project exec -T node-1 meridian db create shop >/dev/null
-in_project exec -T node-1 meridian db env shop >"$folder/shop.env"
-# shellcheck source=/dev/null
-. "$folder/shop.env"
-within_a_minute says "$REDIS_PORT" PONG --no-auth-warning -u "$REDIS_URL" ping
-within_a_minute curl --silent --fail --output /dev/null "$KV_REST_API_URL/readyz"
-increment
+    echo "=== lab: kill a node"
+    quietly docker kill "$node"
+    increment
+    quietly docker start "$node"
+    within_a_minute is_complete "$node"
 
-echo "=== lab: kill a node"
-in_project kill node-1 2>/dev/null
-increment
-in_project start node-1 2>/dev/null
-within_a_minute is_ready node-1
+    echo "=== lab: replace a node under load"
+    quietly in_project up --detach --no-deps --force-recreate node-2 &
+    replacement=$!
+    while kill -0 "$replacement" 2>/dev/null; do
+        increment
+        # Limits the load.
+        sleep 0.2
+    done
+    wait "$replacement"
+    within_a_minute is_complete "$node"
 
-echo "=== lab: replace all containers"
-in_project down >"$folder/down.log" 2>&1 || fail "the cluster does not stop: $(cat "$folder/down.log")"
-in_project up --detach >"$folder/up.log" 2>&1 || fail "the cluster does not start again: $(cat "$folder/up.log")"
-within_a_minute says "$REDIS_PORT" "$counter" --no-auth-warning -u "$REDIS_URL" get n
-echo "=== lab: ok"
+    echo "=== lab: replace all containers"
+    quietly in_project down --timeout 0
+    quietly in_project up --detach
+    within_a_minute says_at_url "$counter" get n
+    quietly in_project down --volumes --timeout 0
+    project=
+}

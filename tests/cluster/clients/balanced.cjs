@@ -2,11 +2,12 @@
 //   node --env-file=.env balanced.cjs FOLDER
 //
 // Each writer increments a counter of its own, so every reply shows whether a write was lost or applied twice. The test
-// makes the number in FOLDER/phase odd while it kills nodes. Only a request that overlaps such a phase may fail, or be
-// applied twice because its client library resent it.
+// makes the number in FOLDER/phase odd while it kills nodes that have clients. A request may fail, or be applied twice
+// because its client library resent it, only if it overlaps such a phase and its connection broke.
 "use strict";
 
 const assert = require("node:assert/strict");
+const diagnostics = require("node:diagnostics_channel");
 const { once } = require("node:events");
 const fs = require("node:fs");
 const path = require("node:path");
@@ -19,25 +20,41 @@ const { say } = require("./cluster_writer.cjs");
 
 const WRITERS_PER_CLIENT = 3;
 // Limits the load.
-const PAUSE_MS = 15;
+const PAUSE_MS = 25;
 
 const folder = process.argv[2];
 const phase = () => Number(fs.readFileSync(path.join(folder, "phase"), "utf8"));
 const isStopped = () => fs.existsSync(path.join(folder, "stop"));
 
-// The number of acknowledged writes per counter.
-const acknowledged = new Map();
+let acknowledged = 0;
+// A round ends when every writer has had a write acknowledged in it. FOLDER/rounds counts them.
+let rounds = 0;
+const doneInRound = new Set();
 const disturbances = [];
 
-async function write(client, key) {
+function noteAcknowledged(key) {
+  acknowledged++;
+  if (doneInRound.add(key).size === 2 * WRITERS_PER_CLIENT) {
+    doneInRound.clear();
+    say(folder, "rounds", ++rounds);
+  }
+}
+
+// Counts the requests of `fetch` whose connection broke, before or behind the balancer.
+let httpBreaks = 0;
+diagnostics.subscribe("undici:request:error", () => httpBreaks++);
+diagnostics.subscribe("undici:request:headers", ({ response }) => response.statusCode === 502 && httpBreaks++);
+
+// `breaks` returns how often the client has lost a connection.
+async function write(client, key, breaks) {
   let value = 0;
   // Increments that got an error, and so may be applied at any time.
   let unknown = 0;
-  acknowledged.set(key, 0);
   while (!isStopped()) {
-    const began = phase();
+    const [began, breaksBefore] = [phase(), breaks()];
     const disturbed = (what) => {
       assert.ok(began % 2 === 1 || phase() !== began, `${key} in phase ${began}, without a fault: ${what}`);
+      assert.ok(breaks() > breaksBefore, `${key} in phase ${began}, at a running node: ${what}`);
       disturbances.push(`${key} in phase ${began}: ${what}`);
     };
     const reply = await client.incr(key).catch((error) => error);
@@ -50,8 +67,7 @@ async function write(client, key) {
       if (surplus > unknown) disturbed(`applied twice: ${reply} follows ${value}`);
       unknown = Math.max(0, unknown - surplus);
       value = reply;
-      acknowledged.set(key, acknowledged.get(key) + 1);
-      say(folder, "acknowledged", Math.min(...acknowledged.values()));
+      noteAcknowledged(key);
     }
     await sleep(PAUSE_MS);
   }
@@ -84,18 +100,27 @@ async function connect() {
   return redis.on("error", (error) => console.log(`connection: ${error.message}`));
 }
 
+// Each of these writers has its own connection, so that they are spread over the nodes.
+async function writeWithIoredis(key) {
+  const redis = await connect();
+  let breaks = 0;
+  redis.on("close", () => breaks++);
+  await write(redis, key, () => breaks);
+  redis.disconnect();
+}
+
 async function main() {
   const [redis, subscriber] = [await connect(), await connect()];
   await subscriber.subscribe("news");
   await checkSubscriptions(redis, subscriber);
   const writers = [];
   for (let writer = 0; writer < WRITERS_PER_CLIENT; writer++) {
-    writers.push(write(kv, `kv:${writer}`), write(redis, `ioredis:${writer}`));
+    writers.push(write(kv, `kv:${writer}`, () => httpBreaks));
+    writers.push(writeWithIoredis(`ioredis:${writer}`));
   }
   await Promise.all(writers);
   await checkSubscriptions(redis, subscriber);
-  const total = [...acknowledged.values()].reduce((sum, count) => sum + count);
-  console.log([`${total} acknowledged, ${disturbances.length} disturbed`, ...disturbances].join("\n"));
+  console.log([`${acknowledged} acknowledged, ${disturbances.length} disturbed`, ...disturbances].join("\n"));
   redis.disconnect();
   subscriber.disconnect();
 }

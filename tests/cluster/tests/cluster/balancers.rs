@@ -6,13 +6,9 @@ mod addresses;
 mod application;
 mod balancer;
 
-use std::{
-    io,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use meridian_testkit::{Cluster, Network, Setup, client_folder, within};
 
 use crate::{WITHIN, clients::missing};
@@ -24,6 +20,7 @@ const REGIONS: [&str; 3] = ["fra", "ams", "lon"];
 const NODES: usize = 5;
 /// The nodes in the balancer's region.
 const OWN_NODES: [usize; 2] = [0, 3];
+const OTHER_NODES: [usize; 3] = [1, 2, 4];
 /// The hosts of the network that follow the nodes.
 const BALANCER_HOST: usize = NODES;
 const STRANGER_HOST: usize = NODES + 1;
@@ -42,28 +39,36 @@ struct Site<'a> {
 }
 
 #[test]
-fn haproxy_keeps_an_application_up() -> Result<()> {
-    behind(Program::Haproxy, "2s", |site| {
-        site.expect_traffic_only_in_own_region()?;
+fn haproxy_hides_a_rolling_restart() -> Result<()> {
+    behind(Program::Haproxy, "1500ms", |site| {
         addresses::are_those_of_the_clients(site)?;
-        OWN_NODES.into_iter().try_for_each(|node| site.restart(node))?;
-        let killed = site.kill_a_node_under_a_request()?;
-        site.start(killed)?;
-        site.silence_own_region()
+        (0..NODES).try_for_each(|node| site.restart(node))?;
+        site.partition()
     })
 }
 
 #[test]
-fn nginx_keeps_an_application_up() -> Result<()> {
+fn haproxy_survives_the_loss_of_any_node_and_of_its_region() -> Result<()> {
+    behind(Program::Haproxy, "0s", |site| {
+        let killed = site.kill_a_node_under_a_request()?;
+        site.start(killed)?;
+        for node in (0..NODES).filter(|node| *node != killed) {
+            site.kill(node)?;
+            site.start(node)?;
+        }
+        site.silence_own_region()?;
+        site.expect_traffic_only_at(&OTHER_NODES)
+    })
+}
+
+#[test]
+fn nginx_hides_restarts_and_survives_the_loss_of_its_region() -> Result<()> {
     behind(Program::Nginx, "500ms", |site| {
-        site.expect_traffic_only_in_own_region()?;
         addresses::are_those_of_the_clients(site)?;
         OWN_NODES.into_iter().try_for_each(|node| site.restart(node))?;
-        site.kill_a_node_under_a_request()?;
-        site.application.during_fault(|| {
-            OWN_NODES.into_iter().for_each(|node| site.cluster.node(node).kill());
-            Ok(())
-        })
+        let killed = site.kill_a_node_under_a_request()?;
+        OWN_NODES.into_iter().filter(|node| *node != killed).try_for_each(|node| site.kill(node))?;
+        site.expect_traffic_only_at(&OTHER_NODES)
     })
 }
 
@@ -91,6 +96,7 @@ fn behind(
         let balancer = Balancer::start(program, &path, &network, cluster)?;
         let outcome = Application::start(cluster, &balancer).and_then(|application| {
             let mut site = Site { cluster, network: &network, balancer: &balancer, application };
+            site.expect_normal_service()?;
             scenario(&mut site)?;
             site.application.finish()
         });
@@ -101,21 +107,29 @@ fn behind(
 }
 
 impl Site<'_> {
-    /// Waits until the own nodes, and no others, get a series of connections long enough to reach every node in turn.
-    fn expect_traffic_only_in_own_region(&self) -> Result<()> {
-        let mut own = OWN_NODES.map(|node| self.network.address(node)).to_vec();
-        own.sort();
-        within(WITHIN, "traffic only in the balancer's region", || {
-            let series = (0..2 * NODES).map(|_| self.application.describe_connections());
-            let series = match series.collect::<Result<Vec<_>>>() {
-                Ok(series) => series,
-                Err(error) => return Some(Err(error)),
-            };
-            let mut nodes: Vec<_> = series.iter().flatten().map(|connection| connection.node).collect();
-            nodes.sort();
-            nodes.dedup();
-            (nodes == own).then_some(Ok(()))
-        })?
+    /// Waits until these nodes, and no others, get new connections.
+    fn expect_traffic_only_at(&self, nodes: &[usize]) -> Result<()> {
+        let expected: BTreeSet<_> = nodes.iter().map(|node| self.network.address(*node)).collect();
+        let mut reached = Default::default();
+        let outcome = within(WITHIN, "the expected nodes", || match self.reached_nodes() {
+            Ok(nodes) => {
+                reached = nodes;
+                reached.iter().all(|reached| *reached == expected).then_some(Ok(()))
+            }
+            Err(error) => Some(Err(error)),
+        });
+        outcome.with_context(|| format!("Redis and HTTP clients reach {reached:?}, not {expected:?}"))?
+    }
+
+    /// The nodes that Redis clients and HTTP clients reach in a series of connections.
+    fn reached_nodes(&self) -> Result<[BTreeSet<IpAddr>; 2]> {
+        let mut reached = [BTreeSet::new(), BTreeSet::new()];
+        for _ in 0..NODES {
+            for (nodes, connection) in reached.iter_mut().zip(self.application.describe_connections()?) {
+                nodes.insert(connection.node);
+            }
+        }
+        Ok(reached)
     }
 
     /// One step of a rolling restart.
@@ -125,44 +139,67 @@ impl Site<'_> {
         self.start(node)
     }
 
-    /// Starts a node of the balancer's region, and waits until the balancer uses it again.
     fn start(&mut self, node: usize) -> Result<()> {
         self.cluster.start_node(node)?;
+        self.expect_normal_service()
+    }
+
+    /// Waits until the cluster is complete, and the balancer uses exactly the nodes of its region.
+    fn expect_normal_service(&mut self) -> Result<()> {
         self.cluster.wait_ready()?;
-        self.expect_traffic_only_in_own_region()?;
+        self.expect_traffic_only_at(&OWN_NODES)?;
         self.application.expect_progress()
+    }
+
+    /// A node of another region has no clients, so its death must not disturb any request.
+    fn kill(&mut self, node: usize) -> Result<()> {
+        if OTHER_NODES.contains(&node) {
+            self.cluster.node(node).kill();
+            return self.application.expect_progress();
+        }
+        self.application.during_fault(|| {
+            self.cluster.node(node).kill();
+            Ok(())
+        })
     }
 
     /// Kills the node that is executing a `GET` request, which the balancer must not resend. Returns that node.
     fn kill_a_node_under_a_request(&mut self) -> Result<usize> {
         let mut client = self.application.http_client(self.balancer.address(HTTP_PORT))?;
-        let sent = Instant::now();
         client.send("GET", &format!("/xread/block/{}/streams/nothing/$", BLOCK_MAX.as_millis()), &[], "")?;
         let node = within(WITHIN, "a node with a blocked request", || self.blocked_node().transpose())??;
-        self.application.during_fault(|| {
-            self.cluster.node(node).kill();
-            Ok(())
-        })?;
-        let was_in_flight = sent.elapsed() < BLOCK_MAX;
-        match client.line() {
-            Ok(status) => ensure!(status.contains(" 502 ") || !was_in_flight, "resent: {status}"),
-            // A TCP balancer closes the connection.
-            Err(error) => {
-                let kind = error.downcast_ref().map(io::Error::kind);
-                ensure!(kind.is_none_or(|kind| kind == io::ErrorKind::ConnectionReset), "{error}");
-            }
+        self.kill(node)?;
+        match (self.balancer.program, client.line()) {
+            (Program::Haproxy, Ok(status)) if status.contains(" 502 ") => Ok(node),
+            (Program::Nginx, Err(error)) if error.to_string() == "the connection was closed" => Ok(node),
+            (_, outcome) => bail!("the request at the killed node ended with {outcome:?}"),
         }
-        Ok(node)
     }
 
     fn blocked_node(&self) -> Result<Option<usize>> {
-        for (node, address) in self.cluster.client_addresses().into_iter().enumerate() {
+        for node in OWN_NODES {
+            let address = self.cluster.nodes()[node].client_listen();
             let clients = self.application.redis_client(address)?.call(&["CLIENT", "LIST"])?;
             if clients.as_str().context("CLIENT LIST is no text")?.contains(" cmd=xread ") {
                 return Ok(Some(node));
             }
         }
         Ok(None)
+    }
+
+    /// Partitions nodes from the cluster while they still accept connections, so that only the health checks can tell.
+    /// The commands of the application wait meanwhile.
+    fn partition(&mut self) -> Result<()> {
+        let links_of = |nodes: &'static [usize]| {
+            nodes.iter().flat_map(|from| (0..NODES).filter(move |to| to != from).map(move |to| (*from, to)))
+        };
+        links_of(&OWN_NODES).try_for_each(|(from, to)| self.network.cut(from, to))?;
+        self.expect_traffic_only_at(&OTHER_NODES)?;
+        // Without any ready node, the balancer falls back on the running ones.
+        links_of(&OTHER_NODES).try_for_each(|(from, to)| self.network.cut(from, to))?;
+        self.expect_traffic_only_at(&OWN_NODES)?;
+        links_of(&OWN_NODES).chain(links_of(&OTHER_NODES)).try_for_each(|(from, to)| self.network.mend(from, to))?;
+        self.application.expect_progress()
     }
 
     /// Loses the balancer's region as in a power cut: no packet tells the balancer that its connections are gone.

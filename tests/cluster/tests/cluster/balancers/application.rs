@@ -14,8 +14,8 @@ use tempfile::TempDir;
 use super::{HTTP_PORT, REDIS_PORT, REGIONS, balancer::Balancer};
 use crate::WITHIN;
 
-/// How many further writes of every writer count as progress.
-const PROGRESS_WRITES: u64 = 5;
+/// How many further rounds, with a write of every writer in each, count as progress.
+const PROGRESS_ROUNDS: u64 = 5;
 
 /// A connection as `CLIENT INFO` describes it.
 #[derive(Debug)]
@@ -114,11 +114,11 @@ impl Application {
 
     /// Waits until every writer has had further writes acknowledged.
     pub(super) fn expect_progress(&mut self) -> Result<()> {
-        let file = self.folder.path().join("acknowledged");
-        let acknowledged = || fs::read_to_string(&file).ok().and_then(|text| text.parse::<u64>().ok());
-        let wanted = acknowledged().unwrap_or(0) + PROGRESS_WRITES;
+        let file = self.folder.path().join("rounds");
+        let rounds = || fs::read_to_string(&file).ok().and_then(|text| text.parse::<u64>().ok());
+        let wanted = rounds().unwrap_or(0) + PROGRESS_ROUNDS;
         let mut process = self.process.take().context("the application has ended")?;
-        until(WITHIN, "writes of the application", || process.has_ended() || acknowledged() >= Some(wanted))?;
+        until(WITHIN, "writes of the application", || process.has_ended() || rounds() >= Some(wanted))?;
         if process.has_ended() {
             bail!("the application has ended early: {}", process.finish(WITHIN)?);
         }

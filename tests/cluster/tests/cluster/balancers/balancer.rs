@@ -54,6 +54,7 @@ impl Program {
 
 /// A running balancer. It dies with this.
 pub(super) struct Balancer {
+    pub(super) program: Program,
     process: Process,
     ip: IpAddr,
     _folder: TempDir,
@@ -84,7 +85,7 @@ impl Balancer {
                 || [REDIS_PORT, HTTP_PORT].iter().all(|port| TcpStream::connect((ip, *port)).is_ok())
         })?;
         ensure!(!process.has_ended(), "{} has ended:\n{}", program.name(), process.log_of_run()?);
-        Ok(Balancer { process, ip, _folder: folder })
+        Ok(Balancer { program, process, ip, _folder: folder })
     }
 
     pub(super) fn address(&self, port: u16) -> SocketAddr {
