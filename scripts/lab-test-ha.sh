@@ -8,10 +8,10 @@ is_healthy() {
 succeeds() {
     "$@" >/dev/null 2>&1
 }
-# run_container ARGUMENT…: starts the image with its client ports published, and prints the container's ID.
+# run_container [OPTION…] IMAGE [ARGUMENT…]: starts a container with its client ports published, and prints its ID.
 run_container() {
     docker run --detach --label meridian.lab-test --health-interval 1s \
-        --publish 127.0.0.1:16379:6379 --publish 127.0.0.1:18079:8079 "$MERIDIAN_IMAGE" "$@"
+        --publish 127.0.0.1:16379:6379 --publish 127.0.0.1:18079:8079 "$@"
 }
 # Sets REDIS_URL, KV_REST_API_URL and KV_REST_API_TOKEN: create_database CONTAINER [OPTION OF `db env`…]
 create_database() {
@@ -41,7 +41,7 @@ increment() {
 test_image_defaults() {
     local container address status=0
     echo "=== lab: the image's defaults"
-    container=$(run_container)
+    container=$(run_container "$MERIDIAN_IMAGE")
     within_a_minute is_healthy "$container"
     ! succeeds docker exec "$container" meridian health --ready || fail "a node without a cluster is ready"
     quietly docker exec "$container" meridian init
@@ -50,13 +50,17 @@ test_image_defaults() {
     address=$(docker inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$container")
     curl --silent --noproxy '*' --output /dev/null "http://$address:7400" || status=$?
     [ "$status" = 7 ] || fail "the administration port is not closed: curl exits with $status"
-    create_database "$container" --host redis://127.0.0.1:16379 --host http://127.0.0.1:18079
-    increment
     docker cp "$container:/etc/ssl/certs/ca-certificates.crt" "$folder/roots.pem"
     grep -q 'BEGIN CERTIFICATE' "$folder/roots.pem" || fail "the image has no root certificates"
     quietly docker rm --force --volumes "$container"
 
-    container=$(run_container dev --bind 0.0.0.0)
+    container=$(run_container --env MERIDIAN_PASSWORD "$MERIDIAN_IMAGE")
+    quietly docker exec "$container" meridian init
+    create_database "$container" --host redis://127.0.0.1:16379 --host http://127.0.0.1:18079
+    increment
+    quietly docker rm --force --volumes "$container"
+
+    container=$(run_container "$MERIDIAN_IMAGE" dev --bind 0.0.0.0)
     within_a_minute says 16379 OK set greeting hello
     within_a_minute is_healthy "$container"
     quietly docker rm --force --volumes "$container"

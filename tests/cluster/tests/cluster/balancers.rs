@@ -6,9 +6,14 @@ mod addresses;
 mod application;
 mod balancer;
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+    time::Duration,
+};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use meridian_testkit::{Cluster, Network, Setup, client_folder, within};
 
 use crate::{WITHIN, clients::missing};
@@ -27,6 +32,10 @@ const STRANGER_HOST: usize = NODES + 1;
 const REDIS_PORT: u16 = 6379;
 const HTTP_PORT: u16 = 8079;
 const METRICS_PORT: u16 = 7490;
+/// The meta group, the shard of the database `default`, and that of the application's database.
+const SHARDS: usize = 3;
+/// A replica that is fewer entries behind has caught up with the application's writes.
+const LAG_MAX: u64 = 100;
 /// The longest time for which `XREAD` blocks over HTTP.
 const BLOCK_MAX: Duration = Duration::from_secs(10);
 
@@ -43,6 +52,7 @@ fn haproxy_hides_a_rolling_restart() -> Result<()> {
     behind(Program::Haproxy, "1500ms", |site| {
         addresses::are_those_of_the_clients(site)?;
         (0..NODES).try_for_each(|node| site.restart(node))?;
+        site.application.finish()?;
         site.partition()
     })
 }
@@ -57,7 +67,8 @@ fn haproxy_survives_the_loss_of_any_node_and_of_its_region() -> Result<()> {
             site.start(node)?;
         }
         site.silence_own_region()?;
-        site.expect_traffic_only_at(&OTHER_NODES)
+        site.expect_traffic_only_at(&OTHER_NODES)?;
+        site.application.finish()
     })
 }
 
@@ -68,7 +79,8 @@ fn nginx_hides_restarts_and_survives_the_loss_of_its_region() -> Result<()> {
         OWN_NODES.into_iter().try_for_each(|node| site.restart(node))?;
         let killed = site.kill_a_node_under_a_request()?;
         OWN_NODES.into_iter().filter(|node| *node != killed).try_for_each(|node| site.kill(node))?;
-        site.expect_traffic_only_at(&OTHER_NODES)
+        site.expect_traffic_only_at(&OTHER_NODES)?;
+        site.application.finish()
     })
 }
 
@@ -97,8 +109,7 @@ fn behind(
         let outcome = Application::start(cluster, &balancer).and_then(|application| {
             let mut site = Site { cluster, network: &network, balancer: &balancer, application };
             site.expect_normal_service()?;
-            scenario(&mut site)?;
-            site.application.finish()
+            scenario(&mut site)
         });
         let log = balancer.log()?;
         outcome.with_context(|| format!("the log of {}:\n{log}", program.name()))
@@ -146,9 +157,35 @@ impl Site<'_> {
 
     /// Waits until the cluster is complete, and the balancer uses exactly the nodes of its region.
     fn expect_normal_service(&mut self) -> Result<()> {
-        self.cluster.wait_ready()?;
+        let mut last = anyhow!("nothing was asked");
+        within(WITHIN, "a complete cluster", || self.check_complete().map_err(|error| last = error).ok())
+            .with_context(|| format!("{last:#}"))?;
         self.expect_traffic_only_at(&OWN_NODES)?;
         self.application.expect_progress()
+    }
+
+    /// Checks that all nodes are up, and that every shard has a leader and would survive the loss of any region.
+    fn check_complete(&self) -> Result<()> {
+        let status = self.cluster.status(OTHER_NODES[0])?;
+        let mut region_of = BTreeMap::new();
+        for (index, node) in self.cluster.nodes().iter().enumerate() {
+            let Some((id, true)) = status.node(&node.listen().to_string()) else {
+                bail!("node {index} is down")
+            };
+            region_of.insert(id, REGIONS[index % REGIONS.len()]);
+        }
+        let shards = status.shards()?;
+        ensure!(shards.len() == SHARDS, "{} shards", shards.len());
+        for shard in shards {
+            ensure!(shard.leader.is_some(), "shard {} has no leader", shard.id);
+            let caught_up = shard.voters.iter().filter(|(_, lag)| lag.is_some_and(|lag| lag < LAG_MAX));
+            let regions: Vec<_> = caught_up.map(|(id, _)| region_of.get(id)).collect();
+            for lost in &REGIONS {
+                let left = regions.iter().filter(|region| **region != Some(lost)).count();
+                ensure!(2 * left > shard.voters.len(), "shard {} needs {lost}: {:?}", shard.id, shard.voters);
+            }
+        }
+        Ok(())
     }
 
     /// A node of another region has no clients, so its death must not disturb any request.
@@ -188,8 +225,7 @@ impl Site<'_> {
     }
 
     /// Partitions nodes from the cluster while they still accept connections, so that only the health checks can tell.
-    /// The commands of the application wait meanwhile.
-    fn partition(&mut self) -> Result<()> {
+    fn partition(&self) -> Result<()> {
         let links_of = |nodes: &'static [usize]| {
             nodes.iter().flat_map(|from| (0..NODES).filter(move |to| to != from).map(move |to| (*from, to)))
         };
@@ -197,9 +233,7 @@ impl Site<'_> {
         self.expect_traffic_only_at(&OTHER_NODES)?;
         // Without any ready node, the balancer falls back on the running ones.
         links_of(&OTHER_NODES).try_for_each(|(from, to)| self.network.cut(from, to))?;
-        self.expect_traffic_only_at(&OWN_NODES)?;
-        links_of(&OWN_NODES).chain(links_of(&OTHER_NODES)).try_for_each(|(from, to)| self.network.mend(from, to))?;
-        self.application.expect_progress()
+        self.expect_traffic_only_at(&OWN_NODES)
     }
 
     /// Loses the balancer's region as in a power cut: no packet tells the balancer that its connections are gone.

@@ -127,7 +127,7 @@ impl Application {
     }
 
     /// Stops the application, which then reads its counters back and checks its subscriptions.
-    pub(super) fn finish(mut self) -> Result<()> {
+    pub(super) fn finish(&mut self) -> Result<()> {
         fs::write(self.folder.path().join("stop"), "")?;
         let process = self.process.take().context("the application has ended")?;
         eprintln!("{}", process.finish(WITHIN)?.trim());

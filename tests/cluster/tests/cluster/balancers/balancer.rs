@@ -35,11 +35,12 @@ impl Program {
         folders.map(|folder| folder.join(self.name())).find(|path| path.is_file())
     }
 
-    fn shipped_config(self) -> &'static str {
-        match self {
-            Program::Haproxy => include_str!("../../../../../deploy/haproxy/haproxy.cfg"),
-            Program::Nginx => include_str!("../../../../../deploy/nginx/nginx.conf"),
-        }
+    fn shipped_config(self) -> Result<String> {
+        let file = match self {
+            Program::Haproxy => "haproxy/haproxy.cfg",
+            Program::Nginx => "nginx/nginx.conf",
+        };
+        Ok(fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy").join(file))?)
     }
 
     /// Makes the program stay in the foreground as a single process, so that no worker outlives the test.
@@ -64,7 +65,7 @@ impl Balancer {
     pub(super) fn start(program: Program, path: &Path, network: &Network, cluster: &Cluster) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let (config, log) = (folder.path().join("config"), folder.path().join("log"));
-        let mut text = program.shipped_config().to_owned();
+        let mut text = program.shipped_config()?;
         for (node, redis) in cluster.client_addresses().into_iter().enumerate() {
             let shipped = format!("10.0.0.{}", node + 1);
             ensure!(text.contains(&shipped), "the configuration lacks {shipped}");
