@@ -1,6 +1,6 @@
 //! The errors of administration.
 
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::error_kind::{ErrorKind, TransportFault};
 
@@ -66,6 +66,9 @@ impl Error {
             Some(TransportFault::Broken) | None => match kind {
                 ErrorKind::NotFound | ErrorKind::Exists | ErrorKind::Invalid | ErrorKind::WrongCluster => {
                     text.to_owned()
+                }
+                _ if status.code() == Code::Unimplemented && text.is_empty() => {
+                    format!("{address}: a node is too old for this command: upgrade all nodes first")
                 }
                 _ => format!("{address}: {text}"),
             },

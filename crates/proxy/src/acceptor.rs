@@ -7,6 +7,7 @@ use futures_util::{
     future::{BoxFuture, select_all},
     stream::FuturesUnordered,
 };
+use meridian_command::ReplyError;
 use meridian_rt::net::tls::{Accepted, SocketListener};
 use tokio::time::{Instant, sleep_until};
 
@@ -18,6 +19,10 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const AWAITED_HEADERS_MAX: usize = 1024;
 const MISSING_PROXY_HEADER: &[u8] =
     b"ERR connections from this address must begin with a PROXY header: see proxy_protocol_from";
+/// For a header that was not seen before the connection was opened, because it came inside TLS or in pieces.
+pub(crate) const LATE_PROXY_HEADER: ReplyError = ReplyError::new(
+    "ERR unexpected PROXY header: it must precede the TLS handshake, and come from an address in proxy_protocol_from",
+);
 const UNEXPECTED_PROXY_HEADER: &[u8] =
     b"ERR unexpected PROXY header: add the load balancer's address to proxy_protocol_from";
 

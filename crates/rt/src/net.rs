@@ -9,7 +9,7 @@ mod dialer;
 mod keepalive;
 mod partition;
 mod pool;
-mod proxy_header;
+pub mod proxy_header;
 pub mod tls;
 mod unconfirmed;
 

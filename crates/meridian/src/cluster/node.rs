@@ -154,7 +154,8 @@ async fn change(seed: &NodeClient, arguments: &NodesArguments, wanted: NodeState
     };
     // Setting a state is idempotent, so it is retried through an election like a query.
     let request = &request;
-    seed.query_leader(RPC_TIMEOUT, |mut stub| async move { stub.set_node_state(request.clone()).await }).await?;
+    seed.query_leader(RPC_TIMEOUT, |mut stub| async move { stub.set_node_state(request.clone()).await })
+        .await?;
     if arguments.undo || arguments.no_wait {
         return Ok(());
     }

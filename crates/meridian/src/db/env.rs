@@ -42,6 +42,7 @@ pub(super) struct EnvArguments {
 ///
 /// The addresses are determined first, so that a mistake in them leaves the credentials unchanged.
 pub(super) async fn run(seed: &NodeClient, arguments: &EnvArguments, alone: bool) -> Result<(), Failure> {
+    check_hosts(&arguments.host)?;
     let found = find(seed, &arguments.name).await?;
     let map = seed.leader_view(RPC_TIMEOUT).await?.map;
     let region = match &arguments.region {
@@ -99,6 +100,24 @@ pub(super) async fn run(seed: &NodeClient, arguments: &EnvArguments, alone: bool
     output::print(&format!("{shown}\n"))
 }
 
+/// Refuses overrides that would be ignored or misread.
+fn check_hosts(hosts: &[HostOverride]) -> Result<(), Failure> {
+    for (place, host) in hosts.iter().enumerate() {
+        let HostOverride::Host(host, None) = host else { continue };
+        if host.to_string().parse::<u16>().is_ok() {
+            return Err(Failure::usage(format!(
+                "--host {host}: a port needs its host, as in kv.example.com:{host}"
+            )));
+        }
+        if place > 0 {
+            return Err(Failure::usage(format!(
+                "--host {host}: a second address must have a port or be a URL"
+            )));
+        }
+    }
+    Ok(())
+}
+
 fn known_region<'m>(map: &'m ClusterMap, name: &str) -> Result<&'m Region, Failure> {
     let regions = all_regions(map);
     regions.iter().copied().find(|region| region.to_string() == name).ok_or_else(|| {
@@ -131,10 +150,11 @@ fn note_limits(map: &ClusterMap, addresses: &ClientAddresses) {
         );
     }
     if addresses.names_one_node && map.nodes.len() > 1 {
-        output::note(
+        let region = addresses.region.as_ref().map_or_else(|| "REGION".to_owned(), Region::to_string);
+        output::note(&format!(
             "this is the address of one node, so the application is down while that node is: name a load balancer with \
-             `meridian endpoint set`",
-        );
+             `meridian endpoint set {region} URL…`"
+        ));
     }
     let condition = match addresses.authority_need() {
         AuthorityNeed::None => return,

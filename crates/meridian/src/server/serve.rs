@@ -14,7 +14,11 @@ use meridian_rt::net::{
     tls::{Credentials, ListenEndpoint, SocketListener},
 };
 use meridian_topology::ClusterMap;
-use tokio::{sync::watch, task::JoinHandle, time::timeout};
+use tokio::{
+    sync::watch,
+    task::JoinHandle,
+    time::{Instant, sleep_until, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{failure::Failure, process};
@@ -133,13 +137,13 @@ impl Proxy {
         drop(timeout(KILL_TIMEOUT, self.end()).await);
     }
 
-    /// Fails the readiness check, and keeps serving for `delay` while load balancers move on.
-    pub(crate) async fn withdraw(&self, delay: Duration) {
+    /// Fails the readiness check. Returns the time until which to keep serving, while load balancers move on.
+    pub(crate) fn withdraw(&self, delay: Duration) -> Instant {
         self.db.process().begin_stopping();
         if !delay.is_zero() {
             tracing::info!(?delay, "no longer ready; serving until shutdown_delay has passed");
-            tokio::time::sleep(delay).await;
         }
+        Instant::now() + delay
     }
 
     /// Lets clients finish their commands in flight, then stops.
@@ -153,12 +157,16 @@ impl Proxy {
         self.db.begin_departure().await;
     }
 
-    /// Drains the proxy of a node that has transferred its leaderships. Clients of cluster listeners are first
+    /// Drains the proxy of a node that has transferred its leaderships, at `drain_at`. Clients of cluster listeners are first
     /// redirected to other nodes. A leadership that the node wins meanwhile is transferred too.
-    pub(crate) async fn leave(self, member: &Member) {
+    pub(crate) async fn leave(self, member: &Member, drain_at: Instant) {
         self.db.process().begin_redirecting_clients();
         let left = CancellationToken::new();
         let drain = async {
+            if drain_at > Instant::now() {
+                self.db.announce_departure().await;
+                sleep_until(drain_at).await;
+            }
             self.drain().await;
             left.cancel();
         };

@@ -219,17 +219,17 @@ async fn serve(
             Err(Failure::usage(format!("{data} belongs to the cluster {}, but {reason}", member.cluster)))
         }
     };
-    if let Some(proxy) = &proxy {
-        // A node that has failed cannot serve, so waiting would only prolong the outage.
-        let is_planned = matches!(result, Ok(ServerExit::Stop | ServerExit::Pause(_)));
-        proxy.withdraw(if is_planned { config.shutdown_delay.0 } else { Duration::ZERO }).await;
-        proxy.begin_departure().await;
-    }
-    // Transfer the leaderships before draining, so that the remaining clients follow them to the new leaders.
+    let Some(proxy) = proxy else {
+        member.hand_over().await;
+        return result;
+    };
+    // A node that has failed cannot serve, so waiting would only prolong the outage.
+    let is_planned = matches!(result, Ok(ServerExit::Stop | ServerExit::Pause(_)));
+    let drain_at = proxy.withdraw(if is_planned { config.shutdown_delay.0 } else { Duration::ZERO });
+    proxy.begin_departure().await;
+    // The leaderships go first, so that Sentinel and cluster clients can follow them while this process still serves.
     member.hand_over().await;
-    if let Some(proxy) = proxy {
-        proxy.leave(&member).await;
-    }
+    proxy.leave(&member, drain_at).await;
     result
 }
 
@@ -251,7 +251,7 @@ async fn run_proxy(context: &StartContext<'_>) -> Result<ServerExit, Failure> {
     let proxy = Proxy::start(options).await?;
     telemetry.watch_proxy(&proxy.db);
     stop.cancelled().await;
-    proxy.withdraw(config.shutdown_delay.0).await;
+    tokio::time::sleep_until(proxy.withdraw(config.shutdown_delay.0)).await;
     proxy.drain().await;
     follower.leave().await;
     audit.flush().await;

@@ -150,6 +150,12 @@ impl Departure {
         recent[0] = leaders;
     }
 
+    /// Whether the shard has a leader, and had the same at the last two polls.
+    pub(crate) fn has_kept_leader(&self, router: &Router, shard: ShardId) -> bool {
+        let Some(leader) = router.leader(shard) else { return false };
+        self.recent_leaders.lock().iter().all(|leaders| leaders.get(&shard) == Some(&leader))
+    }
+
     /// Completes once [`announce`] has finished.
     pub(crate) async fn announced(&self) {
         self.announced.cancelled().await;

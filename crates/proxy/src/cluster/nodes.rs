@@ -74,14 +74,15 @@ impl ClusterNodes {
             members.push(AdvertisedNode { id: db.cluster.summary().id, ..AdvertisedNode::default() });
             members.len() - 1
         });
+        // For the default listeners the cluster map has one port per node, the plaintext one if there are both. If this
+        // client's port is another, assume that all nodes use the same TLS port.
+        let is_unlisted_port = tls && listener.name.is_empty() && members[own].port != address.port();
         if members[own].host.is_empty() {
             (members[own].host, members[own].port) = (address.ip().to_string(), address.port());
         }
         for member in &mut members {
             member.resolve(address.ip());
-            // For the default listeners the cluster map has only the plaintext ports, so assume that all nodes use the
-            // same TLS port.
-            if tls && listener.name.is_empty() && !member.host.is_empty() {
+            if is_unlisted_port && !member.host.is_empty() {
                 member.port = address.port();
             }
         }

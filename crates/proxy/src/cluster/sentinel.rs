@@ -20,8 +20,9 @@ pub(crate) struct SentinelView {
     pub(crate) replicas: Vec<AdvertisedNode>,
     /// The other nodes that serve clients.
     pub(crate) sentinels: Vec<AdvertisedNode>,
-    /// The shard is electing a leader, so `master` is only a stand-in.
-    is_electing: bool,
+    /// Whether the shard has kept its leader for two polls. Until then, the commands that waited for the election are in
+    /// flight, and clients that switch would send them again.
+    is_settled: bool,
 }
 
 impl SentinelView {
@@ -39,7 +40,7 @@ impl SentinelView {
             master: members[master].clone(),
             replicas: others(&mut shard.followers.iter().copied(), master),
             sentinels: others(&mut (0..members.len()), own),
-            is_electing: shard.leader.is_none(),
+            is_settled: db.process.departure.has_kept_leader(&db.process.router, shard.shard),
         }
     }
 }
@@ -53,9 +54,9 @@ pub(crate) fn announce_switch(session: &mut Session, db: &DatabaseState) -> Vec<
     if session.subscriptions_by_leader().is_none_or(|own| own.sentinel_master.is_none()) {
         return bytes;
     }
-    let (SentinelView { master: new, is_electing, .. }, protocol) =
+    let (SentinelView { master: new, is_settled, .. }, protocol) =
         (SentinelView::of(db, session), session.protocol());
-    let Some(own) = session.subscriptions_by_leader().filter(|_| !is_electing) else { return bytes };
+    let Some(own) = session.subscriptions_by_leader().filter(|_| is_settled) else { return bytes };
     let old = own.sentinel_master.replace(new.clone());
     let Some(old) = old.filter(|old| (&old.host, old.port) != (&new.host, new.port)) else { return bytes };
     let payload = format!("{} {} {} {} {}", db.name, old.host, old.port, new.host, new.port);

@@ -12,7 +12,10 @@ use std::{
 
 use meridian_command::ReplyError;
 use meridian_resp::{Progress, RequestLimits, RequestParser};
-use meridian_rt::net::tls::{Accepted, ApplicationProtocol, ClientReader};
+use meridian_rt::net::{
+    proxy_header,
+    tls::{Accepted, ApplicationProtocol, ClientReader},
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, ReadBuf},
     sync::watch,
@@ -24,6 +27,7 @@ use super::{
 };
 use crate::{
     DatabaseState, Listener,
+    acceptor::LATE_PROXY_HEADER,
     admission::gate,
     clients::Registration,
     cluster::{
@@ -111,6 +115,7 @@ pub(crate) async fn run(
         reader,
         parser: RequestParser::new(),
         input: Vec::new(),
+        is_before_first_command: true,
         before: None,
         lease: None,
         leaders,
@@ -128,6 +133,7 @@ struct SocketInput {
     reader: ClientReader,
     parser: RequestParser,
     input: Vec<u8>,
+    is_before_first_command: bool,
     /// The parser state saved by `mark`.
     before: Option<Box<RequestParser>>,
     /// Counts a large request against the buffers of the database while it arrives.
@@ -137,10 +143,13 @@ struct SocketInput {
 
 impl Requests for SocketInput {
     fn advance(&mut self, limits: &RequestLimits) -> Result<bool, ReplyError> {
-        match self.parser.parse(&self.input, limits) {
-            Ok(progress) => Ok(progress == Progress::Command),
-            Err(error) => Err(error.reply()),
+        if self.is_before_first_command && proxy_header::is_header(&self.input) {
+            return Err(LATE_PROXY_HEADER);
         }
+        let is_command =
+            self.parser.parse(&self.input, limits).map_err(|error| error.reply())? == Progress::Command;
+        self.is_before_first_command &= !is_command;
+        Ok(is_command)
     }
 
     fn words(&self) -> impl ExactSizeIterator<Item = &[u8]> {

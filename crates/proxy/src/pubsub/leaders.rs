@@ -13,12 +13,12 @@ use crate::{DatabaseState, ProcessState};
 /// How often to poll for leader changes.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns a receiver that is notified when slots migrate or a shard's leader changes. One task polls for all
-/// connections, until the last receiver is dropped.
+/// Returns a receiver that is notified when slots migrate or a shard's leader changes, and again at the next poll. One task
+/// polls for all connections, until the last receiver is dropped.
 pub(crate) fn leader_changes(process: Arc<ProcessState>) -> watch::Receiver<()> {
     let (changed, changes) = watch::channel(());
     tokio::spawn(async move {
-        let (router, mut before) = (&process.router, None);
+        let (router, mut before, mut had_changed) = (&process.router, None, false);
         while tokio::time::timeout(LEADER_POLL_INTERVAL, changed.closed()).await.is_err() {
             process.departure.note_leaders(router);
             let version = router.version();
@@ -28,10 +28,11 @@ pub(crate) fn leader_changes(process: Arc<ProcessState>) -> watch::Receiver<()> 
                 .map(|link| (router.leader(link.shard()), router.remote_leader(link)))
                 .collect();
             let now = Some((version, leaders));
-            if now != before {
-                before = now;
+            let has_changed = now != before;
+            if has_changed || had_changed {
                 changed.send_replace(());
             }
+            (before, had_changed) = (now, has_changed);
         }
     });
     changes

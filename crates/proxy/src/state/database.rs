@@ -15,6 +15,7 @@ use crate::{
     admission::{pause::ClientPause, quota::QuotaLimiter},
     auth::{acl_log::AclLog, users::Users},
     clients::{ClientRegistry, RemoteClients},
+    cluster::departure,
     follower_read::{access_samples::AccessSamples, session_token::TokenScope},
     pubsub::PubSub,
     script_sync::ScriptPresence,
@@ -58,10 +59,16 @@ pub struct DatabaseState {
 }
 
 impl DatabaseState {
+    /// Tells the clients that expect a maintenance notification where to go. Called on the default database of a node that
+    /// has transferred its leaderships. A drain does this too.
+    pub async fn announce_departure(&self) {
+        departure::announce(self).await;
+    }
+
     /// Suspends `MOVED` for the clients that expect a maintenance notification, and tells the other nodes. Called on the
     /// default database of a node that is shutting down, before it transfers its leaderships.
     pub async fn begin_departure(&self) {
-        crate::cluster::departure::begin(self).await;
+        departure::begin(self).await;
     }
 
     /// Creates the state of the default database, without connections.

@@ -15,7 +15,7 @@ const BINARY_HEAD_BYTES: usize = 16;
 const BINARY_REST_BYTES_MAX: usize = 4096;
 
 /// Whether the first bytes of a connection are those of a PROXY header.
-pub(super) fn is_header(first: &[u8]) -> bool {
+pub fn is_header(first: &[u8]) -> bool {
     first.starts_with(b"PROXY ") || first.starts_with(&v2::PROTOCOL_PREFIX[..SIGNATURE_BYTES])
 }
 

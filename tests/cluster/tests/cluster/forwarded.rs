@@ -3,7 +3,7 @@
 use std::{process::Command, time::Duration};
 
 use anyhow::{Context, ensure};
-use meridian_testkit::{Client, HttpClient, Setup, until};
+use meridian_testkit::{Client, HttpClient, Setup, Value, until};
 
 use crate::WITHIN;
 
@@ -20,6 +20,15 @@ fn an_unexpected_proxy_header_is_an_error_and_no_command() {
             ensure!(said.contains("unexpected PROXY header"), "{said}");
             client.wait_closed()?;
         }
+        // A first packet that is too short to recognise.
+        let mut client = cluster.client(0)?;
+        client.send_raw(&TEXT_HEADER[..2])?;
+        let has_arrived = |list: Value| list.as_str().is_some_and(|list| list.contains(" qbuf=2 "));
+        let mut observer = cluster.client(0)?;
+        until(WITHIN, "the first packet", || observer.call(&["CLIENT", "LIST"]).is_ok_and(has_arrived))?;
+        client.send_raw(&TEXT_HEADER[2..])?;
+        let said = client.call(&["SET", "k", "v"]).err().context("an error")?.to_string();
+        ensure!(said.contains("unexpected PROXY header"), "{said}");
         ensure!(cluster.client(0)?.call(&["DBSIZE"])?.as_integer() == Some(0));
 
         cluster.client(0)?.call(&["ACL", "SETUSER", "default", ">s3cret"])?;

@@ -240,7 +240,9 @@ fn a_large_reply_is_whole_and_short_connections_leave_nothing() {
             until(WITHIN, "the end of all connections", || clients().is_ok_and(|clients| clients == 2))?;
             left.push((files(), memory(process)?));
         }
-        let [(files, first), (_, second), (files_after, third)] = left[..] else { unreachable!("three rounds") };
+        let [(files, first), (_, second), (files_after, third)] = left[..] else {
+            unreachable!("three rounds")
+        };
         ensure!(files_after <= files + 2, "{files} files, then {files_after}");
         // A leak grows in every round, whereas the allocator takes several megabytes from the system only now and then.
         let grown = second.saturating_sub(first).min(third.saturating_sub(second));

@@ -213,7 +213,7 @@ impl DevMachine {
             member.hand_over().await;
         }
         match self.proxy.take() {
-            Some(proxy) if graceful => proxy.leave(&member).await,
+            Some(proxy) if graceful => proxy.leave(&member, Instant::now().into()).await,
             Some(proxy) => proxy.kill().await,
             None => {}
         }

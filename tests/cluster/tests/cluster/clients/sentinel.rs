@@ -1,6 +1,6 @@
 //! The Sentinel protocol: clients find a live process, and follow the leader, without a load balancer.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Client, Cluster, Setup, Value, until};
@@ -65,6 +65,24 @@ fn all_processes_name_the_leader_and_announce_its_successor() {
         ensure!(message == ["message", "+switch-master", &payload], "{message:?}");
         client.call(&["PUBLISH", "news", "hello"])?;
         ensure!(words(&bystander.read()?) == ["pmessage", "*", "news", "hello"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_stopping_master_announces_its_successor_while_it_still_serves() {
+    Setup::new(3).setting("shutdown_delay = \"10m\"").run(|cluster| {
+        let leader = cluster.busiest()?;
+        let (old, mut client) = (cluster.nodes()[leader].client_listen(), cluster.client(leader)?);
+        until(WITHIN, "the leader as master", || master(&mut client, "default") == Some(old))?;
+        let mut follower = cluster.client(leader)?;
+        follower.call(&["SUBSCRIBE", "+switch-master"])?;
+        ensure!(Command::new("kill").arg(cluster.process_ids()[leader].to_string()).status()?.success());
+        let message = words(&follower.read()?);
+        ensure!(message[2].starts_with(&format!("default {} {} ", old.ip(), old.port())), "{message:?}");
+        ensure!(master(&mut client, "default").is_some_and(|new| new != old));
+        client.call(&["SET", "k", "v"])?;
+        (0..3).for_each(|node| cluster.node(node).kill());
         Ok(())
     });
 }
