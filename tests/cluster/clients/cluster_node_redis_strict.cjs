@@ -2,7 +2,7 @@
 // node cluster_node_redis_strict.cjs HOST PORT FOLDER [replicas], with the library on NODE_PATH.
 //
 // Concurrent workers write and read until FOLDER/stop exists. FOLDER/acknowledged and FOLDER/errors show the progress.
-// Without `replicas`, a second client is idle until then. The server cannot move an idle client off a replica.
+// Without `replicas`, a second client is idle until then, except for its shard channels. The server cannot move an idle client off a replica.
 "use strict";
 
 const assert = require("node:assert/strict");
@@ -14,6 +14,8 @@ const { say } = require("./cluster_writer.cjs");
 const WORKERS = 4;
 // Enough keys to reach every shard.
 const IDLE_CLIENT_KEYS = 50;
+
+const CHANNELS = ["a", "b", "c", "d", "e", "f"];
 
 const [host, port, folder, mode] = process.argv.slice(2);
 const useReplicas = mode === "replicas";
@@ -53,8 +55,18 @@ async function work(cluster, worker) {
 async function main() {
   const busy = await connect("busy");
   const idle = useReplicas ? busy : await connect("idle");
+  const heard = new Set();
+  const channels = useReplicas ? [] : CHANNELS;
+  for (const channel of channels) await idle.sSubscribe(channel, () => heard.add(channel));
   await Promise.all(Array.from({ length: WORKERS }, (_, worker) => work(busy, worker)));
   await Promise.all(Array.from({ length: IDLE_CLIENT_KEYS }, (_, n) => writeAndRead(idle, `${process.pid}:idle:${n}`)));
+  const deadline = Date.now() + 20_000;
+  for (const channel of channels) {
+    while (!heard.has(channel)) {
+      assert.ok(Date.now() < deadline, `the subscription to ${channel} is lost`);
+      await busy.sPublish(channel, "hello");
+    }
+  }
   console.log(`${acknowledged} acknowledged, ${errors} errors`);
   for (const cluster of new Set([busy, idle])) cluster.destroy();
 }

@@ -13,6 +13,8 @@
 //!    in flight when the client drops this node.
 //! 4. Meanwhile, a `MOVED` for other slots can make the client reload the topology. So every node delays a
 //!    `CLUSTER SLOTS` that would omit a recent master, until that master's push has had time to take effect.
+//! 5. `sunsubscribe` would make it reload the topology too, so that is deferred ([`defers_unsubscribe`]). The client moves
+//!    its shard channels when it applies the push.
 //!
 //! A master that keeps some slots answers `MOVED` for the others: node-redis emits an error if two masters announce the
 //! same new destination at once.
@@ -51,6 +53,8 @@ const ANNOUNCEMENT_TTL: Duration = Duration::from_millis(500);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long commands are still forwarded after the push. A client that has ignored it then gets `MOVED`.
 const FORWARD_GRACE_PERIOD: Duration = Duration::from_millis(500);
+/// How long `sunsubscribe` is deferred. It allows for the push, and ends before a stopping node closes its connections.
+const UNSUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
 /// The subscribed connections are quiet once they have sent no command with a key for this long.
 const QUIET_PERIOD: Duration = Duration::from_millis(100);
 /// Maximum delay of `CLUSTER SLOTS`. It is below the one second after which ioredis gives up on that command.
@@ -265,6 +269,21 @@ pub(crate) fn follow_leaders(session: &mut Session, db: &DatabaseState) -> bool 
         });
     }
     session.maintenance() == MaintenanceSubscription::Due
+}
+
+/// Whether a connection keeps the shard channels that have moved for now, because its client may be applying a push.
+/// `until` is the connection's deadline, at which it must ask again. This function sets and clears it.
+pub(crate) fn defers_unsubscribe(
+    session: &mut Session,
+    db: &DatabaseState,
+    until: &mut Option<Instant>,
+) -> bool {
+    let expects_push = session.maintenance() != MaintenanceSubscription::Off
+        && session.subscriptions_by_leader().is_some()
+        && (db.process.departure.has_begun() || !is_master(db));
+    let now = Instant::now();
+    *until = Some(until.unwrap_or(now + UNSUBSCRIBE_DELAY)).filter(|until| expects_push && now < *until);
+    until.is_some()
 }
 
 /// The name under which a node answers [`REPLICA_READERS`].

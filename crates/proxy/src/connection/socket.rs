@@ -19,6 +19,7 @@ use meridian_rt::net::{
 use tokio::{
     io::{AsyncRead, AsyncReadExt, ReadBuf},
     sync::watch,
+    time::{Instant, timeout_at},
 };
 
 use super::{
@@ -76,11 +77,34 @@ async fn pause() {
     tokio::time::sleep(Duration::from_millis(10)).await;
 }
 
-/// Waits for the next leader change, or forever once leaders are no longer watched.
-async fn next_change(leaders: &mut watch::Receiver<()>) {
-    if leaders.changed().await.is_err() {
-        std::future::pending().await
+/// Waits for the next leader change, or until `deadline`. Once leaders are no longer watched, none changes.
+async fn next_change(leaders: &mut watch::Receiver<()>, deadline: Option<Instant>) {
+    let changed = async {
+        if leaders.changed().await.is_err() {
+            std::future::pending().await
+        }
+    };
+    match deadline {
+        // Boxed, because few connections need the timer.
+        Some(deadline) => Box::pin(timeout_at(deadline, changed)).await.unwrap_or(()),
+        None => changed.await,
     }
+}
+
+/// Updates a session after leaders may have changed, and returns the messages for its client.
+fn leader_messages(
+    session: &mut Session,
+    db: &DatabaseState,
+    unsubscribe_at: &mut Option<Instant>,
+) -> Vec<u8> {
+    if !session.listener().is_cluster() {
+        return sentinel::announce_switch(session, db);
+    }
+    departure::follow_leaders(session, db);
+    if departure::defers_unsubscribe(session, db, unsubscribe_at) {
+        return Vec::new();
+    }
+    commands::unsubscribe_moved(session, db)
 }
 
 /// Encodes an error line as a reply.
@@ -119,6 +143,7 @@ pub(crate) async fn run(
         before: None,
         lease: None,
         leaders,
+        unsubscribe_at: None,
     };
     tokio::select! {
         biased;
@@ -139,6 +164,8 @@ struct SocketInput {
     /// Counts a large request against the buffers of the database while it arrives.
     lease: Option<BufferLease>,
     leaders: watch::Receiver<()>,
+    /// The deadline of [`departure::defers_unsubscribe`].
+    unsubscribe_at: Option<Instant>,
 }
 
 impl Requests for SocketInput {
@@ -246,7 +273,7 @@ impl Connection {
             let is_busy = output.unfinished() > 0 || socket.input.len() >= READ_BYTES;
             let is_slowed = is_busy && self.db.stats.pools.running.is_crowded(0);
             let reads = output.unfinished() < BATCHES_IN_FLIGHT_MAX && !is_slowed;
-            let SocketInput { reader, parser, input, leaders, .. } = socket;
+            let SocketInput { reader, parser, input, leaders, unsubscribe_at, .. } = socket;
             let maintenance = self.session.maintenance();
             let is_cluster = self.session.listener().is_cluster();
             let follows_leaders = is_cluster && maintenance != MaintenanceSubscription::Off
@@ -257,12 +284,8 @@ impl Connection {
                 () = self.db.process.departure.announced(), if maintenance.awaits_shutdown() => {
                     self.session.set_maintenance(MaintenanceSubscription::Due);
                 }
-                () = next_change(leaders), if follows_leaders => {
-                    if is_cluster {
-                        departure::follow_leaders(&mut self.session, &self.db);
-                    }
-                    let mut messages = commands::unsubscribe_moved(&mut self.session, &self.db);
-                    messages.extend(sentinel::announce_switch(&mut self.session, &self.db));
+                () = next_change(leaders, *unsubscribe_at), if follows_leaders => {
+                    let messages = leader_messages(&mut self.session, &self.db, unsubscribe_at);
                     if !messages.is_empty() {
                         output.send_message(&messages);
                     }
