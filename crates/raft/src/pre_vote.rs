@@ -9,7 +9,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -30,11 +30,19 @@ pub(crate) struct PreVote {
     is_asking: AtomicBool,
     /// Whether a candidate that takes precedence has asked for a pre-vote meanwhile.
     has_rival: AtomicBool,
-    /// Whether this replica yielded to a rival last time.
-    has_yielded: AtomicBool,
+    /// The term for which this replica last yielded to a rival.
+    yielded_term: AtomicU64,
     /// Held while starting an election, and while accepting a request that asks for a lease. So either the lease is
     /// granted first and no election starts, or the election starts first and the leader is rejected.
     pub(crate) turn: Mutex<()>,
+}
+
+impl PreVote {
+    /// Whether to leave the election for `term` to a concurrent candidate. Two simultaneous candidates would split the vote.
+    /// A replica yields only once per term, as the other voters may be unable to reach its rival.
+    fn yields(&self, term: u64) -> bool {
+        self.has_rival.load(Ordering::Acquire) && self.yielded_term.swap(term, Ordering::AcqRel) != term
+    }
 }
 
 /// Runs a pre-vote and starts an election if a majority grants it. Does nothing while a pre-vote is in flight.
@@ -81,7 +89,7 @@ async fn ask(replica: &RaftReplica) {
     }
     replica.wait_out_lease(Duration::ZERO).await;
     let has_voted_since = replica.with_metrics(|metrics| metrics.vote.leader_id.term > own.leader_id.term);
-    if has_voted_since || lets_rival_go_first(replica) {
+    if has_voted_since || replica.pre_vote.yields(question.vote.leader_id.term) {
         return;
     }
     let _turn = replica.pre_vote.turn.lock();
@@ -101,15 +109,6 @@ pub(crate) fn note_rival(replica: &RaftReplica, candidate: u64, last: Option<Log
     if precedence(candidate, last) > precedence(replica.node.0, replica.progress.last_logged()) {
         replica.pre_vote.has_rival.store(true, Ordering::Release);
     }
-}
-
-/// Whether to yield to a concurrent candidate. Two simultaneous candidates would split the vote again and again. A
-/// replica yields only once in a row, as the other voters may be unable to reach its rival.
-fn lets_rival_go_first(replica: &RaftReplica) -> bool {
-    let yields = replica.pre_vote.has_rival.load(Ordering::Acquire)
-        && !replica.pre_vote.has_yielded.load(Ordering::Acquire);
-    replica.pre_vote.has_yielded.store(yields, Ordering::Release);
-    yields
 }
 
 fn is_majority(voter_sets: &[BTreeSet<u64>], granted: &BTreeSet<u64>) -> bool {
@@ -154,6 +153,14 @@ async fn adopt(replica: &RaftReplica, newer: Option<Vote>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replica_yields_once_in_every_term() {
+        let pre_vote = PreVote::default();
+        assert!(!pre_vote.yields(2));
+        pre_vote.has_rival.store(true, Ordering::Release);
+        assert_eq!([2, 2, 3, 4].map(|term| pre_vote.yields(term)), [true, false, true, true]);
+    }
 
     #[test]
     fn every_set_of_voters_has_to_agree() {

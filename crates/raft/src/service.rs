@@ -121,12 +121,17 @@ impl RaftService for RaftPeerService {
         // A pre-vote promises nothing, so it is granted before the lease ends. The vote waits for that end.
         let ahead =
             if request.preliminary { replica.timeouts.timing().pre_vote_lead() } else { Duration::ZERO };
-        if request.preliminary {
-            pre_vote::note_rival(&replica, candidate, last);
-        }
+        let note_rival = || {
+            if request.preliminary {
+                pre_vote::note_rival(&replica, candidate, last);
+            }
+        };
         if !request.leadership_transfer {
+            note_rival();
             // A candidate closer to the old leader times out slightly earlier than this voter.
             replica.wait_out_lease(ahead).await;
+            // This replica's own pre-vote may have begun meanwhile.
+            note_rival();
         }
         let may_be_led =
             || !request.leadership_transfer && (replica.owes_a_lease(ahead) || replica.is_leading());
