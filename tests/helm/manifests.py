@@ -57,6 +57,7 @@ REJECTED: list[tuple[Object, str]] = [
     ({"replicas": 2}, "at least init.replication"),
     ({"init": {"replication": 2}}, "replication"),
     ({"settings": {"data": "/elsewhere"}}, "data"),
+    ({"settings": {"maxmemory": "1gb"}}, "use CONFIG SET"),
     ({"peers": {"join": ["other:7400"]}}, "needs auth.existingSecret"),
     ({"tls": {"clientSecret": "public"}}, "needs tls.existingSecret"),
     ({"fullnameOverride": "k" * 49}, "at most 48 characters"),

@@ -98,7 +98,9 @@ async fn search(
             Some((mut asked, Err(named))) => {
                 hint = named;
                 let elected = asked.hints.newly_elected(named).filter(|node| Some(*node) != current);
-                if map.nodes.contains_key(&asked.node) {
+                // A node that is dropped must not be added again below, or it would be probed without backoff.
+                let is_replica = replicas.is_some_and(|replicas| replicas.contains_key(&asked.node));
+                if is_replica || map.nodes.contains_key(&asked.node) {
                     let delay = asked.backoff.next_delay();
                     probes.push(asked.probe(router, shard, delay));
                 } else {

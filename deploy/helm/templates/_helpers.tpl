@@ -85,6 +85,11 @@ redis://{{ $host }}:6379 http://{{ $host }}:8079
 {{- if and .Values.peers.join (not .Values.auth.existingSecret) -}}
 {{- fail "peers.join needs auth.existingSecret, because all releases of a cluster must have the same secrets" -}}
 {{- end -}}
+{{- range $setting, $_ := .Values.settings -}}
+{{- if hasPrefix "maxmemory" $setting -}}
+{{- fail (printf "settings.%s is no startup setting: use CONFIG SET" $setting) -}}
+{{- end -}}
+{{- end -}}
 {{- if and .Values.tls.clientSecret (not .Values.tls.existingSecret) -}}
 {{- fail "tls.clientSecret needs tls.existingSecret" -}}
 {{- end -}}

@@ -63,7 +63,7 @@ pub(super) fn measure(binary: &Path, effort: Effort, table: &mut ResultTable) ->
         home.push(begun.elapsed().as_secs_f64());
     }
     let name = "region lost, 80 ms to the next: gap ms";
-    table.add(name, Goal::at_most(3000.0, 2000.0), Spread::of(lost));
+    table.add(name, Goal::at_most(1500.0, 1200.0), Spread::of(lost));
     let name = "leader at home after its region is back: s";
     table.add(name, Goal::at_most(30.0, 10.0), Spread::of(home));
     let name = "rolling restart of nine nodes, no command fails: gap ms";

@@ -9,12 +9,13 @@ mod balancer;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    process::Command,
     sync::Arc,
     time::Duration,
 };
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use meridian_testkit::{Cluster, Network, Setup, client_folder, within};
+use meridian_testkit::{Cluster, Network, Setup, binary, client_folder, within};
 
 use crate::{WITHIN, clients::missing};
 use application::Application;
@@ -45,6 +46,26 @@ struct Site<'a> {
     network: &'a Network,
     balancer: &'a Balancer,
     application: Application,
+}
+
+/// Otherwise a node that was cut off could apply a write after the client has resent it and continued.
+#[test]
+fn haproxy_gives_up_on_a_node_only_after_its_commands_have_timed_out() -> Result<()> {
+    let seconds = |text: &str| text.trim_matches('"').strip_suffix('s')?.parse::<u64>().ok();
+    let settings = String::from_utf8(Command::new(binary()?).args(["config", "print"]).output()?.stdout)?;
+    let timeout = settings.lines().find_map(|line| seconds(line.strip_prefix("command_timeout = ")?));
+    let timeout = timeout.context("command_timeout")?;
+    for file in [
+        include_str!("../../../../deploy/haproxy/haproxy.cfg"),
+        include_str!("../../../../deploy/compose-ha/haproxy.cfg"),
+    ] {
+        for server in file.lines().filter(|line| line.trim_start().starts_with("server ")) {
+            let limit =
+                server.split_whitespace().skip_while(|word| *word != "tcp-ut").nth(1).and_then(seconds);
+            ensure!(limit >= Some(timeout + 2), "{server}");
+        }
+    }
+    Ok(())
 }
 
 #[test]

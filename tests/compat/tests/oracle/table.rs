@@ -79,7 +79,8 @@ fn connect(redis: &Redis, protocol: Protocol) -> Client {
 }
 
 fn compared() -> impl Iterator<Item = &'static CommandSpec> {
-    rows().filter(|spec| redis_knows_all(spec))
+    // Only a Redis in Sentinel mode has SENTINEL.
+    rows().filter(|spec| redis_knows_all(spec) && !spec.name.starts_with("SENTINEL"))
 }
 
 /// Replaces the list of subcommands, of which we have fewer.
