@@ -110,7 +110,7 @@ fn enter(
     drain: &CancellationToken,
 ) -> io::Result<Arc<HttpConnection>> {
     let socket = accepted.socket();
-    prepare(socket, db.process().settings().tcp_keepalive_seconds)?;
+    prepare(socket, db.process())?;
     Ok(HttpConnection::new(Arc::clone(db), address, socket.local_addr()?, drain.child_token()))
 }
 

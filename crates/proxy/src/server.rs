@@ -23,7 +23,7 @@ use crate::{
     clients::ClientFlags,
     cluster::departure,
     config::{Config, ListenInfo},
-    connection,
+    connection, prepare,
     pubsub::leaders::leader_changes,
     state::databases::DatabaseMeter,
 };
@@ -226,13 +226,12 @@ fn accept(
     listener: &Arc<Listener>,
     leaders: watch::Receiver<()>,
 ) {
-    let settings = db.process.config.load();
     if db.exceeds_maxclients(0) {
         connections.spawn(refuse(accepted));
         return;
     }
     let socket = accepted.socket();
-    let prepared = prepare(socket, settings.tcp_keepalive_seconds);
+    let prepared = prepare(socket, &db.process);
     let local = match prepared.and_then(|()| socket.local_addr()) {
         Ok(local) => local,
         Err(error) => {
@@ -304,33 +303,6 @@ async fn finish(db: &DatabaseState, connections: &TaskTracker) {
     }
 }
 
-/// Configures a client socket: sets `TCP_NODELAY`, and sends TCP keepalive probes after `keepalive_seconds` of silence
-/// (0 disables them).
-///
-/// # Errors
-/// Fails if the connection is already closed.
-#[cfg(not(feature = "sim"))]
-pub fn prepare(stream: &TcpStream, keepalive_seconds: u64) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    if keepalive_seconds > 0 {
-        let time = Duration::from_secs(keepalive_seconds);
-        // The peer counts as dead after three unanswered probes within one more keepalive period.
-        let interval = Duration::from_secs((keepalive_seconds / 3).max(1));
-        let keepalive = socket2::TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(3);
-        socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive)?;
-    }
-    Ok(())
-}
-
-/// Configures a simulated client socket.
-///
-/// # Errors
-/// Fails if the connection is already closed.
-#[cfg(feature = "sim")]
-pub fn prepare(stream: &TcpStream, _keepalive_seconds: u64) -> io::Result<()> {
-    stream.set_nodelay(true)
-}
-
 #[cfg(not(feature = "sim"))]
 fn descriptor(stream: &TcpStream) -> i32 {
     std::os::fd::AsRawFd::as_raw_fd(stream)
@@ -339,28 +311,4 @@ fn descriptor(stream: &TcpStream) -> i32 {
 #[cfg(feature = "sim")]
 fn descriptor(_stream: &TcpStream) -> i32 {
     -1
-}
-
-#[cfg(all(test, not(feature = "sim")))]
-mod tests {
-    use meridian_rt::net::TcpListener;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_connection_asks_whether_its_client_is_still_there() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        for (seconds, expected) in [(300, Some((300, 100))), (1, Some((1, 1))), (0, None)] {
-            let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-            let (stream, _) = listener.accept().await.unwrap();
-            prepare(&stream, seconds).unwrap();
-            let socket = socket2::SockRef::from(&stream);
-            let asks = socket.keepalive().unwrap().then(|| {
-                let (after, every) = (socket.tcp_keepalive_time(), socket.tcp_keepalive_interval());
-                (after.unwrap().as_secs(), every.unwrap().as_secs())
-            });
-            assert_eq!(asks, expected);
-            drop(client);
-        }
-    }
 }

@@ -215,6 +215,11 @@ impl Router {
         clock::wall_ms().saturating_add_signed(-self.clock_offset_ms().unwrap_or(0))
     }
 
+    /// How long a command may wait for its shard.
+    pub fn command_timeout(&self) -> Duration {
+        self.deadline
+    }
+
     /// The deadline of a command that arrives now.
     pub fn deadline(&self) -> Instant {
         Instant::now() + self.deadline
