@@ -16,13 +16,19 @@ struct KeepaliveSchedule {
     /// The silence before the first probe.
     idle: Duration,
     interval: Duration,
+    /// How long sent data may stay unacknowledged, during which no probes are sent. `None` leaves it to the kernel.
+    unacknowledged_max: Option<Duration>,
 }
 
 impl KeepaliveSchedule {
     /// The schedule of the setting `tcp-keepalive`: the probes fall within one more period. `None` for 0.
     fn of_client(seconds: u64) -> Option<KeepaliveSchedule> {
         let interval = Duration::from_secs(seconds / u64::from(KEEPALIVE_PROBES)).max(PROBE_INTERVAL_MIN);
-        (seconds > 0).then_some(KeepaliveSchedule { idle: Duration::from_secs(seconds), interval })
+        (seconds > 0).then_some(KeepaliveSchedule {
+            idle: Duration::from_secs(seconds),
+            interval,
+            unacknowledged_max: None,
+        })
     }
 
     /// Closes a silent load balancer's connection after `command_timeout`.
@@ -33,13 +39,22 @@ impl KeepaliveSchedule {
         let idle = command_timeout.saturating_sub(PROBE_INTERVAL_MIN * KEEPALIVE_PROBES);
         // Linux refuses an idle time above nine hours.
         let idle = idle.clamp(PROBE_INTERVAL_MIN, Duration::from_secs(i16::MAX.unsigned_abs().into()));
-        KeepaliveSchedule { idle, interval: PROBE_INTERVAL_MIN }
+        KeepaliveSchedule {
+            idle,
+            interval: PROBE_INTERVAL_MIN,
+            unacknowledged_max: Some(idle + PROBE_INTERVAL_MIN * KEEPALIVE_PROBES),
+        }
     }
 
     #[cfg(not(feature = "sim"))]
     fn apply(self, stream: &TcpStream) -> io::Result<()> {
         let keepalive = socket2::TcpKeepalive::new().with_time(self.idle).with_interval(self.interval);
-        socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES))
+        let socket = socket2::SockRef::from(stream);
+        if self.unacknowledged_max.is_some() {
+            #[cfg(target_os = "linux")]
+            socket.set_tcp_user_timeout(self.unacknowledged_max)?;
+        }
+        socket.set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES))
     }
 
     /// Simulated sockets have no keepalive.
@@ -87,6 +102,8 @@ mod tests {
             let socket = socket2::SockRef::from(&stream);
             let times = [socket.tcp_keepalive_time(), socket.tcp_keepalive_interval()];
             assert!(socket.keepalive().unwrap());
+            #[cfg(target_os = "linux")]
+            assert_eq!(socket.tcp_user_timeout().unwrap(), schedule.unwrap().unacknowledged_max);
             assert_eq!(times.map(|time| time.unwrap().as_secs()), expected);
         }
     }

@@ -79,8 +79,12 @@ fn connect(redis: &Redis, protocol: Protocol) -> Client {
 }
 
 fn compared() -> impl Iterator<Item = &'static CommandSpec> {
-    // Only a Redis in Sentinel mode has SENTINEL.
-    rows().filter(|spec| redis_knows_all(spec) && !spec.name.starts_with("SENTINEL"))
+    rows().filter(|spec| redis_knows_all(spec) && !is_sentinel(spec))
+}
+
+/// Only a Redis in Sentinel mode has these commands.
+fn is_sentinel(spec: &CommandSpec) -> bool {
+    spec.name.starts_with("SENTINEL")
 }
 
 /// Replaces the list of subcommands, of which we have fewer.
@@ -181,7 +185,10 @@ fn calls_are_refused_with_the_words_of_redis() {
             check(&call);
         }
     }
-    for container in Container::ALL.iter().filter(|container| redis_knows(container.spec())) {
+    for container in Container::ALL
+        .iter()
+        .filter(|container| redis_knows(container.spec()) && !is_sentinel(container.spec()))
+    {
         check(&[container.spec().name.to_ascii_lowercase().as_bytes(), b"nope", b"x"]);
         check(&[container.spec().name.as_bytes(), &long]);
     }
