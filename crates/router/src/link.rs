@@ -4,7 +4,7 @@
 //! submission. When the target node rejects a part, disconnects or loses leadership, all unanswered parts are resent,
 //! in order, to the current leader. That starts a new *attempt*, and responses to earlier attempts are ignored. On
 //! timeout, a read or a write that was never sent fails with "not applied"; a write that was sent fails with "outcome
-//! unknown".
+//! unknown", and is not sent again.
 
 mod blocked;
 mod lanes;
@@ -465,6 +465,7 @@ impl Link {
                     state.close(index);
                     answers.push((waiter, Err(ReplyError::NOT_APPLIED_NO_LEADER)));
                 } else {
+                    state.abandon(index);
                     answers.push((waiter, Err(ReplyError::OUTCOME_UNKNOWN)));
                 }
             }

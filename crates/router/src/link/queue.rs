@@ -1,7 +1,7 @@
 //! Maintains the queue of a link: tickets, attempts, and the sequence numbers of its session.
 
 use bytes::Bytes;
-use meridian_command::ReplyError;
+use meridian_command::{EngineCommand, ReplyError};
 
 use super::*;
 
@@ -87,6 +87,18 @@ impl LinkState {
         answers.extend(item.waiter.take().map(|waiter| (waiter, Err(ReplyError::INTERNAL_MALFORMED))));
         self.restart();
         true
+    }
+
+    /// Replaces a write that has timed out by no-op commands with the same sequence numbers. Resent after a partition of any
+    /// length, it would overwrite the values that its client has since written through other processes.
+    pub(super) fn abandon(&mut self, index: usize) {
+        let item = &mut self.items[index];
+        // The cancellation of a blocked command must arrive, however late.
+        if wire::commands(&item.commands).next() != Some(EngineCommand::RenewWaiters) {
+            let nothing = blocked::nothing(item.count);
+            self.bytes = self.bytes - item.commands.len() + nothing.len();
+            item.commands = nothing;
+        }
     }
 
     /// The session, sequence number and watermark to send with an item.

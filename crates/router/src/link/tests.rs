@@ -10,7 +10,9 @@ use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{ClientCaches, LeaderReport, Link, LinkTarget, Part, PartWaiter, SESSION_IDLE_TIMEOUT, WaitFor};
+use super::{
+    ClientCaches, LeaderReport, Link, LinkTarget, Part, PartWaiter, SESSION_IDLE_TIMEOUT, WaitFor, blocked,
+};
 use crate::{
     limits::PART_BYTES,
     local::{Batch, BatchOutcome, LocalReadReply, Replica},
@@ -254,6 +256,23 @@ async fn a_timeout_reports_whether_the_write_may_be_applied() {
     assert_eq!(world.client.answers(), [(1, Err(ReplyError::OUTCOME_UNKNOWN))]);
     world.fake.take().into_iter().for_each(done);
     assert_eq!(world.client.answers(), [], "nobody is answered twice");
+}
+
+#[tokio::test]
+async fn a_write_that_has_timed_out_is_not_resent() {
+    let world = world();
+    world.lead();
+    world.submit(0, true, 2);
+    let first = world.fake.take().remove(0);
+    world.link.expire(Instant::now() + Duration::from_secs(60));
+    world.submit(1, true, 1);
+    world.fake.take();
+    first.ticket.sink.complete(first.ticket.number, BatchOutcome::NotLeader(None));
+    world.lead();
+    assert_eq!(world.fake.sequences(), [(1, 2), (3, 1)]);
+    let resent = world.fake.take();
+    assert_eq!(resent[0].commands, blocked::nothing(2));
+    assert_ne!(resent[1].commands, blocked::nothing(1));
 }
 
 #[tokio::test]
