@@ -256,6 +256,8 @@ impl<S: Stream<Item = AppendRequest> + Unpin> Stream for ReplicationSession<S> {
                         return Poll::Ready(Some(Ok(answer)));
                     }
                     if !session.send(request) {
+                        // Counts as a late acknowledgement, or the other followers' entries would wait for this one.
+                        session.timeouts.deferral.sent(session.peer.node, Instant::now());
                         session.ended = true;
                         return Poll::Ready(Some(Err(unreachable("the node is unreachable"))));
                     }
