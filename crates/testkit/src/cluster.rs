@@ -68,7 +68,8 @@ pub struct Setup {
     network: Option<Arc<Network>>,
     /// Whether clients are served that speak HTTP.
     http: bool,
-    memory_cap: Option<u64>,
+    /// A program with its arguments that starts each node; empty for none.
+    wrapper: Vec<String>,
     /// Whether operators are.
     metrics: bool,
     /// Whether clients are that know Redis Cluster.
@@ -94,7 +95,7 @@ impl Setup {
             expected_errors: Vec::new(),
             network: None,
             http: false,
-            memory_cap: None,
+            wrapper: Vec::new(),
             metrics: false,
             cluster_clients: false,
         }
@@ -109,8 +110,14 @@ impl Setup {
 
     /// A node that allocates more than this many bytes aborts (`RLIMIT_DATA`). Has no effect in a [`Network`].
     #[must_use]
-    pub fn memory_cap(mut self, bytes: u64) -> Setup {
-        self.memory_cap = Some(bytes);
+    pub fn memory_cap(self, bytes: u64) -> Setup {
+        self.wrapper(&["prlimit", &format!("--data={bytes}")])
+    }
+
+    /// Starts each node through this program, which must not fork. Has no effect in a [`Network`].
+    #[must_use]
+    pub fn wrapper(mut self, words: &[&str]) -> Setup {
+        self.wrapper = words.iter().map(ToString::to_string).collect();
         self
     }
 
@@ -380,11 +387,11 @@ impl Cluster {
         let binary = self.nodes[index].binary();
         let command = match &self.setup.network {
             Some(network) => network.command(index, binary),
-            None => match self.setup.memory_cap {
-                Some(bytes) => {
-                    let mut capped = Command::new("prlimit");
-                    capped.arg(format!("--data={bytes}")).arg(binary);
-                    capped
+            None => match self.setup.wrapper.split_first() {
+                Some((program, arguments)) => {
+                    let mut wrapped = Command::new(program);
+                    wrapped.args(arguments).arg(binary);
+                    wrapped
                 }
                 None => Command::new(binary),
             },

@@ -4,11 +4,12 @@
 //! Figures are ratios within one round, medians over rounds that alternate between the two servers, because a machine's
 //! speed drifts more between rounds than a change of ours matters. What is written is read back: errors buy no speed.
 
+mod against;
 mod cluster;
 mod databases;
 mod expiry;
 mod faults;
-mod http;
+pub(crate) mod http;
 mod memory;
 mod one_shard;
 mod open_loop;
@@ -79,7 +80,7 @@ pub(crate) struct BenchOptions {
     /// Only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
-    /// Short runs, few keys and a plain release build: to see that it works, not how fast.
+    /// Short runs, few keys and a build of the profile `quick`: to see that it works, not how fast.
     #[arg(long)]
     quick: bool,
     /// Shards that commands of every data type are measured over; the default is that of `meridian init`.
@@ -88,6 +89,9 @@ pub(crate) struct BenchOptions {
     /// The binary to measure, instead of what `cargo xtask release` builds of this checkout.
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
+    /// Compares SET and GET with another meridian binary, such as a release. Other parts then run only if `--only` names them.
+    #[arg(long, value_name = "BINARY")]
+    against: Option<PathBuf>,
     /// Also writes the table to this file, as Markdown.
     #[arg(long, value_name = "FILE")]
     write: Option<PathBuf>,
@@ -131,17 +135,23 @@ impl Effort {
 /// If something cannot be started, or a server answers wrongly.
 pub(crate) fn run(options: &BenchOptions) -> Result<()> {
     ensure!(options.rounds > 0, "at least one round is needed");
+    let resolve = |path: &PathBuf| path.canonicalize().with_context(|| path.display().to_string());
+    let other = options.against.as_ref().map(resolve).transpose()?;
     let binary = match &options.binary {
-        Some(path) => path.canonicalize().with_context(|| path.display().to_string())?,
-        None if options.quick => plain()?,
+        Some(path) => resolve(path)?,
+        None if options.quick => quick_build()?,
         None => release::build(false)?,
     };
     let effort = match options.quick {
         true => Effort { rounds: options.rounds.min(2), seconds: 0.3, keys: 100_000 },
         false => Effort { rounds: options.rounds, seconds: 1.5, keys: 1_000_000 },
     };
-    let wanted = |part| options.only.is_empty() || options.only.contains(&part);
+    let wanted = |part| options.only.is_empty() && other.is_none() || options.only.contains(&part);
     let mut table = ResultTable::default();
+    if let Some(other) = &other {
+        table.forwarded("none");
+        against::measure(&binary, other, effort, &mut table)?;
+    }
     if [Part::Set, Part::Get, Part::Shards, Part::OpenLoop].into_iter().any(wanted) {
         under_load(&binary, effort, wanted, &mut table)?;
     }
@@ -206,9 +216,9 @@ pub(crate) fn exercise(binary: &Path) -> Result<()> {
     (0..cluster.len()).try_for_each(|node| faults::stop(&mut cluster, node))
 }
 
-fn plain() -> Result<PathBuf> {
-    step("build", &mut cargo(&["build", "--locked", "--release", "--package", "meridian"])?)?;
-    Ok(target_directory()?.join("release/meridian"))
+fn quick_build() -> Result<PathBuf> {
+    step("build", &mut cargo(&["build", "--locked", "--profile", "quick", "--package", "meridian"])?)?;
+    Ok(target_directory()?.join("quick/meridian"))
 }
 
 /// How many commands go to another process first: clients connect to one of three, and each leads about as many shards.

@@ -1,4 +1,4 @@
-//! The project's own tasks: `cargo xtask ci|fix|tidy|lint|test|sim|fuzz|soak|bench|release`.
+//! The project's own tasks: `cargo xtask ci|fix|tidy|lint|test|sim|fuzz|soak|bench|instructions|release`.
 //!
 //! `ci` is what the CI runs, and it never writes to a source file; `fix` is its writing twin. Everything here works
 //! without network once the dependencies are there.
@@ -6,6 +6,7 @@
 mod bench;
 mod ci;
 mod fuzz;
+mod instructions;
 mod lint;
 mod process;
 mod release;
@@ -51,6 +52,8 @@ enum Task {
     Soak(soak::SoakOptions),
     /// How fast a cluster is, against a plain redis-server.
     Bench(bench::BenchOptions),
+    /// Counts the instructions per command, and fails if a count has grown.
+    Instructions(instructions::InstructionOptions),
     /// Builds the binary for production: twice, the second time for what the first did under load.
     Release(release::ReleaseOptions),
 }
@@ -66,6 +69,7 @@ fn main() -> ExitCode {
         Task::Fuzz(options) => fuzz::run(&options),
         Task::Soak(options) => soak::run(&options),
         Task::Bench(options) => bench::run(&options),
+        Task::Instructions(options) => instructions::run(&options),
         Task::Release(options) => release::run(&options),
     };
     match outcome {

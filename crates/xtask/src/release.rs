@@ -40,7 +40,8 @@ pub(crate) fn run(options: &ReleaseOptions) -> Result<()> {
     Ok(())
 }
 
-/// Builds the binary, with the C library inside if `is_static`; where it is.
+/// Builds the binary, with the C library inside if `is_static`, and returns its path. If a tool for profile guidance is missing,
+/// says so first and builds without it.
 ///
 /// # Errors
 /// If it does not build, or fails under load.
@@ -48,29 +49,47 @@ pub(crate) fn build(is_static: bool) -> Result<PathBuf> {
     let folder = target_directory()?.join("tuned");
     let (counts, profile) = (folder.join("counts"), folder.join("meridian.profdata"));
     let tuned = [folder.join("build"), folder.join("static")];
-    let rustc = |what: &[&str]| output(Command::new("rustc").args(what).stdin(Stdio::null()));
-    let host = rustc(&["--print", "host-tuple"])?.trim().to_owned();
+    let host = rustc(&["--print", "host-tuple"])?;
+    let static_flag = is_static.then(|| STATIC.to_owned());
+    let merger = match profiling_tools(&host) {
+        Ok(merger) => merger,
+        Err(missing) => {
+            eprintln!("=== building without profile guidance, which needs:\n{}", missing.join("\n"));
+            return compile("build", &folder.join("plain"), &host, &static_flag.unwrap_or_default());
+        }
+    };
     let counting =
         compile("build that counts", &folder.join("counting"), &host, &flag("generate", &counts)?)?;
     if changed(&profile)? <= changed(&counting)? {
         remove(&counts)?;
         bench::exercise(&counting)?;
-        let tools =
-            Path::new(rustc(&["--print", "sysroot"])?.trim()).join("lib/rustlib").join(&host).join("bin");
-        let merger = tools.join("llvm-profdata").with_extension(env::consts::EXE_EXTENSION);
-        if !merger.is_file() {
-            step("tools of the compiler", Command::new("rustup").args(["component", "add", "llvm-tools"]))?;
-        }
         // Cargo does not see that a profile is another than it was.
         tuned.iter().try_for_each(|folder| remove(folder))?;
         step("counts", Command::new(merger).arg("merge").arg("--output").arg(&profile).arg(&counts))?;
     }
-    let mut flags = flag("use", &profile)?;
-    if is_static {
-        // What separates flags there.
-        flags = format!("{flags}\x1f{STATIC}");
-    }
-    compile("build that knows the counts", &tuned[usize::from(is_static)], &host, &flags)
+    let flags: Vec<String> = [flag("use", &profile)?].into_iter().chain(static_flag).collect();
+    // The separator of `CARGO_ENCODED_RUSTFLAGS`.
+    compile("build that knows the counts", &tuned[usize::from(is_static)], &host, &flags.join("\x1f"))
+}
+
+/// The trimmed output of the compiler.
+fn rustc(arguments: &[&str]) -> Result<String> {
+    Ok(output(Command::new("rustc").args(arguments).stdin(Stdio::null()))?.trim().to_owned())
+}
+
+/// The path of the compiler's `llvm-profdata`, if all tools for profile guidance are installed. Otherwise one line for each
+/// missing tool, which says how to install it.
+fn profiling_tools(host: &str) -> Result<PathBuf, Vec<&'static str>> {
+    // One from another LLVM version cannot read the compiler's counts, so the PATH is not searched.
+    let in_sysroot = |sysroot| Path::new(&sysroot).join("lib/rustlib").join(host).join("bin/llvm-profdata");
+    let merger = rustc(&["--print", "sysroot"]).map(in_sysroot).unwrap_or_default();
+    let runs = |program: &Path| output(Command::new(program).arg("--version").stdin(Stdio::null())).is_ok();
+    let tools = [
+        (merger.as_path(), "  llvm-profdata: rustup component add llvm-tools"),
+        (Path::new("redis-benchmark"), "  redis-benchmark: apt-get install redis-tools, or brew install redis"),
+    ];
+    let missing: Vec<_> = tools.iter().filter(|(program, _)| !runs(program)).map(|(_, advice)| *advice).collect();
+    if missing.is_empty() { Ok(merger) } else { Err(missing) }
 }
 
 /// The compiler's flag to `generate` or `use` a profile.

@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, HttpClient, allow_many_files, memory, until};
+use meridian_testkit::{Cluster, HttpClient, allow_many_files, memory, within};
 
 use super::{
     Effort, setup,
@@ -37,13 +37,8 @@ pub(super) fn measure(binary: &Path, quick: bool, effort: Effort, table: &mut Re
     let node = &cluster.nodes()[leader];
     let (resp, http) = (node.client_listen(), node.http_listen());
     let value = "x".repeat(VALUE_BYTES);
-    let mut client = cluster.client(leader)?;
-    client.call(&["ACL", "SETUSER", "rest", "on", ">secret", "~*", "&*", "+@all"])?;
-    client.call(&["SET", "key", &value])?;
-    until(WAIT_TIMEOUT, "the user for HTTP", || {
-        let answered = connect(http).and_then(|mut client| client.post("/", &[], r#"["PING"]"#));
-        answered.is_ok_and(|reply| reply.status == 200)
-    })?;
+    log_in(&cluster, leader)?;
+    cluster.client(leader)?.call(&["SET", "key", &value])?;
     let constant = Constant::start(&program, &format!(r#"[{{"result":"{value}"}}]"#))?;
 
     let get = HttpLoad::http(r#"[["GET","key"]]"#, &format!(r#"[{{"result":"{value}"}}]"#));
@@ -102,6 +97,15 @@ fn idle(
     Ok(())
 }
 
+/// Creates the user of [`TOKEN`], and returns a connection once the node accepts that token.
+pub(crate) fn log_in(cluster: &Cluster, node: usize) -> Result<HttpClient> {
+    cluster.client(node)?.call(&["ACL", "SETUSER", "rest", "on", ">secret", "~*", "&*", "+@all"])?;
+    within(WAIT_TIMEOUT, "the user for HTTP", || {
+        let mut client = connect(cluster.nodes()[node].http_listen()).ok()?;
+        client.post("/", &[], r#"["PING"]"#).is_ok_and(|reply| reply.status == 200).then_some(client)
+    })
+}
+
 fn connect(address: SocketAddr) -> Result<HttpClient> {
     HttpClient::connect(address, TOKEN, WAIT_TIMEOUT)
 }
@@ -112,7 +116,7 @@ fn program(binary: &Path, quick: bool) -> Result<PathBuf> {
     if beside.is_file() {
         return Ok(beside);
     }
-    let profile = if quick { "release" } else { "production" };
+    let profile = if quick { "quick" } else { "release" };
     let mut build = cargo(&[
         "build",
         "--locked",

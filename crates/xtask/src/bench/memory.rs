@@ -28,10 +28,18 @@ const WARM_BYTES: usize = 64;
 /// How often a process is looked at until its memory has come to rest.
 const SETTLES: usize = 10;
 
+/// The number of values that are stored either as keys or as the fields of one hash.
+const GROUP: u64 = 100;
+/// So many times as many values go into hashes as into keys, so that both fill a similar amount of memory.
+const HASH_FACTOR: u64 = 5;
+
+/// Builds the command that creates a key from its name and number.
+type KeyCommand = fn(key: String, number: u64) -> Vec<String>;
+
 /// What makes a key, and what it may take.
 struct KeyShape {
     name: &'static str,
-    command: fn(key: String, number: u64) -> Vec<String>,
+    command: KeyCommand,
     goal: Goal,
     /// The goal is a multiple of what redis takes, not a number of bytes.
     is_relative: bool,
@@ -39,14 +47,14 @@ struct KeyShape {
 
 const fn string(
     name: &'static str,
-    command: fn(String, u64) -> Vec<String>,
+    command: KeyCommand,
     must: f64,
     want: f64,
 ) -> KeyShape {
     KeyShape { name, command, goal: Goal::at_most(must, want), is_relative: false }
 }
 
-const fn collection(name: &'static str, command: fn(String, u64) -> Vec<String>) -> KeyShape {
+const fn collection(name: &'static str, command: KeyCommand) -> KeyShape {
     KeyShape { name, command, goal: Goal::at_most(1.0, 0.8), is_relative: true }
 }
 
@@ -85,25 +93,40 @@ pub(super) fn measure(binary: &Path, effort: Effort, table: &mut ResultTable) ->
     for shape in SHAPES {
         let cluster = setup(binary, 1, 1).start()?;
         let process = cluster.process_ids()[0];
-        let [ours, _] = per_key(cluster.client_addresses()[0], process, effort.keys, shape)?;
+        let [ours, _] = per_key(cluster.client_addresses()[0], process, effort.keys, shape.command)?;
         let Some(redis) = RedisServer::start(&[])? else { bail!("redis-server is not on PATH") };
-        let [resident, used] = per_key(redis.address(), redis.process_id(), effort.keys, shape)?;
+        let [resident, used] = per_key(redis.address(), redis.process_id(), effort.keys, shape.command)?;
         let note = format!("{ours:.0} B; redis uses {used:.0} B, {resident:.0} B resident");
         let (unit, figure) = if shape.is_relative { ("of redis'", ours / used) } else { ("bytes", ours) };
         let name = format!("memory per key, {}: {unit}", shape.name);
         table.noted(&name, shape.goal, Spread::of(vec![figure]), note);
     }
+    keys_or_hash(binary, effort, table)
+}
+
+/// Compares [`GROUP`] small keys with one hash that holds the same values.
+fn keys_or_hash(binary: &Path, effort: Effort, table: &mut ResultTable) -> Result<()> {
+    let as_keys: KeyCommand = |key, _| set(&key, 8);
+    let as_hashes: KeyCommand = |key, _| words("HSET", key, GROUP, |n| [format!("f{n:03}"), "v".repeat(8)]);
+    let mut bytes = Vec::new();
+    for (command, keys) in [(as_keys, effort.keys), (as_hashes, effort.keys / GROUP * HASH_FACTOR)] {
+        let cluster = setup(binary, 1, 1).start()?;
+        bytes.push(per_key(cluster.client_addresses()[0], cluster.process_ids()[0], keys, command)?[0]);
+    }
+    let (keys, hash) = (bytes[0] * GROUP as f64, bytes[1]);
+    let name = format!("memory of {GROUP} keys against one hash of {GROUP} fields, 8 B values");
+    table.noted(&name, None, Spread::of(vec![keys / hash]), format!("{keys:.0} B against {hash:.0} B"));
     Ok(())
 }
 
 /// The growth per key of the process's memory, and of what the server says that it uses.
-fn per_key(address: SocketAddr, process: u32, keys: u64, shape: &KeyShape) -> Result<[f64; 2]> {
+fn per_key(address: SocketAddr, process: u32, keys: u64, command: KeyCommand) -> Result<[f64; 2]> {
     let mut client = Client::connect(address, Duration::from_secs(60))?;
     for _ in 0..LOG_BYTES / (COMMAND_BYTES + WARM_BYTES as u64) / BATCH {
         fill(&mut client, "warm", BATCH, WARM_BYTES)?;
     }
     let before = [memory(process)?, used_memory(&mut client)?];
-    fill_with(&mut client, "mem:", keys, shape.command)?;
+    fill_with(&mut client, "mem:", keys, command)?;
     // The allocator gives pages back some time later, and only while it is used.
     for _ in 0..SETTLES {
         fill(&mut client, "warm", BATCH, WARM_BYTES)?;

@@ -3,7 +3,7 @@
 //! The reader has three machines, each a network namespace with its own directory. Commands run on the first, unless they
 //! end with a comment such as `# on 10.0.0.2`. Only these things are not as printed:
 //!
-//! - `cargo run --release --` is the binary under test, and `npm install` links the packages from `scripts/setup`.
+//! - `cargo run --profile quick --` is the binary under test, and `npm install` links the packages from `scripts/setup`.
 //! - The machines' addresses and `/var/lib` are the test's, and `scp` copies between the machines' directories.
 //! - Each command has its own shell, so the harness carries the variables of `export` and `source` forward.
 
@@ -29,7 +29,7 @@ const MACHINES: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 /// The parent of the data directory in the pages.
 const DATA: &str = "/var/lib";
 /// The command that runs the binary in a checkout.
-const UNINSTALLED: &str = "cargo run --release --";
+const UNINSTALLED: &str = "cargo run --profile quick --";
 /// Drops all databases except `default`, because several pages create one with the same name.
 const DROP_DATABASES: &str = r#"meridian db list > databases &&
     awk 'NR > 1 && $1 != "default" { print $1 }' databases | xargs -I NAME meridian db drop NAME --yes"#;
