@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tonic::{Response, Status};
 
 use crate::{
-    AdminStub, Error, ErrorKind, NodeClient,
+    AdminError, AdminStub, ErrorKind, NodeClient,
     leader::{self, Resend, Retry, RetryPolicy},
     node_client::stub,
 };
@@ -22,7 +22,7 @@ pub(crate) const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Administers a cluster. Clones are cheap and share their connections.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub struct ClusterClient {
     pub(crate) pool: Pool,
     pub(crate) discovery: Discovery,
 }
@@ -36,32 +36,32 @@ pub(crate) enum Discovery {
     Map(watch::Receiver<Arc<ClusterMap>>),
 }
 
-impl From<NodeClient> for Client {
-    fn from(seed: NodeClient) -> Client {
-        Client { pool: seed.pool().clone(), discovery: Discovery::Seeds(Arc::new([seed])) }
+impl From<NodeClient> for ClusterClient {
+    fn from(seed: NodeClient) -> ClusterClient {
+        ClusterClient { pool: seed.pool().clone(), discovery: Discovery::Seeds(Arc::new([seed])) }
     }
 }
 
-impl Client {
+impl ClusterClient {
     /// A client that uses the first of these addresses that answers. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if an address is not a `host:port`.
-    pub fn from_seeds(seeds: &[String], pool: Pool) -> Result<Client, Error> {
+    /// [`AdminError::Invalid`] if an address is not a `host:port`.
+    pub fn from_seeds(seeds: &[String], pool: Pool) -> Result<ClusterClient, AdminError> {
         let seeds = seeds.iter().map(|address| NodeClient::new(address, &pool)).collect::<Result<_, _>>()?;
-        Ok(Client { pool, discovery: Discovery::Seeds(seeds) })
+        Ok(ClusterClient { pool, discovery: Discovery::Seeds(seeds) })
     }
 
     /// A client for a process that follows the cluster map.
-    pub fn from_map(maps: watch::Receiver<Arc<ClusterMap>>, pool: Pool) -> Client {
-        Client { pool, discovery: Discovery::Map(maps) }
+    pub fn from_map(maps: watch::Receiver<Arc<ClusterMap>>, pool: Pool) -> ClusterClient {
+        ClusterClient { pool, discovery: Discovery::Map(maps) }
     }
 
     /// The map that this process follows, or else the meta leader's.
     ///
     /// # Errors
     /// If no seed reaches the meta leader.
-    pub async fn map(&self) -> Result<Arc<ClusterMap>, Error> {
+    pub async fn map(&self) -> Result<Arc<ClusterMap>, AdminError> {
         match &self.discovery {
             Discovery::Map(maps) => Ok(current(maps)),
             Discovery::Seeds(seeds) => Ok(Arc::new(locate(seeds).await?.1)),
@@ -82,7 +82,7 @@ impl Client {
         &self,
         retry: Option<Retry>,
         call: impl Fn(AdminStub) -> F,
-    ) -> Result<T, Error>
+    ) -> Result<T, AdminError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -104,7 +104,7 @@ impl Client {
         maps: &watch::Receiver<Arc<ClusterMap>>,
         policy: RetryPolicy,
         call: impl Fn(AdminStub) -> F,
-    ) -> Result<T, Error>
+    ) -> Result<T, AdminError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -120,7 +120,7 @@ impl Client {
         let answer =
             leader::call(RetryPolicy { timeout: Some(ADMIN_CALL_TIMEOUT), ..policy }, candidates, attempt)
                 .await;
-        answer.map(|(_, answer)| answer.into_inner()).map_err(|status| Error::from_cluster(&status))
+        answer.map(|(_, answer)| answer.into_inner()).map_err(|status| AdminError::from_cluster(&status))
     }
 
     pub(crate) fn stub_of(&self, map: &ClusterMap, node: NodeId) -> Result<AdminStub, Status> {
@@ -134,7 +134,7 @@ pub(crate) fn current(maps: &watch::Receiver<Arc<ClusterMap>>) -> Arc<ClusterMap
 }
 
 /// The first seed that reaches the meta leader, and the leader's map.
-pub(crate) async fn locate(seeds: &[NodeClient]) -> Result<(NodeClient, ClusterMap), Error> {
+pub(crate) async fn locate(seeds: &[NodeClient]) -> Result<(NodeClient, ClusterMap), AdminError> {
     first_seed(seeds, |seed| async move {
         seed.leader_view(SEED_TIMEOUT).await.map(|leader_view| (seed, leader_view.map))
     })
@@ -142,11 +142,11 @@ pub(crate) async fn locate(seeds: &[NodeClient]) -> Result<(NodeClient, ClusterM
 }
 
 /// Makes a query on one seed after the other, until one answers or refuses.
-async fn first_seed<T, F>(seeds: &[NodeClient], query: impl Fn(NodeClient) -> F) -> Result<T, Error>
+async fn first_seed<T, F>(seeds: &[NodeClient], query: impl Fn(NodeClient) -> F) -> Result<T, AdminError>
 where
-    F: Future<Output = Result<T, Error>>,
+    F: Future<Output = Result<T, AdminError>>,
 {
-    let mut last = Error::NotApplied("no node is known".to_owned());
+    let mut last = AdminError::NotApplied("no node is known".to_owned());
     for seed in seeds {
         match query(seed.clone()).await {
             Err(error) if !error.is_refusal() => last = error,

@@ -7,7 +7,7 @@ use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::{ClusterMap, NodeId, ShardId};
 use tonic::Code;
 
-use crate::{Error, NodeClient, status::StatusPoll};
+use crate::{AdminError, NodeClient, status::StatusPoll};
 
 /// How long a shard may be without a leader before it counts as not compared.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,18 +33,18 @@ pub enum RepairEvent {
 ///
 /// # Errors
 /// If `seed` does not answer, or the leader rejects the credential.
-pub async fn compare(seed: &NodeClient, request: &CheckRequest) -> Result<Comparison, Error> {
+pub async fn compare(seed: &NodeClient, request: &CheckRequest) -> Result<Comparison, AdminError> {
     let (mut deadline, mut backoff) = (None, Backoff::new(POLL_INTERVAL, POLL_INTERVAL));
     loop {
         let poll = StatusPoll::run(seed, &[]).await?;
         let leader = poll.status().leader(ShardId(request.shard));
         let mut reason = "it has no leader".to_owned();
         if let Some(leader) = leader.and_then(|leader| poll.map.nodes.get(&leader)) {
-            let channel = seed.pool().channel(&leader.address).map_err(Error::invalid)?;
+            let channel = seed.pool().channel(&leader.address).map_err(AdminError::invalid)?;
             match ConsistencyClient::new(channel).check(request.clone()).await {
                 Ok(response) => return Ok(Ok(response.into_inner())),
                 Err(status) => match status.code() {
-                    Code::Unauthenticated => return Err(Error::from_node(&leader.address, &status)),
+                    Code::Unauthenticated => return Err(AdminError::from_node(&leader.address, &status)),
                     Code::Unimplemented => return Ok(Err("its leader runs an earlier version".to_owned())),
                     Code::FailedPrecondition => return Ok(Err(status.message().to_owned())),
                     _ => status.message().clone_into(&mut reason),
@@ -68,7 +68,7 @@ pub async fn repair(
     request: &CheckRequest,
     source: NodeId,
     mut report: impl FnMut(RepairEvent),
-) -> Result<Comparison, Error> {
+) -> Result<Comparison, AdminError> {
     let shard = ShardId(request.shard);
     let rebuild = CheckRequest { repair_from: source.0, keys: false, ..request.clone() };
     // The meta group replaces one replica per request.
@@ -87,7 +87,7 @@ pub async fn repair(
     compare(seed, request).await
 }
 
-async fn await_rebuild(seed: &NodeClient, shard: ShardId) -> Result<(), Error> {
+async fn await_rebuild(seed: &NodeClient, shard: ShardId) -> Result<(), AdminError> {
     let begun = Instant::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

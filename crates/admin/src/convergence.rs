@@ -6,7 +6,7 @@ use meridian_proto::admin::{Blocker, Review, blocker::Subject};
 use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::{ClusterMap, Database, NodeState, ShardId};
 
-use crate::{Error, LeaderView, NodeClient, Reviewer, node_client::ELECTION_BACKOFF, status};
+use crate::{AdminError, LeaderView, NodeClient, Reviewer, node_client::ELECTION_BACKOFF, status};
 
 /// How long a node may take to return the meta leader's view.
 const LEADER_VIEW_TIMEOUT: Duration = Duration::from_secs(5);
@@ -120,7 +120,7 @@ struct LeaderViewPoller {
 }
 
 impl LeaderViewPoller {
-    async fn leader_view(&mut self) -> Result<LeaderView, Error> {
+    async fn leader_view(&mut self) -> Result<LeaderView, AdminError> {
         let deadline = Instant::now() + NO_LEADER_TIMEOUT;
         let mut backoff = Backoff::new(ELECTION_BACKOFF, ELECTION_BACKOFF);
         loop {
@@ -141,9 +141,9 @@ impl LeaderViewPoller {
         }
     }
 
-    async fn explain(&self, error: &Error, reviewer: Reviewer) -> String {
+    async fn explain(&self, error: &AdminError, reviewer: Reviewer) -> String {
         let blocker = match error {
-            Error::NoLeader(_) => status::meta_quorum_blocker(&self.node, reviewer).await,
+            AdminError::NoLeader(_) => status::meta_quorum_blocker(&self.node, reviewer).await,
             _ => None,
         };
         blocker.map_or_else(|| error.to_string(), |blocker| describe_blocker(&blocker))

@@ -20,7 +20,7 @@ use meridian_topology::{Token, UserChange};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
 
-use crate::Error;
+use crate::AdminError;
 
 /// The length of a password in hexadecimal digits.
 const PASSWORD_DIGITS: usize = 48;
@@ -175,15 +175,15 @@ pub fn generate_password() -> String {
 /// The label and expiry of a token that is created now and is valid for `lifetime`, or forever.
 ///
 /// # Errors
-/// [`Error::Invalid`] if the label is too long, or the lifetime is zero or longer than a hundred years.
-pub fn token_details(label: &str, lifetime: Option<Duration>) -> Result<Token, Error> {
+/// [`AdminError::Invalid`] if the label is too long, or the lifetime is zero or longer than a hundred years.
+pub fn token_details(label: &str, lifetime: Option<Duration>) -> Result<Token, AdminError> {
     const LABEL_MAX: usize = 200;
     const LIFETIME_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
     if label.chars().count() > LABEL_MAX {
-        return Err(Error::Invalid(format!("a label has at most {LABEL_MAX} characters")));
+        return Err(AdminError::Invalid(format!("a label has at most {LABEL_MAX} characters")));
     }
     if lifetime.is_some_and(|lifetime| lifetime.is_zero() || lifetime > LIFETIME_MAX) {
-        return Err(Error::invalid("a token expires after more than 0 seconds and at most 100 years"));
+        return Err(AdminError::invalid("a token expires after more than 0 seconds and at most 100 years"));
     }
     let expires_ms = lifetime.map(|lifetime| wall_ms() + lifetime.as_millis() as u64);
     Ok(Token { label: label.to_owned(), created_ms: None, expires_ms })

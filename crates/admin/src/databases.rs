@@ -11,7 +11,7 @@ use meridian_topology::{ClusterMap, Database, DatabaseChange, Format, ListedData
 use tokio::sync::watch;
 
 use crate::{
-    AdminStub, Client, Error, NodeClient,
+    AdminError, AdminStub, ClusterClient, NodeClient,
     client::{ADMIN_CALL_TIMEOUT, Discovery, current, locate},
     leader::Retry,
     node_client::{ELECTION_BACKOFF, change_policy},
@@ -24,7 +24,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The error for a change that needs format 5, in a cluster with an older format.
 const NEEDS_ACCESS_FORMAT: &str = "labels, expiries, allow-lists, endpoints and tokens of administrators need all nodes to run this version: `meridian status` names the others";
 
-/// The result of [`Client::alter_database`].
+/// The result of [`ClusterClient::alter_database`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AlterOutcome {
     /// The database had these settings already, so nothing was sent.
@@ -36,20 +36,20 @@ pub enum AlterOutcome {
     },
 }
 
-impl Client {
+impl ClusterClient {
     /// Creates a database with the settings of the patch and its first users. Returns the processes that have not
     /// confirmed the change.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for a wrong name or setting, [`Error::Exists`], or as [`Client::change_database`].
+    /// [`AdminError::Invalid`] for a wrong name or setting, [`AdminError::Exists`], or as [`ClusterClient::change_database`].
     pub async fn create_database(
         &self,
         name: &str,
         patch: &DatabasePatch,
         users: Vec<UserChange>,
-    ) -> Result<Vec<String>, Error> {
+    ) -> Result<Vec<String>, AdminError> {
         let spec = DatabaseSpec::default().apply(patch)?;
-        Database::check_name(name).map_err(Error::invalid)?;
+        Database::check_name(name).map_err(AdminError::invalid)?;
         self.change_database(spec.creation(name, users)).await
     }
 
@@ -57,27 +57,31 @@ impl Client {
     /// again on top of it.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for a wrong setting, [`Error::NotFound`], or as [`Client::change_database`].
-    pub async fn alter_database(&self, name: &str, patch: &DatabasePatch) -> Result<AlterOutcome, Error> {
+    /// [`AdminError::Invalid`] for a wrong setting, [`AdminError::NotFound`], or as [`ClusterClient::change_database`].
+    pub async fn alter_database(
+        &self,
+        name: &str,
+        patch: &DatabasePatch,
+    ) -> Result<AlterOutcome, AdminError> {
         for _ in 0..DatabaseChange::ATTEMPTS {
             let ListedDatabase { id, database, .. } = self.database(name).await?;
             let Some(change) = patch.alteration(id, &database)? else { return Ok(AlterOutcome::Unchanged) };
             match self.change_database(change).await {
-                Err(Error::Conflict) => {}
+                Err(AdminError::Conflict) => {}
                 changed => return changed.map(|unconfirmed| AlterOutcome::Changed { unconfirmed }),
             }
         }
-        Err(Error::Conflict)
+        Err(AdminError::Conflict)
     }
 
     /// One database, with its usage.
     ///
     /// # Errors
-    /// [`Error::NotFound`], or the meta leader is unavailable.
-    pub async fn database(&self, name: &str) -> Result<ListedDatabase, Error> {
+    /// [`AdminError::NotFound`], or the meta leader is unavailable.
+    pub async fn database(&self, name: &str) -> Result<ListedDatabase, AdminError> {
         let listed = self.list_databases(Some(name)).await?;
         let found = listed.into_iter().find(|listed| listed.database.name == name);
-        found.ok_or_else(|| Error::NotFound(format!("there is no database \"{name}\"")))
+        found.ok_or_else(|| AdminError::NotFound(format!("there is no database \"{name}\"")))
     }
 
     /// Makes a change, and waits until every reachable process knows of it. Returns the names of the other processes.
@@ -85,9 +89,9 @@ impl Client {
     /// An attempt with an unknown outcome is retried only where the cluster's format honours request ids.
     ///
     /// # Errors
-    /// A [refusal](Error::is_refusal), or the cluster is unavailable. Only after [`Error::Unknown`] may the change still take
+    /// A [refusal](Error::is_refusal), or the cluster is unavailable. Only after [`AdminError::Unknown`] may the change still take
     /// effect. Before format 5 a change may be several commands, and those before a refused one stay applied.
-    pub async fn change_database(&self, change: DatabaseChange) -> Result<Vec<String>, Error> {
+    pub async fn change_database(&self, change: DatabaseChange) -> Result<Vec<String>, AdminError> {
         match &self.discovery {
             Discovery::Map(maps) => self.change_by_map(maps, change).await,
             Discovery::Seeds(seeds) => self.change_by_seed(seeds, change).await,
@@ -98,7 +102,7 @@ impl Client {
         &self,
         maps: &watch::Receiver<Arc<ClusterMap>>,
         change: DatabaseChange,
-    ) -> Result<Vec<String>, Error> {
+    ) -> Result<Vec<String>, AdminError> {
         let mut unconfirmed = Vec::new();
         for (step, change) in commands(change, current(maps).format)?.into_iter().enumerate() {
             let id = bytes_of_u128(random::next_u128());
@@ -115,7 +119,7 @@ impl Client {
             let answer =
                 self.call_any_node(maps, policy, call).await.map_err(|error| at_step(step, error))?;
             if answer.conflict {
-                return Err(Error::Conflict);
+                return Err(AdminError::Conflict);
             }
             // The change is committed even if this process gets the map late.
             let mut updates = maps.clone();
@@ -130,19 +134,19 @@ impl Client {
         &self,
         seeds: &[NodeClient],
         change: DatabaseChange,
-    ) -> Result<Vec<String>, Error> {
+    ) -> Result<Vec<String>, AdminError> {
         // Locates the leader before sending the change, which may revoke the credential of this client.
         let (seed, map) = locate(seeds).await?;
         let commands = commands(change, map.format)?;
         let mut epoch = 0;
         for (step, change) in commands.into_iter().enumerate() {
             if let DatabaseChange::Users { database, changes } = &change {
-                map.check_users(*database, changes).map_err(Error::invalid)?;
+                map.check_users(*database, changes).map_err(AdminError::invalid)?;
             }
             let answer =
                 seed.send_change(change.into(), map.format).await.map_err(|error| at_step(step, error))?;
             if answer.conflict {
-                return Err(Error::Conflict);
+                return Err(AdminError::Conflict);
             }
             epoch = answer.epoch;
         }
@@ -153,7 +157,7 @@ impl Client {
     ///
     /// # Errors
     /// If the meta leader is unavailable.
-    pub async fn list_databases(&self, name: Option<&str>) -> Result<Vec<ListedDatabase>, Error> {
+    pub async fn list_databases(&self, name: Option<&str>) -> Result<Vec<ListedDatabase>, AdminError> {
         let request =
             ListDatabasesRequest { cluster: self.cluster_id(), name: name.unwrap_or_default().to_owned() };
         let call = |mut stub: AdminStub| {
@@ -161,14 +165,14 @@ impl Client {
             async move { stub.list_databases(request).await }
         };
         let retry = Retry::every(ELECTION_BACKOFF, Instant::now() + ADMIN_CALL_TIMEOUT);
-        self.query(Some(retry), call).await?.try_into().map_err(Error::malformed)
+        self.query(Some(retry), call).await?.try_into().map_err(AdminError::malformed)
     }
 
     /// The shards that no node can serve, according to the meta leader.
     ///
     /// # Errors
     /// If the meta leader is unavailable.
-    pub async fn shards_down(&self) -> Result<Vec<ShardId>, Error> {
+    pub async fn shards_down(&self) -> Result<Vec<ShardId>, AdminError> {
         let call = |mut stub: AdminStub| {
             let request = ListNodesRequest { cluster: self.cluster_id() };
             async move { stub.list_nodes(request).await }
@@ -183,17 +187,17 @@ impl Client {
 }
 
 /// The change as commands that a cluster of this format knows.
-fn commands(change: DatabaseChange, format: Format) -> Result<Vec<DatabaseChange>, Error> {
+fn commands(change: DatabaseChange, format: Format) -> Result<Vec<DatabaseChange>, AdminError> {
     if change.needs_access_format() && format < Format::ACCESS {
-        return Err(Error::invalid(NEEDS_ACCESS_FORMAT));
+        return Err(AdminError::invalid(NEEDS_ACCESS_FORMAT));
     }
     Ok(change.for_format(format))
 }
 
 /// Once the first command of a change is applied, the change can no longer fail as "not applied".
-fn at_step(step: usize, error: Error) -> Error {
+fn at_step(step: usize, error: AdminError) -> AdminError {
     match error {
-        Error::NotApplied(message) if step > 0 => Error::Unknown(message),
+        AdminError::NotApplied(message) if step > 0 => AdminError::Unknown(message),
         error => error,
     }
 }

@@ -6,7 +6,7 @@ use crate::error_kind::{ErrorKind, TransportFault};
 
 /// Why a request failed. The text of a variant is the complete message for the user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
+pub enum AdminError {
     /// The database or token that the request names does not exist.
     #[error("{0}")]
     NotFound(String),
@@ -36,27 +36,30 @@ pub enum Error {
     Unknown(String),
 }
 
-impl Error {
+impl AdminError {
     /// Whether the cluster has rejected the request. Otherwise the cluster was unavailable.
     pub fn is_refusal(&self) -> bool {
         match self {
-            Error::NotFound(_)
-            | Error::Exists(_)
-            | Error::Invalid(_)
-            | Error::Denied(_)
-            | Error::Conflict => true,
-            Error::Tls(_) | Error::NoLeader(_) | Error::NotApplied(_) | Error::Unknown(_) => false,
+            AdminError::NotFound(_)
+            | AdminError::Exists(_)
+            | AdminError::Invalid(_)
+            | AdminError::Denied(_)
+            | AdminError::Conflict => true,
+            AdminError::Tls(_)
+            | AdminError::NoLeader(_)
+            | AdminError::NotApplied(_)
+            | AdminError::Unknown(_) => false,
         }
     }
 
     /// The error of a call to the process at `address`, which the user has named.
-    pub fn from_node(address: &str, status: &Status) -> Error {
+    pub fn from_node(address: &str, status: &Status) -> AdminError {
         let (kind, text) = (ErrorKind::of(status), status.message());
         let message = match TransportFault::of(status) {
             Some(TransportFault::NoListener) => format!("nobody answers at {address}"),
-            Some(TransportFault::Handshake) => return Error::Tls(format!("{address}: {text}")),
+            Some(TransportFault::Handshake) => return AdminError::Tls(format!("{address}: {text}")),
             Some(TransportFault::TlsRequired) => {
-                return Error::Tls(format!(
+                return AdminError::Tls(format!(
                     "{address} speaks TLS only: add --node-ca, --node-cert and --node-key, or set MERIDIAN_NODE_CA and so on"
                 ));
             }
@@ -73,45 +76,45 @@ impl Error {
                 _ => format!("{address}: {text}"),
             },
         };
-        Error::of_kind(kind, message)
+        AdminError::of_kind(kind, message)
     }
 
     /// The error of a call that any node of the cluster could have answered.
-    pub(crate) fn from_cluster(status: &Status) -> Error {
+    pub(crate) fn from_cluster(status: &Status) -> AdminError {
         let (kind, text) = (ErrorKind::of(status), status.message());
         match kind.is_refusal() {
-            true => Error::of_kind(kind, text.to_owned()),
-            false => Error::of_kind(kind, format!("the request to the cluster timed out: {text}")),
+            true => AdminError::of_kind(kind, text.to_owned()),
+            false => AdminError::of_kind(kind, format!("the request to the cluster timed out: {text}")),
         }
     }
 
     /// The error of a query that the process at `address` could not forward to a meta leader.
-    pub(crate) fn no_leader(address: &str, status: &Status) -> Error {
-        Error::NoLeader(match TransportFault::of(status) {
+    pub(crate) fn no_leader(address: &str, status: &Status) -> AdminError {
+        AdminError::NoLeader(match TransportFault::of(status) {
             Some(TransportFault::NoListener | TransportFault::Broken) => {
                 "the meta leader is unreachable from this node".to_owned()
             }
-            _ => Error::from_node(address, status).to_string(),
+            _ => AdminError::from_node(address, status).to_string(),
         })
     }
 
-    pub(crate) fn invalid(reason: impl std::fmt::Display) -> Error {
-        Error::Invalid(reason.to_string())
+    pub(crate) fn invalid(reason: impl std::fmt::Display) -> AdminError {
+        AdminError::Invalid(reason.to_string())
     }
 
     /// The error of an answer that cannot be decoded.
-    pub(crate) fn malformed(reason: impl std::fmt::Display) -> Error {
-        Error::Unknown(reason.to_string())
+    pub(crate) fn malformed(reason: impl std::fmt::Display) -> AdminError {
+        AdminError::Unknown(reason.to_string())
     }
 
-    fn of_kind(kind: ErrorKind, message: String) -> Error {
+    fn of_kind(kind: ErrorKind, message: String) -> AdminError {
         match kind {
-            ErrorKind::NotFound => Error::NotFound(message),
-            ErrorKind::Exists => Error::Exists(message),
-            ErrorKind::Invalid => Error::Invalid(message),
-            ErrorKind::Denied | ErrorKind::Revoked => Error::Denied(message),
-            ErrorKind::WrongCluster | ErrorKind::NotApplied => Error::NotApplied(message),
-            ErrorKind::Unknown => Error::Unknown(message),
+            ErrorKind::NotFound => AdminError::NotFound(message),
+            ErrorKind::Exists => AdminError::Exists(message),
+            ErrorKind::Invalid => AdminError::Invalid(message),
+            ErrorKind::Denied | ErrorKind::Revoked => AdminError::Denied(message),
+            ErrorKind::WrongCluster | ErrorKind::NotApplied => AdminError::NotApplied(message),
+            ErrorKind::Unknown => AdminError::Unknown(message),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use meridian_proto::admin::{ListNodesResponse, Review};
 use meridian_topology::{ClusterMap, NodeId};
 
-use crate::Error;
+use crate::AdminError;
 
 /// Reviews a map, assuming that the given nodes work and all others are silent. It stands in for the meta leader's
 /// review where there is none. The caller supplies it, because the planner is part of `meta`.
@@ -36,10 +36,10 @@ pub struct NodeLiveness {
 }
 
 impl LeaderView {
-    pub(crate) fn decode(answer: ListNodesResponse, address: &str) -> Result<LeaderView, Error> {
+    pub(crate) fn decode(answer: ListNodesResponse, address: &str) -> Result<LeaderView, AdminError> {
         let map = answer
             .map
-            .ok_or_else(|| Error::NotApplied(format!("{address} does not know the cluster yet")))?;
+            .ok_or_else(|| AdminError::NotApplied(format!("{address} does not know the cluster yet")))?;
         let seen = answer.nodes.into_iter().map(|node| NodeLiveness {
             node: NodeId(node.node),
             silent_for: Duration::from_millis(node.silent_ms),
@@ -47,7 +47,7 @@ impl LeaderView {
             lost: node.lost,
         });
         Ok(LeaderView {
-            map: ClusterMap::try_from(map).map_err(Error::malformed)?,
+            map: ClusterMap::try_from(map).map_err(AdminError::malformed)?,
             seen: seen.collect(),
             review: answer.review,
         })

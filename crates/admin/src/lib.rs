@@ -1,7 +1,7 @@
 //! Administration of a cluster, for the command line, the HTTP API and the proxy.
 //!
-//! [`Client`] talks to a cluster, [`NodeClient`] to one process. Both reach the meta leader through [`leader::call`], and
-//! report failures as [`Error`]. The crate does not depend on `meta`, so a proxy builds without `raft`. Functions that
+//! [`ClusterClient`] talks to a cluster, [`NodeClient`] to one process. Both reach the meta leader through [`leader::call`], and
+//! report failures as [`AdminError`]. The crate does not depend on `meta`, so a proxy builds without `raft`. Functions that
 //! need the planner take it as a [`Reviewer`].
 
 mod client;
@@ -22,9 +22,9 @@ pub mod spec;
 pub mod status;
 mod users;
 
-pub use client::Client;
+pub use client::ClusterClient;
 pub use databases::AlterOutcome;
-pub use error::Error;
+pub use error::AdminError;
 pub use error_kind::ErrorKind;
 pub use leader_view::{LeaderView, NodeLiveness, Reviewer};
 pub use node_client::{AdminStub, NodeClient};

@@ -18,7 +18,7 @@ use meridian_topology::{AdminRole, Format};
 use tonic::{Code, Response, Status};
 
 use crate::{
-    Error, LeaderView,
+    AdminError, LeaderView,
     leader::{self, Resend, Retry, RetryPolicy},
 };
 
@@ -52,9 +52,10 @@ impl NodeClient {
     /// A client that connects on first use. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the address is not a `host:port`.
-    pub fn new(address: &str, pool: &Pool) -> Result<NodeClient, Error> {
-        let channel = pool.channel(address).map_err(|error| Error::Invalid(format!("{address}: {error}")))?;
+    /// [`AdminError::Invalid`] if the address is not a `host:port`.
+    pub fn new(address: &str, pool: &Pool) -> Result<NodeClient, AdminError> {
+        let channel =
+            pool.channel(address).map_err(|error| AdminError::Invalid(format!("{address}: {error}")))?;
         Ok(NodeClient { address: address.to_owned(), pool: pool.clone(), stub: stub(channel) })
     }
 
@@ -62,7 +63,7 @@ impl NodeClient {
     ///
     /// # Errors
     /// As [`NodeClient::new`].
-    pub fn to(&self, address: &str) -> Result<NodeClient, Error> {
+    pub fn to(&self, address: &str) -> Result<NodeClient, AdminError> {
         NodeClient::new(address, &self.pool)
     }
 
@@ -85,23 +86,27 @@ impl NodeClient {
     ///
     /// # Errors
     /// If the call fails or takes longer than `timeout`.
-    pub async fn call<T, F>(&self, timeout: Duration, call: impl FnOnce(AdminStub) -> F) -> Result<T, Error>
+    pub async fn call<T, F>(
+        &self,
+        timeout: Duration,
+        call: impl FnOnce(AdminStub) -> F,
+    ) -> Result<T, AdminError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let answer = self.within(timeout, call(self.stub())).await?;
-        answer.map(Response::into_inner).map_err(|status| Error::from_node(&self.address, &status))
+        answer.map(Response::into_inner).map_err(|status| AdminError::from_node(&self.address, &status))
     }
 
     /// Makes a query that the node forwards to the meta leader, and retries it during an election.
     ///
     /// # Errors
-    /// As [`NodeClient::call`], and [`Error::NoLeader`] if the election does not end in time.
+    /// As [`NodeClient::call`], and [`AdminError::NoLeader`] if the election does not end in time.
     pub async fn query_leader<T, F>(
         &self,
         timeout: Duration,
         call: impl Fn(AdminStub) -> F,
-    ) -> Result<T, Error>
+    ) -> Result<T, AdminError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -114,8 +119,8 @@ impl NodeClient {
         let attempts = leader::call(policy, || vec![self.address.clone()], |_| call(self.stub()));
         match self.within(timeout, attempts).await? {
             Ok((_, answer)) => Ok(answer.into_inner()),
-            Err(status) if lacks_leader(&status) => Err(Error::no_leader(&self.address, &status)),
-            Err(status) => Err(Error::from_node(&self.address, &status)),
+            Err(status) if lacks_leader(&status) => Err(AdminError::no_leader(&self.address, &status)),
+            Err(status) => Err(AdminError::from_node(&self.address, &status)),
         }
     }
 
@@ -123,7 +128,11 @@ impl NodeClient {
     ///
     /// # Errors
     /// If the change is refused, or its outcome is not known in time. A conflict is part of the response.
-    pub async fn send_change(&self, change: Change, format: Format) -> Result<ChangeDatabaseResponse, Error> {
+    pub async fn send_change(
+        &self,
+        change: Change,
+        format: Format,
+    ) -> Result<ChangeDatabaseResponse, AdminError> {
         let id = bytes_of_u128(random::next_u128());
         let request = ChangeDatabaseRequest { change: Some(change), request: id, ..Default::default() };
         let policy = RetryPolicy {
@@ -138,14 +147,14 @@ impl NodeClient {
         let answer = self.within(CHANGE_TIMEOUT, attempts).await?;
         answer
             .map(|(_, answer)| answer.into_inner())
-            .map_err(|status| Error::from_node(&self.address, &status))
+            .map_err(|status| AdminError::from_node(&self.address, &status))
     }
 
     /// Checks that the client's credential has a role.
     ///
     /// # Errors
-    /// [`Error::Denied`] if it does not; otherwise as [`NodeClient::call`].
-    pub async fn require(&self, role: AdminRole, timeout: Duration) -> Result<(), Error> {
+    /// [`AdminError::Denied`] if it does not; otherwise as [`NodeClient::call`].
+    pub async fn require(&self, role: AdminRole, timeout: Duration) -> Result<(), AdminError> {
         let mut request = tonic::Request::new(ListNodesRequest::default());
         request.metadata_mut().insert(Bearer::ROLE_HEADER, role.to_string().parse().expect("it is a word"));
         self.call(timeout, |mut stub| async move { stub.list_nodes(request).await }).await.map(drop)
@@ -155,7 +164,7 @@ impl NodeClient {
     ///
     /// # Errors
     /// As [`NodeClient::call`].
-    pub async fn status(&self, timeout: Duration) -> Result<StatusResponse, Error> {
+    pub async fn status(&self, timeout: Duration) -> Result<StatusResponse, AdminError> {
         self.call(timeout, |mut stub| async move { stub.status(StatusRequest {}).await }).await
     }
 
@@ -163,14 +172,14 @@ impl NodeClient {
     ///
     /// # Errors
     /// As [`NodeClient::query_leader`].
-    pub async fn leader_view(&self, timeout: Duration) -> Result<LeaderView, Error> {
+    pub async fn leader_view(&self, timeout: Duration) -> Result<LeaderView, AdminError> {
         let list = |mut stub: AdminStub| async move { stub.list_nodes(ListNodesRequest::default()).await };
         LeaderView::decode(self.query_leader(timeout, list).await?, &self.address)
     }
 
-    async fn within<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Result<T, Error> {
+    async fn within<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Result<T, AdminError> {
         let answer = tokio::time::timeout(timeout, work).await;
-        answer.map_err(|_| Error::Unknown(format!("{} does not answer", self.address)))
+        answer.map_err(|_| AdminError::Unknown(format!("{} does not answer", self.address)))
     }
 }
 

@@ -10,14 +10,14 @@ use meridian_proto::{
 use meridian_topology::ClusterMap;
 use tonic::Response;
 
-use crate::{Client, ErrorKind};
+use crate::{ClusterClient, ErrorKind};
 
 /// How long a change waits for processes that do not confirm it.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for the answer of a node that has waited out the whole timeout.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(300);
 
-impl Client {
+impl ClusterClient {
     /// Waits until every reachable process has the map of that epoch, and logs the others.
     pub async fn spread(&self, epoch: u64) {
         match self.map().await {

@@ -21,7 +21,7 @@ use meridian_proto::{
 use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::{ClusterMap, Format, NodeId, NodeInfo, ShardId};
 
-use crate::{Error, NodeClient};
+use crate::{AdminError, NodeClient};
 use assess::{SurvivingReplicas, leaderless_groups};
 
 /// How long a surviving node may take to answer.
@@ -49,7 +49,7 @@ pub enum RecoveryError {
     Failed(String),
     /// A call to a node has failed.
     #[error(transparent)]
-    Call(#[from] Error),
+    Call(#[from] AdminError),
 }
 
 /// The progress of [`Survivors::recover`].
@@ -90,7 +90,7 @@ impl Survivors {
         let map = seed.status(SURVIVOR_CALL_TIMEOUT).await?.map.ok_or_else(|| {
             RecoveryError::Failed(format!("the process at {} belongs to no cluster", seed.address()))
         })?;
-        let map = ClusterMap::try_from(map).map_err(Error::malformed)?;
+        let map = ClusterMap::try_from(map).map_err(AdminError::malformed)?;
         let is_known = |node: &NodeId| map.nodes.contains_key(node) || map.removed.contains(node);
         if let Some(unknown) = lost.iter().find(|node| !is_known(node)) {
             return Err(RecoveryError::InvalidLostNodes(format!("the cluster has no node {unknown}")));
@@ -177,7 +177,7 @@ impl Survivors {
         bytes_of_u128(self.map.cluster.0)
     }
 
-    async fn leaderless(&self) -> Result<Vec<LeaderlessGroup>, Error> {
+    async fn leaderless(&self) -> Result<Vec<LeaderlessGroup>, AdminError> {
         let mut replicas = SurvivingReplicas::new();
         for (node, client) in &self.clients {
             let request = ListReplicasRequest { cluster: self.cluster_id() };
@@ -238,7 +238,7 @@ impl Survivors {
         let attempt = || async {
             let leaderless = self.leaderless().await?;
             match leaderless.iter().any(|group| groups.iter().any(|awaited| awaited.shard == group.shard)) {
-                true => Err(Error::NoLeader("the election is in progress".to_owned())),
+                true => Err(AdminError::NoLeader("the election is in progress".to_owned())),
                 false => Ok(()),
             }
         };
@@ -276,7 +276,7 @@ impl Survivors {
         attempt: impl Fn(NodeClient) -> F,
     ) -> Result<T, RecoveryError>
     where
-        F: Future<Output = Result<T, Error>>,
+        F: Future<Output = Result<T, AdminError>>,
     {
         let mut clients = self.clients.values().cycle();
         retry_step(step, || attempt(clients.next().expect("at least one node survives").clone())).await
@@ -299,7 +299,7 @@ async fn check_lost(client: &NodeClient, node: &NodeInfo, map: &ClusterMap) -> R
         Ok(status) if status.node == id.0 && status.cluster == bytes_of_u128(map.cluster.0) => {
             format!("node {id} is not lost, it answers at {address}. Stop it first if it must not come back")
         }
-        Err(error @ Error::Tls(_)) => format!("cannot determine whether node {id} is lost: {error}"),
+        Err(error @ AdminError::Tls(_)) => format!("cannot determine whether node {id} is lost: {error}"),
         _ => return Ok(()),
     };
     Err(RecoveryError::Failed(problem))
@@ -308,7 +308,7 @@ async fn check_lost(client: &NodeClient, node: &NodeInfo, map: &ClusterMap) -> R
 /// Retries an idempotent step after any error, for up to [`STEP_TIMEOUT`]. `step` introduces the last error.
 async fn retry_step<T, F>(step: &str, mut attempt: impl FnMut() -> F) -> Result<T, RecoveryError>
 where
-    F: Future<Output = Result<T, Error>>,
+    F: Future<Output = Result<T, AdminError>>,
 {
     let (deadline, mut backoff) = (Instant::now() + STEP_TIMEOUT, RETRY_BACKOFF);
     loop {

@@ -14,7 +14,7 @@ use meridian_topology::{ClusterMap, Endpoint, NodeId, NodeInfo, Region, RegionEn
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{Client, Error, NodeClient};
+use crate::{AdminError, ClusterClient, NodeClient};
 
 /// How long a node may take to report its status. A dead node delays a listing by this much.
 const NODE_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -119,12 +119,12 @@ pub fn all_regions(map: &ClusterMap) -> BTreeSet<&Region> {
     map.nodes.values().map(|node| &node.region).chain(map.endpoints.keys()).collect()
 }
 
-impl Client {
+impl ClusterClient {
     /// Describes all regions.
     ///
     /// # Errors
-    /// As [`Client::map`].
-    pub async fn regions(&self) -> Result<Vec<RegionDescription>, Error> {
+    /// As [`ClusterClient::map`].
+    pub async fn regions(&self) -> Result<Vec<RegionDescription>, AdminError> {
         let map = self.map().await?;
         let (regions, times) = (all_regions(&map), RoundTrips::measured(&self.pool, &map).await);
         let millis = |time: Duration| (time.as_secs_f64() * 1000.0).round() as u64;

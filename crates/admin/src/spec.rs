@@ -15,7 +15,7 @@ use meridian_topology::{
     UserChange,
 };
 
-use crate::Error;
+use crate::AdminError;
 
 /// The name of the policy that is stored as an empty string.
 const NO_EVICTION: &str = "noeviction";
@@ -47,8 +47,8 @@ impl DatabaseSpec {
     /// These settings, with the fields that the patch sets replaced.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if a value of the patch does not parse. That does not depend on `self`.
-    pub fn apply(&self, patch: &DatabasePatch) -> Result<DatabaseSpec, Error> {
+    /// [`AdminError::Invalid`] if a value of the patch does not parse. That does not depend on `self`.
+    pub fn apply(&self, patch: &DatabasePatch) -> Result<DatabaseSpec, AdminError> {
         Ok(DatabaseSpec {
             placement: apply_placement(&self.placement, &patch.placement)?,
             limits: apply_limits(&self.limits, &patch.limits)?,
@@ -76,8 +76,9 @@ impl DatabaseSpec {
     }
 }
 
-fn apply_limits(before: &Limits, patch: &LimitsPatch) -> Result<Limits, Error> {
-    let allowed = patch.allowed_ips.as_ref().map(AllowList::parse).transpose().map_err(Error::invalid)?;
+fn apply_limits(before: &Limits, patch: &LimitsPatch) -> Result<Limits, AdminError> {
+    let allowed =
+        patch.allowed_ips.as_ref().map(AllowList::parse).transpose().map_err(AdminError::invalid)?;
     let eviction = patch.eviction.as_deref().map(parse_eviction).transpose()?;
     Ok(Limits {
         allowed: allowed.unwrap_or_else(|| before.allowed.clone()),
@@ -91,12 +92,12 @@ fn apply_limits(before: &Limits, patch: &LimitsPatch) -> Result<Limits, Error> {
     })
 }
 
-fn apply_placement(before: &Placement, patch: &PlacementPatch) -> Result<Placement, Error> {
+fn apply_placement(before: &Placement, patch: &PlacementPatch) -> Result<Placement, AdminError> {
     let region = |name: &String| Region(name.as_str().into());
     let survive = patch.survive.as_ref().map_or(Ok(before.survive), |word| word.parse());
     Ok(Placement {
         home: patch.home.as_ref().map_or_else(|| before.home.clone(), |home| home.as_ref().map(region)),
-        survive: survive.map_err(|error: PlacementError| Error::invalid(error))?,
+        survive: survive.map_err(|error: PlacementError| AdminError::invalid(error))?,
         read_regions: match &patch.read_regions {
             Some(names) => names.iter().map(region).collect(),
             None => before.read_regions.clone(),
@@ -108,13 +109,13 @@ fn apply_placement(before: &Placement, patch: &PlacementPatch) -> Result<Placeme
 /// Converts the name of an eviction policy, in any case, to the value of [`Limits::eviction`].
 ///
 /// # Errors
-/// [`Error::Invalid`] if there is no such policy. The message lists the valid ones.
-pub fn parse_eviction(policy: &str) -> Result<String, Error> {
+/// [`AdminError::Invalid`] if there is no such policy. The message lists the valid ones.
+pub fn parse_eviction(policy: &str) -> Result<String, AdminError> {
     let policy = policy.trim().to_ascii_lowercase();
     match policy.as_str() {
         "" | NO_EVICTION => Ok(String::new()),
         name if eviction::WORDS.contains(&name) => Ok(policy),
-        _ => Err(Error::Invalid(format!(
+        _ => Err(AdminError::Invalid(format!(
             "\"{policy}\" is not an eviction policy, write one of {}",
             eviction::WORDS.join(", ")
         ))),

@@ -16,7 +16,7 @@ use meridian_proto::{
 };
 use meridian_topology::{ClusterMap, NodeId, ShardId};
 
-use crate::{Error, NodeClient, Reviewer};
+use crate::{AdminError, NodeClient, Reviewer};
 
 /// How long a node may take to report its status.
 const NODE_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ impl StatusPoll {
     ///
     /// # Errors
     /// The error of `seed`, if none of these processes has a map.
-    pub async fn run(seed: &NodeClient, fallbacks: &[String]) -> Result<StatusPoll, Error> {
+    pub async fn run(seed: &NodeClient, fallbacks: &[String]) -> Result<StatusPoll, AdminError> {
         let mut map = fetch_map(seed).await;
         for fallback in fallbacks.iter().filter_map(|address| seed.to(address).ok()) {
             if map.is_ok() {
@@ -93,7 +93,7 @@ pub async fn gather(
     seed: &NodeClient,
     fallbacks: &[String],
     reviewer: Reviewer,
-) -> Result<ClusterStatus, Error> {
+) -> Result<ClusterStatus, AdminError> {
     let poll = StatusPoll::run(seed, fallbacks).await?;
     let mut status = poll.status();
     if status.blockers.is_none() {
@@ -103,17 +103,17 @@ pub async fn gather(
     Ok(status)
 }
 
-/// Explains an [`Error::NoLeader`] of `seed`: returns the blocker of the meta group if no quorum of it answers.
+/// Explains an [`AdminError::NoLeader`] of `seed`: returns the blocker of the meta group if no quorum of it answers.
 pub async fn meta_quorum_blocker(seed: &NodeClient, reviewer: Reviewer) -> Option<Blocker> {
     StatusPoll::run(seed, &[]).await.ok()?.meta_blocker(reviewer)
 }
 
-async fn fetch_map(node: &NodeClient) -> Result<ClusterMap, Error> {
+async fn fetch_map(node: &NodeClient) -> Result<ClusterMap, AdminError> {
     let map = node.status(NODE_STATUS_TIMEOUT).await?.map.ok_or_else(|| {
         let address = node.address();
-        Error::NotApplied(format!(
+        AdminError::NotApplied(format!(
             "the process at {address} belongs to no cluster yet: meridian init creates one"
         ))
     })?;
-    ClusterMap::try_from(map).map_err(Error::malformed)
+    ClusterMap::try_from(map).map_err(AdminError::malformed)
 }

@@ -17,7 +17,7 @@ use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, UserChange};
 use tonic::{Code, Response, Status};
 
 use crate::{
-    Client, ErrorKind,
+    ClusterClient, ErrorKind,
     client::{Discovery, current},
     leader::{self, Resend, Retry, RetryPolicy},
 };
@@ -48,8 +48,8 @@ pub enum UsersChanged {
     },
 }
 
-impl Client {
-    /// Changes users of a database, and retries until `deadline`. [`Client::spread`] then waits for the other processes.
+impl ClusterClient {
+    /// Changes users of a database, and retries until `deadline`. [`ClusterClient::spread`] then waits for the other processes.
     pub async fn change_users(
         &self,
         database: DatabaseId,
@@ -91,7 +91,7 @@ impl Client {
 
 /// The attempts of one change.
 struct UsersCall<'c> {
-    client: &'c Client,
+    client: &'c ClusterClient,
     request: ChangeUsersRequest,
     deadline: Instant,
     /// An attempt has failed, but may still take effect.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use meridian_admin::Client;
+use meridian_admin::ClusterClient;
 use meridian_router::Router;
 
 use crate::BackupError;
@@ -13,7 +13,7 @@ pub struct BackupCluster {
     /// Reads and writes keys.
     pub router: Arc<Router>,
     /// Creates databases and users.
-    pub admin: Client,
+    pub admin: ClusterClient,
 }
 
 /// Keeps the databases that `names` lists, or all if it is empty. The order is that of `all`.

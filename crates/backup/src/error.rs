@@ -44,7 +44,7 @@ pub enum BackupError {
     PartlyLost { database: String },
     /// An administrative call failed.
     #[error(transparent)]
-    Admin(#[from] meridian_admin::Error),
+    Admin(#[from] meridian_admin::AdminError),
     /// Every attempt to copy a database failed.
     #[error("{label}: {cause}")]
     Export { label: String, cause: DatabaseExportError },

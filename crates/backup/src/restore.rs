@@ -76,7 +76,7 @@ impl Restore<'_> {
         })
     }
 
-    async fn audit(&self, record: RecordRestoreRequest) -> Result<(), meridian_admin::Error> {
+    async fn audit(&self, record: RecordRestoreRequest) -> Result<(), meridian_admin::AdminError> {
         let call = |mut stub: AdminStub| async move {
             match stub.record_restore(record).await {
                 // Earlier versions do not audit restores.

@@ -24,7 +24,7 @@ pub enum DrillError {
     NodeTooOld(meridian_topology::NodeId),
     /// A node refused a fault, or the call failed.
     #[error(transparent)]
-    Admin(#[from] meridian_admin::Error),
+    Admin(#[from] meridian_admin::AdminError),
     /// The proxy rejected the user or the password.
     #[error("the user {user} cannot write: {reason}; --user names it, REDISCLI_AUTH has its password")]
     Login { user: String, reason: String },

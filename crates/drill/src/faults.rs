@@ -114,7 +114,7 @@ impl FaultInjector {
             {
                 Ok(())
             }
-            _ => Err(meridian_admin::Error::from_node(client.address(), &status).into()),
+            _ => Err(meridian_admin::AdminError::from_node(client.address(), &status).into()),
         }
     }
 }

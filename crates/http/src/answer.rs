@@ -119,7 +119,7 @@ pub(crate) fn stalled() -> Response<Body> {
 }
 
 /// Adds the `x-ratelimit-*` headers, which tell the client how much of its database's command quota is left.
-pub(crate) fn allowing(
+pub(crate) fn add_rate_limit_headers(
     headers: &mut HeaderMap,
     QuotaAllowance { limit, remaining, reset_seconds }: QuotaAllowance,
 ) {
@@ -133,7 +133,7 @@ pub(crate) fn allowing(
 
 /// Streams a large body in chunks, so that the connection can detect a client that has stopped reading. `lease` is
 /// held until such a body is dropped.
-pub(crate) fn watched(
+pub(crate) fn stream_if_large(
     mut response: Response<Body>,
     peer: &Arc<HttpConnection>,
     lease: BufferLease,

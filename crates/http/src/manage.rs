@@ -38,7 +38,7 @@ pub(crate) fn is_for(path: &str) -> bool {
 pub(crate) async fn answer(peer: &Arc<HttpConnection>, request: Request<Incoming>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let query = head.uri.query().unwrap_or_default();
-    let caller = match peer.let_in(&head.headers, query).await {
+    let caller = match peer.authenticate(&head.headers, query).await {
         Ok(caller) => caller,
         Err(refused) => return *refused,
     };

@@ -138,7 +138,7 @@ async fn open(accepted: Accepted, protocol: ApplicationProtocol) -> Option<Maybe
 /// Rejects a connection beyond `maxclients` with a 503 response.
 async fn refuse(accepted: Accepted) {
     let answer = refusal("503 Service Unavailable", ReplyError::MAX_CLIENTS.line());
-    let told = async {
+    let respond = async {
         let mut stream =
             open(accepted, ApplicationProtocol::Http1).await.ok_or(io::ErrorKind::ConnectionAborted)?;
         stream.write_all(&answer).await?;
@@ -146,7 +146,7 @@ async fn refuse(accepted: Accepted) {
         // Closing with unread data would reset the connection, and the client might lose the response.
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
-    if !matches!(timeout(REFUSE_TIMEOUT, told).await, Ok(Ok(_))) {
+    if !matches!(timeout(REFUSE_TIMEOUT, respond).await, Ok(Ok(_))) {
         tracing::debug!("could not send the error to a rejected HTTP connection");
     }
 }

@@ -45,12 +45,12 @@ const FORWARDED_FOR: &str = "x-forwarded-for";
 const DISCARD_BYTES_MAX: u64 = 1 << 30;
 
 /// The size in bytes from which parsing or encoding may take milliseconds.
-const LONG: usize = 256 << 10;
+const BLOCKING_BYTES: usize = 256 << 10;
 
 /// Runs `work`, whose cost is proportional to `bytes`. Large inputs run as blocking work, so that they do not delay
 /// the thread's other tasks.
-fn work<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-    if bytes < LONG { work() } else { blocking::in_place(work) }
+fn blocking_if_large<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    if bytes < BLOCKING_BYTES { work() } else { blocking::in_place(work) }
 }
 
 /// The response format that a client requests in its headers.
@@ -99,8 +99,8 @@ impl HttpConnection {
     async fn route(self: &Arc<HttpConnection>, request: Request<Incoming>) -> Response<Body> {
         let in_flight = self.begin();
         self.streams_events.store(false, Ordering::Relaxed);
-        if let Some(question) = HealthProbe::of(request.method(), request.uri().path()) {
-            return question.answer(self.db.process().ready()).await.map(Either::Left);
+        if let Some(probe) = HealthProbe::of(request.method(), request.uri().path()) {
+            return probe.answer(self.db.process().ready()).await.map(Either::Left);
         }
         if manage::is_for(request.uri().path()) && request.method() != Method::OPTIONS {
             return manage::answer(self, request).await;
@@ -124,7 +124,7 @@ impl HttpConnection {
         in_flight: RequestInFlight,
     ) -> Result<Response<Body>, Box<Response<Body>>> {
         let (head, body) = request.into_parts();
-        let mut caller = self.let_in(&head.headers, head.uri.query().unwrap_or_default()).await?;
+        let mut caller = self.authenticate(&head.headers, head.uri.query().unwrap_or_default()).await?;
         if let Some(token) = head.headers.get(SYNC_TOKEN) {
             // An invalid session token is ignored, because client libraries let their users set it.
             caller.follow(&URL_SAFE_NO_PAD.decode(token).unwrap_or_default());
@@ -159,9 +159,9 @@ impl HttpConnection {
         let token = HeaderValue::try_from(token).expect("base64 is text");
         response.headers_mut().insert(SYNC_TOKEN, token);
         if let Some(allowance) = allowance {
-            answer::allowing(response.headers_mut(), allowance);
+            answer::add_rate_limit_headers(response.headers_mut(), allowance);
         }
-        Ok(answer::watched(response, self, lease))
+        Ok(answer::stream_if_large(response, self, lease))
     }
 
     /// Keeps a caller for the next request, unless it was closed.
@@ -173,7 +173,7 @@ impl HttpConnection {
 
     /// Authenticates a request, and returns a caller that is logged in as the token's user. The error is the response
     /// to send.
-    pub(crate) async fn let_in(
+    pub(crate) async fn authenticate(
         &self,
         headers: &HeaderMap,
         query: &str,
@@ -250,7 +250,7 @@ async fn respond(
     let has_body = matches!(head.method, Method::POST | Method::PUT);
     let malformed = |error: request::MalformedBody| refuse(error.to_string().as_bytes());
     let key = head.headers.get(IDEMPOTENCY_KEY).map(HeaderValue::as_bytes);
-    let under_key = |commands: &mut RequestCommands| match key {
+    let apply_idempotency_key = |commands: &mut RequestCommands| match key {
         Some(key) => commands.set_idempotency_key(key).map_err(|error| refuse(error.line())),
         None => Ok(()),
     };
@@ -260,13 +260,14 @@ async fn respond(
     let query = head.uri.query().unwrap_or_default();
     let json_bytes = if is_in_path { 0 } else { body.len() };
     let parse = |endpoint| {
-        work(json_bytes, || RequestCommands::of(endpoint, query, body, largest)).map_err(malformed)
+        blocking_if_large(json_bytes, || RequestCommands::of(endpoint, query, body, largest))
+            .map_err(malformed)
     };
     let response = match endpoint {
         RestEndpoint::Command(_) => {
             let mut commands = parse(endpoint)?;
-            under_key(&mut commands)?;
-            one(caller, &mut commands, format).await
+            apply_idempotency_key(&mut commands)?;
+            single_command(caller, &mut commands, format).await
         }
         RestEndpoint::Pipeline | RestEndpoint::Transaction if !has_body => {
             return Err(Box::new(answer::error_as(
@@ -276,7 +277,7 @@ async fn respond(
         }
         RestEndpoint::Pipeline => {
             let mut commands = parse(endpoint)?;
-            under_key(&mut commands)?;
+            apply_idempotency_key(&mut commands)?;
             pipeline(caller, commands, format).await
         }
         RestEndpoint::Transaction => {
@@ -370,7 +371,11 @@ fn unanswered(reason: CallError) -> Response<Body> {
 }
 
 /// Executes one command.
-async fn one(caller: &mut Caller, commands: &mut RequestCommands, format: ReplyFormat) -> Response<Body> {
+async fn single_command(
+    caller: &mut Caller,
+    commands: &mut RequestCommands,
+    format: ReplyFormat,
+) -> Response<Body> {
     let replies = match commands.answered.pop_first() {
         Some((_, answered)) => answered.reply().to_vec(),
         None => match caller.call(&mut commands.calls).await {
@@ -415,7 +420,7 @@ async fn pipeline(caller: &mut Caller, mut commands: RequestCommands, format: Re
     let ReplyFormat::Json(strings) = format else {
         return answer::binary(
             StatusCode::OK,
-            work(replies.len(), || merge_local_replies(replies, &commands)),
+            blocking_if_large(replies.len(), || merge_local_replies(replies, &commands)),
         );
     };
     let others = ReplyPlaceholders { answered: commands.answered, unanswered: NOT_EXECUTED };

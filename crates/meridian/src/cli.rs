@@ -8,7 +8,7 @@ use crate::{
     backup,
     cluster::{check, endpoint, init, node, recover, status},
     complaint,
-    config::{self, Config, Settings},
+    config::{self, Config, StartupSettings},
     db, drill, export,
     failure::Failure,
     health, import, output,
@@ -78,7 +78,7 @@ struct StartArguments {
     #[arg(long, value_name = "FILE", env = "MERIDIAN_CONFIG", hide_env = true)]
     config: Option<PathBuf>,
     #[command(flatten)]
-    settings: Settings,
+    settings: StartupSettings,
 }
 
 #[derive(Debug, clap::Args)]

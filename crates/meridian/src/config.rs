@@ -1,6 +1,6 @@
 //! Declares, loads and validates the settings of `meridian start`.
 //!
-//! Each field of [`Settings`] defines a key of the configuration file, a flag and an environment variable:
+//! Each field of [`StartupSettings`] defines a key of the configuration file, a flag and an environment variable:
 //! `client_listen` is also `--client-listen` and `MERIDIAN_CLIENT_LISTEN`. Its doc comment is the help text. Flags
 //! override the environment, which overrides the file, which overrides the defaults.
 
@@ -95,7 +95,7 @@ macro_rules! settings {
     ($($(#[doc = $doc:literal])+ $(#[arg($($arg:tt)*)])? $name:ident: $type:ty = $default:expr;)+) => {
         /// The settings from one source. A setting that the source omits is `None`.
         #[derive(Clone, Debug, Default, PartialEq, Args)]
-        pub(crate) struct Settings {
+        pub(crate) struct StartupSettings {
             $($(#[doc = $doc])+ #[arg(long, $($($arg)*)?)] pub(crate) $name: Option<$type>,)+
         }
 
@@ -105,10 +105,10 @@ macro_rules! settings {
             $($(#[doc = $doc])+ pub(crate) $name: $type,)+
         }
 
-        impl Settings {
+        impl StartupSettings {
             /// Merges two sources: these settings take precedence, and `weaker` fills the gaps.
-            fn over(self, weaker: Settings) -> Settings {
-                Settings { $($name: self.$name.or(weaker.$name),)+ }
+            fn over(self, weaker: StartupSettings) -> StartupSettings {
+                StartupSettings { $($name: self.$name.or(weaker.$name),)+ }
             }
 
             /// Fills unset settings with their defaults.
@@ -456,7 +456,7 @@ pub(crate) fn with_environment(command: Command) -> Command {
 
 /// The names of all settings.
 fn keys() -> Vec<String> {
-    let command = Settings::augment_args(Command::new("settings"));
+    let command = StartupSettings::augment_args(Command::new("settings"));
     command.get_arguments().map(|arg| arg.get_id().to_string()).collect()
 }
 
@@ -470,7 +470,7 @@ pub(crate) fn variables_of_start(except: &[&str]) -> Vec<String> {
 impl Config {
     /// Merges `given` (flags and environment), the file and the defaults, validates the result, and reads secrets from
     /// their files.
-    pub(crate) fn load(given: Settings, file: Option<&std::path::Path>) -> Result<Config, Failure> {
+    pub(crate) fn load(given: StartupSettings, file: Option<&std::path::Path>) -> Result<Config, Failure> {
         environment::check(environment::names(), &keys())?;
         let mut in_file = file.map(|path| file::read(path, &keys())).transpose()?.unwrap_or_default();
         secret::prefer(&given, &mut in_file);

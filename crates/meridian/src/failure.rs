@@ -35,7 +35,7 @@ impl Failure {
         Failure { line: one_line(&line), kind: FailureKind::Blocked }
     }
 
-    /// Whether the failure is an [`meridian_admin::Error::NoLeader`].
+    /// Whether the failure is an [`meridian_admin::AdminError::NoLeader`].
     pub(crate) fn is_no_leader(&self) -> bool {
         self.kind == FailureKind::NoLeader
     }
@@ -56,9 +56,9 @@ impl Failure {
     }
 }
 
-impl From<meridian_admin::Error> for Failure {
-    fn from(error: meridian_admin::Error) -> Failure {
-        let kind = if matches!(error, meridian_admin::Error::NoLeader(_)) {
+impl From<meridian_admin::AdminError> for Failure {
+    fn from(error: meridian_admin::AdminError) -> Failure {
+        let kind = if matches!(error, meridian_admin::AdminError::NoLeader(_)) {
             FailureKind::NoLeader
         } else {
             FailureKind::Running

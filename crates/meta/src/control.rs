@@ -42,9 +42,9 @@ pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub trait Leaders: Send + Sync + 'static {
     /// Changes the membership of the shard's group to exactly `members`. `term` is the term of the calling meta
     /// leader.
-    fn change_voters(&self, term: u64, leader: NodeId, shard: ShardId, members: &Members) -> Asked;
+    fn change_voters(&self, term: u64, leader: NodeId, shard: ShardId, members: &Members) -> StepFuture;
     /// Transfers the shard's leadership to `target`.
-    fn move_leader(&self, leader: NodeId, shard: ShardId, target: NodeId) -> Asked;
+    fn move_leader(&self, leader: NodeId, shard: ShardId, target: NodeId) -> StepFuture;
     /// Probes a node at its advertised address.
     fn reach(&self, node: NodeId) -> Reached;
 }
@@ -53,11 +53,11 @@ pub trait Leaders: Send + Sync + 'static {
 pub type Reached = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 /// The result of a call to a shard leader: the group's new leader and members, or the reason for the failure.
-pub type Asked = Pin<Box<dyn Future<Output = Result<GroupRecord, String>> + Send>>;
+pub type StepFuture = Pin<Box<dyn Future<Output = Result<GroupRecord, String>> + Send>>;
 
 /// Why a command was not applied, or why its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
+pub enum ControlError {
     /// This node is not the meta leader. Carries the leader, if known.
     #[error("this node does not lead the meta group")]
     NotLeader(Option<NodeId>),
@@ -157,7 +157,7 @@ impl Control {
     ///
     /// # Errors
     /// If the command is rejected, this node is not the meta leader, or the outcome is unknown.
-    pub async fn propose(&self, kind: Kind) -> Result<AppliedMetaCommand, Error> {
+    pub async fn propose(&self, kind: Kind) -> Result<AppliedMetaCommand, ControlError> {
         self.shared.propose(kind).await
     }
 
@@ -166,15 +166,15 @@ impl Control {
     ///
     /// # Errors
     /// As [`Control::propose`].
-    pub async fn report(&self, own: NodeClocks, report: ReportRequest) -> Result<ClusterTime, Error> {
+    pub async fn report(&self, own: NodeClocks, report: ReportRequest) -> Result<ClusterTime, ControlError> {
         let received = ClockReadings::read(own);
         let leadership = *self.shared.group.leadership().borrow();
         if !leadership.ready {
-            return Err(Error::NotLeader(leadership.leader));
+            return Err(ControlError::NotLeader(leadership.leader));
         }
         // A leader that is cut off from its followers must not keep the nodes from finding its successor.
         if !self.shared.group.can_propose() {
-            return Err(Error::NotLeader(None));
+            return Err(ControlError::NotLeader(None));
         }
         let (node, nodes) = (NodeId(report.node), self.shared.machine.map().borrow().nodes.len());
         let is_overloaded = self.shared.loads.lock().note(&report, Instant::now());
@@ -224,7 +224,11 @@ impl Control {
     ///
     /// # Errors
     /// As [`Control::propose`], and if a node runs a version that cannot read the command.
-    pub async fn change_database(&self, kind: Kind, request: Bytes) -> Result<AppliedMetaCommand, Error> {
+    pub async fn change_database(
+        &self,
+        kind: Kind,
+        request: Bytes,
+    ) -> Result<AppliedMetaCommand, ControlError> {
         self.check_leads()?;
         if let Some(answer) = self.shared.machine.answered(&request) {
             return Ok(answer);
@@ -232,7 +236,7 @@ impl Control {
         let map = Arc::clone(&self.shared.machine.map().borrow());
         let needed = needed_format(&kind);
         if map.format < needed && map.epoch > Epoch(0) {
-            return Err(Error::OlderNodes(self.shared.liveness.lock().older(&map, needed)));
+            return Err(ControlError::OlderNodes(self.shared.liveness.lock().older(&map, needed)));
         }
         if let Kind::ChangeUsers(change) = &kind {
             let changes: Vec<UserChange> = change.changes.iter().cloned().map(Into::into).collect();
@@ -244,7 +248,7 @@ impl Control {
 
     /// Rejects placements that the state machine has to accept, because earlier versions did or because it has no
     /// liveness information.
-    fn check_placement(&self, kind: &Kind, map: &ClusterMap) -> Result<(), Error> {
+    fn check_placement(&self, kind: &Kind, map: &ClusterMap) -> Result<(), ControlError> {
         let placement = match kind {
             Kind::CreateDatabase(create) => &create.placement,
             Kind::SetPlacement(set)
@@ -261,7 +265,7 @@ impl Control {
         }
     }
 
-    fn check_quorum(&self, map: &ClusterMap, shard: ShardId) -> Result<(), Error> {
+    fn check_quorum(&self, map: &ClusterMap, shard: ShardId) -> Result<(), ControlError> {
         let seen = self.shared.liveness.lock().seen(map, Instant::now());
         let voters: Vec<NodeId> = map.shards.get(&shard).into_iter().flat_map(|info| info.voters()).collect();
         let silent = voters
@@ -270,7 +274,7 @@ impl Control {
                 seen.get(node).is_none_or(|seen| seen.unreached || seen.silent_for >= LIVENESS_TIMEOUT)
             })
             .count();
-        if silent > 0 && 2 * silent >= voters.len() { Err(Error::NoQuorum(shard)) } else { Ok(()) }
+        if silent > 0 && 2 * silent >= voters.len() { Err(ControlError::NoQuorum(shard)) } else { Ok(()) }
     }
 
     /// In format 4, adds to the command the nodes that bootstrap any new shards of the database.
@@ -309,7 +313,11 @@ impl Control {
     /// # Errors
     /// As [`Control::propose`], if the database cannot migrate there now, and if a node's version does not support
     /// migrations.
-    pub async fn migrate_database(&self, name: &str, to: ShardId) -> Result<AppliedMetaCommand, Error> {
+    pub async fn migrate_database(
+        &self,
+        name: &str,
+        to: ShardId,
+    ) -> Result<AppliedMetaCommand, ControlError> {
         self.migrate_slots(name, to, &[]).await
     }
 
@@ -322,11 +330,13 @@ impl Control {
         name: &str,
         to: ShardId,
         runs: &[SlotRange],
-    ) -> Result<AppliedMetaCommand, Error> {
+    ) -> Result<AppliedMetaCommand, ControlError> {
         let database = self.movable(name)?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
         if map.format < Format::CONSISTENCY {
-            return Err(Error::OlderNodes(self.shared.liveness.lock().older(&map, Format::CONSISTENCY)));
+            return Err(ControlError::OlderNodes(
+                self.shared.liveness.lock().older(&map, Format::CONSISTENCY),
+            ));
         }
         self.check_quorum(&map, to)?;
         // The shard is a placeholder: the state machine looks up the owner in the map.
@@ -338,17 +348,17 @@ impl Control {
     ///
     /// # Errors
     /// As [`Control::migrate_database`], and if the database is not migrating.
-    pub async fn give_up_migration(&self, name: &str) -> Result<AppliedMetaCommand, Error> {
+    pub async fn give_up_migration(&self, name: &str) -> Result<AppliedMetaCommand, ControlError> {
         let database = self.movable(name)?;
         self.propose(Kind::GiveUpMove(GiveUpMove { database })).await
     }
 
     /// Looks up a database's id, after checking that this node leads and that all nodes support migrations.
-    fn movable(&self, name: &str) -> Result<u32, Error> {
+    fn movable(&self, name: &str) -> Result<u32, ControlError> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
         if map.format < Format::REGIONS {
-            return Err(Error::OlderNodes(self.shared.liveness.lock().older(&map, Format::REGIONS)));
+            return Err(ControlError::OlderNodes(self.shared.liveness.lock().older(&map, Format::REGIONS)));
         }
         let unknown = || CommandRejection::Databases(ChangeDatabaseError::Unknown(name.to_owned()));
         Ok(map.database_named(name).ok_or_else(unknown)?.0.0)
@@ -377,7 +387,7 @@ impl Control {
         &self,
         nodes: &[NodeId],
         state: NodeState,
-    ) -> Result<AppliedMetaCommand, Error> {
+    ) -> Result<AppliedMetaCommand, ControlError> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
         if map.format < FORMAT_OF_NODE_STATES && map.epoch > Epoch(0) {
@@ -390,7 +400,7 @@ impl Control {
 
     /// Raises the format while ignoring the silent ones among `nodes`, so that a node that died before its upgrade can
     /// still be removed.
-    async fn raise_format_without(&self, nodes: &[NodeId], map: &ClusterMap) -> Result<(), Error> {
+    async fn raise_format_without(&self, nodes: &[NodeId], map: &ClusterMap) -> Result<(), ControlError> {
         let (common, older) = {
             let liveness = self.shared.liveness.lock();
             let mut rest = map.clone();
@@ -399,7 +409,7 @@ impl Control {
             (liveness.common_format(&rest), liveness.older(&rest, FORMAT_OF_NODE_STATES))
         };
         if !older.is_empty() {
-            return Err(Error::OlderNodes(older));
+            return Err(ControlError::OlderNodes(older));
         }
         let raise = RaiseFormat { format: common.0, epoch: map.epoch.0 };
         self.propose(Kind::RaiseFormat(raise)).await.map(|_| ())
@@ -409,7 +419,7 @@ impl Control {
     ///
     /// # Errors
     /// If this node is not the meta leader.
-    pub fn nodes(&self) -> Result<BTreeMap<NodeId, ObservedLiveness>, Error> {
+    pub fn nodes(&self) -> Result<BTreeMap<NodeId, ObservedLiveness>, ControlError> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
         Ok(self.shared.liveness.lock().seen(&map, Instant::now()))
@@ -431,20 +441,20 @@ impl Control {
         Some(plan::review(&present.view(map, &BTreeMap::new()), &stalls).describe(map))
     }
 
-    fn check_leads(&self) -> Result<(), Error> {
+    fn check_leads(&self) -> Result<(), ControlError> {
         let leadership = self.shared.group.leadership();
         let leadership = leadership.borrow();
-        if leadership.ready { Ok(()) } else { Err(Error::NotLeader(leadership.leader)) }
+        if leadership.ready { Ok(()) } else { Err(ControlError::NotLeader(leadership.leader)) }
     }
 }
 
 impl ControlContext {
-    pub(crate) async fn propose(&self, kind: Kind) -> Result<AppliedMetaCommand, Error> {
+    pub(crate) async fn propose(&self, kind: Kind) -> Result<AppliedMetaCommand, ControlError> {
         self.propose_once(kind, Bytes::new()).await
     }
 
     /// Proposes a command. A non-empty `request` id makes retries idempotent.
-    async fn propose_once(&self, kind: Kind, request: Bytes) -> Result<AppliedMetaCommand, Error> {
+    async fn propose_once(&self, kind: Kind, request: Bytes) -> Result<AppliedMetaCommand, ControlError> {
         let format = self.machine.map().borrow().format.0;
         let command = Command { time_ms: clock::wall_ms(), kind: Some(kind), format, request };
         let (sender, receiver) = oneshot::channel();
@@ -459,8 +469,8 @@ impl ControlContext {
                     reply.downcast::<ApplyResult>().expect("meta's state machine replies with its answer");
                 Ok((*answer)?)
             }
-            Ok(Err(ProposeError::NotLeader { leader })) => Err(Error::NotLeader(leader)),
-            Ok(Err(ProposeError::Unknown)) | Err(_) => Err(Error::Unknown),
+            Ok(Err(ProposeError::NotLeader { leader })) => Err(ControlError::NotLeader(leader)),
+            Ok(Err(ProposeError::Unknown)) | Err(_) => Err(ControlError::Unknown),
         }
     }
 
@@ -491,7 +501,7 @@ impl ControlContext {
     }
 
     /// Proposes those group records that would change the map.
-    pub(crate) async fn record(&self, mut groups: Vec<GroupRecord>) -> Result<(), Error> {
+    pub(crate) async fn record(&self, mut groups: Vec<GroupRecord>) -> Result<(), ControlError> {
         let map = Arc::clone(&self.machine.map().borrow());
         // Skip records that name a shard or node missing from the map: it is either not applied here yet, or was
         // removed after the report.

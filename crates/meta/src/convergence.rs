@@ -199,7 +199,7 @@ impl ClusterModel {
                     all_serve.then_some(Kind::ForgetDatabase(meta::ForgetDatabase { database: id.0 }))
                 }
                 _ if database.refusal.is_some() && self.refuses_migrations => None,
-                (NextStep::Step(SlotStep::Make), _) => {
+                (NextStep::Step(SlotStep::AddShard), _) => {
                     Some(Kind::AddShard(meta::AddShard { database: id.0, ..Default::default() }))
                 }
                 (NextStep::Step(SlotStep::Move { to, runs }), _) => Some(Kind::BeginMove(meta::BeginMove {
@@ -226,12 +226,12 @@ impl ClusterModel {
         let (shard, info) = (step.shard(), &self.map().shards[&step.shard()]);
         let placings = |nodes: Vec<u64>| vec![meta::Placing { shard: shard.0, nodes }];
         match step {
-            Step::Found { voters, .. } => {
+            Step::Bootstrap { voters, .. } => {
                 let usable = self.map().nodes.keys().filter(|node| self.map().is_active(**node));
-                let promised = asked(&info.placement).min(usable.count());
+                let target_voters = asked(&info.placement).min(usable.count());
                 assert!(
-                    voters.len() / 2 >= (promised - 1) / 2,
-                    "{voters:?} acknowledge on fewer than most of {promised}"
+                    voters.len() / 2 >= (target_voters - 1) / 2,
+                    "{voters:?} acknowledge on fewer than most of {target_voters}"
                 );
                 Some(Kind::FoundShards(meta::FoundShards { placings: placings(numbers(voters)) }))
             }
@@ -422,7 +422,7 @@ impl ClusterModel {
         match problem {
             Problem::NoQuorum(causes) => causes.into_iter().for_each(|cause| self.remove(cause)),
             Problem::EmptyRegion { region, cause: Cause::TooFewNodes(_), .. } => self.join(&region.0),
-            Problem::NotFounded { cause, .. }
+            Problem::NotBootstrapped { cause, .. }
             | Problem::CannotChange(cause)
             | Problem::FewCopies { cause, .. }
             | Problem::EmptyRegion { cause, .. }

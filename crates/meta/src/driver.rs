@@ -26,7 +26,7 @@ use meridian_topology::{ClusterMap, Database, Epoch, Format, NodeId, NodeInfo, N
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
-    control::{Asked, ControlContext, Error, Leaders},
+    control::{ControlContext, ControlError, Leaders, StepFuture},
     liveness::LiveNodes,
     plan::{self, Assessment, Members, NextStep, SlotStep, Step, View},
     state::{CommandRejection, would_change},
@@ -66,7 +66,7 @@ pub(crate) async fn run(shared: &ControlContext, leaders: Arc<dyn Leaders>) {
             term,
             shards: BTreeMap::new(),
             jobs: JoinSet::new(),
-            asked: JoinSet::new(),
+            probes: JoinSet::new(),
             lost: BTreeSet::new(),
             unused: BTreeMap::new(),
             refusals: RefusedMigrations::default(),
@@ -87,7 +87,7 @@ struct PlanDriver<'a> {
     shards: BTreeMap<ShardId, PendingStep>,
     jobs: JoinSet<FinishedStep>,
     /// Probes of advertised addresses that are in flight.
-    asked: JoinSet<(NodeId, Result<(), String>)>,
+    probes: JoinSet<(NodeId, Result<(), String>)>,
     /// Lost nodes that have already been logged.
     lost: BTreeSet<NodeId>,
     /// Shards that no database uses, and since when.
@@ -101,6 +101,7 @@ struct PendingStep {
     running: bool,
     /// The target, if the step is a leadership transfer.
     moving_to: Option<NodeId>,
+    /// While the step runs, its start. Afterwards, the earliest time at which the shard is planned again.
     until: Instant,
     /// `None` unless the last step has failed.
     backoff: Option<Backoff>,
@@ -137,18 +138,18 @@ impl PlanDriver<'_> {
                 changed = map.changed() => changed.ok()?,
                 () = self.shared.liveness_changed.notified() => {}
                 Some(done) = self.jobs.join_next() => self.finished(done).await,
-                Some(answer) = self.asked.join_next() => self.answered(answer),
+                Some(answer) = self.probes.join_next() => self.probe_finished(answer),
                 () = sleep_until(wake_at) => {}
             }
         }
     }
 
     /// Plans and starts the next steps. Returns when to plan again if no event comes first.
-    async fn step(&mut self) -> Result<Option<Instant>, Error> {
+    async fn step(&mut self) -> Result<Option<Instant>, ControlError> {
         let now = Instant::now();
         let map = Arc::clone(&self.shared.machine.map().borrow());
         self.raise_format(&map).await?;
-        let present = self.check(&map, now);
+        let present = self.update_liveness(&map, now);
         let handover = self.handover.check(self.shared, now).await;
         if !self.shared.group.can_propose() {
             // This leader is transferring leadership or has lost its quorum: it could record no outcome, and would
@@ -173,7 +174,7 @@ impl PlanDriver<'_> {
         self.shared.overdue.lock().note(&assessment, error, now);
         let retry = self.migrate_databases(&view, &assessment, now).await?;
         self.take_steps(plan::steps(&view, &assessment)).await?;
-        self.take_out(&map).await?;
+        self.remove_drained_nodes(&map).await?;
         let removal = self.remove_shards(&map, now).await?;
         let overload = self.relieve_shards(&view, now).await?;
         let pauses = self.shards.values().filter(|pending| !pending.running && pending.until > now);
@@ -181,12 +182,12 @@ impl PlanDriver<'_> {
         Ok(pauses.map(|pending| pending.until).chain(others).min())
     }
 
-    async fn take_steps(&mut self, steps: Vec<Step>) -> Result<(), Error> {
-        let (mut foundings, mut placings) = (Vec::new(), Vec::new());
+    async fn take_steps(&mut self, steps: Vec<Step>) -> Result<(), ControlError> {
+        let (mut bootstraps, mut placings) = (Vec::new(), Vec::new());
         for step in steps {
             match step {
-                Step::Found { shard, voters } => {
-                    foundings.push(Placing {
+                Step::Bootstrap { shard, voters } => {
+                    bootstraps.push(Placing {
                         shard: shard.0,
                         nodes: voters.into_iter().map(|node| node.0).collect(),
                     });
@@ -206,9 +207,9 @@ impl PlanDriver<'_> {
                 }
             }
         }
-        if !foundings.is_empty() {
-            tracing::info!(shards = foundings.len(), "bootstrapping shards");
-            self.shared.propose(Kind::FoundShards(FoundShards { placings: foundings })).await?;
+        if !bootstraps.is_empty() {
+            tracing::info!(shards = bootstraps.len(), "bootstrapping shards");
+            self.shared.propose(Kind::FoundShards(FoundShards { placings: bootstraps })).await?;
         }
         if !placings.is_empty() {
             tracing::info!(shards = placings.len(), "placing replicas");
@@ -225,7 +226,7 @@ impl PlanDriver<'_> {
         view: &View<'_>,
         shards: &Assessment,
         now: Instant,
-    ) -> Result<Option<Instant>, Error> {
+    ) -> Result<Option<Instant>, ControlError> {
         let backoffs = self.refusals.backoffs(view.map, now);
         for id in view.map.databases.keys().filter(|id| !backoffs.contains_key(id)) {
             let kind = match plan::next_migration_step(view, shards, *id) {
@@ -234,14 +235,14 @@ impl PlanDriver<'_> {
                     let runs = runs_of(&runs, ShardId::META);
                     Kind::BeginMove(BeginMove { database: id.0, to: to.0, runs })
                 }
-                NextStep::Step(SlotStep::Make) => {
+                NextStep::Step(SlotStep::AddShard) => {
                     Kind::AddShard(AddShard { database: id.0, ..AddShard::default() })
                 }
                 NextStep::Done | NextStep::Waiting(_) | NextStep::Blocked(_) => continue,
             };
             match self.shared.propose(kind).await {
                 // Rejected if the database was dropped meanwhile or is already migrating, or at the shard limit.
-                Ok(_) | Err(Error::Refused(_)) => {}
+                Ok(_) | Err(ControlError::Refused(_)) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -250,7 +251,7 @@ impl PlanDriver<'_> {
 
     /// Migrates one database off a shard that has been overloaded for too long, one at a time in the whole cluster.
     /// Returns when the next shard becomes due.
-    async fn relieve_shards(&self, view: &View<'_>, now: Instant) -> Result<Option<Instant>, Error> {
+    async fn relieve_shards(&self, view: &View<'_>, now: Instant) -> Result<Option<Instant>, ControlError> {
         let Some(after) = self.shared.rebalance_after else { return Ok(None) };
         let is_moving = |database: &Database| {
             database.moving.is_some() || database.next.is_some() && database.refusal.is_none()
@@ -261,7 +262,7 @@ impl PlanDriver<'_> {
             // No timer is needed: the end of the migration changes the map.
             return Ok(None);
         }
-        let lasting = self.shared.loads.lock().overload.take_lasting(after, now);
+        let lasting = self.shared.loads.lock().overload.take_sustained(after, now);
         for (shard, excess) in lasting {
             let has_copy =
                 |node| view.map.shards.get(&shard).is_some_and(|info| info.replicas.contains_key(node));
@@ -281,7 +282,7 @@ impl PlanDriver<'_> {
             let add = AddShard { database: id.0, founders: Vec::new(), leaves: shard.0 };
             match self.shared.propose(Kind::AddShard(add)).await {
                 Ok(_) => break,
-                Err(Error::Refused(why)) => tracing::warn!(%shard, %why, "the shard stays overloaded"),
+                Err(ControlError::Refused(why)) => tracing::warn!(%shard, %why, "the shard stays overloaded"),
                 Err(error) => return Err(error),
             }
         }
@@ -289,7 +290,11 @@ impl PlanDriver<'_> {
     }
 
     /// Removes unused shards from the map after their grace period. Returns when the next grace period ends.
-    async fn remove_shards(&mut self, map: &ClusterMap, now: Instant) -> Result<Option<Instant>, Error> {
+    async fn remove_shards(
+        &mut self,
+        map: &ClusterMap,
+        now: Instant,
+    ) -> Result<Option<Instant>, ControlError> {
         if map.format < Format::REGIONS {
             return Ok(None);
         }
@@ -315,12 +320,12 @@ impl PlanDriver<'_> {
 
     /// Returns the current liveness of the nodes, starts the probes that are due, and logs nodes that were lost or
     /// came back.
-    fn check(&mut self, map: &ClusterMap, now: Instant) -> LiveNodes {
+    fn update_liveness(&mut self, map: &ClusterMap, now: Instant) -> LiveNodes {
         let mut liveness = self.shared.liveness.lock();
         liveness.note_members(map, now);
         for node in liveness.nodes_to_probe(map, now) {
             let reached = self.leaders.reach(node);
-            self.asked.spawn(async move { (node, reached.await) });
+            self.probes.spawn(async move { (node, reached.await) });
         }
         let present = liveness.present(map, now);
         for node in present.lost.difference(&self.lost) {
@@ -334,20 +339,20 @@ impl PlanDriver<'_> {
         present
     }
 
-    fn answered(&self, answer: Result<(NodeId, Result<(), String>), tokio::task::JoinError>) {
+    fn probe_finished(&self, answer: Result<(NodeId, Result<(), String>), tokio::task::JoinError>) {
         let Ok((node, reached)) = answer else { return };
         let is_news = self.shared.liveness.lock().note_reached(node, reached.is_ok());
         if let (true, Err(reason)) = (is_news, reached) {
             tracing::warn!(
                 %node,
                 reason,
-                "a node that has reported lately cannot be reached at the address that it advertises: it is treated as down"
+                "a node that sends heartbeats cannot be reached at the address that it advertises: it is treated as down"
             );
         }
     }
 
     /// Removes leaving and lost nodes from the cluster once they hold no replicas.
-    async fn take_out(&self, map: &ClusterMap) -> Result<(), Error> {
+    async fn remove_drained_nodes(&self, map: &ClusterMap) -> Result<(), ControlError> {
         let holds = |node: &NodeId| map.shards.values().any(|shard| shard.replicas.contains_key(node));
         let leaves = |node: &&NodeInfo| matches!(node.state, NodeState::Leaving | NodeState::Lost);
         for node in map.nodes.values().filter(leaves).map(|node| node.id).filter(|node| !holds(node)) {
@@ -358,7 +363,7 @@ impl PlanDriver<'_> {
     }
 
     /// Raises the cluster's format to the newest one that all nodes can read.
-    async fn raise_format(&self, map: &ClusterMap) -> Result<(), Error> {
+    async fn raise_format(&self, map: &ClusterMap) -> Result<(), ControlError> {
         let common = self.shared.liveness.lock().common_format(map);
         // Not during a migration: both shards must number its changes by the same format. A migration with a lost
         // shard never continues, so it does not count.
@@ -376,21 +381,26 @@ impl PlanDriver<'_> {
         let raise = RaiseFormat { format: common.0, epoch: map.epoch.0 };
         match self.shared.propose(Kind::RaiseFormat(raise)).await {
             // The map change wakes the driver, which decides again.
-            Ok(_) | Err(Error::Refused(CommandRejection::MapChanged)) => Ok(()),
+            Ok(_) | Err(ControlError::Refused(CommandRejection::MapChanged)) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    fn begin(&mut self, shard: ShardId, moving_to: Option<NodeId>, ask: impl FnOnce(&dyn Leaders) -> Asked) {
+    fn begin(
+        &mut self,
+        shard: ShardId,
+        moving_to: Option<NodeId>,
+        ask: impl FnOnce(&dyn Leaders) -> StepFuture,
+    ) {
         if self.jobs.len() >= STEPS_IN_FLIGHT_MAX {
             return;
         }
-        let asked = ask(&*self.leaders);
+        let step = ask(&*self.leaders);
         let (backoff, error) =
             self.shards.remove(&shard).map_or((None, None), |pending| (pending.backoff, pending.error));
         self.shards
             .insert(shard, PendingStep { running: true, moving_to, until: Instant::now(), backoff, error });
-        self.jobs.spawn(async move { FinishedStep { shard, result: asked.await } });
+        self.jobs.spawn(async move { FinishedStep { shard, result: step.await } });
     }
 
     /// Records the outcome of a step, together with those of all other finished steps.
@@ -417,11 +427,11 @@ impl PlanDriver<'_> {
     }
 }
 
-/// A step has succeeded only once the map shows its outcome: otherwise the planner names it again, and that needs a backoff.
+/// A step has succeeded only once the map shows its outcome: otherwise the planner plans it again, and that needs a backoff.
 fn check_recorded(
     map: &ClusterMap,
     record: &GroupRecord,
-    recorded: &Result<(), Error>,
+    recorded: &Result<(), ControlError>,
 ) -> Result<(), String> {
     let info = map.shards.get(&ShardId(record.shard));
     if info.is_none_or(|info| info.leader_term <= record.term && !would_change(info, record)) {
@@ -485,7 +495,7 @@ mod tests {
         let mut pending =
             PendingStep { running: true, moving_to: None, until: now, backoff: None, error: None };
 
-        let refused = Err(Error::NotLeader(None));
+        let refused = Err(ControlError::NotLeader(None));
         pending.end(shard, check_recorded(&map, &record(5, vec![1, 2]), &refused), now);
         let jittered = |delay: Duration| now + delay * 3 / 4..=now + delay;
         assert!(jittered(RETRY_DELAY).contains(&pending.until));

@@ -82,7 +82,7 @@ impl OverloadTracker {
 
     /// Returns the shards that have been overloaded for `after`, and restarts their timers, since a migration takes
     /// time to help.
-    pub(crate) fn take_lasting(&mut self, after: Duration, now: Instant) -> Vec<(ShardId, OverloadCause)> {
+    pub(crate) fn take_sustained(&mut self, after: Duration, now: Instant) -> Vec<(ShardId, OverloadCause)> {
         self.0.retain(|_, shard| now < shard.reported_at + LOAD_REPORT_TTL);
         let lasting = self.0.iter_mut().filter(|(_, shard)| shard.since + after <= now);
         lasting
@@ -131,7 +131,7 @@ mod tests {
             *now += Duration::from_secs(1);
             overload.note(SHARD, strain, *now);
         }
-        overload.take_lasting(AFTER, *now)
+        overload.take_sustained(AFTER, *now)
     }
 
     #[test]
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(overload.next_at(AFTER), None);
         assert_eq!(lasting(&mut overload, strain(300, 250), &mut now, 301), [(SHARD, OverloadCause::Data)]);
         // The leader stops reporting.
-        assert_eq!(overload.take_lasting(Duration::ZERO, now + LOAD_REPORT_TTL), []);
+        assert_eq!(overload.take_sustained(Duration::ZERO, now + LOAD_REPORT_TTL), []);
     }
 
     #[test]

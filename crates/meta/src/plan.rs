@@ -138,7 +138,7 @@ impl View<'_> {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
     /// Record the initial voters of a shard in the map, so that they bootstrap it.
-    Found {
+    Bootstrap {
         /// The shard, which has no replicas.
         shard: ShardId,
         /// The initial voters, of which a majority is present.
@@ -177,7 +177,7 @@ impl Step {
     /// The shard that the step applies to.
     pub fn shard(&self) -> ShardId {
         match self {
-            Step::Found { shard, .. }
+            Step::Bootstrap { shard, .. }
             | Step::Place { shard, .. }
             | Step::ChangeVoters { shard, .. }
             | Step::MoveLeader { shard, .. } => *shard,
@@ -307,8 +307,9 @@ fn next_of_shard(view: &View<'_>, shard: ShardId, wanted: &Members) -> NextStep<
     match info.leader_hint.filter(|leader| is_founded && view.present.contains(leader)) {
         None => match review::quorum_problem(view, shard) {
             Some(problem) => NextStep::Blocked(problem),
-            None => bootstrap::without_room(view, shard)
-                .map_or(NextStep::Waiting("an election"), NextStep::Blocked),
+            None => {
+                bootstrap::blocker(view, shard).map_or(NextStep::Waiting("an election"), NextStep::Blocked)
+            }
         },
         Some(_) if settled(view, shard, wanted) => NextStep::Done,
         Some(leader) => change_members(view, shard, leader, wanted),
@@ -335,7 +336,7 @@ fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Memb
         voters = &voters - &late;
         readers.extend(&late);
         let grows = voters.len() > info.voters().count() && voters.contains(&leader);
-        let is_allowed = voters.len() != 2 || view.map.voters_among(2) == 2;
+        let is_allowed = voters.len() != 2 || view.map.group_size_for(2) == 2;
         if !grows || !is_allowed || late.iter().any(|node| obstacle(node).is_none()) {
             return held_up();
         }

@@ -541,7 +541,7 @@ pub enum DecodeError {
     Message(#[from] prost::DecodeError),
     /// A field is invalid.
     #[error("the snapshot of the cluster map is unreadable: {0}")]
-    Field(#[from] convert::Error),
+    Field(#[from] convert::InvalidField),
     /// The snapshot version is unsupported.
     #[error(
         "the snapshot of the cluster map has format {0}, this program reads those up to {SNAPSHOT_VERSION}"

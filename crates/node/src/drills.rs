@@ -95,9 +95,11 @@ impl InjectedFaults {
 ///
 /// # Errors
 /// If the process does not allow drills, or the request is for another node.
-pub(crate) fn allowed(process: &NodeProcess, here: NodeId, meant: u64) -> Result<&FaultHooks, Status> {
-    if meant != here.0 {
-        return Err(Status::failed_precondition(format!("node {meant} was meant, and this is node {here}")));
+pub(crate) fn hooks_for(process: &NodeProcess, here: NodeId, target: u64) -> Result<&FaultHooks, Status> {
+    if target != here.0 {
+        return Err(Status::failed_precondition(format!(
+            "the request is for node {target}, but this is node {here}"
+        )));
     }
     process.options.drills.as_ref().ok_or_else(|| {
         Status::failed_precondition(format!(
@@ -138,32 +140,34 @@ pub(crate) fn describe(fault: &Fault, node: NodeId) -> (&'static str, Vec<String
 /// If the fault names a node that is not in this node's map.
 pub(crate) fn begin(
     member: &Member,
-    breakable: &FaultHooks,
+    hooks: &FaultHooks,
     faults: &InjectedFaults,
     fault: &Fault,
     lasts: Duration,
 ) -> Result<(), Status> {
     match fault {
-        Fault::Stop(stop) => (breakable.stop)(StopOrder { graceful: stop.graceful, pause: lasts }),
+        Fault::Stop(stop) => (hooks.stop)(StopOrder { graceful: stop.graceful, pause: lasts }),
         Fault::CutOff(from) => {
             let map = member.current_map.map();
             let address = |node: &u64| {
                 let known = map.nodes.get(&NodeId(*node)).map(|node| node.address.clone());
-                known.ok_or_else(|| Status::not_found(format!("node {node} is not known here")))
+                known.ok_or_else(|| {
+                    Status::not_found(format!("node {node} is not in this node's cluster map"))
+                })
             };
             let addresses = from.nodes.iter().map(address).collect::<Result<BTreeSet<_>, _>>()?;
             let mut cut = faults.cut.lock();
             // Drop the previous guard first, or it would undo the new fault.
             cut.take();
-            breakable.cuts.cut_off(addresses);
-            let cuts = breakable.cuts.clone();
+            hooks.cuts.cut_off(addresses);
+            let cuts = hooks.cuts.clone();
             *cut = Some(FaultGuard::after(lasts, move || cuts.cut_off(BTreeSet::new())));
         }
         Fault::SlowDisk(slow) => {
             let mut slowed = faults.slow.lock();
             slowed.take();
-            breakable.disk.set_delay(Duration::from_millis(slow.sync_ms).min(FAULT_DURATION_MAX));
-            let disk = Arc::clone(&breakable.disk);
+            hooks.disk.set_delay(Duration::from_millis(slow.sync_ms).min(FAULT_DURATION_MAX));
+            let disk = Arc::clone(&hooks.disk);
             *slowed = Some(FaultGuard::after(lasts, move || disk.set_delay(Duration::ZERO)));
         }
     }

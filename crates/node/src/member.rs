@@ -272,8 +272,8 @@ impl Member {
         name: &str,
         to: ShardId,
         runs: &[SlotRange],
-    ) -> Result<(), control::Error> {
-        let control = self.control().ok_or(control::Error::NotLeader(None))?;
+    ) -> Result<(), control::ControlError> {
+        let control = self.control().ok_or(control::ControlError::NotLeader(None))?;
         control.migrate_slots(name, to, runs).await.map(drop)
     }
 
@@ -282,8 +282,8 @@ impl Member {
     ///
     /// # Errors
     /// See [`Control::give_up_migration`].
-    pub async fn give_up_migration(&self, name: &str) -> Result<(), control::Error> {
-        let control = self.control().ok_or(control::Error::NotLeader(None))?;
+    pub async fn give_up_migration(&self, name: &str) -> Result<(), control::ControlError> {
+        let control = self.control().ok_or(control::ControlError::NotLeader(None))?;
         control.give_up_migration(name).await.map(drop)
     }
 

@@ -394,7 +394,7 @@ impl NodeProcess {
                 tracing::info!(cluster = %member.cluster, shards, replication, "cluster initialised");
                 Ok((member.cluster, member.id, nodes.up))
             }
-            Err(control::Error::Refused(CommandRejection::AlreadyInitialised)) => {
+            Err(control::ControlError::Refused(CommandRejection::AlreadyInitialised)) => {
                 Err(InitError::Member(member.cluster))
             }
             Err(error) => Err(refused(&error)),

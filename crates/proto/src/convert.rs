@@ -1,6 +1,6 @@
 //! Conversions between protobuf messages and the workspace's domain types, in one file per message.
 //!
-//! Converting to a message always succeeds. Converting from one fails with [`Error`] if a field is invalid, because
+//! Converting to a message always succeeds. Converting from one fails with [`InvalidField`] if a field is invalid, because
 //! data from the network or a disk is never trusted.
 
 mod access;
@@ -17,21 +17,21 @@ pub use database::{range_of, run_of, runs_of};
 
 /// A field of a protobuf message has an invalid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Error {
+pub struct InvalidField {
     /// The field, as `message.field`.
     pub field: &'static str,
 }
 
-impl Error {
-    pub(crate) fn at(field: &'static str) -> Error {
-        Error { field }
+impl InvalidField {
+    pub(crate) fn at(field: &'static str) -> InvalidField {
+        InvalidField { field }
     }
 }
 
-impl std::fmt::Display for Error {
+impl std::fmt::Display for InvalidField {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "the field {} of a message is invalid", self.field)
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for InvalidField {}

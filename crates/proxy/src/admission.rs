@@ -148,7 +148,7 @@ impl AdmissionAttempt {
         let may_wait = self.reads_command();
         let checked = match self.resume {
             Ok(stage) => check(session, db, table, stage, words),
-            Err(error) => Err(GateRefusal::of(error, gate::meant(words))),
+            Err(error) => Err(GateRefusal::of(error, gate::intended_command(words))),
         };
         let (call, slot) = match checked {
             Ok(admitted) => admitted,

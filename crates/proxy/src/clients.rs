@@ -1,6 +1,6 @@
 //! The client registry: lists connections and their state, and lets other tasks unblock or kill them.
 //!
-//! A [`Client`] is the part of a connection that other tasks can see. The connection's task updates it with relaxed
+//! A [`ConnectedClient`] is the part of a connection that other tasks can see. The connection's task updates it with relaxed
 //! stores, so a line of `CLIENT LIST` may mix values that are a few microseconds apart. Killing sets a flag and wakes
 //! the task, which closes the connection itself.
 
@@ -103,7 +103,7 @@ struct ClientLabels {
 
 /// The state of a connection that is visible to other tasks.
 #[derive(Debug)]
-pub(crate) struct Client {
+pub(crate) struct ConnectedClient {
     pub(crate) id: u64,
     pub(crate) address: SocketAddr,
     pub(crate) local_address: SocketAddr,
@@ -186,11 +186,11 @@ pub(crate) enum UnblockMode {
     Kill,
 }
 
-/// Marks the ids of engine commands in [`Client::command`]; 0 is no command.
+/// Marks the ids of engine commands in [`ConnectedClient::command`]; 0 is no command.
 const ENGINE_COMMAND: u32 = 1 << 16;
 const PROXY_COMMAND: u32 = 2 << 16;
 
-impl Client {
+impl ConnectedClient {
     /// The database of the client's user.
     pub(crate) fn database(&self) -> DatabaseId {
         DatabaseId(self.database.load(Ordering::Relaxed))
@@ -226,7 +226,7 @@ impl Client {
 
     /// Marks that a reply is being produced outside the output's batches. The client is not idle until the guard is
     /// dropped.
-    pub(crate) fn serve(self: &Arc<Client>) -> ServingGuard {
+    pub(crate) fn serve(self: &Arc<ConnectedClient>) -> ServingGuard {
         self.is_served.store(true, Ordering::Relaxed);
         ServingGuard(Arc::clone(self))
     }
@@ -438,9 +438,9 @@ impl Client {
     }
 }
 
-/// Keeps a client from counting as idle while it lives. Returned by [`Client::serve`].
+/// Keeps a client from counting as idle while it lives. Returned by [`ConnectedClient::serve`].
 #[derive(Debug)]
-pub(crate) struct ServingGuard(Arc<Client>);
+pub(crate) struct ServingGuard(Arc<ConnectedClient>);
 
 impl Drop for ServingGuard {
     fn drop(&mut self) {

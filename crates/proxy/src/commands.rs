@@ -68,7 +68,7 @@ pub(crate) enum HandlerOutcome {
 }
 
 /// The result of a synchronous handler: either it has written its reply, or the error is the reply.
-type ImmediateHandler = Result<(), ReplyError>;
+type HandlerResult = Result<(), ReplyError>;
 
 /// Executes an admitted command; `args` are the arguments after its name.
 pub(crate) fn execute(

@@ -30,7 +30,7 @@ use meridian_topology::DatabaseId;
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
-    clients::Client, cluster::sentinel::is_forged_switch, config::Config, connection::Output,
+    clients::ConnectedClient, cluster::sentinel::is_forged_switch, config::Config, connection::Output,
     stats::counters::DatabaseCounters,
 };
 
@@ -113,7 +113,7 @@ impl Deliver for AllSubscriptions {
 /// A client that may subscribe.
 #[derive(Debug)]
 pub(crate) struct Subscriber {
-    pub(crate) client: Arc<Client>,
+    pub(crate) client: Arc<ConnectedClient>,
     pub(crate) output: Arc<Output>,
     /// Messages that the client published to itself. They are sent after the reply.
     own: Mutex<Vec<u8>>,

@@ -1,7 +1,7 @@
 //! Holds the state of one connection: login, protocol, selected database, transaction and subscriptions.
 //!
 //! Only the connection's task accesses the session. The fields that other connections can see (`CLIENT LIST`) are
-//! mirrored in its [`Client`], so they are always set through this module.
+//! mirrored in its [`ConnectedClient`], so they are always set through this module.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use meridian_topology::{ReadLevel, ShardId};
 use crate::{
     DatabaseState,
     auth::users::{Accounts, Login, LoginProof, UserAccount, Users},
-    clients::{Client, ClientFlags, ClientRegistry, QueuedSize, Registration},
+    clients::{ClientFlags, ClientRegistry, ConnectedClient, QueuedSize, Registration},
     cluster::departure::MaintenanceSubscription,
     commands::SyncOptions,
     follower_read::level::SessionReads,
@@ -66,7 +66,7 @@ pub(crate) struct Session {
     /// The read level and session positions.
     reads: SessionReads,
     /// The options set with REPLCONF.
-    wish: SyncOptions,
+    sync_options: SyncOptions,
     /// The listener that accepted the connection.
     listener: Arc<Listener>,
     maintenance: MaintenanceSubscription,
@@ -116,7 +116,7 @@ impl Session {
             moves: None,
             key: None,
             reads: SessionReads::default(),
-            wish: SyncOptions::default(),
+            sync_options: SyncOptions::default(),
             listener: Arc::default(),
             maintenance: MaintenanceSubscription::Off,
         }
@@ -155,8 +155,8 @@ impl Session {
     }
 
     /// The options that the client has set with REPLCONF.
-    pub(crate) fn wish(&mut self) -> &mut SyncOptions {
-        &mut self.wish
+    pub(crate) fn sync_options(&mut self) -> &mut SyncOptions {
+        &mut self.sync_options
     }
 
     /// The client's read level and session positions.
@@ -175,7 +175,7 @@ impl Session {
     }
 
     /// The part of the connection's state that other connections can see.
-    pub(crate) fn client(&self) -> &Arc<Client> {
+    pub(crate) fn client(&self) -> &Arc<ConnectedClient> {
         self.client.client()
     }
 
@@ -278,7 +278,7 @@ impl Session {
     /// The connection's subscriptions, created by `make` on first use.
     pub(crate) fn subscriptions(
         &mut self,
-        make: impl FnOnce(Arc<Client>) -> ClientSubscriptions,
+        make: impl FnOnce(Arc<ConnectedClient>) -> ClientSubscriptions,
     ) -> &mut ClientSubscriptions {
         let client = Arc::clone(self.client());
         self.subscriptions.get_or_insert_with(|| Box::new(make(client)))
@@ -298,7 +298,7 @@ impl Session {
     /// The connection's client tracking state, created by `make` on first use.
     pub(crate) fn begin_tracking(
         &mut self,
-        make: impl FnOnce(Arc<Client>) -> tracking::TrackingGuard,
+        make: impl FnOnce(Arc<ConnectedClient>) -> tracking::TrackingGuard,
     ) -> &Arc<TrackedClient> {
         let client = Arc::clone(self.client());
         self.tracking.get_or_insert_with(|| Box::new(make(client))).tracked()
@@ -494,8 +494,8 @@ impl Session {
     }
 }
 
-/// Mirrors the login in the `Client`, where other connections can see it.
-fn show(client: &Client, login: &Login) {
+/// Mirrors the login in the `ConnectedClient`, where other connections can see it.
+fn show(client: &ConnectedClient, login: &Login) {
     client.set_account(Arc::clone(login.account()));
     client.set(ClientFlags::PROVEN, login.is_proven());
 }

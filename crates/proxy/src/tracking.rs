@@ -30,7 +30,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::{
     ProcessState,
-    clients::{Client, ClientFlags, ClientRegistry, RemoteClients},
+    clients::{ClientFlags, ClientRegistry, ConnectedClient, RemoteClients},
     config::Config,
     connection::Output,
     state::databases::InvalidationFanout,
@@ -357,7 +357,7 @@ impl Tracking {
         }
     }
 
-    fn put_out(&self, client: &Client, output: &Output, message: &[u8]) {
+    fn put_out(&self, client: &ConnectedClient, output: &Output, message: &[u8]) {
         let waiting = output.send_message(message);
         let limits = self.config.load().output_limits;
         let is_subscriber = client.flags().contains(ClientFlags::PUBSUB);
@@ -402,7 +402,7 @@ impl Tracking {
 
 /// Appends the invalidation message for `target`. Appends nothing in RESP2, unless the target is a subscribed redirect
 /// target.
-fn message(target: &Client, redirected: bool, invalid: &Invalidation, buffer: &mut Vec<u8>) {
+fn message(target: &ConnectedClient, redirected: bool, invalid: &Invalidation, buffer: &mut Vec<u8>) {
     let protocol = target.protocol();
     let mut message = ReplyWriter::new(buffer, protocol);
     if protocol == Protocol::Resp3 {

@@ -12,7 +12,7 @@ use meridian_command::{
     Command, EngineCommand, Protocol, ProxyCommand, ReplyError, acl::Denial, number::parse_i64, wire,
 };
 use meridian_router::{
-    Link, Part, PartWaiter, RoutingTable, ShardCall, WaitFor,
+    BatchPart, Link, PartWaiter, RoutingTable, ShardCall, WaitFor,
     plan::{Plan, plan},
 };
 use meridian_topology::{DatabaseId, Format, ShardId, Slot};
@@ -20,7 +20,7 @@ use meridian_topology::{DatabaseId, Format, ShardId, Slot};
 use crate::{
     DatabaseState,
     auth::users::UserAccount,
-    clients::Client,
+    clients::ConnectedClient,
     idempotency::{IdempotencyEnvelope, ScopedIdempotencyKey},
     session::DB_COUNT,
     state::buffer_pool::BufferLease,
@@ -490,7 +490,7 @@ pub(crate) fn unwatch(watched: Vec<WatchedKey>, db: &DatabaseState) {
         let mut commands = Vec::new();
         let head = wire::Head { command: EngineCommand::UnwatchKeys, protocol: Protocol::Resp2, db_index };
         wire::encode(&mut commands, head, group.iter().map(|watched| watched.key.as_slice()));
-        group[0].link.submit(Part {
+        group[0].link.submit(BatchPart {
             database: db.id,
             logged: true,
             placed: false,
@@ -506,7 +506,11 @@ pub(crate) fn unwatch(watched: Vec<WatchedKey>, db: &DatabaseState) {
 
 /// Counts a client's watched keys for `INFO` until the returned guard is dropped, and updates its count for `CLIENT
 /// LIST`.
-pub(crate) fn hold_watched(watched: &[WatchedKey], keys: &Arc<HeldKeys>, client: &Client) -> HeldKeysGuard {
+pub(crate) fn hold_watched(
+    watched: &[WatchedKey],
+    keys: &Arc<HeldKeys>,
+    client: &ConnectedClient,
+) -> HeldKeysGuard {
     let held = keys.hold(watched.iter().map(|watched| (watched.db_index, watched.key.clone())).collect());
     client.set_watched(held.len());
     held

@@ -15,7 +15,7 @@ use meridian_topology::{DatabaseId, Format};
 use tokio::sync::oneshot;
 
 use crate::{
-    Link, Part, Router, RoutingTable, ShardCall, call::CallWaiter, limits::PART_BYTES, merge::failure,
+    BatchPart, Link, Router, RoutingTable, ShardCall, call::CallWaiter, limits::PART_BYTES, merge::failure,
     peer::PeerEvents,
 };
 
@@ -176,7 +176,7 @@ impl Router {
 
     fn submit(&self, link: &Link, call: &AllShardsCall) -> oneshot::Receiver<PendingShardReply> {
         let (waiter, answer) = CallWaiter::new();
-        link.submit(Part {
+        link.submit(BatchPart {
             database: call.database,
             logged: true,
             placed: false,

@@ -11,7 +11,7 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::{Link, Part, PartWaiter, Router, WaitFor, link::CollectedReplies, merge};
+use crate::{BatchPart, Link, PartWaiter, Router, WaitFor, link::CollectedReplies, merge};
 
 /// Commands for one shard, executed in order by [`Router::execute`].
 #[derive(Clone, Debug)]
@@ -103,7 +103,7 @@ impl Router {
         let slot_version = slot_version.unwrap_or_else(|| self.table().version_on(database, link.shard()));
         let (waiter, receiver) = CallWaiter::new();
         let (commands, deadline) = (Bytes::from(records), self.deadline());
-        link.submit(Part {
+        link.submit(BatchPart {
             database,
             logged,
             placed: false,

@@ -24,7 +24,7 @@ const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of one attempt; it allows for shards in distant regions.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Backoff between attempts. Its jitter separates two exports that start at once and abort each other.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(40), Duration::from_millis(120));
+const EXPORT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(40), Duration::from_millis(120));
 
 /// The reason why an export failed to start or to complete.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,7 +92,7 @@ impl Router {
         only: Option<&DatabasePart>,
     ) -> Result<DatabaseExport, DatabaseExportError> {
         let policy = RetryPolicy {
-            retry: Some(Retry { until: Instant::now() + RETRY_DEADLINE, backoff: BACKOFF }),
+            retry: Some(Retry { until: Instant::now() + RETRY_DEADLINE, backoff: EXPORT_BACKOFF }),
             is_final: |status| !matches!(status.code(), Code::Unavailable | Code::Aborted | Code::Cancelled),
             ..RetryPolicy::new(Resend::Always)
         };

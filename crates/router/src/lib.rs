@@ -31,7 +31,7 @@ mod table;
 pub use all_shards::AllShardsCall;
 pub use call::{ShardCall, ShardReplies};
 pub use export::{DatabaseExport, DatabaseExportError, DatabasePart};
-pub use link::{BlockedReply, BlockedReplyFuture, ClientCaches, Link, Part, PartWaiter, WaitFor};
+pub use link::{BatchPart, BlockedReply, BlockedReplyFuture, ClientCaches, Link, PartWaiter, WaitFor};
 pub use meridian_proto::{
     exec::{
         HotKey, HotKeysOrder, HotKeysReport, HotKeysRequest, HotKeysUse, HotKeysWanted, KeyspaceStatistics,

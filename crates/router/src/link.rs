@@ -41,7 +41,7 @@ use tracing::Span;
 use crate::{
     limits::PART_BYTES,
     local::{Batch, BatchOutcome, BatchTicket, LocalReadReply, OutcomeSink, Replica},
-    peer::Peer,
+    peer::ExecStream,
     router::LeaderFinder,
 };
 use blocked::BlockedPolls;
@@ -68,7 +68,7 @@ const ATTEMPT_MASK: u64 = (1 << (62 - TICKET_BITS)) - 1;
 
 /// Commands of one connection for one shard.
 #[derive(Clone, Debug)]
-pub struct Part {
+pub struct BatchPart {
     /// The database that the commands act on.
     pub database: DatabaseId,
     /// Whether they go through the shard's log.
@@ -154,7 +154,7 @@ impl fmt::Debug for Link {
 #[derive(Clone)]
 pub(crate) enum LinkTarget {
     Local(Arc<dyn Replica>),
-    Remote(Arc<Peer>),
+    Remote(Arc<ExecStream>),
 }
 
 struct LinkState {
@@ -227,8 +227,8 @@ impl QueuedPart {
     }
 
     /// Converts the item back into a part, unless its waiter has already been answered.
-    fn take_part(&mut self) -> Option<Part> {
-        Some(Part {
+    fn take_part(&mut self) -> Option<BatchPart> {
+        Some(BatchPart {
             database: self.database,
             logged: self.logged,
             placed: self.placed,
@@ -358,7 +358,7 @@ impl Link {
     }
 
     /// Sends a part after all parts that were submitted earlier. A part too large for a log entry is rejected.
-    pub fn submit(&self, part: Part) {
+    pub fn submit(&self, part: BatchPart) {
         let mut answers = CompletedParts::new();
         if part.commands.len() > PART_BYTES {
             answers.push((part.waiter, Err(ReplyError::TOO_LARGE)));

@@ -68,7 +68,7 @@ pub(crate) trait PeerEvents: Send + Sync {
 }
 
 /// The stream to one node.
-pub(crate) struct Peer {
+pub(crate) struct ExecStream {
     node: NodeId,
     sender: mpsc::UnboundedSender<ExecRequest>,
     up: AtomicBool,
@@ -76,7 +76,7 @@ pub(crate) struct Peer {
     next_probe: AtomicU64,
 }
 
-impl fmt::Debug for Peer {
+impl fmt::Debug for ExecStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Peer").field("node", &self.node).finish_non_exhaustive()
     }
@@ -84,7 +84,7 @@ impl fmt::Debug for Peer {
 
 /// Unregisters a probe on drop, because callers cancel probes by timeout and a silent node never answers them.
 struct ProbeGuard<'p> {
-    peer: &'p Peer,
+    peer: &'p ExecStream,
     ticket: u64,
 }
 
@@ -96,11 +96,11 @@ impl Drop for ProbeGuard<'_> {
 
 type PeerQueue = mpsc::UnboundedReceiver<ExecRequest>;
 
-impl Peer {
+impl ExecStream {
     /// Opens the stream in the background and keeps it open until the last handle is dropped.
-    pub(crate) fn spawn(node: NodeId, dialer: Dialer, events: Weak<dyn PeerEvents>) -> Arc<Peer> {
+    pub(crate) fn spawn(node: NodeId, dialer: Dialer, events: Weak<dyn PeerEvents>) -> Arc<ExecStream> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let peer = Arc::new(Peer {
+        let peer = Arc::new(ExecStream {
             node,
             sender,
             up: AtomicBool::new(true),
@@ -181,7 +181,7 @@ fn touched(wire: WireTouched) -> TouchedKeys {
     TouchedKeys { session, sequence, changed, read, flushed, database: DatabaseId(database) }
 }
 
-async fn keep_open(peer: Weak<Peer>, dialer: Dialer, events: Weak<dyn PeerEvents>, queue: PeerQueue) {
+async fn keep_open(peer: Weak<ExecStream>, dialer: Dialer, events: Weak<dyn PeerEvents>, queue: PeerQueue) {
     let queue = Arc::new(AsyncMutex::new(queue));
     let mut backoff = Backoff::new(RECONNECT_BACKOFF_FIRST, RECONNECT_BACKOFF_MAX);
     loop {
@@ -215,7 +215,7 @@ async fn keep_open(peer: Weak<Peer>, dialer: Dialer, events: Weak<dyn PeerEvents
 }
 
 /// Builds a request with the cluster id in a header, so that nodes of other clusters reject it.
-pub(crate) fn meant_for<T>(cluster: ClusterId, message: T) -> Request<T> {
+pub(crate) fn for_this_cluster_for<T>(cluster: ClusterId, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let cluster = cluster.to_string().parse().expect("hexadecimal digits are a header");
     request.metadata_mut().insert(CLUSTER_HEADER, cluster);
@@ -251,7 +251,11 @@ async fn open(
     }
 }
 
-async fn receive(peer: &Weak<Peer>, events: &Weak<dyn PeerEvents>, mut responses: Streaming<ExecResponses>) {
+async fn receive(
+    peer: &Weak<ExecStream>,
+    events: &Weak<dyn PeerEvents>,
+    mut responses: Streaming<ExecResponses>,
+) {
     let mut pieces = ResponseAssembler::default();
     loop {
         match responses.message().await {

@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
-    Link, Part, Router, RoutingTable,
+    BatchPart, Link, Router, RoutingTable,
     redirect::{
         replan::{Replanned, replan},
         slot_overrides::SlotOverrides,
@@ -58,7 +58,7 @@ pub(crate) struct Redirects {
 #[derive(Debug, Default)]
 struct RedirectQueue {
     /// The parts waiting to be resent, in their original order.
-    waiting: BTreeMap<QueuePosition, Part>,
+    waiting: BTreeMap<QueuePosition, BatchPart>,
     next: u64,
     /// The state of the lookups of slot ownership.
     known: SlotLookup,
@@ -113,7 +113,7 @@ impl RedirectQueue {
         &mut self,
         table: &RoutingTable,
         database: DatabaseId,
-    ) -> Vec<(QueuePosition, Part, PlannedRedirect)> {
+    ) -> Vec<(QueuePosition, BatchPart, PlannedRedirect)> {
         let (mut ready, mut held_up) = (Vec::new(), BTreeSet::new());
         let mut waiting = std::mem::take(&mut self.waiting);
         while let Some((place, part)) = waiting.pop_first() {
@@ -148,12 +148,12 @@ impl RedirectQueue {
 }
 
 /// Splits a part into parts of `counts` commands each. They keep their order, like all parts of a client.
-fn split(place: &QueuePosition, part: &Part, counts: &[u32]) -> Vec<(QueuePosition, Part)> {
+fn split(place: &QueuePosition, part: &BatchPart, counts: &[u32]) -> Vec<(QueuePosition, BatchPart)> {
     let gather = ReplyGatherer::new(part.waiter.clone(), Replanned::in_sequence(counts), counts.len());
     let mut rest = part.commands.clone();
     let steps = counts.iter().enumerate().map(|(at, count)| {
         let commands = rest.split_to(wire::bytes_of_first(&rest, *count));
-        (within(place, at), Part { count: *count, commands, waiter: gather.waiter(at), ..part.clone() })
+        (within(place, at), BatchPart { count: *count, commands, waiter: gather.waiter(at), ..part.clone() })
     });
     steps.collect()
 }
@@ -217,7 +217,7 @@ impl Redirects {
                 !redirect.is_served && redirect.in_flight.is_empty() && !redirect.known.is_asked_for();
             !is_idle || !redirect.waiting.is_empty()
         });
-        for (_, Part { waiter, .. }) in expired {
+        for (_, BatchPart { waiter, .. }) in expired {
             waiter.target.part_done(waiter.part, Err(ReplyError::NOT_APPLIED_NO_LEADER));
         }
     }
@@ -231,7 +231,7 @@ impl Router {
     }
 
     /// Queues a part that a shard has redirected. `owner` is the shard's hint about the slots.
-    pub(crate) fn redirect(&self, mut part: Part, from: Arc<Link>, owner: SlotOwner) {
+    pub(crate) fn redirect(&self, mut part: BatchPart, from: Arc<Link>, owner: SlotOwner) {
         let Some(this) = self.this() else { return };
         let database = part.database;
         self.redirects.record_report(database, owner.version);
@@ -269,10 +269,10 @@ impl Router {
     }
 
     /// Submits a part to a link, with the slot version of the table that chose the link.
-    fn send_part(&self, table: &RoutingTable, link: usize, part: Part) {
+    fn send_part(&self, table: &RoutingTable, link: usize, part: BatchPart) {
         let link = table.link(link);
         let slot_version = table.version_on(part.database, link.shard());
-        link.submit(Part { slot_version, ..part });
+        link.submit(BatchPart { slot_version, ..part });
     }
 
     /// Sends the pieces of a replanned part to their shards, and gathers the replies.
@@ -280,7 +280,7 @@ impl Router {
         self: &Arc<Router>,
         table: &RoutingTable,
         place: &QueuePosition,
-        part: &Part,
+        part: &BatchPart,
         mut planned: Replanned,
     ) {
         let (pieces, for_all) = planned.take_parts();
@@ -291,7 +291,7 @@ impl Router {
         let mut waiters = waiters.collect::<Vec<_>>().into_iter();
         for (piece, waiter) in pieces.into_iter().zip(&mut waiters) {
             let (count, commands) = (piece.count, piece.commands.into());
-            self.send_part(table, piece.link, Part { count, commands, waiter, ..part.clone() });
+            self.send_part(table, piece.link, BatchPart { count, commands, waiter, ..part.clone() });
         }
         for ((head, record), waiter) in for_all.into_iter().zip(waiters) {
             tokio::spawn(waiters::call_all(Arc::clone(self), part.clone(), head, record, waiter));
@@ -331,7 +331,7 @@ async fn send_on(router: Weak<Router>, database: DatabaseId) {
                         let waiter = RedirectWaiter::wrap(&held, &part, place, part.waiter.clone());
                         // Use the re-encoded commands: scans and scripts now carry the slots of their new shard.
                         let commands = planned.pieces.swap_remove(0).commands.into();
-                        held.send_part(&table, link, Part { commands, waiter, ..part });
+                        held.send_part(&table, link, BatchPart { commands, waiter, ..part });
                     }
                     None => held.send_pieces(&table, &place, &part, planned),
                 },

@@ -21,13 +21,13 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::{
-    ClientCaches, CrossSlotWarnings, Link, Part, RoutingTable, ServedUsage,
+    BatchPart, ClientCaches, CrossSlotWarnings, Link, RoutingTable, ServedUsage,
     auth_lease::AuthLease,
     follower_read::Distances,
     leader_search::{find_leader, follow_replica, verify, watch_stalled},
     link::{LeaderReport, LinkTarget},
     local::{BatchOutcome, LocalNode, Replicas, TouchedKeys},
-    peer::{Peer, PeerEvents},
+    peer::{ExecStream, PeerEvents},
     pubsub::Hub,
     redirect::{Redirects, slot_overrides::SlotOverrides},
     stats::{queries::poll_shard_stats, shards::ShardStatsCache},
@@ -60,7 +60,7 @@ pub struct Router {
     pool: Pool,
     pub(crate) deadline: Duration,
     links: RwLock<BTreeMap<ShardId, Arc<Link>>>,
-    peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
+    peers: Mutex<BTreeMap<NodeId, Arc<ExecStream>>>,
     watched: Mutex<BTreeSet<ShardId>>,
     table: RwLock<Arc<RoutingTable>>,
     version: AtomicU64,
@@ -95,7 +95,7 @@ pub(crate) trait LeaderFinder: Send + Sync {
 
     /// Forwards a part to the new owner of its slots. Called in the client's order, with the lock of the link `from`
     /// held.
-    fn redirect(&self, part: Part, from: Arc<Link>, owner: SlotOwner);
+    fn redirect(&self, part: BatchPart, from: Arc<Link>, owner: SlotOwner);
 }
 
 struct RouterFinder(Weak<Router>);
@@ -113,7 +113,7 @@ impl LeaderFinder for RouterFinder {
         self.0.upgrade()?.caches.get()?.upgrade()
     }
 
-    fn redirect(&self, part: Part, from: Arc<Link>, owner: SlotOwner) {
+    fn redirect(&self, part: BatchPart, from: Arc<Link>, owner: SlotOwner) {
         match self.0.upgrade() {
             Some(router) => router.redirect(part, from, owner),
             None => part.waiter.target.part_done(part.waiter.part, Err(ReplyError::NOT_APPLIED_NO_LEADER)),
@@ -312,8 +312,8 @@ impl Router {
     }
 
     /// A client for administration that shares this router's cluster map and connections.
-    pub fn admin(&self) -> meridian_admin::Client {
-        meridian_admin::Client::from_map(self.map.clone(), self.pool.clone())
+    pub fn admin(&self) -> meridian_admin::ClusterClient {
+        meridian_admin::ClusterClient::from_map(self.map.clone(), self.pool.clone())
     }
 
     /// A gRPC channel to a node, for calls other than Redis commands.
@@ -428,11 +428,11 @@ impl Router {
     }
 
     /// The command stream to a node, which is opened on first use.
-    pub(crate) fn peer(&self, node: NodeId) -> Arc<Peer> {
+    pub(crate) fn peer(&self, node: NodeId) -> Arc<ExecStream> {
         let mut peers = self.peers.lock();
         let peer = peers.entry(node).or_insert_with(|| {
             let this: Weak<dyn PeerEvents> = Weak::clone(&self.this) as _;
-            Peer::spawn(node, self.pool.dialer().clone(), this)
+            ExecStream::spawn(node, self.pool.dialer().clone(), this)
         });
         Arc::clone(peer)
     }

@@ -1,4 +1,4 @@
-//! Exponential backoff with jitter, for every retry loop.
+//! Exponential backoff with jitter, for all retries of calls to other processes.
 
 use std::time::Duration;
 

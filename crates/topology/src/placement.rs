@@ -139,7 +139,7 @@ impl ClusterMap {
     /// The number of voters that a placement asks for, even if there are fewer nodes. For region survival without an
     /// explicit number, it is the largest odd number up to the default that the active nodes can host with no majority
     /// in one region, if there is one.
-    pub fn voters_for(&self, placement: &Placement) -> usize {
+    pub fn requested_voters(&self, placement: &Placement) -> usize {
         let most = usize::try_from(placement.voters(self.replication)).unwrap_or(usize::MAX);
         if placement.survive != Survive::Region || placement.voters > 0 {
             return most;
@@ -152,7 +152,7 @@ impl ClusterMap {
 
     /// The number of voters for `nodes` available nodes: an odd number, or two. An even group tolerates no more failures
     /// than one with a voter fewer, and its writes wait for more voters.
-    pub fn voters_among(&self, nodes: usize) -> usize {
+    pub fn group_size_for(&self, nodes: usize) -> usize {
         /// The first format with two voters on two nodes. Earlier versions keep one, and would undo the second.
         const FORMAT_OF_PAIRS: Format = Format(2);
         match nodes.max(1) {

@@ -56,7 +56,8 @@ type Counts = BTreeMap<String, u64>;
 /// # Errors
 /// If valgrind is missing, a reply is wrong, or a count has grown by more than [`GROWTH_MAX`].
 pub(crate) fn run(options: &InstructionOptions) -> Result<()> {
-    output(Command::new("valgrind").arg("--version")).context("valgrind is needed: scripts/setup installs it")?;
+    output(Command::new("valgrind").arg("--version"))
+        .context("valgrind is needed: scripts/setup installs it")?;
     let binary = match &options.binary {
         Some(path) => path.clone(),
         None => target_directory()?.join("debug/meridian"),
@@ -79,7 +80,9 @@ fn parse(text: &str) -> Result<Counts> {
         Some((name.to_owned(), count.trim().parse().ok()?))
     };
     let lines = text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
-    lines.map(|line| row(line).with_context(|| format!("{RECORDED}: expected NAME: COUNT, not {line}"))).collect()
+    lines
+        .map(|line| row(line).with_context(|| format!("{RECORDED}: expected NAME: COUNT, not {line}")))
+        .collect()
 }
 
 fn check(counts: &Counts, recorded: &Counts) -> Result<()> {
@@ -99,9 +102,11 @@ fn count(binary: &Path) -> Result<Counts> {
     let folder = tempfile::tempdir()?;
     let dumps = folder.path().join("callgrind");
     let file = format!("--callgrind-out-file={}", dumps.display());
-    let valgrind = ["valgrind", "--quiet", "--tool=callgrind", "--dump-line=no", "--trace-children=yes", &file];
+    let valgrind =
+        ["valgrind", "--quiet", "--tool=callgrind", "--dump-line=no", "--trace-children=yes", &file];
     // The number of threads would otherwise depend on the machine.
-    let setup = Setup::new(1).binary(binary.to_owned()).http().setting("threads = 1").setting("log = \"warn\"");
+    let setup =
+        Setup::new(1).binary(binary.to_owned()).http().setting("threads = 1").setting("log = \"warn\"");
     let cluster = setup.wrapper(&valgrind).start()?;
     let mut counter = Counter::new(&cluster, dumps)?;
     let mut client = cluster.client(0)?;

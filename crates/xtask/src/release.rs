@@ -86,9 +86,13 @@ fn profiling_tools(host: &str) -> Result<PathBuf, Vec<&'static str>> {
     let runs = |program: &Path| output(Command::new(program).arg("--version").stdin(Stdio::null())).is_ok();
     let tools = [
         (merger.as_path(), "  llvm-profdata: rustup component add llvm-tools"),
-        (Path::new("redis-benchmark"), "  redis-benchmark: apt-get install redis-tools, or brew install redis"),
+        (
+            Path::new("redis-benchmark"),
+            "  redis-benchmark: apt-get install redis-tools, or brew install redis",
+        ),
     ];
-    let missing: Vec<_> = tools.iter().filter(|(program, _)| !runs(program)).map(|(_, advice)| *advice).collect();
+    let missing: Vec<_> =
+        tools.iter().filter(|(program, _)| !runs(program)).map(|(_, advice)| *advice).collect();
     if missing.is_empty() { Ok(merger) } else { Err(missing) }
 }
 

@@ -8,7 +8,7 @@ use meridian_topology::{
     ClusterMap, Endpoint, EndpointError, EndpointProtocol, NodeState, Region, RegionEndpoints, UrlHost,
 };
 
-use crate::{Error, NodeClient, client::SEED_TIMEOUT, regions::node_status};
+use crate::{AdminError, NodeClient, client::SEED_TIMEOUT, regions::node_status};
 
 /// The ports that stand for HTTP in a `host:port`, with whether they use TLS.
 const HTTP_PORTS: [(u16, bool); 5] = [(80, false), (443, true), (8079, false), (8080, false), (8443, true)];
@@ -66,7 +66,7 @@ impl ClientAddresses {
         seed: &NodeClient,
         map: &ClusterMap,
         region: Option<&Region>,
-    ) -> Result<ClientAddresses, Error> {
+    ) -> Result<ClientAddresses, AdminError> {
         let own = seed.status(SEED_TIMEOUT).await?;
         let own_region = map.nodes.values().find(|node| node.id.0 == own.node).map(|node| &node.region);
         let mut found = match region.is_none() || region == own_region {

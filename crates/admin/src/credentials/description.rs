@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{Credential, TokenAccess, token_details};
-use crate::{Error, json_fields::JsonFields};
+use crate::{AdminError, json_fields::JsonFields};
 
 /// How far the clocks of a proxy and the meta leader may differ, in milliseconds.
 const CLOCK_SKEW_MS: u64 = 60_000;
@@ -89,8 +89,8 @@ impl NewToken {
     /// Parses the body of a request.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if a field is unknown or has the wrong type.
-    pub fn parse(body: &[u8]) -> Result<NewToken, Error> {
+    /// [`AdminError::Invalid`] if a field is unknown or has the wrong type.
+    pub fn parse(body: &[u8]) -> Result<NewToken, AdminError> {
         let mut fields = JsonFields::parse(body)?;
         let options = NewToken {
             read_only: fields.take("read_only")?.unwrap_or_default(),
@@ -105,7 +105,7 @@ impl NewToken {
     ///
     /// # Errors
     /// As [`token_details`].
-    pub fn generate(&self, database: &str) -> Result<Credential, Error> {
+    pub fn generate(&self, database: &str) -> Result<Credential, AdminError> {
         let details = token_details(&self.label, self.expires_in_seconds.map(Duration::from_secs))?;
         let access = TokenAccess::from_options(self.read_only, self.no_admin);
         Ok(Credential { details, ..Credential::generate(database, access) })

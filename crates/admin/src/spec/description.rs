@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{DatabasePatch, DatabaseSpec, LimitsPatch, PlacementPatch, eviction_name};
-use crate::Error;
+use crate::AdminError;
 
 /// A database with its settings and its usage.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -107,10 +107,10 @@ impl DatabaseDescription {
 /// The change that creates the database `name` with the settings in the JSON of a [`DatabaseDescription`].
 ///
 /// # Errors
-/// [`Error::Invalid`] if the JSON is no object, or has a setting that this version does not know.
-pub fn creation_from_description(name: &str, description: &Value) -> Result<DatabaseChange, Error> {
+/// [`AdminError::Invalid`] if the JSON is no object, or has a setting that this version does not know.
+pub fn creation_from_description(name: &str, description: &Value) -> Result<DatabaseChange, AdminError> {
     if !description.is_object() {
-        return Err(Error::invalid("the description of the database is not a JSON object"));
+        return Err(AdminError::invalid("the description of the database is not a JSON object"));
     }
     let settings = ["limits", "placement", "reads"].map(|field| (field, description[field].clone()));
     let patch = DatabasePatch::parse(Value::from_iter(settings).to_string().as_bytes())?;

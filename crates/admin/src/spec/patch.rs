@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::DatabaseSpec;
 use crate::{
-    Error,
+    AdminError,
     json_fields::{JsonFields, invalid},
 };
 
@@ -59,7 +59,7 @@ pub struct LimitsPatch {
 }
 
 impl LimitsPatch {
-    fn read(mut fields: JsonFields) -> Result<LimitsPatch, Error> {
+    fn read(mut fields: JsonFields) -> Result<LimitsPatch, AdminError> {
         let patch = LimitsPatch {
             memory_bytes: fields.count("memory_bytes")?,
             eviction: fields.take("eviction")?,
@@ -96,7 +96,7 @@ pub struct PlacementPatch {
 }
 
 impl PlacementPatch {
-    fn read(mut fields: JsonFields) -> Result<PlacementPatch, Error> {
+    fn read(mut fields: JsonFields) -> Result<PlacementPatch, AdminError> {
         // Both `null` and an empty name remove the home region.
         let is_null = fields.is_null("home");
         let home = fields.take::<String>("home")?.map(|name| Some(name).filter(|name| !name.is_empty()));
@@ -140,14 +140,14 @@ impl DatabasePatch {
     /// Parses and validates the body of a request.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if a field is unknown or has a wrong value.
-    pub fn parse(body: &[u8]) -> Result<DatabasePatch, Error> {
+    /// [`AdminError::Invalid`] if a field is unknown or has a wrong value.
+    pub fn parse(body: &[u8]) -> Result<DatabasePatch, AdminError> {
         let mut fields = JsonFields::parse(body)?;
         let name = fields.take("name")?;
         let mut limits = fields.object("limits")?;
         let placement = PlacementPatch::read(fields.object("placement")?)?;
         let reads = fields.take::<String>("reads")?.map(|level| level.parse::<ReadLevel>());
-        let reads = reads.transpose().map_err(Error::invalid)?;
+        let reads = reads.transpose().map_err(AdminError::invalid)?;
         fields.nest(&LIMIT_FIELDS, &mut limits)?;
         fields.finish()?;
         let patch = DatabasePatch { name, limits: LimitsPatch::read(limits)?, placement, reads };
@@ -159,7 +159,7 @@ impl DatabasePatch {
         &self,
         id: DatabaseId,
         before: &Database,
-    ) -> Result<Option<DatabaseChange>, Error> {
+    ) -> Result<Option<DatabaseChange>, AdminError> {
         if self.name.as_ref().is_some_and(|name| *name != before.name) {
             return Err(invalid("`name`: a database cannot be renamed"));
         }
@@ -181,7 +181,7 @@ impl NewDatabase {
     ///
     /// # Errors
     /// As [`DatabasePatch::parse`], and if the name is missing.
-    pub fn parse(body: &[u8]) -> Result<NewDatabase, Error> {
+    pub fn parse(body: &[u8]) -> Result<NewDatabase, AdminError> {
         let patch = DatabasePatch::parse(body)?;
         Ok(NewDatabase { name: patch.name.clone().ok_or_else(|| invalid("missing field `name`"))?, patch })
     }

@@ -446,10 +446,12 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuse
     let works = |replica: &&ReplicaSummary| {
         replica.voter && replica.state == ReplicaHealth::Open && is_whole(replica.node)
     };
-    let (copies, wanted) =
-        (replicas.iter().filter(works).count(), info.voters().count().max(map.voters_for(&info.placement)));
+    let (copies, wanted) = (
+        replicas.iter().filter(works).count(),
+        info.voters().count().max(map.requested_voters(&info.placement)),
+    );
     let active = map.nodes.keys().filter(|node| map.is_active(**node)).count();
-    let possible = info.voters().count().max(map.voters_among(wanted.min(active)));
+    let possible = info.voters().count().max(map.group_size_for(wanted.min(active)));
     let checked = leader.and_then(|(_, replica)| replica.consistency.clone()).unwrap_or_default();
     let was_compared = |node: &NodeId| checked.compared.contains(&node.0);
     let consistency = match checked.diverged.is_empty() {

@@ -30,7 +30,7 @@ const BATCH_KEYS: usize = 500;
 const BATCHES_IN_FLIGHT: usize = 8;
 /// How long a call is retried while its shard is unavailable.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_millis(250));
+const WRITE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_millis(250));
 /// The restore runs as a client, so that shards defer its commands when it would delay other databases.
 const CLIENT_ID: u64 = 1;
 /// The number of databases that `SELECT` chooses from.
@@ -97,7 +97,7 @@ struct ShardRetry {
 
 impl ShardRetry {
     fn new() -> ShardRetry {
-        ShardRetry { backoff: BACKOFF, deadline: Instant::now() + RETRY_TIMEOUT }
+        ShardRetry { backoff: WRITE_BACKOFF, deadline: Instant::now() + RETRY_TIMEOUT }
     }
 
     /// Waits before the next attempt, or fails with `error` after the deadline.

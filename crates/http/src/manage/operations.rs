@@ -1,4 +1,4 @@
-//! Carries out the operations of the management API with an [`meridian_admin::Client`].
+//! Carries out the operations of the management API with an [`meridian_admin::ClusterClient`].
 //!
 //! The doc comments of the response types become descriptions in the OpenAPI document.
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meridian_admin::{Client, Error, NodeClient, convergence::ChangeScope};
+use meridian_admin::{AdminError, ClusterClient, NodeClient, convergence::ChangeScope};
 use meridian_proto::{
     admin::{InitRequest, InitResponse},
     convert::u128_of_bytes,
@@ -65,7 +65,7 @@ pub(crate) fn run(arguments: &InitArguments) -> Result<(), Failure> {
 }
 
 /// Sends the request, and retries it for up to `--wait` while the node or its peers are unavailable.
-async fn send_init(seed: &NodeClient, arguments: &InitArguments) -> Result<InitResponse, Error> {
+async fn send_init(seed: &NodeClient, arguments: &InitArguments) -> Result<InitResponse, AdminError> {
     let deadline = Instant::now() + arguments.wait.0;
     let (mut backoff, mut reported) = (RETRY_BACKOFF, None);
     loop {
@@ -75,7 +75,7 @@ async fn send_init(seed: &NodeClient, arguments: &InitArguments) -> Result<InitR
             Ok(answer) => return Ok(answer.into_inner()),
             Err(status) => status,
         };
-        let error = Error::from_node(seed.address(), &status);
+        let error = AdminError::from_node(seed.address(), &status);
         if status.code() != Code::Unavailable || Instant::now() >= deadline {
             return Err(error);
         }
@@ -116,7 +116,8 @@ async fn wait_until_usable(
             "{UNFINISHED} only {joined} of the {nodes_up} running nodes have joined. Check the logs of the others; every node needs the `join` setting"
         )));
     }
-    for process in Client::from(seed.clone()).unconfirmed(&formed, formed.epoch.0, INIT_TIMEOUT).await {
+    for process in ClusterClient::from(seed.clone()).unconfirmed(&formed, formed.epoch.0, INIT_TIMEOUT).await
+    {
         output::note(&format!("warning: {process} does not answer"));
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use meridian_admin::{Client, NodeClient, convergence::describe_blocker, status};
+use meridian_admin::{ClusterClient, NodeClient, convergence::describe_blocker, status};
 use meridian_meta::plan::{self, Stalls};
 use meridian_proto::admin::Review;
 use meridian_rt::net::Pool;
@@ -75,7 +75,7 @@ pub(crate) fn local_review(map: &ClusterMap, present: &BTreeSet<NodeId>) -> Revi
 
 /// Like [`ClusterTarget::change`], for callers that already have a client.
 pub(crate) async fn apply_change(seed: &NodeClient, change: DatabaseChange) -> Result<Vec<String>, Failure> {
-    let unconfirmed = Client::from(seed.clone()).change_database(change).await?;
+    let unconfirmed = ClusterClient::from(seed.clone()).change_database(change).await?;
     note_unconfirmed(&unconfirmed);
     Ok(unconfirmed)
 }

@@ -8,7 +8,7 @@ use std::{fs, path::Path};
 use clap::{Args, Command, FromArgMatches};
 use toml::de::{DeTable, DeValue};
 
-use super::Settings;
+use super::StartupSettings;
 use crate::{complaint, failure::Failure};
 
 /// The only setting whose values are tables.
@@ -19,7 +19,7 @@ const SIMILARITY_MIN: f64 = 0.7;
 const CURLY_QUOTES: [char; 6] = ['“', '”', '„', '‘', '’', '‚'];
 
 /// Parses the file at `path`. `keys` lists all valid setting names.
-pub(super) fn read(path: &Path, keys: &[String]) -> Result<Settings, Failure> {
+pub(super) fn read(path: &Path, keys: &[String]) -> Result<StartupSettings, Failure> {
     let name = path.display();
     let bytes = fs::read(path).map_err(|error| Failure::usage(format!("{name}: {error}")))?;
     // Some editors prepend a byte order mark.
@@ -36,7 +36,7 @@ pub(super) fn read(path: &Path, keys: &[String]) -> Result<Settings, Failure> {
         let instead = line.split([' ', '\t', '=']).next().and_then(redis_conf_hint).unwrap_or_default();
         wrong(at, &(error.message().to_owned() + hint(line) + &instead))
     })?;
-    let mut settings = Settings::default();
+    let mut settings = StartupSettings::default();
     for (key, value) in table.get_ref() {
         let at = key.span().start;
         let key: &str = key.get_ref();
@@ -126,14 +126,14 @@ fn texts(key: &str, value: &DeValue<'_>) -> Result<Vec<String>, String> {
 }
 
 /// Parses one setting with the parser of its flag.
-fn setting(key: &str, values: &[String]) -> Result<Settings, String> {
+fn setting(key: &str, values: &[String]) -> Result<StartupSettings, String> {
     if values.is_empty() && key == "roles" {
         return Err("roles: write [\"node\"], [\"proxy\"] or both".to_owned());
     }
     let flag = format!("--{}", key.replace('_', "-"));
-    let command = Settings::augment_args(Command::new("settings").no_binary_name(true));
+    let command = StartupSettings::augment_args(Command::new("settings").no_binary_name(true));
     let matches = command.try_get_matches_from(values.iter().map(|value| format!("{flag}={value}")));
-    let settings = matches.and_then(|matches| Settings::from_arg_matches(&matches));
+    let settings = matches.and_then(|matches| StartupSettings::from_arg_matches(&matches));
     settings.map_err(|error| complaint::line(&error, |_| Some(key.to_owned())))
 }
 

@@ -6,7 +6,7 @@ use std::{
     io::{self, BufRead, Read},
 };
 
-use super::{Config, ENVIRONMENT_PREFIX, Settings};
+use super::{Config, ENVIRONMENT_PREFIX, StartupSettings};
 use crate::failure::Failure;
 
 /// The file name that selects standard input.
@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Clears both forms of a secret (inline and file) in `weaker` if `given` has either form, so that sources of
 /// different precedence do not conflict.
-pub(super) fn prefer(given: &Settings, weaker: &mut Settings) {
+pub(super) fn prefer(given: &StartupSettings, weaker: &mut StartupSettings) {
     let says = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
     if says(&given.password) || says(&given.password_file) {
         (weaker.password, weaker.password_file) = (None, None);
@@ -152,10 +152,10 @@ mod tests {
     use super::*;
 
     fn config(password: &str, file: &str) -> Config {
-        let settings = Settings {
+        let settings = StartupSettings {
             password_file: Some(file.into()),
             password: Some(password.into()),
-            ..Settings::default()
+            ..StartupSettings::default()
         };
         settings.or_default()
     }

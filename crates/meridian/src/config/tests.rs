@@ -5,9 +5,9 @@ use clap::FromArgMatches;
 use super::*;
 
 /// Parses a command line into settings.
-fn flags(line: &[&str]) -> Settings {
-    let command = Settings::augment_args(Command::new("test").no_binary_name(true));
-    Settings::from_arg_matches(&command.get_matches_from(line)).unwrap()
+fn flags(line: &[&str]) -> StartupSettings {
+    let command = StartupSettings::augment_args(Command::new("test").no_binary_name(true));
+    StartupSettings::from_arg_matches(&command.get_matches_from(line)).unwrap()
 }
 
 fn with_file<T>(text: &str, run: impl FnOnce(&Path) -> T) -> T {
@@ -18,7 +18,7 @@ fn with_file<T>(text: &str, run: impl FnOnce(&Path) -> T) -> T {
 }
 
 fn refused(text: &str) -> String {
-    with_file(text, |path| Config::load(Settings::default(), Some(path)).unwrap_err().to_string())
+    with_file(text, |path| Config::load(StartupSettings::default(), Some(path)).unwrap_err().to_string())
 }
 
 #[test]
@@ -65,7 +65,8 @@ fn a_wrong_value_is_refused_with_its_line() {
 
 #[test]
 fn a_file_is_read_as_flags_are() {
-    let read = |text: &str| with_file(text, |path| Config::load(Settings::default(), Some(path)).unwrap());
+    let read =
+        |text: &str| with_file(text, |path| Config::load(StartupSettings::default(), Some(path)).unwrap());
     let config = read(
         "\u{feff}join = \"a:1, b\"\r\nmax_clients = \"100\"\r\nroles = \"node\"\r\nlog = \"Warning\"\r\n",
     );
@@ -116,7 +117,7 @@ fn settings_of_another_role_have_no_effect() {
 
 #[test]
 fn every_setting_has_its_variable_and_its_default_in_the_help() {
-    let command = with_environment(Settings::augment_args(Command::new("test")));
+    let command = with_environment(StartupSettings::augment_args(Command::new("test")));
     for arg in command.get_arguments().filter(|arg| arg.get_long() != Some("help")) {
         let key = arg.get_id().as_str();
         let variable = arg.get_env().unwrap().to_str().unwrap();
@@ -128,8 +129,9 @@ fn every_setting_has_its_variable_and_its_default_in_the_help() {
 
 #[test]
 fn defaults_in_the_help_are_those_in_force() {
-    let toml: toml::Table = toml::from_str(&Settings::default().or_default().to_toml().unwrap()).unwrap();
-    for arg in Settings::augment_args(Command::new("test")).get_arguments() {
+    let toml: toml::Table =
+        toml::from_str(&StartupSettings::default().or_default().to_toml().unwrap()).unwrap();
+    for arg in StartupSettings::augment_args(Command::new("test")).get_arguments() {
         let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
         let Some((_, stated)) = help.split_once("[default: ") else { continue };
         let value = match &toml[arg.get_id().as_str()] {
@@ -146,7 +148,8 @@ fn defaults_in_the_help_are_those_in_force() {
 #[test]
 fn what_is_printed_can_be_read_again() {
     let config = Config::load(flags(&["--region", "eu-west", "--join", "a:1"]), None).unwrap();
-    let again =
-        with_file(&config.to_toml().unwrap(), |path| Config::load(Settings::default(), Some(path)).unwrap());
+    let again = with_file(&config.to_toml().unwrap(), |path| {
+        Config::load(StartupSettings::default(), Some(path)).unwrap()
+    });
     assert_eq!(again, config);
 }

@@ -25,7 +25,7 @@ pub(crate) enum ServerExit {
 }
 
 /// The environment variable that tells a restarted process how many milliseconds to wait before it starts.
-const PAUSE: &str = "_MERIDIAN_PAUSE_MS";
+const START_DELAY_VARIABLE: &str = "_MERIDIAN_PAUSE_MS";
 
 /// The minimum time between starts, which limits the restart loop of a server whose disk keeps failing.
 const RESTART_INTERVAL: Duration = Duration::from_secs(5);
@@ -62,13 +62,13 @@ pub(crate) fn restart_process(pause: Duration) -> Failure {
     let millis = pause.as_millis().to_string();
     replace(
         env::args_os().collect(),
-        (!pause.is_zero()).then_some(EnvVariable { name: PAUSE, value: &millis }),
+        (!pause.is_zero()).then_some(EnvVariable { name: START_DELAY_VARIABLE, value: &millis }),
     )
 }
 
 /// Sleeps for the pause that this process requested before it restarted, if any.
 pub(crate) fn wait_to_start() {
-    let millis = env::var(PAUSE).ok().and_then(|millis| millis.parse().ok());
+    let millis = env::var(START_DELAY_VARIABLE).ok().and_then(|millis| millis.parse().ok());
     thread::sleep(Duration::from_millis(millis.unwrap_or(0)));
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn replace(arguments: Vec<OsString>, variable: Option<EnvVariable<'_>
     let program = program.unwrap_or_else(|| PathBuf::from("/proc/self/exe"));
     let mut arguments = arguments.into_iter();
     let mut command = Command::new(&program);
-    command.env_remove(PAUSE);
+    command.env_remove(START_DELAY_VARIABLE);
     if let Some(name) = arguments.next() {
         command.arg0(name);
     }

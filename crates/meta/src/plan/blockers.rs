@@ -29,8 +29,8 @@ pub enum Subject {
 pub enum Problem {
     /// No majority of the voters works. Has one cause for each faulty voter.
     NoQuorum(Vec<Cause>),
-    /// A new shard cannot bootstrap until a majority of its `promised` voters is available.
-    NotFounded { promised: usize, cause: Cause },
+    /// A new shard cannot bootstrap until a majority of its `target_voters` voters is available.
+    NotBootstrapped { target_voters: usize, cause: Cause },
     /// A change of voters would leave the shard without a quorum.
     CannotChange(Cause),
     /// Fewer voters work than the placement asks for.
@@ -149,7 +149,7 @@ impl Problem {
     fn why(&self) -> &'static str {
         match self {
             Problem::NoQuorum(_) => "no_quorum",
-            Problem::NotFounded { .. } => "not_founded",
+            Problem::NotBootstrapped { .. } => "not_founded",
             Problem::CannotChange(cause)
             | Problem::FewCopies { cause, .. }
             | Problem::SmallTarget { cause, .. } => cause.why(),
@@ -170,9 +170,9 @@ impl Problem {
                 let causes: Vec<String> = causes.iter().map(|cause| cause.text(map)).collect();
                 format!("has no quorum: {}", causes.join(", "))
             }
-            Problem::NotFounded { promised, cause } => {
+            Problem::NotBootstrapped { target_voters, cause } => {
                 format!(
-                    "accepts no commands until a majority of {promised} copies can be made: {}",
+                    "accepts no commands until a majority of {target_voters} copies can be made: {}",
                     cause.text(map)
                 )
             }
@@ -221,10 +221,10 @@ impl Problem {
                 )
             }
             // Adding nodes would not help: only a leader could replace the voters.
-            Problem::NotFounded { cause, .. } if has_voters => {
+            Problem::NotBootstrapped { cause, .. } if has_voters => {
                 cause.repair().unwrap_or_else(|| cause.remedy(map))
             }
-            Problem::NotFounded { cause, .. }
+            Problem::NotBootstrapped { cause, .. }
             | Problem::CannotChange(cause)
             | Problem::FewCopies { cause, .. }
             | Problem::EmptyRegion { cause, .. }
@@ -265,7 +265,7 @@ impl Blocker {
             only_redundancy: self.problem.is_only_redundancy(),
             shard_is_down: matches!(
                 self.problem,
-                Problem::NoQuorum(_) | Problem::NotFounded { .. } | Problem::DataLost
+                Problem::NoQuorum(_) | Problem::NotBootstrapped { .. } | Problem::DataLost
             ),
         }
     }

@@ -34,7 +34,7 @@ pub fn next_migration_step(view: &View<'_>, shards: &Assessment, id: DatabaseId)
     }
     // The target acknowledges writes as soon as the migration ends, so it needs its replicas beforehand.
     let (copies, needed) = (view.copies(*to).count(), view.copies(from).count());
-    let needed = needed.min(view.map.voters_for(&target.placement));
+    let needed = needed.min(view.map.requested_voters(&target.placement));
     if copies < needed {
         return NextStep::Blocked(Problem::SmallTarget { copies, needed, cause: view.shortage(*to, needed) });
     }

@@ -121,7 +121,7 @@ fn unmet_placement(view: &View<'_>, shard: ShardId) -> Option<Problem> {
     if let Some(home) = info.placement.home.as_ref().filter(lacks) {
         return Some(empty(home, true));
     }
-    let (copies, asked) = (view.copies(shard).count(), view.map.voters_for(&info.placement));
+    let (copies, asked) = (view.copies(shard).count(), view.map.requested_voters(&info.placement));
     let region_loss = view.map.region_not_survived(info).map(|(region, there)| Problem::RegionLoss {
         region: region.clone(),
         there,

@@ -15,7 +15,7 @@ use meridian_topology::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlotStep {
     /// Create a shard for the database.
-    Make,
+    AddShard,
     /// Migrate slots to one of the database's shards, once that shard has its replicas.
     Move {
         /// The target shard.
@@ -48,7 +48,7 @@ pub fn next_slots(map: &ClusterMap, id: DatabaseId) -> Option<SlotStep> {
     let share = usize::from(SLOT_COUNT) / wanted;
     let (share, most) = (share as u16, usize::from(SLOT_COUNT).div_ceil(wanted) as u16);
     if next.is_none() && keep.len() < wanted {
-        return Some(SlotStep::Make);
+        return Some(SlotStep::AddShard);
     }
     let to = next.or_else(|| keep.iter().copied().min_by_key(|shard| (count(*shard), *shard)))?;
     let (from, slots) = match leaving {
@@ -120,7 +120,7 @@ mod tests {
         for _ in 0..200 {
             match next_slots(map, SHOP) {
                 None => return moved,
-                Some(SlotStep::Make) => {
+                Some(SlotStep::AddShard) => {
                     let shard = ShardId(map.shards.keys().last().expect("one").0 + 1);
                     map.shards.insert(shard, own());
                     map.databases.get_mut(&SHOP).expect("there").next = Some(shard);

@@ -35,7 +35,7 @@ pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
         let waited_for = spread.lost(shard.info).find(|node| !voters.contains(node));
         let possible =
             voters.len() + spread.additions(shard, &voters).count() + usize::from(waited_for.is_some());
-        let size = shard.size.min(view.map.voters_among(possible));
+        let size = shard.size.min(view.map.group_size_for(possible));
         while voters.len() < size && spread.add(shard, &mut voters) {}
         if voters.len() < size {
             voters.extend(waited_for);
@@ -51,7 +51,7 @@ pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
 
 fn groups<'a>(view: &'a View<'_>) -> impl Iterator<Item = ShardVoters<'a>> {
     view.map.shards.iter().filter(|(_, info)| !info.abandoned).map(|(id, info)| {
-        let most = view.map.voters_for(&info.placement);
+        let most = view.map.requested_voters(&info.placement);
         let size = voters_per_shard(view, most);
         // A cluster with fewer nodes than voters is still growing: the next node would undo any rebalancing.
         ShardVoters { id: *id, info, size, evens_out: size >= odd(most) }
@@ -63,7 +63,7 @@ fn voters_per_shard(view: &View<'_>, most: usize) -> usize {
     let holding = view.map.shards.values().flat_map(|info| info.replicas.keys().copied());
     let nodes: BTreeSet<NodeId> =
         holding.chain(view.present.iter().copied()).filter(|node| view.map.is_active(*node)).collect();
-    view.map.voters_among(nodes.len().min(most))
+    view.map.group_size_for(nodes.len().min(most))
 }
 
 /// Rounds down to an odd number: an even group tolerates no more failures than one with a voter fewer, and its writes

@@ -85,7 +85,7 @@ fn steps(map: &ClusterMap, present: &BTreeSet<NodeId>) -> Vec<Step> {
 /// Applies a step to the map, as the driver and Raft would.
 fn perform(map: &mut ClusterMap, step: &Step) {
     match step {
-        Step::Found { shard, voters } => {
+        Step::Bootstrap { shard, voters } => {
             let info = map.shards.get_mut(shard).unwrap();
             info.replicas = voters.iter().map(|node| (*node, ReplicaRole::Voter)).collect();
             (info.leader_hint, info.leader_term) = (voters.first().copied(), 1);

@@ -186,7 +186,7 @@ impl MetaState {
     pub(super) fn add_shard(&mut self, command: &meta::AddShard) -> Result<(), CommandRejection> {
         let id = DatabaseId(command.database);
         let leaves = command.leaves != 0 && self.may_leave(id, ShardId(command.leaves));
-        if leaves || next_slots(&self.map, id) == Some(SlotStep::Make) {
+        if leaves || next_slots(&self.map, id) == Some(SlotStep::AddShard) {
             let next = self.create_dedicated_shard(id, &command.founders)?;
             self.map.databases.entry(id).and_modify(|database| database.next = next);
         }

@@ -445,7 +445,7 @@ fn carry_out(state: &mut MetaState, id: DatabaseId) {
         let step = next_slots(&state.map, id);
         let kind = match step {
             None => return,
-            Some(SlotStep::Make) => {
+            Some(SlotStep::AddShard) => {
                 Kind::AddShard(meta::AddShard { database: id.0, founders: vec![1], leaves: 0 })
             }
             Some(SlotStep::Move { to, runs }) => {
@@ -493,7 +493,7 @@ fn a_database_is_spread_over_shards_of_its_own_and_made_compact_again() {
     assert!(matches!(state.apply(wish(200)), Err(CommandRejection::TooManyShards { .. })));
     // After a failed migration the database stays where it is, with no automatic retry.
     state.apply(wish(2)).unwrap();
-    let Some(SlotStep::Make) = next_slots(&state.map, a) else { panic!("no shard is wanted") };
+    let Some(SlotStep::AddShard) = next_slots(&state.map, a) else { panic!("no shard is wanted") };
     state
         .apply(command(Kind::AddShard(meta::AddShard { database: a.0, founders: vec![1], leaves: 0 })))
         .unwrap();

@@ -91,20 +91,20 @@ fn known_cluster(member: &Member, claimed: &[u8]) -> Result<(), Status> {
 }
 
 /// Converts a control plane error to a gRPC status, whose code and [`ErrorKind`] tell the client whether to retry.
-fn refused(error: control::Error) -> Status {
+fn refused(error: control::ControlError) -> Status {
     let kind = match &error {
-        control::Error::NotLeader(_) | control::Error::NoQuorum(_) => ErrorKind::NotApplied,
-        control::Error::Unknown => ErrorKind::Unknown,
-        control::Error::Refused(CommandRejection::Databases(ChangeDatabaseError::Unknown(_))) => {
+        control::ControlError::NotLeader(_) | control::ControlError::NoQuorum(_) => ErrorKind::NotApplied,
+        control::ControlError::Unknown => ErrorKind::Unknown,
+        control::ControlError::Refused(CommandRejection::Databases(ChangeDatabaseError::Unknown(_))) => {
             ErrorKind::NotFound
         }
-        control::Error::Refused(CommandRejection::Databases(ChangeDatabaseError::Exists(_))) => {
+        control::ControlError::Refused(CommandRejection::Databases(ChangeDatabaseError::Exists(_))) => {
             ErrorKind::Exists
         }
-        control::Error::Refused(_) | control::Error::OlderNodes(_) => ErrorKind::Invalid,
+        control::ControlError::Refused(_) | control::ControlError::OlderNodes(_) => ErrorKind::Invalid,
     };
     // Another node would not find a quorum either, so the code does not invite a failover.
-    let is_final = kind.is_refusal() || matches!(error, control::Error::NoQuorum(_));
+    let is_final = kind.is_refusal() || matches!(error, control::ControlError::NoQuorum(_));
     let code = if is_final { Code::FailedPrecondition } else { Code::Unavailable };
     kind.attach(Status::new(code, error.to_string()))
 }
@@ -160,7 +160,7 @@ impl AdminService for AdminHandler {
         let kind = Kind::AddNode(meta::AddNode { node: request.node.clone(), token: request.token.clone() });
         let proposed = match member.control() {
             Some(control) => control.propose(kind).await,
-            None => Err(control::Error::NotLeader(None)),
+            None => Err(control::ControlError::NotLeader(None)),
         };
         match proposed {
             Ok(applied) => {
@@ -171,7 +171,7 @@ impl AdminService for AdminHandler {
                 Ok(Response::new(JoinResponse { node: node.0, map: Some(map) }))
             }
             // The joining process knows only this address, so forward the call instead of redirecting.
-            Err(control::Error::NotLeader(_)) => member.remote_meta_leader()?.join(request).await,
+            Err(control::ControlError::NotLeader(_)) => member.remote_meta_leader()?.join(request).await,
             Err(error) => Err(refused(error)),
         }
     }
@@ -259,16 +259,16 @@ impl AdminService for AdminHandler {
         let change = request.change.ok_or_else(|| Status::invalid_argument("the request changes nothing"))?;
         let result = match member.control() {
             Some(control) => control.propose(Kind::ChangeUsers(change)).await,
-            None => Err(control::Error::NotLeader(member.meta_leader())),
+            None => Err(control::ControlError::NotLeader(member.meta_leader())),
         };
         let epoch = member.control().map_or(0, |control| control.map().borrow().epoch.0);
         let nothing = ChangeUsersResponse { leader: 0, accepted: false, conflict: false, epoch };
         match result {
             Ok(applied) => Ok(ChangeUsersResponse { accepted: true, epoch: applied.epoch.0, ..nothing }),
-            Err(control::Error::NotLeader(leader)) => {
+            Err(control::ControlError::NotLeader(leader)) => {
                 Ok(ChangeUsersResponse { leader: leader.map_or(0, |leader| leader.0), ..nothing })
             }
-            Err(control::Error::Refused(CommandRejection::Users(ChangeUsersError::Changed))) => {
+            Err(control::ControlError::Refused(CommandRejection::Users(ChangeUsersError::Changed))) => {
                 Ok(ChangeUsersResponse { conflict: true, ..nothing })
             }
             Err(error) => Err(refused(error)),
@@ -428,7 +428,7 @@ impl AdminService for AdminHandler {
         let member = self.member()?;
         let asked = request.get_ref();
         known_cluster(&member, &asked.cluster)?;
-        let breakable = drills::allowed(&self.0, member.id, asked.node)?;
+        let hooks = drills::hooks_for(&self.0, member.id, asked.node)?;
         if let Some(fault) = &asked.fault {
             if !GrpcCaller::of(&request).may_change() {
                 self.0
@@ -441,18 +441,18 @@ impl AdminService for AdminHandler {
             let (command, names) = drills::describe(fault, member.id);
             let begin = async {
                 tracing::warn!(node = %member.id, ?fault, ?lasts, "injecting a fault for a drill");
-                drills::begin(&member, breakable, &self.0.faults, fault, lasts)
+                drills::begin(&member, hooks, &self.0.faults, fault, lasts)
             };
             self.audited(GrpcCaller::of(&request).event(command, "", names), begin).await?;
         }
-        Ok(Response::new(BreakResponse { by_setting: breakable.by_setting }))
+        Ok(Response::new(BreakResponse { by_setting: hooks.by_setting }))
     }
 
     async fn heal(&self, request: Request<HealRequest>) -> Result<Response<HealResponse>, Status> {
         let member = self.member()?;
         let asked = request.get_ref();
         known_cluster(&member, &asked.cluster)?;
-        drills::allowed(&self.0, member.id, asked.node)?;
+        drills::hooks_for(&self.0, member.id, asked.node)?;
         let event = GrpcCaller::of(&request).event("drill heal", "", vec![format!("node {}", member.id)]);
         let heal = async {
             self.0.faults.heal();

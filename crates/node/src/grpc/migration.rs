@@ -133,11 +133,11 @@ pub(crate) async fn end(member: &Member, request: EndRequest) -> Result<EndRespo
         meta::EndMove { database, version, arrived: request.arrived, refusal: request.refusal.clone() };
     let written = match member.control() {
         Some(control) => control.propose(Kind::EndMove(over)).await,
-        None => Err(control::Error::NotLeader(None)),
+        None => Err(control::ControlError::NotLeader(None)),
     };
     match written {
         Ok(_) => Ok(EndResponse {}),
-        Err(control::Error::NotLeader(_)) => {
+        Err(control::ControlError::NotLeader(_)) => {
             let leader = member.other_meta_leader()?;
             Ok(member.peers.slots(leader)?.end(request).await?.into_inner())
         }

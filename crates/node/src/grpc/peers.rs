@@ -40,7 +40,7 @@ impl PeerClients {
         let node = map
             .nodes
             .get(&node)
-            .ok_or_else(|| Status::not_found(format!("node {node} is not known here")))?;
+            .ok_or_else(|| Status::not_found(format!("node {node} is not in this node's cluster map")))?;
         self.at(&node.address)
     }
 
@@ -58,8 +58,9 @@ impl PeerClients {
 
     /// A client for the migration service of `node`.
     pub(crate) fn slots(&self, node: NodeId) -> Result<SlotsClient<Channel>, Status> {
-        let address =
-            self.address(node).ok_or_else(|| Status::not_found(format!("node {node} is not known here")))?;
+        let address = self
+            .address(node)
+            .ok_or_else(|| Status::not_found(format!("node {node} is not in this node's cluster map")))?;
         Ok(SlotsClient::new(self.channel(&address)?)
             .max_decoding_message_size(LARGE_MESSAGE_BYTES)
             .max_encoding_message_size(LARGE_MESSAGE_BYTES))
@@ -67,8 +68,9 @@ impl PeerClients {
 
     /// A client for the consistency service of `node`.
     pub(crate) fn consistency(&self, node: NodeId) -> Result<ConsistencyClient<Channel>, Status> {
-        let address =
-            self.address(node).ok_or_else(|| Status::not_found(format!("node {node} is not known here")))?;
+        let address = self
+            .address(node)
+            .ok_or_else(|| Status::not_found(format!("node {node} is not in this node's cluster map")))?;
         Ok(ConsistencyClient::new(self.channel(&address)?).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 

@@ -98,8 +98,8 @@ impl ServiceRouter {
         let Some(rest) = self.rest.0.get() else {
             return Err(Status::unavailable("this process belongs to no cluster yet"));
         };
-        let meant = request.headers().get(CLUSTER_HEADER).map(http::HeaderValue::as_bytes);
-        if path.starts_with(rest.guarded) && meant != Some(rest.cluster_header.as_bytes()) {
+        let requested = request.headers().get(CLUSTER_HEADER).map(http::HeaderValue::as_bytes);
+        if path.starts_with(rest.guarded) && requested != Some(rest.cluster_header.as_bytes()) {
             return Err(OnMismatch::FailedPrecondition.status(rest.cluster));
         }
         Ok(rest.routes.clone())

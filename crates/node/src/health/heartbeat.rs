@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use meridian_meta::control::{Control, Error, REPORT_INTERVAL};
+use meridian_meta::control::{Control, ControlError, REPORT_INTERVAL};
 use meridian_proto::{
     admin::{HeldDatabase, LoggedVoters, ReportRequest, ReportResponse, StalledMove},
     convert::bytes_of_u128,
@@ -304,7 +304,7 @@ pub(crate) async fn answer(
                 unreachable,
             }))
         }
-        Err(Error::NotLeader(leader)) => Ok(not_here(leader, clock)),
+        Err(ControlError::NotLeader(leader)) => Ok(not_here(leader, clock)),
         Err(error) => Err(Status::unavailable(error.to_string())),
     }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use meridian_meta::{
-    control::{Asked, Leaders, Reached},
+    control::{Leaders, Reached, StepFuture},
     plan::Members,
 };
 use meridian_proto::{
@@ -191,7 +191,7 @@ fn group_of(record: Option<GroupRecord>) -> Result<GroupRecord, String> {
 }
 
 impl Leaders for ShardLeaderClient {
-    fn change_voters(&self, term: u64, leader: NodeId, shard: ShardId, members: &Members) -> Asked {
+    fn change_voters(&self, term: u64, leader: NodeId, shard: ShardId, members: &Members) -> StepFuture {
         if leader == self.node {
             let (local_replicas, members) = (self.local_replicas(), members.clone());
             let change = async move {
@@ -222,7 +222,7 @@ impl Leaders for ShardLeaderClient {
         })
     }
 
-    fn move_leader(&self, leader: NodeId, shard: ShardId, target: NodeId) -> Asked {
+    fn move_leader(&self, leader: NodeId, shard: ShardId, target: NodeId) -> StepFuture {
         if leader == self.node {
             let local_replicas = self.local_replicas();
             return Box::pin(async move {

@@ -40,7 +40,7 @@ impl Member {
 
     /// Records a node's announcement in the map, if this node is the meta leader. Returns whether the map now reflects
     /// it.
-    pub(crate) async fn record_node(&self, node: meta::Node) -> Result<bool, control::Error> {
+    pub(crate) async fn record_node(&self, node: meta::Node) -> Result<bool, control::ControlError> {
         let Some(control) = self.control() else { return Ok(false) };
         let announced = NodeInfo::from(node.clone());
         let is_known = control.map().borrow().nodes.get(&announced.id).is_some_and(|known| {
@@ -55,7 +55,7 @@ impl Member {
         }
         match control.propose(Kind::AnnounceNode(AnnounceNode { node: Some(node) })).await {
             Ok(_) => Ok(true),
-            Err(control::Error::NotLeader(_) | control::Error::Unknown) => Ok(false),
+            Err(control::ControlError::NotLeader(_) | control::ControlError::Unknown) => Ok(false),
             Err(error) => Err(error),
         }
     }

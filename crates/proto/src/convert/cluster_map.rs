@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use meridian_topology::{ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, NodeId, ShardId};
 
-use super::Error;
+use super::InvalidField;
 use crate::meta;
 
 /// Encodes a 128-bit number for a message, as 16 big-endian bytes.
@@ -49,13 +49,13 @@ impl From<&ClusterMap> for meta::ClusterMap {
 }
 
 impl TryFrom<meta::ClusterMap> for ClusterMap {
-    type Error = Error;
+    type Error = InvalidField;
 
-    fn try_from(map: meta::ClusterMap) -> Result<Self, Error> {
+    fn try_from(map: meta::ClusterMap) -> Result<Self, InvalidField> {
         let mut known = ClusterMap {
-            cluster: ClusterId(u128_of_bytes(&map.cluster).ok_or(Error::at("ClusterMap.cluster"))?),
+            cluster: ClusterId(u128_of_bytes(&map.cluster).ok_or(InvalidField::at("ClusterMap.cluster"))?),
             epoch: Epoch(map.epoch),
-            hash_seed: u128_of_bytes(&map.hash_seed).ok_or(Error::at("ClusterMap.hash_seed"))?,
+            hash_seed: u128_of_bytes(&map.hash_seed).ok_or(InvalidField::at("ClusterMap.hash_seed"))?,
             replication: map.replication,
             format: Format::from(map.format),
             removed: map.removed.into_iter().map(NodeId).collect(),
@@ -212,13 +212,13 @@ mod tests {
     fn a_map_with_a_slot_unowned_is_refused() {
         let mut message = meta::ClusterMap::from(&map());
         message.databases[0].slots.pop();
-        assert_eq!(ClusterMap::try_from(message), Err(Error::at("Database.slots")));
+        assert_eq!(ClusterMap::try_from(message), Err(InvalidField::at("Database.slots")));
     }
 
     #[test]
     fn ids_of_the_wrong_length_are_refused() {
         let mut message = meta::ClusterMap::from(&map());
         message.cluster = Bytes::from_static(b"short");
-        assert_eq!(ClusterMap::try_from(message), Err(Error::at("ClusterMap.cluster")));
+        assert_eq!(ClusterMap::try_from(message), Err(InvalidField::at("ClusterMap.cluster")));
     }
 }

@@ -8,7 +8,7 @@ use meridian_topology::{
     SlotRange, User, UserChange,
 };
 
-use super::{Error, placement::unless_default};
+use super::{InvalidField, placement::unless_default};
 use crate::meta;
 
 impl meta::Database {
@@ -99,16 +99,16 @@ impl From<&SlotMigration> for meta::Move {
 }
 
 impl TryFrom<meta::Move> for SlotMigration {
-    type Error = Error;
+    type Error = InvalidField;
 
-    fn try_from(in_flight: meta::Move) -> Result<Self, Error> {
-        let from = in_flight.runs.first().ok_or(Error::at("Move.runs"))?.shard;
+    fn try_from(in_flight: meta::Move) -> Result<Self, InvalidField> {
+        let from = in_flight.runs.first().ok_or(InvalidField::at("Move.runs"))?.shard;
         let runs: Option<Vec<SlotRange>> = in_flight.runs.into_iter().map(range_of).collect();
         Ok(SlotMigration {
             version: in_flight.version,
             from: ShardId(from),
             to: ShardId(in_flight.to),
-            runs: runs.ok_or(Error::at("Move.runs"))?,
+            runs: runs.ok_or(InvalidField::at("Move.runs"))?,
             given_up: in_flight.given_up,
         })
     }
@@ -130,12 +130,12 @@ impl From<Limits> for meta::DatabaseLimits {
 }
 
 impl TryFrom<meta::DatabaseLimits> for Limits {
-    type Error = Error;
+    type Error = InvalidField;
 
-    fn try_from(limits: meta::DatabaseLimits) -> Result<Self, Error> {
+    fn try_from(limits: meta::DatabaseLimits) -> Result<Self, InvalidField> {
         let allowed = AllowList::parse(limits.allowed.unwrap_or_default().networks);
         Ok(Limits {
-            allowed: allowed.map_err(|_| Error::at("DatabaseLimits.allowed"))?,
+            allowed: allowed.map_err(|_| InvalidField::at("DatabaseLimits.allowed"))?,
             memory_bytes: limits.memory_bytes,
             eviction: limits.eviction,
             connections: limits.connections,
@@ -192,14 +192,14 @@ impl From<meta::UserChange> for UserChange {
 }
 
 impl TryFrom<meta::Database> for Database {
-    type Error = Error;
+    type Error = InvalidField;
 
-    fn try_from(database: meta::Database) -> Result<Self, Error> {
+    fn try_from(database: meta::Database) -> Result<Self, InvalidField> {
         let mut runs = Vec::new();
         for run in database.slots {
-            runs.push((range_of(run).ok_or(Error::at("SlotRun.first"))?, ShardId(run.shard)));
+            runs.push((range_of(run).ok_or(InvalidField::at("SlotRun.first"))?, ShardId(run.shard)));
         }
-        let slots = SlotMap::from_ranges(runs).ok_or(Error::at("Database.slots"))?;
+        let slots = SlotMap::from_ranges(runs).ok_or(InvalidField::at("Database.slots"))?;
         let user = |user: meta::User| (user.name.to_vec(), User::from(user));
         let users: BTreeMap<Vec<u8>, User> = database.users.into_iter().map(user).collect();
         let limits = database.limits.map(Limits::try_from).transpose()?.unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use meridian_topology::{Endpoint, EndpointProtocol, Region, RegionEndpoints};
 
-use super::Error;
+use super::InvalidField;
 use crate::meta;
 
 impl meta::RegionEndpoints {
@@ -24,14 +24,14 @@ impl meta::RegionEndpoints {
     ///
     /// # Errors
     /// If a host or a port is invalid.
-    pub fn parsed(self) -> Result<(Region, RegionEndpoints), Error> {
+    pub fn parsed(self) -> Result<(Region, RegionEndpoints), InvalidField> {
         let decode = |endpoint: meta::Endpoint, protocol| {
             let port = u16::try_from(endpoint.port).ok().filter(|port| *port != 0);
             Ok(Endpoint {
                 protocol,
                 tls: endpoint.tls,
-                host: endpoint.host.parse().map_err(|_| Error::at("Endpoint.host"))?,
-                port: port.ok_or(Error::at("Endpoint.port"))?,
+                host: endpoint.host.parse().map_err(|_| InvalidField::at("Endpoint.host"))?,
+                port: port.ok_or(InvalidField::at("Endpoint.port"))?,
             })
         };
         let endpoints = RegionEndpoints {

@@ -2,7 +2,7 @@
 
 use meridian_topology::{Database, DatabaseChange, DatabaseId, ListedDatabase, ReadLevel, Traffic};
 
-use super::{Error, placement::unless_default};
+use super::{InvalidField, placement::unless_default};
 use crate::{
     admin::{ListDatabasesResponse, change_database_request::Change},
     meta,
@@ -72,9 +72,9 @@ impl From<meta::DatabaseUsage> for Traffic {
 }
 
 impl TryFrom<ListDatabasesResponse> for Vec<ListedDatabase> {
-    type Error = Error;
+    type Error = InvalidField;
 
-    fn try_from(listed: ListDatabasesResponse) -> Result<Vec<ListedDatabase>, Error> {
+    fn try_from(listed: ListDatabasesResponse) -> Result<Vec<ListedDatabase>, InvalidField> {
         let (loads, uses) = (listed.loads, listed.uses);
         let databases = listed.databases.into_iter().map(|database| {
             let id = DatabaseId(database.id);

@@ -2,7 +2,7 @@
 
 use meridian_topology::{Epoch, NodeId, Placement, ReplicaRole, ShardId, ShardInfo};
 
-use super::{Error, placement::unless_default};
+use super::{InvalidField, placement::unless_default};
 use crate::meta;
 
 impl meta::Shard {
@@ -30,9 +30,9 @@ impl meta::Shard {
 }
 
 impl TryFrom<meta::Shard> for ShardInfo {
-    type Error = Error;
+    type Error = InvalidField;
 
-    fn try_from(shard: meta::Shard) -> Result<Self, Error> {
+    fn try_from(shard: meta::Shard) -> Result<Self, InvalidField> {
         let mut known = ShardInfo {
             leader_hint: (shard.leader != 0).then_some(NodeId(shard.leader)),
             leader_term: shard.leader_term,
@@ -47,7 +47,7 @@ impl TryFrom<meta::Shard> for ShardInfo {
                 meta::ReplicaRole::Voter => ReplicaRole::Voter,
                 meta::ReplicaRole::Learner => ReplicaRole::Learner,
                 meta::ReplicaRole::Placed => ReplicaRole::Placed,
-                meta::ReplicaRole::Unspecified => return Err(Error::at("Replica.role")),
+                meta::ReplicaRole::Unspecified => return Err(InvalidField::at("Replica.role")),
             };
             known.replicas.insert(NodeId(replica.node), role);
         }

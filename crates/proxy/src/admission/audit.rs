@@ -11,7 +11,7 @@ use meridian_command::{Command, EngineCommand, ProxyCommand, ReplyError, setting
 use crate::{
     DatabaseState,
     admission::gate::{AdmittedCall, GateRefusal},
-    clients::Client,
+    clients::ConnectedClient,
     session::Session,
 };
 
@@ -135,7 +135,12 @@ pub(crate) async fn write(db: &DatabaseState, record: AuditRecord) -> Result<(),
 }
 
 /// Builds the record of a failed login. An unknown user name is left out because it may be a password.
-pub(crate) fn failed_login(client: &Client, db: &DatabaseState, user: &[u8], called: &[u8]) -> Event {
+pub(crate) fn failed_login(
+    client: &ConnectedClient,
+    db: &DatabaseState,
+    user: &[u8],
+    called: &[u8],
+) -> Event {
     let home = db.process.databases.of_user(user);
     let (user, database) = home.map(|home| (text(user), home.name.clone())).unwrap_or_default();
     Event { user, database, command: text(&called.to_ascii_uppercase()), ..of(db, client) }.denied()
@@ -144,7 +149,7 @@ pub(crate) fn failed_login(client: &Client, db: &DatabaseState, user: &[u8], cal
 /// Records the outcome of a command: always for administrative commands, and for audited data commands only if they
 /// failed.
 #[inline]
-pub(crate) fn outcome(db: &DatabaseState, client: &Client, command: Command, reply: &[u8]) {
+pub(crate) fn outcome(db: &DatabaseState, client: &ConnectedClient, command: Command, reply: &[u8]) {
     let Some(scope) = db.process.audit.scope() else { return };
     let error = reply.strip_prefix(b"-");
     if command.spec().is_administration() || error.is_some() && covers(scope, command) {
@@ -165,7 +170,7 @@ fn event(session: &Session, db: &DatabaseState, command: Command, words: &[&[u8]
 }
 
 /// Builds a record that identifies a client. The caller fills in the command.
-pub(crate) fn of(db: &DatabaseState, client: &Client) -> Event {
+pub(crate) fn of(db: &DatabaseState, client: &ConnectedClient) -> Event {
     Event {
         user: text(&client.account().name),
         from: client.address.to_string(),

@@ -63,7 +63,7 @@ const CHECKS: &[(&str, GateCheck)] = &[
 
 /// Admits a call or returns the reason for refusing it. `words` is the whole call, name first.
 pub(crate) fn admit<'a>(session: &Session, words: &'a [&'a [u8]]) -> Result<AdmittedCall<'a>, GateRefusal> {
-    let (command, name) = resolve(words).map_err(|error| GateRefusal::of(error, meant(words)))?;
+    let (command, name) = resolve(words).map_err(|error| GateRefusal::of(error, intended_command(words)))?;
     let call = AdmittedCall { command, args: Args::new(words.get(name..).unwrap_or_default()), words };
     for (_, check) in CHECKS {
         check(session, &call).map_err(|GateError { error, denial }| GateRefusal {
@@ -173,7 +173,7 @@ fn monitoring(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateErro
 }
 
 /// Returns the command that a call names, even if the number of arguments is wrong.
-pub(crate) fn meant(words: &[&[u8]]) -> Option<Command> {
+pub(crate) fn intended_command(words: &[&[u8]]) -> Option<Command> {
     let name = words.first()?;
     let sub = words.get(1).and_then(|sub| lookup(&[name, &b"|"[..], sub].concat()));
     sub.or_else(|| lookup(name).filter(|_| !name.contains(&b'|')))

@@ -12,7 +12,7 @@ use meridian_command::acl::AclDenial;
 use meridian_rt::clock::{Instant, wall_micros};
 use parking_lot::Mutex;
 
-use crate::{ProcessSettings, clients::Client};
+use crate::{ProcessSettings, clients::ConnectedClient};
 
 /// An identical denial is merged into an entry that was updated within this time.
 const GROUPING_WINDOW_MS: u64 = 60_000;
@@ -97,7 +97,13 @@ struct AclLogEntries {
 
 impl AclLog {
     /// Records `count` identical denials for a client.
-    pub(crate) fn add(&self, settings: &ProcessSettings, client: &Client, subject: AclLogKey, count: u64) {
+    pub(crate) fn add(
+        &self,
+        settings: &ProcessSettings,
+        client: &ConnectedClient,
+        subject: AclLogKey,
+        count: u64,
+    ) {
         let counter = match subject.reason {
             AclLogReason::Auth => &self.auth,
             AclLogReason::Denied(AclDenial::Command) => &self.commands,

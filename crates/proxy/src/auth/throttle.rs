@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 
-use crate::{DatabaseState, admission::audit::failed_login, clients::Client};
+use crate::{DatabaseState, admission::audit::failed_login, clients::ConnectedClient};
 
 /// Failures allowed without a delay, since people mistype.
 const FREE_FAILURES: u32 = 3;
@@ -72,7 +72,7 @@ struct RecentAttempts {
 /// throttling delay. `None` if the reply can be sent at once. `called` is the command name.
 pub(crate) fn hold_back(
     db: &DatabaseState,
-    client: &Client,
+    client: &ConnectedClient,
     user: &[u8],
     password: &[u8],
     is_right: bool,

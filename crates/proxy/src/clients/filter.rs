@@ -2,7 +2,7 @@
 
 use meridian_rt::clock::Instant;
 
-use super::{Client, ClientFlags};
+use super::{ClientFlags, ConnectedClient};
 
 /// The connection kinds of the `TYPE` filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl ClientKind {
         names.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, kind)| *kind)
     }
 
-    pub(crate) fn of(client: &Client) -> ClientKind {
+    pub(crate) fn of(client: &ConnectedClient) -> ClientKind {
         if client.flags().contains(ClientFlags::PUBSUB) { ClientKind::PubSub } else { ClientKind::Normal }
     }
 }
@@ -48,7 +48,7 @@ pub(crate) struct ClientFilter {
 }
 
 impl ClientFilter {
-    pub(crate) fn matches(&self, client: &Client) -> bool {
+    pub(crate) fn matches(&self, client: &ConnectedClient) -> bool {
         let is =
             |wanted: &Option<Vec<u8>>, is: &str| wanted.as_ref().is_none_or(|wanted| wanted == is.as_bytes());
         self.id.is_none_or(|id| id == client.id)

@@ -5,7 +5,7 @@ use std::{fmt::Write, sync::atomic::Ordering};
 use meridian_command::Command;
 use meridian_rt::clock::Instant;
 
-use super::{Client, ClientFlags};
+use super::{ClientFlags, ConnectedClient};
 
 /// Letters of `flags=`, in the order Redis prints them.
 const LETTERS: &[(ClientFlags, char)] = &[
@@ -23,7 +23,7 @@ const LETTERS: &[(ClientFlags, char)] = &[
     (ClientFlags::NO_TOUCH, 'T'),
 ];
 
-impl Client {
+impl ConnectedClient {
     /// Appends the line, without a line terminator.
     pub(crate) fn describe(&self, now: Instant, out: &mut Vec<u8>) {
         let labels = self.labels.lock().clone();
@@ -58,7 +58,7 @@ impl Client {
             flags = letters(self.flags()),
             db = self.db_index.load(Ordering::Relaxed),
             peak = load(&buffers.reply_peak),
-            total = size_of::<Client>() + query + query_free + argv + reply_capacity.max(unsent),
+            total = size_of::<ConnectedClient>() + query + query_free + argv + reply_capacity.max(unsent),
             events = if unsent > 0 { "rw" } else { "r" },
         );
         out.extend_from_slice(head.as_bytes());

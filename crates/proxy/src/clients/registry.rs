@@ -15,7 +15,7 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{AtomicBufferSizes, Client, ClientFlags, ids::ClientIds};
+use super::{AtomicBufferSizes, ClientFlags, ConnectedClient, ids::ClientIds};
 use crate::auth::users::UserAccount;
 
 /// One database's view of the connections of a process. Its users see only that database's connections.
@@ -30,7 +30,7 @@ pub(crate) struct ClientRegistry {
 #[derive(Debug, Default)]
 struct RegistryState {
     ids: ClientIds,
-    clients: Mutex<BTreeMap<u64, Arc<Client>>>,
+    clients: Mutex<BTreeMap<u64, Arc<ConnectedClient>>>,
 }
 
 impl ClientRegistry {
@@ -53,7 +53,7 @@ impl ClientRegistry {
         account: Arc<UserAccount>,
     ) -> Registration {
         let id = self.inner.ids.draw();
-        let client = Arc::new(Client {
+        let client = Arc::new(ConnectedClient {
             id,
             address,
             local_address: local,
@@ -111,23 +111,23 @@ impl ClientRegistry {
     }
 
     /// Moves a connection to this database.
-    pub(crate) fn take_over(&self, client: &Client) {
+    pub(crate) fn take_over(&self, client: &ConnectedClient) {
         client.database.store(self.database.0, Ordering::Relaxed);
         *client.place.lock() = Some(self.place());
     }
 
-    fn shows(&self, client: &Client) -> bool {
+    fn shows(&self, client: &ConnectedClient) -> bool {
         client.database() == self.database && !client.is_killed()
     }
 
     /// The connections of all databases.
-    pub(crate) fn everybody(&self) -> Vec<Arc<Client>> {
+    pub(crate) fn everybody(&self) -> Vec<Arc<ConnectedClient>> {
         self.inner.clients.lock().values().filter(|client| !client.is_killed()).cloned().collect()
     }
 
     /// This database's connections, ordered by id. Killed connections are omitted, even if their tasks are still
     /// running.
-    pub(crate) fn list(&self) -> Vec<Arc<Client>> {
+    pub(crate) fn list(&self) -> Vec<Arc<ConnectedClient>> {
         self.inner.clients.lock().values().filter(|client| self.shows(client)).cloned().collect()
     }
 
@@ -138,7 +138,7 @@ impl ClientRegistry {
     }
 
     /// This database's connection with that id, unless it was killed.
-    pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<ConnectedClient>> {
         self.inner.clients.lock().get(&id).filter(|client| self.shows(client)).cloned()
     }
 
@@ -159,12 +159,12 @@ impl ClientRegistry {
 /// A connection's entry in the registry, removed on drop.
 #[derive(Debug)]
 pub(crate) struct Registration {
-    client: Arc<Client>,
+    client: Arc<ConnectedClient>,
     registry: Arc<RegistryState>,
 }
 
 impl Registration {
-    pub(crate) fn client(&self) -> &Arc<Client> {
+    pub(crate) fn client(&self) -> &Arc<ConnectedClient> {
         &self.client
     }
 }
@@ -172,7 +172,7 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.registry.clients.lock().remove(&self.client.id);
-        // Release the permit now: other tasks may keep the `Client` alive.
+        // Release the permit now: other tasks may keep the `ConnectedClient` alive.
         *self.client.place.lock() = None;
     }
 }

@@ -15,7 +15,7 @@ use meridian_topology::{SLOT_COUNT, ShardId};
 
 use crate::{
     AdvertisedNode, AdvertisedRange, DatabaseState, Replication, ShardView, Topology,
-    clients::{Client, ClientFlags},
+    clients::{ClientFlags, ConnectedClient},
     cluster::view::replica_id,
     listener::{AdvertisedTopology, Listener, ListenerKind},
     session::Session,
@@ -66,7 +66,7 @@ impl ClusterNodes {
     pub(super) fn reachable_topology(
         db: &DatabaseState,
         listener: &Listener,
-        client: &Client,
+        client: &ConnectedClient,
     ) -> ReachableTopology {
         let (address, tls) = (client.local_address, client.flags().contains(ClientFlags::TLS));
         let Topology { mut members, own, shards } = db.cluster.topology(&listener.name);
@@ -90,7 +90,7 @@ impl ClusterNodes {
     }
 
     /// The topology for a client of the given listener.
-    pub(crate) fn of(db: &DatabaseState, listener: &Listener, client: &Client) -> ClusterNodes {
+    pub(crate) fn of(db: &DatabaseState, listener: &Listener, client: &ConnectedClient) -> ClusterNodes {
         let (address, tls) = (client.local_address, client.flags().contains(ClientFlags::TLS));
         let ReachableTopology { members, own, shards } =
             ClusterNodes::reachable_topology(db, listener, client);

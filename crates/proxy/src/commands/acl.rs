@@ -11,7 +11,7 @@ use meridian_command::{
 use meridian_rt::{clock::wall_micros, random};
 use sha2::{Digest as _, Sha256};
 
-use super::{HandlerContext, ImmediateHandler};
+use super::{HandlerContext, HandlerResult};
 use crate::{
     admission::gate,
     auth::{throttle, users::UserAccount},
@@ -24,19 +24,19 @@ const PASSWORD_BITS_MAX: i64 = 4096;
 /// Default number of entries that ACL LOG returns.
 const DEFAULT_LOG_COUNT: usize = 10;
 
-pub(super) fn who_am_i(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn who_am_i(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     reply.bulk(&context.session.account().name);
     Ok(())
 }
 
-pub(super) fn users(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn users(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let accounts = context.db.users.load();
     reply.array(accounts.iter().len());
     accounts.iter().for_each(|account| reply.bulk(&account.name));
     Ok(())
 }
 
-pub(super) fn categories(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn categories(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     match args.as_slice() {
         [] => {
             let names: Vec<&str> = Categories::all().names().collect();
@@ -60,7 +60,7 @@ fn hex(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub(super) fn list(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn list(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let accounts = context.db.users.load();
     reply.array(accounts.iter().len());
     for account in accounts.iter() {
@@ -73,7 +73,7 @@ pub(super) fn get_user(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let accounts = context.db.users.load();
     let Some(account) = accounts.get(&args[0]) else {
         reply.null();
@@ -114,7 +114,7 @@ pub(super) fn dry_run(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let (name, call) = (&args[0], args.from(1));
     let account = context.db.users.load().get(name).map(Arc::clone);
     let account =
@@ -124,7 +124,7 @@ pub(super) fn dry_run(
         let name = call.first().copied().unwrap_or_default();
         let is_container =
             |row: &CommandSpec| row.is_container() && row.name.as_bytes().eq_ignore_ascii_case(name);
-        let known = gate::meant(call).is_some() || call.len() == 1 && rows().any(is_container);
+        let known = gate::intended_command(call).is_some() || call.len() == 1 && rows().any(is_container);
         let unknown = || ReplyError::from_bytes([b"ERR Command '", name, b"' not found"].concat());
         if known { error } else { unknown() }
     })?;
@@ -135,7 +135,7 @@ pub(super) fn dry_run(
     Ok(())
 }
 
-pub(super) fn draw_password(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn draw_password(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let bits = match args.as_slice() {
         [] => PASSWORD_BITS,
         [bits] => parse_i64(bits).ok_or(ReplyError::NOT_AN_INTEGER)?,
@@ -159,7 +159,7 @@ pub(super) fn rest_token(
     context: &mut HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let (user, password) = (&args[0], &args[1]);
     // A user without a password has no token.
     let has_token =
@@ -176,7 +176,7 @@ pub(super) fn rest_token(
 }
 
 /// ACL GENTOKEN.
-pub(super) fn draw_token(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn draw_token(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let drawn = hex(&random::next_u128().to_be_bytes());
     let password = match args.as_slice() {
         [_] => drawn.as_bytes(),
@@ -188,7 +188,7 @@ pub(super) fn draw_token(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Immedi
 }
 
 /// ACL SAVE and LOAD. Users are stored in the cluster map, so both return the error of a Redis without an ACL file.
-pub(super) fn file() -> ImmediateHandler {
+pub(super) fn file() -> HandlerResult {
     Err(ReplyError::new(
         "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL \
          SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order \
@@ -200,7 +200,7 @@ pub(super) fn log(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let refusals = &context.db.acl_log;
     let count = match args.as_slice() {
         [] => DEFAULT_LOG_COUNT,

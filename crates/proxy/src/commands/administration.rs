@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_command::{Args, MODULES, ProxyCommand, REDIS_VERSION, ReplyError, ReplyWriter};
 
-use super::{HandlerContext, HandlerOutcome, ImmediateHandler};
+use super::{HandlerContext, HandlerOutcome, HandlerResult};
 use crate::{Replication, cluster::nodes::ClusterNodes};
 
 /// The error for an unsupported command, which says how the task is done here instead.
@@ -53,7 +53,7 @@ pub(super) fn replica_of(
     command: ProxyCommand,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     if !args[0].eq_ignore_ascii_case(b"NO") || !args[1].eq_ignore_ascii_case(b"ONE") {
         return Err(unsupported(command));
     }
@@ -77,7 +77,7 @@ pub(super) fn modules(reply: &mut ReplyWriter<'_>) {
     }
 }
 
-pub(super) fn rewrite_log(reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn rewrite_log(reply: &mut ReplyWriter<'_>) -> HandlerResult {
     reply.simple("Background append only file rewriting started");
     Ok(())
 }
@@ -119,7 +119,7 @@ pub(super) fn role(context: &HandlerContext<'_>) -> HandlerOutcome {
 }
 
 /// LOLWUT. Draws meridians as seen from above a pole.
-pub(super) fn lolwut(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn lolwut(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     const RADIUS: i32 = 8;
     let mut text = String::new();
     for y in -RADIUS..=RADIUS {

@@ -9,19 +9,19 @@ use futures_util::{
 use meridian_command::{Args, Protocol, ReplyError, ReplyWriter, number::parse_i64};
 use meridian_rt::clock::Instant;
 
-use super::{HandlerContext, HandlerOutcome, ImmediateHandler, handshake::is_printable_word, on_or_off};
+use super::{HandlerContext, HandlerOutcome, HandlerResult, handshake::is_printable_word, on_or_off};
 use crate::{
-    clients::{Client, ClientFilter, ClientKind, UnblockMode},
+    clients::{ClientFilter, ClientKind, ConnectedClient, UnblockMode},
     cluster::departure::{self, MaintenanceSubscription},
     idempotency::key,
 };
 
-pub(super) fn id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     reply.integer(context.session.id() as i64);
     Ok(())
 }
 
-pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     reply.verbatim("txt", &line(context.session.client()));
     Ok(())
 }
@@ -57,7 +57,7 @@ pub(super) fn list(
 }
 
 /// A client as CLIENT LIST shows it.
-pub(super) fn line(client: &Client) -> Vec<u8> {
+pub(super) fn line(client: &ConnectedClient) -> Vec<u8> {
     let mut line = Vec::new();
     client.describe(Instant::now(), &mut line);
     line.push(b'\n');
@@ -90,7 +90,7 @@ pub(super) fn set_name(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     if !is_printable_word(&args[0]) {
         return Err(ReplyError::CLIENT_NAME);
     }
@@ -99,7 +99,7 @@ pub(super) fn set_name(
     Ok(())
 }
 
-pub(super) fn get_name(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn get_name(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let name = context.session.client().name();
     reply.bulk_or_null((!name.is_empty()).then_some(&name));
     Ok(())
@@ -109,7 +109,7 @@ pub(super) fn set_info(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let (attribute, value) = (&args[0], &args[1]);
     let (label, library) = if attribute.eq_ignore_ascii_case(b"lib-name") {
         ("lib-name", true)
@@ -136,7 +136,7 @@ pub(super) fn replies(
     context: &mut HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let mode = &args[0];
     if mode.eq_ignore_ascii_case(b"skip") {
         context.session.skip_next_reply();
@@ -155,7 +155,7 @@ pub(super) fn idempotency(
     context: &mut HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     context.session.set_key(key(&args[0], 0)?);
     reply.ok();
     Ok(())
@@ -166,7 +166,7 @@ pub(super) fn maintenance_notifications(
     context: &mut HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     const ENDPOINT_TYPES: [&[u8]; 5] =
         [b"internal-ip", b"internal-fqdn", b"external-ip", b"external-fqdn", b"none"];
     let on = on_or_off(&args[0])?;
@@ -193,7 +193,7 @@ pub(super) fn no_evict(
     context: &mut HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     context.session.set_no_evict(on_or_off(&args[0])?);
     reply.ok();
     Ok(())
@@ -203,7 +203,7 @@ pub(super) fn no_touch(
     context: &mut HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     context.session.set_no_touch(on_or_off(&args[0])?);
     reply.ok();
     Ok(())

@@ -7,7 +7,7 @@ use meridian_command::{Args, ReplyError, ReplyWriter};
 use meridian_router::DatabasePart;
 use meridian_topology::{SLOT_COUNT, slot_of};
 
-use super::{HandlerContext, HandlerOutcome, ImmediateHandler};
+use super::{HandlerContext, HandlerOutcome, HandlerResult};
 use crate::{
     AdvertisedNode, AdvertisedRange,
     cluster::{
@@ -16,18 +16,18 @@ use crate::{
     },
 };
 
-pub(super) fn key_slot(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn key_slot(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     reply.integer(i64::from(slot_of(&args[0]).number()));
     Ok(())
 }
 
-pub(super) fn my_id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn my_id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let nodes = cluster_nodes(context);
     reply.bulk(nodes.members[nodes.own].id.as_bytes());
     Ok(())
 }
 
-pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let (summary, nodes) = (context.db.cluster.summary(), cluster_nodes(context));
     let state = if summary.slots_served == u64::from(SLOT_COUNT) { "ok" } else { "fail" };
     let unserved = summary.slots_assigned.saturating_sub(summary.slots_served);
@@ -92,12 +92,15 @@ impl ClusterNodes {
     }
 }
 
-pub(super) fn nodes(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn nodes(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     // Read first: if slots move in between, a snapshot is refused rather than incomplete.
     let slot_version = context.db.process.router.table().slot_version(context.db.id);
     let (nodes, epoch) = (cluster_nodes(context), context.db.cluster.summary().epoch);
     if context.session.listener().is_cluster() {
-        context.session.wish().note_cluster_tool(DatabasePart { shards: nodes.own_shards(), slot_version });
+        context
+            .session
+            .sync_options()
+            .note_cluster_tool(DatabasePart { shards: nodes.own_shards(), slot_version });
     }
     let lines: String = nodes.reachable().map(|place| nodes.line(place, epoch) + "\n").collect();
     reply.verbatim("txt", lines.as_bytes());
@@ -143,7 +146,7 @@ fn write_slots(nodes: &ClusterNodes, reply: &mut ReplyWriter<'_>) {
     }
 }
 
-pub(super) fn shards(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn shards(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let nodes = cluster_nodes(context);
     reply.array(nodes.groups.len());
     for group in &nodes.groups {
@@ -186,7 +189,7 @@ pub(super) fn replicas(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let nodes = cluster_nodes(context);
     let place = nodes.place(&args[0])?;
     if nodes.group_of(place).is_some_and(|group| group.master != place) {
@@ -204,13 +207,13 @@ pub(super) fn failure_reports(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     cluster_nodes(context).place(&args[0])?;
     reply.integer(0);
     Ok(())
 }
 
-pub(super) fn my_shard_id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn my_shard_id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let nodes = cluster_nodes(context);
     let group = nodes.group_of(nodes.own);
     let group = group.ok_or(ReplyError::new("ERR this process has no shard, it only forwards"))?;

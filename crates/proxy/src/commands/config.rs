@@ -17,7 +17,7 @@ use meridian_command::{
 };
 use meridian_router::{AllShardsCall, Link, ShardCall};
 
-use super::{HandlerContext, HandlerOutcome, ImmediateHandler};
+use super::{HandlerContext, HandlerOutcome, HandlerResult};
 use crate::{
     DatabaseState,
     auth::users::{DEFAULT_USER, change::change},
@@ -354,6 +354,6 @@ pub(super) fn reset_statistics(context: &HandlerContext<'_>) -> HandlerOutcome {
 }
 
 /// CONFIG REWRITE always fails: no file is written, and process-local changes are lost when the process exits.
-pub(super) fn rewrite() -> ImmediateHandler {
+pub(super) fn rewrite() -> HandlerResult {
     Err(ReplyError::NO_CONFIG_FILE)
 }

@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 use meridian_topology::ReadLevel;
 
-use super::{HandlerContext, HandlerOutcome, ImmediateHandler};
+use super::{HandlerContext, HandlerOutcome, HandlerResult};
 use crate::{
     clients::ClientFlags,
     follower_read::{level::SharedPositions, session_token::TokenScope},
@@ -23,7 +23,7 @@ fn choose(context: &mut HandlerContext<'_>, level: ReadLevel) {
 }
 
 /// READONLY. Enables follower reads, at the user's or the database's read level if that allows them.
-pub(super) fn read_only(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn read_only(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let default = context.db.read_level();
     let level = match context.session.account().reads.unwrap_or(default) {
         ReadLevel::Linearizable if context.session.listener().is_cluster() => {
@@ -38,7 +38,7 @@ pub(super) fn read_only(context: &mut HandlerContext<'_>, reply: &mut ReplyWrite
 }
 
 /// READWRITE. Reads go to the leaders and are linearizable.
-pub(super) fn read_write(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn read_write(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     choose(context, ReadLevel::Linearizable);
     reply.ok();
     Ok(())

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_command::{Args, Protocol, REDIS_VERSION, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{HandlerContext, HandlerOutcome, ImmediateHandler, administration::modules};
+use super::{HandlerContext, HandlerOutcome, HandlerResult, administration::modules};
 use crate::{
     DatabaseState,
     auth::{
@@ -21,7 +21,7 @@ pub(super) fn ping(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     match args.as_slice() {
         [] | [_] if context.session.only_subscribes() => {
             reply.array(2);
@@ -35,7 +35,7 @@ pub(super) fn ping(
     Ok(())
 }
 
-pub(super) fn echo(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn echo(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     reply.bulk(&args[0]);
     Ok(())
 }
@@ -44,7 +44,7 @@ pub(super) fn select(
     context: &mut HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let number = parse_i64(&args[0]).ok_or(ReplyError::NOT_AN_INTEGER)?;
     if i32::try_from(number).is_err() {
         return Err(ReplyError::new(
@@ -65,7 +65,7 @@ pub(super) fn quit(reply: &mut ReplyWriter<'_>) -> HandlerOutcome {
     HandlerOutcome::Close
 }
 
-pub(super) fn reset(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn reset(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let first = context.db.process.databases.first().ok_or(ReplyError::NO_MAP)?;
     let accounts = first.users.load();
     context.session.reset();
@@ -85,7 +85,7 @@ pub(super) fn auth(
     context: &mut HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     match args.as_slice() {
         [_] if takes_any_password(context) => return Err(ReplyError::NO_PASSWORD_SET),
         [password] => authenticate(context, DEFAULT_USER, password)?,
@@ -104,7 +104,7 @@ fn takes_any_password(context: &HandlerContext<'_>) -> bool {
 
 /// Logs the connection in as `user` if the password is correct. A `nopass` user accepts any password. If the user
 /// belongs to another database, the connection moves to that database.
-fn authenticate(context: &mut HandlerContext<'_>, user: &[u8], password: &[u8]) -> ImmediateHandler {
+fn authenticate(context: &mut HandlerContext<'_>, user: &[u8], password: &[u8]) -> HandlerResult {
     let client = Arc::clone(context.session.client());
     let is_here = context.db.users.load().get(user).is_some();
     let home =

@@ -8,7 +8,7 @@ use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 use super::{HandlerContext, HandlerOutcome, client::unknown_kind};
 use crate::{
     auth::users::Users,
-    clients::{Client, ClientFilter, ClientFlags, ClientKind, ClientRegistry, UnblockMode},
+    clients::{ClientFilter, ClientFlags, ClientKind, ClientRegistry, ConnectedClient, UnblockMode},
 };
 
 /// A CLIENT KILL in progress.
@@ -18,7 +18,7 @@ pub(super) struct PendingKill {
     /// The calling client is among the killed ones. It gets the reply first.
     is_own: bool,
     /// Clients whose possibly blocking command must be cancelled before they are killed.
-    waiting: Vec<Arc<Client>>,
+    waiting: Vec<Arc<ConnectedClient>>,
 }
 
 impl PendingKill {

@@ -5,10 +5,10 @@ use std::fmt::Write;
 use meridian_command::{Args, Command, ReplyError, ReplyWriter, lookup};
 use meridian_rt::clock::wall_micros;
 
-use super::{HandlerContext, ImmediateHandler};
+use super::{HandlerContext, HandlerResult};
 use crate::stats::{histogram::Histogram, latency::LatencySeries};
 
-pub(super) fn latest(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn latest(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let events = context.db.diagnostics.latency.all();
     reply.array(events.len());
     for (event, series) in events {
@@ -26,7 +26,7 @@ pub(super) fn history(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let series = context.db.diagnostics.latency.of(&args[0]).unwrap_or_default();
     reply.array(series.samples.len());
     for (at, millis) in series.samples {
@@ -41,7 +41,7 @@ pub(super) fn reset(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     reply.integer(context.db.diagnostics.latency.reset(args.as_slice()) as i64);
     Ok(())
 }
@@ -50,7 +50,7 @@ pub(super) fn graph(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let Some(series) = context.db.diagnostics.latency.of(&args[0]) else {
         let text = [b"ERR No samples available for event '", &args[0][..], b"'"].concat();
         return Err(ReplyError::from_bytes(text));
@@ -101,7 +101,7 @@ fn age(seconds: u64) -> String {
     }
 }
 
-pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let events = context.db.diagnostics.latency.all();
     let threshold = context.db.process.config.load().latency_threshold_ms;
     let mut text = String::new();
@@ -137,7 +137,7 @@ pub(super) fn histogram(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let all = context.db.stats.histograms();
     let wanted: Vec<(Command, &Histogram)> = match args.is_empty() {
         true => all,

@@ -5,7 +5,7 @@ use std::{borrow::Cow, sync::Arc};
 use meridian_command::ReplyWriter;
 
 use super::{
-    HandlerContext, HandlerOutcome, ImmediateHandler,
+    HandlerContext, HandlerOutcome, HandlerResult,
     info::{Excess, ProcessStats},
 };
 use crate::{KeyspaceContents, KeyspaceTotals, cluster::nodes::ClusterNodes};
@@ -21,7 +21,7 @@ pub(super) fn in_use(resident: u64, data: u64) -> u64 {
     data + resident.saturating_sub(data).min(NON_DATA_ALLOWANCE)
 }
 
-pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let process = if context.db.is_first() { ProcessStats::read() } else { ProcessStats::default() };
     let share = process.resident as f64 * 100.0 / process.machine_memory.max(1) as f64;
     let text = if share > 90.0 {
@@ -34,12 +34,12 @@ pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) 
 }
 
 /// A no-op: the allocator returns memory to the system by itself.
-pub(super) fn purge(reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn purge(reply: &mut ReplyWriter<'_>) -> HandlerResult {
     reply.ok();
     Ok(())
 }
 
-pub(super) fn allocator(reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn allocator(reply: &mut ReplyWriter<'_>) -> HandlerResult {
     reply.verbatim("txt", b"Stats not supported for the current allocator");
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 use meridian_rt::clock::{Instant, wall_ms};
 
-use super::{HandlerContext, ImmediateHandler};
+use super::{HandlerContext, HandlerResult};
 
 /// Upper bound for the length of a pause.
 const PAUSE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -14,7 +14,7 @@ pub(super) fn pause(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let all = match args.from(1).as_slice() {
         [] => true,
         [mode] if mode.eq_ignore_ascii_case(b"all") => true,
@@ -33,7 +33,7 @@ pub(super) fn pause(
     Ok(())
 }
 
-pub(super) fn unpause(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn unpause(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     context.db.pause.end();
     reply.ok();
     Ok(())

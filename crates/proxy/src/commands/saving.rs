@@ -6,7 +6,7 @@ use meridian_command::{Args, ProxyCommand, ReplyError, ReplyWriter};
 use meridian_router::{DatabasePart, RdbStream};
 use meridian_rt::random;
 
-use super::{HandlerContext, HandlerOutcome, ImmediateHandler, administration};
+use super::{HandlerContext, HandlerOutcome, HandlerResult, administration};
 use crate::{DatabaseState, connection::Output, saving::FILE};
 
 /// Backpressure threshold: bytes of a snapshot that may be buffered for the client.
@@ -54,7 +54,7 @@ pub(super) fn save_in_background(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     if !matches!(args.as_slice(), [] | [_]) || !args.iter().all(|word| word.eq_ignore_ascii_case(b"schedule"))
     {
         return Err(ReplyError::SYNTAX);
@@ -78,7 +78,7 @@ fn check(context: &HandlerContext<'_>) -> Result<(), ReplyError> {
     ))
 }
 
-pub(super) fn last_save(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn last_save(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     reply.integer(context.db.process.saving.saved().at_s.cast_signed());
     Ok(())
 }
@@ -88,20 +88,20 @@ pub(super) fn configure(
     context: &mut HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let words = args.as_slice();
     if !words.len().is_multiple_of(2) {
         return Err(ReplyError::SYNTAX);
     }
-    let wish = context.session.wish();
+    let sync_options = context.session.sync_options();
     for pair in words.chunks_exact(2) {
         match (pair[0].to_ascii_lowercase().as_slice(), pair[1]) {
-            (b"capa", b"eof") => wish.until_mark = true,
+            (b"capa", b"eof") => sync_options.until_mark = true,
             // Other capabilities matter only to replicas.
             (b"capa", _) | (b"rdb-only", _) => {}
-            (b"rdb-filter-only", what) => wish.functions_only = what == b"functions",
+            (b"rdb-filter-only", what) => sync_options.functions_only = what == b"functions",
             _ => {
-                wish.replicates = true;
+                sync_options.replicates = true;
                 return Err(administration::unsupported(ProxyCommand::Replconf));
             }
         }
@@ -113,11 +113,11 @@ pub(super) fn configure(
 /// SYNC. Sends a snapshot file and closes the connection. A cluster tool gets only this node's slots; any other client
 /// gets the whole database, since it would mistake a part for the whole.
 pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, ReplyError> {
-    let wish = context.session.wish().clone();
-    if wish.replicates {
+    let sync_options = context.session.sync_options().clone();
+    if sync_options.replicates {
         return Err(administration::unsupported(ProxyCommand::Sync));
     }
-    if !wish.until_mark {
+    if !sync_options.until_mark {
         return Err(ReplyError::new(
             "ERR SYNC requires REPLCONF capa eof first, which redis-cli sends since 6.2",
         ));
@@ -127,13 +127,13 @@ pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, R
     // The snapshot data must not overtake the reply.
     output.hold();
     Ok(HandlerOutcome::Push(Box::pin(async move {
-        match RdbStream::of_shards(&db.process.router, db.id, wish.part.as_deref()).await {
+        match RdbStream::of_shards(&db.process.router, db.id, sync_options.part.as_deref()).await {
             Err(error) => format!("-ERR {error}\r\n").into_bytes(),
             Ok(snapshot) => {
                 let mark = format!("{:032x}{:08x}", random::next_u128(), random::next_u64() as u32);
                 let head = format!("$EOF:{mark}\r\n").into_bytes();
                 tokio::spawn(async move {
-                    if let Err(error) = send(snapshot, wish, &mark, &output, &db).await {
+                    if let Err(error) = send(snapshot, sync_options, &mark, &output, &db).await {
                         tracing::warn!(%error, client = client.id, "snapshot transfer to a client failed");
                     }
                     // The client can tell from the EOF mark whether the file is complete.
@@ -147,12 +147,12 @@ pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, R
 
 async fn send(
     mut snapshot: RdbStream,
-    wish: SyncOptions,
+    sync_options: SyncOptions,
     mark: &str,
     output: &Output,
     db: &DatabaseState,
 ) -> Result<(), meridian_router::DatabaseExportError> {
-    if wish.functions_only {
+    if sync_options.functions_only {
         snapshot.omit_keys();
     }
     while let Some(piece) = snapshot.next().await? {

@@ -2,9 +2,9 @@
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
-use super::ImmediateHandler;
+use super::HandlerResult;
 
-pub(super) fn debug(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn debug(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let mode = &args[0];
     if mode.eq_ignore_ascii_case(b"NO") {
         reply.ok();

@@ -2,7 +2,7 @@
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
-use super::{HandlerContext, ImmediateHandler};
+use super::{HandlerContext, HandlerResult};
 use crate::{AdvertisedNode, cluster::sentinel::SentinelView};
 
 const NO_SUCH_MASTER: ReplyError = ReplyError::new("ERR No such master with that name");
@@ -22,7 +22,7 @@ pub(super) fn master_address(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     match view(context, args)? {
         Some(SentinelView { master, .. }) => {
             reply.array(2);
@@ -39,7 +39,7 @@ pub(super) fn master(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let view = view(context, args)?.ok_or(NO_SUCH_MASTER)?;
     if args.is_empty() {
         reply.array(1);
@@ -62,7 +62,7 @@ pub(super) fn replicas(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let SentinelView { master, replicas, .. } = view(context, args)?.ok_or(NO_SUCH_MASTER)?;
     reply.array(replicas.len());
     for replica in &replicas {
@@ -84,7 +84,7 @@ pub(super) fn sentinels(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let sentinels = view(context, args)?.ok_or(NO_SUCH_MASTER)?.sentinels;
     reply.array(sentinels.len());
     for sentinel in &sentinels {

@@ -2,7 +2,7 @@
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{HandlerContext, ImmediateHandler};
+use super::{HandlerContext, HandlerResult};
 
 /// Default number of entries that SLOWLOG GET returns.
 const DEFAULT_COUNT: usize = 10;
@@ -11,7 +11,7 @@ pub(super) fn get(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let count = match args.as_slice() {
         [] => DEFAULT_COUNT,
         [count] => match parse_i64(count) {
@@ -37,12 +37,12 @@ pub(super) fn get(
     Ok(())
 }
 
-pub(super) fn len(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn len(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     reply.integer(context.db.diagnostics.slow_log.len() as i64);
     Ok(())
 }
 
-pub(super) fn reset(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn reset(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     context.db.diagnostics.slow_log.clear();
     reply.ok();
     Ok(())

@@ -3,9 +3,9 @@
 use meridian_command::ReplyWriter;
 use meridian_rt::clock::wall_micros;
 
-use super::ImmediateHandler;
+use super::HandlerResult;
 
-pub(super) fn time(reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn time(reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let micros = wall_micros();
     reply.array(2);
     reply.bulk((micros / 1_000_000).to_string().as_bytes());

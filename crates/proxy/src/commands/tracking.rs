@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{HandlerContext, HandlerOutcome, ImmediateHandler, on_or_off};
+use super::{HandlerContext, HandlerOutcome, HandlerResult, on_or_off};
 use crate::{
     clients::ClientFlags,
     tracking::{TrackingGuard, TrackingMode},
@@ -123,7 +123,7 @@ fn overlaps(prefix: &[u8], which: &[u8], other: &[u8]) -> ReplyError {
 }
 
 /// Parses and validates a CLIENT TRACKING call. `None` means OFF.
-fn understand(
+fn parse_mode(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     remote_target: &mut Option<u64>,
@@ -149,7 +149,7 @@ pub(super) fn tracking(
     args: &Args<'_>,
 ) -> Result<HandlerOutcome, ReplyError> {
     let mut remote_target = None;
-    let asked = understand(context, args, &mut remote_target);
+    let asked = parse_mode(context, args, &mut remote_target);
     if remote_target.is_none()
         && let Err(error) = asked
     {
@@ -187,7 +187,7 @@ pub(super) fn caching(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+) -> HandlerResult {
     let tracked = context.session.tracked().ok_or(ReplyError::new(
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
     ))?;
@@ -211,13 +211,13 @@ pub(super) fn caching(
 }
 
 /// CLIENT GETREDIR.
-pub(super) fn redirection(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn redirection(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     reply.integer(context.session.client().redirect());
     Ok(())
 }
 
 /// CLIENT TRACKINGINFO.
-pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let tracked = context.session.tracked();
     let mode = tracked.map_or(TrackingMode::empty(), |tracked| tracked.mode());
     let client = context.session.client();

@@ -2,10 +2,10 @@
 
 use meridian_command::{ReplyError, ReplyWriter};
 
-use super::{HandlerContext, ImmediateHandler};
+use super::{HandlerContext, HandlerResult};
 use crate::transaction::unwatch;
 
-pub(super) fn multi(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn multi(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     if !context.session.begin_transaction() {
         return Err(ReplyError::new("ERR MULTI calls can not be nested"));
     }
@@ -13,7 +13,7 @@ pub(super) fn multi(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_
     Ok(())
 }
 
-pub(super) fn discard(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> ImmediateHandler {
+pub(super) fn discard(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     if context.session.take_transaction().is_none() {
         return Err(ReplyError::new("ERR DISCARD without MULTI"));
     }
@@ -22,10 +22,7 @@ pub(super) fn discard(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<
     Ok(())
 }
 
-pub(super) fn forget_watched(
-    context: &mut HandlerContext<'_>,
-    reply: &mut ReplyWriter<'_>,
-) -> ImmediateHandler {
+pub(super) fn forget_watched(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     unwatch(context.session.take_watched(), context.db);
     reply.ok();
     Ok(())

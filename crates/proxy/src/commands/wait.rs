@@ -8,7 +8,7 @@ use meridian_command::{Args, ReplyError, ReplyWriter, Wait};
 use meridian_topology::ShardId;
 
 use super::{HandlerContext, HandlerOutcome};
-use crate::clients::{Client, Interruption, UnblockMode, UnblockRequest};
+use crate::clients::{ConnectedClient, Interruption, UnblockMode, UnblockRequest};
 
 pub(super) fn wait(context: &HandlerContext<'_>, args: &Args<'_>) -> Result<HandlerOutcome, ReplyError> {
     Ok(until_replicated(context, Wait::of(args)?, |replicas, reply| reply.integer(replicas)))
@@ -93,7 +93,7 @@ enum ReplicaWaitEnd {
 }
 
 /// Waits for the replicas or for CLIENT UNBLOCK, whichever comes first.
-async fn or_unblocked(mut replicas: BoxFuture<'static, u64>, client: &Client) -> ReplicaWaitEnd {
+async fn or_unblocked(mut replicas: BoxFuture<'static, u64>, client: &ConnectedClient) -> ReplicaWaitEnd {
     loop {
         tokio::select! {
             biased;

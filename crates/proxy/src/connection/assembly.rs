@@ -18,7 +18,7 @@ use super::{
 use crate::{
     DatabaseState, ProcessSettings,
     admission::audit,
-    clients::Client,
+    clients::ConnectedClient,
     stats::{
         counters::{BatchTally, DatabaseCounters},
         diagnostics::Diagnostics,
@@ -67,7 +67,7 @@ pub(super) fn assemble(
     here: &[u8],
     results: &mut [Option<PartResult>],
     db: &DatabaseState,
-    client: &Client,
+    client: &ConnectedClient,
     started: Instant,
     out: &mut Vec<u8>,
 ) {
@@ -96,7 +96,7 @@ pub(super) fn write(
     commands: CompletedCommands<'_>,
     readers: &mut [PartReader<'_>],
     db: &DatabaseState,
-    client: &Client,
+    client: &ConnectedClient,
 
     out: &mut Vec<u8>,
 ) {
@@ -145,7 +145,7 @@ pub(super) fn note_slow<'a>(
     slots: &[PendingReply],
     texts: &dyn Fn(usize) -> &'a [u8],
     db: &DatabaseState,
-    client: &Client,
+    client: &ConnectedClient,
     started: Instant,
 ) {
     let took = started.elapsed() / u32::try_from(slots.len().max(1)).unwrap_or(u32::MAX);
@@ -188,7 +188,7 @@ pub(super) fn note_slow<'a>(
 fn note(
     db: &DatabaseState,
     settings: &ProcessSettings,
-    client: &Client,
+    client: &ConnectedClient,
     took: Duration,
     command: Command,
     capitals: u64,

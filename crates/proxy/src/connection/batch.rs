@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     DatabaseState,
-    clients::Client,
+    clients::ConnectedClient,
     follower_read::level::SharedPositions,
     script_sync::{self, ScriptCall},
     state::buffer_pool::BufferLease,
@@ -210,7 +210,7 @@ pub(crate) struct ReadBatch {
     parts: Vec<PartRoute>,
     /// The encoded commands of each part, for the slow log and for retrying scripts.
     texts: Vec<Bytes>,
-    client: Arc<Client>,
+    client: Arc<ConnectedClient>,
     results: Mutex<Vec<Option<PartResult>>>,
     /// Locked after `results`.
     stream: Mutex<StreamProgress>,
@@ -236,7 +236,7 @@ pub(crate) struct ReadBatch {
 pub(super) struct BatchOwner {
     pub(super) output: Arc<Output>,
     pub(super) db: Arc<DatabaseState>,
-    pub(super) client: Arc<Client>,
+    pub(super) client: Arc<ConnectedClient>,
     /// Present if the client has key tracking enabled.
     pub(super) flight: Option<InFlightGuard>,
     /// The log positions that the client has seen, if they are tracked, and the routing table that the link indexes

@@ -9,7 +9,7 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 use meridian_command::{Command, EngineCommand, Protocol, ProxyCommand, ReplyWriter, Route, wire};
 use meridian_router::{
-    Link, Part, PartWaiter, RoutingTable,
+    BatchPart, Link, PartWaiter, RoutingTable,
     limits::PART_BYTES,
     plan::{ByKey, Plan, SplitCommand},
 };
@@ -103,7 +103,7 @@ struct OpenPart {
     by_sha: bool,
     /// The part contains read-only scripts or transactions.
     scripts: bool,
-    /// The reads are ordered by a position in the Raft log: see [`Part::placed`].
+    /// The reads are ordered by a position in the Raft log: see [`BatchPart::placed`].
     placed: bool,
     /// The consistency that the reads require of a follower.
     demand: ReadRequirement,
@@ -454,7 +454,7 @@ impl BatchBuilder {
             let (OpenPartHead { of, database, count, placed }, commands) = (*head, std::mem::take(commands));
             let waiter = PartWaiter { target: Arc::clone(&batch) as _, part: index };
             let link = self.table.link(of.link);
-            link.submit(Part {
+            link.submit(BatchPart {
                 database,
                 logged: of.logged,
                 placed,

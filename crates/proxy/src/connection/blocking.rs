@@ -21,7 +21,7 @@ use super::{Connection, SLOW_WORDS, note_denial, requests::Requests};
 use crate::{
     DatabaseState,
     admission::audit,
-    clients::{Client, ClientFlags, Interruption, UnblockMode, UnblockRequest},
+    clients::{ClientFlags, ConnectedClient, Interruption, UnblockMode, UnblockRequest},
     stats::held_keys::{HeldKey, HeldKeysGuard},
     tracking::keys_read,
 };
@@ -294,7 +294,7 @@ impl Connection {
         awaited: &mut BlockedReplyFuture,
         deadline: Option<Instant>,
     ) -> WaitEnd {
-        let client: Arc<Client> = Arc::clone(self.session.client());
+        let client: Arc<ConnectedClient> = Arc::clone(self.session.client());
         let drain = self.db.process.drain.clone();
         loop {
             // Buffer as much as a client may send ahead, since a disconnect is not visible behind unread input.

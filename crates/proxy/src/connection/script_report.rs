@@ -6,11 +6,11 @@ use meridian_command::{acl::ScriptReport, resolve};
 use crate::{
     DatabaseState,
     auth::acl_log::{AclLogContext, AclLogKey, AclLogReason},
-    clients::Client,
+    clients::ConnectedClient,
 };
 
 /// Strips the report from the reply that begins at `start`, and records its contents.
-pub(super) fn extract(replies: &mut Vec<u8>, start: usize, db: &DatabaseState, client: &Client) {
+pub(super) fn extract(replies: &mut Vec<u8>, start: usize, db: &DatabaseState, client: &ConnectedClient) {
     let Some((report, reply)) = replies.get(start..).and_then(ScriptReport::split) else { return };
     let prefix = replies.len() - start - reply.len();
     replies.drain(start..start + prefix);

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::{PubSub, Subscriber};
 use crate::{
     AdvertisedNode,
-    clients::{Client, ClientFlags},
+    clients::{ClientFlags, ConnectedClient},
     cluster::sentinel::SWITCH_MASTER,
     connection::Output,
     state::buffer_pool::BufferLease,
@@ -51,7 +51,7 @@ fn place(space: ChannelSpace) -> usize {
 impl ClientSubscriptions {
     pub(crate) fn new(
         pubsub: Arc<PubSub>,
-        client: Arc<Client>,
+        client: Arc<ConnectedClient>,
         output: Arc<Output>,
         lease: BufferLease,
     ) -> ClientSubscriptions {

@@ -119,7 +119,7 @@ impl ProcessState {
     }
 
     /// A client for administration, with the credentials of this process.
-    pub fn admin(&self) -> meridian_admin::Client {
+    pub fn admin(&self) -> meridian_admin::ClusterClient {
         self.router.admin()
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use meridian_command::{Command, Flags, ProxyCommand, ReplyError};
 
 use super::{latency::LatencyMonitor, monitor::Monitors, slow_log::SlowLog};
-use crate::{DatabaseState, ProcessSettings, clients::Client};
+use crate::{DatabaseState, ProcessSettings, clients::ConnectedClient};
 
 /// The slow log, the latency monitor and the `MONITOR` clients of one database.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ impl Diagnostics {
     pub(crate) fn note_slow<'a>(
         &self,
         settings: &ProcessSettings,
-        client: &Client,
+        client: &ConnectedClient,
         command: Command,
         took: Duration,
         words: impl ExactSizeIterator<Item = &'a [u8]>,

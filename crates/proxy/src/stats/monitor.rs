@@ -14,7 +14,7 @@ use meridian_rt::clock::wall_micros;
 use parking_lot::{Mutex, RwLock};
 
 use super::diagnostics::Redaction;
-use crate::{clients::Client, connection::Output};
+use crate::{clients::ConnectedClient, connection::Output};
 
 /// The monitoring connections of one database.
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ impl Monitors {
     }
 
     /// Sends a command to all monitors.
-    pub(crate) fn show(&self, client: &Client, db_index: u8, command: Command, words: &[&[u8]]) {
+    pub(crate) fn show(&self, client: &ConnectedClient, db_index: u8, command: Command, words: &[&[u8]]) {
         let outputs = self.outputs.read();
         if outputs.is_empty() {
             return;

@@ -6,7 +6,7 @@ use meridian_rt::clock::wall_micros;
 use parking_lot::Mutex;
 
 use super::diagnostics::Redaction;
-use crate::clients::Client;
+use crate::clients::ConnectedClient;
 
 /// Maximum number of arguments kept per entry, and of bytes per argument.
 const WORDS_MAX: usize = 32;
@@ -39,7 +39,7 @@ struct SlowLogEntries {
 impl SlowLog {
     pub(crate) fn add<'a>(
         &self,
-        client: &Client,
+        client: &ConnectedClient,
         micros: i64,
         words: impl ExactSizeIterator<Item = &'a [u8]>,
         hidden: Redaction,

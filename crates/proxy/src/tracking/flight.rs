@@ -1,5 +1,5 @@
-//! Tracks a client's batches from just before they are sent until their replies are written, so that invalidations can
-//! be repeated after stale replies.
+//! Client-side caching: tracks a client's batches from just before they are sent until their replies are written, so that
+//! invalidations can be repeated after stale replies.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -72,7 +72,7 @@ impl InFlightReads {
         }
     }
 
-    pub(super) fn land(self) -> Vec<Invalidation> {
+    pub(super) fn into_deferred_invalidations(self) -> Vec<Invalidation> {
         self.after
     }
 }
@@ -157,6 +157,6 @@ mod tests {
         for _ in 0..4 {
             flight.invalidate_after(Invalidation::All);
         }
-        assert_eq!(flight.land(), [Invalidation::All]);
+        assert_eq!(flight.into_deferred_invalidations(), [Invalidation::All]);
     }
 }

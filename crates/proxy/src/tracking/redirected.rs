@@ -16,7 +16,7 @@ use meridian_router::pubsub::QueryOutcome;
 use meridian_rt::{Backoff, clock::Instant};
 
 use super::{TrackedClient, Tracking, flight::Invalidation, message};
-use crate::clients::{Client, ClientFlags};
+use crate::clients::{ClientFlags, ConnectedClient};
 
 /// Pending keys beyond this many bytes are replaced by an invalidation of everything.
 const KEYS_BYTES_MAX: usize = 1 << 20;
@@ -91,7 +91,7 @@ impl Tracking {
 
     /// Delivers an invalidation from another process to its redirect target in this one. `keys` is `None` for all
     /// keys. Returns false if the target is gone or closing.
-    pub(crate) fn deliver_redirected(&self, client: &Arc<Client>, keys: Option<Vec<Bytes>>) -> bool {
+    pub(crate) fn deliver_redirected(&self, client: &Arc<ConnectedClient>, keys: Option<Vec<Bytes>>) -> bool {
         let Some(output) = client.output().filter(|_| !client.is_leaving()) else { return false };
         let mut bytes = Vec::new();
         message(client, true, &keys.map_or(Invalidation::All, Invalidation::Keys), &mut bytes);

@@ -20,7 +20,7 @@ use super::{
     redirected::Outbox,
 };
 use crate::{
-    clients::{Client, ClientFlags},
+    clients::{ClientFlags, ConnectedClient},
     connection::Output,
 };
 
@@ -45,7 +45,7 @@ bitflags! {
 /// The tracking state of one client, shared between its connection and the tasks that send invalidations.
 #[derive(Debug)]
 pub(crate) struct TrackedClient {
-    client: Arc<Client>,
+    client: Arc<ConnectedClient>,
     output: Arc<Output>,
     mode: AtomicU32,
     prefixes: Mutex<BTreeSet<Bytes>>,
@@ -66,7 +66,7 @@ struct InFlightQueue {
 }
 
 impl TrackedClient {
-    fn new(client: Arc<Client>, output: Arc<Output>) -> TrackedClient {
+    fn new(client: Arc<ConnectedClient>, output: Arc<Output>) -> TrackedClient {
         TrackedClient {
             client,
             output,
@@ -79,7 +79,7 @@ impl TrackedClient {
         }
     }
 
-    pub(crate) fn client(&self) -> &Arc<Client> {
+    pub(crate) fn client(&self) -> &Arc<ConnectedClient> {
         &self.client
     }
 
@@ -169,7 +169,7 @@ impl TrackedClient {
     pub(super) fn end_flight(&self, number: u64) -> Vec<Invalidation> {
         let mut flights = self.flights.lock();
         let at = flights.in_flight.iter().position(|flight| flight.number == number);
-        at.map(|at| flights.in_flight.remove(at).land()).unwrap_or_default()
+        at.map(|at| flights.in_flight.remove(at).into_deferred_invalidations()).unwrap_or_default()
     }
 
     /// Whether an in-flight batch reads the key.
@@ -214,7 +214,11 @@ pub(crate) struct TrackingGuard {
 }
 
 impl TrackingGuard {
-    pub(crate) fn new(tracking: Arc<Tracking>, client: Arc<Client>, output: Arc<Output>) -> TrackingGuard {
+    pub(crate) fn new(
+        tracking: Arc<Tracking>,
+        client: Arc<ConnectedClient>,
+        output: Arc<Output>,
+    ) -> TrackingGuard {
         TrackingGuard { tracking, tracked: Arc::new(TrackedClient::new(client, output)) }
     }
 

@@ -14,7 +14,7 @@ use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 use tokio::sync::oneshot;
 
-use super::{Link, LinkState, LinkTarget, Part, PartWaiter, WaitFor};
+use super::{BatchPart, Link, LinkState, LinkTarget, PartWaiter, WaitFor};
 use crate::local::{BatchOutcome, BatchTicket, OutcomeSink};
 
 /// The bit that marks the tickets of polls.
@@ -272,7 +272,7 @@ impl Link {
 
     fn tell(&self, record: Option<Bytes>) {
         let Some(commands) = record else { return };
-        self.submit(Part {
+        self.submit(BatchPart {
             database: DatabaseId::DEFAULT,
             logged: true,
             placed: false,

@@ -17,7 +17,7 @@ use meridian_command::{ReplyError, wire::deferred};
 use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
 
-use super::{CompletedParts, Link, LinkState, Part, QueuedPart, slices};
+use super::{BatchPart, CompletedParts, Link, LinkState, QueuedPart, slices};
 
 /// Replies to reads that exceed this many bytes are dropped while their client applies backpressure. The reads are
 /// repeated later.
@@ -38,7 +38,7 @@ struct Lane {
     /// How many of those items are reads that bypass the log.
     reads: usize,
     /// Parts not queued yet, because they must wait for earlier ones.
-    held: VecDeque<Part>,
+    held: VecDeque<BatchPart>,
     /// Held parts time out no earlier than this. It is extended whenever the shard answers the client.
     deadline: Option<Instant>,
     mode: LaneMode,
@@ -55,11 +55,11 @@ enum LaneMode {
 }
 
 impl Lane {
-    fn admits(&self, part: &Part) -> bool {
+    fn admits(&self, part: &BatchPart) -> bool {
         self.mode == LaneMode::Flowing && !(part.logged && self.reads > 0)
     }
 
-    fn open(&mut self, ticket: u64, part: &Part) {
+    fn open(&mut self, ticket: u64, part: &BatchPart) {
         self.open.push(ticket);
         self.reads += usize::from(!part.logged);
     }
@@ -89,7 +89,7 @@ impl QueuedPart {
 
 impl LinkState {
     /// Queues a part, or holds it until its client's earlier parts allow that.
-    pub(super) fn admit(&mut self, part: Part) {
+    pub(super) fn admit(&mut self, part: BatchPart) {
         if part.client != 0 {
             let lane = self.lanes.by_client.entry(part.client).or_default();
             if !lane.held.is_empty() || !lane.admits(&part) {
@@ -136,13 +136,13 @@ impl LinkState {
     }
 
     /// The next part for the task that sends a client's parts in slices.
-    pub(super) fn next_held(&mut self, client: u64) -> Option<Part> {
+    pub(super) fn next_held(&mut self, client: u64) -> Option<BatchPart> {
         self.lanes.by_client.get_mut(&client)?.held.pop_front()
     }
 
     /// Ends the slicing. `rest` is sent first. `deadline` extends the timeout of held parts, and is given if the shard
     /// has answered recently.
-    pub(super) fn resume(&mut self, client: u64, rest: Option<Part>, deadline: Option<Instant>) {
+    pub(super) fn resume(&mut self, client: u64, rest: Option<BatchPart>, deadline: Option<Instant>) {
         let Some(lane) = self.lanes.by_client.get_mut(&client) else { return };
         rest.into_iter().for_each(|rest| lane.held.push_front(rest));
         (lane.mode, lane.deadline) = (LaneMode::Flowing, deadline);
@@ -167,7 +167,7 @@ impl LinkState {
     }
 
     /// Takes all items of a client out of the queue, unless the shard may still execute one of them.
-    fn take_back(&mut self, client: u64) -> Option<VecDeque<Part>> {
+    fn take_back(&mut self, client: u64) -> Option<VecDeque<BatchPart>> {
         let open = self.lanes.by_client.get(&client)?.open.iter();
         let open: Vec<usize> = open.map(|ticket| self.index_of_ticket(*ticket)).collect();
         let is_pending =

@@ -2,7 +2,7 @@
 
 use meridian_topology::{ShardId, SlotOwner};
 
-use super::{Link, LinkState, Part};
+use super::{BatchPart, Link, LinkState};
 
 impl Link {
     /// Whether `session` is the link's current or previous session.
@@ -50,7 +50,7 @@ impl Link {
             if part.waiter.target.redirect().is_none() {
                 state.away += part.commands.len();
             }
-            self.finder.redirect(Part { slot_version: place.version, ..part }, this, place);
+            self.finder.redirect(BatchPart { slot_version: place.version, ..part }, this, place);
         }
     }
 

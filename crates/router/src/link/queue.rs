@@ -6,7 +6,7 @@ use meridian_command::{EngineCommand, ReplyError};
 use super::*;
 
 impl LinkState {
-    pub(super) fn push(&mut self, part: Part, is_slice: bool) {
+    pub(super) fn push(&mut self, part: BatchPart, is_slice: bool) {
         if self.items.is_empty() && self.session_is_old() {
             self.begin_session();
         }

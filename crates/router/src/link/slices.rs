@@ -12,7 +12,7 @@ use meridian_command::{
 };
 use meridian_rt::Backoff;
 
-use super::{CompletedParts, Link, Part, hand_out};
+use super::{BatchPart, CompletedParts, Link, hand_out};
 use crate::call::CallWaiter;
 
 /// Initial and maximum backoff after a slice of which no command was executed.
@@ -26,7 +26,7 @@ enum SliceOutcome {
     /// The waiter has received an error for the remaining commands.
     Failed,
     /// The slots of the remaining commands have migrated.
-    Moved(Part),
+    Moved(BatchPart),
 }
 
 /// Sends the client's held parts until one of them completes without a deferral. `replies` is the response that the
@@ -50,7 +50,7 @@ pub(super) async fn send(link: Arc<Link>, client: u64, mut replies: Option<Bytes
     hand_out(answers);
 }
 
-async fn send_part(link: &Link, mut part: Part, first: Option<Bytes>) -> SliceOutcome {
+async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> SliceOutcome {
     let (mut window, mut was_deferred) = (part.count, first.is_some());
     let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_MAX);
     let target = Arc::clone(&part.waiter.target);
@@ -89,7 +89,7 @@ async fn send_part(link: &Link, mut part: Part, first: Option<Bytes>) -> SliceOu
 
 /// Sends the first `count` commands once their client can accept replies. An empty result means that the shard has
 /// redirected them.
-async fn send_slice(link: &Link, part: &mut Part, count: u32) -> Result<Bytes, ReplyError> {
+async fn send_slice(link: &Link, part: &mut BatchPart, count: u32) -> Result<Bytes, ReplyError> {
     let target = Arc::clone(&part.waiter.target);
     Arc::clone(&target).room(part.waiter.part).await;
     if target.is_wanted() {
@@ -104,7 +104,7 @@ async fn send_slice(link: &Link, part: &mut Part, count: u32) -> Result<Bytes, R
     let mut answers = CompletedParts::new();
     {
         let mut state = link.state.lock();
-        state.push(Part { placed: false, count, commands, waiter, ..part.clone() }, true);
+        state.push(BatchPart { placed: false, count, commands, waiter, ..part.clone() }, true);
         link.pump(&mut state, &mut answers);
         link.advance(&mut state, &mut answers);
     }

@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
-    ClientCaches, LeaderReport, Link, LinkTarget, Part, PartWaiter, SESSION_IDLE_TIMEOUT, WaitFor, blocked,
+    BatchPart, ClientCaches, LeaderReport, Link, LinkTarget, PartWaiter, SESSION_IDLE_TIMEOUT, WaitFor,
+    blocked,
 };
 use crate::{
     limits::PART_BYTES,
@@ -85,7 +86,7 @@ impl LeaderFinder for Searches {
         None
     }
 
-    fn redirect(&self, part: Part, _: Arc<Link>, place: SlotOwner) {
+    fn redirect(&self, part: BatchPart, _: Arc<Link>, place: SlotOwner) {
         self.1.lock().push((part.waiter.part, place));
     }
 }
@@ -132,16 +133,16 @@ impl World {
     }
 
     fn submit_for(&self, client: u64, part: usize, logged: bool, count: u32) {
-        self.link.submit(Part { client, logged, count, ..self.part(part) });
+        self.link.submit(BatchPart { client, logged, count, ..self.part(part) });
     }
 
     /// Submits a read that needs a position in the log.
     fn submit_placed(&self, part: usize) {
-        self.link.submit(Part { logged: false, placed: true, ..self.part(part) });
+        self.link.submit(BatchPart { logged: false, placed: true, ..self.part(part) });
     }
 
-    fn part(&self, part: usize) -> Part {
-        Part {
+    fn part(&self, part: usize) -> BatchPart {
+        BatchPart {
             database: DatabaseId::DEFAULT,
             logged: true,
             placed: false,
@@ -218,7 +219,7 @@ async fn rejected_writes_are_retried_with_their_sequences() {
 async fn a_part_that_no_entry_has_room_for_is_refused_and_the_next_one_is_not() {
     let world = world();
     world.lead();
-    let part = |commands| Part { commands, ..world.part(0) };
+    let part = |commands| BatchPart { commands, ..world.part(0) };
     // The bytes are never read, so the operating system never has to allocate their pages.
     world.link.submit(part(Bytes::from(vec![0; PART_BYTES + 1])));
     assert_eq!(world.client.answers(), [(0, Err(ReplyError::TOO_LARGE))]);
@@ -452,7 +453,7 @@ async fn deferred_commands_keep_their_order_and_are_executed_once() {
                 expected.extend([2, 0, 0, 0, b':', counters[client as usize]]);
             }
             let commands = [0; 4].repeat(count as usize).into();
-            world.link.submit(Part {
+            world.link.submit(BatchPart {
                 client: client + 1,
                 logged,
                 placed: !logged,

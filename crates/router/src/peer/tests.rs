@@ -122,7 +122,7 @@ impl PeerEvents for Events {
 }
 
 struct World {
-    peer: Arc<Peer>,
+    peer: Arc<ExecStream>,
     reads: watch::Sender<bool>,
     answers: mpsc::UnboundedReceiver<(u64, usize)>,
     _events: Arc<Events>,
@@ -137,7 +137,7 @@ async fn world(format: Format) -> World {
     let (sender, answers) = mpsc::unbounded_channel();
     let events = Arc::new(Events { address, format, answers: sender });
     let weak: Weak<dyn PeerEvents> = Arc::downgrade(&events) as _;
-    World { peer: Peer::spawn(NodeId(1), Dialer::direct(), weak), reads, answers, _events: events }
+    World { peer: ExecStream::spawn(NodeId(1), Dialer::direct(), weak), reads, answers, _events: events }
 }
 
 fn request(ticket: u64, shard: u32, length: usize) -> ExecRequest {

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::QueuePosition;
 use crate::{
-    AllShardsCall, Link, Part, PartWaiter, Router, WaitFor,
+    AllShardsCall, BatchPart, Link, PartWaiter, Router, WaitFor,
     link::CollectedReplies,
     merge::{ShareReply, merge},
     redirect::replan::Replanned,
@@ -34,7 +34,7 @@ impl RedirectWaiter {
     /// Wraps `inner` for a part, or a piece of it, that is sent from the queue position `place`.
     pub(super) fn wrap(
         router: &Arc<Router>,
-        part: &Part,
+        part: &BatchPart,
         place: QueuePosition,
         inner: PartWaiter,
     ) -> PartWaiter {
@@ -166,7 +166,7 @@ impl WaitFor for ReplyGatherer {
 /// Executes a command on all shards that was originally sent to the database's only shard.
 pub(super) async fn call_all(
     router: Arc<Router>,
-    part: Part,
+    part: BatchPart,
     head: Head,
     record: Vec<u8>,
     waiter: PartWaiter,

@@ -88,7 +88,7 @@ impl Router {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    fn meant<T>(&self, message: T) -> tonic::Request<T> {
+    fn for_this_cluster<T>(&self, message: T) -> tonic::Request<T> {
         meant_for(self.map().cluster, message)
     }
 
@@ -99,7 +99,7 @@ impl Router {
         let refused = is_alone.then(|| self.cross_slot().own());
         let served = is_alone.then(|| self.served().own());
         let databases = self.served().databases().into_iter().map(|database| database.0).collect();
-        let request = self.meant(StatisticsRequest { refused, served, databases });
+        let request = self.for_this_cluster(StatisticsRequest { refused, served, databases });
         match tokio::time::timeout(STATISTICS_TIMEOUT, client.statistics(request)).await {
             Ok(Ok(response)) => {
                 let response = response.into_inner();
@@ -134,7 +134,7 @@ impl Router {
 
     async fn end_scripts_of(&self, node: NodeId, database: DatabaseId, functions: bool) -> Option<bool> {
         let mut client = ExecServiceClient::new(self.channel(node)?);
-        let request = self.meant(EndScriptsRequest { database: database.0, functions });
+        let request = self.for_this_cluster(EndScriptsRequest { database: database.0, functions });
         match tokio::time::timeout(SCRIPT_KILL_TIMEOUT, client.end_scripts(request)).await {
             Ok(Ok(response)) => Some(response.into_inner().ended),
             Ok(Err(status)) => {
@@ -168,7 +168,8 @@ impl Router {
     ) -> Result<Option<HotKeysReport>, NodeId> {
         let Some(channel) = self.channel(node) else { return Ok(None) };
         let mut client = ExecServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES);
-        match tokio::time::timeout(STATISTICS_TIMEOUT, client.hot_keys(self.meant(request))).await {
+        match tokio::time::timeout(STATISTICS_TIMEOUT, client.hot_keys(self.for_this_cluster(request))).await
+        {
             Ok(Ok(response)) => Ok(response.into_inner().report),
             Ok(Err(status)) if status.code() == Code::Unimplemented => Err(node),
             Ok(Err(status)) => {
@@ -216,7 +217,7 @@ impl Router {
         });
         let request = AwaitReplicasRequest { shard: shard.0, replicas: wanted, timeout_ms };
         let mut client = ExecServiceClient::new(self.channel(node)?);
-        let answer = client.await_replicas(self.meant(request));
+        let answer = client.await_replicas(self.for_this_cluster(request));
         let answer = match left {
             // Enforce the timeout here too: a stalled node does not.
             Some(left) => tokio::time::timeout(left + REPLY_MARGIN, answer).await.ok()?,

@@ -45,12 +45,7 @@ struct KeyShape {
     is_relative: bool,
 }
 
-const fn string(
-    name: &'static str,
-    command: KeyCommand,
-    must: f64,
-    want: f64,
-) -> KeyShape {
+const fn string(name: &'static str, command: KeyCommand, must: f64, want: f64) -> KeyShape {
     KeyShape { name, command, goal: Goal::at_most(must, want), is_relative: false }
 }
 

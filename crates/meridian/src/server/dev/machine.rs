@@ -67,7 +67,7 @@ pub(super) struct MachineClients {
     pub(super) secret: Arc<str>,
     /// Whether metrics and health checks report on this machine's proxy.
     pub(super) is_observed: bool,
-    /// The HTTP tokens, as returned by [`rest::let_in`].
+    /// The HTTP tokens, as returned by [`rest::create_tokens`].
     pub(super) tokens: [Option<String>; 2],
 }
 
@@ -170,7 +170,7 @@ impl DevMachine {
             advertised.named.insert(named.listener.name_in_map(), addresses[0].to_string());
         }
         member.announce_listeners(advertised);
-        clients.tokens = rest::let_in(&proxy.db, &clients.secret)?;
+        clients.tokens = rest::create_tokens(&proxy.db, &clients.secret)?;
         if clients.is_observed {
             self.place.telemetry.watch_proxy(&proxy.db);
         }

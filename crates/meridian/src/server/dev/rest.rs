@@ -20,7 +20,7 @@ const USERS: [(&str, TokenAccess); 2] =
 
 /// Adds the HTTP users to a proxy and returns their tokens. A token is `None` if the database already has a user of
 /// that name, whose password is unknown here.
-pub(super) fn let_in(db: &DatabaseState, secret: &str) -> Result<[Option<String>; 2], Failure> {
+pub(super) fn create_tokens(db: &DatabaseState, secret: &str) -> Result<[Option<String>; 2], Failure> {
     let mut tokens = [None, None];
     for ((user, access), shown) in USERS.into_iter().zip(&mut tokens) {
         let password = hex(&Sha256::digest(format!("meridian dev {user} {secret}"))[..16]);

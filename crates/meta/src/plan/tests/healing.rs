@@ -171,7 +171,7 @@ fn a_replica_that_has_forgotten_something_goes_and_comes_anew() {
                     *of == shard && !voters.contains(&rolled_back)
                 }
                 Step::Place { shard: of, nodes } => *of == shard && !nodes.contains(&rolled_back),
-                Step::Found { .. } | Step::MoveLeader { .. } => false,
+                Step::Bootstrap { .. } | Step::MoveLeader { .. } => false,
             });
             assert!(changed, "{steps:?}");
         }

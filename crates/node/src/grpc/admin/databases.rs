@@ -83,15 +83,15 @@ pub(super) async fn change(
     };
     let result = match member.control() {
         Some(control) => control.change_database(kind, request.request.clone()).await,
-        None => Err(control::Error::NotLeader(None)),
+        None => Err(control::ControlError::NotLeader(None)),
     };
     match result {
         Ok(applied) => Ok(ChangeDatabaseResponse { epoch: applied.epoch.0, conflict: false }),
-        Err(control::Error::NotLeader(_)) => {
+        Err(control::ControlError::NotLeader(_)) => {
             let answer = member.remote_meta_leader()?.change_database(request).await?;
             Ok(answer.into_inner())
         }
-        Err(control::Error::Refused(
+        Err(control::ControlError::Refused(
             CommandRejection::Users(ChangeUsersError::Changed)
             | CommandRejection::Databases(ChangeDatabaseError::Changed(_)),
         )) => {
@@ -111,14 +111,14 @@ pub(super) async fn relocate(
     let result = match member.control() {
         Some(control) if request.give_up => control.give_up_migration(&request.name).await,
         Some(control) => control.migrate_database(&request.name, ShardId(request.to)).await,
-        None => Err(control::Error::NotLeader(None)),
+        None => Err(control::ControlError::NotLeader(None)),
     };
     match result {
         Ok(applied) => {
             let cluster = bytes_of_u128(member.cluster.0);
             Ok(MoveDatabaseResponse { cluster, epoch: applied.epoch.0 })
         }
-        Err(control::Error::NotLeader(_)) => {
+        Err(control::ControlError::NotLeader(_)) => {
             Ok(member.remote_meta_leader()?.move_database(request).await?.into_inner())
         }
         Err(error) => Err(refused(error)),

@@ -40,11 +40,11 @@ pub(super) async fn set_state(
     let nodes: Vec<NodeId> = request.nodes.iter().map(|node| NodeId(*node)).collect();
     let result = match member.control() {
         Some(control) => control.set_node_state(&nodes, state).await,
-        None => Err(control::Error::NotLeader(None)),
+        None => Err(control::ControlError::NotLeader(None)),
     };
     match result {
         Ok(applied) => Ok(SetNodeStateResponse { epoch: applied.epoch.0 }),
-        Err(control::Error::NotLeader(_)) => {
+        Err(control::ControlError::NotLeader(_)) => {
             let answer = member.remote_meta_leader()?.set_node_state(request).await?;
             Ok(answer.into_inner())
         }
@@ -56,7 +56,7 @@ pub(super) async fn list(member: &Member, request: ListNodesRequest) -> Result<L
     check_cluster(member, &request.cluster)?;
     let seen = match member.control() {
         Some(control) => control.nodes().map(|seen| (seen, control)),
-        None => Err(control::Error::NotLeader(None)),
+        None => Err(control::ControlError::NotLeader(None)),
     };
     match seen {
         Ok((seen, control)) => {
@@ -73,7 +73,7 @@ pub(super) async fn list(member: &Member, request: ListNodesRequest) -> Result<L
                 map: Some(meta::ClusterMap::from(&*map)),
             })
         }
-        Err(control::Error::NotLeader(_)) => {
+        Err(control::ControlError::NotLeader(_)) => {
             Ok(member.remote_meta_leader()?.list_nodes(request).await?.into_inner())
         }
         Err(error) => Err(refused(error)),

@@ -16,7 +16,7 @@ use meridian_topology::{ClusterMap, DatabaseId, ShardId};
 use crate::{
     DatabaseState,
     auth::users::Accounts,
-    clients::{Client, ClientFlags},
+    clients::{ClientFlags, ConnectedClient},
     commands::config::copy_settings,
 };
 
@@ -102,7 +102,7 @@ fn close_revoked(db: &DatabaseState, before: &Accounts, now: &Accounts) {
     }
 }
 
-fn close(client: &Client, reason: &'static str) {
+fn close(client: &ConnectedClient, reason: &'static str) {
     if client.is_leaving() {
         return;
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use meridian_topology::{ClusterMap, Database, ShardId, ShardInfo, SlotMap, SlotOwner};
 
 use super::*;
-use crate::{ClientCaches, Link, Part, redirect::slot_overrides::SlotOverrides, router::LeaderFinder};
+use crate::{BatchPart, ClientCaches, Link, redirect::slot_overrides::SlotOverrides, router::LeaderFinder};
 
 #[derive(Debug)]
 struct Nobody;
@@ -20,7 +20,7 @@ impl LeaderFinder for Nobody {
         None
     }
 
-    fn redirect(&self, _: Part, _: Arc<Link>, _: SlotOwner) {}
+    fn redirect(&self, _: BatchPart, _: Arc<Link>, _: SlotOwner) {}
 }
 
 const SHOP: DatabaseId = DatabaseId(3);
