@@ -10,7 +10,7 @@ mod show;
 use std::collections::BTreeMap;
 
 use meridian_admin::{
-    AlterOutcome, Client, NodeClient,
+    AlterOutcome, ClusterClient, NodeClient,
     spec::{DatabasePatch, DatabaseSpec, LimitsPatch, parse_eviction},
 };
 use meridian_topology::{AllowList, Database, DatabaseChange, ListedDatabase, ReadLevel};
@@ -216,7 +216,7 @@ pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
 }
 
 async fn list(seed: &NodeClient, arguments: &DatabaseListArguments) -> Result<(), Failure> {
-    let listed = Client::from(seed.clone()).list_databases(None).await?;
+    let listed = ClusterClient::from(seed.clone()).list_databases(None).await?;
     output::print(&show::all(&listed, arguments.json)?)?;
     show::warn_of_stale_usage(&listed, &seed.leader_view(RPC_TIMEOUT).await?);
     Ok(())
@@ -238,7 +238,7 @@ async fn create(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Fa
     if arguments.dry_run {
         return explain::dry_run(seed, name, &DatabaseSpec::default().apply(&patch)?).await;
     }
-    note_unconfirmed(&Client::from(seed.clone()).create_database(name, &patch, Vec::new()).await?);
+    note_unconfirmed(&ClusterClient::from(seed.clone()).create_database(name, &patch, Vec::new()).await?);
     placement::settle(seed, name, "the database is created, but").await?;
     output::print(&format!(
         "created. `meridian db env {name}` prints the connection settings for an application\n"
@@ -251,7 +251,7 @@ async fn alter(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Fai
     if arguments.dry_run {
         return explain::dry_run(seed, name, &DatabaseSpec::of(&found.database).apply(&patch)?).await;
     }
-    let line = match Client::from(seed.clone()).alter_database(name, &patch).await? {
+    let line = match ClusterClient::from(seed.clone()).alter_database(name, &patch).await? {
         AlterOutcome::Unchanged => "nothing to change\n",
         AlterOutcome::Changed { unconfirmed } => {
             note_unconfirmed(&unconfirmed);
@@ -294,7 +294,7 @@ async fn delete(seed: &NodeClient, arguments: &DropArguments) -> Result<(), Fail
 
 /// Looks up a database by name. If it does not exist, the error lists the existing databases.
 async fn find(seed: &NodeClient, name: &str) -> Result<ListedDatabase, Failure> {
-    let all: BTreeMap<String, ListedDatabase> = Client::from(seed.clone())
+    let all: BTreeMap<String, ListedDatabase> = ClusterClient::from(seed.clone())
         .list_databases(None)
         .await?
         .into_iter()

@@ -41,6 +41,8 @@ enum ClusterEvent {
     Recover(usize),
     /// Turns the rejection of migrations by their target shards on or off.
     Refuse(bool),
+    /// Sets the endpoint of a region to this port, or removes it.
+    Endpoint(usize, Option<u16>),
     /// Takes one of the steps that are due.
     Step(usize),
 }
@@ -79,6 +81,7 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
         1 => (0_usize..9).prop_map(ClusterEvent::Mend),
         1 => (0_usize..9).prop_map(ClusterEvent::Recover),
         1 => any::<bool>().prop_map(ClusterEvent::Refuse),
+        1 => (0_usize..3, any::<Option<u16>>()).prop_map(|(region, port)| ClusterEvent::Endpoint(region, port)),
         24 => (0_usize..50).prop_map(ClusterEvent::Step),
     ]
 }
@@ -308,6 +311,15 @@ impl ClusterModel {
         let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
         let node = |index: usize| nodes[index % nodes.len()];
         match event {
+            ClusterEvent::Endpoint(region, port) => {
+                let http =
+                    port.map(|port| meta::Endpoint { tls: true, host: "kv".to_owned(), port: port.into() });
+                self.apply(Kind::SetEndpoints(meta::RegionEndpoints {
+                    region: REGIONS[region].to_owned(),
+                    redis: None,
+                    http,
+                }));
+            }
             ClusterEvent::Create(name, ref placement, spread)
             | ClusterEvent::Alter(name, ref placement, spread) => {
                 let (text, placement_message) = (NAMES[name].to_owned(), Some(placement.into()));

@@ -18,7 +18,7 @@ use crate::{
     Link, Router,
     limits::MESSAGE_BYTES,
     local::{FollowerReadReply, ReadBound, ReadPoint, Replica},
-    peer::{PeerEvents, meant_for},
+    peer::{PeerEvents, with_cluster_id},
 };
 pub(crate) use distance::Distances;
 
@@ -136,7 +136,8 @@ impl Router {
     ) -> Result<Option<(Bytes, ReadPoint)>, Status> {
         let channel = self.channel(node).ok_or_else(|| Status::unavailable("its address is not known"))?;
         let mut client = ExecServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES);
-        let mut pieces = client.read_replica(meant_for(self.map().cluster, request)).await?.into_inner();
+        let mut pieces =
+            client.read_replica(with_cluster_id(self.map().cluster, request)).await?.into_inner();
         let mut before = BytesMut::new();
         while let Some(piece) = pieces.message().await? {
             if piece.status() != ExecStatus::Done {

@@ -192,7 +192,7 @@ async fn keep_open(peer: Weak<ExecStream>, dialer: Dialer, events: Weak<dyn Peer
         // Ends the request stream at the end of this iteration: dropping the response stream alone does not.
         let (_ended, stop) = watch::channel(());
         let requests = requests(Arc::clone(&queue).lock_owned().await, stop, Weak::clone(&events));
-        let requests = meant_for(cluster, requests);
+        let requests = with_cluster_id(cluster, requests);
         if let Some(responses) = open(&dialer, address, requests).await {
             backoff.reset();
             receive(&peer, &events, responses).await;
@@ -215,7 +215,7 @@ async fn keep_open(peer: Weak<ExecStream>, dialer: Dialer, events: Weak<dyn Peer
 }
 
 /// Builds a request with the cluster id in a header, so that nodes of other clusters reject it.
-pub(crate) fn for_this_cluster_for<T>(cluster: ClusterId, message: T) -> Request<T> {
+pub(crate) fn with_cluster_id<T>(cluster: ClusterId, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let cluster = cluster.to_string().parse().expect("hexadecimal digits are a header");
     request.metadata_mut().insert(CLUSTER_HEADER, cluster);

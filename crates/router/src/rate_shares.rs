@@ -19,7 +19,7 @@ use meridian_rt::{clock::Instant, random};
 use meridian_topology::{DatabaseId, NodeId, ShardId};
 use parking_lot::Mutex;
 
-use crate::{Router, peer::meant_for};
+use crate::{Router, peer::with_cluster_id};
 
 const REBALANCE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node may take to answer.
@@ -169,8 +169,11 @@ async fn ask(router: &Arc<Router>, request: ShareRatesRequest) -> Option<ShareRa
             return Some(router.served().rates().share(&request));
         }
         let Some(mut client) = router.channel(node).map(ExecServiceClient::new) else { continue };
-        match tokio::time::timeout(RPC_TIMEOUT, client.share_rates(meant_for(map.cluster, request.clone())))
-            .await
+        match tokio::time::timeout(
+            RPC_TIMEOUT,
+            client.share_rates(with_cluster_id(map.cluster, request.clone())),
+        )
+        .await
         {
             Ok(Ok(response)) => return Some(response.into_inner()),
             _ => tracing::debug!(%node, "failed to get rate limit shares from this node"),

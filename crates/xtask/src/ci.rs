@@ -97,7 +97,16 @@ pub(crate) fn run(options: &CiOptions) -> Result<()> {
         step("clippy and seeds of the simulation", &mut sim)?;
         beside.map_or(Ok(()), |thread| thread.join().expect("a step does not panic"))
     })?;
-    test(&[])
+    let outcome = test(&[]);
+    if options.beside_simulation.is_none() {
+        eprintln!(
+            "=== not run here, as they need root: the Helm chart and the Docker files (.ci/deployment)"
+        );
+    }
+    if options.linted {
+        eprintln!("=== not run here, as it compiles everything again: rustdoc (cargo xtask ci --no-tests)");
+    }
+    outcome
 }
 
 /// Formats and lets clippy mend what it can.

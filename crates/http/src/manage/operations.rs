@@ -4,7 +4,7 @@
 
 use http::StatusCode;
 use meridian_admin::{
-    Client, Error,
+    AdminError, ClusterClient,
     credentials::{CreatedToken, Credential, NewToken, TokenAccess, TokenDescription},
     regions::{EndpointsDescription, RegionDescription},
     spec::{DatabaseDescription, DatabasePatch, NewDatabase},
@@ -32,15 +32,17 @@ impl ManageFailure {
     }
 }
 
-impl From<Error> for ManageFailure {
-    fn from(error: Error) -> ManageFailure {
+impl From<AdminError> for ManageFailure {
+    fn from(error: AdminError) -> ManageFailure {
         let status = match error {
-            Error::NotFound(_) => StatusCode::NOT_FOUND,
-            Error::Exists(_) | Error::Conflict => StatusCode::CONFLICT,
+            AdminError::NotFound(_) => StatusCode::NOT_FOUND,
+            AdminError::Exists(_) | AdminError::Conflict => StatusCode::CONFLICT,
             // `Denied` concerns the credential of this process, not the caller's token.
-            Error::Invalid(_) | Error::Denied(_) => StatusCode::BAD_REQUEST,
-            Error::Tls(_) | Error::NoLeader(_) | Error::NotApplied(_) => StatusCode::SERVICE_UNAVAILABLE,
-            Error::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
+            AdminError::Invalid(_) | AdminError::Denied(_) => StatusCode::BAD_REQUEST,
+            AdminError::Tls(_) | AdminError::NoLeader(_) | AdminError::NotApplied(_) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+            AdminError::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
         };
         ManageFailure::new(status, error)
     }
@@ -62,7 +64,7 @@ impl ReachableDatabase {
         ReachableDatabase { database: DatabaseDescription::of(listed), endpoints }
     }
 
-    async fn named(admin: &Client, name: &str) -> Result<ReachableDatabase, Error> {
+    async fn named(admin: &ClusterClient, name: &str) -> Result<ReachableDatabase, AdminError> {
         let listed = admin.database(name).await?;
         Ok(ReachableDatabase::of(&*admin.map().await?, &listed))
     }
@@ -93,7 +95,7 @@ pub(super) struct CreatedDatabase {
 
 /// Returns the body of the response, or `null` if it has none.
 pub(super) async fn execute(
-    admin: &Client,
+    admin: &ClusterClient,
     matched: &RouteMatch,
     body: &[u8],
 ) -> Result<Value, ManageFailure> {
@@ -130,7 +132,8 @@ pub(super) async fn execute(
         ManageOperation::RevokeToken => {
             let listed = admin.database(name).await?;
             let user = listed.database.users.get(token_id.as_bytes());
-            let user = user.ok_or_else(|| Error::NotFound(format!("there is no token \"{token_id}\"")))?;
+            let user =
+                user.ok_or_else(|| AdminError::NotFound(format!("there is no token \"{token_id}\"")))?;
             let changes = vec![UserChange::removal(token_id.as_bytes(), user)];
             admin.change_database(DatabaseChange::Users { database: listed.id, changes }).await?;
             Value::Null
@@ -140,7 +143,7 @@ pub(super) async fn execute(
     })
 }
 
-async fn create_database(admin: &Client, new: NewDatabase) -> Result<CreatedDatabase, ManageFailure> {
+async fn create_database(admin: &ClusterClient, new: NewDatabase) -> Result<CreatedDatabase, ManageFailure> {
     let credentials =
         [TokenAccess::Full, TokenAccess::ReadOnly].map(|access| Credential::generate(&new.name, access));
     let users = credentials.iter().map(new_user).collect::<Result<_, _>>()?;
@@ -161,11 +164,11 @@ mod tests {
     fn the_status_follows_the_kind_of_the_error_and_not_its_text() {
         let text = || "there is no node in the region \"sin\", only in fra".to_owned();
         let errors = [
-            Error::NotFound(text()),
-            Error::Exists(text()),
-            Error::Invalid(text()),
-            Error::NotApplied(text()),
-            Error::Unknown(text()),
+            AdminError::NotFound(text()),
+            AdminError::Exists(text()),
+            AdminError::Invalid(text()),
+            AdminError::NotApplied(text()),
+            AdminError::Unknown(text()),
         ];
         assert_eq!(errors.map(|error| ManageFailure::from(error).status.as_u16()), [404, 409, 400, 503, 504]);
     }

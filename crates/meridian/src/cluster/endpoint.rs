@@ -1,7 +1,7 @@
 //! `meridian endpoint`: sets, lists and removes the public endpoints of regions.
 
 use meridian_admin::{
-    Client,
+    ClusterClient,
     regions::{EndpointDescription, RegionDescription},
 };
 use meridian_topology::{DatabaseChange, Endpoint, Region, RegionEndpoints};
@@ -64,7 +64,7 @@ pub(crate) fn run(EndpointArguments { verb }: &EndpointArguments) -> Result<(), 
             }
             EndpointVerb::List { json, target } => {
                 let regions =
-                    target.run(async |seed| Ok(Client::from(seed.clone()).regions().await?)).await?;
+                    target.run(async |seed| Ok(ClusterClient::from(seed.clone()).regions().await?)).await?;
                 output::print(&if *json { format!("{}\n", json!(regions)) } else { table(&regions) })
             }
             EndpointVerb::Remove { region, target } => {

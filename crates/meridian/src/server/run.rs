@@ -85,7 +85,7 @@ pub(crate) struct EnvVariable<'a> {
 /// `arguments` starts with the program name. `variable` is added to the environment, and its `_FILE` counterpart is
 /// removed.
 pub(crate) fn replace(arguments: Vec<OsString>, variable: Option<EnvVariable<'_>>) -> Failure {
-    // `/proc/self/exe` works even if the executable was replaced, but process lists show the name, so the path is
+    // `/proc/self/exe` works even if the executable was replaced, but `ps` would show `exe`, so the path is
     // preferred.
     let program = env::current_exe().ok().filter(|program| program.exists());
     let program = program.unwrap_or_else(|| PathBuf::from("/proc/self/exe"));
@@ -108,8 +108,8 @@ const STACK_BYTES: usize = 8 << 20;
 
 /// Builds a runtime with `threads` workers; 0 means one per core, minus one.
 ///
-/// The spare core is for the log writer thread and for the kernel's socket and disk work. Measured on two cores, one
-/// worker serves 14 to 38 % more requests than two, because tasks do not migrate between threads.
+/// The spare core is for the log writer thread and for the kernel's socket and disk work. On two cores, one
+/// worker serves more requests than two, because tasks do not migrate between threads.
 fn runtime(threads: usize) -> Result<Runtime, Failure> {
     let spare = || available_parallelism().map_or(1, |cores| cores.get().saturating_sub(1).max(1));
     let threads = if threads > 0 { threads } else { spare() };

@@ -82,9 +82,8 @@ impl LinkState {
         if !item.logged || item.commands == nothing {
             return false;
         }
-        self.bytes = self.bytes - item.commands.len() + nothing.len();
-        item.commands = nothing;
         answers.extend(item.waiter.take().map(|waiter| (waiter, Err(ReplyError::INTERNAL_MALFORMED))));
+        self.replace_commands(index, nothing);
         self.restart();
         true
     }
@@ -92,13 +91,17 @@ impl LinkState {
     /// Replaces a write that has timed out by no-op commands with the same sequence numbers. Resent after a partition of any
     /// length, it would overwrite the values that its client has since written through other processes.
     pub(super) fn abandon(&mut self, index: usize) {
-        let item = &mut self.items[index];
+        let item = &self.items[index];
         // The cancellation of a blocked command must arrive, however late.
         if wire::commands(&item.commands).next() != Some(EngineCommand::RenewWaiters) {
-            let nothing = blocked::nothing(item.count);
-            self.bytes = self.bytes - item.commands.len() + nothing.len();
-            item.commands = nothing;
+            self.replace_commands(index, blocked::nothing(item.count));
         }
+    }
+
+    fn replace_commands(&mut self, index: usize, commands: Bytes) {
+        let item = &mut self.items[index];
+        self.bytes = self.bytes - item.commands.len() + commands.len();
+        item.commands = commands;
     }
 
     /// The session, sequence number and watermark to send with an item.

@@ -19,7 +19,7 @@ use tonic::Code;
 use crate::{
     Link, Router,
     limits::MESSAGE_BYTES,
-    peer::meant_for,
+    peer::with_cluster_id,
     stats::shards::{self, PollAction, REFRESH_TIMEOUT},
 };
 
@@ -89,7 +89,7 @@ impl Router {
     }
 
     fn for_this_cluster<T>(&self, message: T) -> tonic::Request<T> {
-        meant_for(self.map().cluster, message)
+        with_cluster_id(self.map().cluster, message)
     }
 
     async fn statistics_of(&self, node: NodeId) -> Option<Vec<ShardStatistics>> {

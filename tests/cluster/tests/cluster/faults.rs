@@ -256,6 +256,24 @@ fn a_leader_that_holds_entries_back_hands_over_all_of_them() {
     });
 }
 
+#[test]
+fn deferred_replication_ends_when_either_follower_dies_while_idle() {
+    Setup::new(3).shards(1).setting("surplus_delay = \"60s\"").run(|cluster| {
+        for offset in 1..3 {
+            let leader = cluster.leaders()?[1];
+            let mut client = cluster.client(leader)?;
+            client.call(&["DEL", "count"])?;
+            let count = count_for_a_second(&mut client)?;
+            let follower = (leader + offset) % 3;
+            cluster.node(follower).kill();
+            ensure!(client.call(&["INCR", "count"])? == Value::Integer(count + 1));
+            cluster.start_node(follower)?;
+            cluster.wait_ready()?;
+        }
+        Ok(())
+    });
+}
+
 /// Meanwhile the leader learns who is quick, and begins to hold entries back from the other one.
 fn count_for_a_second(client: &mut Client) -> Result<i64> {
     let (mut count, begun) = (0, Instant::now());

@@ -1,7 +1,8 @@
 //! Directories that earlier versions wrote open whole.
 //!
 //! `golden/NAME.tar.xz` is what `meridian dev` of that version left, `golden/NAME.txt` what it held. `MERIDIAN_GOLDEN=FOLDER`
-//! leaves such a pair of this build there, to be added when there is a new format.
+//! leaves such a pair of this build there, to be added when there is a new format. `golden/NAME.backup.txz` is a backup that the
+//! same version made of that directory.
 
 use std::{env, fmt::Write as _, fs, path::Path, process::Command};
 
@@ -57,6 +58,7 @@ fn fill_other(dev: &Dev) -> Result<()> {
         "3",
         "FORCE",
     ])?;
+    dev.ask(&["endpoint", "set", "us-east", "rediss://kv.example.com:6380", "https://kv.example.com"])?;
     // It moves to a shard of its own.
     dev.ask(&["db", "alter", "other", "--home", "us-east", "--reads", "session"])?;
     Ok(())
@@ -81,6 +83,12 @@ fn everything(dev: &Dev) -> Result<String> {
     if client.call(&["EXISTS", "produced"])?.as_integer() == Some(1) {
         writeln!(text, "{:?}", client.call(&["XADD", "produced", "IDMP", "p", "m", "*", "f", "v"])?)?;
         writeln!(text, "{:?}", client.call(&["XPENDING", "produced", "g", "-", "+", "9"])?)?;
+        let listed = dev.ask(&["endpoint", "list"])?;
+        writeln!(
+            text,
+            "{:?}",
+            listed.split_whitespace().filter(|word| word.contains("://")).collect::<Vec<_>>()
+        )?;
     }
     Ok(text)
 }
@@ -106,6 +114,27 @@ fn directories_of_earlier_versions_open_whole() -> Result<()> {
         opened += 1;
     }
     ensure!(opened > 0, "{} has no archives", golden.display());
+    Ok(())
+}
+
+#[test]
+fn a_backup_of_the_last_release_restores_whole() -> Result<()> {
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
+    let folder = tempfile::tempdir()?;
+    tar(&["--extract", "--xz", "--file"], folder.path(), &golden.join("format-4.backup.txz"))?;
+    let dev = Dev::start(&[])?;
+    dev.ask(&["backup", "restore", folder.path().join("b").to_str().context("a path")?])?;
+    // Backups do not contain these settings.
+    dev.client()?.call(&[
+        "CONFIG",
+        "SET",
+        "maxmemory-policy",
+        "allkeys-lru",
+        "hash-max-listpack-entries",
+        "100",
+    ])?;
+    let (found, wanted) = (everything(&dev)?, fs::read_to_string(golden.join("format-4.txt"))?);
+    ensure!(found == wanted, "the backup held\n{wanted}\nand restores to\n{found}");
     Ok(())
 }
 
