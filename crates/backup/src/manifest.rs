@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_format_is_told_from_damage() {
+    fn a_newer_format_is_distinguished_from_corruption() {
         let manifest = Manifest::begin("c".to_owned());
         let text = serde_json::to_string(&manifest).expect("plain data");
         assert_eq!(Manifest::parse(text.as_bytes()).unwrap(), manifest);

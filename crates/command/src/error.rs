@@ -703,7 +703,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_is_one_line_whatever_the_client_sent() {
+    fn an_error_is_one_line_for_any_client_input() {
         let error = ReplyError::unknown_command(&[b"a\r\nb", b"x\0y", b"\xff"]);
         assert_eq!(error.line(), b"ERR unknown command 'a  b', with args beginning with: 'x' '\xff' ");
         assert_eq!(ReplyError::from_text("ERR x\r\n").line(), b"ERR x");
@@ -711,7 +711,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_quoted_is_bounded() {
+    fn arguments_quoted_in_errors_are_truncated() {
         let long = [b'x'; 1000];
         let line = ReplyError::unknown_command(&[&long, &long, &long]).line().len();
         assert!(line < 128 * 2 + 64, "{line}");

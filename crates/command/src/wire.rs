@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_command_decides_who_can_read_a_batch() {
+    fn the_newest_command_determines_the_format_of_a_batch() {
         let batch = |command, args: &[&[u8]]| {
             let mut batch = Vec::new();
             let head = Head { command, protocol: Protocol::Resp2, db_index: 0 };

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_must_come_before_a_command_is_refused_behind_it() {
+    fn a_read_overtaken_by_a_later_command_is_refused() {
         let mut sessions = Sessions::default();
         let read = SectionHead { first_sequence: 2, watermark: 7, count: 1, ..SectionHead::default() };
         assert_eq!(sessions.admit(&read, 0), SectionAdmission::Execute { remembered: 0 });

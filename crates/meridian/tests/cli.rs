@@ -106,7 +106,7 @@ fn ask(address: &str, command: &str) -> String {
 }
 
 #[test]
-fn what_was_typed_wrong_is_said_in_one_line() {
+fn usage_errors_are_reported_in_one_line() {
     assert!(refused(&["dev", "--prot", "1"]).starts_with("unexpected argument '--prot' found"));
     assert!(refused(&["dev", "--shards", "0"]).contains("0 is not in 1..=1024"));
     assert!(refused(&["dev", "--wan", "--regions", "here,there"]).contains("between here and there"));
@@ -218,7 +218,7 @@ fn dev_goes_on_with_the_data_it_has_kept() {
 }
 
 #[test]
-fn nobody_there_is_a_failure_and_no_usage() {
+fn an_unreachable_node_is_a_failure_not_a_usage_error() {
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     for command in [&["status"][..], &["init", "--wait", "0"]] {
         let output = run(&[command, &["--address", &free]].concat());

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_last_is_read() {
+    fn a_read_returns_the_last_write() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
         assert_eq!(read(&RealDisk, path, "map").unwrap(), None);

@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_set_at_the_start_can_only_be_set_to_what_it_is() {
+    fn immutable_settings_accept_only_their_current_value() {
         let config = config();
         config
             .set(&[change(b"port", b"6379"), change(b"bind", b"127.0.0.1"), change(b"timeout", b"5")])

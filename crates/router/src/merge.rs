@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_merged_is_an_error() {
+    fn unmergeable_replies_yield_an_error() {
         assert!(merged(Merge::Sum, &[b":1\r\n", b"+OK\r\n"], &[]).starts_with("-ERR"));
         assert!(merged(Merge::ByKey, &[b"*1\r\n:1\r\n"], &[0, 0]).starts_with("-ERR"));
     }

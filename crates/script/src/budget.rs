@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_entry_ends_when_nobody_can_have_come_to_its_end() {
+    fn an_entry_of_the_first_format_ends_at_a_multiple_of_the_usual_limit() {
         let budget = Budget::default();
         let terms = |format| RunOptions { format, instructions: 1000, ..crate::tests::terms() };
         budget.begin(&terms(1));

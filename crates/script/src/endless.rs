@@ -261,21 +261,21 @@ fn end_soon(part: usize) {
 }
 
 #[test]
-fn whatever_a_script_repeats_it_ends_soon_1() {
+fn a_script_in_an_endless_loop_ends_soon_1() {
     end_soon(0);
 }
 
 #[test]
-fn whatever_a_script_repeats_it_ends_soon_2() {
+fn a_script_in_an_endless_loop_ends_soon_2() {
     end_soon(1);
 }
 
 #[test]
-fn whatever_a_script_repeats_it_ends_soon_3() {
+fn a_script_in_an_endless_loop_ends_soon_3() {
     end_soon(2);
 }
 
 #[test]
-fn whatever_a_script_repeats_it_ends_soon_4() {
+fn a_script_in_an_endless_loop_ends_soon_4() {
     end_soon(3);
 }

@@ -574,7 +574,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_run_finds_the_same_state_whatever_ran_before() {
+    fn a_run_is_independent_of_earlier_runs() {
         let on_new_states: Vec<String> =
             TEXTS.iter().map(|text| std::thread::spawn(|| run(text)).join().unwrap()).collect();
         for before in TEXTS {
@@ -586,7 +586,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_the_same_whatever_ran_before() {
+    fn a_batch_is_independent_of_earlier_runs() {
         let all = || {
             let _batch = RunBatch::begin();
             TEXTS.iter().cycle().take(3 * TEXTS.len()).map(|text| run(text)).collect::<Vec<_>>()

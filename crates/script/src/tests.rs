@@ -157,7 +157,7 @@ fn errors_say_where() {
 }
 
 #[test]
-fn what_never_ends_is_ended() {
+fn runaway_scripts_are_aborted() {
     for text in [
         "while true do end",
         "while true do pcall(function() while true do end end) end",
@@ -284,7 +284,7 @@ fn libraries_register_and_run() {
 }
 
 #[test]
-fn what_a_library_has_kept_registers_no_more() {
+fn register_function_is_refused_after_the_library_has_loaded() {
     let text = b"#!lua name=lib\nlocal kept = redis\n\
         redis.register_function('late', function() kept.register_function('x', function() end) end)\n\
         redis.register_function('other', function() return {type(redis.register_function), tostring(kept == redis)} end)\n\
@@ -386,7 +386,7 @@ fn more_values_than_there_is_room_for_are_an_error() {
 }
 
 #[test]
-fn what_stands_for_more_than_can_be_written_ends() {
+fn an_exponentially_large_reply_stops_at_the_size_limit() {
     let text = "local t = {'x'} for i = 1, 60 do t = {t, t} end return t";
     let program = Program::script(text.as_bytes());
     let call = Call { program: &program, name: "s", keys: &[], args: &[], read_only: false };
@@ -397,7 +397,7 @@ fn what_stands_for_more_than_can_be_written_ends() {
 }
 
 #[test]
-fn values_nested_deeply_are_refused_whatever_a_script_sets() {
+fn deeply_nested_values_are_refused_regardless_of_cjson_settings() {
     for (text, problem) in [
         ("cjson.decode_max_depth(2147483647) return cjson.decode(string.rep('[', 1000000))", "nested data"),
         (
@@ -411,7 +411,7 @@ fn values_nested_deeply_are_refused_whatever_a_script_sets() {
 }
 
 #[test]
-fn what_lua_does_not_count_is_counted() {
+fn work_outside_the_lua_vm_counts_towards_the_instruction_limit() {
     for text in [
         "while true do redis.call('get', 'x') end",
         "while true do redis.pcall('nothing') end",

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_errors_and_silence_are_told_apart() {
+    fn replies_errors_and_unknown_outcomes_are_distinguished() {
         let chunks: &[&[u8]] = &[b"+OK\r\n", b"-ERR no\r\n", b"-TIMEOUT perhaps\r\n", b"$3\r\na"];
         let mut client = Client::connect(server(chunks), Duration::from_secs(5)).expect("accepted");
         assert_eq!(client.call(&["SET", "a", "b"]).expect("a reply"), Value::Simple("OK".into()));

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_says_nothing_has_the_first_format() {
+    fn an_unset_format_defaults_to_the_first() {
         assert_eq!((Format::from(0), Format::from(7)), (Format::FIRST, Format(7)));
     }
 

@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_move_says_why() {
+    fn an_invalid_migration_is_refused_with_its_reason() {
         let mut map = map();
         assert_eq!(
             map.begin_migration(DatabaseId::DEFAULT, ShardId(2), &[]),

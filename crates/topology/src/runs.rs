@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_is_the_rest() {
+    fn other_slots_returns_the_complement() {
         assert_eq!(other_slots(&[all_slots()]), []);
         assert_eq!(other_slots(&[]), [all_slots()]);
         let ends = [run(0, 4), run(9, SLOT_COUNT - 1)];
@@ -121,7 +121,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn runs_say_what_was_said_last(
+        fn runs_hold_the_last_value_set_for_each_slot(
             steps in prop::collection::vec((0..40_u16, 0..10_u16, prop::option::of(0..3_u8)), 0..20),
         ) {
             let (mut runs, mut slots) = (SlotRuns::default(), [None; 60]);

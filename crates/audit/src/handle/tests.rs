@@ -37,7 +37,7 @@ fn verified(disk: &SimDisk) -> VerifiedChain {
 }
 
 #[tokio::test]
-async fn what_was_answered_survives_crashes_and_the_chain_goes_on() {
+async fn acknowledged_records_and_the_hash_chain_survive_crashes() {
     for seed in 0..60 {
         let disk = SimDisk::new(seed);
         let mut answered = 0;
@@ -68,7 +68,7 @@ async fn what_was_answered_survives_crashes_and_the_chain_goes_on() {
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_what_is_allowed_and_keeps_what_has_happened() {
+async fn a_full_disk_refuses_allowed_commands_and_buffers_past_events() {
     let disk = SimDisk::new(1);
     let audit = open(&disk, u64::MAX).unwrap();
     audit.record(vec![event("ACL LIST", true)]).await.unwrap();

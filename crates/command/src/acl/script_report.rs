@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_told_comes_off_the_reply_again() {
+    fn a_script_report_round_trips_as_a_reply_prefix() {
         let mut report = ScriptReport::default();
         report.add(b"bob", AclDenial::Key, b"k".to_vec(), 1);
         report.add(b"bob", AclDenial::Key, b"k".to_vec(), 1);

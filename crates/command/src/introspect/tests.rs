@@ -14,7 +14,7 @@ fn answer(write: Writes, protocol: Protocol, args: &str) -> String {
 }
 
 #[test]
-fn a_call_tells_its_keys() {
+fn getkeys_returns_the_keys_of_a_call() {
     let of = |call| answer(keys, Protocol::Resp2, call);
     assert_eq!(of("mset a 1 b 2"), "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
     assert_eq!(of("object encoding k"), "*1\r\n$1\r\nk\r\n");
@@ -26,7 +26,7 @@ fn a_call_tells_its_keys() {
 }
 
 #[test]
-fn what_is_done_with_a_key_depends_on_the_call() {
+fn key_flags_depend_on_the_arguments() {
     let of = |call| answer(keys_and_flags, Protocol::Resp3, call);
     assert_eq!(of("set a b"), "*1\r\n*2\r\n$1\r\na\r\n~2\r\n+OW\r\n+update\r\n");
     assert_eq!(of("set a b get"), "*1\r\n*2\r\n$1\r\na\r\n~3\r\n+RW\r\n+access\r\n+update\r\n");
@@ -47,7 +47,7 @@ fn names_are_filtered() {
 }
 
 #[test]
-fn docs_tell_what_came_later() {
+fn command_docs_include_the_history() {
     let mut buffer = Vec::new();
     docs(Args::new(&[b"zrange"]), &mut ReplyWriter::new(&mut buffer, Protocol::Resp3)).expect("it is known");
     let text = String::from_utf8(buffer).expect("text");

@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_finite_number_is_refused() {
+    fn malformed_and_non_finite_numbers_are_refused() {
         for bad in [
             "",
             " 1",

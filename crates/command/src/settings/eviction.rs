@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policies_are_what_their_names_say() {
+    fn eviction_policies_match_their_names() {
         for (place, word) in WORDS.iter().enumerate() {
             let policy = Policy::of(place as i64);
             assert_eq!(policy.is_none(), *word == "noeviction");

@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_names_its_keys_whatever_it_is_wrapped_in() {
+    fn keys_are_extracted_from_nested_records() {
         use EngineCommand as C;
         let script = record(C::Eval, &[b"0-5", b"return 1", b"1", b"key", b"word"]);
         assert_eq!(keys(&script), ["key"]);
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_about_all_keys_is_known_in_a_transaction_too() {
+    fn whole_keyspace_commands_are_detected_inside_a_transaction() {
         use EngineCommand as C;
         let is_about_all = |bytes: &[u8]| Records::new(bytes).next().unwrap().unwrap().is_about_all();
         let flush = record(C::Flushdb, &[]);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_what_the_client_has_sent() {
+    fn a_record_yields_the_original_client_command() {
         let scan = record(EngineCommand::Scan, &[b"16383", b"0", b"COUNT", b"5"]);
         let record = Records::new(&scan).next().unwrap().unwrap();
         let (call, name) = record.call();

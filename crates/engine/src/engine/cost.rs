@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn effort_grows_with_what_keys_hold_and_how_many_there_are() {
+    fn expected_cost_grows_with_value_size_and_key_count() {
         use EngineCommand as C;
         let mut engine = Engine::new(7);
         let long = vec![b'x'; LONG_BYTES + 1];

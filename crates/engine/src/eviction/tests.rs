@@ -97,7 +97,7 @@ fn no_key_is_chosen_twice_until_it_is_settled_and_all_are_chosen_in_the_end() {
 }
 
 #[test]
-fn what_was_not_used_for_the_longest_time_goes_first() {
+fn lru_evicts_the_least_recently_used_keys_first() {
     let mut leader = Leader::new("allkeys-lru");
     for n in 0..2000 {
         leader.set(&format!("old:{n}"));
@@ -119,7 +119,7 @@ fn what_was_not_used_for_the_longest_time_goes_first() {
 }
 
 #[test]
-fn what_is_used_the_least_goes_first() {
+fn lfu_evicts_the_least_frequently_used_keys_first() {
     let mut leader = Leader::new("allkeys-lfu");
     for n in 0..2000 {
         leader.set(&format!("rare:{n}"));
@@ -135,7 +135,7 @@ fn what_is_used_the_least_goes_first() {
 }
 
 #[test]
-fn what_expires_first_goes_first() {
+fn volatile_ttl_evicts_the_earliest_expiring_keys_first() {
     let mut leader = Leader::new("volatile-ttl");
     for n in 0..200 {
         leader.set(&format!("kept:{n}"));

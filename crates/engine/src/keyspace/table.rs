@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_ordered_whatever_its_size() {
+    fn a_table_stays_ordered_at_any_size() {
         const KEYS: u32 = 50_000;
         let keys: Vec<(u32, [u8; 4])> =
             (1..=KEYS).map(|n| (n.wrapping_mul(2_654_435_761).max(1), n.to_le_bytes())).collect();

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_again_comes_last_and_a_space_takes_its_places_with_it() {
+    fn a_repeated_change_moves_to_the_end_and_a_keyspace_change_supersedes_its_keys() {
         let mut change_log = ChangeLog::new(SlotOwner::default(), vec![all_slots()]);
         for change in [place(0, 1), place(0, 2), place(1, 1), place(0, 1)] {
             change_log.note(change);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_is_not_noted() {
+    fn changes_outside_the_migrating_slots_are_not_logged() {
         let first = SlotRange { first: Slot::default(), last: Slot::default() };
         let mut change_log = ChangeLog::new(SlotOwner::default(), vec![first]);
         change_log.note(place(0, 1));

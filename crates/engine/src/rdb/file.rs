@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_or_something_else_is_refused() {
+    fn truncated_and_non_rdb_files_are_refused() {
         assert!(matches!(RdbFile::open(&b"PK\x03\x04 and more"[..]), Err(RdbError::NotRdb)));
         let whole = file(b"REDIS0011", &[&[kind::STRING, 1, b'k', 3, b'a', b'b', b'c']]);
         for cut in 9..whole.len() - 9 {

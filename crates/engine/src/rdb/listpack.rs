@@ -159,7 +159,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(texts in prop::collection::vec(
+        fn listpacks_round_trip(texts in prop::collection::vec(
             prop_oneof![
                 any::<i64>().prop_map(decimal),
                 (-5000_i64..5000).prop_map(decimal),

@@ -91,7 +91,7 @@ fn sealed(mut value: Vec<u8>) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read(value in plain()) {
+    fn dump_payloads_round_trip(value in plain()) {
         let mut read = read(&write(&value)).expect("our own payload");
         if let Plain::SortedSet(members) = &mut read {
             members.reverse();

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_or_too_long_is_refused() {
+    fn truncated_and_overlong_encodings_are_refused() {
         let mut log = HyperLogLog::new(3000);
         for number in 0..100_u32 {
             log.add(&number.to_le_bytes()).expect("sound");

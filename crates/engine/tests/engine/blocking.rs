@@ -80,7 +80,7 @@ impl Shard {
 }
 
 #[test]
-fn those_who_wait_are_served_in_the_order_in_which_they_came() {
+fn blocked_clients_are_served_in_fifo_order() {
     let mut shard = Shard::new();
     let first = shard.park("BLPOP a b 0");
     let second = shard.park("BLPOP b 0");
@@ -99,7 +99,7 @@ fn those_who_wait_are_served_in_the_order_in_which_they_came() {
 }
 
 #[test]
-fn one_that_moves_serves_the_next_and_a_wrong_type_wakes_nobody() {
+fn blmove_serves_the_next_blocked_client_and_a_wrong_type_unblocks_none() {
     let mut shard = Shard::new();
     let last = shard.park("BLPOP c 0");
     let middle = shard.park("BLMOVE b c LEFT RIGHT 0");
@@ -181,7 +181,7 @@ fn fields_that_expire_are_counted_and_so_are_their_hashes() {
 }
 
 #[test]
-fn nobody_waits_for_whom_nobody_asks() {
+fn waiters_stay_blocked_until_they_are_ended_explicitly() {
     let mut shard = Shard::new();
     let [asked, left] = [(); 2].map(|()| shard.park("BLPOP a 0"));
     shard.time_ms += 600_000;
@@ -222,7 +222,7 @@ fn a_transaction_never_waits_and_serves_when_it_is_over() {
 }
 
 #[test]
-fn without_a_session_nobody_waits() {
+fn blocking_commands_do_not_block_without_a_session() {
     let mut engine = Engine::new(7);
     assert_eq!(run(&mut engine, 1, "BLPOP a 0"), "*-1\r\n");
     assert_eq!(run(&mut engine, 1, "BLPOP a -1"), "-ERR timeout is negative\r\n");
@@ -230,7 +230,7 @@ fn without_a_session_nobody_waits() {
 }
 
 #[test]
-fn those_who_are_tried_again_in_vain_do_not_wake_each_other() {
+fn unsuccessful_retries_of_blocked_clients_do_not_wake_each_other() {
     let mut shard = Shard::new();
     shard.send("XGROUP CREATE k g $ MKSTREAM");
     let first = shard.park("XREADGROUP GROUP g c BLOCK 0 STREAMS k >");
@@ -244,7 +244,7 @@ fn those_who_are_tried_again_in_vain_do_not_wake_each_other() {
 }
 
 #[test]
-fn a_pending_entry_that_was_deleted_does_not_hurry_who_waits_to_claim() {
+fn a_deleted_pending_entry_does_not_wake_a_blocked_claim_early() {
     let mut shard = Shard::new();
     for line in ["XADD s 1-0 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g a STREAMS s >", "XDEL s 1-0"] {
         shard.send(line);
@@ -255,7 +255,7 @@ fn a_pending_entry_that_was_deleted_does_not_hurry_who_waits_to_claim() {
 }
 
 #[test]
-fn time_serves_those_who_wait_to_claim_in_the_order_in_which_they_came() {
+fn blocked_claims_are_served_in_fifo_order_as_entries_become_idle() {
     let mut shard = Shard::new();
     for line in ["XADD s 1-0 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g a STREAMS s >"] {
         shard.send(line);

@@ -68,7 +68,7 @@ fn the_first_command_of_a_forgotten_session_is_not_repeated() {
 }
 
 #[test]
-fn a_section_that_is_not_what_it_says_is_refused_before_it_is_proposed() {
+fn a_malformed_section_is_refused_before_it_is_proposed() {
     let calls = [call(&words("SET k 1")), call(&words("GET k"))].concat();
     assert!(check_commands(&calls, 2));
     assert!(!check_commands(&calls, 1) && !check_commands(&calls, 3));
@@ -110,7 +110,7 @@ fn a_read_between_the_last_entry_and_an_expiry_asks_for_a_tick() {
 }
 
 #[test]
-fn a_read_of_what_cannot_be_read_changes_nothing() {
+fn a_read_batch_with_a_write_or_malformed_command_changes_nothing() {
     let mut engine = Engine::new(1);
     run(&mut engine, 1, "SET k v");
     let mut replies = b"before".to_vec();
@@ -125,7 +125,7 @@ fn a_read_of_what_cannot_be_read_changes_nothing() {
 /// More keys than one entry reclaims fall due at once: none is visible, and ticks take the rest away, the more the more
 /// time has passed.
 #[test]
-fn what_is_due_is_invisible_before_it_is_reclaimed() {
+fn expired_keys_are_invisible_before_they_are_reclaimed() {
     let mut engine = Engine::new(1);
     let calls: Vec<_> = (0..2500).map(|n| call(&words(&format!("SET key:{n} v PX 10")))).collect();
     apply(&mut engine, &entry(100, 1, 0, &calls));
@@ -150,7 +150,7 @@ fn what_is_due_is_invisible_before_it_is_reclaimed() {
 }
 
 #[test]
-fn effects_tell_what_changed() {
+fn effects_report_changed_keys() {
     let mut engine = Engine::new(1);
     engine.collect_effects(true);
     let calls = ["SET a 1 PX 5", "SET b 1", "DEL b", "GET a"].map(|line| call(&words(line)));

@@ -50,7 +50,7 @@ fn eval(engine: &mut Engine, script: &str) -> (Vec<(AclDenial, String, u32)>, St
 }
 
 #[test]
-fn inner_calls_are_checked_and_refusals_told() {
+fn script_calls_are_acl_checked_and_denials_reported() {
     let mut engine = Engine::new(7);
     assert_eq!(eval(&mut engine, "return redis.call('SET', 'mine:1', 'x')"), (vec![], "+OK\r\n".into()));
     let (refused, reply) = eval(&mut engine, "redis.call('SET', 'public:1', 'x')");
@@ -77,7 +77,7 @@ fn inner_calls_are_checked_and_refusals_told() {
 }
 
 #[test]
-fn a_script_may_ask_what_is_permitted() {
+fn a_script_can_check_permissions_with_acl_check_cmd() {
     let mut engine = Engine::new(7);
     let asks = |engine: &mut Engine, call: &str| eval(engine, &format!("return redis.acl_check_cmd({call})"));
     assert_eq!(asks(&mut engine, "'GET', 'public:1'"), (vec![], ":1\r\n".into()));
@@ -88,7 +88,7 @@ fn a_script_may_ask_what_is_permitted() {
 }
 
 #[test]
-fn what_a_script_calls_is_told_where_it_is_asked_for() {
+fn commands_called_by_a_script_are_reported_on_request() {
     let mut engine = Engine::new(7);
     let script = "redis.call('SELECT', 2) redis.call('SET', 'k', 'v') return redis.pcall('INCR', 'k')";
     let applied = apply(&mut engine, &entry(1, 1, 0, &[record(&["EVAL", script, "0"], b"!0-16383")]));
@@ -118,7 +118,7 @@ fn sort_may_not_look_where_its_user_may_not() {
 }
 
 #[test]
-fn a_transaction_tells_of_all_its_scripts_before_its_reply() {
+fn a_transaction_prefixes_its_reply_with_one_report_for_all_scripts() {
     let mut engine = Engine::new(7);
     let script = "return redis.pcall('GET', 'other')";
     let records = [

@@ -65,7 +65,7 @@ fn an_error_of_a_command_is_its_answer_too() {
 }
 
 #[test]
-fn what_was_refused_before_it_was_tried_leaves_the_key_free() {
+fn a_command_refused_before_execution_does_not_consume_the_idempotency_key() {
     let mut engine = Engine::new(7);
     let full = internal(EngineCommand::MemoryFull, &[]);
     for record in [call(&words("SET a 1")), transaction(b"", &["SET a 1"])] {
@@ -107,7 +107,7 @@ fn a_transaction_is_one_command() {
 }
 
 #[test]
-fn a_reply_is_written_in_the_protocol_of_whoever_asks() {
+fn a_replayed_reply_uses_the_protocol_of_the_retry() {
     let mut engine = Engine::new(7);
     let add = |protocol| once("k", call_in(0, protocol, &words("ZINCRBY a 1.5 x")));
     assert_eq!(send(&mut engine, 1, add(Protocol::Resp3)), ",1.5\r\n");
@@ -126,7 +126,7 @@ fn of_a_long_reply_it_is_known_that_there_was_one() {
 }
 
 #[test]
-fn nobody_waits_under_a_key() {
+fn blocking_commands_do_not_block_under_an_idempotency_key() {
     let mut engine = Engine::new(7);
     set(&mut engine, "notify-keyspace-events", "KEA");
     assert_eq!(run_once(&mut engine, 1, "k", "BLPOP a 0"), "*-1\r\n");

@@ -40,7 +40,7 @@ fn reply_in_log(engine: &mut Engine, format: Format, record: &[u8]) -> String {
 }
 
 #[test]
-fn they_are_answered_to_those_who_want_it() {
+fn lenient_calls_succeed_only_in_lenient_mode() {
     let mut engine = filled();
     for (line, expected) in CALLS {
         let strict = call(&words(line));

@@ -227,7 +227,7 @@ fn commands_are_refused_where_the_database_is_not_and_sent_again_get_the_same_an
 }
 
 #[test]
-fn what_had_expired_stays_gone_where_time_is_behind() {
+fn expired_keys_stay_expired_on_a_target_whose_clock_is_behind() {
     let mut shards = Shards::new(Engine::new(SEED));
     say(&mut shards.from, 1000, "SET k v PX 50");
     shards.begin(1000);
@@ -472,7 +472,7 @@ proptest! {
     /// Whatever is done while a database moves: the other shard ends with what a shard has where it stays, and replicas that
     /// come in by snapshots in the middle have the same state as the others.
     #[test]
-    fn a_moved_database_is_what_it_would_have_been(
+    fn a_migrated_database_equals_an_unmigrated_one(
         steps in prop::collection::vec((line(), 0..8_u64, 0..3_u8), 1..80),
         begin in 0..40_usize,
         budget in 1..200_usize,
@@ -509,7 +509,7 @@ proptest! {
     /// The same where half of the slots move, to a shard that has others or has none yet: both together have what one would
     /// have. Commands about all keys are executed by both.
     #[test]
-    fn moved_slots_are_what_they_would_have_been(
+    fn migrated_slots_equal_unmigrated_ones(
         steps in prop::collection::vec((line(), 0..8_u64, 0..3_u8), 1..80),
         joins in any::<bool>(),
         begin in 0..40_usize,
@@ -599,7 +599,7 @@ fn parting(from: Engine) -> Shards {
 }
 
 #[test]
-fn a_shard_refuses_a_slot_that_it_has_handed_over_whatever_the_version() {
+fn a_shard_refuses_a_handed_over_slot_at_any_version() {
     let mut shards = parting(Engine::new(SEED));
     shards.begin(1);
     shards.finish(1, 1000);
@@ -655,7 +655,7 @@ fn stray_keys_of_an_earlier_format_are_found_and_swept() {
 }
 
 #[test]
-fn replicas_close_alike_whatever_capacity_their_values_have() {
+fn replicas_close_a_migration_identically_regardless_of_value_capacity() {
     let mut grown = Engine::new(SEED);
     say(&mut grown, 1, &format!("SET {{a}}goes {}", "x".repeat(600_000)));
     say(&mut grown, 1, "APPEND {a}goes y");

@@ -29,7 +29,7 @@ fn filled(keys: impl Iterator<Item = String>) -> Engine {
 }
 
 #[test]
-fn a_walk_sees_what_stays_while_tables_grow_and_shrink() {
+fn a_scan_returns_all_stable_keys_while_tables_grow_and_shrink() {
     let stays: BTreeSet<String> =
         (0..1000).map(|n| if n % 2 == 0 { format!("{{tag}}{n}") } else { format!("key:{n}") }).collect();
     let mut engine = filled(stays.iter().cloned());

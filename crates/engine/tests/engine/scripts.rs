@@ -28,7 +28,7 @@ fn a_script_ends_at_the_same_call_on_a_replica_that_was_restored() {
 
 /// A numbered database that lost its last key is none to a replica that was restored.
 #[test]
-fn what_is_drawn_is_the_same_on_a_replica_that_was_restored() {
+fn random_commands_are_deterministic_on_a_restored_replica() {
     let mut grown = Engine::new(7);
     eval(&mut grown, "redis.call('SELECT', 5) redis.call('SET', 'a', 1) return redis.call('DEL', 'a')");
     for member in 0..100 {
@@ -41,7 +41,7 @@ fn what_is_drawn_is_the_same_on_a_replica_that_was_restored() {
 }
 
 #[test]
-fn a_script_cannot_see_what_differs_between_replicas() {
+fn a_script_cannot_read_replica_local_state() {
     let mut engine = Engine::new(7);
     run(&mut engine, 1, "JSON.SET k $ [1]");
     for command in ["'JSON.DEBUG', 'MEMORY', 'k'", "'OBJECT', 'FREQ', 'k'"] {
@@ -51,7 +51,7 @@ fn a_script_cannot_see_what_differs_between_replicas() {
 }
 
 #[test]
-fn a_script_that_repeats_what_takes_long_ends() {
+fn a_script_looping_over_expensive_commands_hits_the_instruction_limit() {
     let mut engine = Engine::new(7);
     // A tenth of the usual limit, and of a long text, so that the test is short.
     set(&mut engine, "script-max-instructions", "10000000");
@@ -72,7 +72,7 @@ fn a_script_that_repeats_what_takes_long_ends() {
 }
 
 #[test]
-fn a_script_learns_what_a_key_takes_by_its_data_alone() {
+fn memory_usage_in_a_script_depends_only_on_the_data() {
     let mut grown = Engine::new(7);
     for member in 0..1000 {
         run(&mut grown, 1, &format!("SADD s {member}"));
@@ -110,7 +110,7 @@ fn the_script_that_was_run_longest_ago_is_forgotten() {
 
 /// Replicas of an earlier release run the script where others are only told of it, and must come to the same state.
 #[test]
-fn what_stands_in_the_log_for_a_script_that_reads_leaves_the_same_state_as_the_script() {
+fn the_log_substitute_for_a_read_only_script_yields_the_same_state() {
     let (mut runs, mut learns) = (Engine::new(7), Engine::new(7));
     for line in [
         "EVAL_RO 0-16383 return\t1 0",
@@ -131,7 +131,7 @@ fn what_stands_in_the_log_for_a_script_that_reads_leaves_the_same_state_as_the_s
 }
 
 #[test]
-fn what_may_write_or_is_no_script_is_executed_by_every_replica() {
+fn only_read_only_batches_with_scripts_get_a_log_substitute() {
     let batch = |lines: &[&str]| lines.iter().flat_map(|line| call(&words(line))).collect::<Vec<u8>>();
     assert!(in_place_of_reads(&batch(&["GET k", "EVAL_RO 0-16383 return\t1 0"])).is_some());
     for lines in [&["GET k"][..], &["EVAL 0-16383 return\t1 0"], &["EVAL_RO 0-16383 return\t1 0", "SET k 1"]]

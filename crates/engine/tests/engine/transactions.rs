@@ -72,7 +72,7 @@ fn a_watched_key_that_changes_ends_the_transaction() {
 }
 
 #[test]
-fn what_leaves_a_watched_key_alone_does_not() {
+fn commands_that_do_not_modify_a_watched_key_do_not_abort_exec() {
     let mut engine = Engine::new(7);
     run(&mut engine, 1, "SET a 1");
     let moment = watch(&mut engine, 1, "a");

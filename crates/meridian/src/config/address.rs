@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_refused_with_the_right_way_to_write_it() {
+    fn an_invalid_address_is_refused_with_the_correct_syntax() {
         for (text, right) in [
             (":7400", "\"127.0.0.1:7400\""),
             ("7400", "\"127.0.0.1:7400\""),

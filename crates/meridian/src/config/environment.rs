@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_misspelt_setting_is_refused_and_what_belongs_to_others_is_not() {
+    fn a_misspelt_setting_is_refused_and_unrelated_variables_are_ignored() {
         let keys: Vec<String> = super::super::keys();
         let check =
             |name: &str| check([name.to_owned()].into_iter(), &keys).err().map(|error| error.to_string());

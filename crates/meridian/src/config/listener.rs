@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_or_wrong_is_named() {
+    fn errors_name_the_missing_or_invalid_field() {
         for (text, right) in [
             ("kind=proxy,listen=a:1", "a name"),
             ("name=a,listen=a:1", "\"proxy\" or \"cluster\""),

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_not_printed_and_what_is_printed_in_its_place_is_refused() {
+    fn a_password_is_redacted_and_the_placeholder_is_refused_as_input() {
         assert_eq!(hide(&config("secret", "")).password, HIDDEN);
         assert_eq!(hide(&config("secret", "file")).password, "");
         assert_eq!(hide(&config("", "")).password, "");
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_that_tell_the_password_are_left_out() {
+    fn password_arguments_are_removed_from_the_command_line() {
         let call = |line: &str, file: &str| {
             let arguments = line.split(' ').map(OsString::from);
             let config = config("secret", file);

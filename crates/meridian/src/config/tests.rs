@@ -35,7 +35,7 @@ fn flags_count_over_the_file_and_the_file_over_defaults() {
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_the_one_that_was_meant() {
+fn an_unknown_key_is_refused_with_a_suggestion() {
     let line = refused("zone = \"b\"\nregoin = \"eu-west\"\n");
     assert!(line.ends_with("node.toml, line 2: unknown key `regoin`; did you mean `region`?"), "{line}");
     let line = refused("client-listen = \"a:1\"\n");
@@ -146,7 +146,7 @@ fn defaults_in_the_help_are_those_in_force() {
 }
 
 #[test]
-fn what_is_printed_can_be_read_again() {
+fn the_printed_configuration_round_trips() {
     let config = Config::load(flags(&["--region", "eu-west", "--join", "a:1"]), None).unwrap();
     let again = with_file(&config.to_toml().unwrap(), |path| {
         Config::load(StartupSettings::default(), Some(path)).unwrap()

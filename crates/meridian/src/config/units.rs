@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_amount_is_refused() {
+    fn invalid_durations_and_sizes_are_refused() {
         for text in [
             "",
             "5",

@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_host_is_refused() {
+    fn invalid_host_names_are_refused() {
         for name in ["10.0.0.1:7400", "https://db.example", "a b", "", "../a", ".."] {
             assert!(host(name).is_err(), "{name}");
         }

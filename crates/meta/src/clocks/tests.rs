@@ -77,7 +77,7 @@ fn the_time_is_that_of_most_and_the_odd_one_hears_how_far_it_is_off() {
 }
 
 #[test]
-fn a_time_is_not_begun_before_it_is_known_what_most_clocks_say() {
+fn cluster_time_starts_only_when_a_majority_of_clocks_agree() {
     let mut cluster = Cluster::new(&[-HOUR, 0, 0]);
     cluster.pass(1, &[0]);
     assert_eq!(cluster.clocks.time, None, "one of three");
@@ -129,7 +129,7 @@ fn a_report_that_was_long_on_its_way_says_nothing_of_the_nodes_clock() {
 }
 
 #[test]
-fn nodes_that_tell_no_clock_are_counted_but_have_no_say() {
+fn nodes_that_report_no_clock_count_for_the_quorum_but_not_for_the_time() {
     let mut cluster = Cluster::new(&[0, 0, 0]);
     let now = cluster.now(0);
     for node in [2, 3] {

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_slow_where_all_are() {
+    fn no_disk_is_flagged_as_slow_when_all_are_slow() {
         let (mut disks, mut now) = (SlowDiskDetector::default(), Instant::now());
         for _ in 0..20 {
             now += Duration::from_secs(1);

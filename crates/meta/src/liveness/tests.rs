@@ -74,7 +74,7 @@ fn the_common_format_is_that_of_the_oldest_program() {
 }
 
 #[test]
-fn who_is_silent_or_leaves_is_not_counted_on() {
+fn silent_and_stopping_nodes_are_not_live() {
     let (mut liveness, now) = (Liveness::default(), Instant::now());
     let map = map([info(2, 1, 1)]);
     assert!(hear(&mut liveness, 2, heartbeat(1), now));
@@ -88,7 +88,7 @@ fn who_is_silent_or_leaves_is_not_counted_on() {
 }
 
 #[test]
-fn a_node_that_nobody_reaches_at_its_address_is_not_counted_on() {
+fn a_node_unreachable_at_its_address_is_not_live() {
     let map = map([info(1, 1, 1), info(2, 1, 1)]);
     let (mut liveness, now) = (Liveness::default(), Instant::now());
     liveness.note(NODE, heartbeat(1), now);
@@ -135,7 +135,7 @@ fn a_node_is_lost_when_it_was_silent_towards_this_leader_for_long() {
 }
 
 #[test]
-fn a_leader_that_hears_no_more_than_half_takes_nobody_for_lost() {
+fn a_leader_without_heartbeats_from_a_majority_declares_no_node_lost() {
     let mut map = map((1..=4).map(|id| info(id, 1, 1)));
     let (mut liveness, now) = (Liveness::new(Some(AFTER)), Instant::now());
     liveness.begin_to_lead(now);

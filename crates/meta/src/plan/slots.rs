@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_moves_without_a_wish() {
+    fn no_slots_move_without_a_requested_spread() {
         let slots = SlotMap::spread(&[1, 2, 3].map(ShardId));
         let shards = (0..4).map(|shard| (ShardId(shard), ShardInfo::default())).collect();
         let databases = [(SHOP, Database::new("shop", slots).into())].into();

@@ -96,7 +96,7 @@ fn an_address_of_an_earlier_start_is_ignored() {
 }
 
 #[test]
-fn replicas_follow_what_leaders_say() {
+fn replica_sets_follow_leader_reports() {
     let mut state = three_nodes();
     state.apply(place(1, &[2, 3])).unwrap();
     assert_eq!(state.map().shards[&ShardId(1)].voters().count(), 1);
@@ -262,7 +262,7 @@ fn a_node_is_taken_out_once_it_holds_nothing_and_its_number_never_returns() {
 }
 
 #[test]
-fn somebody_is_left_to_hold_the_data() {
+fn the_last_active_node_cannot_be_drained_or_leave() {
     let mut state = three_nodes();
     assert_eq!(
         state.apply(set_state(&[1, 2, 3], NodeState::Drained)),
@@ -300,7 +300,7 @@ fn drained_and_leaving_nodes_become_active_if_no_other_survives() {
 }
 
 #[test]
-fn who_was_declared_lost_cannot_overtake_the_map_of_the_others() {
+fn nodes_declared_lost_cannot_overtake_the_map_epoch() {
     let mut state = three_nodes();
     let before = state.map().epoch;
     let applied = state.apply(set_state(&[2, 3], NodeState::Lost)).unwrap();

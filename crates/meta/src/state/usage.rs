@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_recorded_twice_counts_once() {
+    fn usage_recorded_twice_counts_once() {
         let mut usage = UsageLedger::default();
         usage.record(vec![process(1, 5), process(2, 7)], DAY_MS);
         usage.record(vec![process(1, 5)], DAY_MS + 1);

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fenced_leader_judges_nobody() {
+    fn a_fenced_leader_issues_no_verdict() {
         let before = Verdict { fenced: nodes(&[1]), ..passed() };
         assert_eq!(judge(&before, &round([5, 6, 6]), &CheckCause::Asked), None);
     }

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_means_this_cluster_is_let_in() {
+    fn member_requests_need_the_matching_cluster_id() {
         let door = MemberRoutesCell::default();
         let gate = ServiceRouter::new(Routes::default(), "/admin/", door.clone());
         let mine = Some(ClusterId(7));

@@ -163,7 +163,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn two_voters_need_each_other_and_who_was_taken_out_is_not_missed() {
+    fn two_voters_are_both_needed_for_quorum_and_a_removed_node_raises_no_alert() {
         let (mut missing, now) = (ActiveAlerts::default(), Instant::now());
         let silent = [NodeId(2)].into();
         let changes = missing.update(&map(2, &[&[1, 2]]), &silent, now);

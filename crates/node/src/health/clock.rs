@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_tells_the_time_whatever_the_wall_clock_shows() {
+    fn cluster_time_overrides_the_wall_clock() {
         let clock = NodeClock::default();
         assert_eq!(clock.ahead(), None);
         // The answer took 2 ms, and the wall clock is an hour ahead.
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn without_anybody_who_tells_the_time_goes_on_and_is_drawn_to_the_wall_clock() {
+    fn without_cluster_time_the_clock_advances_and_slews_to_the_wall_clock() {
         let clock = NodeClock::default();
         clock.draw_to_own(1_000_000, HOUR);
         assert_eq!(clock.ahead(), Some(HOUR.cast_signed() - 1_000_000));

@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_tells_who_has_been_silent_towards_it_and_who_has_no_room() {
+    fn a_leader_reports_silent_nodes_and_full_disks() {
         let (conditions, grown) = (ConditionTracker::new(NodeId(1)), map(4, &[]));
         let (map, start) = (map(3, &[]), Instant::now());
         conditions.note(5, &report(1, false), start);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_those_are_silent_who_have_not_answered_for_a_while() {
+    fn without_a_leader_nodes_count_as_silent_after_the_heartbeat_timeout() {
         let (conditions, map) = (ConditionTracker::new(NodeId(1)), map(3, &[]));
         let (known, start) = (conditions.watch(), Instant::now());
         let silent = || known.borrow().silent.iter().map(|node| node.0).collect::<Vec<_>>();

@@ -123,7 +123,7 @@ async fn a_cluster_is_made_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn several_that_are_told_to_make_the_same_cluster_make_one() {
+async fn concurrent_init_requests_create_one_cluster() {
     let mut nodes = Nodes::new();
     nodes.add_with_one_list(3).await;
     let mut made = Vec::new();

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_not_failed_is_not_slowed_by_those_who_guess_for_the_same_user() {
+    fn a_valid_login_is_not_throttled_by_failures_from_other_addresses() {
         let (login_throttle, now) = (LoginThrottle::default(), Instant::now());
         guess(&login_throttle, BAD, "a", 20, now);
         assert_eq!(login_throttle.note(GOOD, b"a", b"right", true, now), Duration::ZERO);

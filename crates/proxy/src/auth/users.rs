@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn only_scripts_of_the_restricted_carry_what_they_may_do() {
+    fn only_scripts_of_restricted_users_carry_an_acl_grant() {
         let users = Users::new("");
         let accounts = users.load();
         assert_eq!(&*accounts.default_account().granted(Route::Script, "0-9", false), b"0-9");

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_kill_wakes_whoever_waits_and_is_not_lost_on_whoever_waits_later() {
+    async fn a_kill_wakes_current_and_later_waiters() {
         let registry = ClientRegistry::new();
         let registration = registry.register(address(1), address(9), 3, account());
         let client = Arc::clone(registration.client());

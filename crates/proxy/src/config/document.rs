@@ -99,7 +99,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn the_page_is_what_the_tables_say() {
+    fn the_settings_page_matches_the_tables() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/settings.md");
         let page = super::page();
         if std::env::var_os("MERIDIAN_BLESS").is_some() {

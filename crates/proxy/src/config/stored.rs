@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn invalid_values_are_refused() {
         let too_much = shown(ValueShape::MemoryOrShare, "200%").expect_err("more than all");
         assert_eq!(too_much, "percentage argument must be less or equal to 100");
         for (shape, value) in [

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_that_travel_together_get_what_each_of_them_asks_for() {
+    fn a_batch_gets_the_strictest_read_level_of_its_commands() {
         let (seen, shard) = (SharedPositions::default(), ShardId(1));
         seen.lock().advance(shard, 7);
         let mut demand = ReadRequirement::default();

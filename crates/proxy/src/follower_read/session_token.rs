@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_of_this_place_says_nothing() {
+    fn foreign_and_malformed_tokens_are_ignored() {
         let token = seen(&[(1, 300)]).token(SCOPE, 9);
         let mut positions = SessionPositions::default();
         for other in [
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_that_does_not_tell_its_index_is_among_the_others() {
+    fn a_shard_that_reports_no_index_is_untracked() {
         let positions = seen(&[(1, 0)]);
         assert!(positions.known.is_empty() && positions.has_more);
     }

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_counts_once_and_until_nobody_holds_it() {
+    fn a_key_counts_once_until_its_last_holder_is_dropped() {
         let keys = Arc::new(HeldKeys::default());
         let key = |name: &str| (0, name.as_bytes().to_vec());
         let first = keys.hold(vec![key("a"), key("a"), key("b")]);

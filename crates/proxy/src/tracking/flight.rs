@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_replies_may_hold_is_told_again() {
+    fn only_keys_read_by_the_batch_are_invalidated_again() {
         let mut flight = InFlightReads::new(1, keys(&["a", "b"]), false);
         let invalid = Invalidation::Keys(keys(&["b", "c"]));
         assert_eq!(flight.part_of(&invalid), Some(Invalidation::Keys(keys(&["b"]))));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_scripts_join_once_they_are_told() {
+    fn keys_read_by_scripts_are_added_once_reported() {
         let mut flight = InFlightReads::new(1, Vec::new(), true);
         let invalid = Invalidation::Keys(keys(&["a"]));
         assert_eq!(flight.part_of(&invalid), None);

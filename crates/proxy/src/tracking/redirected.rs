@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_travels_together_and_only_one_sends() {
+    fn pending_invalidations_are_coalesced_and_have_one_sender() {
         let mut outbox = Outbox::default();
         assert!(outbox.add(&keys(&["b"])));
         assert_eq!(outbox.take(), Some(keys(&["b"])));

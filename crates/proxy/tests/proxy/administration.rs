@@ -99,7 +99,7 @@ async fn clients_of_a_cluster_find_the_leaders_that_they_can_reach() {
 
 /// Clients and tools look for a module before they use its commands.
 #[tokio::test]
-async fn modules_are_told_as_redis_tells_of_built_in_ones() {
+async fn modules_are_listed_like_the_built_in_modules_of_redis() {
     let running = Running::start(ProcessSettings::default()).await;
     let mut peer = running.connect().await;
     let list = b"*1\r\n*8\r\n$4\r\nname\r\n$6\r\nReJSON\r\n$3\r\nver\r\n:20800\r\n$4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n";
@@ -124,7 +124,7 @@ async fn a_cluster_is_nobodys_replica() {
 }
 
 #[tokio::test]
-async fn what_the_cluster_does_itself_is_refused_in_a_sentence() {
+async fn manual_cluster_and_replication_commands_are_refused_with_a_reason() {
     let running = Running::start(ProcessSettings::default()).await;
     let mut peer = running.connect().await;
     for call in [

@@ -99,7 +99,7 @@ async fn a_client_gets_its_own_message_behind_the_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscriber_that_does_not_read_is_closed_and_holds_up_nobody() {
+async fn a_slow_subscriber_is_disconnected_without_blocking_others() {
     let running = Running::start(ProcessSettings::default()).await;
     let mut admin = running.connect().await;
     admin.call("CONFIG SET client-output-buffer-limit pubsub=1").await;

@@ -50,7 +50,7 @@ async fn scripts_that_only_read_are_kept_apart_from_the_writes_around_them() {
 }
 
 #[tokio::test]
-async fn scripts_in_transactions_and_of_clients_that_cache_run_with_what_stands_around_them() {
+async fn scripts_stay_in_their_batch_in_transactions_and_with_client_tracking() {
     let running = Running::start(ProcessSettings::default()).await;
     let mut client = running.connect().await;
     pipeline(&mut client, &["MULTI", "SET k 1", "EVAL_RO x 0", "EXEC"]).await;

@@ -104,7 +104,7 @@ async fn a_command_for_all_shards_waits_for_a_leader() {
 }
 
 #[tokio::test]
-async fn what_was_begun_goes_on_until_all_shards_have_it() {
+async fn a_cross_shard_write_completes_on_all_shards_after_a_timeout() {
     let (running, mut client) = start().await;
     running.set_health(1, Health::LeaderlessAt(EngineCommand::Swapdb));
     let error = error(&mut client, "SWAPDB 0 1").await;

@@ -65,7 +65,7 @@ async fn replies_are_silenced_on_demand() {
 }
 
 #[tokio::test]
-async fn clients_beyond_the_limit_are_told_so() {
+async fn clients_beyond_maxclients_get_an_error() {
     let running = Running::start(ProcessSettings { max_clients: 2, ..ProcessSettings::default() }).await;
     let (mut first, mut second) = (running.connect().await, running.connect().await);
     first.call("PING").await;
@@ -85,7 +85,7 @@ async fn silent_clients_are_closed() {
 }
 
 #[tokio::test]
-async fn who_takes_a_reply_or_waits_for_one_is_not_idle() {
+async fn a_client_receiving_or_awaiting_a_reply_is_not_idle() {
     let running = Running::start(ProcessSettings { timeout_seconds: 1, ..ProcessSettings::default() }).await;
     // Larger than both socket buffers, so sending the reply takes most of three seconds.
     let value = "x".repeat(30 << 20);
@@ -134,7 +134,7 @@ async fn clients_are_killed_by_id_by_address_and_last_of_all_themselves() {
 }
 
 #[tokio::test]
-async fn who_is_gone_is_not_listed() {
+async fn client_list_omits_disconnected_clients() {
     let running = start().await;
     let mut watcher = running.connect().await;
     let mut leaving = running.connect().await;
@@ -150,7 +150,7 @@ async fn who_is_gone_is_not_listed() {
 }
 
 #[tokio::test]
-async fn a_drain_answers_what_is_under_way_and_closes_the_rest() {
+async fn a_drain_answers_in_flight_commands_and_closes_idle_connections() {
     let mut running = start().await;
     let mut idle = running.connect().await;
     let mut busy = running.connect().await;
@@ -167,7 +167,7 @@ async fn a_drain_answers_what_is_under_way_and_closes_the_rest() {
 }
 
 #[tokio::test]
-async fn whoever_is_not_done_in_time_is_cut_off() {
+async fn clients_still_busy_at_the_shutdown_timeout_are_disconnected() {
     let mut running =
         Running::start(ProcessSettings { shutdown_timeout_seconds: 0, ..ProcessSettings::default() }).await;
     let mut stuck = running.connect().await;
@@ -220,7 +220,7 @@ async fn a_browser_gets_nothing() {
 }
 
 #[tokio::test]
-async fn counters_count_what_clients_did() {
+async fn info_counts_commands_and_errors() {
     let running = start().await;
     let mut peer = running.connect().await;
     peer.call("CONFIG RESETSTAT").await;
@@ -267,7 +267,7 @@ async fn a_client_that_leaves_while_it_waits_is_gone() {
 }
 
 #[tokio::test]
-async fn whoever_has_nothing_more_to_send_still_gets_its_replies() {
+async fn a_half_closed_connection_still_gets_its_replies() {
     let running = start().await;
     let mut peer = running.connect().await;
     peer.send(b"DEBUG SLEEP 0.01\r\nPING\r\nINFO keyspace\r\nGET k\r\n").await;

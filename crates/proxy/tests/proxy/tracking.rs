@@ -31,7 +31,7 @@ fn bulk(text: &'static str) -> Value {
 }
 
 #[tokio::test]
-async fn what_changes_while_its_reply_is_under_way_is_told_again_behind_it() {
+async fn a_key_changed_during_an_in_flight_read_is_invalidated_again_after_the_reply() {
     let running = Running::start(ProcessSettings::default()).await;
     let mut client = tracking(&running, "").await;
     // The reply to GET k waits for that of the gate.
@@ -53,7 +53,7 @@ async fn what_changes_while_its_reply_is_under_way_is_told_again_behind_it() {
 }
 
 #[tokio::test]
-async fn so_is_the_loss_of_a_leader_and_none_is_told_twice_to_who_has_read_nothing() {
+async fn leader_loss_during_an_in_flight_read_invalidates_all_keys_again_after_the_reply() {
     let running = Running::start(ProcessSettings::default()).await;
     let mut client = tracking(&running, "").await;
     client.send(b"GET k\r\nGET gate\r\n").await;

@@ -18,7 +18,7 @@ const QUEUED: &str = "+QUEUED\r\n";
 const NO_KEY: &str = "-NOPERM No permissions to access a key\r\n";
 
 #[tokio::test]
-async fn a_restricted_user_does_only_what_it_may() {
+async fn a_restricted_user_is_limited_to_its_acl_rules() {
     let running = Running::start(ProcessSettings::default()).await;
     let (mut admin, mut bob) = (running.connect().await, running.connect().await);
     says(
@@ -61,7 +61,7 @@ async fn a_restricted_user_does_only_what_it_may() {
 }
 
 #[tokio::test]
-async fn exec_does_not_execute_what_is_no_longer_permitted() {
+async fn exec_refuses_queued_commands_that_are_no_longer_permitted() {
     let running = Running::start(ProcessSettings::default()).await;
     let (mut admin, mut bob) = (running.connect().await, running.connect().await);
     says(&mut admin, &[("ACL SETUSER bob on nopass +@all ~*", OK)]).await;
@@ -80,7 +80,7 @@ async fn exec_does_not_execute_what_is_no_longer_permitted() {
 }
 
 #[tokio::test]
-async fn rules_that_change_hold_for_whoever_is_connected() {
+async fn acl_changes_apply_to_connected_clients() {
     let running = Running::start(ProcessSettings::default()).await;
     let (mut admin, mut bob, mut listener) =
         (running.connect().await, running.connect().await, running.connect().await);

@@ -31,7 +31,7 @@ async fn three_nodes_elect_a_leader_and_apply_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_nobody_waits_for_is_applied_alone_and_before_what_comes_later() {
+async fn a_deferred_entry_is_applied_without_a_successor_and_before_later_entries() {
     let cluster = Cluster::of_three([1]).await;
     assert_eq!(cluster.write(1, entry(1, PATIENT)).await, 1);
     let group = cluster.group(cluster.leader(1).await, 1);

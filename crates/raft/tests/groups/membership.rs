@@ -43,7 +43,7 @@ async fn a_shard_grows_from_one_to_three_and_replaces_a_voter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_votes_with_the_new_voters_only_is_told_apart_until_the_change_is_made() {
+async fn new_voters_are_reported_separately_during_joint_consensus() {
     let mut cluster = Cluster::new([1]);
     for node in 1..=3 {
         cluster.start(node).await;

@@ -108,7 +108,7 @@ async fn a_snapshot_that_its_sender_cannot_have_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_was_removed_and_came_back_elects_nobody_who_knows_less_than_it_did() {
+async fn a_removed_and_restarted_replica_votes_for_no_candidate_behind_its_tombstone() {
     let (mut cluster, _) = one_node().await;
     cluster.bootstrap([1]).await;
     for count in 1..=5 {

@@ -81,7 +81,7 @@ async fn a_founder_that_returns_does_not_elect_itself_by_the_list_of_voters_that
 
 /// A machine restored from a copy of its disk has lost the entries that it acknowledged since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_an_older_disk_elects_nobody_and_is_built_anew() {
+async fn a_node_with_a_stale_disk_does_not_vote_and_is_rebuilt() {
     let mut cluster = Cluster::of_three([1, 2]).await;
     cluster.write(1, entry(1, b"in the copy")).await;
     cluster.converged(1, 1).await;

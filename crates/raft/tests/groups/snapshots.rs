@@ -42,7 +42,7 @@ async fn a_long_log_is_replaced_by_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_cannot_be_written_stops_nobody() {
+async fn a_failed_snapshot_write_stops_no_replica() {
     let mut cluster = Cluster::new([1]);
     cluster.snapshot_log_bytes = 64 << 10;
     cluster.start_three().await;

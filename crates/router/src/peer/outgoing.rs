@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_again_replaces_the_rest_of_the_earlier_attempt() {
+    fn a_retry_replaces_the_unsent_rest_of_the_earlier_attempt() {
         let mut outgoing = outgoing([request(1, 1, 7, 3 * PIECE_BYTES), request(2, 1, 7, 10)]);
         assert_eq!(outgoing.message(true).len(), 1);
         for ticket in [3, 4] {

@@ -474,7 +474,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_waits_again_for_a_process_that_says_nothing() {
+    async fn an_unresponsive_process_is_not_awaited_again_after_a_timeout() {
         let hub = Arc::new(Hub::new());
         let following = hub.follow();
         let channel = Bytes::from_static(b"c");

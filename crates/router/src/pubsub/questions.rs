@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_answers_to_a_name_is_asked_and_nobody_else() {
+    async fn a_query_reaches_only_the_named_process() {
         let hub = Arc::new(Hub::new());
         let (name, question) = (Bytes::from_static(b"a"), Bytes::from_static(b"known there"));
         assert_eq!(hub.ask(&name, &question).answer().await, QueryOutcome::NoSuchProcess);

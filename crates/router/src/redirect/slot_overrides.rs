@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_went_to_a_shard_that_the_map_lacks_stays() {
+    fn an_override_to_a_shard_missing_from_the_map_is_ignored() {
         let mut overrides = SlotOverrides::default();
         let to = SlotOwner { shard: ShardId(9), version: 2 };
         overrides.record(SHOP, ShardId(1), &SlotReport { changed: 2, absent: vec![(all_slots(), to)] });

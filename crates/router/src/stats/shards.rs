@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_waits_for_a_node_that_has_stopped_answering() {
+    async fn an_unresponsive_node_is_polled_in_the_background() {
         let shard_stats = ShardStatsCache::default();
         let start = Instant::now();
         assert_eq!(shard_stats.begin(ONE, start), PollAction::Ask);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_waits_for_a_node_that_is_too_far_away() {
+    async fn a_high_latency_node_is_polled_in_the_background() {
         let shard_stats = ShardStatsCache::default();
         for expected in [PollAction::Ask, PollAction::AskAside, PollAction::AskAside] {
             let asked = Instant::now();

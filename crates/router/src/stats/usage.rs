@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_process_tells_of_itself_and_of_those_that_have_told_it() {
+    async fn a_process_reports_its_own_usage_and_recent_reports_of_peers() {
         let served = ServedUsage::default();
         served.add(DatabaseId(3), Arc::new(Fixed(7)));
         let other = ServedUsage::default();

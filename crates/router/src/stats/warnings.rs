@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_other_processes_tell_replaces_what_they_told_before() {
+    async fn a_new_report_from_a_process_replaces_its_previous_one() {
         let refused = CrossSlotWarnings::default();
         let report = |process, count| RefusedCommands {
             process,

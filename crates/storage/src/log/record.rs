@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_of_a_newer_format_is_told_from_a_damaged_one() {
+    fn a_segment_of_a_newer_format_is_distinguished_from_a_corrupt_one() {
         let mut bytes = encode_segment_header(STAMP);
         assert_eq!(decode_segment_header(&bytes), Ok(STAMP));
         bytes[8] = 2;

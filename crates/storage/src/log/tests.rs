@@ -49,7 +49,7 @@ fn append(group: &GroupLog, entries: &[LogEntry]) -> io::Result<()> {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_after_a_crash() {
+fn acknowledged_writes_survive_a_crash() {
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
         let log = open(&disk);
@@ -125,7 +125,7 @@ fn an_append_that_does_not_continue_the_log_is_refused_whole() {
 }
 
 #[test]
-fn what_waits_together_shares_one_sync_and_one_round_of_completions() {
+fn queued_appends_share_one_sync_and_one_round_of_completions() {
     let disk = SimDisk::new(1);
     let rounds = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let runner: Runner = {

@@ -105,7 +105,7 @@ fn many_unknown_increments_do_not_multiply() {
 }
 
 #[test]
-fn a_violation_names_what_stood_open() {
+fn a_violation_names_the_pending_operations() {
     let wrong = get(4, 5, Some("z"));
     assert_eq!(check(&[set(0, 1, "a"), wrong.clone()], LIMIT), Verdict::Violation(vec![wrong]));
 }
@@ -177,12 +177,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn the_search_finds_what_force_finds(events in prop::collection::vec(small_event(), 0..7)) {
+    fn the_search_agrees_with_brute_force(events in prop::collection::vec(small_event(), 0..7)) {
         prop_assert_eq!(linearizable(&events), by_force(&events, 0, &None));
     }
 
     #[test]
-    fn what_a_register_did_is_linearizable(
+    fn histories_of_a_correct_register_are_linearizable(
         commands in prop::collection::vec((small_event(), 0_u64..6, 0_u64..6), 0..60),
     ) {
         let mut state = None;

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outcome_says_what_may_be_found() {
+    fn a_write_outcome_determines_the_valid_read_results() {
         let refused = write(0, 0, WriteOutcome::Refused("ERR no".to_owned()));
         assert!(agrees(&refused, None) && !agrees(&refused, Some("v")));
         let unknown = write(0, 0, WriteOutcome::Unknown(String::new()));

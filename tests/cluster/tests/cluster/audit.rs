@@ -117,7 +117,7 @@ fn administration_and_failed_logins_are_written_down() {
 }
 
 #[test]
-fn what_was_answered_is_in_the_log_after_any_death() {
+fn acknowledged_commands_are_in_the_audit_log_after_a_crash() {
     Setup::new(1).setting("audit_log_size = \"64KB\"").run(|cluster| {
         let data = cluster.nodes()[0].data().to_owned();
         let mut made = 0;

@@ -139,7 +139,7 @@ fn a_cluster_comes_back_with_its_databases_and_users() -> Result<()> {
 }
 
 #[test]
-fn what_is_damaged_or_unfinished_is_no_backup() -> Result<()> {
+fn a_corrupt_or_incomplete_backup_is_not_restored() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = folder.path().to_str().context("a path")?;
     let dev = Dev::start(&["--nodes", "1"])?;

@@ -114,7 +114,7 @@ fn serves(cluster: &Cluster, folder: &Path, address: SocketAddr, name: &str) -> 
 }
 
 #[test]
-fn clients_are_served_with_what_redis_takes_and_every_expiry_is_reported() {
+fn certificates_that_redis_accepts_are_served_and_every_expiry_is_reported() {
     Setup::new(1).metrics().run(|cluster| {
         let folder = tempfile::tempdir()?;
         if !make(folder.path())? {

@@ -101,7 +101,7 @@ fn a_full_disk_on_one_node_stops_only_that_node() -> Result<()> {
 }
 
 #[test]
-fn a_node_with_a_full_disk_gives_away_what_it_was_elected_for() -> Result<()> {
+fn a_node_with_a_full_disk_transfers_leadership_it_wins() -> Result<()> {
     let Some((_folder, disk)) = small_disk()? else { return Ok(()) };
     // A snapshot may meet the disk when it is full to the last byte.
     Setup::new(3).shards(8).expect_error("no snapshot could be written").run_unformed(|cluster| {
@@ -128,7 +128,7 @@ fn a_node_with_a_full_disk_gives_away_what_it_was_elected_for() -> Result<()> {
 }
 
 #[test]
-fn nodes_that_share_a_full_disk_go_on_reading_and_use_what_is_freed() -> Result<()> {
+fn nodes_that_share_a_full_disk_keep_serving_reads_and_reuse_freed_space() -> Result<()> {
     let Some((_folder, disk)) = small_disk()? else { return Ok(()) };
     disk.resize(SHARED_DISK_BYTES)?;
     // A snapshot may meet the disk when it is full to the last byte.

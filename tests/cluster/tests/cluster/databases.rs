@@ -464,7 +464,7 @@ fn usage(cluster: &Cluster, database: &str) -> Result<Json> {
 }
 
 #[test]
-fn what_databases_hold_and_store_adds_up_over_shards_and_outlives_a_restart() {
+fn database_memory_and_storage_usage_add_up_over_shards_and_survive_a_restart() {
     const KEYS: u64 = 200;
     const VALUE: usize = 1000;
     Setup::new(1).shards(4).run(|cluster| {

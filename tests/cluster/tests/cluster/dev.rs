@@ -85,7 +85,7 @@ fn it_ends_at_a_hangup_without_a_terminal() -> Result<()> {
 }
 
 #[test]
-fn shards_that_nobody_has_used_are_known_too() -> Result<()> {
+fn wait_and_cluster_info_cover_unused_shards() -> Result<()> {
     let dev = Dev::start(&["--shards", "6"])?;
     let mut client = dev.client()?;
     let replicas = client.call(&["WAIT", "2", "0"])?;

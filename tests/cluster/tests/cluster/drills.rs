@@ -80,7 +80,7 @@ mod timed {
 }
 
 #[test]
-fn a_slow_disk_holds_up_who_has_no_other() -> Result<()> {
+fn a_slow_disk_stalls_writes_on_a_single_node() -> Result<()> {
     let dev = Dev::start(&["--nodes", "1"])?;
     let report = passes(first_node(&dev)?, &["slow-disk", "--for", "1s"])?;
     ensure!(report["write_gap_ms"].as_u64() >= Some(250), "the disk was not slow: {report}");

@@ -25,7 +25,7 @@ fn refused(client: &mut Client, call: &[&str], with: &str) -> Result<()> {
 }
 
 #[test]
-fn a_full_node_refuses_what_needs_memory_and_changes_nothing() -> Result<()> {
+fn a_node_at_maxmemory_refuses_denyoom_commands_and_changes_nothing() -> Result<()> {
     let dev = Dev::start(&["--shards", "1"])?;
     let (mut client, mut other) = (dev.client()?, dev.client()?);
     client.call(&["SET", "k", "1"])?;
@@ -61,7 +61,7 @@ fn a_full_node_refuses_what_needs_memory_and_changes_nothing() -> Result<()> {
 
 /// A transaction is refused while it is queued, whichever node leads its shard.
 #[test]
-fn what_is_queued_while_memory_is_full_is_refused_at_every_node() {
+fn commands_queued_at_maxmemory_are_refused_at_every_node() {
     Setup::new(3).shards(1).run(|cluster| {
         cluster.client(0)?.call(&["SET", "k", "1"])?;
         for node in 0..3 {

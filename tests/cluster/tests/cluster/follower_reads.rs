@@ -48,7 +48,7 @@ fn until_replica_answers(cluster: &Cluster) -> Result<usize> {
 }
 
 #[test]
-fn a_session_goes_from_process_to_process_and_sees_what_it_has_written() {
+fn a_session_token_gives_read_your_writes_across_processes() {
     Setup::new(3).shards(2).http().run(|cluster| {
         let mut clients = (0..3).map(|node| cluster.client(node)).collect::<Result<Vec<_>>>()?;
         until_replica_answers(cluster)?;
@@ -99,7 +99,7 @@ fn over_http(cluster: &Cluster, client: &mut Client) -> Result<()> {
 }
 
 #[test]
-fn without_a_majority_replicas_answer_whoever_does_not_need_the_newest() {
+fn without_a_quorum_replicas_still_serve_stale_reads() {
     Setup::new(3).setting("command_timeout = \"2s\"").run(|cluster| {
         cluster.client(0)?.call(&["SET", "k", "v"])?;
         let address = cluster.nodes()[0].listen().to_string();

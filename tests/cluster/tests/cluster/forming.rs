@@ -66,7 +66,7 @@ fn a_node_alone_grows_to_three_with_its_data() {
 }
 
 #[test]
-fn nodes_join_under_load_and_nobody_notices() {
+fn nodes_join_under_load_without_client_errors() {
     Setup::new(1).replication(3).shards(3).run(|cluster| {
         let load = Load::start(LoadOptions::new(cluster.client_addresses()));
         load.wait_acknowledged(200, WITHIN)?;
@@ -125,7 +125,7 @@ fn a_cluster_is_made_only_once() {
 
 /// As templates make them: every node has the same list, and a script on every machine creates the cluster.
 #[test]
-fn nodes_with_the_same_list_become_one_cluster_whoever_is_asked() {
+fn nodes_with_the_same_join_list_form_one_cluster_on_init_at_any_node() {
     Setup::new(3).run_unformed(|cluster| {
         let everybody: Vec<_> = cluster.nodes().iter().map(Node::listen).collect();
         for node in 0..3 {

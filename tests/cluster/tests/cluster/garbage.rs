@@ -52,7 +52,7 @@ fn probes() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn garbage_at_every_port_hurts_nobody() {
+fn garbage_at_every_port_leaves_the_cluster_healthy() {
     Setup::new(3).shards(2).run(|cluster| {
         write(&mut cluster.client(0)?, "a", 50)?;
         let before = cluster.process_ids().iter().map(|id| memory(*id)).collect::<Result<Vec<_>>>()?;

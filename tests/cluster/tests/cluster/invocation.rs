@@ -34,7 +34,7 @@ fn refused(arguments: &[&str], environment: &[(&str, &str)], says: &[&str]) -> R
 }
 
 #[test]
-fn a_wrong_flag_is_named_with_the_one_that_was_meant() -> Result<()> {
+fn an_unknown_flag_is_refused_with_a_suggestion() -> Result<()> {
     refused(&["start", "--client-lisen", "127.0.0.1:1"], &[], &["--client-lisen", "--client-listen"])?;
     refused(&["dev", "--prot", "1"], &[], &["--prot", "--port"])?;
     refused(&["strat"], &[], &["strat", "start"])?;
@@ -97,7 +97,7 @@ fn a_port_in_use_and_a_directory_that_is_none_are_named() -> Result<()> {
 }
 
 #[test]
-fn what_is_asked_for_goes_to_standard_output() -> Result<()> {
+fn requested_output_goes_to_stdout() -> Result<()> {
     for arguments in [
         &["--help"][..],
         &["--version"],

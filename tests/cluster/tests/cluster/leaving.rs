@@ -12,7 +12,7 @@ use crate::{
 const WAITING: usize = 500;
 
 #[test]
-fn a_client_that_goes_away_holds_up_nobody() {
+fn a_blocked_client_that_disconnects_is_released() {
     Setup::new(1).run(|cluster| {
         let mut other = cluster.client(0)?;
         other.call(&["SETRANGE", "big", "8000000", "x"])?;
@@ -34,7 +34,7 @@ fn a_client_that_goes_away_holds_up_nobody() {
 }
 
 #[test]
-fn what_is_pushed_behind_client_kill_is_not_handed_to_whoever_was_killed() {
+fn a_push_after_client_kill_is_not_delivered_to_the_killed_client() {
     Setup::new(1).run(|cluster| {
         let (mut waits, mut other) = (cluster.client(0)?, cluster.client(0)?);
         let id = waits.call(&["CLIENT", "ID"])?;
@@ -53,7 +53,7 @@ fn what_is_pushed_behind_client_kill_is_not_handed_to_whoever_was_killed() {
 }
 
 #[test]
-fn what_is_pushed_after_a_node_has_died_is_kept_for_others() {
+fn blocked_clients_of_a_dead_node_stop_consuming_pushed_elements() {
     Setup::new(3).run(|cluster| {
         let leader = leader_of_data(cluster)?;
         let dies = (leader + 1) % 3;

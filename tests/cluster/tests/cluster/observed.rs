@@ -27,7 +27,7 @@ fn slow(client: &mut Client) -> Result<Vec<String>> {
 }
 
 #[test]
-fn the_slow_log_has_what_transactions_and_blocked_clients_called() -> Result<()> {
+fn the_slow_log_includes_commands_of_transactions_and_blocked_clients() -> Result<()> {
     let dev = dev()?;
     let (mut client, mut other) = (dev.client()?, dev.client()?);
     for call in [
@@ -65,7 +65,7 @@ fn the_slow_log_has_what_transactions_and_blocked_clients_called() -> Result<()>
 }
 
 #[test]
-fn info_and_role_tell_who_follows() -> Result<()> {
+fn info_and_role_list_the_followers() -> Result<()> {
     let dev = dev()?;
     let mut client = dev.client()?;
     client.call(&["SET", "a", "1"])?;
@@ -108,7 +108,7 @@ fn info_counts_values_that_are_freed_in_the_background() -> Result<()> {
 }
 
 #[test]
-fn info_tells_how_long_keys_have_left_on_average_over_all_shards() -> Result<()> {
+fn info_reports_avg_ttl_over_all_shards() -> Result<()> {
     let dev = dev()?;
     let mut client = dev.client()?;
     client.call(&["SET", "stays", "v"])?;
@@ -131,7 +131,7 @@ fn fields(reply: &Value) -> Vec<(&str, &Value)> {
 }
 
 #[test]
-fn memory_is_told_apart_by_database_and_use() -> Result<()> {
+fn memory_stats_are_broken_down_by_database_and_use() -> Result<()> {
     let dev = dev()?;
     let mut client = dev.client()?;
     client.call(&["SET", "a", "1"])?;
@@ -154,7 +154,7 @@ fn memory_is_told_apart_by_database_and_use() -> Result<()> {
 }
 
 #[test]
-fn a_monitor_sees_what_scripts_call() -> Result<()> {
+fn monitor_shows_commands_called_by_scripts() -> Result<()> {
     let dev = dev()?;
     let (mut client, mut monitor) = (dev.client()?, dev.client()?);
     monitor.call(&["MONITOR"])?;
@@ -383,7 +383,7 @@ fn keys_that_are_looked_for_watched_and_waited_for_are_counted() -> Result<()> {
 }
 
 #[test]
-fn who_has_unblocked_a_client_finds_its_command_over_and_counted() -> Result<()> {
+fn client_unblock_returns_after_the_blocked_command_is_finished_and_counted() -> Result<()> {
     let dev = dev()?;
     let (mut client, mut other) = (dev.client()?, dev.client()?);
     let Value::Integer(id) = client.call(&["CLIENT", "ID"])? else {
@@ -411,7 +411,7 @@ fn who_has_unblocked_a_client_finds_its_command_over_and_counted() -> Result<()>
 }
 
 #[test]
-fn what_scripts_call_and_how_many_there_are_is_told() -> Result<()> {
+fn info_counts_commands_called_by_scripts_and_cached_scripts() -> Result<()> {
     let dev = dev()?;
     let mut client = dev.client()?;
     client.call(&["CONFIG", "RESETSTAT"])?;
@@ -478,7 +478,7 @@ fn waiting_for_replicas_can_be_ended() -> Result<()> {
 }
 
 #[test]
-fn debug_tells_how_a_value_is_stored() -> Result<()> {
+fn debug_object_reports_the_encoding() -> Result<()> {
     let dev = dev()?;
     let mut client = dev.client()?;
     client.call(&["SELECT", "3"])?;
@@ -493,7 +493,7 @@ fn debug_tells_how_a_value_is_stored() -> Result<()> {
 }
 
 #[test]
-fn a_client_that_says_nothing_keeps_no_room_for_what_it_may_send() -> Result<()> {
+fn the_query_buffer_of_an_idle_client_shrinks() -> Result<()> {
     let dev = dev()?;
     let (mut idle, mut asking) = (dev.client()?, dev.client()?);
     idle.call(&["CLIENT", "SETNAME", "idle"])?;

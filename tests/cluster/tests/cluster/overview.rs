@@ -55,7 +55,7 @@ fn agree(cluster: &Cluster, running: &[usize]) -> Result<()> {
 }
 
 #[test]
-fn every_process_learns_who_leads_shards_that_nobody_uses() {
+fn every_process_learns_the_leaders_of_idle_shards() {
     Setup::new(3).shards(6).cluster_clients().run(|cluster| {
         agree(cluster, &[0, 1, 2])?;
         for _ in 0..2 {

@@ -25,7 +25,7 @@ fn user(dev: &Dev, database: &str) -> Result<Client> {
 }
 
 #[test]
-fn a_database_lives_where_it_is_told_and_moves_when_that_changes() -> Result<()> {
+fn a_database_follows_its_placement_and_moves_when_that_changes() -> Result<()> {
     let dev = Dev::start(&["--regions", "fra,iad,sin", "--nodes", "9"])?;
     let unknown = dev.ask(&["db", "create", "shop", "--home", "mars"]);
     ensure!(unknown.is_err_and(|error| error.to_string().contains("only in fra, iad, sin")));

@@ -180,7 +180,7 @@ fn follow(addresses: &[SocketAddr], stop: &AtomicBool) -> Result<usize> {
 }
 
 #[test]
-fn nobody_is_sent_in_circles_while_leaders_and_slots_move() {
+fn redirects_do_not_loop_while_leaders_and_slots_move() {
     Setup::new(3).shards(3).cluster_clients().run(|cluster| {
         drop(clients(cluster)?);
         let addresses: Vec<SocketAddr> = cluster.nodes().iter().map(|node| node.cluster_listen()).collect();
@@ -273,7 +273,7 @@ fn a_listener_names_those_of_its_own_name() {
 
 /// Redis' own suite sets every setting to what it is.
 #[test]
-fn the_port_of_the_listener_can_be_set_to_what_it_is() {
+fn config_set_port_accepts_the_current_port_of_the_listener() {
     Setup::new(1).cluster_clients().run(|cluster| {
         let mut client = clients(cluster)?.remove(0);
         let port = cluster.nodes()[0].cluster_listen().port().to_string();

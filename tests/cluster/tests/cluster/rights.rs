@@ -93,7 +93,7 @@ fn try_every_command(cluster: &Cluster, application: &Application, may_list_keys
 }
 
 #[test]
-fn no_command_changes_who_a_connection_is_or_what_it_reaches() {
+fn no_command_changes_the_user_or_the_access_of_a_connection() {
     Setup::new(1).http().run(|cluster| {
         db(cluster, &["create", "team"])?;
         let [writer, reader] = Application::pair(cluster, "team")?;

@@ -19,7 +19,7 @@ fn step(client: &mut Client, scan: &[&str], cursor: &str) -> Result<(String, Vec
 }
 
 #[test]
-fn a_scan_returns_what_stays_while_leaders_change_and_keys_come_and_go() {
+fn a_scan_returns_all_stable_keys_during_failovers_and_key_churn() {
     Setup::new(3).shards(2).run(|cluster| {
         let mut client = cluster.client(0)?;
         let stays: BTreeSet<String> = (0..KEYS).map(|number| format!("stays:{number}")).collect();

@@ -37,7 +37,7 @@ fn http(address: SocketAddr, path: &str, header: &str) -> Result<String> {
 }
 
 #[test]
-fn no_log_and_no_command_tells_a_password() -> Result<()> {
+fn no_log_and_no_command_reveals_a_password() -> Result<()> {
     let mut addresses = Addresses::new()?;
     let web = addresses.take();
     let setup = Setup::new(1).setting(&format!("http_listen = \"{web}\"")).setting("audit = \"all\"");
@@ -180,7 +180,7 @@ fn a_password_is_given_without_others_seeing_it() -> Result<()> {
 }
 
 #[test]
-fn whoever_guesses_passwords_is_slowed() {
+fn repeated_failed_logins_are_throttled() {
     Setup::new(1).run(|cluster| {
         let mut client = cluster.client(0)?;
         client.call(&["ACL", "SETUSER", "bob", "on", ">right"])?;

@@ -180,7 +180,7 @@ fn after_a_restart_no_shard_waits_for_another_to_replay_its_log() {
 
 /// The threads that run commands have heartbeats to send too, and here every node has only one.
 #[test]
-fn what_takes_long_costs_no_leader() {
+fn slow_commands_cause_no_election() {
     Setup::new(3).shards(2).setting("threads = 1").run(|cluster| {
         let mut client = cluster.client(0)?;
         write(&mut client, "key", 150_000)?;

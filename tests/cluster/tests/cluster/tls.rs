@@ -221,7 +221,7 @@ fn certificates_change_while_clients_are_busy() {
 }
 
 #[test]
-fn clients_with_and_without_tls_are_told_apart() {
+fn tls_and_plaintext_clients_are_distinguished() {
     Setup::new(1).run(|cluster| {
         let ours = with_listeners(cluster, false)?;
         let [plain, tls, https] = addresses(cluster);

@@ -93,7 +93,7 @@ fn tokens_of_the_first_database_warn_of_their_rights_and_leave_its_password_alon
 }
 
 #[test]
-fn a_restore_revives_no_token_unless_it_is_told_to() -> Result<()> {
+fn a_restore_revives_tokens_only_on_request() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = folder.path().to_str().context("a path")?;
     Setup::new(1).run(|cluster| {

@@ -206,7 +206,7 @@ fn optimistic_counters_lose_nothing_while_their_leader_goes() {
 }
 
 #[test]
-fn whoever_waits_for_idle_entries_gets_them_when_they_are() {
+fn a_blocked_claim_gets_entries_once_they_are_idle() {
     const IDLE: Duration = Duration::from_millis(300);
     Setup::new(1).run(|cluster| {
         let (mut client, mut other) = (cluster.client(0)?, cluster.client(0)?);

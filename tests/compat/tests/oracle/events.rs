@@ -90,7 +90,7 @@ fn events(client: &mut Client, subscriber: &mut Client) -> Vec<String> {
 }
 
 #[test]
-fn redis_tells_the_same_events() {
+fn redis_emits_the_same_keyspace_events() {
     let Some(redis) = Redis::start() else { return };
     let mut differences = Vec::new();
     each(|spec, path, text| {

@@ -110,7 +110,7 @@ fn passwords_are_only_known_by_their_hashes() {
 }
 
 #[test]
-fn keys_need_what_the_command_does_with_them() {
+fn key_permissions_follow_the_access_flags_of_the_command() {
     let bob = user(&["+@all", "%R~r*", "%W~w*"]);
     assert_eq!(asks(&bob, "get r"), Ok(()));
     assert_eq!(asks(&bob, "set w 1"), Ok(()));

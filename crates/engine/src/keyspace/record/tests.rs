@@ -65,7 +65,7 @@ fn a_blob_is_padded_with_zeros() {
 }
 
 #[test]
-fn what_is_noted_of_uses_is_kept_apart() {
+fn access_metadata_survives_overwrite_and_rename_but_not_copy() {
     let mut record = Record::string(b"key", b"abc", StringForm::Text, Some(4));
     record.set_used(0x67_89ab);
     assert_eq!(record.used(), 0x67_89ab);

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_written_the_same_is_a_double() {
+    fn only_text_that_round_trips_is_stored_as_a_double() {
         for (text, kept) in [
             ("20.5", Some(20.5)),
             ("1.0", Some(1.0)),

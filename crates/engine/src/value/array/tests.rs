@@ -98,7 +98,7 @@ proptest! {
 
     /// A ring holds the most recently written elements, regardless of its earlier sizes.
     #[test]
-    fn a_ring_keeps_what_was_written_last(writes in prop::collection::vec((1..9_u64, 1..6_usize), 1..20)) {
+    fn a_ring_keeps_the_most_recent_elements(writes in prop::collection::vec((1..9_u64, 1..6_usize), 1..20)) {
         let (mut ring, mut written, mut number) = (Array::default(), Vec::new(), 0);
         for (size, count) in writes {
             ring.fit_ring(size);
@@ -121,7 +121,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_not_there_takes_no_memory() {
+fn gaps_in_a_sparse_array_take_no_memory() {
     let mut array = Box::<Array>::default();
     array.set(0, b"a");
     let near = array.heap_size().in_test();

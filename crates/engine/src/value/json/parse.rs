@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_json_is_refused() {
+    fn invalid_json_is_refused() {
         for (text, fault) in [
             ("", "EOF while parsing a value at line 1 column 0"),
             ("x", "expected value at line 1 column 1"),

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_nobody_wants_is_cut_off() {
+    fn output_beyond_the_size_limit_is_truncated() {
         let indent = [b' '; 1000];
         let layout = Layout { indent: &indent, bytes_max: 5000, ..Layout::default() };
         let length = written(&format!("[{}0]", "[[1],{\"a\":2}],".repeat(1000)), &layout).len();

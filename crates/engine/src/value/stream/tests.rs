@@ -136,7 +136,7 @@ fn stream_of(count: u64) -> Stream {
 }
 
 #[test]
-fn what_a_group_needs_stays_if_it_is_to() {
+fn acked_trimming_keeps_entries_that_a_group_has_not_acknowledged() {
     let mut stream = stream_of(20);
     stream.make_group(b"g", ConsumerGroup::new(StreamId::MIN, None));
     let (owner, _) = stream.change_group(b"g", |group| group.find_or_make(b"c", 1)).expect("made");

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_shown_as_such() {
+    fn unknown_values_are_shown_as_unknown() {
         let replica = |leader, lag| ReplicaSummary {
             node: 2,
             state: ReplicaHealth::Unknown,

@@ -279,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_is_what_prometheus_reads() {
+    fn metrics_use_the_prometheus_text_format() {
         let mut samples = Samples::default();
         samples.add(Metric::Clients, &[&"sh\"op"], 3);
         samples.add(Metric::ClockOffset, &[&1], -0.25);

@@ -39,7 +39,7 @@ fn read(name: &str) -> String {
 }
 
 #[test]
-fn the_page_is_what_the_table_says() {
+fn the_metrics_page_matches_the_table() {
     let page = page();
     if std::env::var_os("MERIDIAN_BLESS").is_some() {
         fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE), &page).unwrap();

@@ -100,7 +100,7 @@ fn a_lost_node_is_replaced_by_one_that_holds_nothing() {
 }
 
 #[test]
-fn a_lost_node_that_nobody_can_replace_keeps_its_place() {
+fn a_lost_node_without_a_replacement_stays_a_voter() {
     let mut map = cluster(3, 2, 3);
     let mut known = without(&map, &[3]);
     heal(&mut map, &mut known);
@@ -147,7 +147,7 @@ fn a_dead_node_can_be_taken_out_without_another_in_its_place() {
 }
 
 #[test]
-fn nobody_leaves_while_the_rest_could_not_go_on() {
+fn a_leaving_voter_stays_while_the_rest_would_lack_a_quorum() {
     let mut map = cluster(3, 1, 3);
     map.nodes.get_mut(&NodeId(3)).unwrap().state = NodeState::Leaving;
     // Node 2 is silent, and node 1 alone is no majority of the two that would remain.

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_piece_takes_little_memory_whatever_is_said_to_follow() {
+    fn a_small_piece_allocates_little_regardless_of_the_announced_length() {
         let mut arriving = RequestAssembler::default();
         assert_eq!(joined(&mut arriving, piece(1, 1, b"abc", PART_BYTES as u64 - 3)), None);
         assert!(arriving.0[&1].commands.capacity() < 1024);

@@ -116,7 +116,7 @@ mod tests {
     const MB: u64 = 1 << 20;
 
     #[test]
-    fn a_snapshot_of_what_was_deleted_since_makes_room_although_the_log_is_short() {
+    fn a_snapshot_after_deletions_frees_space_although_the_log_is_short() {
         assert_eq!(excess(MB / 10, 10 * MB, 2 * MB), Some(8 * MB + MB / 10));
         assert_eq!(excess(MB / 10, 10 * MB, 9 * MB), None, "not much would be gained");
         assert_eq!(excess(10 * MB, 0, 2 * MB), Some(8 * MB), "there is no snapshot yet");

@@ -66,7 +66,7 @@ fn pieces(planned: &Replanned) -> Vec<(usize, Vec<String>)> {
 // `a` is in slot 15495, `b` in 3300.
 
 #[test]
-fn what_has_one_shard_still_goes_there_as_it_is() {
+fn single_shard_commands_are_forwarded_unchanged() {
     let commands = [record(EngineCommand::Get, &[b"a"]), record(EngineCommand::Mget, &[b"a", b"b"])].concat();
     let planned = replan(&commands, &table(1), SHOP).unwrap();
     assert_eq!((planned.only_link(), planned.parts()), (Some(0), 1));
@@ -104,7 +104,7 @@ fn commands_are_cut_up_and_their_replies_put_together() {
 }
 
 #[test]
-fn what_is_about_all_keys_stands_for_the_replies_of_all() {
+fn a_replanned_whole_keyspace_reply_supersedes_those_of_other_shards() {
     let mut planned = replan(&record(EngineCommand::Dbsize, &[]), &table(3), SHOP).unwrap();
     assert_eq!(planned.parts(), 3);
     planned.take_parts();
@@ -136,7 +136,7 @@ fn transactions_stay_whole_or_are_refused() {
 }
 
 #[test]
-fn scans_and_scripts_are_told_the_slots_of_their_new_shard() {
+fn scans_and_scripts_get_the_slot_range_of_their_new_shard() {
     let commands = [
         record(EngineCommand::Scan, &[b"16383", b"0", b"COUNT", b"5"]),
         record(EngineCommand::Eval, &[b"!0-16383|what he may", b"return 1", b"1", b"b"]),

@@ -89,7 +89,7 @@ fn damage_with_a_later_batch_behind_it_is_refused() {
 }
 
 #[test]
-fn what_a_torn_batch_left_behind_a_hole_never_comes_back() {
+fn records_behind_a_hole_in_a_torn_batch_never_reappear() {
     let (whole, ends) = few_batches();
     // The last batch loses its first record, but not its second.
     let mut torn = whole.clone();
@@ -153,7 +153,7 @@ fn an_entry_damaged_while_the_log_is_open_is_an_error_and_not_data() {
 }
 
 #[test]
-fn what_is_cut_is_counted() {
+fn recovery_counts_truncated_bytes() {
     let (whole, ends) = few_batches();
     let cut_bytes = |bytes: &[u8]| {
         let recovered = recover::recover(&*disk_with(1, bytes).mount(), Path::new(DIRECTORY)).unwrap();

@@ -24,7 +24,7 @@ fn after_a_failed_sync_everyone_gets_the_error_for_ever() {
 }
 
 #[test]
-fn what_a_failed_sync_has_lost_is_not_found_in_memory_after_a_restart() {
+fn data_lost_by_a_failed_sync_is_not_recovered_from_the_page_cache() {
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
         let log = open_with(&disk, small()).unwrap();
@@ -47,7 +47,7 @@ fn what_a_failed_sync_has_lost_is_not_found_in_memory_after_a_restart() {
 }
 
 #[test]
-fn a_full_disk_is_told_before_it_hurts_and_by_its_kind_when_it_does() {
+fn a_full_disk_fails_appends_with_storage_full_and_the_log_recovers() {
     let disk = SimDisk::new(1);
     let log = open_with(&disk, small()).unwrap();
     assert!(log.has_room());
@@ -87,7 +87,7 @@ fn the_log_says_when_the_next_segment_has_no_room_and_when_it_has_again() {
 }
 
 #[test]
-fn what_a_killed_process_had_not_synced_is_durable_once_it_was_found() {
+fn unsynced_entries_of_a_killed_process_are_durable_once_recovered() {
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
         let log = open_with(&disk, small()).unwrap();
@@ -109,7 +109,7 @@ fn what_a_killed_process_had_not_synced_is_durable_once_it_was_found() {
 }
 
 #[test]
-fn a_small_disk_has_small_segments_and_what_is_purged_can_be_used_again() {
+fn a_small_disk_has_small_segments_and_purged_space_is_reused() {
     const CAPACITY: u64 = 32 << 20;
     let disk = SimDisk::new(1);
     disk.set_capacity(Some(CAPACITY));

@@ -87,7 +87,7 @@ fn groups_that_lag_do_not_keep_old_segments() {
 }
 
 #[test]
-fn a_large_idle_group_is_moved_when_the_log_grows_much_longer_than_what_matters() {
+fn a_large_idle_group_is_moved_when_the_log_far_exceeds_its_live_data() {
     let disk = SimDisk::new(1);
     let log = open_with(&disk, small()).unwrap();
     let idle: Vec<LogEntry> = (1..=20).map(|index| entry(index, 1, &[7; 300])).collect();

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_small_goes_between_two_large_appends_and_keeps_its_groups_order() {
+    fn small_writes_go_between_large_appends_and_keep_their_order_per_group() {
         const LARGE: usize = 5 << 20;
         let mut waiting: VecDeque<Op> =
             [vote(1, LARGE), vote(2, LARGE), vote(3, 10), vote(2, 10), vote(4, 10), vote(3, 20)].into();

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn dots_stand_for_what_differs() {
+    fn an_ellipsis_matches_any_text() {
         let is = |expected: &[&str], lines: &[&str]| {
             matches(&expected.iter().map(|line| (*line).to_owned()).collect::<Vec<_>>(), lines)
         };

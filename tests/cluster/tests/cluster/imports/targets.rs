@@ -88,7 +88,7 @@ fn limits_of_the_target_only_slow_an_import_down() -> Result<()> {
 }
 
 #[test]
-fn real_servers_take_what_they_can_and_the_other_keys_are_named() -> Result<()> {
+fn export_to_real_servers_copies_supported_keys_and_lists_the_rest() -> Result<()> {
     let dev = Dev::start(&["--nodes", "1"])?;
     let (mut client, here) = (dev.client()?, format!("redis://{}", dev.said("clients")?));
     client.call(&["EVAL", FILL, "0"])?;

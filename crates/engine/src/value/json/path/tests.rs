@@ -24,7 +24,7 @@ fn found(document: &str, path: &str) -> String {
 }
 
 #[test]
-fn paths_select_what_they_say() {
+fn paths_select_the_expected_values() {
     for (path, result) in [
         ("$.store.bicycle.color", r#""red""#),
         ("$['store']['bicycle'][\"color\"]", r#""red""#),
@@ -97,7 +97,7 @@ fn a_legacy_path_is_known_by_its_beginning() {
 }
 
 #[test]
-fn what_is_no_path_is_refused() {
+fn invalid_paths_are_refused() {
     for text in [
         "",
         "$.",
