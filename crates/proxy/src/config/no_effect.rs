@@ -65,8 +65,8 @@ pub(super) const NO_EFFECT: &[NoEffectGroup] = &[
         ],
     },
     NoEffectGroup {
-        why: "Persistence uses Raft snapshots instead of `dump.rdb`. They are triggered by the size of the log and \
-              always have a checksum.",
+        why: "Persistence uses Raft snapshots instead of `dump.rdb`. They are triggered by the size of the log, \
+              from 128 MiB on, and always have a checksum.",
         settings: &[
             stored("save", "", ValueShape::SavePoints),
             constant("dbfilename", "dump.rdb"),
