@@ -272,9 +272,9 @@ settings! {
     skip_entries: Vec<EntryName> = Vec::new();
 
     /// How long replication to followers that the quorum does not need may be delayed, to batch messages and syncs.
-    /// 10ms saves up to a quarter of the CPU time of unpipelined writes; 0 sends entries immediately [default: 0ms]
+    /// That saves CPU time; 0 sends all entries immediately [default: 10ms]
     #[arg(value_name = "DURATION")]
-    surplus_delay: DurationSetting = DurationSetting(std::time::Duration::ZERO);
+    surplus_delay: DurationSetting = DurationSetting(meridian_raft::SURPLUS_DELAY);
 
     /// Replace a node that has been unresponsive for this long; 0 disables it. Must be the same on all nodes [default:
     /// 5m]

@@ -1,7 +1,7 @@
-//! Optionally delays and batches replication to the followers that the quorum does not need.
+//! Delays and batches replication to the followers that the quorum does not need.
 //!
 //! A write waits only for the fastest followers that form a majority with the leader. The others cost just as much: a
-//! message, a sync and an acknowledgement per entry. With a delay configured, the leader chooses the fast followers at
+//! message, a sync and an acknowledgement per entry. Unless the delay is zero, the leader chooses the fast followers at
 //! every heartbeat and holds back entries for the rest until the delay is over. A write is still on the disks of a
 //! majority before it is acknowledged.
 //!

@@ -53,6 +53,8 @@ pub type RaftServer = RaftServiceServer<RaftPeerService>;
 
 /// The default log size at which a replica takes a snapshot.
 pub const SNAPSHOT_LOG_BYTES: u64 = 128 << 20;
+/// The default delay of replication to followers that the quorum does not need.
+pub const SURPLUS_DELAY: Duration = Duration::from_millis(10);
 /// The default rate limit for sending a snapshot.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 << 20;
 /// How often a leader that has to step down looks for a transfer target.
@@ -108,7 +110,7 @@ impl HostOptions {
             timing: Timing::default(),
             snapshot_log_bytes: SNAPSHOT_LOG_BYTES,
             snapshot_bytes_per_second: SNAPSHOT_BYTES_PER_SECOND,
-            surplus_delay: Duration::ZERO,
+            surplus_delay: SURPLUS_DELAY,
             skipped: BTreeSet::new(),
             applying: Applying::default(),
         }

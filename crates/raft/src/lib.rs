@@ -41,7 +41,7 @@ pub use applying::Applying;
 pub use bootstrap::bootstrap_closed;
 pub use error::{BootstrapError, LeaderTransferError, MembershipError, OpenReplicaError, ProposeError};
 pub use group::{Group, GroupStatus, Leadership, ProposalCallback, Role};
-pub use host::{HostOptions, RaftHost, RaftServer, SNAPSHOT_LOG_BYTES};
+pub use host::{HostOptions, RaftHost, RaftServer, SNAPSHOT_LOG_BYTES, SURPLUS_DELAY};
 pub use link::AddressBook;
 pub use machine::{ProposalReply, SnapshotSource, StateMachine};
 pub use recover::force_single_voter;

@@ -141,9 +141,9 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// How long entries may wait for followers that no majority needs: in every third scenario they do.
+    /// How long entries may wait for followers that no majority needs: by default they do, and in every third scenario they do not.
     pub fn surplus_delay(&self) -> Duration {
-        if self.seed % 3 == 1 { Duration::from_millis(10) } else { Duration::ZERO }
+        if self.seed % 3 == 2 { Duration::ZERO } else { meridian_raft::SURPLUS_DELAY }
     }
 
     /// Whether the budget of an entry is so small that shards defer commands all the time: in every fifth scenario.

@@ -87,7 +87,7 @@ impl Nodes {
             secrets: Secrets::default(),
             limits: LogLimits::default(),
             skipped: Default::default(),
-            surplus_delay: Duration::ZERO,
+            surplus_delay: meridian_raft::SURPLUS_DELAY,
             replace_after: None,
             rebalance_after: None,
             audit: Default::default(),

@@ -34,6 +34,37 @@ const WINDOW_REQUESTS: usize = 256;
 /// No further request is sent while this many bytes are in flight. The last one may exceed it.
 const WINDOW_BYTES: usize = 8 << 20;
 
+/// Followers that serve no reads learn of commits at most this often while entries flow, so that they apply several at
+/// once. No client waits for that.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(5);
+/// They also learn of commits after this many bytes of entries, so that applying them delays no acknowledgement for long.
+const COMMIT_INTERVAL_BYTES: usize = 16 << 10;
+
+/// Decides which commit index the requests of a session carry.
+#[derive(Default)]
+struct CommitAnnouncer {
+    /// The commit index that was last announced, and when.
+    announced: Option<(Option<LogId>, Instant)>,
+    /// Bytes of entries sent since then.
+    bytes: usize,
+}
+
+impl CommitAnnouncer {
+    /// The commit index for a request with `bytes` bytes of entries: `committed` if it is due, otherwise the previous one.
+    fn next(&mut self, committed: Option<LogId>, bytes: usize, now: Instant) -> Option<LogId> {
+        self.bytes += bytes;
+        match self.announced {
+            Some((previous, at)) if now < at + COMMIT_INTERVAL && self.bytes < COMMIT_INTERVAL_BYTES => {
+                previous
+            }
+            _ => {
+                *self = CommitAnnouncer { announced: Some((committed, now)), bytes: 0 };
+                committed
+            }
+        }
+    }
+}
+
 /// A request that was not answered yet.
 struct InFlightAppend {
     sequence: u64,
@@ -77,6 +108,7 @@ pub(crate) struct ReplicationSession<S> {
     ended: bool,
     /// When entries were last sent.
     last_entries_at: Option<Instant>,
+    commits: CommitAnnouncer,
     /// Wakes the session when entries that are held back are due.
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
 }
@@ -103,6 +135,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
             sequence: 0,
             ended: false,
             last_entries_at: None,
+            commits: CommitAnnouncer::default(),
             timer: None,
         }
     }
@@ -111,25 +144,27 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
         self.pending.len() < WINDOW_REQUESTS && self.pending_bytes < WINDOW_BYTES
     }
 
-    fn attach(&mut self) -> Option<&AttachedLink> {
-        if self.attached.is_none() {
-            let link = self.peer.link()?;
-            let id = self.peer.next_session();
-            let answers = link.register(id)?;
-            self.attached = Some(AttachedLink { link, answers, id });
-        }
-        self.attached.as_ref()
+    /// Registers with the link to the peer. `None` if it is down.
+    fn attach(&self) -> Option<AttachedLink> {
+        let link = self.peer.link()?;
+        let id = self.peer.next_session();
+        let answers = link.register(id)?;
+        Some(AttachedLink { link, answers, id })
     }
 
     /// Sends a request. Returns false if the link is down.
     fn send(&mut self, request: AppendRequest) -> bool {
         let (shard, lease_ms, heartbeat) = (self.shard, self.timeouts.timing().lease_ms(), self.heartbeat);
         let sequence = self.sequence + 1;
-        let Some(attached) = self.attach() else {
+        if self.attached.is_none() {
+            self.attached = self.attach();
+        }
+        let Some(attached) = &self.attached else {
             return false;
         };
+        let serves_reads = attached.link.is_read(shard);
         let is_commit_only = !heartbeat && sequence > 1 && request.entries.is_empty();
-        if is_commit_only && !attached.link.is_read(shard) {
+        if is_commit_only && !serves_reads {
             // This follower serves no reads, so the commit index can wait for the next entries or heartbeat.
             return true;
         }
@@ -142,18 +177,22 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let entries: Vec<_> = request.entries.into_iter().map(wire::entry_to_wire).collect();
         let bytes = entries.iter().map(entry_bytes).sum();
+        let sent_at = Moment::now();
+        let committed = match heartbeat || serves_reads {
+            true => request.leader_commit,
+            false => self.commits.next(request.leader_commit, bytes, sent_at.instant),
+        };
         let wire = pb::AppendRequest {
             shard,
             session: attached.id,
             sequence,
             vote: Some(wire::vote_to_wire(&request.vote)),
             previous: previous.as_ref().map(wire::position_to_wire),
-            committed: request.leader_commit.as_ref().map(wire::position_to_wire),
+            committed: committed.as_ref().map(wire::position_to_wire),
             entries,
             partial: false,
             lease_ms,
         };
-        let sent_at = Moment::now();
         if !attached.link.send(OutgoingAppend { request: wire, urgency, bytes, started: false }) {
             return false;
         }
@@ -290,5 +329,23 @@ impl<S: Stream<Item = AppendRequest> + Unpin> Stream for ReplicationSession<S> {
             return Poll::Ready(None);
         }
         Poll::Pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commits_are_announced_after_an_interval_or_enough_bytes() {
+        let (mut commits, start) = (CommitAnnouncer::default(), Instant::now());
+        let mut next = |index, bytes, after| {
+            commits.next(Some(wire::log_id(1, index)), bytes, start + after).map(|id| id.index())
+        };
+        assert_eq!(next(1, 100, Duration::ZERO), Some(1));
+        assert_eq!(next(2, 100, COMMIT_INTERVAL / 2), Some(1));
+        assert_eq!(next(3, 100, COMMIT_INTERVAL), Some(3));
+        assert_eq!(next(4, COMMIT_INTERVAL_BYTES - 1, COMMIT_INTERVAL), Some(3));
+        assert_eq!(next(5, 1, COMMIT_INTERVAL), Some(5));
     }
 }

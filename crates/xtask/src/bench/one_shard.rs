@@ -17,7 +17,7 @@ use super::{
 
 /// The clusters: what the names of their rows end with, and their setting.
 const CLUSTERS: [(&str, &str); 2] =
-    [("", "surplus_delay = \"0ms\""), (", surplus_delay 10ms", "surplus_delay = \"10ms\"")];
+    [("", "surplus_delay = \"10ms\""), (", surplus_delay 0ms", "surplus_delay = \"0ms\"")];
 /// Requests per second against the peer, and microseconds of CPU for each.
 const GOALS: [(Workload, Goal, Goal); 2] = [
     (Workload::set(1, 1), Goal::at_least(1.0, 1.25), Goal::at_most(620.0, 400.0)),

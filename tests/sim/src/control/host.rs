@@ -78,7 +78,7 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
         secrets: Secrets::default(),
         limits: LogLimits { segment_bytes: 64 << 10, cache_bytes: 64 << 10, snapshot_log_bytes: 8 << 10 },
         skipped: Default::default(),
-        surplus_delay: Duration::ZERO,
+        surplus_delay: meridian_raft::SURPLUS_DELAY,
         replace_after: Some(REPLACE_AFTER),
         rebalance_after: None,
         audit: Default::default(),

@@ -124,7 +124,7 @@ impl DevMachine {
             secrets: Secrets::default(),
             limits: LogLimits::default(),
             skipped: BTreeSet::new(),
-            surplus_delay: Duration::ZERO,
+            surplus_delay: meridian_raft::SURPLUS_DELAY,
             replace_after: Some(REPLACE_AFTER),
             rebalance_after: Some(REBALANCE_AFTER),
             audit: self.place.audit.clone(),
