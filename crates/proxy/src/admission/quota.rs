@@ -23,8 +23,8 @@ use crate::transaction::Transaction;
 pub(crate) enum QuotaRole {
     /// An ordinary command, which can be refused on its own.
     Alone,
-    /// A command that changes how later commands run. Rate limits never refuse it, because the rest of a pipeline
-    /// would then run in the wrong mode.
+    /// A command that changes how later commands run, or finds the master. Rate limits never refuse it, because the
+    /// rest of a pipeline would then run in the wrong mode, or the client could not fail over.
     Setup,
     /// A command that continues an admitted transaction. It may use a second burst, which later commands have to wait
     /// out.
@@ -56,7 +56,13 @@ impl QuotaRole {
                 | C::ClientReply
                 | C::ClientTracking
                 | C::ClientCaching
-                | C::ClientNoTouch,
+                | C::ClientNoTouch
+                | C::SentinelGetMasterAddrByName
+                | C::SentinelMaster
+                | C::SentinelSentinels
+                | C::SentinelReplicas
+                | C::SentinelSlaves
+                | C::SentinelMasters,
             ) if transaction.is_none() => QuotaRole::Setup,
             _ => QuotaRole::Alone,
         }
