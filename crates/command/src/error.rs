@@ -675,6 +675,9 @@ impl ReplyError {
     /// The shard had no leader until the command's deadline. Nothing was applied, so a retry is safe.
     pub const NOT_APPLIED_NO_LEADER: ReplyError =
         ReplyError::new(not_applied!("CLUSTERDOWN The shard of the key has no leader now"));
+    /// The command was waiting behind one that has timed out.
+    pub const NOT_APPLIED_BEHIND_TIMEOUT: ReplyError =
+        ReplyError::new(not_applied!("CLUSTERDOWN An earlier command of this connection has timed out"));
     /// The disk of the shard's leader, or the disks of most of its followers, have no space for more writes.
     pub const DISK_FULL: ReplyError =
         ReplyError::new(not_applied!("MISCONF No space left on the disk of the shard's leader"));

@@ -48,6 +48,7 @@ macro_rules! commands {
             pub const ALL: &'static [$name] = &[$($name::$variant),+];
 
             /// The row of this command.
+            #[inline]
             pub const fn spec(self) -> &'static CommandSpec {
                 match self { $($name::$variant => { const ROW: CommandSpec = $row; &ROW }),+ }
             }
@@ -590,6 +591,7 @@ pub enum Command {
 
 impl Command {
     /// The command's row in the table.
+    #[inline]
     pub const fn spec(self) -> &'static CommandSpec {
         match self {
             Command::Engine(command) => command.spec(),

@@ -45,9 +45,9 @@ pub(crate) fn response(status: StatusCode, kind: HeaderValue, body: Body) -> Res
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, kind);
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
-    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(SYNC_TOKEN));
+    headers.insert(CACHE_CONTROL, const { HeaderValue::from_static("no-store") });
+    headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, const { HeaderValue::from_static("*") });
+    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, const { HeaderValue::from_static(SYNC_TOKEN) });
     response
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn results(status: StatusCode, mut results: JsonResults) -> Response<
 
 /// A response whose body is already serialized JSON.
 pub(crate) fn json(status: StatusCode, text: Vec<u8>) -> Response<Body> {
-    response(status, HeaderValue::from_static("application/json"), whole(text))
+    response(status, const { HeaderValue::from_static("application/json") }, whole(text))
 }
 
 /// A response with a raw binary body.

@@ -26,6 +26,15 @@ const STRING_BYTES: usize = 3 << 14;
 
 /// Writes `text` as a JSON string, replacing invalid UTF-8.
 pub(crate) fn string(text: &[u8], out: &mut Vec<u8>) {
+    // Without an early exit, the compiler checks many bytes at once.
+    let is_plain =
+        |all: bool, byte: &u8| all & (b' '..=b'~').contains(byte) & (*byte != b'"') & (*byte != b'\\');
+    if text.iter().fold(true, is_plain) {
+        out.push(b'"');
+        out.extend_from_slice(text);
+        out.push(b'"');
+        return;
+    }
     let text = String::from_utf8_lossy(text);
     serde_json::to_writer(out, &*text).expect("a buffer takes everything");
 }

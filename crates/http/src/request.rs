@@ -89,6 +89,11 @@ const ONE: &str = r#"["SET","key","value"]"#;
 const MANY: &str = r#"[["SET","key","value"],["GET","key"]]"#;
 
 impl RequestCommands {
+    /// An empty list with room for the words in a JSON body.
+    fn for_body(body: &[u8]) -> RequestCommands {
+        RequestCommands { calls: Calls::with_capacity(body.len()), answered: BTreeMap::new() }
+    }
+
     /// The number of commands, including those answered locally.
     pub(crate) fn len(&self) -> usize {
         self.calls.len() + self.answered.len()
@@ -162,7 +167,7 @@ impl RequestCommands {
         if words.is_empty() {
             return Err(MalformedBody::new("it is empty", ONE));
         }
-        let mut commands = RequestCommands::default();
+        let mut commands = RequestCommands::for_body(body);
         commands.read(&words, largest_word);
         Ok(commands)
     }
@@ -177,7 +182,7 @@ impl RequestCommands {
         if let Some(place) = all.iter().position(Vec::is_empty) {
             return Err(MalformedBody::new(format!("command {}: it is empty", place + 1), MANY));
         }
-        let mut commands = RequestCommands::default();
+        let mut commands = RequestCommands::for_body(body);
         for words in &all {
             commands.read(words, largest_word);
         }

@@ -168,9 +168,9 @@ async fn serve(accepted: Accepted, peer: Arc<HttpConnection>, drain: Cancellatio
     builder.http1().header_read_timeout(None).half_close(true);
     builder.http2().timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL);
     let asked = Arc::clone(&peer);
-    // Box the future, so that it takes memory only during a request: hyper reserves its size for the life of the
+    // The future is boxed, so that it takes memory only during a request: hyper reserves its size for the life of the
     // connection.
-    let service = service_fn(move |request| Arc::clone(&asked).answer(request).boxed());
+    let service = service_fn(move |request| Arc::clone(&asked).answer(request));
     let mut connection =
         pin!(builder.serve_connection(TokioIo::new(HangupDetector::new(stream, Arc::clone(&peer))), service));
     let ended = tokio::select! {

@@ -7,13 +7,14 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::{Bytes, BytesMut};
+use futures_util::{FutureExt, future::BoxFuture};
 use http::{
-    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version,
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version,
     header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, EXPECT},
     request::Parts,
 };
 use http_body_util::{BodyExt, Either};
-use hyper::body::Incoming;
+use hyper::body::{Frame, Incoming};
 use meridian_command::ReplyError;
 use meridian_proxy::{BufferLease, CallError, Caller, Calls, LoginOutcome, ProcessSettings};
 use meridian_rt::blocking;
@@ -60,18 +61,46 @@ enum ReplyFormat {
     Resp,
 }
 
+/// The first value of each non-standard header of a request.
+#[derive(Clone, Copy, Default)]
+struct ApiHeaders<'h> {
+    session_token: Option<&'h HeaderValue>,
+    consistency: Option<&'h HeaderValue>,
+    idempotency_key: Option<&'h HeaderValue>,
+    encoding: Option<&'h HeaderValue>,
+    response_format: Option<&'h HeaderValue>,
+}
+
+impl ApiHeaders<'_> {
+    /// Finds them in one pass, which is several times cheaper than hashing each name.
+    fn of(headers: &HeaderMap) -> ApiHeaders<'_> {
+        let mut found = ApiHeaders::default();
+        for (name, value) in headers {
+            let field = match name.as_str() {
+                SYNC_TOKEN => &mut found.session_token,
+                CONSISTENCY => &mut found.consistency,
+                IDEMPOTENCY_KEY => &mut found.idempotency_key,
+                "upstash-encoding" => &mut found.encoding,
+                "upstash-response-format" => &mut found.response_format,
+                _ => continue,
+            };
+            field.get_or_insert(value);
+        }
+        found
+    }
+}
+
 impl ReplyFormat {
-    fn of(headers: &HeaderMap) -> Result<ReplyFormat, &'static [u8]> {
-        let is = |name: &str, value: &str| {
-            headers.get(name).is_some_and(|given| given.as_bytes().eq_ignore_ascii_case(value.as_bytes()))
+    fn of(headers: &ApiHeaders<'_>) -> Result<ReplyFormat, &'static [u8]> {
+        let is = |given: Option<&HeaderValue>, value: &str| {
+            given.is_some_and(|given| given.as_bytes().eq_ignore_ascii_case(value.as_bytes()))
         };
         let strings =
-            if is("upstash-encoding", "base64") { StringEncoding::Base64 } else { StringEncoding::Text };
-        let name = "upstash-response-format";
-        if !headers.contains_key(name) || is(name, "json") {
+            if is(headers.encoding, "base64") { StringEncoding::Base64 } else { StringEncoding::Text };
+        if headers.response_format.is_none() || is(headers.response_format, "json") {
             return Ok(ReplyFormat::Json(strings));
         }
-        match (is(name, "resp2"), strings) {
+        match (is(headers.response_format, "resp2"), strings) {
             (true, StringEncoding::Text) => Ok(ReplyFormat::Resp),
             (true, StringEncoding::Base64) => {
                 Err(b"ERR Upstash-Encoding is for JSON: leave it out with Upstash-Response-Format: resp2")
@@ -82,61 +111,68 @@ impl ReplyFormat {
 }
 
 impl HttpConnection {
-    /// Answers a request.
-    pub(crate) async fn answer(
+    /// Answers a request. The future is allocated and copied for each request, so its rare branches are boxed.
+    pub(crate) fn answer(
         self: Arc<HttpConnection>,
         request: Request<Incoming>,
-    ) -> Result<Response<Body>, Infallible> {
-        let version = request.version();
-        let mut response = self.route(request).await;
+    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+        let (in_flight, version) = (self.begin(), request.version());
+        self.streams_events.store(false, Ordering::Relaxed);
+        let is_command = matches!(*request.method(), Method::GET | Method::HEAD | Method::POST | Method::PUT)
+            && HealthProbe::of(request.method(), request.uri().path()).is_none()
+            && !manage::is_for(request.uri().path());
+        if !is_command {
+            return Box::pin(async move {
+                let response = self.answer_other(request).await;
+                drop(in_flight);
+                Ok(self.close_if_stopping(response, version))
+            });
+        }
+        let (head, body) = request.into_parts();
+        Box::pin(async move {
+            let response = self.execute(&head, body, in_flight).await.unwrap_or_else(|refused| *refused);
+            Ok(self.close_if_stopping(response, version))
+        })
+    }
+
+    fn close_if_stopping(&self, mut response: Response<Body>, version: Version) -> Response<Body> {
         if self.db.process().is_stopping() && version < Version::HTTP_2 {
             // The client reconnects to another process before this one closes the connection under its next request.
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        Ok(response)
+        response
     }
 
-    async fn route(self: &Arc<HttpConnection>, request: Request<Incoming>) -> Response<Body> {
-        let in_flight = self.begin();
-        self.streams_events.store(false, Ordering::Relaxed);
+    /// Answers a request that carries no Redis commands.
+    async fn answer_other(self: &Arc<HttpConnection>, request: Request<Incoming>) -> Response<Body> {
         if let Some(probe) = HealthProbe::of(request.method(), request.uri().path()) {
-            return probe.answer(self.db.process().ready()).await.map(Either::Left);
-        }
-        if manage::is_for(request.uri().path()) && request.method() != Method::OPTIONS {
-            return manage::answer(self, request).await;
-        }
-        let method = request.method().clone();
-        match method {
-            Method::OPTIONS => answer::preflight(request.headers()),
-            Method::GET | Method::HEAD | Method::POST | Method::PUT => {
-                self.execute(request, in_flight).await.unwrap_or_else(|refused| *refused)
-            }
-            _ => answer::error_as(
-                StatusCode::METHOD_NOT_ALLOWED,
-                b"ERR the method must be GET, HEAD, POST or PUT",
-            ),
+            probe.answer(self.db.process().ready()).await.map(Either::Left)
+        } else if request.method() == Method::OPTIONS {
+            answer::preflight(request.headers())
+        } else if manage::is_for(request.uri().path()) {
+            manage::answer(self, request).await
+        } else {
+            answer::error_as(StatusCode::METHOD_NOT_ALLOWED, b"ERR the method must be GET, HEAD, POST or PUT")
         }
     }
 
     async fn execute(
         self: &Arc<HttpConnection>,
-        request: Request<Incoming>,
+        head: &Parts,
+        body: Incoming,
         in_flight: RequestInFlight,
     ) -> Result<Response<Body>, Box<Response<Body>>> {
-        let (head, body) = request.into_parts();
         let mut caller = self.authenticate(&head.headers, head.uri.query().unwrap_or_default()).await?;
-        if let Some(token) = head.headers.get(SYNC_TOKEN) {
+        let headers = ApiHeaders::of(&head.headers);
+        if let Some(token) = headers.session_token {
             // An invalid session token is ignored, because client libraries let their users set it.
             caller.follow(&URL_SAFE_NO_PAD.decode(token).unwrap_or_default());
         }
-        let level = head
-            .headers
-            .get(CONSISTENCY)
-            .map(|level| level.to_str().unwrap_or_default().parse::<ReadLevel>());
+        let level = headers.consistency.map(|level| level.to_str().unwrap_or_default().parse::<ReadLevel>());
         let answered = match level.transpose() {
             Ok(level) => {
                 caller.read_at(level);
-                respond(&mut caller, &head, body).await
+                respond(&mut caller, head, &headers, body).await
             }
             Err(error) => Err(refuse(format!("ERR {error}").as_bytes())),
         };
@@ -145,7 +181,7 @@ impl HttpConnection {
         let mut response = match answered {
             Ok(RequestOutcome::Events(begun)) => {
                 self.streams_events.store(head.version < Version::HTTP_2, Ordering::Relaxed);
-                events::events(caller, begun, EventFraming::of(&head), in_flight)
+                events::events(caller, begun, EventFraming::of(head), in_flight)
             }
             Ok(RequestOutcome::Response(response)) => {
                 self.keep(caller);
@@ -157,7 +193,7 @@ impl HttpConnection {
             }
         };
         let token = HeaderValue::try_from(token).expect("base64 is text");
-        response.headers_mut().insert(SYNC_TOKEN, token);
+        response.headers_mut().insert(const { HeaderName::from_static(SYNC_TOKEN) }, token);
         if let Some(allowance) = allowance {
             answer::add_rate_limit_headers(response.headers_mut(), allowance);
         }
@@ -238,10 +274,11 @@ enum RequestOutcome {
 async fn respond(
     caller: &mut Caller,
     head: &Parts,
+    headers: &ApiHeaders<'_>,
     body: Incoming,
 ) -> Result<RequestOutcome, Box<Response<Body>>> {
     let settings = caller.settings();
-    let format = ReplyFormat::of(&head.headers).map_err(refuse)?;
+    let format = ReplyFormat::of(headers).map_err(refuse)?;
     let mut lease = caller.lease_request();
     let limit = request_limit(&settings);
     let body = read(body, &head.headers, limit, &mut lease).await?;
@@ -249,7 +286,7 @@ async fn respond(
     let largest = settings.max_bulk;
     let has_body = matches!(head.method, Method::POST | Method::PUT);
     let malformed = |error: request::MalformedBody| refuse(error.to_string().as_bytes());
-    let key = head.headers.get(IDEMPOTENCY_KEY).map(HeaderValue::as_bytes);
+    let key = headers.idempotency_key.map(HeaderValue::as_bytes);
     let apply_idempotency_key = |commands: &mut RequestCommands| match key {
         Some(key) => commands.set_idempotency_key(key).map_err(|error| refuse(error.line())),
         None => Ok(()),
@@ -285,10 +322,10 @@ async fn respond(
             // Transactions are always answered in JSON, even if RESP was requested.
             let strings =
                 if let ReplyFormat::Json(strings) = format { strings } else { StringEncoding::Text };
-            transaction(caller, commands, key, strings).await
+            Box::pin(transaction(caller, commands, key, strings)).await
         }
         RestEndpoint::Events(_) => {
-            return begin_events(caller, parse(endpoint)?.calls).await.map(RequestOutcome::Events);
+            return Box::pin(begin_events(caller, parse(endpoint)?.calls)).await.map(RequestOutcome::Events);
         }
     };
     Ok(RequestOutcome::Response(response))
@@ -329,9 +366,7 @@ async fn read(
     let mut length = 0;
     let mut whole = Bytes::new();
     let mut parts = BytesMut::new();
-    while let Some(frame) =
-        timeout(STALL_TIMEOUT, body.frame()).await.map_err(|_| Box::new(answer::stalled()))?
-    {
+    while let Some(frame) = next_frame(&mut body).await? {
         let frame =
             frame.map_err(|error| refuse(format!("ERR cannot read the request body: {error}").as_bytes()))?;
         let Ok(data) = frame.into_data() else { continue };
@@ -354,6 +389,15 @@ async fn read(
         return Err(too_large(length));
     }
     Ok(if parts.is_empty() { whole } else { parts.freeze() })
+}
+
+/// The next frame of a body. The error is the response for a body that has stalled.
+async fn next_frame(body: &mut Incoming) -> Result<Option<hyper::Result<Frame<Bytes>>>, Box<Response<Body>>> {
+    // A short body arrives with the head, and needs no timer.
+    match body.frame().now_or_never() {
+        Some(frame) => Ok(frame),
+        None => Box::pin(timeout(STALL_TIMEOUT, body.frame())).await.map_err(|_| Box::new(answer::stalled())),
+    }
 }
 
 /// The response for a command that was not executed and can be retried.

@@ -174,7 +174,8 @@ impl AdmissionAttempt {
         {
             return AdmissionDecision::Wait(AdmissionWait::Pause(held));
         }
-        match audit::before_call(session, db, &call, words) {
+        match db.process.audit.scope().and_then(|scope| audit::before_call(session, db, scope, &call, words))
+        {
             Some(record) => AdmissionDecision::Wait(AdmissionWait::Audit(record)),
             None => AdmissionDecision::Admit(call, slot),
         }

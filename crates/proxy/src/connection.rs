@@ -32,7 +32,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use meridian_command::{Command, ProxyCommand};
+use meridian_command::{Command, ProxyCommand, ReplyError};
 use meridian_rt::clock::Instant;
 use meridian_topology::ReadLevel;
 
@@ -202,7 +202,7 @@ impl Connection {
             true => limits.pubsub,
             false => limits.normal,
         };
-        let exceeded = self.guard.exceeded(limit, self.output.waiting_bytes(), Instant::now());
+        let exceeded = self.guard.exceeded(limit, self.output.waiting_bytes(), Instant::now);
         if exceeded {
             self.db.stats.totals.output_limit_closed.fetch_add(1, Ordering::Relaxed);
             tracing::info!(client = self.session.id(), "closed: the client exceeded the output buffer limit");
@@ -220,6 +220,8 @@ impl Connection {
         }
         let mut admission = Admission::new(&self.db);
         let mut slice = TimeSlice::default();
+        // The futures of rare steps are boxed. Otherwise this one would be as large as the largest of them, and each HTTP
+        // request would allocate and copy it.
         let open = loop {
             if slice.is_over() {
                 self.send().await;
@@ -235,7 +237,7 @@ impl Connection {
                 }
                 CommandStep::Pending { command, reply, push, words, reads } => {
                     self.wait_for_reader().await;
-                    if !self.answer_later(reader, command, reply, push, &words, reads).await {
+                    if !Box::pin(self.answer_later(reader, command, reply, push, &words, reads)).await {
                         break false;
                     }
                     if let Some(next) = self.session.take_move() {
@@ -244,7 +246,7 @@ impl Connection {
                     }
                 }
                 CommandStep::Wait(wait) => {
-                    if !self.wait_for_admission(reader, &mut admission, wait).await {
+                    if !Box::pin(self.wait_for_admission(reader, &mut admission, wait)).await {
                         break false;
                     }
                 }
@@ -257,15 +259,15 @@ impl Connection {
                     self.pass_barrier().await;
                     admission.resume(AdmissionStage::Settled);
                 }
-                CommandStep::Watch(keys) => self.watch(reader, keys).await,
+                CommandStep::Watch(keys) => Box::pin(self.watch(reader, keys)).await,
                 CommandStep::Block(blocking) => {
-                    if !self.block(reader, *blocking).await {
+                    if !Box::pin(self.block(reader, *blocking)).await {
                         break false;
                     }
                 }
                 CommandStep::Exec(prepared) => {
                     self.wait_for_reader().await;
-                    if !self.exec(reader, *prepared).await {
+                    if !Box::pin(self.exec(reader, *prepared)).await {
                         break false;
                     }
                 }
@@ -295,12 +297,18 @@ impl Connection {
     ) -> bool {
         self.send().await;
         match wait {
+            AdmissionWait::Revocation(_) if self.output.has_timed_out() => {
+                admission.refuse(ReplyError::NOT_APPLIED_BEHIND_TIMEOUT);
+            }
             AdmissionWait::Revocation(deadline) => match revocation::wait(&self.db, deadline).await {
                 Ok(()) => {
                     reader.back();
                     admission.confirm_users();
                 }
-                Err(error) => admission.refuse(error),
+                Err(error) => {
+                    self.output.set_timed_out(true);
+                    admission.refuse(error);
+                }
             },
             AdmissionWait::Pause(held) => {
                 reader.back();
@@ -366,7 +374,8 @@ impl Connection {
     async fn send(&mut self) {
         if let Some(link) = self.builder.full_link() {
             // If the link stays full, send anyway: it answers the commands with a timeout error.
-            let waited = tokio::time::timeout_at(self.db.process.router.deadline(), link.room()).await;
+            let waited =
+                Box::pin(tokio::time::timeout_at(self.db.process.router.deadline(), link.room())).await;
             if waited.is_err() {
                 tracing::debug!(shard = %link.shard(), "timed out waiting for capacity on the link");
             }
@@ -391,7 +400,11 @@ impl Connection {
         self.settle().await;
         let started = Instant::now();
         let flight = self.session.begin_flight(reads, false);
-        let Some(mut reply) = self.unless_disconnected(reader, reply).await else { return false };
+        let reply = match self.refusal_behind_timeout().filter(|_| matches!(command, Command::Engine(_))) {
+            None => self.unless_disconnected(reader, reply).await,
+            refusal => refusal,
+        };
+        let Some(mut reply) = reply else { return false };
         script_report::extract(&mut reply, 0, &self.db, self.session.client());
         self.db.diagnostics.monitors.show_scripts();
         let failed = self.db.stats.reply(&reply);
@@ -399,6 +412,7 @@ impl Connection {
         // As with BLPOP, time that the client has asked to wait does not count as latency.
         let waits = matches!(command, Command::Proxy(ProxyCommand::Wait | ProxyCommand::Waitaof));
         let took = if waits { Duration::ZERO } else { started.elapsed() };
+        self.note_timeout(&reply, took);
         self.db.stats.executed(command, 1, took, u64::from(failed));
         self.note_slow(command, took, words.iter().map(Vec::as_slice));
         if !self.output.is_broken() {
@@ -413,6 +427,18 @@ impl Connection {
         self.output.release();
         // A CLIENT KILL may have included its own connection.
         !self.session.client().flags().contains(ClientFlags::CLOSE_AFTER_REPLY)
+    }
+
+    /// Notes if a command outside a batch has timed out. `took` excludes the time that the client asked to wait.
+    fn note_timeout(&self, reply: &[u8], took: Duration) {
+        if reply.starts_with(b"-") && took >= self.db.process.router.timeout() {
+            self.output.set_timed_out(true);
+        }
+    }
+
+    /// The error reply for a command that has waited for earlier ones, if one of those has timed out.
+    fn refusal_behind_timeout(&self) -> Option<Vec<u8>> {
+        self.output.has_timed_out().then(|| error_line(ReplyError::NOT_APPLIED_BEHIND_TIMEOUT.line()))
     }
 
     fn note_slow<'a>(

@@ -154,6 +154,11 @@ impl Session {
         self.key.take()
     }
 
+    /// Whether the client has set an idempotency key for its next command.
+    pub(crate) fn has_key(&self) -> bool {
+        self.key.is_some()
+    }
+
     /// The options that the client has set with REPLCONF.
     pub(crate) fn sync_options(&mut self) -> &mut SyncOptions {
         &mut self.sync_options
@@ -323,9 +328,9 @@ impl Session {
     /// Clears the CLIENT CACHING flag after the command that it applied to. The flag survives CLIENT subcommands, and
     /// in a transaction it lasts until EXEC.
     pub(crate) fn end_caching(&self, command: Option<Command>) {
-        let is_client = command.is_some_and(|command| command.spec().parent() == Some("CLIENT"));
+        let is_client = || command.is_some_and(|command| command.spec().parent() == Some("CLIENT"));
         if let Some(tracked) = self.tracked()
-            && !is_client
+            && !is_client()
             && self.transaction.is_none()
         {
             tracked.set_caching(false);

@@ -146,7 +146,9 @@ impl RequestParser {
             let advanced = match self.stage {
                 Stage::Start => match command.first() {
                     None => false,
+                    Some(b'*') if self.whole(command, limits).is_some() => return Ok(Progress::Command),
                     Some(b'*') => {
+                        self.spans.clear();
                         self.stage = Stage::Count;
                         self.cursor = 1;
                         true
@@ -224,6 +226,28 @@ impl RequestParser {
         if self.unescaped.is_some() {
             self.unescaped = None;
         }
+    }
+
+    /// Parses the usual command in one pass: valid, complete, and from an authenticated client. For any other it returns
+    /// `None` and leaves stale spans, and the stages parse it again.
+    #[inline]
+    fn whole(&mut self, command: &[u8], limits: &RequestLimits) -> Option<()> {
+        let (count, end) = number::short(command.get(1..)?)?;
+        if !limits.authenticated || count == 0 || count > limits.args {
+            return None;
+        }
+        let mut at = 1 + end;
+        for _ in 0..count {
+            let (length, end) = number::short(command.get(at..)?.strip_prefix(b"$")?)?;
+            let start = at + 1 + end;
+            at = start + length + 2;
+            if length > limits.bulk || at > command.len() {
+                return None;
+            }
+            self.spans.push(Span { start, length });
+        }
+        (self.cursor, self.stage) = (at, Stage::Complete);
+        Some(())
     }
 
     /// Reads `n\r\n` after `*`.

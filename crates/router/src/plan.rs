@@ -4,7 +4,7 @@
 //! of replies ([`crate::merge`]) are done elsewhere.
 
 use meridian_command::{CURSOR_HASH_BITS, CommandSpec, ReplyError, Route};
-use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, hash_tag, slot_of};
+use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, hash_tag};
 use smallvec::SmallVec;
 
 use crate::RoutingTable;
@@ -80,7 +80,7 @@ fn only_one(table: &RoutingTable, database: DatabaseId) -> Option<usize> {
 }
 
 fn owner(table: &RoutingTable, database: DatabaseId, key: &[u8]) -> Result<usize, ReplyError> {
-    table.owner(database, slot_of(key)).ok_or(ReplyError::NO_MAP)
+    table.owner_of_key(database, key).ok_or(ReplyError::NO_MAP)
 }
 
 fn keys(

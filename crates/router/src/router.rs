@@ -225,6 +225,11 @@ impl Router {
         Instant::now() + self.deadline
     }
 
+    /// The time that a command may take: `command_timeout`.
+    pub fn timeout(&self) -> Duration {
+        self.deadline
+    }
+
     /// The node in this process.
     pub fn node(&self) -> Option<NodeId> {
         self.local.as_ref().map(|local| local.id)

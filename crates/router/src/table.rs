@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use meridian_topology::{ClusterMap, Database, DatabaseId, Epoch, Format, ShardId, Slot, SlotMap};
+use meridian_topology::{ClusterMap, Database, DatabaseId, Epoch, Format, ShardId, Slot, SlotMap, slot_of};
 
 use crate::{Link, redirect::slot_overrides::SlotOverrides};
 
@@ -130,6 +130,13 @@ impl RoutingTable {
     /// The index of the link that owns a slot; `None` if the database does not exist.
     pub fn owner(&self, database: DatabaseId, slot: Slot) -> Option<usize> {
         Some(usize::from(self.databases.get(&database)?.of(slot)))
+    }
+
+    /// Like [`RoutingTable::owner`] for the slot of `key`, which is computed only if the database has several shards.
+    #[inline]
+    pub fn owner_of_key(&self, database: DatabaseId, key: &[u8]) -> Option<usize> {
+        let routes = self.databases.get(&database)?;
+        Some(usize::from(if let [only] = routes.all[..] { only } else { routes.of(slot_of(key)) }))
     }
 
     /// The indexes of all links that own a part of the database, in order of their first slot.

@@ -56,12 +56,19 @@ pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     (length > 0).then(|| &key[open..open + length])
 }
 
-/// Whether the key contains a `{`. Most keys do not, and a bytewise search would cost more than the checksum. Without
-/// an early exit, the compiler compares sixteen bytes at once.
+/// Whether the key contains a `{`. Most keys do not, and a bytewise search would cost more than the checksum. So this
+/// compares eight bytes at once.
 fn may_have_tag(key: &[u8]) -> bool {
-    let (chunks, rest) = key.as_chunks::<16>();
-    let open = |found: bool, byte: &u8| found | (*byte == b'{');
-    chunks.iter().any(|chunk| chunk.iter().fold(false, open)) || rest.iter().fold(false, open)
+    const LOW_BITS: u64 = u64::from_ne_bytes([1; 8]);
+    let has_brace = |word: &[u8; 8]| {
+        // Braces become zero bytes, and subtracting 1 sets the high bit of a byte that lacked it only from the first of them on.
+        let word = u64::from_ne_bytes(*word) ^ u64::from_ne_bytes([b'{'; 8]);
+        word.wrapping_sub(LOW_BITS) & !word & (LOW_BITS << 7) != 0
+    };
+    match key.last_chunk() {
+        Some(last) => has_brace(last) || key.as_chunks().0.iter().any(has_brace),
+        None => key.contains(&b'{'),
+    }
 }
 
 /// Bytes that [`crc16`] takes in one step.

@@ -128,7 +128,8 @@ impl Engine {
         if moment == Moment::LastEntry {
             reader.in_place_of_log();
         }
-        prefetch_keys(&self.store.shared.placing, keys_of(database, commands));
+        let located = prefetch_keys(&self.store.shared.placing, keys_of(database, commands));
+        let mut located = located.iter().copied().peekable();
         let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(DatabaseId(id), false));
         let (mut spent, mut rest) = (Spent::default(), commands);
         for call in Records::new(commands) {
@@ -142,11 +143,14 @@ impl Engine {
                 return Err(ReadError::Long);
             }
             rest = &rest[call.bytes.len()..];
+            reader.expect_key(located.next_if(|(key, _)| key.as_ptr() <= rest.as_ptr()));
             let start = replies.len();
             if !answer_read(&mut reader, &call, false, replies) {
                 return Err(ReadError::NotARead);
             }
-            tell(&reader.take_script_report(), start, replies);
+            if reader.has_script_report() {
+                tell(&reader.take_script_report(), start, replies);
+            }
             if reader.needs_tick() {
                 return Err(ReadError::NeedsTick);
             }

@@ -14,18 +14,24 @@ use super::{KeyLocation, Keyspace, Placing, Record};
 /// Maximum number of keys prefetched per batch. More might evict each other from the L2 cache.
 const KEYS: usize = 512;
 
-/// Loads the records of `keys` into the CPU cache.
+/// Keys with their locations.
+pub(crate) type LocatedKeys<'k> = SmallVec<[(&'k [u8], KeyLocation); 16]>;
+
+/// Loads the records of `keys` into the CPU cache. Returns the locations that it has computed, in order.
 ///
 /// An argument that is not a key costs only a lookup.
-pub(crate) fn prefetch_keys<'a, 'k>(placing: &Placing, keys: impl Iterator<Item = (&'a Keyspace, &'k [u8])>) {
+pub(crate) fn prefetch_keys<'a, 'k>(
+    placing: &Placing,
+    keys: impl Iterator<Item = (&'a Keyspace, &'k [u8])>,
+) -> LocatedKeys<'k> {
     let keys: SmallVec<[(&Keyspace, &[u8]); 16]> = keys.take(KEYS).collect();
     if keys.len() < 2 {
-        return;
+        return LocatedKeys::new();
     }
     // Hash all keys first: hashing between the memory reads would keep them from overlapping.
-    let places: SmallVec<[(&Keyspace, KeyLocation); 16]> =
-        keys.into_iter().map(|(keyspace, key)| (keyspace, placing.of(key))).collect();
-    look_at(places.into_iter());
+    let located: LocatedKeys<'k> = keys.iter().map(|(_, key)| (*key, placing.of(key))).collect();
+    look_at(keys.iter().zip(&located).map(|((keyspace, _), (_, location))| (*keyspace, *location)));
+    located
 }
 
 /// Loads the records at these locations into the CPU cache.

@@ -52,6 +52,8 @@ pub(crate) struct Reader<'a> {
     report: RefCell<ScriptReport>,
     /// Whether a script was killed.
     killed: Cell<bool>,
+    /// A key whose location is already known, see [`Reader::expect_key`].
+    expected: Option<(&'a [u8], KeyLocation)>,
 }
 
 /// In a slot of up to this many keys, a random key is picked by exact rank; in a larger one, by a random hash.
@@ -85,6 +87,7 @@ impl<'a> Reader<'a> {
             misses: RefCell::default(),
             report: RefCell::default(),
             killed: Cell::new(false),
+            expected: None,
         }
     }
 
@@ -113,6 +116,16 @@ impl<'a> Reader<'a> {
     /// Records a script's ACL denials.
     pub(crate) fn tell(&self, report: ScriptReport) {
         self.report.borrow_mut().merge(report);
+    }
+
+    /// Whether scripts have recorded anything for [`Reader::take_script_report`].
+    pub(crate) fn has_script_report(&self) -> bool {
+        !self.report.borrow().is_empty()
+    }
+
+    /// Supplies the location of a key, so that looking up this very slice need not hash it again.
+    pub(crate) fn expect_key(&mut self, located: Option<(&'a [u8], KeyLocation)>) {
+        self.expected = located;
     }
 
     /// Takes the recorded ACL denials of scripts.
@@ -409,7 +422,10 @@ impl<'a> Reader<'a> {
     }
 
     fn position(&self, key: &[u8]) -> Option<(&'a Table, Position)> {
-        let KeyLocation { slot, hash } = self.shared.placing.of(key);
+        let KeyLocation { slot, hash } = match self.expected {
+            Some((expected, location)) if std::ptr::eq(expected, key) => location,
+            _ => self.shared.placing.of(key),
+        };
         let table = self.keyspace()?.table(slot)?;
         let position = table.locate(hash, key).ok()?;
         Some((table, position))

@@ -39,10 +39,10 @@ fn frees(command: Command) -> bool {
 pub(crate) fn before_call(
     session: &mut Session,
     db: &DatabaseState,
+    scope: Scope,
     call: &AdmittedCall<'_>,
     words: &[&[u8]],
 ) -> Option<AuditRecord> {
-    let scope = db.process.audit.scope()?;
     if call.command == Command::Proxy(ProxyCommand::Exec) {
         return before_exec(session, db, scope);
     }
@@ -150,7 +150,18 @@ pub(crate) fn failed_login(
 /// failed.
 #[inline]
 pub(crate) fn outcome(db: &DatabaseState, client: &ConnectedClient, command: Command, reply: &[u8]) {
-    let Some(scope) = db.process.audit.scope() else { return };
+    if let Some(scope) = db.process.audit.scope() {
+        record_outcome(db, client, scope, command, reply);
+    }
+}
+
+fn record_outcome(
+    db: &DatabaseState,
+    client: &ConnectedClient,
+    scope: Scope,
+    command: Command,
+    reply: &[u8],
+) {
     let error = reply.strip_prefix(b"-");
     if command.spec().is_administration() || error.is_some() && covers(scope, command) {
         // Only the error code is kept: the rest of the message may quote a value.

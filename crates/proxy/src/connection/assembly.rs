@@ -61,20 +61,23 @@ fn append(out: &mut Vec<u8>, reply: &[u8]) {
     out.extend_from_slice(reply);
 }
 
-/// Appends the replies of a complete batch in command order.
+/// The latency that is counted for each command of a batch: its duration so far, divided evenly.
+pub(super) fn share_of(started: Instant, commands: usize) -> Duration {
+    started.elapsed() / u32::try_from(commands.max(1)).unwrap_or(u32::MAX)
+}
+
+/// Appends the replies of a complete batch in command order. `took` is the latency of each command.
 pub(super) fn assemble(
     slots: &[PendingReply],
     here: &[u8],
     results: &mut [Option<PartResult>],
     db: &DatabaseState,
     client: &ConnectedClient,
-    started: Instant,
+    took: Duration,
     out: &mut Vec<u8>,
 ) {
-    // The batch's duration is divided evenly among its commands.
-    let took = started.elapsed() / u32::try_from(slots.len().max(1)).unwrap_or(u32::MAX);
     let taken_over = take_over(slots, results, out);
-    let mut readers: Vec<PartReader<'_>> =
+    let mut readers: SmallVec<[PartReader<'_>; 2]> =
         results.iter().map(|result| PartReader::new(&[], result)).collect();
     write(CompletedCommands { slots, here, took, taken_over }, &mut readers, db, client, out);
 }
@@ -146,9 +149,8 @@ pub(super) fn note_slow<'a>(
     texts: &dyn Fn(usize) -> &'a [u8],
     db: &DatabaseState,
     client: &ConnectedClient,
-    started: Instant,
+    took: Duration,
 ) {
-    let took = started.elapsed() / u32::try_from(slots.len().max(1)).unwrap_or(u32::MAX);
     let settings = db.process.config.load();
     if !Diagnostics::is_slow(&settings, took) {
         return;

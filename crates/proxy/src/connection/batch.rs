@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use super::{
-    assembly::{self, CompletedCommands, PartReader, assemble, note_slow},
+    assembly::{self, CompletedCommands, PartReader, assemble, note_slow, share_of},
     backlog::{Backlog, BacklogVerdict},
     output::{NOTABLE_BYTES, Output},
 };
@@ -189,6 +189,9 @@ pub(super) struct EncodedPart {
 /// Replies to a part, or one error for all its commands.
 pub(super) type PartResult = Result<Bytes, ReplyError>;
 
+/// The result of each part of a batch, once it has arrived. Most batches have one part.
+pub(super) type PartResults = SmallVec<[Option<PartResult>; 1]>;
+
 /// The progress of a batch whose replies go out before it is complete, because a shard has deferred commands.
 #[derive(Debug, Default)]
 struct StreamProgress {
@@ -207,11 +210,11 @@ pub(crate) struct ReadBatch {
     started: Instant,
     slots: Vec<PendingReply>,
     here: Vec<u8>,
-    parts: Vec<PartRoute>,
+    parts: SmallVec<[PartRoute; 1]>,
     /// The encoded commands of each part, for the slow log and for retrying scripts.
-    texts: Vec<Bytes>,
+    texts: SmallVec<[Bytes; 1]>,
     client: Arc<ConnectedClient>,
-    results: Mutex<Vec<Option<PartResult>>>,
+    results: Mutex<PartResults>,
     /// Locked after `results`.
     stream: Mutex<StreamProgress>,
     streams: AtomicBool,
@@ -250,13 +253,12 @@ impl ReadBatch {
         in_flight: Arc<InFlight>,
         slots: Vec<PendingReply>,
         here: Vec<u8>,
-        parts: Vec<EncodedPart>,
-        results: Vec<Option<PartResult>>,
+        parts: impl Iterator<Item = EncodedPart>,
+        results: PartResults,
         table: &Arc<RoutingTable>,
     ) -> Arc<ReadBatch> {
         let BatchOwner { output, db, client, flight, seen } = owner;
-        let (parts, texts): (_, Vec<Bytes>) =
-            parts.into_iter().map(|part| (part.route, part.commands)).unzip();
+        let (parts, texts): (_, SmallVec<[Bytes; 1]>) = parts.map(|part| (part.route, part.commands)).unzip();
         let bytes: usize = texts.iter().map(Bytes::len).sum();
         let running = (bytes >= UNCOUNTED_BYTES && !db.is_first()).then(|| {
             let mut lease = db.stats.pools.running.lease();
@@ -319,14 +321,15 @@ impl ReadBatch {
 
     /// Appends the replies that are not written yet, in the order of the commands.
     pub(super) fn assemble(&self, out: &mut Vec<u8>) {
+        let took = share_of(self.started, self.slots.len());
         if self.streams.load(Ordering::Acquire) {
             self.stream_to(out);
         } else {
             let mut results = std::mem::take(&mut *self.results.lock());
-            assemble(&self.slots, &self.here, &mut results, &self.db, &self.client, self.started, out);
+            assemble(&self.slots, &self.here, &mut results, &self.db, &self.client, took, out);
         }
         self.set_parked(0);
-        note_slow(&self.slots, &|part| &self.texts[part][..], &self.db, &self.client, self.started);
+        note_slow(&self.slots, &|part| &self.texts[part][..], &self.db, &self.client, took);
     }
 
     /// If the batch is streaming, appends its leading replies although it is incomplete. Returns whether there were
@@ -351,7 +354,7 @@ impl ReadBatch {
             missing.is_none()
         });
         let slots = &slots[..ready.count()];
-        let took = self.started.elapsed() / u32::try_from(self.slots.len().max(1)).unwrap_or(u32::MAX);
+        let took = share_of(self.started, self.slots.len());
         let completed = CompletedCommands { slots, here: &self.here, took, taken_over: false };
         assembly::write(completed, &mut readers, &self.db, &self.client, out);
         let left = readers
@@ -455,6 +458,8 @@ impl WaitFor for ReadBatch {
         let PartRoute { link, logged } = self.parts[part];
         if result.is_ok() {
             self.note_seen(link);
+        } else if self.started.elapsed() >= self.db.process.router.timeout() {
+            self.output.set_timed_out(true);
         }
         {
             let mut results = self.results.lock();

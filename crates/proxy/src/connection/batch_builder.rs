@@ -18,10 +18,10 @@ use meridian_topology::{DatabaseId, Format, ReadLevel};
 use smallvec::SmallVec;
 
 use super::{
-    assembly::{assemble, note_slow},
+    assembly::{assemble, note_slow, share_of},
     batch::{
-        BatchOwner, EncodedPart, ExecReply, InFlight, MergedReply, PartResult, PartRoute, PendingReply,
-        ReadBatch, ReplySource, capitals,
+        BatchOwner, EncodedPart, ExecReply, InFlight, MergedReply, PartResult, PartResults, PartRoute,
+        PendingReply, ReadBatch, ReplySource, capitals,
     },
     follower_read::FollowerReplies,
     output::Output,
@@ -81,6 +81,17 @@ pub(super) struct BatchBuilder {
     pub(super) is_barrier: bool,
     /// The replies already obtained by follower reads.
     pub(super) answered: FollowerReplies,
+    /// The size of the last batch. The next one is allocated at that size, so that it rarely has to grow.
+    expected: BatchSize,
+}
+
+/// The most bytes that are allocated for a part before its commands are known.
+const EXPECTED_BYTES_MAX: usize = 4 << 10;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct BatchSize {
+    commands: usize,
+    part_bytes: usize,
 }
 
 /// The reads for one shard that a follower may answer.
@@ -152,6 +163,7 @@ impl BatchBuilder {
             part: None,
             is_barrier: false,
             answered: FollowerReplies::default(),
+            expected: BatchSize::default(),
         }
     }
 
@@ -234,6 +246,30 @@ impl BatchBuilder {
         if let Some(slot) = self.slots.last_mut() {
             slot.silent = true;
         }
+    }
+
+    /// Like [`BatchBuilder::engine`], for a command with one key that is no script.
+    #[inline]
+    pub(super) fn single_key(
+        &mut self,
+        command: EngineCommand,
+        link: usize,
+        context: CommandContext,
+        call: &[&[u8]],
+        name: usize,
+    ) {
+        if context.remembers {
+            self.remember(keys_read(command, call), false);
+        }
+        let head = wire::Head { command, protocol: context.protocol, db_index: context.db_index };
+        let source = ReplySource::Part(self.add(link, head, context, call[name..].iter().copied()));
+        let capitals = capitals(call[..name].iter().copied());
+        self.slots.push(PendingReply {
+            command: Some(Command::Engine(command)),
+            source,
+            silent: false,
+            capitals,
+        });
     }
 
     /// Adds a command for one or more shards. `call` is the whole call, whose first `name` words are the command name.
@@ -386,11 +422,12 @@ impl BatchBuilder {
 
     /// Starts a new part and returns its index.
     fn open(&mut self, of: PartRoute, database: DatabaseId, placed: bool) -> usize {
+        self.slots.reserve(self.expected.commands.saturating_sub(self.slots.len()));
         self.parts.push(OpenPart {
             of,
             database,
             count: 0,
-            commands: Vec::new(),
+            commands: Vec::with_capacity(if self.parts.is_empty() { self.expected.part_bytes } else { 0 }),
             by_sha: false,
             scripts: false,
             placed,
@@ -411,6 +448,8 @@ impl BatchBuilder {
         let (slots, here) = (std::mem::take(&mut self.slots), std::mem::take(&mut self.here));
         let mut parts = std::mem::take(&mut self.parts);
         self.newest.fill(None);
+        let bytes = parts.first().map_or(0, |part| part.commands.len());
+        self.expected = BatchSize { commands: slots.len(), part_bytes: bytes.min(EXPECTED_BYTES_MAX) };
         // Tracking must begin before any key is read.
         let flight = session.begin_flight(std::mem::take(&mut self.reads), std::mem::take(&mut self.scripts));
         let (seen, mut answered) = (session.reads().seen(), answered.into_iter());
@@ -418,15 +457,16 @@ impl BatchBuilder {
         let has_room = !db.stats.pools.replies.is_crowded(output.leased_bytes()) && !output.is_behind();
         let read = |part| has_room.then(|| self.read_here(part, seen)).flatten();
         let results = parts.iter().map(|part| answered.next().flatten().or_else(|| read(part)));
-        let mut results: Vec<Option<PartResult>> = results.collect();
+        let mut results: PartResults = results.collect();
         if output.unfinished() == 0 && results.iter().all(Option::is_some) {
-            let client = session.client();
-            output.write(flight, |out| assemble(&slots, &here, &mut results, db, client, started, out));
+            let (client, took) = (session.client(), share_of(started, slots.len()));
+            output.write(flight, |out| assemble(&slots, &here, &mut results, db, client, took, out));
             db.diagnostics.monitors.show_scripts();
-            note_slow(&slots, &|part| &parts[part].commands[..], db, session.client(), started);
+            note_slow(&slots, &|part| &parts[part].commands[..], db, client, took);
             return;
         }
-        let pending: Vec<usize> = (0..parts.len()).filter(|part| results[*part].is_none()).collect();
+        let pending: SmallVec<[usize; 4]> =
+            (0..parts.len()).filter(|part| results[*part].is_none()).collect();
         order_reads_before_writes(&mut parts, &pending);
         for part in &pending {
             let PartRoute { link, logged } = parts[*part].of;
@@ -435,9 +475,9 @@ impl BatchBuilder {
                 session.note_write(self.table.link(link).shard());
             }
         }
-        let mut parts: Vec<(OpenPartHead, Bytes)> = parts.into_iter().map(OpenPart::close).collect();
-        let of =
-            parts.iter().map(|(head, text)| EncodedPart { route: head.of, commands: text.clone() }).collect();
+        let mut parts: SmallVec<[(OpenPartHead, Bytes); 1]> =
+            parts.into_iter().map(OpenPart::close).collect();
+        let of = parts.iter().map(|(head, text)| EncodedPart { route: head.of, commands: text.clone() });
         let client = Arc::clone(session.client());
         let seen = session.reads().seen().map(|seen| (Arc::clone(seen), Arc::clone(&self.table)));
         let owner = BatchOwner { output: Arc::clone(output), db: Arc::clone(db), client, flight, seen };
@@ -473,7 +513,7 @@ impl BatchBuilder {
         if part.of.logged || part.placed || !self.in_flight.is_idle(part.of.link) {
             return None;
         }
-        let mut replies = Vec::with_capacity(part.commands.len() * 2 + 64);
+        let mut replies = Vec::with_capacity(reply_capacity(part));
         let link = self.table.link(part.of.link);
         let version = self.table.version_on(part.database, link.shard());
         let read = link.read_here(part.database, version, &part.commands, &mut replies);
@@ -489,6 +529,12 @@ impl BatchBuilder {
     pub(super) fn full_link(&self) -> Option<Arc<Link>> {
         self.parts.iter().map(|part| self.table.link(part.of.link)).find(|link| link.is_full()).cloned()
     }
+}
+
+/// A guess at the size of the replies to reads: enough for short values.
+fn reply_capacity(part: &OpenPart) -> usize {
+    const SHORT_REPLY_BYTES: usize = 96;
+    part.count as usize * SHORT_REPLY_BYTES + 64
 }
 
 /// Ensures that reads that precede a write to the same shard never see that write, even if they are retried.

@@ -164,7 +164,10 @@ impl Connection {
         let mut waited = WaitOutcome::default();
         self.session.client().begin_waiting();
         let flight = self.session.begin_flight(blocking.reads.clone(), false);
-        let reply = self.wait_for(reader, &blocking, started, &mut waited).await;
+        let reply = match self.refusal_behind_timeout() {
+            None => self.wait_for(reader, &blocking, started, &mut waited).await,
+            refusal => refusal,
+        };
         self.session.client().end_waiting();
         let Some(reply) = reply else {
             waited.acknowledge();
@@ -174,6 +177,7 @@ impl Connection {
         audit::outcome(&self.db, self.session.client(), command, &reply);
         // Time spent blocked does not count as execution time.
         let took = started.elapsed().saturating_sub(waited.time);
+        self.note_timeout(&reply, took);
         if reply.starts_with(DENIED) {
             self.db.stats.rejected(Some(command));
         } else {

@@ -44,6 +44,12 @@ pub struct Calls {
 }
 
 impl Calls {
+    /// An empty list that holds a few commands of `bytes` bytes in all without growing.
+    pub fn with_capacity(bytes: usize) -> Calls {
+        let (words, commands) = (Vec::with_capacity(8), Vec::with_capacity(4));
+        Calls { text: Vec::with_capacity(bytes), words, commands, ..Calls::default() }
+    }
+
     /// Appends a word to the current command.
     pub fn word(&mut self, word: &[u8]) {
         self.text.extend_from_slice(word);
@@ -242,6 +248,10 @@ impl Caller {
         if self.credentials.as_ref().is_some_and(|(known, then)| known == token && *then == version) {
             return Ok(LoginOutcome::Succeeded);
         }
+        Box::pin(self.log_in(token)).await
+    }
+
+    async fn log_in(&mut self, token: &[u8]) -> Result<LoginOutcome, CallError> {
         self.credentials = None;
         let process = Arc::clone(&self.connection.db.process);
         let databases = &process.databases;
@@ -298,6 +308,7 @@ impl Caller {
     pub async fn call(&mut self, calls: &mut Calls) -> Result<Vec<u8>, CallError> {
         let client = Arc::clone(self.connection.session.client());
         self.connection.received(calls.text.len());
+        self.connection.output.set_timed_out(false);
         let mut handed = CallerRequests { calls, output: Arc::clone(&self.connection.output) };
         let open = tokio::select! {
             biased;
@@ -379,7 +390,7 @@ impl Requests for CallerRequests<'_> {
         self.calls.words(self.calls.taken - 1)
     }
 
-    fn is_turned_away(&self, _: &[&[u8]], _: &Session, _: &DatabaseState) -> bool {
+    fn is_turned_away(&self, _: &[&[u8]], _: u64, _: &Session, _: &DatabaseState) -> bool {
         false
     }
 

@@ -51,6 +51,7 @@ impl Connection {
     }
 
     /// The session state that applies to the next command.
+    #[inline]
     fn context(&self) -> CommandContext {
         CommandContext {
             client: self.session.id(),
@@ -74,7 +75,7 @@ impl Connection {
         if attempt.may_be_put_back() {
             reader.mark();
         }
-        let Connection { session, db, builder, .. } = self;
+        let Connection { session, db, builder, output, settings, .. } = self;
         match if attempt.reads_command() { reader.advance(&limits) } else { Ok(true) } {
             Ok(true) => {}
             Ok(false) => return CommandStep::Starved,
@@ -85,7 +86,7 @@ impl Connection {
             }
         }
         let words: SmallVec<[&[u8]; 8]> = reader.words().collect();
-        if reader.is_turned_away(&words, session, db) {
+        if reader.is_turned_away(&words, settings.request_limit(), session, db) {
             return CommandStep::Close;
         }
         if let Some(key) = reader.key() {
@@ -96,6 +97,10 @@ impl Connection {
             AdmissionDecision::Wait(wait) => return CommandStep::Wait(wait),
             AdmissionDecision::Refuse(refusal) => {
                 (refusal.command, answer_refusal(session, db, builder, context, refusal, &words))
+            }
+            AdmissionDecision::Admit(call, _) if output.has_timed_out() && is_for_shards(call.command) => {
+                let refusal = GateRefusal::of(ReplyError::NOT_APPLIED_BEHIND_TIMEOUT, Some(call.command));
+                (Some(call.command), answer_refusal(session, db, builder, context, refusal, &words))
             }
             AdmissionDecision::Admit(call, slot) => {
                 if !is_settled && self.must_settle(&call) {
@@ -175,7 +180,13 @@ impl Connection {
     }
 }
 
+/// Whether a command is sent to shards. The others may change the connection's mode, so they run even behind a timeout.
+fn is_for_shards(command: Command) -> bool {
+    matches!(command, Command::Engine(_) | Command::Proxy(ProxyCommand::Exec | ProxyCommand::Watch))
+}
+
 /// Appends the messages that the client has published to itself, after the reply.
+#[inline]
 fn add_own_messages(session: &Session, builder: &mut BatchBuilder, context: CommandContext) {
     let own = session.take_messages();
     if !own.is_empty() {

@@ -68,7 +68,7 @@ pub(super) fn queue(
 }
 
 /// Applies a refusal to the transaction state. A refused queued command makes EXEC fail, and so does a WATCH refused
-/// by a quota. A refused EXEC ends the transaction.
+/// by a quota or behind a timeout. A refused EXEC ends the transaction.
 pub(super) fn refused(session: &mut Session, db: &DatabaseState, refusal: &mut GateRefusal) {
     if refusal.command == Some(EXEC) {
         session.take_transaction();
@@ -79,7 +79,9 @@ pub(super) fn refused(session: &mut Session, db: &DatabaseState, refusal: &mut G
         }
     } else if let Some(transaction) = session.transaction() {
         transaction.fail();
-    } else if refusal.command == Some(WATCH) && refusal.is_for_limit {
+    } else if refusal.command == Some(WATCH)
+        && (refusal.is_for_limit || refusal.error == ReplyError::NOT_APPLIED_BEHIND_TIMEOUT)
+    {
         session.miss_watch();
     }
 }
@@ -235,6 +237,7 @@ impl Connection {
             self.session.tracked().map_or_else(Default::default, |tracked| prepared.reads(Some(&**tracked)));
         let flight = self.session.begin_flight(reads, scripts);
         let Some(executed) = self.executed_by_shard(reader, &prepared).await else { return true };
+        self.note_timeout(&executed, started.elapsed());
         self.session.set_executes(true);
         let composed = self.compose(reader, &prepared, executed, started.elapsed()).await;
         self.session.set_executes(false);
@@ -277,6 +280,9 @@ impl Connection {
         prepared: &PreparedTransaction,
     ) -> Option<Vec<u8>> {
         let Some(index) = prepared.link else { return Some(b"*0\r\n".to_vec()) };
+        if let Some(refusal) = self.refusal_behind_timeout() {
+            return Some(refusal);
+        }
         let table = std::sync::Arc::clone(self.builder.table());
         let link = std::sync::Arc::clone(table.link(index));
         let scripts = prepared.scripts.clone();

@@ -44,10 +44,10 @@ impl Connection {
 
     /// Lets replicas answer the eligible reads of the current batch.
     pub(super) async fn read_from_followers(&mut self) {
-        let Some(seen) = self.session.reads().seen().cloned() else { return };
+        let Some(seen) = self.session.reads().seen() else { return };
         let has_room = || !self.db.stats.pools.replies.is_crowded(self.output.leased_bytes());
         if self.builder.has_follower_reads() && has_room() {
-            self.builder.answered = self.builder.read_from_followers(&seen, &self.db).await;
+            self.builder.answered = Box::pin(self.builder.read_from_followers(seen, &self.db)).await;
         } else if self.builder.reads() {
             seen.lock().note_age(Duration::ZERO);
         }

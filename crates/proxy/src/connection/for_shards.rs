@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_command::{
-    Command, EngineCommand, ReplyError, Route,
+    Command, EngineCommand, Flags, ReplyError, Route,
     wire::{self, Head},
 };
 use meridian_router::{
@@ -118,7 +118,33 @@ fn script(
 }
 
 /// Plans a command for the shards, then batches or starts it.
+#[inline]
 pub(super) fn take(
+    session: &mut Session,
+    db: &Arc<DatabaseState>,
+    builder: &mut BatchBuilder,
+    context: CommandContext,
+    call: ShardCommand<'_>,
+) -> CommandStep {
+    let ShardCommand { command, words, name, .. } = call;
+    let spec = command.spec();
+    // Most commands have one key and join the batch. The general case would cost them a tenth of their CPU time.
+    if spec.route == Route::Keys
+        && !spec.flags.contains(Flags::BLOCKING)
+        && !session.has_key()
+        && let Some(position) = spec.single_key()
+        && let Some(link) = builder.table().owner_of_key(context.database, words[position])
+        && (context.slot.is_some() || !session.listener().is_cluster())
+    {
+        note_seen(session, builder.table(), context);
+        builder.single_key(command, link, context, words, name);
+        return CommandStep::Taken;
+    }
+    take_any(session, db, builder, context, call)
+}
+
+/// The general case of [`take`].
+fn take_any(
     session: &mut Session,
     db: &Arc<DatabaseState>,
     builder: &mut BatchBuilder,

@@ -47,6 +47,10 @@ pub(crate) struct Output {
     reply_bytes: AtomicUsize,
     last_taken: Arc<LastWrite>,
     broken: AtomicBool,
+    /// See [`Output::has_timed_out`].
+    timed_out: AtomicBool,
+    /// See [`Output::set_idle`].
+    is_idle: AtomicBool,
     /// Notified when all bytes are written or the socket has failed.
     drained: Notify,
 }
@@ -144,13 +148,35 @@ impl Output {
             reply_bytes: AtomicUsize::new(REPLY_BYTES_UNKNOWN),
             last_taken,
             broken: AtomicBool::new(false),
+            timed_out: AtomicBool::new(false),
+            is_idle: AtomicBool::new(false),
             drained: Notify::new(),
         })
     }
 
     /// How many batches still wait for replies.
     pub(crate) fn unfinished(&self) -> usize {
-        self.unfinished.load(Ordering::Acquire)
+        self.unfinished.load(Ordering::SeqCst)
+    }
+
+    /// Sets whether the connection's task waits only for input, so that a completed batch need not wake it.
+    ///
+    /// This flag and `unfinished` are sequentially consistent: either a task that stops being idle sees the batch as
+    /// complete, or [`Output::batch_done`] sees that it has to wake the task.
+    pub(super) fn set_idle(&self, is_idle: bool) {
+        self.is_idle.store(is_idle, Ordering::SeqCst);
+    }
+
+    /// Whether a command has timed out, and commands that the client sent before it could know that may still be
+    /// waiting. They are refused: with a timeout of their own, the end of a long pipeline could be applied minutes
+    /// after its client has given up, and overwrite newer values.
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.timed_out.load(Ordering::Acquire)
+    }
+
+    /// See [`Output::has_timed_out`].
+    pub(super) fn set_timed_out(&self, has_timed_out: bool) {
+        self.timed_out.store(has_timed_out, Ordering::Release);
     }
 
     /// Bytes not yet written to the socket.
@@ -315,8 +341,10 @@ impl Output {
         drop(state);
         // Dropping the guards sends redirected invalidations to other clients, so it happens outside the lock.
         drop(landed);
-        self.unfinished.fetch_sub(done, Ordering::AcqRel);
-        self.changed.notify_one();
+        self.unfinished.fetch_sub(done, Ordering::SeqCst);
+        if !self.is_idle.load(Ordering::SeqCst) || self.waiting_bytes() > 0 {
+            self.changed.notify_one();
+        }
     }
 
     /// Tries to write to the socket, unless earlier bytes are still unsent. Those must go first, and the connection's

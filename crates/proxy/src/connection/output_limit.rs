@@ -14,7 +14,12 @@ pub(crate) struct OutputGuard {
 
 impl OutputGuard {
     /// Whether a connection with `bytes` of unsent replies must be closed now.
-    pub(crate) fn exceeded(&mut self, limit: OutputLimit, bytes: usize, now: Instant) -> bool {
+    pub(crate) fn exceeded(
+        &mut self,
+        limit: OutputLimit,
+        bytes: usize,
+        now: impl FnOnce() -> Instant,
+    ) -> bool {
         if limit.hard > 0 && bytes >= limit.hard {
             return true;
         }
@@ -22,6 +27,7 @@ impl OutputGuard {
             self.above_since = None;
             return false;
         }
+        let now = now();
         let since = *self.above_since.get_or_insert(now);
         now.saturating_duration_since(since) > Duration::from_secs(limit.soft_seconds)
     }
@@ -37,12 +43,12 @@ mod tests {
         let start = Instant::now();
         let later = |seconds| start + Duration::from_secs(seconds);
         let mut guard = OutputGuard::default();
-        assert!(guard.exceeded(limit, 100, start));
-        assert!(!guard.exceeded(limit, 60, start));
-        assert!(!guard.exceeded(limit, 60, later(10)));
-        assert!(guard.exceeded(limit, 60, later(11)));
-        assert!(!guard.exceeded(limit, 49, later(12)), "below the limit the clock starts anew");
-        assert!(!guard.exceeded(limit, 60, later(13)));
-        assert!(!OutputGuard::default().exceeded(OutputLimit::default(), usize::MAX, start), "no limit");
+        assert!(guard.exceeded(limit, 100, || start));
+        assert!(!guard.exceeded(limit, 60, || start));
+        assert!(!guard.exceeded(limit, 60, || later(10)));
+        assert!(guard.exceeded(limit, 60, || later(11)));
+        assert!(!guard.exceeded(limit, 49, || later(12)), "below the limit the clock starts anew");
+        assert!(!guard.exceeded(limit, 60, || later(13)));
+        assert!(!OutputGuard::default().exceeded(OutputLimit::default(), usize::MAX, || start), "no limit");
     }
 }

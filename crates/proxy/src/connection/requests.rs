@@ -24,8 +24,9 @@ pub(crate) trait Requests: Send {
     /// The words of the current command.
     fn words(&self) -> impl ExactSizeIterator<Item = &[u8]>;
 
-    /// Whether the current command closes the connection without a reply.
-    fn is_turned_away(&self, words: &[&[u8]], session: &Session, db: &DatabaseState) -> bool;
+    /// Whether the current command closes the connection without a reply. `limit` is the maximum size of a request in
+    /// bytes.
+    fn is_turned_away(&self, words: &[&[u8]], limit: u64, session: &Session, db: &DatabaseState) -> bool;
 
     /// The idempotency key of the current command, if it has one.
     fn key(&self) -> Option<ScopedIdempotencyKey> {

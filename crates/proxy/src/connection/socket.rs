@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt;
 use meridian_command::ReplyError;
 use meridian_resp::{Progress, RequestLimits, RequestParser};
 use meridian_rt::net::{
@@ -21,6 +22,7 @@ use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
 };
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::{
     Connection, Output, READ_BYTES, READ_BYTES_MAX,
@@ -144,6 +146,8 @@ pub(crate) async fn run(
         lease: None,
         leaders,
         unsubscribe_at: None,
+        drain: Box::pin(connection.db.process.drain.clone().cancelled_owned()),
+        has_read_backlog: false,
     };
     tokio::select! {
         biased;
@@ -166,6 +170,27 @@ struct SocketInput {
     leaders: watch::Receiver<()>,
     /// The deadline of [`departure::defers_unsubscribe`].
     unsubscribe_at: Option<Instant>,
+    /// Completes when the process drains its clients. It is kept, so that a read need not register with the token again.
+    drain: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// [`SocketInput::read_backlog`] has emptied the socket, so any further input is new.
+    has_read_backlog: bool,
+}
+
+impl SocketInput {
+    /// Reads the input that has already arrived, and returns the number of bytes. `None` if there are [`READ_BYTES`] or
+    /// more: the receive window may then have been closed, and there is no telling where the client's old commands end.
+    fn read_backlog(&mut self) -> Option<usize> {
+        let mut total = 0;
+        // Unconstrained, or a used-up task budget would look like an empty socket.
+        while let Some(length @ 1..) = tokio::task::unconstrained(self.more()).now_or_never() {
+            total += length;
+            if total >= READ_BYTES {
+                return None;
+            }
+        }
+        self.has_read_backlog = total > 0;
+        Some(total)
+    }
 }
 
 impl Requests for SocketInput {
@@ -184,12 +209,12 @@ impl Requests for SocketInput {
     }
 
     /// Rejects HTTP requests, and commands that exceed the request size limit.
-    fn is_turned_away(&self, words: &[&[u8]], session: &Session, db: &DatabaseState) -> bool {
+    #[inline]
+    fn is_turned_away(&self, words: &[&[u8]], limit: u64, session: &Session, db: &DatabaseState) -> bool {
         if gate::is_http(words) {
             tracing::info!(client = session.id(), "closed: the client sent HTTP to a Redis port");
             return true;
         }
-        let limit = db.process.config.load().request_limit();
         if self.input.len() as u64 <= limit
             || words.iter().map(|word| word.len() as u64).sum::<u64>() <= limit
         {
@@ -258,8 +283,12 @@ impl Connection {
 
     /// Waits for more input while flushing the output. Returns whether there is more.
     async fn read(&mut self, socket: &mut SocketInput) -> bool {
-        let drain = self.db.process.drain.clone();
+        if std::mem::take(&mut socket.has_read_backlog) {
+            self.output.set_timed_out(false);
+        }
+        let mut was_reading = false;
         loop {
+            self.output.set_idle(false);
             if self.output.is_broken() || self.exceeds_limit() {
                 return false;
             }
@@ -273,7 +302,16 @@ impl Connection {
             let is_busy = output.unfinished() > 0 || socket.input.len() >= READ_BYTES;
             let is_slowed = is_busy && self.db.stats.pools.running.is_crowded(0);
             let reads = output.unfinished() < BATCHES_IN_FLIGHT_MAX && !is_slowed;
-            let SocketInput { reader, parser, input, leaders, unsubscribe_at, .. } = socket;
+            if reads && output.has_timed_out() {
+                if !was_reading && let Some(is_open) = self.take_backlog(socket) {
+                    return is_open;
+                }
+                self.output.set_timed_out(false);
+            }
+            let output = &self.output;
+            was_reading = reads;
+            output.set_idle(reads);
+            let SocketInput { reader, parser, input, leaders, unsubscribe_at, drain, .. } = socket;
             let maintenance = self.session.maintenance();
             let is_cluster = self.session.listener().is_cluster();
             let follows_leaders = is_cluster && maintenance != MaintenanceSubscription::Off
@@ -292,6 +330,8 @@ impl Connection {
                 }
                 read = read(reader, input, wanted), if reads => match read {
                     Ok(length) if length > 0 => {
+                        output.set_idle(false);
+                        output.set_timed_out(false);
                         self.received(length);
                         if self.backlog.allows(self.output.waiting_bytes()) {
                             return true;
@@ -299,7 +339,7 @@ impl Connection {
                         tokio::select! {
                             biased;
                             () = self.wait_for_reader() => return true,
-                            () = drain.cancelled() => return false,
+                            () = &mut *drain => return false,
                         }
                     }
                     _ => return false,
@@ -307,13 +347,27 @@ impl Connection {
                 _ = output.flush(), if output.waiting_bytes() > 0 => {}
                 () = output.changed() => {}
                 () = pause(), if is_slowed => {}
-                () = drain.cancelled() => return false,
+                () = &mut *drain => return false,
             }
         }
     }
 
+    /// After a timeout, reads the input that has waited in the socket, so that it is refused like the input that was read
+    /// before. Returns whether the connection stays open, or `None` if there is no such input.
+    fn take_backlog(&mut self, socket: &mut SocketInput) -> Option<bool> {
+        let Some(length) = socket.read_backlog() else {
+            tracing::info!(client = self.session.id(), "closed: a long pipeline has timed out");
+            return Some(false);
+        };
+        (length > 0).then(|| {
+            self.received(length);
+            true
+        })
+    }
+
     /// Waits for the in-flight replies and sends them. The client may already be gone.
     async fn finish(&mut self) {
+        self.output.set_idle(false);
         self.settle().await;
         if self.output.flush().await.is_ok() {
             self.output.shutdown().await;

@@ -234,6 +234,46 @@ fn wait_counts_those_who_have_it_and_no_others() {
 }
 
 #[test]
+fn a_pipeline_is_not_resumed_after_one_of_its_commands_has_timed_out() {
+    const LONG: usize = 20_000;
+    Setup::new(3).setting("command_timeout = \"1s\"").run(|cluster| {
+        let sets = |keys: std::ops::Range<usize>| {
+            keys.map(|key| format!("SET key:{key} old\r\n")).collect::<String>()
+        };
+        let pipelines = [
+            sets(0..700),
+            "SET a old\r\nDBSIZE\r\n".repeat(20) + "SET last old\r\n",
+            "SET a old\r\nWATCH w\r\nMULTI\r\nSET last old\r\nEXEC\r\nSET last old\r\n".to_owned(),
+            "SET a old\r\nBLMOVE list last LEFT LEFT 0\r\n".to_owned(),
+        ];
+        let mut clients = pipelines.iter().map(|_| cluster.client(0)).collect::<Result<Vec<_>>>()?;
+        let mut long = cluster.client(0)?;
+        long.call(&["RPUSH", "list", "element"])?;
+        (1..3).for_each(|node| cluster.node(node).kill());
+        for (client, pipeline) in clients.iter_mut().zip(&pipelines) {
+            client.send_raw(pipeline.as_bytes())?;
+        }
+        // This is more than the node's socket holds, so the connection may close before all of it is sent.
+        if long.send_raw(sets(0..LONG).as_bytes()).is_ok() {
+            let replies = std::iter::from_fn(|| long.read().ok()).take(LONG).count();
+            ensure!(replies < LONG / 2, "{replies} commands of the long pipeline were read");
+        }
+        for (client, pipeline) in clients.iter_mut().zip(&pipelines) {
+            let replies = pipeline.lines().map(|_| client.read()).collect::<Result<Vec<_>, _>>()?;
+            let last = replies.last().and_then(Value::as_str).unwrap_or_default();
+            ensure!(last.starts_with("CLUSTERDOWN An earlier command"), "{last}");
+        }
+        (1..3).try_for_each(|node| cluster.start_node(node))?;
+        cluster.wait_ready()?;
+        for client in &mut clients {
+            let found = client.call(&["EXISTS", "last", "key:699", &format!("key:{}", LONG - 1)])?;
+            ensure!(found == Value::Integer(0), "{found:?}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn wait_hurries_what_is_held_back() {
     Setup::new(3).shards(1).setting("surplus_delay = \"60s\"").run(|cluster| {
         let mut client = cluster.client(0)?;
