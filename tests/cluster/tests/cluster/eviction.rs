@@ -101,9 +101,12 @@ fn keys_go_on_every_node_when_there_is_too_much() {
         })?;
         ensure!(number(&mut client, "memory", "maxmemory")? == limit);
         ensure!(field(&mut client, "memory", "maxmemory_policy")?.trim() == "allkeys-lru");
-        let Value::Integer(keys) = client.call(&["DBSIZE"])? else { anyhow::bail!("a number of keys") };
-        let evicted = number(&mut client, "stats", "evicted_keys")?;
-        ensure!(evicted > 1000 && keys as u64 + evicted == 2500, "{keys} left, {evicted} evicted");
+        // Another node may still be evicting between the two commands.
+        until(WITHIN, "every key to be either present or counted as evicted", || {
+            let keys = client.call(&["DBSIZE"]).ok().and_then(|keys| keys.as_integer());
+            let evicted = number(&mut client, "stats", "evicted_keys").ok();
+            keys.zip(evicted).is_some_and(|(keys, evicted)| evicted > 1000 && keys as u64 + evicted == 2500)
+        })?;
         ensure!(matches!(events.read()?, Value::Array(_) | Value::Push(_)));
         // Less room makes room by itself.
         client.call(&["CONFIG", "SET", "maxmemory", &(limit / 2).to_string()])?;
