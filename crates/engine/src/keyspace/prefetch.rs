@@ -2,14 +2,13 @@
 //!
 //! A key lookup takes three dependent memory reads: the slot's table, the bucket in it, and the key. Usually all of
 //! them miss the cache. Commands that look up their keys one after another stall on every read. Here no other work
-//! separates the lookups, so the CPU overlaps the misses of several keys. That gives 18 % more GETs and 5 % more SETs
-//! in pipelines of 16.
+//! separates the lookups, so the CPU overlaps the misses of several keys.
 
 use std::hint::black_box;
 
 use smallvec::SmallVec;
 
-use super::{KeyLocation, Keyspace, Placing, Record};
+use super::{KeyLocation, Keyspace, Placing, Record, table::Table};
 
 /// Maximum number of keys prefetched per batch. More might evict each other from the L2 cache.
 const KEYS: usize = 512;
@@ -36,10 +35,18 @@ pub(crate) fn prefetch_keys<'a, 'k>(
 
 /// Loads the records at these locations into the CPU cache.
 pub(super) fn look_at<'a>(places: impl Iterator<Item = (&'a Keyspace, KeyLocation)>) {
-    let near = |(keyspace, place): (&'a Keyspace, KeyLocation)| keyspace.table(place.slot)?.near(place.hash);
-    let records: SmallVec<[&Record; 16]> = places.filter_map(near).collect();
+    let table =
+        |(keyspace, place): (&'a Keyspace, KeyLocation)| Some((keyspace.table(place.slot)?, place.hash));
+    let tables: SmallVec<[(&Table, u32); 16]> = places.filter_map(table).collect();
+    // Each pass reads only memory whose address the previous pass has loaded.
+    for (table, hash) in &tables {
+        black_box(table.near(*hash).map(Record::hash));
+    }
+    // After a collision, the key's record is not the one in its home bucket.
+    let records: SmallVec<[&Record; 16]> =
+        tables.iter().filter_map(|(table, hash)| table.first_with(*hash)).collect();
     for record in &records {
-        black_box(record.key().first().copied());
+        black_box(record.look_at_allocation());
     }
     for record in records {
         black_box(record.look_inside());

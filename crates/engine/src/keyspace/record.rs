@@ -199,6 +199,14 @@ impl Record {
         }
     }
 
+    /// Prefetches the record's own allocation. Both ends of a blob are read, because it may span two cache lines.
+    pub(super) fn look_at_allocation(&self) -> Option<u8> {
+        match &self.body {
+            RecordBody::Blob(blob) => Some(blob.first()? ^ blob.last()?),
+            RecordBody::Object(object) => object.key.first().copied(),
+        }
+    }
+
     /// Prefetches the value with [`Collection::look_inside`]. A small value needs no prefetch, because it is stored
     /// next to its key.
     pub(super) fn look_inside(&self) -> Option<u8> {

@@ -103,6 +103,11 @@ impl<const PART_BITS: u32> Segment<PART_BITS> {
         self.entries.get(self.home(hash))
     }
 
+    /// The first record with this hash.
+    pub(super) fn first_with(&self, hash: u32) -> Option<&Record> {
+        self.entries.get(self.lower_bound(hash)).filter(|entry| entry.hash() == hash)
+    }
+
     /// The record at a position that [`Segment::locate`] found.
     pub(super) fn at(&self, position: usize) -> &Record {
         &self.entries[position]

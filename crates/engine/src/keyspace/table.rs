@@ -114,6 +114,15 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         }
     }
 
+    /// The first record with this hash, found without reading a key.
+    pub(crate) fn first_with(&self, hash: u32) -> Option<&Record> {
+        match self {
+            Table::Single(record) => Some(record).filter(|record| record.hash() == hash),
+            Table::One(segment) => segment.first_with(hash),
+            Table::Split(split) => split.parts[Self::part_of(hash)].first_with(hash),
+        }
+    }
+
     /// The record at a position.
     #[inline]
     pub(crate) fn at(&self, position: Position) -> &Record {
