@@ -372,16 +372,17 @@ impl Connection {
 
     /// Sends the current batch, first waiting for capacity if a shard's link is full.
     async fn send(&mut self) {
+        let mut deadline = None;
         if let Some(link) = self.builder.full_link() {
             // If the link stays full, send anyway: it answers the commands with a timeout error.
-            let waited =
-                Box::pin(tokio::time::timeout_at(self.db.process.router.deadline(), link.room())).await;
+            let until = *deadline.insert(self.db.process.router.deadline());
+            let waited = Box::pin(tokio::time::timeout_at(until, link.room())).await;
             if waited.is_err() {
                 tracing::debug!(shard = %link.shard(), "timed out waiting for capacity on the link");
             }
         }
         self.read_from_followers().await;
-        self.builder.send(&mut self.session, &self.output, &self.db);
+        self.builder.send(&mut self.session, &self.output, &self.db, deadline);
     }
 
     /// Sends the current batch, waits for all earlier replies, then awaits and writes this one. Returns false if the

@@ -439,7 +439,15 @@ impl BatchBuilder {
     }
 
     /// Sends the collected commands and starts a new batch. Parts that can be answered locally are answered at once.
-    pub(super) fn send(&mut self, session: &mut Session, output: &Arc<Output>, db: &Arc<DatabaseState>) {
+    ///
+    /// `deadline` is given if the batch has already waited, so that the wait counts towards `command_timeout`.
+    pub(super) fn send(
+        &mut self,
+        session: &mut Session,
+        output: &Arc<Output>,
+        db: &Arc<DatabaseState>,
+        deadline: Option<Instant>,
+    ) {
         if self.slots.is_empty() {
             return;
         }
@@ -488,7 +496,7 @@ impl BatchBuilder {
             db.diagnostics.monitors.show_scripts();
             return;
         }
-        let deadline = db.process.router.deadline();
+        let deadline = deadline.unwrap_or_else(|| db.process.router.deadline());
         for index in pending {
             let (head, commands) = &mut parts[index];
             let (OpenPartHead { of, database, count, placed }, commands) = (*head, std::mem::take(commands));
