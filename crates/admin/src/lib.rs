@@ -12,6 +12,7 @@ mod databases;
 mod error;
 mod error_kind;
 mod json_fields;
+pub mod keys;
 pub mod leader;
 mod leader_view;
 mod node_client;

@@ -3,11 +3,14 @@
 //! A line is a JSON object that begins with `{"number":N,` and ends with `,"hash":"H"}`. H is the hexadecimal SHA-256
 //! of the previous record's hash (64 zeros for the first record), followed by the line up to `,"hash"`.
 
+use std::io;
+
+use meridian_cipher::FileKey;
 use meridian_rt::clock::rfc3339;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use crate::Event;
+use crate::{Event, encryption};
 
 /// The prefix of every line.
 pub(crate) const BEGIN: &[u8] = b"{\"number\":";
@@ -28,6 +31,11 @@ pub(crate) enum LineKind {
     Refused {
         more_refused: u64,
     },
+    /// The following records are encrypted with this key, which is wrapped by the master key.
+    Key {
+        master_key: String,
+        key: String,
+    },
 }
 
 #[derive(Serialize)]
@@ -37,6 +45,12 @@ struct Line<'w> {
     time: String,
     #[serde(flatten)]
     what: &'w LineKind,
+}
+
+#[derive(Serialize)]
+struct EncryptedLine {
+    number: u64,
+    encrypted: String,
 }
 
 /// The number and hash of a record, to which the next record is chained.
@@ -54,11 +68,23 @@ impl Default for ChainLink {
 }
 
 impl ChainLink {
-    /// Appends the next record to `out` as a line, and advances this link to that record.
-    pub(crate) fn append(&mut self, micros: u64, what: &LineKind, out: &mut Vec<u8>) {
+    /// Appends the next record to `out` as a line, encrypted if there is a key, and advances this link to that record.
+    pub(crate) fn append(
+        &mut self,
+        micros: u64,
+        what: &LineKind,
+        key: Option<&FileKey>,
+        out: &mut Vec<u8>,
+    ) -> io::Result<()> {
         let begin = out.len();
         let line = Line { number: self.number + 1, time: rfc3339(micros), what };
-        serde_json::to_writer(&mut *out, &line).expect("texts and numbers are written to memory");
+        match key {
+            None => serde_json::to_writer(&mut *out, &line)?,
+            Some(key) => {
+                let encrypted = encryption::encrypt(key, line.number, &serde_json::to_vec(&line)?)?;
+                serde_json::to_writer(&mut *out, &EncryptedLine { number: line.number, encrypted })?;
+            }
+        }
         // Removes the closing brace, so that the hash field can follow.
         out.pop();
         self.number += 1;
@@ -67,6 +93,7 @@ impl ChainLink {
         out.extend_from_slice(&self.hash);
         out.extend_from_slice(END);
         out.push(b'\n');
+        Ok(())
     }
 
     /// Parses the link of a line (without its newline), and does not verify the hash. `None` if the line is not a
@@ -123,7 +150,7 @@ mod tests {
         for what in
             [LineKind::Event(event), LineKind::Cut { cut_bytes: 7 }, LineKind::Refused { more_refused: 2 }]
         {
-            link.append(0, &what, &mut text);
+            link.append(0, &what, None, &mut text).unwrap();
             links.push(link.clone());
         }
         let lines: Vec<&[u8]> =

@@ -2,7 +2,7 @@
 //!
 //! A full file is renamed with the number of its last record as a suffix, and the chain continues in a new file. A
 //! crash may leave incomplete records, which were never acknowledged. The next start truncates them, and logs the
-//! truncation as a record.
+//! truncation as a record. A file is also rotated when the master key changes, or encryption is switched on or off.
 
 use std::{
     io,
@@ -10,12 +10,17 @@ use std::{
     sync::Arc,
 };
 
+use meridian_cipher::{FileKey, KeyId, MasterKeys};
 use meridian_rt::{
     clock::wall_micros,
     disk::{Disk, File, Lock},
 };
+use meridian_storage::Keyring;
 
-use crate::chain::{BEGIN, ChainLink, LineKind};
+use crate::{
+    chain::{BEGIN, ChainLink, LineKind},
+    encryption,
+};
 
 /// The maximum size of one write, unless a single record is longer. This bounds the incomplete tail that a crash can
 /// leave.
@@ -23,7 +28,11 @@ pub(crate) const BATCH_BYTES: usize = 64 << 10;
 /// An upper bound of the size of a record.
 const RECORD_BYTES: usize = 64 << 10;
 /// How much of a file's end is read at startup: the largest incomplete tail, and a complete record before it.
-const TAIL_BYTES: u64 = (BATCH_BYTES + 2 * RECORD_BYTES) as u64;
+const TAIL_BYTES: u64 = ENCRYPTION_GROWTH * (BATCH_BYTES + 2 * RECORD_BYTES) as u64;
+/// An upper bound of the factor by which encryption lengthens a record.
+const ENCRYPTION_GROWTH: u64 = 2;
+/// An upper bound of the size of a record that holds a key.
+const KEY_RECORD_BYTES: usize = 512;
 
 /// Why the audit log cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -73,12 +82,29 @@ pub(crate) struct Current {
     last: ChainLink,
     /// The size limit in bytes. The file is rotated before a write would exceed it.
     limit: u64,
+    keys: Keyring,
+    /// The master key of the file's records; `None` if they are plain. It has no meaning while the file is empty.
+    master: Option<KeyId>,
+    /// The key that this process has recorded in the file.
+    key: Option<FileKey>,
+}
+
+/// Encoded records, and the state of the chain after them.
+struct Encoded {
+    bytes: Vec<u8>,
+    last: ChainLink,
+    key: Option<FileKey>,
 }
 
 impl Current {
     /// Opens and locks the log, truncates a torn tail, and continues the chain. The file is rotated before it exceeds
     /// `limit` bytes.
-    pub(crate) fn open(disk: Arc<dyn Disk>, path: &Path, limit: u64) -> Result<Current, AuditOpenError> {
+    pub(crate) fn open(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        limit: u64,
+        keys: Keyring,
+    ) -> Result<Current, AuditOpenError> {
         let failed = |source| AuditOpenError::Io { path: path.to_owned(), source };
         let folder = folder(path);
         disk.create_dir_all(folder).map_err(failed)?;
@@ -98,7 +124,9 @@ impl Current {
         // was modified.
         let rest = &tail[tail.len() - usize::try_from(cut).unwrap_or(tail.len())..];
         let is_torn = !rest.contains(&b'\n') || rest.contains(&0);
-        if cut > BATCH_BYTES as u64 || !is_torn {
+        let master = master_of(&*file).map_err(failed)?;
+        let growth = if master.is_some() || keys.has_master() { ENCRYPTION_GROWTH } else { 1 };
+        if cut > growth * BATCH_BYTES as u64 || !is_torn {
             return Err(AuditOpenError::Damaged { path: path.to_owned(), last: last.number });
         }
         let mut current = Current {
@@ -110,10 +138,21 @@ impl Current {
             is_dirty: cut > 0,
             last,
             limit,
+            keys,
+            master,
+            key: None,
         };
         if cut > 0 {
             tracing::warn!(path = %path.display(), bytes = cut, "truncated a torn write at the end of the audit log");
             current.append(&[LineKind::Cut { cut_bytes: cut }]).map_err(failed)?;
+        }
+        // Records without the current master key get a rotated name now, under which the operator can remove them. A
+        // full disk must not keep the process from starting, and the next append tries again.
+        if current.length > 0
+            && current.keys.wrapping().is_some_and(|masters| current.master != Some(masters.current()))
+            && let Err(error) = current.append(&[])
+        {
+            tracing::warn!(path = %path.display(), %error, "the encrypted audit log cannot be begun yet");
         }
         Ok(current)
     }
@@ -123,11 +162,15 @@ impl Current {
     /// # Errors
     /// If the disk fails. None of the records then counts as written, and the next append truncates any partial write.
     pub(crate) fn append(&mut self, records: &[LineKind]) -> io::Result<()> {
-        let (mut last, mut bytes) = (self.last.clone(), Vec::new());
-        records.iter().for_each(|what| last.append(wall_micros(), what, &mut bytes));
-        if self.length > 0 && self.length + bytes.len() as u64 > self.limit {
+        let masters = self.keys.wrapping();
+        let master = masters.as_ref().map(|masters| masters.current());
+        let mut encoded = self.encode(records, masters.as_deref())?;
+        if self.length > 0 && (master != self.master || self.length + encoded.bytes.len() as u64 > self.limit)
+        {
             self.begin_next()?;
+            encoded = self.encode(records, masters.as_deref())?;
         }
+        let Encoded { bytes, last, key } = encoded;
         if self.is_dirty {
             self.file.set_len(self.length)?;
         }
@@ -136,8 +179,23 @@ impl Current {
         self.file.sync()?;
         self.is_dirty = false;
         self.length += bytes.len() as u64;
-        self.last = last;
+        (self.last, self.master, self.key) = (last, master, key);
         Ok(())
+    }
+
+    fn encode(&self, records: &[LineKind], masters: Option<&MasterKeys>) -> io::Result<Encoded> {
+        let (mut last, mut bytes) = (self.last.clone(), Vec::new());
+        let key = match (masters, &self.key) {
+            (None, _) => None,
+            (Some(_), Some(key)) => Some(key.clone()),
+            (Some(masters), None) => {
+                let (key, record) = encryption::new_key(masters)?;
+                last.append(wall_micros(), &record, None, &mut bytes)?;
+                Some(key)
+            }
+        };
+        records.iter().try_for_each(|what| last.append(wall_micros(), what, key.as_ref(), &mut bytes))?;
+        Ok(Encoded { bytes, last, key })
     }
 
     /// Rotates the log: renames the active file, and continues in a new one.
@@ -157,7 +215,7 @@ impl Current {
             Ok(file)
         });
         match begun {
-            Ok(file) => (self.file, self.length) = (file, 0),
+            Ok(file) => (self.file, self.length, self.key) = (file, 0, None),
             Err(error) => {
                 // Continues in the old file. If renaming it back fails too, the next start finds it under its rotated
                 // name.
@@ -168,6 +226,35 @@ impl Current {
         }
         Ok(())
     }
+}
+
+/// The files of the log at `path` that are not empty, oldest first, each with its master key if it is encrypted.
+pub(crate) fn files(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(PathBuf, Option<KeyId>)>> {
+    let mut files = Vec::new();
+    for path in rotated(disk, path)?.into_iter().map(|last| full(path, last)).chain([path.to_owned()]) {
+        let file = match disk.open(&path, false) {
+            // It was rotated or archived meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            file => file?,
+        };
+        if file.len()? > 0 {
+            files.push((path, master_of(&*file)?));
+        }
+    }
+    Ok(files)
+}
+
+fn master_of(file: &dyn File) -> io::Result<Option<KeyId>> {
+    let mut start = [0; KEY_RECORD_BYTES];
+    let filled = file.read_at(&mut start, 0)?;
+    Ok(start[..filled].split(|byte| *byte == b'\n').next().and_then(encryption::master_of))
+}
+
+/// The numbers in the names of the rotated files.
+fn rotated(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u64>> {
+    let prefix = format!("{}.", path.file_name().unwrap_or_default().to_string_lossy());
+    let number = |name: &String| name.strip_prefix(&prefix)?.parse().ok();
+    Ok(disk.list(folder(path))?.iter().filter_map(number).collect())
 }
 
 /// The directory that contains a file.
@@ -184,9 +271,7 @@ fn full(path: &Path, last: u64) -> PathBuf {
 
 /// The last record of the newest rotated file, or the start of the chain if there is no such file.
 fn last_of_full(disk: &dyn Disk, path: &Path) -> io::Result<ChainLink> {
-    let prefix = format!("{}.", path.file_name().unwrap_or_default().to_string_lossy());
-    let number = |name: &String| name.strip_prefix(&prefix)?.parse::<u64>().ok();
-    let Some(last) = disk.list(folder(path))?.iter().filter_map(number).max() else {
+    let Some(last) = rotated(disk, path)?.into_iter().max() else {
         return Ok(ChainLink::default());
     };
     let file = disk.open(&full(path, last), false)?;

@@ -2,20 +2,22 @@
 
 use std::{
     io,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
         mpsc,
     },
 };
 
+use meridian_cipher::KeyId;
 use meridian_rt::disk::Disk;
+use meridian_storage::Keyring;
 use tokio::sync::{Semaphore, SetOnce, oneshot};
 
 use crate::{
     AuditOpenError, Event,
-    file::Current,
+    file::{self, Current},
     writer::{AuditWriter, Receipt, Submission},
 };
 
@@ -58,15 +60,25 @@ struct AuditState {
     writer: SetOnce<mpsc::Sender<Submission>>,
     room: Arc<Semaphore>,
     is_failing: Arc<AtomicBool>,
+    keys: Keyring,
+    /// The active file, set once it is open.
+    path: OnceLock<PathBuf>,
 }
 
 impl Audit {
     /// An enabled log without a file yet. Submissions wait until [`Audit::open`] has opened one.
     pub fn new(scope: Scope) -> Audit {
+        Audit::with_keys(scope, Keyring::default())
+    }
+
+    /// Like [`Audit::new`], for a log that is encrypted whenever `keys` encrypt new files.
+    pub fn with_keys(scope: Scope, keys: Keyring) -> Audit {
         let shared = AuditState {
             writer: SetOnce::new(),
             room: Arc::new(Semaphore::new(ROOM)),
             is_failing: Arc::default(),
+            keys,
+            path: OnceLock::new(),
         };
         Audit { scope, shared: Some(Arc::new(shared)) }
     }
@@ -83,7 +95,8 @@ impl Audit {
     /// If the file is locked by another process, is not an audit log, or is damaged, or if the disk fails.
     pub fn open(&self, disk: Arc<dyn Disk>, path: &Path, limit: u64) -> Result<(), AuditOpenError> {
         let Some(shared) = &self.shared else { return Ok(()) };
-        let file = Current::open(disk, path, limit)?;
+        let file = Current::open(disk, path, limit, shared.keys.clone())?;
+        shared.path.get_or_init(|| path.to_owned());
         let (sender, items) = mpsc::channel();
         let writer = AuditWriter::new(file, items, Arc::clone(&shared.is_failing));
         let spawned = std::thread::Builder::new().name("audit".to_owned()).spawn(|| writer.run());
@@ -91,6 +104,15 @@ impl Audit {
         let is_first = shared.writer.set(sender).is_ok();
         debug_assert!(is_first, "a log is opened once");
         Ok(())
+    }
+
+    /// The log's files, oldest first, each with its master key if it is encrypted. Blocks on the disk.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or the log is not open yet.
+    pub fn files(&self, disk: &dyn Disk) -> io::Result<Vec<(PathBuf, Option<KeyId>)>> {
+        let Some(shared) = &self.shared else { return Ok(Vec::new()) };
+        file::files(disk, shared.path.get().ok_or_else(|| io::Error::other("the audit log is not open yet"))?)
     }
 
     /// Records commands before their execution, and returns once the records are on disk.

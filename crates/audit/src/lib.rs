@@ -3,17 +3,19 @@
 //! A process has one log. Its records are JSON lines, numbered from 1. Each has a hash over itself and the previous
 //! record's hash ([`chain`]), so that `verify` detects a changed, removed or inserted record. One thread ([`writer`])
 //! appends them to a file that is rotated when it is full (`file`). Callers await durability asynchronously, through
-//! [`Audit`].
+//! [`Audit`]. A process with a master key encrypts its records (`encryption`).
 
 mod chain;
+mod encryption;
 mod file;
 mod handle;
 mod verify;
 mod writer;
 
+pub use encryption::{DecryptError, Decryptor};
 pub use file::AuditOpenError;
 pub use handle::{Audit, Scope, Unwritten};
-pub use verify::{ChainError, VerifiedChain, verify};
+pub use verify::{ChainError, VerifiedChain, verify, verify_each};
 
 use serde::Serialize;
 
@@ -24,7 +26,7 @@ pub struct Event {
     pub user: String,
     /// The client's address and port; empty if unknown.
     pub from: String,
-    /// The protocol: `redis`, `http` or `grpc`.
+    /// The protocol: `redis`, `http` or `grpc`; or `signal`.
     pub via: &'static str,
     /// The name of the database; empty if the command concerns none.
     #[serde(skip_serializing_if = "String::is_empty")]

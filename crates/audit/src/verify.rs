@@ -50,6 +50,17 @@ pub enum ChainError {
 /// # Errors
 /// At the first record that breaks the chain, or if a file cannot be read.
 pub fn verify(paths: &[PathBuf]) -> Result<VerifiedChain, ChainError> {
+    verify_each(paths, |_, _| Ok(()))
+}
+
+/// Like [`verify`], and calls `each` with the file and the line of every record that follows its predecessor, in order.
+///
+/// # Errors
+/// As [`verify`], and the first error of `each`.
+pub fn verify_each<E: From<ChainError>>(
+    paths: &[PathBuf],
+    mut each: impl FnMut(&Path, &[u8]) -> Result<(), E>,
+) -> Result<VerifiedChain, E> {
     let mut files = Vec::new();
     for path in paths {
         for path in files_of(path)? {
@@ -83,8 +94,9 @@ pub fn verify(paths: &[PathBuf]) -> Result<VerifiedChain, ChainError> {
             let Some(next) = next else {
                 let found =
                     read.map_or("a malformed line".to_owned(), |link| format!("record {}", link.number));
-                return Err(ChainError::Record { path, line: number, found, before: whole.last });
+                return Err(ChainError::Record { path, line: number, found, before: whole.last }.into());
             };
+            each(&path, text)?;
             whole.last = next.number;
             if whole.first == 0 {
                 whole.first = next.number;

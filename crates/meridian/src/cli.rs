@@ -11,7 +11,9 @@ use crate::{
     config::{self, Config, StartupSettings},
     db, drill, export,
     failure::Failure,
-    health, import, output,
+    health, import,
+    key::{self, source::KeySource},
+    output,
     security::{administrators, audit, cert, tls},
     server::{dev, run, start},
 };
@@ -61,9 +63,11 @@ enum Verb {
     Admin(administrators::AdminArguments),
     /// Create TLS certificates for a certificate authority (CA), nodes and administrators
     Cert(cert::CertArguments),
+    /// Create master keys, and show or rotate the keys that encrypt the data directories
+    Key(key::KeyArguments),
     /// Show the startup settings
     Config(ConfigArguments),
-    /// Verify the audit log
+    /// Verify and print the audit log
     Audit(audit::AuditArguments),
     /// Print a shell completion script
     Completions(CompletionsArguments),
@@ -133,7 +137,8 @@ pub(crate) fn run() -> Result<(), Failure> {
         Verb::Export(arguments) => export::run(&arguments),
         Verb::Admin(arguments) => administrators::run(&arguments),
         Verb::Cert(arguments) => cert::run(&arguments),
-        Verb::Audit(arguments) => audit::check(&arguments),
+        Verb::Key(arguments) => key::run(&arguments),
+        Verb::Audit(arguments) => audit::run(&arguments),
         Verb::Completions(CompletionsArguments { shell }) => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut command(), "meridian", &mut script);
@@ -142,6 +147,10 @@ pub(crate) fn run() -> Result<(), Failure> {
         Verb::Config(ConfigArguments { verb: ConfigVerb::Print(arguments) }) => {
             let config = Config::load(arguments.settings, arguments.config.as_deref())?;
             tls::Tls::check(&config)?;
+            // A key command may have effects, so only a file is checked.
+            if let Some(file @ KeySource::File(_)) = KeySource::of(&config) {
+                file.load()?;
+            }
             output::print(&config.to_toml()?)
         }
     }

@@ -142,6 +142,16 @@ settings! {
     #[arg(value_name = "DIR", value_parser = directory)]
     data: PathBuf = PathBuf::from("data");
 
+    /// File with the master key that encrypts the data directory; create one with `meridian key create`. Keys on
+    /// additional lines only decrypt, which allows rotation. Reloaded on SIGHUP
+    #[arg(value_name = "FILE", value_parser = path)]
+    key_file: PathBuf = PathBuf::new();
+
+    /// Shell command that prints the contents of a key file, as an alternative to `key_file`. It runs at startup and on
+    /// SIGHUP
+    #[arg(value_name = "COMMAND", hide_env_values = true)]
+    key_command: String = String::new();
+
     /// Listen address for other nodes and for administration (gRPC) [default: 127.0.0.1:7400]
     #[arg(value_name = "HOST:PORT", value_parser = node_address)]
     listen: String = "127.0.0.1:7400".to_owned();
@@ -533,6 +543,9 @@ impl Config {
             return refuse(
                 "client_listen: empty, and there is no client_tls_listen: no client could connect",
             );
+        }
+        if !self.key_file.as_os_str().is_empty() && !self.key_command.is_empty() {
+            return refuse("key_file and key_command are both given, leave one of them out");
         }
         listener::check(&self.named_listeners()).map_err(Failure::usage)?;
         self.trusted_proxies()?;

@@ -5,8 +5,8 @@
 //! logs and errors go to standard error. The exit codes are:
 //! - 0: success.
 //! - 1: the command failed while running.
-//! - 2: the command could not start, because of an invalid argument or setting, an address in use, or a data directory
-//!   that belongs to another node or cluster.
+//! - 2: the command could not start, because of an invalid argument or setting, an address in use, a wrong or missing
+//!   key, or a data directory that belongs to another node or cluster.
 //! - 3: the cluster cannot reach the desired state without an operator.
 
 mod backup;
@@ -20,6 +20,7 @@ mod export;
 mod failure;
 mod health;
 mod import;
+mod key;
 mod output;
 mod process;
 mod progress;

@@ -26,6 +26,7 @@ use meridian_audit::Audit;
 use meridian_proto::admin::ConsistencyStatus;
 use meridian_raft::GroupStatus;
 use meridian_rt::{Backoff, clock::Instant, disk::Disk, net::Dialer};
+use meridian_storage::Keyring;
 use meridian_topology::{ClusterId, ClusterMap, NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::{
@@ -41,6 +42,7 @@ use crate::{
 };
 use hashes::PolledHashes;
 use judge::CheckCause;
+pub(crate) use salvage::SALVAGE_FOLDER;
 use salvage::SalvageFolder;
 
 /// How often rolling hashes are compared.
@@ -128,7 +130,7 @@ impl Checker {
             current_map: Arc::clone(&local_replicas.current_map),
             peers: Arc::clone(peers),
             local_replicas: Arc::downgrade(local_replicas),
-            salvage: SalvageFolder::new(Arc::clone(&options.disk), &options.data),
+            salvage: SalvageFolder::new(Arc::clone(&options.disk), &options.data, options.keys.clone()),
             audit: options.audit.clone(),
             tracked: Mutex::default(),
             routine: Semaphore::new(ROUTINE_CHECKS_MAX),
@@ -152,7 +154,7 @@ impl Checker {
             peers: Arc::new(PeerClients::new(Arc::clone(&current_map), Dialer::direct())),
             current_map,
             local_replicas: Weak::new(),
-            salvage: SalvageFolder::new(disk, data),
+            salvage: SalvageFolder::new(disk, data, Keyring::default()),
             audit: Audit::default(),
             tracked: Mutex::default(),
             routine: Semaphore::new(ROUTINE_CHECKS_MAX),

@@ -7,7 +7,7 @@
 mod cluster_map;
 mod consistency;
 mod drills;
-mod durable;
+mod encryption;
 mod grpc;
 mod health;
 mod hot_keys;
@@ -26,7 +26,7 @@ pub use grpc::exec;
 pub use health::clock::{ClockStanding, NodeClock};
 pub use health::status::NodeObserver;
 pub use member::{ClientListeners, Member};
-pub use meridian_storage::Latency;
+pub use meridian_storage::{Keyring, Latency};
 pub use node::{InitError, LogLimits, Node, NodeOptions, REBALANCE_AFTER, REPLACE_AFTER, StartError};
 pub use shard::{Shard, Shards, WriteStage};
 

@@ -16,8 +16,10 @@ use std::{
 use meridian_meta::{Control, control};
 use meridian_proto::admin::Review;
 use meridian_raft::{Applying, HostOptions, RaftHost};
-use meridian_rt::{blocking, clock, disk::Disk};
-use meridian_storage::{Completions, DataDir, Log, LogOptions, Snapshots};
+use meridian_rt::{blocking, clock};
+use meridian_storage::{
+    Completions, DataDir, Keyring, LOG_FOLDER, Log, LogOptions, SNAPSHOTS_FOLDER, Snapshots,
+};
 use meridian_topology::{
     ClusterId, ClusterMap, Epoch, Format, NodeId, NodeInfo, ShardId, SlotRange, WrittenFormat,
 };
@@ -34,6 +36,7 @@ use crate::{
         watch::follow,
     },
     consistency::Checker,
+    encryption,
     grpc::peers::PeerClients,
     health::{alerts, conditions::ConditionTracker, disk, heartbeat::HeartbeatSender},
     lifecycle::{
@@ -48,9 +51,6 @@ use crate::{
 };
 pub use announce::ClientListeners;
 
-/// The folders for the log and the snapshots, inside the data directory.
-const LOG_FOLDER: &str = "log";
-const SNAPSHOTS_FOLDER: &str = "snapshots";
 /// How often a node that is unfit to lead transfers its leaderships. If no node is fit, this limits how fast they
 /// circulate.
 pub(crate) const HAND_OVER_INTERVAL: Duration = Duration::from_secs(2);
@@ -71,6 +71,9 @@ pub struct Member {
     pub(crate) tasks: MemberTasks,
     pub(crate) raft: Arc<RaftHost>,
     pub(crate) log: Log,
+    pub(crate) keys: Keyring,
+    /// The error of the last attempt to rewrite files with the current keys, if it failed.
+    pub(crate) reencryption_error: Mutex<Option<String>>,
     pub(crate) draining: watch::Sender<bool>,
     /// Set once the node is asked to stop; it will not lead again.
     pub(crate) stopping: AtomicBool,
@@ -113,8 +116,7 @@ impl Member {
         cluster: ClusterId,
         id: NodeId,
     ) -> Result<Arc<Member>, StartError> {
-        let disk: Arc<dyn Disk> = Arc::clone(&options.disk);
-        let cache = MapFile::new(Arc::clone(&disk), options.data.clone());
+        let cache = MapFile::of(options);
         let saved = cache.load().map_err(StartError::Disk)?;
         let mut map = saved.clone();
         let generation = begin_generation(options, id, &mut map);
@@ -165,6 +167,8 @@ impl Member {
             tasks,
             raft,
             log,
+            keys: options.keys.clone(),
+            reencryption_error: Mutex::default(),
             draining: watch::Sender::new(false),
             stopping: AtomicBool::new(false),
             to_restart: CancellationToken::new(),
@@ -201,6 +205,9 @@ impl Member {
             poll::follow(&current_map, &peers, MapPoller::Node(this)).await
         });
         self.tasks.spawn("disk", disk::watch(Arc::clone(self)));
+        if self.keys.has_master() {
+            self.tasks.spawn("encryption", encryption::follow(Arc::clone(self)));
+        }
         self.tasks
             .spawn("alerts", alerts::watch(self.local_replicas.conditions.watch(), self.current_map.watch()));
         self.tasks.spawn("handover", handover::watch(Arc::clone(self)));
@@ -381,16 +388,16 @@ async fn open_storage(
     map: &ClusterMap,
     id: NodeId,
 ) -> Result<(Log, Snapshots), StartError> {
-    let (disk, data) = (Arc::clone(&options.disk), options.data.clone());
+    let (disk, data, keys) = (Arc::clone(&options.disk), options.data.clone(), options.keys.clone());
     // Before format 5 a node may be downgraded to a version that does not record which segments exist.
     let is_only_copy =
         map.format >= Format::CONSISTENCY && map.shards.values().any(|info| info.voters().eq([id]));
-    let log_options = LogOptions { is_only_copy, ..log_options(options.limits) };
+    let log_options = LogOptions { is_only_copy, keys: keys.clone(), ..log_options(options.limits) };
     let map = map.clone();
     let opened = blocking::offload(move || {
         let log = Log::open(Arc::clone(&disk), &data.join(LOG_FOLDER), log_options)?;
         let has_copies = |group| has_other_voters(&map, ShardId(group), id);
-        Ok((log, Snapshots::open_with(disk, &data.join(SNAPSHOTS_FOLDER), has_copies)?))
+        Ok((log, Snapshots::open_with(disk, &data.join(SNAPSHOTS_FOLDER), keys, has_copies)?))
     });
     opened.await.map_err(StartError::Storage)
 }

@@ -32,7 +32,7 @@ use meridian_rt::{
     net::{self, Dialer, TcpListener, tls},
     random,
 };
-use meridian_storage::{DataDir, Identity, LogOptions, OpenError};
+use meridian_storage::{DataDir, Identity, Keyring, LogOptions, OpenError, durable};
 use meridian_topology::{
     ClusterId, ClusterMap, Epoch, Format, NodeId, NodeInfo, NodeState, Region, ShardId, Zone,
 };
@@ -45,7 +45,7 @@ use crate::{
     Secrets, VERSION,
     cluster_map::{current::CurrentMap, file::MapFile},
     drills::{FaultHooks, InjectedFaults},
-    durable,
+    encryption,
     grpc::{
         admin::AdminHandler,
         exec, export,
@@ -80,6 +80,8 @@ pub struct NodeOptions {
     pub data: PathBuf,
     /// The disk that the directory is on.
     pub disk: Arc<dyn Disk>,
+    /// The master keys of the directory, in a keyring that no other node has used. The default encrypts nothing.
+    pub keys: Keyring,
     /// `host:port` at which other processes reach its listener.
     pub address: String,
     /// `host:port` at which clients reach the proxy of this process; empty if it has none.
@@ -222,14 +224,19 @@ impl Node {
     /// Opens the data directory and serves on `listener`. Must be called within a Tokio runtime.
     ///
     /// # Errors
-    /// If the directory cannot be used: it is locked by another process, belongs to another cluster, or is damaged.
+    /// If the directory cannot be used: it is locked by another process, belongs to another cluster, is damaged, or
+    /// needs another key.
     pub fn start(
         options: NodeOptions,
         listener: TcpListener,
     ) -> BoxFuture<'static, Result<Node, StartError>> {
         async move {
-            let (disk, data) = (Arc::clone(&options.disk), options.data.clone());
-            let opened = blocking::offload(move || DataDir::open(disk, &data, Format::NEWEST.0)).await;
+            let opened = blocking::offload(move || {
+                let opened = DataDir::open(Arc::clone(&options.disk), &options.data, Format::NEWEST.0);
+                let mut directory = opened.map_err(StartError::Storage)?;
+                encryption::unlock(&options, &mut directory).map(|()| (options, directory))
+            });
+            let (options, directory) = opened.await?;
             let process = Arc::new(NodeProcess {
                 options,
                 started: Instant::now(),
@@ -237,7 +244,7 @@ impl Node {
                     .local_addr()
                     .is_ok_and(|local| local.ip().to_canonical().is_loopback()),
                 member: watch::Sender::new(None),
-                directory: Arc::new(Mutex::new(Some(opened.map_err(StartError::Storage)?))),
+                directory: Arc::new(Mutex::new(Some(directory))),
                 door: MemberRoutesCell::default(),
                 faults: InjectedFaults::default(),
                 becoming: tokio::sync::Mutex::default(),
@@ -502,8 +509,7 @@ impl NodeProcess {
         let map = ClusterMap::try_from(map).map_err(|error| internal(&error))?;
         let (cluster, node) = (map.cluster, NodeId(answer.node));
         // Save the map first, so that a directory with an identity always has its cluster's map.
-        let cache = MapFile::new(Arc::clone(&self.options.disk), self.options.data.clone());
-        cache.save(&map).map_err(|error| internal(&error))?;
+        MapFile::of(&self.options).save(&map).map_err(|error| internal(&error))?;
         self.claim(cluster, node).map_err(|error| internal(&error))?;
         self.become_member(cluster, node).await.map_err(|error| internal(&error))?;
         Ok(())

@@ -87,6 +87,8 @@ pub struct ProcessSettings {
     pub trusted_proxies: TrustedProxies,
     /// The directory in which SAVE writes its file. Fixed at startup.
     pub directory: PathBuf,
+    /// Whether the process has a key for its data directory, so that SAVE must not write there. Fixed at startup.
+    pub is_encrypted: bool,
     /// Values of the settings that have no effect.
     pub stored: StoredSettings,
 }
@@ -136,6 +138,7 @@ impl Default for ProcessSettings {
             tracking_table_max_keys: 1_000_000,
             advertised_topology: AdvertisedTopology::default(),
             directory: PathBuf::from("."),
+            is_encrypted: false,
             trusted_proxies: TrustedProxies::default(),
             stored: StoredSettings::default(),
         }

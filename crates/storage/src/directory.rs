@@ -2,8 +2,8 @@
 //! cluster.
 //!
 //! The file `lock` is held while the process lives. The file `identity` names the cluster, the node and the
-//! directory's format. It is created when the node joins, and is text so that an operator can read it. `log/` and
-//! `snapshots/` belong to the other modules.
+//! directory's format. It is created when the node joins, and is text so that an operator can read it. `keys`, `log/`
+//! and `snapshots/` belong to the other modules.
 
 use std::{
     io,
@@ -15,6 +15,11 @@ use meridian_rt::disk::{Disk, Lock};
 
 use crate::OpenError;
 
+/// The folder of the log, inside the data directory.
+pub const LOG_FOLDER: &str = "log";
+/// The folder of the snapshots, inside the data directory.
+pub const SNAPSHOTS_FOLDER: &str = "snapshots";
+
 /// Format of a new data directory.
 const FIRST_FORMAT: u32 = 1;
 const TITLE: &str = "meridian data directory, format ";
@@ -22,13 +27,17 @@ const TITLE: &str = "meridian data directory, format ";
 const IDENTITY_BYTES: usize = 512;
 
 /// The entries that a process may create in its data directory, and the one that a file system creates at its root.
-const OWN_ENTRIES: [&str; 13] = [
+const OWN_ENTRIES: [&str; 17] = [
     "applying",
     "lock",
     "identity",
     "identity.tmp",
-    "log",
-    "snapshots",
+    "keys",
+    "keys.next",
+    "keys.copy",
+    "keys.copy.next",
+    LOG_FOLDER,
+    SNAPSHOTS_FOLDER,
     "salvage",
     "map",
     "map.next",
@@ -115,13 +124,18 @@ impl DataDir {
     }
 
     /// Durably raises the directory's format, so that versions without support for it refuse the directory. Returns
-    /// false and does nothing if the directory already has this format or a newer one, or is unclaimed.
+    /// false and does nothing if the directory already has this format or a newer one. An unclaimed directory gets
+    /// the format when it is claimed.
     ///
     /// # Errors
     /// If the disk fails. The directory then keeps its earlier format.
     pub fn raise_format(&mut self, format: u32) -> Result<bool, OpenError> {
-        let Some(identity) = self.identity.filter(|_| format > self.format) else { return Ok(false) };
-        self.write_identity(identity, format)?;
+        if format <= self.format {
+            return Ok(false);
+        }
+        if let Some(identity) = self.identity {
+            self.write_identity(identity, format)?;
+        }
         self.format = format;
         Ok(true)
     }
@@ -133,12 +147,12 @@ impl DataDir {
 
     /// The directory of the write-ahead log.
     pub fn log(&self) -> PathBuf {
-        self.path.join("log")
+        self.path.join(LOG_FOLDER)
     }
 
     /// The directory of the snapshots.
     pub fn snapshots(&self) -> PathBuf {
-        self.path.join("snapshots")
+        self.path.join(SNAPSHOTS_FOLDER)
     }
 
     fn write_identity(&self, identity: Identity, format: u32) -> Result<(), OpenError> {

@@ -5,6 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use meridian_cipher::{KeyId, MasterKeys};
+
 use crate::Identity;
 
 /// The reason why a log, a snapshot store or a data directory cannot be opened.
@@ -50,6 +52,32 @@ pub enum OpenError {
         /// The newest format that this version reads.
         known: u32,
     },
+    /// The file or directory is encrypted, and the process has no master key.
+    #[error("{}: encrypted with the master key {needed}, but neither key_file nor key_command is set", path.display())]
+    NoMasterKey {
+        /// The file or directory.
+        path: PathBuf,
+        /// The master key that opens it.
+        needed: KeyId,
+    },
+    /// The file or directory is encrypted with a master key that the process does not have.
+    #[error("{}: encrypted with the master key {needed}, which is not among the given keys ({given})", path.display())]
+    WrongMasterKey {
+        /// The file or directory.
+        path: PathBuf,
+        /// The master key that opens it.
+        needed: KeyId,
+        /// The ids of the process's master keys.
+        given: String,
+    },
+    /// The file's header names a data key that is not in the data directory.
+    #[error("{}: encrypted with data key {number}, which is not in the file `keys`", path.display())]
+    MissingDataKey {
+        /// The file.
+        path: PathBuf,
+        /// The number of the data key.
+        number: u32,
+    },
     /// Another process holds the directory's lock.
     #[error("{}: in use by another process", path.display())]
     InUse {
@@ -74,6 +102,20 @@ pub enum OpenError {
 impl OpenError {
     pub(crate) fn io(path: &Path) -> impl FnOnce(io::Error) -> OpenError {
         move |source| OpenError::Io { path: path.to_owned(), source }
+    }
+
+    /// Returns `masters` if they include the key `needed`, with which `path` is encrypted.
+    pub(crate) fn require_master<'m>(
+        path: &Path,
+        needed: KeyId,
+        masters: Option<&'m MasterKeys>,
+    ) -> Result<&'m MasterKeys, OpenError> {
+        let masters = masters.ok_or_else(|| OpenError::NoMasterKey { path: path.to_owned(), needed })?;
+        if masters.ids().any(|id| id == needed) {
+            return Ok(masters);
+        }
+        let given = masters.ids().map(|id| id.to_string()).collect::<Vec<_>>().join(", ");
+        Err(OpenError::WrongMasterKey { path: path.to_owned(), needed, given })
     }
 
     pub(crate) fn corrupt(path: &Path, offset: u64, what: impl Into<String>) -> OpenError {

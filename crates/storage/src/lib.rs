@@ -1,18 +1,26 @@
-//! Stores a node's on-disk state: the write-ahead log that all its groups share, snapshot files, and the data
-//! directory.
+//! Stores a node's on-disk state: the write-ahead log that all its groups share, snapshot files, the data
+//! directory, and the keys that encrypt them.
 //!
 //! The crate is independent of Raft: a group is a number, and an entry is bytes with a term and an index. Data read
 //! from disk is trusted only after its checksum is verified, and a write is acknowledged only after it is durable.
 
+mod chunk;
 mod directory;
+pub mod durable;
+mod envelope;
 mod error;
+mod keyring;
 mod log;
+mod reencrypt;
 mod snapshot;
 
-pub use directory::{DataDir, Identity, make_private};
+pub use directory::{DataDir, Identity, LOG_FOLDER, SNAPSHOTS_FOLDER, make_private};
+pub use envelope::Envelope;
 pub use error::OpenError;
+pub use keyring::{KeyState, Keyring, PLAIN};
 pub use log::{
     Completions, ENTRY_BYTES_MAX, GroupLog, GroupState, Latency, Log, LogEntry, LogOptions, LogPosition,
     LogStats, Mark, Runner, SyncCallback, Times,
 };
+pub use reencrypt::{ReencryptError, reencrypt};
 pub use snapshot::{SnapshotFile, SnapshotReader, SnapshotWriter, Snapshots};

@@ -39,6 +39,7 @@ use meridian_rt::{
 };
 use parking_lot::MutexGuard;
 
+pub(crate) use self::segment::key_use;
 use self::{
     group::{Groups, Memory, SharedGroup},
     recover::Recovered,
@@ -51,7 +52,7 @@ pub use self::{
     record::PAYLOAD_MAX as ENTRY_BYTES_MAX,
     stats::{Latency, LogStats, Times},
 };
-use crate::OpenError;
+use crate::{Keyring, OpenError};
 
 /// An entry of a group's log; clones share the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,11 +109,19 @@ pub struct LogOptions {
     /// Whether no other node holds this data. No peer could then detect a lost first or last segment, or a truncated
     /// one, so opening checks for such a loss and fails.
     pub is_only_copy: bool,
+    /// The keys of encrypted segments.
+    pub keys: Keyring,
 }
 
 impl Default for LogOptions {
     fn default() -> LogOptions {
-        LogOptions { segment_bytes: 64 << 20, cache_bytes: 64 << 20, runner: None, is_only_copy: false }
+        LogOptions {
+            segment_bytes: 64 << 20,
+            cache_bytes: 64 << 20,
+            runner: None,
+            is_only_copy: false,
+            keys: Keyring::default(),
+        }
     }
 }
 
@@ -134,6 +143,7 @@ struct LogState {
     segments: Segments,
     counters: Arc<Counters>,
     spares: Spares,
+    keys: Keyring,
     queue: Sender<Op>,
 }
 
@@ -148,7 +158,8 @@ impl Log {
         disk.create_dir_all(directory).map_err(OpenError::io(directory))?;
         let total = disk.space(directory).map_err(OpenError::io(directory))?.total;
         options.segment_bytes = options.segment_bytes.min((total / SEGMENT_PARTS).max(SEGMENT_BYTES_MIN));
-        let recovered = recover::recover(&*disk, directory)?;
+        let keys = options.keys.clone();
+        let recovered = recover::recover(&*disk, directory, &keys)?;
         if options.is_only_copy {
             head::check(&*disk, directory, &recovered)?;
         }
@@ -157,7 +168,7 @@ impl Log {
         let spares =
             Spares::start(disk.clone(), directory, spares, options.segment_bytes).map_err(failed())?;
         let begin = |generation| {
-            begin_segment(&*disk, directory, &spares, &segments, generation, spares.first_bytes())
+            begin_segment(&*disk, directory, &keys, &spares, &segments, generation, spares.first_bytes())
         };
         let (active, rotate) = match newest {
             None => {
@@ -169,10 +180,10 @@ impl Log {
             }
             Some((segment, end)) => {
                 let capacity = segment.file.len().map_err(OpenError::io(&segment.path))?;
-                (
-                    Active { offset: end.offset, batch: end.batch, capacity, segment, grows: false },
-                    end.remains,
-                )
+                // The remains of a torn batch must never follow new records. And offsets are nonces: those behind the
+                // end may have been used before, by a torn write or before the disk was rolled back.
+                let rotate = end.remains || segment.stamp.is_encrypted;
+                (Active { offset: end.offset, batch: end.batch, capacity, segment, grows: false }, rotate)
             }
         };
         usage.segments.entry(active.segment.stamp.generation).or_default().used = active.offset;
@@ -189,10 +200,9 @@ impl Log {
             active,
             usage,
         });
-        // Starts a new segment if a torn batch left records behind, because they must never follow new records.
         writer.start(rotate).map_err(failed())?;
         let queue = worker::spawn("log", writer).map_err(failed())?;
-        Ok(Log(Arc::new(LogState { groups, segments, counters, spares, queue })))
+        Ok(Log(Arc::new(LogState { groups, segments, counters, spares, keys, queue })))
     }
 
     /// The log of one group, recovered or new.
@@ -243,6 +253,25 @@ impl Log {
         self.remove_group(NOBODY, None, Box::new(|_| {}));
     }
 
+    /// Rewrites some records with the current data key, if any segment has another. Returns whether there was one.
+    pub(crate) async fn rewrite_older_records(&self) -> io::Result<bool> {
+        if !self.0.segments.use_other_key(self.0.keys.current()) {
+            return Ok(false);
+        }
+        if !self.has_room() {
+            return Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                "the disk has no room to rewrite the log",
+            ));
+        }
+        durable(|done| self.remove_group(NOBODY, None, done)).await.map(|()| true)
+    }
+
+    /// Deletes the spare files that hold records of another data key than the current one.
+    pub(crate) fn discard_older_spares(&self) -> io::Result<()> {
+        self.0.spares.discard_other_keys(self.0.keys.current())
+    }
+
     /// Whether a write or sync has failed. The log then rejects all operations until it is reopened.
     pub fn has_failed(&self) -> bool {
         self.0.counters.failed.load(Relaxed)
@@ -273,11 +302,15 @@ impl Log {
     /// # Errors
     /// If the log has failed.
     pub async fn close(&self) -> io::Result<()> {
-        let (sender, closed) = tokio::sync::oneshot::channel();
-        let done: SyncCallback = Box::new(move |result| drop(sender.send(result)));
-        send(&self.0.queue, Op::Close { done });
-        closed.await.unwrap_or_else(|_| Err(ended()))
+        durable(|done| send(&self.0.queue, Op::Close { done })).await
     }
+}
+
+/// Starts an operation, and waits for its outcome.
+async fn durable(start: impl FnOnce(SyncCallback)) -> io::Result<()> {
+    let (sender, outcome) = tokio::sync::oneshot::channel();
+    start(Box::new(move |result| drop(sender.send(result))));
+    outcome.await.unwrap_or_else(|_| Err(ended()))
 }
 
 fn ended() -> io::Error {

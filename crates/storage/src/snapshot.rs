@@ -8,6 +8,7 @@
 
 mod format;
 mod read;
+mod rewrite;
 mod write;
 
 use std::{
@@ -28,8 +29,9 @@ use meridian_rt::{
 use parking_lot::Mutex;
 
 use self::format::{SnapshotHeader, Trailer};
+pub(crate) use self::rewrite::key_use;
 pub use self::{read::SnapshotReader, write::SnapshotWriter};
-use crate::OpenError;
+use crate::{Keyring, OpenError, keyring::FileCipher};
 
 /// A handle to a node's snapshot store; clones share it.
 #[derive(Clone)]
@@ -38,6 +40,7 @@ pub struct Snapshots(Arc<Store>);
 struct Store {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
+    keys: Keyring,
     temporaries: AtomicU64,
     state: Mutex<StoreState>,
 }
@@ -67,12 +70,12 @@ struct Numbered {
 }
 
 impl Snapshots {
-    /// Opens the snapshots in a directory, which is created if it is missing.
+    /// Opens plain snapshots in a directory, which is created if it is missing.
     ///
     /// # Errors
     /// If the disk fails, or a group's newest snapshot is incomplete or corrupt. The error names the file.
     pub fn open(disk: Arc<dyn Disk>, directory: &Path) -> Result<Snapshots, OpenError> {
-        Snapshots::open_with(disk, directory, |_| false)
+        Snapshots::open_with(disk, directory, Keyring::default(), |_| false)
     }
 
     /// Opens the snapshots in a directory. If `has_other_copies` is true for a group, its corrupt snapshot is only
@@ -83,6 +86,7 @@ impl Snapshots {
     pub fn open_with(
         disk: Arc<dyn Disk>,
         directory: &Path,
+        keys: Keyring,
         has_other_copies: impl Fn(u32) -> bool,
     ) -> Result<Snapshots, OpenError> {
         disk.create_dir_all(directory).map_err(OpenError::io(directory))?;
@@ -107,7 +111,7 @@ impl Snapshots {
         let mut state = StoreState::default();
         for (group, number) in newest {
             let path = whole_path(directory, group, number);
-            match open_whole(&disk, path.clone(), group) {
+            match open_whole(&disk, &keys, path.clone(), group) {
                 Err(error @ OpenError::Corrupt { .. }) if has_other_copies(group) => {
                     state.damaged.insert(group, (path, error.to_string()));
                 }
@@ -118,7 +122,7 @@ impl Snapshots {
         }
         let directory = directory.to_owned();
         let temporaries = AtomicU64::new(0);
-        Ok(Snapshots(Arc::new(Store { disk, directory, temporaries, state: Mutex::new(state) })))
+        Ok(Snapshots(Arc::new(Store { disk, directory, keys, temporaries, state: Mutex::new(state) })))
     }
 
     /// The newest snapshot of a group.
@@ -150,14 +154,13 @@ impl Snapshots {
     /// # Errors
     /// If the disk fails.
     pub fn create(&self, group: u32, meta: Bytes, newest: Option<u128>) -> io::Result<SnapshotWriter> {
+        self.build(SnapshotHeader { group, id: random::next_u128(), meta }, newest)
+    }
+
+    fn build(&self, header: SnapshotHeader, newest: Option<u128>) -> io::Result<SnapshotWriter> {
         let number = self.0.temporaries.fetch_add(1, Relaxed);
-        let path = self.0.directory.join(format!("{group:010}-{number:016}.tmp"));
-        SnapshotWriter::create(
-            self.clone(),
-            path,
-            SnapshotHeader { group, id: random::next_u128(), meta },
-            newest,
-        )
+        let path = self.0.directory.join(format!("{:010}-{number:016}.tmp", header.group));
+        SnapshotWriter::create(self.clone(), path, header, newest)
     }
 
     /// Begins or resumes receiving the snapshot `id` from another node. [`SnapshotWriter::bytes`] returns the offset
@@ -213,7 +216,7 @@ impl Snapshots {
         let path = whole_path(&self.0.directory, group, number);
         self.0.disk.rename(written, &path)?;
         self.0.disk.sync_dir(&self.0.directory)?;
-        let file = open_whole(&self.0.disk, path, group).map_err(|error| match error {
+        let file = open_whole(&self.0.disk, &self.0.keys, path, group).map_err(|error| match error {
             OpenError::Io { source, .. } => source,
             other => io::Error::new(io::ErrorKind::InvalidData, other),
         })?;
@@ -254,8 +257,10 @@ struct Opened {
     path: PathBuf,
     file: Box<dyn File>,
     header: SnapshotHeader,
+    cipher: FileCipher,
     trailer: Trailer,
-    /// The offset of the trailer.
+    /// The offsets of the first chunk and of the trailer.
+    start: u64,
     end: u64,
     superseded: AtomicBool,
 }
@@ -311,15 +316,20 @@ impl Drop for Opened {
     }
 }
 
-fn open_whole(disk: &Arc<dyn Disk>, path: PathBuf, group: u32) -> Result<SnapshotFile, OpenError> {
+fn open_whole(
+    disk: &Arc<dyn Disk>,
+    keys: &Keyring,
+    path: PathBuf,
+    group: u32,
+) -> Result<SnapshotFile, OpenError> {
     let file = disk.open(&path, false).map_err(OpenError::io(&path))?;
-    let (header, _) = SnapshotHeader::read(&path, &*file)?;
+    let (header, cipher, start) = SnapshotHeader::read(&path, &*file, keys)?;
     if header.group != group {
         return Err(OpenError::corrupt(&path, 0, format!("the snapshot of group {}", header.group)));
     }
-    let (trailer, end) = Trailer::read(&path, &*file)?;
+    let (trailer, end) = Trailer::read(&path, &*file, cipher.key())?;
     let superseded = AtomicBool::new(false);
-    let opened = Opened { disk: disk.clone(), path, file, header, trailer, end, superseded };
+    let opened = Opened { disk: disk.clone(), path, file, header, cipher, trailer, start, end, superseded };
     Ok(SnapshotFile(Arc::new(opened)))
 }
 

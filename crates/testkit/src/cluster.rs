@@ -322,10 +322,16 @@ impl Cluster {
     /// # Errors
     /// If it does not start.
     pub fn add_node(&mut self, region: &str) -> Result<usize> {
-        let index = self.place(region.to_owned());
-        self.introduce();
+        let index = self.add_stopped_node(region);
         self.start_node(index)?;
         Ok(index)
+    }
+
+    /// Adds a node without starting it.
+    pub fn add_stopped_node(&mut self, region: &str) -> usize {
+        let index = self.place(region.to_owned());
+        self.introduce();
+        index
     }
 
     /// Gives one more node its place.

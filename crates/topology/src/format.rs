@@ -35,6 +35,9 @@ impl Format {
     pub const LENIENCE: Format = Format(4);
     /// Introduces the announcement of named listeners.
     pub const LISTENERS: Format = Format(4);
+    /// Introduces encrypted data directories. A node with a key marks its directory with this format at once, whatever
+    /// the cluster's format: encryption changes nothing that is sent to other nodes.
+    pub const ENCRYPTION: Format = Format(5);
     /// Introduces command budgets.
     pub const BUDGETS: Format = Format(5);
     /// Introduces token labels and times, allow-lists, public endpoints, and the access rules of administrators.

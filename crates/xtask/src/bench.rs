@@ -7,6 +7,7 @@
 mod against;
 mod cluster;
 mod databases;
+mod encryption;
 mod expiry;
 mod faults;
 pub(crate) mod http;
@@ -69,6 +70,8 @@ enum Part {
     Regions,
     /// Clients for Redis Cluster against one process that forwards.
     Cluster,
+    /// Pipelined SET with encryption at rest against without.
+    Encryption,
 }
 
 /// What `cargo xtask bench` takes.
@@ -197,6 +200,10 @@ pub(crate) fn run(options: &BenchOptions) -> Result<()> {
     if wanted(Part::Cluster) {
         table.forwarded("none, against 2 of 3");
         cluster::measure(&binary, effort, &mut table)?;
+    }
+    if wanted(Part::Encryption) {
+        table.forwarded("none");
+        encryption::measure(&binary, effort, &mut table)?;
     }
     let text = format!("{}\n{}", conditions(options, effort), table.markdown());
     table::print(&text)?;

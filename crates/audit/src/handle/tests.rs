@@ -1,9 +1,10 @@
 use std::{fs, path::PathBuf, time::Duration};
 
+use meridian_cipher::MasterKeys;
 use meridian_rt::disk::{RealDisk, SimDisk};
 
 use super::*;
-use crate::{ChainError, VerifiedChain, verify};
+use crate::{ChainError, Decryptor, VerifiedChain, verify, verify_each};
 
 const PATH: &str = "/data/audit.log";
 
@@ -64,6 +65,54 @@ async fn acknowledged_records_and_the_hash_chain_survive_crashes() {
         assert_eq!((whole.first, whole.is_torn), (u64::from(whole.last > 0), false), "seed {seed}");
         let written = text.lines().filter(|line| line.contains("\"ACL ")).count();
         assert!(written >= answered, "seed {seed}: {written} of {answered}");
+    }
+}
+
+#[tokio::test]
+async fn encrypted_records_survive_crashes_and_changes_of_the_master_key() {
+    let masters = |text: &str| MasterKeys::parse(text.as_bytes()).ok();
+    let (old, new) = ("a".repeat(64), "b".repeat(64));
+    let both = format!("{new}\n{old}");
+    for seed in 0..20 {
+        let (disk, mut answered) = (SimDisk::new(seed), Vec::new());
+        for (life, key_file) in ["", &old, &old, &both, ""].into_iter().enumerate() {
+            let audit = Audit::with_keys(Scope::All, Keyring::new(masters(key_file)));
+            audit
+                .open(disk.mount(), Path::new(PATH), 2000)
+                .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+            disk.crash_after(seed + 4);
+            for number in 0.. {
+                let command =
+                    format!("{} {life} {number}", if key_file.is_empty() { "plain" } else { "secret" });
+                if audit.record(vec![event(&command, true)]).await.is_err() {
+                    break;
+                }
+                answered.push(command);
+            }
+            disk.crash();
+        }
+        let audit = open(&disk, 2000).unwrap();
+        let (folder, mut decryptor, mut shown) = (copied(&disk), Decryptor::new(masters(&both)), Vec::new());
+        let each = |_: &Path, line: &[u8]| {
+            assert!(!String::from_utf8_lossy(line).contains("secret "));
+            let record: serde_json::Value = serde_json::from_slice(&decryptor.plain(line).unwrap()).unwrap();
+            shown.extend(record["command"].as_str().map(str::to_owned));
+            Ok::<(), ChainError>(())
+        };
+        verify_each(&[folder.path().to_owned()], each).unwrap();
+        assert!(answered.iter().all(|command| shown.contains(command)), "seed {seed}");
+        // Each file opens alone, with the master key that is listed for it.
+        for (path, master) in audit.files(&*disk.mount()).unwrap() {
+            let keys = [&old, &new]
+                .into_iter()
+                .filter_map(|key| masters(key))
+                .find(|keys| Some(keys.current()) == master);
+            let (mut decryptor, text) = (Decryptor::new(keys), read(&*disk.mount(), &path));
+            assert!(
+                text.trim_ascii_end().split(|byte| *byte == b'\n').all(|line| decryptor.plain(line).is_ok())
+            );
+            assert!(master.is_none() || !String::from_utf8_lossy(&text).contains("plain "));
+        }
     }
 }
 

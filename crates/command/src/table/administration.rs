@@ -10,7 +10,8 @@ use crate::{
 /// How SAVE and BGSAVE differ from Redis.
 const SAVED: &str = "Writes a point-in-time snapshot of all shards to `dump.rdb` in the data directory (`CONFIG GET dir`) \
      of the node that the caller is connected to. Durability does not depend on this file: every write is \
-     on disk before its reply. Only for users of the database `default`.";
+     on disk before its reply. Only for users of the database `default`. Refused by a process with an encrypted \
+     data directory.";
 /// How SYNC and REPLCONF differ from Redis.
 const SENT: &str = "Supported only for fetching a snapshot, as `redis-cli --rdb` does. A server that tries to attach as \
      a replica is refused.";

@@ -28,6 +28,9 @@ pub(super) fn prefer(given: &StartupSettings, weaker: &mut StartupSettings) {
     if says(&given.cluster_secret) || says(&given.cluster_secret_file) {
         (weaker.cluster_secret, weaker.cluster_secret_file) = (None, None);
     }
+    if says(&given.key_command) || given.key_file.as_ref().is_some_and(|path| !path.as_os_str().is_empty()) {
+        (weaker.key_command, weaker.key_file) = (None, None);
+    }
 }
 
 /// Splits `cluster_secret` into its secrets, one per line. The first one is sent to peers.
@@ -72,6 +75,11 @@ pub(super) fn read(config: &mut Config) -> Result<(), Failure> {
             "password: {HIDDEN} is only the placeholder that `config print` shows, write the password itself"
         )));
     }
+    if config.key_command == HIDDEN {
+        return Err(Failure::usage(format!(
+            "key_command: {HIDDEN} is only the placeholder that `config print` shows, write the command itself"
+        )));
+    }
     let name = config.password_file.as_str();
     if name.is_empty() {
         return Ok(());
@@ -103,6 +111,10 @@ pub(super) fn hide(config: &Config) -> Config {
     if !shown.cluster_secret.is_empty() {
         shown.cluster_secret =
             if shown.cluster_secret_file.is_empty() { HIDDEN.to_owned() } else { String::new() };
+    }
+    // A key command often contains a token.
+    if !shown.key_command.is_empty() {
+        HIDDEN.clone_into(&mut shown.key_command);
     }
     shown
 }
@@ -185,6 +197,17 @@ mod tests {
         assert_eq!(hide(&config("secret", "file")).password, "");
         assert_eq!(hide(&config("", "")).password, "");
         assert!(read(&mut config(HIDDEN, "")).is_err());
+    }
+
+    #[test]
+    fn a_key_command_replaces_a_weaker_key_file_and_is_redacted() {
+        let given = StartupSettings { key_command: Some("get TOKEN".into()), ..StartupSettings::default() };
+        let mut weaker = StartupSettings { key_file: Some("node.key".into()), ..StartupSettings::default() };
+        prefer(&given, &mut weaker);
+        assert_eq!(weaker.key_file, None);
+        let mut shown = hide(&given.or_default());
+        assert_eq!(shown.key_command, HIDDEN);
+        assert!(read(&mut shown).is_err());
     }
 
     #[test]

@@ -1,16 +1,21 @@
-//! Opens the audit log of a server process, and implements `meridian audit verify`.
+//! Opens the audit log of a server process, and implements `meridian audit`.
 
 use std::{
+    io::{self, BufWriter, Write},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use meridian_audit::{Audit, AuditOpenError, ChainError, Scope, VerifiedChain, verify};
+use meridian_audit::{
+    Audit, AuditOpenError, ChainError, DecryptError, Decryptor, Scope, VerifiedChain, verify, verify_each,
+};
 use meridian_rt::{blocking, disk::RealDisk};
+use meridian_storage::Keyring;
 
 use crate::{
     config::{AuditScope, Config},
     failure::Failure,
+    key::source::KeyFlags,
     output,
 };
 
@@ -32,16 +37,49 @@ enum AuditVerb {
         #[arg(required = true, value_name = "PATH")]
         paths: Vec<PathBuf>,
     },
+    /// Print the records in order as JSON lines, decrypted. Stops with status 1 at the first invalid record
+    Show {
+        /// Audit log files, or the directory that contains them
+        #[arg(required = true, value_name = "PATH")]
+        paths: Vec<PathBuf>,
+        #[command(flatten)]
+        key: KeyFlags,
+    },
 }
 
-/// Runs `meridian audit verify`.
-pub(crate) fn check(arguments: &AuditArguments) -> Result<(), Failure> {
-    let AuditVerb::Verify { paths } = &arguments.verb;
-    match verify(paths) {
-        Ok(whole) => output::print(&report(whole)),
-        Err(error @ ChainError::Io { .. }) => Err(Failure::usage(error)),
-        Err(error) => Err(Failure::running(error)),
+/// Runs a subcommand of `meridian audit`.
+pub(crate) fn run(arguments: &AuditArguments) -> Result<(), Failure> {
+    match &arguments.verb {
+        AuditVerb::Verify { paths } => output::print(&report(verify(paths)?)),
+        AuditVerb::Show { paths, key } => show(paths, Decryptor::new(key.load()?)),
     }
+}
+
+impl From<ChainError> for Failure {
+    fn from(error: ChainError) -> Failure {
+        match error {
+            ChainError::Io { .. } => Failure::usage(error),
+            ChainError::Record { .. } => Failure::running(error),
+        }
+    }
+}
+
+fn show(paths: &[PathBuf], mut decryptor: Decryptor) -> Result<(), Failure> {
+    let mut stdout = BufWriter::new(io::stdout().lock());
+    let unwritten = |error| Failure::running(format!("standard output: {error}"));
+    let shown = verify_each(paths, |path, line| {
+        let mut line = decryptor.plain(line).map_err(|error| match error {
+            DecryptError::MissingKey(_) => Failure::usage(format!(
+                "{}: {error}: pass it with --key-file or --key-command",
+                path.display()
+            )),
+            DecryptError::Damaged => Failure::running(format!("{}: {error}", path.display())),
+        })?;
+        line.push(b'\n');
+        stdout.write_all(&line).map_err(unwritten)
+    });
+    let flushed = stdout.flush().map_err(unwritten);
+    shown.and(flushed)
 }
 
 fn report(VerifiedChain { first, last, is_torn }: VerifiedChain) -> String {
@@ -53,12 +91,13 @@ fn report(VerifiedChain { first, last, is_torn }: VerifiedChain) -> String {
 }
 
 /// Creates the audit log with the configured scope. It writes nothing until [`open`] is called.
-pub(crate) fn of(config: &Config) -> Audit {
-    Audit::new(match config.audit {
+pub(crate) fn of(config: &Config, keys: Keyring) -> Audit {
+    let scope = match config.audit {
         AuditScope::Administration => Scope::Administration,
         AuditScope::Writes => Scope::Writes,
         AuditScope::All => Scope::All,
-    })
+    };
+    Audit::with_keys(scope, keys)
 }
 
 /// Opens the configured audit log file, by default in the data directory.

@@ -340,7 +340,9 @@ async fn follow(mut watched: Vec<WatchedCredentials>, mut hangups: Signal) {
             _ = looks.tick() => false,
         };
         if asked {
-            tracing::info!("SIGHUP: reloading the certificates; other settings are not reloaded");
+            tracing::info!(
+                "SIGHUP: reloading the certificates and master keys; other settings are not reloaded"
+            );
         }
         for one in &mut watched {
             one.look(asked).await;

@@ -5,7 +5,7 @@ mod addresses;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use meridian_audit::Audit;
-use meridian_node::{FaultHooks, LogLimits, MapWatcher, Node, NodeOptions, Secrets, StopOrder};
+use meridian_node::{FaultHooks, Keyring, LogLimits, MapWatcher, Node, NodeOptions, Secrets, StopOrder};
 use meridian_proxy::{AdvertisedTopology, ProcessSettings as ClientSettings};
 use meridian_raft::Timing;
 use meridian_router::local::{LocalNode, Replicas};
@@ -14,13 +14,13 @@ use meridian_rt::{
     net::Partitions,
 };
 use meridian_topology::{ClusterMap, Database, Region, ShardId, Zone};
-use tokio::sync::watch;
+use tokio::{signal::unix::Signal, sync::watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     config::{ClientTopology, Config, ProcessRole, ProtectedMode, cluster_secrets},
     failure::Failure,
-    process,
+    key, process,
     security::{audit, tls::Tls},
     server::{
         logging,
@@ -39,6 +39,7 @@ struct StartContext<'a> {
     config_file: String,
     tls: &'a Tls,
     telemetry: &'a Telemetry,
+    keys: Keyring,
     /// The audit log, whose file is not open yet.
     audit: Audit,
     /// Cancelled by a shutdown signal.
@@ -55,6 +56,8 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
     let file = file.map(|path| path.display().to_string()).unwrap_or_default();
     run_server(config.threads, async |stop| {
         let hangups = signals::hangups().map_err(Failure::running)?;
+        let key_hangups = signals::hangups().map_err(Failure::running)?;
+        let keys = key::reload::load(config).await?;
         let mut tls = Tls::load(config)?;
         if config.drills {
             tls.dialer = tls.dialer.with_cuts(Partitions::default());
@@ -68,12 +71,12 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
             telemetry.serve(process::listen(address).await?)?;
         }
         let traces = traces::export(config, &telemetry)?;
-        let audit = audit::of(config);
+        let audit = audit::of(config, keys.clone());
         let context =
-            StartContext { config, config_file: file, tls: &tls, telemetry: &telemetry, audit, stop };
+            StartContext { config, config_file: file, tls: &tls, telemetry: &telemetry, keys, audit, stop };
         let end = match config.has_role(ProcessRole::Node) {
-            true => run_node(&context, places).await,
-            false => run_proxy(&context).await,
+            true => run_node(&context, places, key_hangups).await,
+            false => run_proxy(&context, key_hangups).await,
         };
         if let Some(traces) = traces {
             traces.flush().await;
@@ -98,8 +101,12 @@ fn stretch(config: &Config, tls: &mut Tls) -> Result<Option<NodeRegions>, Failur
     Ok(Some(places))
 }
 
-async fn run_node(context: &StartContext<'_>, places: Option<NodeRegions>) -> Result<ServerExit, Failure> {
-    let StartContext { config, tls, telemetry, audit, .. } = context;
+async fn run_node(
+    context: &StartContext<'_>,
+    places: Option<NodeRegions>,
+    hangups: Signal,
+) -> Result<ServerExit, Failure> {
+    let StartContext { config, tls, telemetry, keys, audit, .. } = context;
     let listener = process::listen(process::resolve("listen", &config.listen).await?[0]).await?;
     let address = addresses::of_node(config, listener.local_addr().map_err(Failure::running)?).await?;
     let clients = match config.has_role(ProcessRole::Proxy) {
@@ -111,6 +118,7 @@ async fn run_node(context: &StartContext<'_>, places: Option<NodeRegions>) -> Re
     let options = NodeOptions {
         data: config.data.clone(),
         disk: drills.as_ref().map_or_else(|| Arc::new(RealDisk) as _, |drills| Arc::clone(&drills.disk) as _),
+        keys: keys.clone(),
         address: address.clone(),
         client_address: clients.as_ref().map(|clients| clients.advertised.usual.clone()).unwrap_or_default(),
         region: Region(config.region.as_str().into()),
@@ -142,7 +150,10 @@ async fn run_node(context: &StartContext<'_>, places: Option<NodeRegions>) -> Re
     let node = Node::start(options, listener).await.map_err(Failure::usage)?;
     telemetry.watch_node(node.observer());
     let result = match audit::open(audit, config, None).await {
-        Ok(()) => serve(context, &node, places, clients, ordered.subscribe()).await,
+        Ok(()) => {
+            key::reload::follow(config, keys, audit, hangups);
+            serve(context, &node, places, clients, ordered.subscribe()).await
+        }
         Err(failure) => Err(failure),
     };
     node.shutdown().await;
@@ -233,13 +244,20 @@ async fn serve(
     result
 }
 
-async fn run_proxy(context: &StartContext<'_>) -> Result<ServerExit, Failure> {
-    let StartContext { config, tls, telemetry, audit, stop, .. } = context;
+async fn run_proxy(context: &StartContext<'_>, hangups: Signal) -> Result<ServerExit, Failure> {
+    let StartContext { config, tls, telemetry, keys, audit, stop, .. } = context;
     let listen = addresses::listen(config).await?;
     let dialer = tls.dialer.clone();
-    let follower = MapWatcher::start(Arc::new(RealDisk), &config.data, config.join.clone(), dialer);
+    let follower = MapWatcher::start_with_keys(
+        Arc::new(RealDisk),
+        &config.data,
+        keys.clone(),
+        config.join.clone(),
+        dialer,
+    );
     let follower = follower.await.map_err(Failure::usage)?;
     audit::open(audit, config, Some(listen.first().port())).await?;
+    key::reload::follow(config, keys, audit, hangups);
     tracing::info!(join = ?config.join, "waiting for the cluster map from a node");
     tokio::select! {
         () = follower.ready() => {}
@@ -288,6 +306,7 @@ fn proxy_options(
             },
             trusted_proxies: config.trusted_proxies()?,
             directory: config.data.clone(),
+            is_encrypted: context.keys.has_master(),
             ..ClientSettings::default()
         },
         map,

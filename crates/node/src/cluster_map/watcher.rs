@@ -5,6 +5,7 @@ use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_proto::admin::ProxyState;
 use meridian_rt::{blocking, clock::Instant, disk::Disk, net::Dialer, random};
+use meridian_storage::Keyring;
 use meridian_topology::{ClusterMap, Epoch};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -42,8 +43,22 @@ impl MapWatcher {
         seeds: Vec<String>,
         dialer: Dialer,
     ) -> BoxFuture<'_, Result<MapWatcher, StartError>> {
+        MapWatcher::start_with_keys(disk, data, Keyring::default(), seeds, dialer)
+    }
+
+    /// Like [`MapWatcher::start`], and keeps the saved map encrypted with the current master key of `keys`.
+    ///
+    /// # Errors
+    /// If the directory cannot be used, or its map needs another key.
+    pub fn start_with_keys(
+        disk: Arc<dyn Disk>,
+        data: &Path,
+        keys: Keyring,
+        seeds: Vec<String>,
+        dialer: Dialer,
+    ) -> BoxFuture<'_, Result<MapWatcher, StartError>> {
         async move {
-            let cache = MapFile::new(Arc::clone(&disk), data.to_owned());
+            let cache = MapFile::new(Arc::clone(&disk), data.to_owned(), keys.clone());
             let (opened, directory) = (cache.clone(), data.to_owned());
             let map = blocking::offload(move || {
                 disk.create_dir_all(&directory)?;
@@ -63,6 +78,7 @@ impl MapWatcher {
                         tokio::join!(
                             follow(&following, &nodes, None, &seeds),
                             ask_all(&following, &nodes, askers),
+                            rewrap(&keys, cache.clone()),
                             save(saving, cache)
                         );
                     })
@@ -113,6 +129,22 @@ async fn ask_all(current_map: &CurrentMap, peers: &PeerClients, mut askers: watc
     }
 }
 
+/// Rewrites the saved map with the current master key, at the start and whenever that changes.
+async fn rewrap(keys: &Keyring, cache: MapFile) {
+    let mut changes = keys.watch();
+    while keys.has_master() {
+        let cache = cache.clone();
+        match blocking::offload(move || cache.rewrap()).await {
+            // Cannot fail: `keys` keeps the sender alive.
+            Ok(()) => changes.changed().await.unwrap_or_default(),
+            Err(error) => {
+                tracing::warn!(%error, "the cluster map cannot be rewritten with the current key");
+                tokio::time::sleep(SAVE_RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
 /// Saves urgent changes of the map at once, and batches the others into one save per [`SAVE_DELAY_MAX`].
 async fn save(mut maps: watch::Receiver<Arc<ClusterMap>>, cache: MapFile) {
     let mut saved = Arc::new(ClusterMap::default());
@@ -151,7 +183,7 @@ mod tests {
         let (disk, directory) = (SimDisk::new(1), Path::new("/data"));
         disk.mount().create_dir_all(directory).unwrap();
         let (sender, maps) = watch::channel(Arc::new(ClusterMap::default()));
-        tokio::spawn(save(maps, MapFile::new(disk.mount(), directory.to_owned())));
+        tokio::spawn(save(maps, MapFile::new(disk.mount(), directory.to_owned(), Keyring::default())));
         let is_saved_at_once = async |map: &ClusterMap| {
             let before = disk.syncs();
             sender.send_replace(Arc::new(map.clone()));

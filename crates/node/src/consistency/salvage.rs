@@ -1,4 +1,6 @@
 //! Saves keys that are about to be removed or replaced to RDB files, so that an administrator can recover them.
+//!
+//! An encrypted node encrypts them too, for `meridian key decrypt`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,10 +9,12 @@ use std::{
     sync::Arc,
 };
 
+use meridian_cipher::MasterKeys;
 use meridian_command::REDIS_VERSION;
 use meridian_command::rdb::RdbWriter;
 use meridian_engine::{MigrationOrder, RUN_SLOTS};
 use meridian_rt::{blocking, disk::Disk};
+use meridian_storage::{Envelope, Keyring};
 use meridian_topology::{DatabaseId, Slot, have_slot};
 use tonic::Status;
 
@@ -21,7 +25,7 @@ use crate::{
 };
 
 /// The name of the folder, inside the data directory.
-const SALVAGE_FOLDER: &str = "salvage";
+pub(crate) const SALVAGE_FOLDER: &str = "salvage";
 /// A file is abandoned if it would leave less free space for the log than this, or than a quarter of the disk if that
 /// is smaller.
 const FREE_BYTES_MIN: u64 = 256 << 20;
@@ -31,11 +35,12 @@ const FREE_BYTES_MIN: u64 = 256 << 20;
 pub(super) struct SalvageFolder {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
+    keys: Keyring,
 }
 
 impl SalvageFolder {
-    pub(super) fn new(disk: Arc<dyn Disk>, data: &Path) -> SalvageFolder {
-        SalvageFolder { disk, folder: data.join(SALVAGE_FOLDER) }
+    pub(super) fn new(disk: Arc<dyn Disk>, data: &Path, keys: Keyring) -> SalvageFolder {
+        SalvageFolder { disk, folder: data.join(SALVAGE_FOLDER), keys }
     }
 
     /// The paths of the completely written files.
@@ -43,7 +48,7 @@ impl SalvageFolder {
         // The folder usually does not exist.
         let names = self.disk.list(&self.folder).unwrap_or_default().into_iter();
         names
-            .filter(|name| name.ends_with(".rdb"))
+            .filter(|name| name.ends_with(".rdb") || name.ends_with(".rdb.enc"))
             .map(|name| self.folder.join(name).display().to_string())
             .collect()
     }
@@ -77,13 +82,16 @@ impl SalvageFolder {
         slots: BTreeSet<Slot>,
     ) -> Result<(String, u64), Status> {
         let now_ms = shard.now_ms();
-        let path = self.folder.join(format!("{kind}-shard-{}-database-{database}-{now_ms}.rdb", shard.id()));
+        let masters = self.keys.wrapping();
+        let extension = if masters.is_some() { "rdb.enc" } else { "rdb" };
+        let path =
+            self.folder.join(format!("{kind}-shard-{}-database-{database}-{now_ms}.{extension}", shard.id()));
         let export = ReplicaExport::begin(Arc::clone(shard), database, slots)
             .map_err(|error| Status::aborted(error.to_string()))?;
         let (this, name) = (self.clone(), path.display().to_string());
         let written = blocking::offload(move || {
             let partial = path.with_extension("partial");
-            let keys = this.write(&partial, export, now_ms / 1000).inspect_err(|_| {
+            let keys = this.write(&partial, masters.as_deref(), export, now_ms / 1000).inspect_err(|_| {
                 if let Err(error) = this.disk.remove(&partial) {
                     tracing::debug!(%error, "failed to remove a partial salvage file");
                 }
@@ -95,16 +103,30 @@ impl SalvageFolder {
         Ok((name, keys))
     }
 
-    fn write(&self, path: &Path, mut export: ReplicaExport, now_s: u64) -> io::Result<u64> {
+    fn write(
+        &self,
+        path: &Path,
+        masters: Option<&MasterKeys>,
+        mut export: ReplicaExport,
+        now_s: u64,
+    ) -> io::Result<u64> {
         self.disk.create_dir_all(&self.folder)?;
         let (file, mut rdb) = (self.disk.open(path, true)?, RdbWriter::new(export.rdb_version().into()));
         let (mut offset, mut keys) = (0, 0);
-        let mut append = |bytes: &[u8]| {
+        let mut store = |bytes: &[u8]| {
             let space = self.disk.space(&self.folder)?;
             if space.free < FREE_BYTES_MIN.min(space.total / 4) + bytes.len() as u64 {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             file.write_at(bytes, offset).map(|()| offset += bytes.len() as u64)
+        };
+        let mut sealed = Vec::new();
+        let mut envelope = masters.map(|masters| Envelope::begin(masters, &mut sealed)).transpose()?;
+        let mut append = |bytes: &[u8]| match &mut envelope {
+            None => store(bytes),
+            Some(envelope) => {
+                envelope.add(bytes, &mut sealed).and_then(|()| store(&sealed)).map(|()| sealed.clear())
+            }
         };
         append(&rdb.begin(now_s, REDIS_VERSION, &[]))?;
         while let Some((items, count)) = export.next().map_err(io::Error::other)? {
@@ -113,6 +135,10 @@ impl SalvageFolder {
             keys += count;
         }
         append(&rdb.end())?;
+        if let Some(envelope) = envelope {
+            envelope.end(&mut sealed)?;
+            store(&sealed)?;
+        }
         file.sync().map(|()| keys)
     }
 }

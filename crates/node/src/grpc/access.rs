@@ -78,6 +78,7 @@ fn needed(path: &str) -> CallerRank {
         // `status` calls this to learn whether drills are allowed; the handler requires the admin role to inject a
         // fault.
         | ("AdminService", "Break")
+        | ("AdminService", "KeyStatus")
         | ("ExecService", "Statistics") => AdminRole::View,
         // A backup uses `Exec` to find leaders; the handler refuses it everything else.
         ("Copies", _) | ("ExecService", "Exec") => AdminRole::Backup,
@@ -87,6 +88,7 @@ fn needed(path: &str) -> CallerRank {
         )
         | ("AdminService", "TransferLeader" | "Heal" | "RecordRestore")
         | ("Consistency", "Check")
+        | ("AdminService", "RotateKey")
  | ("ExecService" | "PubSubService", _) => AdminRole::Admin,
         _ => return CallerRank::Node,
     })

@@ -1,6 +1,7 @@
 //! Serves the admin gRPC service: cluster setup, membership, heartbeats, the cluster map and administrators' commands.
 
 mod databases;
+mod keys;
 mod nodes;
 mod recovery;
 
@@ -15,12 +16,13 @@ use meridian_proto::{
         AnnounceRequest, AnnounceResponse, AwaitEpochRequest, AwaitEpochResponse, BreakRequest,
         BreakResponse, ChangeDatabaseRequest, ChangeDatabaseResponse, ChangeReplicasRequest,
         ChangeReplicasResponse, ChangeUsersRequest, ChangeUsersResponse, GoOnAloneRequest, GoOnAloneResponse,
-        HealRequest, HealResponse, InitRequest, InitResponse, JoinRequest, JoinResponse,
-        ListDatabasesRequest, ListDatabasesResponse, ListNodesRequest, ListNodesResponse,
+        HealRequest, HealResponse, InitRequest, InitResponse, JoinRequest, JoinResponse, KeyStatusRequest,
+        KeyStatusResponse, ListDatabasesRequest, ListDatabasesResponse, ListNodesRequest, ListNodesResponse,
         ListReplicasRequest, ListReplicasResponse, MoveDatabaseRequest, MoveDatabaseResponse,
-        RecordRestoreRequest, RecordRestoreResponse, ReportRequest, ReportResponse, SetNodeStateRequest,
-        SetNodeStateResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
-        WatchMapRequest, WatchMapResponse, admin_service_server::AdminService,
+        RecordRestoreRequest, RecordRestoreResponse, ReportRequest, ReportResponse, RotateKeyRequest,
+        RotateKeyResponse, SetNodeStateRequest, SetNodeStateResponse, StatusRequest, StatusResponse,
+        TransferLeaderRequest, TransferLeaderResponse, WatchMapRequest, WatchMapResponse,
+        admin_service_server::AdminService,
     },
     convert::bytes_of_u128,
     meta::{self, command::Kind},
@@ -421,6 +423,29 @@ impl AdminService for AdminHandler {
         let (shard, group) = member.group(request.shard)?;
         let group = membership::transfer(shard, &group, NodeId(request.target)).await?;
         Ok(Response::new(TransferLeaderResponse { group: Some(group) }))
+    }
+
+    async fn key_status(
+        &self,
+        request: Request<KeyStatusRequest>,
+    ) -> Result<Response<KeyStatusResponse>, Status> {
+        let member = self.member()?;
+        keys::check_target(&member, &request.get_ref().cluster, request.get_ref().node)?;
+        keys::status(&self.0, member).await.map(Response::new)
+    }
+
+    async fn rotate_key(
+        &self,
+        request: Request<RotateKeyRequest>,
+    ) -> Result<Response<RotateKeyResponse>, Status> {
+        let member = self.member()?;
+        let asked = request.get_ref();
+        keys::check_target(&member, &asked.cluster, asked.node)?;
+        let command = if asked.plain { "key rotate --plain" } else { "key rotate --data" };
+        let event = GrpcCaller::of(&request).event(command, "", vec![format!("node {}", member.id)]);
+        let rotate =
+            async { keys::rotate(&member, asked.plain).await.map(|data_key| RotateKeyResponse { data_key }) };
+        self.audited(event, rotate).await
     }
 
     /// Injects a fault for `meridian drill`. Without a fault, only checks that this node allows drills.

@@ -76,6 +76,7 @@ impl Nodes {
         let options = NodeOptions {
             data: self.directories[index].path().join("data"),
             disk: Arc::new(RealDisk),
+            keys: Default::default(),
             address,
             client_address: String::new(),
             region: Region(format!("region-{index}").into()),

@@ -13,6 +13,9 @@ use crate::{DatabaseState, connection::Output, saving::FILE};
 const WAITING_BYTES: usize = 4 << 20;
 
 const SAVE_IN_PROGRESS: ReplyError = ReplyError::new("ERR Background save already in progress");
+const ENCRYPTED: ReplyError = ReplyError::new(
+    "ERR the data directory is encrypted, and dump.rdb would not be: use `meridian backup` or `meridian export`",
+);
 
 /// The options that a client has set with REPLCONF before it requests a snapshot file.
 #[derive(Clone, Debug, Default)]
@@ -70,6 +73,9 @@ pub(super) fn save_in_background(
 
 /// Allows only users of the first database to save, because the file takes up the cluster's disk space.
 fn check(context: &HandlerContext<'_>) -> Result<(), ReplyError> {
+    if context.db.process.config.load().is_encrypted {
+        return Err(ENCRYPTED);
+    }
     if context.db.is_first() {
         return Ok(());
     }

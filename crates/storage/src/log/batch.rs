@@ -4,11 +4,16 @@ use std::{io, mem, ops::Range};
 
 use bytes::Bytes;
 use crc32fast::Hasher;
+use meridian_cipher::TAG_BYTES;
 use meridian_rt::disk::File;
 
-use super::record::{ALIGNMENT, RECORD_HEADER, RecordHeader, Stamp, start_hash};
+use super::{
+    record::{ALIGNMENT, RECORD_HEADER, RecordHeader, RecordKind, Stamp, start_hash},
+    segment::Segment,
+};
+use crate::keyring::FileCipher;
 
-/// A payload of at least this many bytes is written from its own buffer instead of being copied.
+/// A plain payload of at least this many bytes is written from its own buffer instead of being copied.
 const SHARED_MIN: usize = 32 << 10;
 /// A buffer that has grown beyond this is not kept for the next batch.
 const BUFFER_KEPT: usize = 8 << 20;
@@ -21,6 +26,8 @@ enum Piece {
 /// Records that are written together.
 pub(super) struct RecordBatch {
     stamp: Stamp,
+    /// `None` in a plain segment.
+    cipher: Option<FileCipher>,
     number: u32,
     /// The batch's start offset in the segment.
     offset: u64,
@@ -36,7 +43,8 @@ pub(super) struct RecordBatch {
 impl RecordBatch {
     pub(super) fn new() -> RecordBatch {
         RecordBatch {
-            stamp: Stamp { generation: 0, salt: 0 },
+            stamp: Stamp { generation: 0, salt: 0, is_encrypted: false },
+            cipher: None,
             number: 0,
             offset: 0,
             length: 0,
@@ -48,13 +56,14 @@ impl RecordBatch {
     }
 
     /// Clears the batch and starts a new one at `offset` in a segment.
-    pub(super) fn start(&mut self, stamp: Stamp, number: u32, offset: u64) {
+    pub(super) fn start(&mut self, segment: &Segment, number: u32, offset: u64) {
         self.pieces.clear();
         if self.buffer.capacity() > BUFFER_KEPT {
             self.buffer = Vec::new();
         }
         self.buffer.clear();
-        (self.stamp, self.number, self.offset) = (stamp, number, offset);
+        (self.stamp, self.number, self.offset) = (segment.stamp, number, offset);
+        self.cipher = segment.stamp.is_encrypted.then(|| segment.cipher.clone());
         (self.length, self.pieced, self.open) = (0, 0, None);
     }
 
@@ -76,21 +85,41 @@ impl RecordBatch {
         let at = self.buffer.len();
         self.buffer.resize(at + RECORD_HEADER, 0);
         let mut hasher = start_hash(self.stamp);
-        hasher.update(payload);
-        if payload.len() >= SHARED_MIN {
+        if self.stamp.is_encrypted {
+            self.encrypt(&header, payload);
+            hasher.update(&self.buffer[at + RECORD_HEADER..]);
+        } else if payload.len() >= SHARED_MIN {
+            hasher.update(payload);
             self.pieces.push(Piece::Copied(self.pieced..self.buffer.len()));
             self.pieced = self.buffer.len();
             self.pieces.push(Piece::Shared(payload.clone()));
         } else {
+            hasher.update(payload);
             self.buffer.extend_from_slice(payload);
         }
-        let length = RECORD_HEADER + payload.len();
+        let length = RECORD_HEADER + payload.len() + self.stamp.tag_bytes();
         let padded = length.next_multiple_of(ALIGNMENT);
         self.buffer.resize(self.buffer.len() + padded - length, 0);
         self.open = Some((at, header, hasher));
         let offset = self.end();
         self.length += padded as u64;
         offset
+    }
+
+    /// Appends the ciphertext and tag of the next record. The payload is copied first, because Raft shares it.
+    fn encrypt(&mut self, header: &RecordHeader, payload: &[u8]) {
+        if header.kind == RecordKind::Seal {
+            return self.buffer.extend_from_slice(&[0; TAG_BYTES]);
+        }
+        let (offset, start) = (self.end(), self.buffer.len());
+        let key = self.cipher.as_ref().and_then(FileCipher::key).expect("an encrypted segment has a key");
+        #[cfg(test)]
+        super::tests::claim_nonce(self.cipher.as_ref().and_then(FileCipher::header), offset);
+        // Without the reservation, the tag could double the buffer of a large payload.
+        self.buffer.reserve(payload.len() + TAG_BYTES + ALIGNMENT);
+        self.buffer.extend_from_slice(payload);
+        let tag = key.seal_record(offset, &header.associated(), &mut self.buffer[start..]);
+        self.buffer.extend_from_slice(&tag);
     }
 
     fn close_record(&mut self, last: bool) {

@@ -12,7 +12,10 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use super::{LogEntry, LogPosition, record::record_bytes};
+use super::{
+    LogEntry, LogPosition,
+    record::{Stamp, record_bytes},
+};
 
 /// The location of an entry's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +115,8 @@ impl Memory {
     }
 
     /// Records where the entries of an append were written. Returns the bytes of those that are still live.
-    pub(super) fn place(&mut self, append: u64, entries: &[LogEntry], generation: u32, start: u64) -> u64 {
+    pub(super) fn place(&mut self, append: u64, entries: &[LogEntry], stamp: Stamp, start: u64) -> u64 {
+        let generation = stamp.generation;
         let mut offset = start;
         let mut live = 0;
         for entry in entries {
@@ -123,7 +127,7 @@ impl Memory {
                 slot.place = RecordLocation::At { generation, offset: offset as u32 };
                 live += bytes;
             }
-            offset += bytes;
+            offset += bytes + stamp.tag_bytes() as u64;
         }
         live
     }

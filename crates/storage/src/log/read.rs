@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{
     LogEntry,
     group::{IndexEntry, Memory, RecordLocation, SharedGroup},
-    record::{self, RECORD_HEADER, RecordKind, record_bytes},
+    record::{self, RECORD_HEADER, RecordKind},
     segment::Segments,
 };
 
@@ -47,6 +47,7 @@ impl PendingRead {
         }
     }
 
+    /// The end of the payload, without the tag that may follow it.
     fn end(&self) -> u64 {
         self.position().map_or(0, |(_, offset)| offset + (RECORD_HEADER + self.length as usize) as u64)
     }
@@ -141,25 +142,29 @@ fn load_run(group: u32, segments: &Segments, run: &mut [PendingRead]) -> Result<
         return Err(fail(&run[0], error));
     };
     // The lengths are those of records that were verified when they were written or recovered.
-    let span = run[run.len() - 1].end() - start;
+    let span = run[run.len() - 1].end() + segment.stamp.tag_bytes() as u64 - start;
     let mut buffer = vec![0; span as usize];
     let filled = segment.file.read_at(&mut buffer, start).map_err(|error| fail(&run[0], error))?;
     buffer.truncate(filled);
-    let buffer = Bytes::from(buffer);
-    for wanted in run {
+    for wanted in &*run {
         let Some((_, offset)) = wanted.position() else { continue };
-        let from = ((offset - start) as usize).min(buffer.len());
-        let to = (from + record_bytes(wanted.length as usize) as usize).min(buffer.len());
-        let bytes = buffer.slice(from..to);
-        let same = record::decode(&bytes, segment.stamp).is_some_and(|(header, _)| {
+        let bytes = buffer.get_mut((offset - start) as usize..).unwrap_or_default();
+        let decoded = record::decode(bytes, segment.stamp).map(|(header, stored)| (header, stored.len()));
+        let same = decoded.is_some_and(|(header, stored)| {
             let found = (header.kind, header.group, header.index, header.term, header.length);
             found == (RecordKind::Entry, group, wanted.index, wanted.term, wanted.length)
+                && header.open(segment.cipher.key(), offset, &mut bytes[RECORD_HEADER..][..stored])
         });
         if !same {
             let text = format!("{}: damaged at offset {offset}: not the entry", segment.path.display());
             return Err(fail(wanted, io::Error::new(io::ErrorKind::InvalidData, text)));
         }
-        wanted.payload = Some(bytes.slice(RECORD_HEADER..RECORD_HEADER + wanted.length as usize));
+    }
+    let buffer = Bytes::from(buffer);
+    for wanted in run {
+        let Some((_, offset)) = wanted.position() else { continue };
+        let from = (offset - start) as usize + RECORD_HEADER;
+        wanted.payload = Some(buffer.slice(from..from + wanted.length as usize));
     }
     Ok(())
 }

@@ -2,21 +2,35 @@
 //!
 //! ```text
 //! segment  magic 8 | format u32 | generation u32 | salt u32 | 0 u64 | crc u32
+//!          | in format 2: data key u32 | key salt 32 | crc u32 of all of it
 //! record   crc u32 | length u32 | generation u32 | batch u32 | group u32 | kind u8 | flags u8 | entry kind u8 | 0 u8
-//!          | term u64 | index u64 | payload | zeroes up to a multiple of 8
+//!          | term u64 | index u64 | payload | in format 2: tag 16 | zeroes up to a multiple of 8
 //! ```
 //!
 //! All numbers are little endian. A record's checksum covers its payload and header, and is seeded with the segment's
 //! salt. Neither stale data in a recycled file nor bytes crafted by a client can therefore pass as a record. A batch
 //! is the set of records of one write and one sync. Its records carry the same batch number, and the first and last
 //! are flagged.
+//!
+//! Format 2 is encrypted. A record's nonce is its offset, and its length excludes the tag. The checksum covers the
+//! ciphertext, so recovery recognises a torn tail without the key, and a wrong key never truncates the log. A seal
+//! record has zeroes for a tag: after a restart it may be written at an offset that a torn record has used.
 
 use crc32fast::Hasher;
+use meridian_cipher::{FileKey, TAG_BYTES};
 
-/// Format of the log that this version writes.
-pub(crate) const FORMAT: u32 = 1;
-/// Length of a segment's header.
-pub(crate) const SEGMENT_HEADER: usize = 32;
+use crate::keyring::KeyHeader;
+
+/// The format of a plain segment.
+const PLAIN_FORMAT: u32 = 1;
+/// The format of an encrypted segment, which is the newest that this version reads.
+pub(crate) const ENCRYPTED_FORMAT: u32 = 2;
+/// Length of a plain segment's header.
+const SEGMENT_HEADER: usize = 32;
+/// Length of an encrypted segment's header.
+pub(crate) const SEGMENT_HEADER_MAX: usize = SEGMENT_HEADER + KeyHeader::BYTES + 4;
+/// Separates the keys of segments from those of other files.
+pub(crate) const KEY_PURPOSE: &str = "meridian log segment";
 /// Length of a record's header.
 pub(crate) const RECORD_HEADER: usize = 40;
 /// Records start at multiples of this.
@@ -30,7 +44,8 @@ const FIRST: u8 = 1;
 const LAST: u8 = 2;
 const MOVED: u8 = 4;
 
-/// The on-disk size of a record with a payload of `length` bytes, including header and padding.
+/// The size of a plain record with a payload of `length` bytes, including header and padding. Live data is counted in
+/// this size in all segments, so that it stays the same when a record moves; offsets need [`Stamp::record_bytes`].
 pub(crate) const fn record_bytes(length: usize) -> u64 {
     (RECORD_HEADER + length).next_multiple_of(ALIGNMENT) as u64
 }
@@ -40,6 +55,24 @@ pub(crate) const fn record_bytes(length: usize) -> u64 {
 pub(crate) struct Stamp {
     pub(crate) generation: u32,
     pub(crate) salt: u32,
+    pub(crate) is_encrypted: bool,
+}
+
+impl Stamp {
+    /// The offset of the segment's first record.
+    pub(crate) fn header_bytes(self) -> u64 {
+        (if self.is_encrypted { SEGMENT_HEADER_MAX } else { SEGMENT_HEADER }) as u64
+    }
+
+    /// The bytes that follow each payload in the segment, a multiple of [`ALIGNMENT`].
+    pub(crate) fn tag_bytes(self) -> usize {
+        if self.is_encrypted { TAG_BYTES } else { 0 }
+    }
+
+    /// The on-disk size of a record with a payload of `length` bytes.
+    pub(crate) fn record_bytes(self, length: usize) -> u64 {
+        record_bytes(length + self.tag_bytes())
+    }
 }
 
 /// The reason why a segment header cannot be decoded.
@@ -49,28 +82,34 @@ pub(crate) enum BadHeader {
     NewerFormat(u32),
 }
 
-pub(crate) fn encode_segment_header(stamp: Stamp) -> [u8; SEGMENT_HEADER] {
-    let mut bytes = [0; SEGMENT_HEADER];
-    bytes[..8].copy_from_slice(&MAGIC);
-    bytes[8..12].copy_from_slice(&FORMAT.to_le_bytes());
-    bytes[12..16].copy_from_slice(&stamp.generation.to_le_bytes());
-    bytes[16..20].copy_from_slice(&stamp.salt.to_le_bytes());
-    let crc = crc32fast::hash(&bytes[..28]);
-    bytes[28..].copy_from_slice(&crc.to_le_bytes());
+pub(crate) fn encode_segment_header(stamp: Stamp, key: Option<&KeyHeader>) -> Vec<u8> {
+    let mut bytes = MAGIC.to_vec();
+    for word in [key.map_or(PLAIN_FORMAT, |_| ENCRYPTED_FORMAT), stamp.generation, stamp.salt, 0, 0] {
+        bytes.extend(word.to_le_bytes());
+    }
+    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    if let Some(key) = key {
+        key.encode(&mut bytes);
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    }
     bytes
 }
 
-pub(crate) fn decode_segment_header(bytes: &[u8]) -> Result<Stamp, BadHeader> {
-    if bytes.len() < SEGMENT_HEADER || bytes[..8] != MAGIC {
+pub(crate) fn decode_segment_header(bytes: &[u8]) -> Result<(Stamp, Option<KeyHeader>), BadHeader> {
+    let is_intact =
+        |end: usize| bytes.len() >= end && u32_at(bytes, end - 4) == crc32fast::hash(&bytes[..end - 4]);
+    if !is_intact(SEGMENT_HEADER) || bytes[..8] != MAGIC {
         return Err(BadHeader::Damaged);
     }
-    if u32_at(bytes, 28) != crc32fast::hash(&bytes[..28]) {
-        return Err(BadHeader::Damaged);
-    }
-    match u32_at(bytes, 8) {
-        FORMAT => Ok(Stamp { generation: u32_at(bytes, 12), salt: u32_at(bytes, 16) }),
-        newer => Err(BadHeader::NewerFormat(newer)),
-    }
+    let key = match u32_at(bytes, 8) {
+        PLAIN_FORMAT => None,
+        ENCRYPTED_FORMAT => {
+            let key = KeyHeader::decode(&bytes[SEGMENT_HEADER..]).filter(|_| is_intact(SEGMENT_HEADER_MAX));
+            Some(key.ok_or(BadHeader::Damaged)?)
+        }
+        newer => return Err(BadHeader::NewerFormat(newer)),
+    };
+    Ok((Stamp { generation: u32_at(bytes, 12), salt: u32_at(bytes, 16), is_encrypted: key.is_some() }, key))
 }
 
 /// The type of a record.
@@ -131,6 +170,22 @@ impl RecordHeader {
         }
     }
 
+    /// The fields that encryption authenticates: all that say what the record does.
+    pub(crate) fn associated(&self) -> [u8; 23] {
+        let mut bytes = [0; 23];
+        bytes[..8].copy_from_slice(&self.term.to_le_bytes());
+        bytes[8..16].copy_from_slice(&self.index.to_le_bytes());
+        bytes[16..20].copy_from_slice(&self.group.to_le_bytes());
+        bytes[20..].copy_from_slice(&[self.kind as u8, self.entry_kind, self.moved.into()]);
+        bytes
+    }
+
+    /// Decrypts the payload and tag of the record at `offset` in place, and returns whether they are authentic.
+    pub(crate) fn open(&self, key: Option<&FileKey>, offset: u64, stored: &mut [u8]) -> bool {
+        let key = key.filter(|_| self.kind != RecordKind::Seal);
+        key.is_none_or(|key| key.open_record(offset, &self.associated(), stored).is_ok())
+    }
+
     /// Encodes the header; `payload` is the checksum's state after the payload.
     pub(crate) fn encode(&self, stamp: Stamp, mut payload: Hasher) -> [u8; RECORD_HEADER] {
         let mut bytes = [0; RECORD_HEADER];
@@ -150,16 +205,16 @@ impl RecordHeader {
     }
 }
 
-/// Reads the unverified payload length of the record at the start of `bytes`. Returns `None` if the length is too
-/// large or the generation differs.
+/// Reads the unverified length of the payload and tag of the record at the start of `bytes`. Returns `None` if the
+/// length is too large or the generation differs.
 pub(crate) fn claimed_length(bytes: &[u8], stamp: Stamp) -> Option<usize> {
     let length = u32_at(bytes, 4) as usize;
     let plausible = u32_at(bytes, 8) == stamp.generation && length <= PAYLOAD_MAX;
-    plausible.then_some(length)
+    plausible.then_some(length + stamp.tag_bytes())
 }
 
 /// Decodes the record at the start of `bytes`, with or without padding. Returns `None` if it is incomplete or invalid,
-/// or its checksum does not match.
+/// or its checksum does not match. The payload is returned as it is stored, with its tag.
 pub(crate) fn decode(bytes: &[u8], stamp: Stamp) -> Option<(RecordHeader, &[u8])> {
     if bytes.len() < RECORD_HEADER {
         return None;
@@ -180,7 +235,7 @@ pub(crate) fn decode(bytes: &[u8], stamp: Stamp) -> Option<(RecordHeader, &[u8])
         entry_kind: head[22],
         term: u64_at(head, 24),
         index: u64_at(head, 32),
-        length: length as u32,
+        length: u32_at(head, 4),
         batch: u32_at(head, 12),
         first: flags & FIRST != 0,
         last: flags & LAST != 0,
@@ -206,7 +261,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 mod tests {
     use super::*;
 
-    const STAMP: Stamp = Stamp { generation: 7, salt: 99 };
+    const STAMP: Stamp = Stamp { generation: 7, salt: 99, is_encrypted: false };
 
     fn record(payload: &[u8]) -> Vec<u8> {
         let mut header = RecordHeader::new(RecordKind::Entry, 3, 5, 11);
@@ -238,20 +293,20 @@ mod tests {
 
     #[test]
     fn a_segment_of_a_newer_format_is_distinguished_from_a_corrupt_one() {
-        let mut bytes = encode_segment_header(STAMP);
-        assert_eq!(decode_segment_header(&bytes), Ok(STAMP));
-        bytes[8] = 2;
+        let mut bytes = encode_segment_header(STAMP, None);
+        assert_eq!(decode_segment_header(&bytes), Ok((STAMP, None)));
+        bytes[8] = 3;
         assert_eq!(decode_segment_header(&bytes), Err(BadHeader::Damaged));
         let crc = crc32fast::hash(&bytes[..28]).to_le_bytes();
         bytes[28..].copy_from_slice(&crc);
-        assert_eq!(decode_segment_header(&bytes), Err(BadHeader::NewerFormat(2)));
+        assert_eq!(decode_segment_header(&bytes), Err(BadHeader::NewerFormat(3)));
     }
 
     #[test]
     fn format_1_stays_as_it_is() {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         assert_eq!(
-            hex(&encode_segment_header(STAMP)),
+            hex(&encode_segment_header(STAMP, None)),
             "6d72646e2d6c6f670100000007000000630000000000000000000000c78df6f1"
         );
         assert_eq!(

@@ -12,12 +12,12 @@ use meridian_rt::disk::{Disk, File};
 use super::{
     LogPosition,
     group::{Groups, IndexEntry, Memory, RecordLocation},
-    record::{self, BadHeader, RecordHeader, RecordKind, SEGMENT_HEADER, Stamp},
+    record::{self, BadHeader, RecordHeader, RecordKind, SEGMENT_HEADER_MAX, Stamp},
     scan::{self, ScannedRecord, SegmentEnd},
     segment::{Named, Segment, Segments, name, segment_path},
     usage::{Markers, SegmentUsage, Usage},
 };
-use crate::OpenError;
+use crate::{Keyring, OpenError, keyring::KeyHeader};
 
 /// The state recovered from disk.
 pub(super) struct Recovered {
@@ -42,7 +42,7 @@ struct Replay {
     groups: BTreeMap<u32, Replayed>,
 }
 
-pub(super) fn recover(disk: &dyn Disk, directory: &Path) -> Result<Recovered, OpenError> {
+pub(super) fn recover(disk: &dyn Disk, directory: &Path, keys: &Keyring) -> Result<Recovered, OpenError> {
     let mut generations = Vec::new();
     let mut spares = Vec::new();
     for file in disk.list(directory).map_err(OpenError::io(directory))? {
@@ -60,7 +60,7 @@ pub(super) fn recover(disk: &dyn Disk, directory: &Path) -> Result<Recovered, Op
     let mut newest = None;
     for &generation in &generations {
         let is_newest = generations.last() == Some(&generation);
-        let segment = open_segment(disk, directory, generation, is_newest)?;
+        let segment = open_segment(disk, directory, keys, generation, is_newest)?;
         if is_newest {
             // A killed process may have left unsynced writes, which the node relies on from now on, so sync them. The
             // page cache is then dropped: after a failed sync it still shows data that the disk lacks, and a second
@@ -69,7 +69,7 @@ pub(super) fn recover(disk: &dyn Disk, directory: &Path) -> Result<Recovered, Op
             durable.map_err(OpenError::io(&segment.path))?;
         }
         let mut each = |record: ScannedRecord| replay.apply(generation, record);
-        let end = scan::read_segment(&segment.path, &*segment.file, segment.stamp, is_newest, &mut each)?;
+        let end = scan::read_segment(&segment, is_newest, &mut each)?;
         usage.segments.insert(generation, SegmentUsage { used: end.offset, ..SegmentUsage::default() });
         segments.insert(segment.clone());
         newest = Some((segment, end));
@@ -96,27 +96,29 @@ fn check_complete(directory: &Path, generations: &[u32]) -> Result<(), OpenError
 fn open_segment(
     disk: &dyn Disk,
     directory: &Path,
+    keys: &Keyring,
     generation: u32,
     is_newest: bool,
 ) -> Result<Arc<Segment>, OpenError> {
     let path = segment_path(directory, generation);
     let file = if is_newest { disk.open_sequential(&path) } else { disk.open(&path, false) };
     let file = file.map_err(OpenError::io(&path))?;
-    let stamp = read_stamp(&path, &*file)?;
+    let (stamp, key) = read_header(&path, &*file)?;
     if stamp.generation != generation {
         let what = format!("generation {} in the header does not match the file name", stamp.generation);
         return Err(OpenError::corrupt(&path, 0, what));
     }
-    Ok(Arc::new(Segment { path, stamp, file }))
+    let cipher = keys.for_file(&path, key, record::KEY_PURPOSE)?;
+    Ok(Arc::new(Segment { path, stamp, cipher, file }))
 }
 
-fn read_stamp(path: &Path, file: &dyn File) -> Result<Stamp, OpenError> {
-    let mut bytes = [0; SEGMENT_HEADER];
+fn read_header(path: &Path, file: &dyn File) -> Result<(Stamp, Option<KeyHeader>), OpenError> {
+    let mut bytes = [0; SEGMENT_HEADER_MAX];
     let filled = file.read_at(&mut bytes, 0).map_err(OpenError::io(path))?;
     record::decode_segment_header(&bytes[..filled]).map_err(|bad| match bad {
         BadHeader::Damaged => OpenError::corrupt(path, 0, "invalid log segment header"),
         BadHeader::NewerFormat(found) => {
-            OpenError::NewerFormat { path: path.to_owned(), found, known: record::FORMAT }
+            OpenError::NewerFormat { path: path.to_owned(), found, known: record::ENCRYPTED_FORMAT }
         }
     })
 }

@@ -8,9 +8,11 @@ use std::{io, path::Path};
 
 use meridian_rt::disk::File;
 
-use super::record::{
-    ALIGNMENT, PAYLOAD_MAX, RECORD_HEADER, RecordHeader, RecordKind, SEGMENT_HEADER, Stamp, claimed_length,
-    decode, record_bytes,
+use super::{
+    record::{
+        ALIGNMENT, RECORD_HEADER, RecordHeader, RecordKind, Stamp, claimed_length, decode, record_bytes,
+    },
+    segment::Segment,
 };
 use crate::OpenError;
 
@@ -56,7 +58,7 @@ impl<'a> Window<'a> {
         }
         let Some(length) = claimed_length(header, stamp) else { return Ok(None) };
         // The read is bounded by the file's length, regardless of the length that the header claims.
-        let bytes = self.at(offset, RECORD_HEADER + length.min(PAYLOAD_MAX))?;
+        let bytes = self.at(offset, RECORD_HEADER + length)?;
         Ok(decode(bytes, stamp))
     }
 
@@ -96,14 +98,13 @@ pub(super) struct SegmentEnd {
 
 /// Reads a segment and calls `each` for every record of a complete batch.
 pub(super) fn read_segment(
-    path: &Path,
-    file: &dyn File,
-    stamp: Stamp,
+    segment: &Segment,
     newest: bool,
     mut each: impl FnMut(ScannedRecord),
 ) -> Result<SegmentEnd, OpenError> {
-    let mut window = Window::new(file).map_err(OpenError::io(path))?;
-    let mut offset = SEGMENT_HEADER as u64;
+    let (path, stamp) = (&*segment.path, segment.stamp);
+    let mut window = Window::new(&*segment.file).map_err(OpenError::io(path))?;
+    let mut offset = stamp.header_bytes();
     let mut end = SegmentEnd { offset, batch: 0, sealed: false, unreadable: 0, remains: false, cut_bytes: 0 };
     let mut batch: Vec<ScannedRecord> = Vec::new();
     while !end.sealed {
@@ -114,9 +115,14 @@ pub(super) fn read_segment(
             break;
         }
         let keep = header.kind != RecordKind::Entry;
-        let payload = if keep { payload.to_vec() } else { Vec::new() };
+        let mut payload = if keep { payload.to_vec() } else { Vec::new() };
+        // The checksum matches, so this is no torn write. Entries are authenticated when they are read.
+        if keep && !header.open(segment.cipher.key(), offset, &mut payload) {
+            return Err(OpenError::corrupt(path, offset, "the record was changed, or has another key"));
+        }
+        payload.truncate(header.length as usize);
         batch.push(ScannedRecord { header, offset, payload });
-        offset += record_bytes(header.length as usize);
+        offset += stamp.record_bytes(header.length as usize);
         if header.last {
             end.sealed = header.kind == RecordKind::Seal;
             end.offset = offset;
@@ -174,7 +180,7 @@ fn judge_tail(
                     return Err(OpenError::corrupt(path, unreadable, what));
                 }
                 Some(header) => {
-                    offset += record_bytes(header.length as usize);
+                    offset += stamp.record_bytes(header.length as usize);
                     if header.batch == cut {
                         remains_end = offset;
                     }

@@ -5,19 +5,22 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use meridian_rt::disk::File;
+use meridian_rt::disk::{Disk, File};
 use parking_lot::RwLock;
 
-use super::record::Stamp;
+use super::record::{self, SEGMENT_HEADER_MAX, Stamp};
+use crate::keyring::{FileCipher, KeyUse, PLAIN};
 
 /// An open segment file.
 pub(super) struct Segment {
     pub(super) path: PathBuf,
     pub(super) stamp: Stamp,
+    pub(super) cipher: FileCipher,
     pub(super) file: Box<dyn File>,
 }
 
@@ -28,6 +31,11 @@ pub(super) struct Segments(Arc<RwLock<BTreeMap<u32, Arc<Segment>>>>);
 impl Segments {
     pub(super) fn get(&self, generation: u32) -> Option<Arc<Segment>> {
         self.0.read().get(&generation).cloned()
+    }
+
+    /// Whether any segment has another data key than `current`.
+    pub(super) fn use_other_key(&self, current: u32) -> bool {
+        self.0.read().values().any(|segment| segment.cipher.number() != current)
     }
 
     pub(super) fn insert(&self, segment: Arc<Segment>) {
@@ -53,6 +61,21 @@ pub(super) enum Named {
     Spare,
     Head,
     Other,
+}
+
+/// The data key of the records in a segment or spare, of which there is only one. `None` for a spare that was never
+/// written to, and for other files.
+pub(crate) fn key_use(disk: &dyn Disk, path: &Path) -> io::Result<Option<KeyUse>> {
+    let is_needed = match name(&path.file_name().unwrap_or_default().to_string_lossy()) {
+        Named::Segment(_) => true,
+        Named::Spare => false,
+        Named::Head | Named::Other => return Ok(None),
+    };
+    let mut bytes = [0; SEGMENT_HEADER_MAX];
+    let filled = disk.open(path, false)?.read_at(&mut bytes, 0)?;
+    let key = record::decode_segment_header(&bytes[..filled]).ok().and_then(|(_, key)| key);
+    let number = key.map_or(PLAIN, |key| key.number);
+    Ok(bytes.iter().any(|byte| *byte != 0).then(|| KeyUse { path: path.to_owned(), number, is_needed }))
 }
 
 pub(super) fn name(file: &str) -> Named {

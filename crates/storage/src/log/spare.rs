@@ -1,7 +1,8 @@
 //! Manages spare files for future segments: recycled segments, and new files that are zeroed in the background.
 //!
 //! Syncing a write to existing blocks needs no inode update, which makes it twice as fast. A spare may hold any data,
-//! because a segment trusts only records that carry its own stamp.
+//! because a segment trusts only records that carry its own stamp. But with encryption, a spare is reused only for
+//! the data key of its old records, which would otherwise outlive a rotation behind the new ones.
 
 use std::{
     collections::VecDeque,
@@ -21,7 +22,7 @@ use meridian_rt::{
 };
 use parking_lot::Mutex;
 
-use super::segment::spare_path;
+use super::segment::{key_use, spare_path};
 
 /// Size of a log's first segment, small so that a new node starts at once.
 const FIRST_BYTES: u64 = 1 << 20;
@@ -153,8 +154,35 @@ impl Spares {
         self.shared.first_bytes
     }
 
-    pub(super) fn take(&self) -> Option<PathBuf> {
-        self.shared.pool.lock().ready.pop()
+    /// Takes a ready spare. If `key` is given, spares with records of other data keys are deleted instead.
+    pub(super) fn take(&self, key: Option<u32>) -> io::Result<Option<PathBuf>> {
+        loop {
+            let Some(spare) = self.shared.pool.lock().ready.pop() else { return Ok(None) };
+            match key {
+                Some(key) if self.shared.has_other_key(&spare, key)? => self.shared.disk.remove(&spare)?,
+                _ => return Ok(Some(spare)),
+            }
+        }
+    }
+
+    /// Deletes the ready spares with records of other data keys than `key`.
+    pub(super) fn discard_other_keys(&self, key: u32) -> io::Result<()> {
+        let ready = self.shared.pool.lock().ready.clone();
+        for spare in ready {
+            let has_other_key = self.shared.has_other_key(&spare, key);
+            let mut pool = self.shared.pool.lock();
+            // The log's writer may have taken the spare meanwhile.
+            let Some(at) = pool.ready.iter().position(|ready| *ready == spare) else { continue };
+            if has_other_key? {
+                pool.ready.remove(at);
+                drop(pool);
+                self.shared
+                    .disk
+                    .remove(&spare)
+                    .inspect_err(|_| self.shared.pool.lock().ready.push(spare.clone()))?;
+            }
+        }
+        Ok(())
     }
 
     /// Creates and zeroes the first file of a new log.
@@ -189,6 +217,10 @@ impl SparesState {
         let free = space.free.saturating_sub((space.total / RESERVE_PARTS).min(RESERVE_BYTES));
         let smaller = |size: &u64| Some(size / 4).filter(|size| *size >= self.first_bytes);
         iter::successors(Some(wanted), smaller).find(|size| *size <= free)
+    }
+
+    fn has_other_key(&self, spare: &Path, key: u32) -> io::Result<bool> {
+        Ok(key_use(&*self.disk, spare)?.is_some_and(|used| used.number != key))
     }
 
     fn new_path(&self) -> PathBuf {

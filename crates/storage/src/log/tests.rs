@@ -3,13 +3,20 @@ mod damage;
 mod failure;
 mod recycle;
 
-use std::sync::mpsc;
+use std::{collections::BTreeSet, sync::mpsc};
 
 use meridian_rt::disk::SimDisk;
 
 use super::*;
+use crate::keyring::KeyHeader;
 
 const DIRECTORY: &str = "/node/log";
+
+/// Panics if a record was encrypted before at this offset of a segment with this key.
+pub(super) fn claim_nonce(key: Option<&KeyHeader>, offset: u64) {
+    static USED: parking_lot::Mutex<BTreeSet<([u8; 32], u64)>> = parking_lot::Mutex::new(BTreeSet::new());
+    assert!(USED.lock().insert((key.unwrap().salt.0, offset)), "the nonce {offset} is used twice");
+}
 
 fn open(disk: &SimDisk) -> Log {
     open_with(disk, LogOptions::default()).unwrap()

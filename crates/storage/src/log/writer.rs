@@ -79,7 +79,7 @@ pub(super) enum Op {
 }
 
 impl Op {
-    /// The on-disk size of the operation's records, in bytes.
+    /// The size of the operation's records in a plain segment, in bytes.
     fn bytes(&self) -> u64 {
         match self {
             Op::Append { entries, .. } => entries.iter().map(|entry| record_bytes(entry.data.len())).sum(),
@@ -90,6 +90,14 @@ impl Op {
                 record_bytes(0) + vote.as_ref().map_or(0, |vote| record_bytes(vote.len()))
             }
             Op::Close { .. } => 0,
+        }
+    }
+
+    /// An upper bound on the number of the operation's records.
+    fn records(&self) -> usize {
+        match self {
+            Op::Append { entries, .. } => entries.len(),
+            _ => 2,
         }
     }
 
@@ -236,12 +244,17 @@ impl LogWriter {
 
     fn write(&mut self, bytes: u64) -> io::Result<()> {
         let mut moved = self.collect()?;
-        let bytes = bytes + moved.iter().map(Moved::bytes).sum::<u64>();
-        if !self.fits(bytes) {
+        let mut bytes = bytes + moved.iter().map(Moved::bytes).sum::<u64>();
+        let segment = &self.active.segment;
+        if segment.stamp.is_encrypted {
+            let records = moved.len() + self.flight.ops.iter().map(Op::records).sum::<usize>();
+            bytes += (records * segment.stamp.tag_bytes()) as u64;
+        }
+        if !self.fits(bytes) || segment.cipher.number() != self.options.keys.current() {
             self.rotate()?;
         }
         let flight = &mut self.flight;
-        flight.batch.start(self.active.segment.stamp, self.active.batch + 1, self.active.offset);
+        flight.batch.start(&self.active.segment, self.active.batch + 1, self.active.offset);
         for moved in &mut moved {
             moved.offset = flight.batch.push(moved.header, &moved.payload);
         }
@@ -265,7 +278,7 @@ impl LogWriter {
         for (op, &offset) in self.flight.ops.iter().zip(&self.flight.offsets) {
             match op {
                 Op::Append { cell, append, entries, .. } => {
-                    let live = cell.memory.lock().place(*append, entries, generation, offset);
+                    let live = cell.memory.lock().place(*append, entries, self.active.segment.stamp, offset);
                     self.usage.add(generation, cell.id, live);
                     self.counters.entries.fetch_add(entries.len() as u64, Relaxed);
                     self.cache.add(cell, entries);

@@ -4,10 +4,8 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::{
-    SnapshotFile,
-    format::{CHUNK_HEADER, ChunkHeader, SnapshotHeader, Trailer},
-};
+use super::{SnapshotFile, format::Trailer};
+use crate::chunk::{CHUNK_HEADER, ChunkHeader};
 
 /// The size of one read in bytes, unless a single chunk is larger.
 const BUFFER_BYTES: u64 = 512 << 10;
@@ -15,7 +13,7 @@ const BUFFER_BYTES: u64 = 512 << 10;
 /// An iterator over a snapshot's chunks, as they were written. It ends after the first error.
 pub struct SnapshotReader {
     file: SnapshotFile,
-    /// The file offset of the next chunk; 0 until the file's header has been read.
+    /// The file offset of the next chunk.
     offset: u64,
     /// Bytes of the file from `offset` on.
     buffer: Bytes,
@@ -25,7 +23,13 @@ pub struct SnapshotReader {
 
 impl SnapshotReader {
     pub(super) fn new(file: SnapshotFile) -> SnapshotReader {
-        SnapshotReader { file, offset: 0, buffer: Bytes::new(), read: Trailer::default(), ended: false }
+        SnapshotReader {
+            offset: file.0.start,
+            file,
+            buffer: Bytes::new(),
+            read: Trailer::default(),
+            ended: false,
+        }
     }
 
     /// The snapshot that is read.
@@ -41,8 +45,8 @@ impl SnapshotReader {
     pub(super) fn skip_to(&mut self, bytes: u64) -> io::Result<()> {
         while self.read.bytes < bytes {
             let Some(header) = self.header()? else { break };
-            self.check_inside(header.length)?;
-            self.advance(header.length);
+            self.check_inside(header.stored)?;
+            self.advance(&header);
         }
         if self.read.bytes == bytes {
             Ok(())
@@ -56,28 +60,22 @@ impl SnapshotReader {
         let Some(header) = self.header()? else {
             return if self.read == self.file.0.trailer { Ok(None) } else { Err(self.damaged()) };
         };
-        self.check_inside(header.length)?;
-        self.fill(CHUNK_HEADER + header.length)?;
-        let chunk = self.buffer.slice(CHUNK_HEADER..CHUNK_HEADER + header.length);
-        if !header.matches(self.read.chunks, &chunk) {
-            return Err(self.damaged());
-        }
-        self.advance(header.length);
+        self.check_inside(header.stored)?;
+        self.fill(CHUNK_HEADER + header.stored)?;
+        let stored = self.buffer.slice(CHUNK_HEADER..CHUNK_HEADER + header.stored);
+        let chunk =
+            header.open(self.file.0.cipher.key(), self.read.chunks, stored).ok_or_else(|| self.damaged())?;
+        self.advance(&header);
         Ok(Some(chunk))
     }
 
     /// The next chunk's header; `None` where the trailer begins.
     fn header(&mut self) -> io::Result<Option<ChunkHeader>> {
-        if self.offset == 0 {
-            let opened = &self.file.0;
-            let (_, end) = SnapshotHeader::read(&opened.path, &*opened.file).map_err(io::Error::other)?;
-            self.offset = end;
-        }
         if self.offset == self.file.0.end {
             return Ok(None);
         }
         self.fill(CHUNK_HEADER)?;
-        match ChunkHeader::decode(&self.buffer) {
+        match ChunkHeader::decode(&self.buffer, self.file.0.cipher.key()) {
             Some(header) => Ok(Some(header)),
             None => Err(self.damaged()),
         }
@@ -88,12 +86,12 @@ impl SnapshotReader {
         if inside { Ok(()) } else { Err(self.damaged()) }
     }
 
-    fn advance(&mut self, length: usize) {
-        let length = CHUNK_HEADER + length;
+    fn advance(&mut self, header: &ChunkHeader) {
+        let length = CHUNK_HEADER + header.stored;
         self.buffer = self.buffer.slice(length.min(self.buffer.len())..);
         self.offset += length as u64;
         self.read.chunks += 1;
-        self.read.bytes += (length - CHUNK_HEADER) as u64;
+        self.read.bytes += header.length as u64;
     }
 
     /// Ensures that the buffer holds at least `wanted` bytes. Reports corruption if the chunk data ends earlier.

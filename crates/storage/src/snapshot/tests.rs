@@ -151,13 +151,14 @@ fn a_removed_group_leaves_nothing() {
 fn format_1_stays_as_it_is() {
     let header = SnapshotHeader { group: 3, id: 0x0102, meta: Bytes::from_static(b"meta") };
     let trailer = Trailer { chunks: 1, bytes: 5 };
-    let chunk = format::chunk_header(0, b"chunk");
+    let (plain, mut chunk) = (Keyring::default().for_new_file("").unwrap(), Vec::new());
+    crate::chunk::put(None, 0, b"chunk", &mut chunk).unwrap();
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     assert_eq!(
-        hex(&header.encode()),
+        hex(&header.encode(&plain).unwrap()),
         "6d72646e736e617001000000030000000201000000000000000000000000000004000000770ec79b6d657461"
     );
-    assert_eq!(hex(&chunk), "05000000b1c0505c");
+    assert_eq!(hex(&chunk), "05000000b1c0505c6368756e6b");
     assert_eq!(hex(&trailer.encode()), "ffffffffa0d4330a01000000000000000500000000000000");
 }
 

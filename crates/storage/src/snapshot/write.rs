@@ -2,11 +2,16 @@
 
 use std::{io, mem, path::PathBuf};
 
+use meridian_cipher::FileKey;
 use meridian_rt::disk::File;
 
 use super::{
     Origin, SnapshotFile, Snapshots,
-    format::{CHUNK_HEADER, ChunkHeader, SnapshotHeader, Trailer, chunk_header},
+    format::{KEY_PURPOSE, SnapshotHeader, Trailer},
+};
+use crate::{
+    chunk::{self, CHUNK_HEADER, ChunkHeader},
+    keyring::FileCipher,
 };
 
 /// Chunks are buffered up to this many bytes before they are written.
@@ -25,6 +30,7 @@ pub struct SnapshotWriter {
     snapshots: Snapshots,
     path: PathBuf,
     file: Box<dyn File>,
+    cipher: FileCipher,
     group: u32,
     origin: Origin,
     buffer: Vec<u8>,
@@ -52,8 +58,9 @@ impl SnapshotWriter {
         header: SnapshotHeader,
         newest: Option<u128>,
     ) -> io::Result<SnapshotWriter> {
+        let cipher = snapshots.0.keys.for_new_file(KEY_PURPOSE)?;
         let file = snapshots.0.disk.open(&path, true)?;
-        Ok(SnapshotWriter::start(snapshots, path, file, &header, Origin::Built { newest }))
+        SnapshotWriter::start(snapshots, path, file, cipher, &header, Origin::Built { newest })
     }
 
     pub(super) fn resume(
@@ -62,23 +69,28 @@ impl SnapshotWriter {
         header: SnapshotHeader,
     ) -> io::Result<SnapshotWriter> {
         let file = snapshots.0.disk.open(&path, true)?;
-        let found = match SnapshotHeader::read(&path, &*file) {
-            Ok((found, end)) if found == header => Some(end),
-            // The file is empty or its header does not match, so the transfer starts over.
-            _ => None,
-        };
-        let Some(mut offset) = found else {
-            file.set_len(0)?;
-            return Ok(SnapshotWriter::start(snapshots, path, file, &header, Origin::Received));
+        let keys = &snapshots.0.keys;
+        let (cipher, mut offset) = match SnapshotHeader::read(&path, &*file, keys) {
+            Ok((found, cipher, end)) if found == header && cipher.number() == keys.current() => (cipher, end),
+            // The file is empty, its header does not match, or its key is an older one, so the transfer starts over.
+            _ => {
+                let cipher = keys.for_new_file(KEY_PURPOSE)?;
+                file.set_len(0)?;
+                if keys.has_master() {
+                    // A power failure must not leave the old chunks behind a header that names the new key.
+                    file.sync()?;
+                }
+                return SnapshotWriter::start(snapshots, path, file, cipher, &header, Origin::Received);
+            }
         };
         let mut written = Trailer::default();
-        while let Some(length) = whole_chunk(&*file, offset, written.chunks)? {
+        while let Some(chunk) = whole_chunk(&*file, cipher.key(), offset, written.chunks)? {
             written.chunks += 1;
-            written.bytes += length;
-            offset += CHUNK_HEADER as u64 + length;
+            written.bytes += chunk.length as u64;
+            offset += (CHUNK_HEADER + chunk.stored) as u64;
         }
         file.set_len(offset)?;
-        let mut writer = SnapshotWriter::start(snapshots, path, file, &header, Origin::Received);
+        let mut writer = SnapshotWriter::start(snapshots, path, file, cipher, &header, Origin::Received)?;
         writer.buffer.clear();
         (writer.offset, writer.written) = (offset, written);
         Ok(writer)
@@ -88,21 +100,23 @@ impl SnapshotWriter {
         snapshots: Snapshots,
         path: PathBuf,
         file: Box<dyn File>,
+        cipher: FileCipher,
         header: &SnapshotHeader,
         origin: Origin,
-    ) -> SnapshotWriter {
-        SnapshotWriter {
+    ) -> io::Result<SnapshotWriter> {
+        Ok(SnapshotWriter {
             snapshots,
             path,
             file,
             group: header.group,
             origin,
-            buffer: header.encode(),
+            buffer: header.encode(&cipher)?,
+            cipher,
             offset: 0,
             unsynced: 0,
             written: Trailer::default(),
             state: WriteState::Open,
-        }
+        })
     }
 
     /// Bytes of all chunks so far, those of an earlier transfer included.
@@ -121,8 +135,7 @@ impl SnapshotWriter {
         if chunk.is_empty() {
             return Ok(());
         }
-        self.buffer.extend_from_slice(&chunk_header(self.written.chunks, chunk));
-        self.buffer.extend_from_slice(chunk);
+        chunk::put(self.cipher.key(), self.written.chunks, chunk, &mut self.buffer)?;
         self.written.chunks += 1;
         self.written.bytes += chunk.len() as u64;
         if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
@@ -136,7 +149,7 @@ impl SnapshotWriter {
         if self.state == WriteState::Sealed {
             return Ok(());
         }
-        self.buffer.extend_from_slice(&self.written.encode());
+        self.written.put(self.cipher.key(), &mut self.buffer)?;
         self.flush()?;
         // Marked as failed until the sync succeeds, because after a failed sync the page cache would still show a
         // complete file.
@@ -203,18 +216,24 @@ impl Drop for SnapshotWriter {
     }
 }
 
-/// The length of the chunk at `offset`, if it is complete and its checksum matches.
-fn whole_chunk(file: &dyn File, offset: u64, number: u64) -> io::Result<Option<u64>> {
+/// The header of the chunk at `offset`, if the chunk is complete and intact.
+fn whole_chunk(
+    file: &dyn File,
+    key: Option<&FileKey>,
+    offset: u64,
+    number: u64,
+) -> io::Result<Option<ChunkHeader>> {
     let mut head = [0; CHUNK_HEADER];
     if file.read_at(&mut head, offset)? < CHUNK_HEADER {
         return Ok(None);
     }
-    let Some(header) = ChunkHeader::decode(&head) else { return Ok(None) };
+    let Some(header) = ChunkHeader::decode(&head, key) else { return Ok(None) };
     let start = offset + CHUNK_HEADER as u64;
-    if header.length == 0 || start + header.length as u64 > file.len()? {
+    if header.length == 0 || start + header.stored as u64 > file.len()? {
         return Ok(None);
     }
-    let mut chunk = vec![0; header.length];
+    let mut chunk = vec![0; header.stored];
     let filled = file.read_at(&mut chunk, start)?;
-    Ok(header.matches(number, &chunk[..filled]).then_some(filled as u64))
+    chunk.truncate(filled);
+    Ok(header.open(key, number, chunk.into()).map(|_| header))
 }

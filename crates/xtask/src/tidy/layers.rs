@@ -11,7 +11,7 @@ use super::Finding;
 
 /// Our crates from the lowest layer to the highest. A crate may use those of lower layers, and earlier ones of its own.
 const LAYERS: &[&[&str]] = &[
-    &["meridian-topology", "meridian-command", "meridian-resp", "meridian-rt"],
+    &["meridian-topology", "meridian-command", "meridian-resp", "meridian-rt", "meridian-cipher"],
     &[
         "meridian-script",
         "meridian-engine",
@@ -64,6 +64,7 @@ const FENCES: &[Fence] = &[
         users: &["meridian-resp"],
         reason: "its decoder needs the guards of resp",
     },
+    Fence { dependency: "ring", users: &["meridian-cipher"], reason: "one crate chooses keys and nonces" },
     Fence { dependency: "mlua", users: &["meridian-script"], reason: "scripts run in one sandbox" },
     Fence { dependency: "turmoil", users: &["meridian-rt"], reason: "rt is the door to simulation" },
     Fence {

@@ -47,7 +47,7 @@ pub(crate) fn number(cluster: &Cluster, node: usize) -> Result<String> {
 }
 
 /// Restarts a follower so that it corrupts its replica. Returns the leader and that follower.
-fn with_corrupt_follower(cluster: &mut Cluster) -> Result<(usize, usize)> {
+pub(crate) fn with_corrupt_follower(cluster: &mut Cluster) -> Result<(usize, usize)> {
     write(&mut cluster.client(0)?, "a", 300)?;
     let leader = leader_of_data(cluster)?;
     let follower = (leader + 1) % 3;
@@ -65,7 +65,7 @@ fn follower_read(cluster: &Cluster, node: usize, key: &str) -> Result<Value> {
     Ok(client.call(&["GET", key])?)
 }
 
-fn corruptible() -> Option<Setup> {
+pub(crate) fn corruptible() -> Option<Setup> {
     if !is_debug_build() {
         meridian_testkit::skip("only a debug build corrupts replicas").expect("the test may be skipped");
     }

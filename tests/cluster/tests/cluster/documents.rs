@@ -61,6 +61,8 @@ const BACKUP_AND_SECURITY_WALK: &[&str] = &[
     "docs/secure/administration-port.md",
     "docs/secure/audit-log.md",
     "docs/operate/monitoring.md",
+    // Leaves encrypted audit logs behind.
+    "docs/secure/encryption.md",
     // Disables the plaintext ports.
     "docs/secure/tls.md",
 ];

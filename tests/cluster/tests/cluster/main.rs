@@ -22,6 +22,7 @@ mod dev;
 mod documents;
 mod drills;
 mod elsewhere;
+mod encryption;
 mod endpoints;
 mod eviction;
 mod faults;

@@ -67,6 +67,7 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
     NodeOptions {
         data: "/data".into(),
         disk: world.disk(host).mount(),
+        keys: Default::default(),
         address: if is_misadvertised { format!("{}:{}", node_name(host), PORT + 1) } else { address(host) },
         client_address: String::new(),
         region: region(host),

@@ -46,11 +46,17 @@ pub(super) async fn live(world: &Arc<World>, host: NodeId) -> Result<(), Failed>
     Ok(())
 }
 
+fn master_keys() -> meridian_cipher::MasterKeys {
+    meridian_cipher::MasterKeys::parse(&[b'a'; 64]).expect("64 hexadecimal digits are a key")
+}
+
 fn options(world: &World, host: NodeId) -> NodeOptions {
     let others = world.scenario.node_ids().filter(|other| *other != host);
     NodeOptions {
         data: DATA.into(),
         disk: world.disk(host).mount(),
+        // Every second node is encrypted, so snapshots travel between both kinds.
+        keys: meridian_node::Keyring::new(host.0.is_multiple_of(2).then(master_keys)),
         address: address(host),
         client_address: String::new(),
         region: world.scenario.region(host),

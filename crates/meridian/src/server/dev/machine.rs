@@ -113,6 +113,7 @@ impl DevMachine {
         let options = NodeOptions {
             data: self.place.data.clone(),
             disk: Arc::clone(&disk) as _,
+            keys: Default::default(),
             address: self.place.address.clone(),
             client_address: String::new(),
             region: Region(self.place.region.as_str().into()),

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use meridian_cipher::MasterKeys;
 use proptest::{collection::vec, prelude::*};
 
 use super::*;
@@ -164,8 +165,19 @@ impl Driver {
     }
 }
 
-fn live(disk: &SimDisk, model: Model, life: &Life, unique: &mut u64) -> Model {
-    let log = open_with(disk, small()).unwrap();
+/// Opens the log. An encrypted one gets a new data key each time, so that its segments have different ones.
+fn reopen(disk: &SimDisk, is_encrypted: bool) -> Log {
+    let keys = Keyring::new(is_encrypted.then(|| MasterKeys::parse(&[b'a'; 64]).unwrap()));
+    if is_encrypted {
+        disk.mount().create_dir_all(Path::new("/node")).unwrap();
+        keys.unlock(disk.mount(), Path::new("/node")).unwrap();
+        keys.rotate().unwrap();
+    }
+    open_with(disk, LogOptions { keys, ..small() }).unwrap()
+}
+
+fn live(disk: &SimDisk, model: Model, life: &Life, is_encrypted: bool, unique: &mut u64) -> Model {
+    let log = reopen(disk, is_encrypted);
     assert_eq!(found(&log), model, "opening twice finds the same");
     let (sender, receiver) = mpsc::channel();
     let history = vec![model];
@@ -186,7 +198,7 @@ fn live(disk: &SimDisk, model: Model, life: &Life, unique: &mut u64) -> Model {
     let Driver { log, history, acknowledged, .. } = driver;
     let durable = log.durable();
     drop(log);
-    let log = open_with(disk, small()).unwrap();
+    let log = reopen(disk, is_encrypted);
     assert!(log.durable() >= durable, "{:?} was durable, {:?} is", durable, log.durable());
     let found = found(&log);
     let moment = history[acknowledged..].iter().rposition(|model| *model == found);
@@ -208,12 +220,13 @@ proptest! {
     fn a_crash_anywhere_leaves_all_that_was_acknowledged_and_nothing_invented(
         seed in any::<u64>(),
         lives in vec(life(), 1..5),
+        plain_lives in 0..6_usize,
     ) {
         let disk = SimDisk::new(seed);
         let mut model = Model::new();
         let mut unique = 0;
-        for life in &lives {
-            model = live(&disk, model, life, &mut unique);
+        for (number, life) in lives.iter().enumerate() {
+            model = live(&disk, model, life, number >= plain_lives, &mut unique);
         }
     }
 }

@@ -156,7 +156,9 @@ fn an_entry_damaged_while_the_log_is_open_is_an_error_and_not_data() {
 fn recovery_counts_truncated_bytes() {
     let (whole, ends) = few_batches();
     let cut_bytes = |bytes: &[u8]| {
-        let recovered = recover::recover(&*disk_with(1, bytes).mount(), Path::new(DIRECTORY)).unwrap();
+        let recovered =
+            recover::recover(&*disk_with(1, bytes).mount(), Path::new(DIRECTORY), &Keyring::default())
+                .unwrap();
         recovered.newest.unwrap().1.cut_bytes
     };
     assert_eq!(cut_bytes(&whole), 0);

@@ -1,7 +1,8 @@
 //! Garbage-collects old segments that hold little live data, by rewriting their live records at the head of the log.
 //!
 //! The entries of a lagging group, or the last vote of an idle one, would otherwise pin a segment and all later ones
-//! forever. Each batch rewrites a limited amount, so that no append waits long.
+//! forever. Each batch rewrites a limited amount, so that no append waits long. After a change of the data
+//! key, the same steps empty the older segments however much they hold.
 //!
 //! A rewritten record is correct at any position: it was live when it was collected, so any record that undoes it is
 //! queued later and written after it. The old segment is released only when the rewritten records are durable, and all
@@ -11,8 +12,9 @@ use std::{io, sync::atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 
-use super::LogWriter;
+use super::{LogWriter, Op};
 use crate::log::{
+    NOBODY,
     group::{RecordLocation, SharedGroup},
     read::{self, PendingRead},
     record::{RecordHeader, RecordKind, record_bytes},
@@ -52,7 +54,7 @@ impl LogWriter {
         let Some((generation, usage)) = self.usage.oldest() else { return Ok(Vec::new()) };
         let live = usage.live_bytes;
         let slack = 2 * self.usage.live_bytes() + SLACK_SEGMENTS * self.options.segment_bytes;
-        if live * WORTH_PARTS > usage.used && self.usage.used_bytes() <= slack {
+        if live * WORTH_PARTS > usage.used && self.usage.used_bytes() <= slack && !self.is_reencrypting() {
             return Ok(Vec::new());
         }
         let mut moved = Vec::new();
@@ -72,6 +74,14 @@ impl LogWriter {
             }
         }
         Ok(moved)
+    }
+
+    /// Whether this batch is a step of a re-encryption. Other batches do not pay for it.
+    fn is_reencrypting(&self) -> bool {
+        let keys = &self.options.keys;
+        keys.has_master()
+            && self.flight.ops.iter().any(|op| matches!(op, Op::Remove { group: NOBODY, .. }))
+            && self.segments.use_other_key(keys.current())
     }
 
     fn collect_entries(

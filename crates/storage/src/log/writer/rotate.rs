@@ -6,21 +6,25 @@ use bytes::Bytes;
 use meridian_rt::{disk::Disk, random};
 
 use super::{Active, LogWriter};
-use crate::log::{
-    batch::RecordBatch,
-    head::{self, Head},
-    record::{RecordHeader, RecordKind, SEGMENT_HEADER, Stamp, encode_segment_header, record_bytes},
-    segment::{Segment, Segments, segment_path},
-    spare::Spares,
-    usage::SegmentUsage,
+use crate::{
+    Keyring,
+    log::{
+        batch::RecordBatch,
+        head::{self, Head},
+        record::{KEY_PURPOSE, RecordHeader, RecordKind, Stamp, encode_segment_header},
+        segment::{Segment, Segments, segment_path},
+        spare::Spares,
+        usage::SegmentUsage,
+    },
 };
 
 impl LogWriter {
     /// Whether `bytes` bytes and a seal record fit into the active segment. An empty segment accepts a batch of any
     /// size.
     pub(super) fn fits(&self, bytes: u64) -> bool {
-        let empty = self.active.offset == SEGMENT_HEADER as u64;
-        empty || self.active.offset + bytes + record_bytes(0) <= self.active.capacity
+        let stamp = self.active.segment.stamp;
+        let empty = self.active.offset == stamp.header_bytes();
+        empty || self.active.offset + bytes + stamp.record_bytes(0) <= self.active.capacity
     }
 
     /// The target size of the next segment. Sizes quadruple up to the configured one, so that a small log has small
@@ -32,17 +36,33 @@ impl LogWriter {
     /// Seals the active segment, durably, and begins the next.
     pub(super) fn rotate(&mut self) -> io::Result<()> {
         let mut seal = RecordBatch::new();
-        seal.start(self.active.segment.stamp, self.active.batch + 1, self.active.offset);
+        seal.start(&self.active.segment, self.active.batch + 1, self.active.offset);
         seal.push(RecordHeader::new(RecordKind::Seal, 0, 0, 0), &Bytes::new());
         seal.write(&*self.active.segment.file)?;
         self.active.segment.file.sync()?;
+        if self.options.keys.has_master()
+            && (seal.end() < self.active.capacity / 2 || self.spares.free_bytes() < self.spares.first_bytes())
+        {
+            self.trim(seal.end());
+        }
         let generation = self.active.generation() + 1;
         let (disk, capacity) = (&*self.disk, self.spares.affordable(self.next_capacity()));
+        let keys = &self.options.keys;
         self.active =
-            begin_segment(disk, &self.directory, &self.spares, &self.segments, generation, capacity)?;
+            begin_segment(disk, &self.directory, keys, &self.spares, &self.segments, generation, capacity)?;
         self.usage.segments.insert(generation, SegmentUsage::default());
         self.save_head();
         Ok(())
+    }
+
+    /// Frees the preallocated space behind the seal at `end`. With encryption every start seals a segment, so a node
+    /// that restarts repeatedly would otherwise fill its disk, and one with a full disk could not start.
+    fn trim(&self, end: u64) {
+        // The file `head` must first stop promising the segment's length.
+        let written = self.head(0).write(&*self.disk, &self.directory, true);
+        if let Err(error) = written.and_then(|()| self.active.segment.file.set_len(end)) {
+            tracing::info!(%error, "a sealed log segment keeps its unused space");
+        }
     }
 
     /// Durably records the range of segments in the file `head`. If that fails, it deletes the file, which must not
@@ -101,24 +121,26 @@ impl LogWriter {
 pub(in crate::log) fn begin_segment(
     disk: &dyn Disk,
     directory: &Path,
+    keys: &Keyring,
     spares: &Spares,
     segments: &Segments,
     generation: u32,
     capacity: u64,
 ) -> io::Result<Active> {
-    let stamp = Stamp { generation, salt: random::next_u64() as u32 };
-    let ready = spares.take();
+    let cipher = keys.for_new_file(KEY_PURPOSE)?;
+    let stamp = Stamp { generation, salt: random::next_u64() as u32, is_encrypted: cipher.key().is_some() };
+    let ready = spares.take(keys.has_master().then(|| cipher.number()))?;
     let zeroed = ready.is_some();
     let spare = ready.map_or_else(|| spares.create_empty(), Ok)?;
     let file = disk.open_sequential(&spare)?;
-    file.write_at(&encode_segment_header(stamp), 0)?;
+    file.write_at(&encode_segment_header(stamp, cipher.header()), 0)?;
     file.sync()?;
     let capacity = if zeroed { file.len()? } else { capacity };
     // Only a file with a durable header gets a segment's name.
     let path = segment_path(directory, generation);
     disk.rename(&spare, &path)?;
     disk.sync_dir(directory)?;
-    let segment = Arc::new(Segment { path, stamp, file });
+    let segment = Arc::new(Segment { path, stamp, cipher, file });
     segments.insert(segment.clone());
-    Ok(Active { segment, offset: SEGMENT_HEADER as u64, batch: 0, capacity, grows: !zeroed })
+    Ok(Active { segment, offset: stamp.header_bytes(), batch: 0, capacity, grows: !zeroed })
 }

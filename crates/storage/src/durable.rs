@@ -1,4 +1,4 @@
-//! Reads and atomically replaces small files, such as the cached cluster map and the join token.
+//! Reads and atomically replaces small files, such as the data keys, the cached cluster map and the join token.
 //!
 //! A file holds a CRC-32 followed by the contents. It is written under a temporary name, synced and renamed, so after
 //! a crash it holds either the old or the new contents.
@@ -15,7 +15,7 @@ const CHECKSUM_BYTES: usize = 4;
 ///
 /// # Errors
 /// If the disk fails; the file holds the old or the new contents then.
-pub(crate) fn write(disk: &dyn Disk, directory: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
+pub fn write(disk: &dyn Disk, directory: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
     let next = directory.join(format!("{name}.next"));
     let mut bytes = crc32fast::hash(contents).to_le_bytes().to_vec();
     bytes.extend_from_slice(contents);
@@ -28,11 +28,22 @@ pub(crate) fn write(disk: &dyn Disk, directory: &Path, name: &str, contents: &[u
     disk.sync_dir(directory)
 }
 
+/// Durably deletes the file, and the remains of an interrupted write.
+pub(crate) fn remove(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<()> {
+    for name in [&format!("{name}.next"), name] {
+        match disk.remove(&directory.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed?,
+        }
+    }
+    disk.sync_dir(directory)
+}
+
 /// The contents of the file, or none if it was never written.
 ///
 /// # Errors
 /// If the disk fails or the file is damaged.
-pub(crate) fn read(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
+pub fn read(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
     let path = directory.join(name);
     let file = match disk.open(&path, false) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
