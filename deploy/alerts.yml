@@ -128,6 +128,50 @@ groups:
         annotations:
           summary: "the disk of node {{ $labels.node }} is full"
 
+      # The meta leader reports the problems of backups, and the aggregation carries an alert over to the next leader.
+      - alert: MeridianBackupTooOld
+        expr: max by (job, database, problem) (meridian_backup_problem{problem="too_old"}) == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "the database {{ $labels.database }} has no recent good backup"
+
+      - alert: MeridianBackupTestFailed
+        expr: max by (job, database, problem) (meridian_backup_problem{problem="test_failed"}) == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "the last backup of the database {{ $labels.database }} has failed its restore test"
+
+      - alert: MeridianBackupFailing
+        expr: max by (job, database, problem) (meridian_backup_problem{problem="failed"}) == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "backups keep failing: `meridian backup status` has the error"
+
+      - alert: MeridianBackupObjectiveMissed
+        expr: max by (job, database, problem) (meridian_backup_problem{problem=~"rpo_missed|rto_missed"}) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "the database {{ $labels.database }} misses a recovery objective: {{ $labels.problem }}"
+
+      - alert: MeridianArchiveLags
+        expr: max by (job, database, problem) (meridian_backup_problem{problem="archive_lags"}) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "the archive of the database {{ $labels.database }} is more than a minute behind"
+
+      - alert: MeridianArchiveLosesChanges
+        expr: >-
+          increase(meridian_archive_gaps_total[15m]) > 0
+          or increase(meridian_archive_spool_dropped_bytes_total[15m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "node {{ $labels.node }} has dropped changes that were not archived, or has found a gap in the archive"
+
       - alert: MeridianCertificateExpires
         expr: meridian_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }

@@ -245,3 +245,84 @@ tests:
         exp_samples:
           - { value: 1, labels: 'ALERTS{alertname="MeridianCertificateExpires", alertstate="firing", job="meridian", severity="warning", role="authority"}' }
       - { eval_time: 4m, expr: 'ALERTS{alertname="MeridianCertificateExpires", alertstate="firing"}' }
+
+  - name: backups have the problem too_old, while the meta leader changes
+    interval: 1m
+    input_series:
+      - { series: 'meridian_backup_problem{job="meridian", instance="a", database="shop", problem="too_old"}', values: _ 1x1 stale }
+      - { series: 'meridian_backup_problem{job="meridian", instance="b", database="shop", problem="too_old"}', values: _x3 1x3 stale }
+    promql_expr_test:
+      - { eval_time: 5m, expr: 'ALERTS{alertname="MeridianBackupTooOld", alertstate="firing"}' }
+      - eval_time: 6m
+        expr: 'ALERTS{alertname="MeridianBackupTooOld", alertstate="firing"}'
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="MeridianBackupTooOld", alertstate="firing", job="meridian", severity="critical", database="shop", problem="too_old"}' }
+      - { eval_time: 7m, expr: 'ALERTS{alertname="MeridianBackupTooOld", alertstate="firing"}' }
+
+  - name: backups have the problem test_failed, while the meta leader changes
+    interval: 1m
+    input_series:
+      - { series: 'meridian_backup_problem{job="meridian", instance="a", database="shop", problem="test_failed"}', values: _ 1x1 stale }
+      - { series: 'meridian_backup_problem{job="meridian", instance="b", database="shop", problem="test_failed"}', values: _x3 1x3 stale }
+    promql_expr_test:
+      - { eval_time: 5m, expr: 'ALERTS{alertname="MeridianBackupTestFailed", alertstate="firing"}' }
+      - eval_time: 6m
+        expr: 'ALERTS{alertname="MeridianBackupTestFailed", alertstate="firing"}'
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="MeridianBackupTestFailed", alertstate="firing", job="meridian", severity="critical", database="shop", problem="test_failed"}' }
+      - { eval_time: 7m, expr: 'ALERTS{alertname="MeridianBackupTestFailed", alertstate="firing"}' }
+
+  - name: backups have the problem failed, while the meta leader changes
+    interval: 1m
+    input_series:
+      - { series: 'meridian_backup_problem{job="meridian", instance="a", database="shop", problem="failed"}', values: _ 1x1 stale }
+      - { series: 'meridian_backup_problem{job="meridian", instance="b", database="shop", problem="failed"}', values: _x3 1x28 stale }
+    promql_expr_test:
+      - { eval_time: 30m, expr: 'ALERTS{alertname="MeridianBackupFailing", alertstate="firing"}' }
+      - eval_time: 31m
+        expr: 'ALERTS{alertname="MeridianBackupFailing", alertstate="firing"}'
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="MeridianBackupFailing", alertstate="firing", job="meridian", severity="warning", database="shop", problem="failed"}' }
+      - { eval_time: 32m, expr: 'ALERTS{alertname="MeridianBackupFailing", alertstate="firing"}' }
+
+  - name: backups have the problem rto_missed, while the meta leader changes
+    interval: 1m
+    input_series:
+      - { series: 'meridian_backup_problem{job="meridian", instance="a", database="shop", problem="rto_missed"}', values: _ 1x1 stale }
+      - { series: 'meridian_backup_problem{job="meridian", instance="b", database="shop", problem="rto_missed"}', values: _x3 1x3 stale }
+    promql_expr_test:
+      - { eval_time: 5m, expr: 'ALERTS{alertname="MeridianBackupObjectiveMissed", alertstate="firing"}' }
+      - eval_time: 6m
+        expr: 'ALERTS{alertname="MeridianBackupObjectiveMissed", alertstate="firing"}'
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="MeridianBackupObjectiveMissed", alertstate="firing", job="meridian", severity="warning", database="shop", problem="rto_missed"}' }
+      - { eval_time: 7m, expr: 'ALERTS{alertname="MeridianBackupObjectiveMissed", alertstate="firing"}' }
+
+  - name: an archive lags
+    interval: 1m
+    input_series:
+      - { series: 'meridian_backup_problem{job="meridian", instance="a", database="shop", problem="archive_lags"}', values: _ 1x5 stale }
+    promql_expr_test:
+      - { eval_time: 5m, expr: 'ALERTS{alertname="MeridianArchiveLags", alertstate="firing"}' }
+      - eval_time: 6m
+        expr: 'ALERTS{alertname="MeridianArchiveLags", alertstate="firing"}'
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="MeridianArchiveLags", alertstate="firing", job="meridian", severity="warning", database="shop", problem="archive_lags"}' }
+      - { eval_time: 7m, expr: 'ALERTS{alertname="MeridianArchiveLags", alertstate="firing"}' }
+
+  - name: a spool overflows, and another node reports a gap later
+    interval: 1m
+    input_series:
+      - { series: 'meridian_archive_spool_dropped_bytes_total{job="meridian", instance="a", node="1"}', values: 0 0 500x50 }
+      - { series: 'meridian_archive_gaps_total{job="meridian", instance="b", node="2"}', values: 0x29 1x20 }
+    promql_expr_test:
+      - { eval_time: 1m, expr: 'ALERTS{alertname="MeridianArchiveLosesChanges", alertstate="firing"}' }
+      - eval_time: 2m
+        expr: 'ALERTS{alertname="MeridianArchiveLosesChanges", alertstate="firing"}'
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="MeridianArchiveLosesChanges", alertstate="firing", job="meridian", severity="critical", instance="a", node="1"}' }
+      - eval_time: 31m
+        expr: 'ALERTS{alertname="MeridianArchiveLosesChanges", alertstate="firing"}'
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="MeridianArchiveLosesChanges", alertstate="firing", job="meridian", severity="critical", instance="b", node="2"}' }
+      - { eval_time: 48m, expr: 'ALERTS{alertname="MeridianArchiveLosesChanges", alertstate="firing"}' }

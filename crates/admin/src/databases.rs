@@ -22,7 +22,10 @@ use crate::{
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The error for a change that needs format 5, in a cluster with an older format.
-const NEEDS_ACCESS_FORMAT: &str = "labels, expiries, allow-lists, endpoints and tokens of administrators need all nodes to run this version: `meridian status` names the others";
+const NEEDS_ACCESS_FORMAT: &str = "labels, expiries, allow-lists, endpoints, backup schedules, recovery objectives and tokens of administrators need all nodes to run this version: `meridian status` names the others";
+
+/// The error for a change of a database's mode, in a cluster with an older format.
+const NEEDS_MODES_FORMAT: &str = "a database can be closed and opened only when all nodes run this version: `meridian status` names the others";
 
 /// The result of [`ClusterClient::alter_database`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -190,6 +193,9 @@ impl ClusterClient {
 fn commands(change: DatabaseChange, format: Format) -> Result<Vec<DatabaseChange>, AdminError> {
     if change.needs_access_format() && format < Format::ACCESS {
         return Err(AdminError::invalid(NEEDS_ACCESS_FORMAT));
+    }
+    if matches!(change, DatabaseChange::SetFence { .. }) && format < Format::MODES {
+        return Err(AdminError::invalid(NEEDS_MODES_FORMAT));
     }
     Ok(change.for_format(format))
 }

@@ -89,6 +89,9 @@ fn apply_limits(before: &Limits, patch: &LimitsPatch) -> Result<Limits, AdminErr
         burst: patch.burst.unwrap_or(before.burst),
         request_bytes: patch.request_bytes.unwrap_or(before.request_bytes),
         commands_per_day: patch.commands_per_day.unwrap_or(before.commands_per_day),
+        rpo_seconds: patch.rpo_seconds.unwrap_or(before.rpo_seconds),
+        rto_seconds: patch.rto_seconds.unwrap_or(before.rto_seconds),
+        is_unarchived: patch.archive.map_or(before.is_unarchived, |archive| !archive),
     })
 }
 

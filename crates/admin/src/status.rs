@@ -1,7 +1,9 @@
 //! The status of a cluster, gathered from its nodes. It needs no meta leader.
 
+mod backups;
 mod model;
 
+pub use backups::{BackupProblem, BackupStatus, DatabaseBackups, RunningBackup, ScheduleSummary};
 pub use model::{
     BlockerSummary, CertificateExpiry, ClusterStatus, CrossSlotCount, NodeSummary, ReplicaHealth,
     ReplicaSummary, ShardConsistency, ShardHealth, ShardSummary,

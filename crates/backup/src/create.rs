@@ -1,23 +1,28 @@
 //! Creates a backup. Each database is copied as of one moment; different databases are of different moments.
 
-use futures_util::{FutureExt, TryFutureExt};
-use meridian_router::{RdbStream, Router};
+use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream, stream::BoxStream};
+use meridian_router::{ExportOptions, RdbStream, Router};
+use meridian_rt::clock::wall_ms;
 use meridian_topology::ListedDatabase;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    BackupError, BackupEvent, BackupStore, ByteThrottle, Manifest, SavedDatabase, SavedSettings, SavedUser,
-    StoredBackup,
+    BackupError, BackupEvent, BackupStore, ByteThrottle, Manifest, SavedDatabase, SavedSettings, SavedShard,
+    SavedUser, StoredBackup,
+    encryption::{DATA, Encryptor},
     error::interruptible,
-    manifest::{backup_name, now},
+    keys::{KeyRing, NamedKey},
+    manifest::{FORMAT_ENCRYPTED, timestamp},
+    name::manual_name,
     store::{CLEANUP_TIMEOUT, FileUpload, root_cause},
 };
 
 /// How often the copy of a database starts over because a shard has lost its leader.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Backs up these databases while clients continue to use them.
+/// Backs up these databases while clients continue to use them. With `encrypt`, the store must have master keys.
 ///
 /// # Errors
 /// If a database cannot be copied, the store fails, or `stop` is cancelled. The files written so far are then removed.
@@ -25,91 +30,165 @@ pub async fn create(
     store: &BackupStore,
     router: &Router,
     databases: &[ListedDatabase],
+    encrypt: bool,
     throttle: ByteThrottle,
     stop: &CancellationToken,
 ) -> Result<StoredBackup, BackupError> {
     let mut manifest = Manifest::begin(router.map().cluster.to_string());
-    let name = backup_name(&manifest.begun);
-    store.write_unless_stopped(stop, store.begin(&name)).await?;
-    let mut copier = DatabaseCopier { store, router, backup: &name, throttle, stop };
+    let name = manual_name(&manifest.begun);
+    let mut copier = DatabaseCopier { store, source: router, backup: &name, keys: None, throttle, stop };
+    copier.begin(&mut manifest, encrypt).await?;
     let created = async {
         for (index, listed) in databases.iter().enumerate() {
             let label = format!("{} ({} of {})", listed.database.name, index + 1, databases.len());
-            manifest.databases.push(copier.copy(listed, &label).await?);
+            manifest.databases.push(copier.copy(listed, &label).await?.0);
         }
-        manifest.ended = now();
+        manifest.ended = timestamp(wall_ms());
         store.write_unless_stopped(stop, store.complete(&name, &manifest)).await
     };
-    let Err(cause) = created.await else { return Ok(StoredBackup { name, manifest }) };
-    Err(match store.remove(&name).await {
-        Ok(()) => cause,
-        Err(cleanup) => BackupError::NotRemoved { cause: Box::new(cause), cleanup: Box::new(cleanup) },
-    })
+    match created.await {
+        Ok(()) => Ok(StoredBackup { name, manifest }),
+        Err(cause) => Err(store.discard(&name, cause).await),
+    }
+}
+
+/// A snapshot of a database that is being read.
+pub(crate) struct Snapshot {
+    pub(crate) shards: Vec<SavedShard>,
+    /// The chunks of an RDB file, each with the number of keys so far.
+    pub(crate) chunks: BoxStream<'static, Result<(Bytes, u64), BackupError>>,
+}
+
+/// The cluster from which snapshots come.
+#[async_trait::async_trait]
+pub(crate) trait SnapshotSource: Sync {
+    /// Begins a snapshot. Only a [`BackupError::Export`], which has the `label`, is worth another attempt.
+    async fn snapshot(&self, listed: &ListedDatabase, label: &str) -> Result<Snapshot, BackupError>;
+}
+
+#[async_trait::async_trait]
+impl SnapshotSource for Router {
+    async fn snapshot(&self, listed: &ListedDatabase, label: &str) -> Result<Snapshot, BackupError> {
+        Snapshot::begin(self, listed, label, ExportOptions::default()).await
+    }
+}
+
+impl Snapshot {
+    pub(crate) async fn begin(
+        router: &Router,
+        listed: &ListedDatabase,
+        label: &str,
+        options: ExportOptions<'_>,
+    ) -> Result<Snapshot, BackupError> {
+        let label = label.to_owned();
+        let failed = move |cause| BackupError::Export { label: label.clone(), cause };
+        let file = RdbStream::with_options(router, listed.id, options).await.map_err(&failed)?;
+        let shards = file.positions().iter().map(SavedShard::from).collect();
+        let chunks = stream::try_unfold(file, |mut file| async move {
+            file.next().await.map(|chunk| chunk.map(|chunk| ((chunk, file.keys), file)))
+        });
+        Ok(Snapshot { shards, chunks: chunks.map_err(failed).boxed() })
+    }
 }
 
 /// Copies databases into the files of one backup.
-struct DatabaseCopier<'c> {
-    store: &'c BackupStore,
-    router: &'c Router,
-    backup: &'c str,
-    throttle: ByteThrottle,
-    stop: &'c CancellationToken,
+pub(crate) struct DatabaseCopier<'c> {
+    pub(crate) store: &'c BackupStore,
+    pub(crate) source: &'c dyn SnapshotSource,
+    pub(crate) backup: &'c str,
+    /// Set by [`DatabaseCopier::begin`] if the backup is encrypted.
+    pub(crate) keys: Option<KeyRing<'c>>,
+    pub(crate) throttle: ByteThrottle,
+    pub(crate) stop: &'c CancellationToken,
 }
 
 impl DatabaseCopier<'_> {
-    async fn copy(&mut self, listed: &ListedDatabase, label: &str) -> Result<SavedDatabase, BackupError> {
+    /// Claims the backup's name, and prepares its encryption.
+    pub(crate) async fn begin(&mut self, manifest: &mut Manifest, encrypt: bool) -> Result<(), BackupError> {
+        if encrypt {
+            self.keys = Some(interruptible(self.stop, KeyRing::open(self.store)).await?);
+            manifest.format = FORMAT_ENCRYPTED;
+        }
+        self.store.write_unless_stopped(self.stop, self.store.begin(self.backup)).await
+    }
+
+    /// Copies one database. Returns its entry for the manifest, and the time of its snapshot in Unix milliseconds.
+    pub(crate) async fn copy(
+        &mut self,
+        listed: &ListedDatabase,
+        label: &str,
+    ) -> Result<(SavedDatabase, u64), BackupError> {
+        let (database, users) = (&listed.database, SavedUser::of(&listed.database));
+        let key = match &self.keys {
+            Some(keys) => Some(interruptible(self.stop, keys.key_of(&database.name)).await?),
+            None => None,
+        };
+        let mut saved = SavedDatabase {
+            name: database.name.clone(),
+            file: format!("{}.rdb{}", database.name, if key.is_some() { ".enc" } else { "" }),
+            settings: SavedSettings::of(database),
+            id: Some(listed.id.0),
+            encryption: key.as_ref().map(|key| key.encryption(&users)).transpose()?,
+            users: if key.is_some() { Vec::new() } else { users },
+            ..SavedDatabase::default()
+        };
         let mut attempts = 1;
         loop {
-            let file = format!("{}.rdb", listed.database.name);
             // The memory usage is an upper bound of the file's size.
-            let mut upload = self.store.create(self.backup, &file, listed.memory_bytes);
-            let copied = self.attempt(listed, label, &file, &mut upload).await;
+            let mut upload = self.store.create(self.backup, &saved.file, listed.memory_bytes);
+            let copied = self.attempt(listed, label, key.as_ref(), &mut upload, &mut saved).await;
             if copied.is_err() {
-                self.abort(upload, &file).await;
+                self.abort(upload, &saved.file).await;
             }
             match copied {
                 Err(error @ BackupError::Export { .. }) if attempts < ATTEMPTS_MAX => {
                     self.store.reporter.note(&format!("{error}; retrying the copy"));
                     attempts += 1;
                 }
-                copied => return copied,
+                copied => return copied.map(|taken_ms| (saved, taken_ms)),
             }
         }
     }
 
+    /// Writes the file, and describes it in `saved`. Returns the time of its snapshot.
     async fn attempt(
         &mut self,
         listed: &ListedDatabase,
         label: &str,
-        file: &str,
+        key: Option<&NamedKey>,
         upload: &mut FileUpload,
-    ) -> Result<SavedDatabase, BackupError> {
-        let (store, stop, path) = (self.store, self.stop, format!("{}/{file}", self.backup));
+        saved: &mut SavedDatabase,
+    ) -> Result<u64, BackupError> {
+        let (store, stop, path) = (self.store, self.stop, format!("{}/{}", self.backup, saved.file));
         let store_failed = |error| store.failed(&path, &error);
-        let export_failed = |cause| BackupError::Export { label: label.to_owned(), cause };
-        let mut stream =
-            interruptible(stop, RdbStream::begin(self.router, listed.id).map_err(export_failed)).await?;
-        let taken = now();
-        while let Some(chunk) = interruptible(stop, stream.next().map_err(export_failed)).await? {
+        let mut encryptor = key.map(|key| Encryptor::new(&key.key, DATA)).transpose()?;
+        let Snapshot { shards, mut chunks } =
+            interruptible(stop, self.source.snapshot(listed, label)).await?;
+        let taken_ms = wall_ms();
+        while let Some((mut chunk, keys)) = interruptible(stop, chunks.try_next()).await? {
             interruptible(stop, self.throttle.wait(chunk.len()).map(Ok)).await?;
+            if let Some(encryptor) = &mut encryptor {
+                chunk = encryptor.write(&chunk)?.into();
+            }
             store.write_unless_stopped(stop, upload.write(chunk).map_err(store_failed)).await?;
-            let (keys, bytes) = (stream.keys, upload.bytes);
-            store.reporter.report(BackupEvent::Copied { label, keys, total: listed.keys, bytes });
+            saved.keys = keys;
+            store.reporter.report(BackupEvent::Copied {
+                label,
+                keys,
+                total: listed.keys,
+                bytes: upload.bytes,
+            });
         }
-        let keys = stream.keys;
         // Lets the shards free overwritten values while the last parts are uploaded.
-        drop(stream);
-        let sha256 = store.write_unless_stopped(stop, upload.finish().map_err(store_failed)).await?;
-        Ok(SavedDatabase {
-            name: listed.database.name.clone(),
-            taken,
-            file: file.to_owned(),
-            keys,
-            bytes: upload.bytes,
-            sha256,
-            settings: SavedSettings::of(&listed.database),
-            users: SavedUser::of(&listed.database),
-        })
+        drop(chunks);
+        let end = encryptor.map(Encryptor::finish).transpose()?.unwrap_or_default();
+        let finish = async {
+            upload.write(end.into()).await?;
+            upload.finish().await
+        };
+        saved.sha256 = store.write_unless_stopped(stop, finish.map_err(store_failed)).await?;
+        (saved.taken, saved.bytes, saved.shards) = (timestamp(taken_ms), upload.bytes, shards);
+        Ok(taken_ms)
     }
 
     /// Aborts an upload. A failure to do so is only noted: the error that led here is the one to return.

@@ -3,6 +3,8 @@
 use meridian_router::DatabaseExportError;
 use tokio_util::sync::CancellationToken;
 
+use crate::format_time;
+
 /// Why an operation on a backup failed. The text is the complete message for the user.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
@@ -24,6 +26,38 @@ pub enum BackupError {
     /// A file differs from its entry in the manifest, or is not a valid RDB file.
     #[error("{file} of the backup {backup} is damaged: {reason}")]
     Damaged { backup: String, file: String, reason: String },
+    /// A segment of the archive is damaged, or cannot be encoded. `path` is relative to the destination.
+    #[error("{path}: {cause}")]
+    Segment { path: String, cause: crate::SegmentError },
+    /// The archive does not lead to this time. All times are Unix milliseconds; the other two are the nearest that work.
+    #[error(
+        "the database \"{database}\" cannot be restored to {}: {reason}; {}",
+        format_time(*time_ms),
+        nearest(*earlier_ms, *later_ms)
+    )]
+    Unrestorable {
+        database: String,
+        time_ms: u64,
+        reason: String,
+        earlier_ms: Option<u64>,
+        later_ms: Option<u64>,
+    },
+    /// The archive's changes do not fit the backup or each other.
+    #[error("the archive cannot be replayed: {0}")]
+    Replay(#[from] meridian_engine::ReplayError),
+    /// Encryption has failed.
+    #[error(transparent)]
+    Cipher(#[from] meridian_cipher::Error),
+    /// A scheduled backup was completed without databases that could not be copied.
+    #[error(
+        "the backup {backup} lacks these databases, which could not be copied: {}. `meridian backup status` names the last \
+         good backup of each; select the others with --db",
+        databases.join(", ")
+    )]
+    Partial { backup: String, databases: Vec<String> },
+    /// The file that a backup is exported to cannot be written.
+    #[error("the export cannot be written: {0}")]
+    Output(std::io::Error),
     /// The thread that parses a file has panicked.
     #[error(transparent)]
     Parser(#[from] tokio::task::JoinError),
@@ -32,8 +66,8 @@ pub enum BackupError {
     Settings { database: String, reason: String },
     /// The database to restore into has keys, and replacing them was not allowed.
     #[error(
-        "the database \"{database}\" has {keys} keys: empty it, restore it under another name with --as, or let keys of the \
-         backup replace those of the same names with --replace"
+        "the database \"{database}\" has {keys} keys: restore it under another name with --as, add only absent keys with \
+         --missing, overwrite keys of the same names with --replace, or empty it first with --rewind"
     )]
     NotEmpty { database: String, keys: u64 },
     /// Some shards of the database to restore into are abandoned and others are not, and replacing keys was not allowed.
@@ -42,6 +76,11 @@ pub enum BackupError {
          of the backup replace those of the same names with --replace"
     )]
     PartlyLost { database: String },
+    /// The database to restore into is closed, because a rewind is running or was interrupted.
+    #[error(
+        "the database \"{database}\" is closed by a rewind that has not finished: restore it with --rewind"
+    )]
+    Closed { database: String },
     /// An administrative call failed.
     #[error(transparent)]
     Admin(#[from] meridian_admin::AdminError),
@@ -70,8 +109,16 @@ pub enum BackupError {
     #[error("{0}; nothing was restored")]
     NothingRestored(Box<BackupError>),
     /// The restore of a database failed after it had begun.
-    #[error("{database}: {cause}; the database may be partly restored: repeat the command with --replace")]
-    PartlyRestored { database: String, cause: Box<BackupError> },
+    #[error("{database}: {cause}; {remedy}")]
+    PartlyRestored { database: String, cause: Box<BackupError>, remedy: &'static str },
+}
+
+fn nearest(earlier_ms: Option<u64>, later_ms: Option<u64>) -> String {
+    match [earlier_ms, later_ms].map(|time_ms| time_ms.map(format_time)) {
+        [Some(earlier), Some(later)] => format!("the nearest times that work are {earlier} and {later}"),
+        [Some(time), None] | [None, Some(time)] => format!("the nearest time that works is {time}"),
+        [None, None] => "no other time works yet, only a restore of a backup".to_owned(),
+    }
 }
 
 /// Runs `work`, or fails with [`BackupError::Interrupted`] once `stop` is cancelled.

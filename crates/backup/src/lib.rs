@@ -2,25 +2,52 @@
 //!
 //! A backup has one RDB file per database and a [`Manifest`]. The manifest is written last, so a backup without one is
 //! incomplete. Data moves through a router of the cluster ([`BackupCluster`]), so no Redis client or password is needed.
+//! [`run_job`] makes one backup of the schedule: it also tests every copy, and prunes.
+//! A [`RestorePoint`] combines a backup with the archive of changes.
 //! Nothing here prints: progress and notes go to the [`BackupReporter`] of the [`BackupStore`].
 
+mod archive;
 mod cluster;
 mod create;
+mod encryption;
 mod error;
+mod job;
+mod keys;
 mod manifest;
+mod name;
+mod point;
+mod probe;
 mod progress;
+mod prune;
 mod read;
 mod restore;
+mod restore_test;
 mod store;
 mod throttle;
+mod time;
 mod verify;
 
+pub use archive::{
+    ARCHIVE_FOLDER, ArchiveChange, ArchiveEvent, ArchiveObject, ArchiveWriter, Block, DatabaseBlocks,
+    DescribedDatabase, ListedObject, SegmentError, SegmentIndex,
+};
 pub use cluster::{BackupCluster, select_databases};
 pub use create::create;
 pub use error::BackupError;
-pub use manifest::{Manifest, ManifestError, SavedDatabase, SavedSettings, SavedUser};
+pub use job::run_job;
+pub use keys::{KeyRotation, rotate_keys};
+pub use manifest::{
+    Manifest, ManifestError, SavedDatabase, SavedEncryption, SavedSettings, SavedShard, SavedUser,
+};
+pub use point::{DatabaseEvent, EventId, EventKind, PointInTime, RestorePoint, keys_at, list_events};
+pub use probe::probe;
 pub use progress::{BackupEvent, BackupReporter};
-pub use restore::{Restore, RestoreCounts, RestoreOptions, RestoreTask, RestoredDatabase, RestoredUsers};
+pub use prune::{Pruned, prune, while_protected};
+pub use restore::{
+    ExistingKeys, KeySource, Restore, RestoreCounts, RestoreOptions, RestoreTask, RestoredDatabase,
+    RestoredUsers,
+};
 pub use store::{BackupState, BackupStore, ListedBackup, RETRY_TIMEOUT_MAX, StoredBackup};
 pub use throttle::ByteThrottle;
-pub use verify::verify;
+pub use time::{format_time, parse_time};
+pub use verify::{export, verify};

@@ -1,10 +1,13 @@
 //! The manifest: the stored description of a backup.
 //!
-//! A backup is a folder named after its start time. It holds one file `NAME.rdb` per database, and `manifest.json`.
+//! A backup is a folder named after its start time. It holds one file per database, `NAME.rdb` or the encrypted
+//! `NAME.rdb.enc`, and `manifest.json`. The manifest is never encrypted, so it must hold no key, value or password hash of
+//! an encrypted backup.
 
 mod settings;
 
-use meridian_rt::clock::{rfc3339, wall_micros};
+use meridian_router::ShardPosition;
+use meridian_rt::clock::{rfc3339, wall_ms};
 use meridian_topology::{Database, Token, UserChange};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use serde::{Deserialize, Serialize};
@@ -15,8 +18,10 @@ pub use settings::SavedSettings;
 
 /// The name of the manifest in a backup's folder.
 pub(crate) const MANIFEST_FILE: &str = "manifest.json";
-/// The format that this version writes, and the newest that it reads.
-const FORMAT: u32 = 1;
+/// The format of backups that every version reads.
+const FORMAT_PLAIN: u32 = 1;
+/// The format of encrypted backups, and the newest that this version reads.
+pub(crate) const FORMAT_ENCRYPTED: u32 = 2;
 /// The names and rules of users may hold any bytes. These, and all beyond ASCII, are percent-encoded.
 const ESCAPED_BYTES: &AsciiSet = &CONTROLS.add(b'%');
 
@@ -46,10 +51,16 @@ pub struct Manifest {
     pub ended: String,
     /// The databases, in the order in which they were copied.
     pub databases: Vec<SavedDatabase>,
+    /// Only in a scheduled backup: the start of its job, in Unix milliseconds by the meta leader's clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scheduled_ms: Option<u64>,
+    /// The databases that a scheduled backup lacks, because they could not be copied.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
 }
 
 /// The manifest's entry for one database.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedDatabase {
     /// Its name.
     pub name: String,
@@ -65,8 +76,58 @@ pub struct SavedDatabase {
     pub sha256: String,
     /// Limits, placement and read level.
     pub settings: SavedSettings,
-    /// Its ACL users.
+    /// Its ACL users, unless they are in `encryption`.
     pub users: Vec<SavedUser>,
+    /// Its number in the cluster that was backed up. Absent from backups of earlier versions, like `shards`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<u32>,
+    /// The point in the log of each shard that the file reflects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shards: Vec<SavedShard>,
+    /// Set if the file is encrypted. Its size and SHA-256 are then those of the ciphertext.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<SavedEncryption>,
+    /// Set if the file has passed the restore test: the test's duration in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test_ms: Option<u64>,
+    /// Set if the previous backup and the archive since have not given the data of this file: the reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive_error: Option<String>,
+}
+
+/// The point in a shard's log at which it was copied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedShard {
+    /// The shard's id.
+    pub shard: u32,
+    /// The index of the last entry that the copy reflects; 0 if the shard's leader was of an earlier version.
+    pub index: u64,
+    /// The time of that entry, in Unix milliseconds.
+    pub time_ms: u64,
+    /// The archive's timeline that has the database's changes after that entry; 0 if they were not recorded.
+    #[serde(default)]
+    pub timeline: u64,
+    /// The database's slot version at which the shard had `slots`.
+    pub slot_version: u64,
+    /// The first and the last slot of each of its ranges.
+    pub slots: Vec<[u16; 2]>,
+}
+
+impl From<&ShardPosition> for SavedShard {
+    fn from(position: &ShardPosition) -> SavedShard {
+        let ShardPosition { shard, index, time_ms, timeline, slot_version, .. } = *position;
+        let slots = position.slots.iter().map(|range| [range.first.number(), range.last.number()]).collect();
+        SavedShard { shard: shard.0, index, time_ms, timeline, slot_version, slots }
+    }
+}
+
+/// The encryption of one database in a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedEncryption {
+    /// The name of its wrapped data key, in the destination's folder `keys`.
+    pub key: String,
+    /// Its users as JSON, encrypted like a file, in base64.
+    pub users: String,
 }
 
 /// An ACL user. Its rules hold password hashes, never passwords.
@@ -111,12 +172,14 @@ impl Manifest {
     /// A manifest without databases, for a backup of this cluster id that starts now.
     pub fn begin(cluster: String) -> Manifest {
         Manifest {
-            format: FORMAT,
+            format: FORMAT_PLAIN,
             meridian: env!("CARGO_PKG_VERSION").to_owned(),
             cluster,
-            begun: now(),
+            begun: timestamp(wall_ms()),
             ended: String::new(),
             databases: Vec::new(),
+            scheduled_ms: None,
+            missing: Vec::new(),
         }
     }
 
@@ -127,7 +190,7 @@ impl Manifest {
     pub fn parse(text: &[u8]) -> Result<Manifest, ManifestError> {
         // Serde would also accept an array for a struct, which has no field `format` to check.
         let value = Value::Object(serde_json::from_slice(text)?);
-        if value["format"].as_u64().is_some_and(|format| format > u64::from(FORMAT)) {
+        if value["format"].as_u64().is_some_and(|format| format > u64::from(FORMAT_ENCRYPTED)) {
             let version = value["meridian"].as_str().unwrap_or("unknown").to_owned();
             return Err(ManifestError::LaterFormat { version });
         }
@@ -151,26 +214,19 @@ impl Manifest {
 }
 
 impl SavedDatabase {
+    /// Whether all its shards were recording its changes for the archive.
+    pub(crate) fn is_archived(&self) -> bool {
+        !self.shards.is_empty() && self.shards.iter().all(|shard| shard.timeline != 0)
+    }
+
     pub(crate) fn damaged(&self, backup: &str, reason: String) -> BackupError {
         BackupError::Damaged { backup: backup.to_owned(), file: self.file.clone(), reason }
     }
 }
 
-/// The current time in RFC 3339, to the second.
-pub(crate) fn now() -> String {
-    format!("{}Z", &rfc3339(wall_micros())[..19])
-}
-
-/// The name of a backup with this start time. Some file systems do not allow colons.
-pub(crate) fn backup_name(begun: &str) -> String {
-    begun.replace(':', "-")
-}
-
-/// Whether a folder is named like a backup. The destination may hold other folders too.
-pub(crate) fn is_backup_name(name: &str) -> bool {
-    const FORM: &[u8] = b"0000-00-00T00-00-00Z";
-    let fits = |(byte, form): (u8, &u8)| if *form == b'0' { byte.is_ascii_digit() } else { byte == *form };
-    name.len() == FORM.len() && name.bytes().zip(FORM).all(fits)
+/// A Unix time in milliseconds in RFC 3339, to the second.
+pub(crate) fn timestamp(time_ms: u64) -> String {
+    format!("{}Z", &rfc3339(time_ms.saturating_mul(1000))[..19])
 }
 
 #[cfg(test)]
@@ -178,14 +234,6 @@ mod tests {
     use meridian_topology::{ShardId, SlotMap, User};
 
     use super::*;
-
-    #[test]
-    fn backups_are_known_by_their_names() {
-        assert!(is_backup_name(&backup_name(&now())), "{}", now());
-        for other in ["lost+found", "2026-01-01", "2026-01-01T00:00:00Z", "2026-01-01T00-00-00Z.old", ""] {
-            assert!(!is_backup_name(other), "{other}");
-        }
-    }
 
     #[test]
     fn users_come_back_with_every_byte() {
@@ -208,7 +256,7 @@ mod tests {
         let manifest = Manifest::begin("c".to_owned());
         let text = serde_json::to_string(&manifest).expect("plain data");
         assert_eq!(Manifest::parse(text.as_bytes()).unwrap(), manifest);
-        let later = text.replace("\"format\":1", "\"format\":2,\"more\":{}");
+        let later = text.replace("\"format\":1", "\"format\":3,\"more\":{}");
         assert!(matches!(Manifest::parse(later.as_bytes()), Err(ManifestError::LaterFormat { .. })));
         assert!(matches!(Manifest::parse(&text.as_bytes()[..20]), Err(ManifestError::Damaged(_))));
     }

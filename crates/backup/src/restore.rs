@@ -1,6 +1,7 @@
-//! Restores databases from a backup: first their settings, then their keys, and their users last.
+//! Restores databases from a backup or to a point in time: first their settings, then their keys, and their users last.
 
 mod plan;
+mod source;
 mod users;
 mod write;
 
@@ -13,10 +14,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Response};
 
 use crate::{
-    BackupCluster, BackupError, BackupEvent, BackupStore, ByteThrottle, StoredBackup, error::interruptible,
-    read::FileReader,
+    BackupCluster, BackupError, BackupEvent, BackupStore, ByteThrottle, RestorePoint, StoredBackup,
+    error::interruptible, format_time,
 };
-pub use plan::{RestoreOptions, RestoreTask};
+pub use plan::{ExistingKeys, RestoreOptions, RestoreTask};
+pub use source::KeySource;
 pub use users::RestoredUsers;
 use write::KeyWriter;
 pub use write::RestoreCounts;
@@ -30,6 +32,8 @@ pub struct Restore<'r> {
     pub store: &'r BackupStore,
     /// All databases of its manifest are restored.
     pub backup: &'r StoredBackup,
+    /// The point in time to restore to. `backup` must be [its base](RestorePoint::base).
+    pub point: Option<RestorePoint>,
     /// The cluster to restore into.
     pub cluster: &'r BackupCluster,
     /// The node whose audit log records the restore.
@@ -62,7 +66,8 @@ impl Restore<'_> {
         task: &RestoreTask,
         stop: &CancellationToken,
     ) -> Result<RestoredDatabase, BackupError> {
-        let (backup, database) = (self.backup.name.clone(), task.name.clone());
+        let time = self.point.as_ref().map(|point| format!(" to {}", format_time(point.time_ms())));
+        let (backup, database) = (self.backup.name.clone() + &time.unwrap_or_default(), task.name.clone());
         let record = RecordRestoreRequest { backup, database, ..Default::default() };
         self.audit(record.clone()).await?;
         let restored = interruptible(stop, Box::pin(self.restore_database(task))).await;
@@ -73,6 +78,7 @@ impl Restore<'_> {
         restored.map_err(|cause| BackupError::PartlyRestored {
             database: task.name.clone(),
             cause: Box::new(cause),
+            remedy: task.existing.remedy(),
         })
     }
 
@@ -95,21 +101,46 @@ impl Restore<'_> {
         let created = self.apply_settings(task).await?;
         let map = cluster.router.map();
         let (id, _) = map.database_named(name).ok_or(BackupError::DatabaseDropped)?;
-        let mut writer = KeyWriter::new(&cluster.router, id);
-        let reader =
-            FileReader { store, backup: &backup.name, saved, in_pieces: map.format >= Format::BUDGETS };
-        let read = reader.read(&mut self.throttle, async |items| {
+        let mut writer = KeyWriter::new(&cluster.router, id, task.existing != ExistingKeys::Keep);
+        let mut closed = None;
+        if task.existing == ExistingKeys::Rewind {
+            let fence = cluster.admin.close_database(name).await?;
+            if fence.id != id {
+                return Err(BackupError::DatabaseDropped);
+            }
+            // A repeated rewind finds the database, and would withhold its users.
+            let users = users::restore(cluster, task, id).await?;
+            writer.empty(fence.token).await?;
+            closed = Some((fence, users));
+        }
+        let total = saved.keys;
+        let mut source = KeySource {
+            store,
+            backup: &backup.name,
+            saved,
+            point: self.point.as_mut(),
+            pattern: task.pattern.as_deref(),
+            throttle: &mut self.throttle,
+        };
+        let read = source.read(map.format >= Format::BUDGETS, async |items| {
+            // Batches in flight would time out during the pause.
+            if items.is_empty() {
+                writer.finish().await?;
+            }
             for item in items {
                 writer.write(item).await?;
             }
-            let keys = writer.counts.keys + writer.counts.expired;
-            store.reporter.report(BackupEvent::Restored { database: name, keys, total: saved.keys });
+            let keys = writer.counts.keys + writer.counts.expired + writer.counts.kept;
+            store.reporter.report(BackupEvent::Restored { database: name, keys, total });
             Ok(())
         });
         read.await?;
         writer.finish().await?;
-        // Users come last, so that applications cannot log in before all their data is there.
-        let users = users::restore(cluster, task, id).await?;
+        let users = match closed {
+            Some((fence, users)) => cluster.admin.open_database(&fence).await.map(|()| users)?,
+            // Users come last, so that applications cannot log in before all their data is there.
+            None => users::restore(cluster, task, id).await?,
+        };
         Ok(RestoredDatabase { name: name.clone(), created, counts: writer.counts, users })
     }
 

@@ -1,5 +1,6 @@
 //! The destination of backups: a folder or an S3 bucket, behind the same operations.
 
+mod objects;
 mod s3;
 mod upload;
 
@@ -12,19 +13,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
+use meridian_cipher::MasterKeys;
 use object_store::{
-    Error, ObjectStore, ObjectStoreExt, PutMode,
-    local::LocalFileSystem,
-    path::{Path as ObjectPath, PathPart},
+    Error, ObjectStore, ObjectStoreExt, PutMode, local::LocalFileSystem, path::Path as ObjectPath,
 };
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    BackupError, BackupReporter, Manifest,
-    error::interruptible,
-    manifest::{MANIFEST_FILE, is_backup_name},
+    BackupError, BackupReporter, Manifest, error::interruptible, manifest::MANIFEST_FILE, name::BackupName,
 };
 pub use s3::RETRY_TIMEOUT_MAX;
 pub(crate) use upload::FileUpload;
@@ -47,11 +45,12 @@ pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct BackupStore {
     /// The destination as the user wrote it, for messages.
     name: String,
-    objects: Arc<dyn ObjectStore>,
+    pub(crate) objects: Arc<dyn ObjectStore>,
     /// The prefix of all object names.
     prefix: ObjectPath,
     /// `None` for a bucket.
     folder: Option<PathBuf>,
+    pub(crate) master_keys: Option<MasterKeys>,
     pub(crate) reporter: BackupReporter,
 }
 
@@ -62,6 +61,22 @@ pub struct StoredBackup {
     pub name: String,
     /// Its manifest.
     pub manifest: Manifest,
+}
+
+impl StoredBackup {
+    /// Checks that the backup has these databases, or all that it should have if `names` is empty.
+    ///
+    /// # Errors
+    /// [`BackupError::Partial`].
+    pub fn check_has(&self, names: &[String]) -> Result<(), BackupError> {
+        let missing = self.manifest.missing.iter().filter(|name| names.is_empty() || names.contains(name));
+        let databases: Vec<String> = missing.cloned().collect();
+        if databases.is_empty() {
+            Ok(())
+        } else {
+            Err(BackupError::Partial { backup: self.name.clone(), databases })
+        }
+    }
 }
 
 /// An entry of [`BackupStore::list`].
@@ -107,8 +122,7 @@ impl BackupStore {
             let prefix = ObjectPath::parse(prefix).map_err(|error| invalid(destination, &error))?;
             let bucket = s3::bucket(bucket, std::env::vars_os(), retry_timeout, reporter.clone());
             let objects = Arc::new(bucket.map_err(|why| invalid(destination, &why))?);
-            let name = destination.trim_end_matches('/').to_owned();
-            return Ok(BackupStore { name, objects, prefix, folder: None, reporter });
+            return Ok(BackupStore::in_bucket(destination, objects, prefix, reporter));
         }
         if let Some((scheme, _)) = destination.split_once("://") {
             return Err(invalid(
@@ -131,6 +145,7 @@ impl BackupStore {
             objects: Arc::new(files.with_fsync(true)),
             prefix: ObjectPath::default(),
             folder: Some(PathBuf::from(destination)),
+            master_keys: None,
             reporter,
         })
     }
@@ -151,12 +166,21 @@ impl BackupStore {
         BackupStore::open(destination, retry_timeout, reporter)
     }
 
-    fn backup_path(&self, backup: &str) -> ObjectPath {
-        self.prefix.clone().join(PathPart::from(backup))
+    /// A prefix of a bucket. `name` is the destination in messages.
+    pub fn in_bucket(
+        name: &str,
+        objects: Arc<dyn ObjectStore>,
+        prefix: ObjectPath,
+        reporter: BackupReporter,
+    ) -> BackupStore {
+        let name = name.trim_end_matches('/').to_owned();
+        BackupStore { name, objects, prefix, folder: None, master_keys: None, reporter }
     }
 
-    fn file(&self, backup: &str, file: &str) -> ObjectPath {
-        self.backup_path(backup).join(PathPart::from(file))
+    /// Sets the master keys with which encrypted backups are written and read.
+    #[must_use]
+    pub fn with_keys(self, master_keys: Option<MasterKeys>) -> BackupStore {
+        BackupStore { master_keys, ..self }
     }
 
     /// The error of a failed request. `path` is relative to the destination, and may be empty.
@@ -164,7 +188,7 @@ impl BackupStore {
         self.error_at(path, root_cause(error))
     }
 
-    fn error_at(&self, path: &str, reason: String) -> BackupError {
+    pub(crate) fn error_at(&self, path: &str, reason: String) -> BackupError {
         BackupError::Store { path: self.display_path(path), reason }
     }
 
@@ -173,13 +197,11 @@ impl BackupStore {
     }
 
     /// The names of all backups, the oldest first.
-    async fn names(&self) -> Result<Vec<String>, BackupError> {
-        let prefix = Some(&self.prefix).filter(|prefix| !prefix.as_ref().is_empty());
-        let listed = self.objects.list_with_delimiter(prefix).await;
-        let listed = listed.map_err(|error| self.failed("", &error))?;
-        let names = listed.common_prefixes.iter().filter_map(|path| Some(path.filename()?.to_owned()));
-        let mut names: Vec<String> = names.filter(|name| is_backup_name(name)).collect();
-        names.sort();
+    pub(crate) async fn names(&self) -> Result<Vec<String>, BackupError> {
+        let folders = self.list_folder(&[]).await?.common_prefixes;
+        let names = folders.iter().filter_map(|path| Some(path.filename()?.to_owned()));
+        let mut names: Vec<String> = names.filter(|name| BackupName::parse(name).is_some()).collect();
+        names.sort_by(|one, other| BackupName::parse(one).cmp(&BackupName::parse(other)));
         Ok(names)
     }
 
@@ -188,18 +210,23 @@ impl BackupStore {
     /// # Errors
     /// If the destination cannot be listed.
     pub async fn list(&self) -> Result<Vec<ListedBackup>, BackupError> {
-        let found = self.names().await?.into_iter().map(|name| async move {
+        Ok(self.states(self.names().await?).await)
+    }
+
+    /// The states of these backups, in their order.
+    pub(crate) async fn states(&self, names: Vec<String>) -> Vec<ListedBackup> {
+        let found = names.into_iter().map(|name| async move {
             ListedBackup { state: self.state(&name).await.unwrap_or_else(BackupState::Unreadable), name }
         });
-        Ok(stream::iter(found).buffered(MANIFESTS_IN_FLIGHT).collect().await)
+        stream::iter(found).buffered(MANIFESTS_IN_FLIGHT).collect().await
     }
 
     async fn state(&self, backup: &str) -> Result<BackupState, String> {
         let Some(manifest) = self.manifest(backup).await? else { return Ok(BackupState::Incomplete) };
-        let listed = self.objects.list_with_delimiter(Some(&self.backup_path(backup))).await;
+        let listed = self.objects.list_with_delimiter(Some(&self.path(&[backup]))).await;
         let files = listed.map_err(|error| root_cause(&error))?.objects;
         let damage = manifest.databases.iter().find_map(|saved| {
-            let path = self.file(backup, &saved.file);
+            let path = self.path(&[backup, &saved.file]);
             match files.iter().find(|file| file.location == path) {
                 Some(file) if file.size == saved.bytes => None,
                 Some(file) => {
@@ -215,8 +242,8 @@ impl BackupStore {
     }
 
     /// The manifest of a backup; `None` if it has none. The error says why it cannot be read.
-    async fn manifest(&self, backup: &str) -> Result<Option<Manifest>, String> {
-        let read = async { self.objects.get(&self.file(backup, MANIFEST_FILE)).await?.bytes().await };
+    pub(crate) async fn manifest(&self, backup: &str) -> Result<Option<Manifest>, String> {
+        let read = async { self.objects.get(&self.path(&[backup, MANIFEST_FILE])).await?.bytes().await };
         match read.await {
             Ok(text) => Manifest::parse(&text).map(Some).map_err(|error| error.to_string()),
             Err(Error::NotFound { .. }) => Ok(None),
@@ -231,7 +258,7 @@ impl BackupStore {
     pub async fn find(&self, name: Option<&str>) -> Result<StoredBackup, BackupError> {
         let missing = |name: &str, reason| BackupError::NoBackup { path: self.display_path(name), reason };
         if let Some(name) = name {
-            if !is_backup_name(name) {
+            if BackupName::parse(name).is_none() {
                 return Err(missing(
                     name,
                     "this is not the name of a backup: `meridian backup list` shows them",
@@ -280,7 +307,7 @@ impl BackupStore {
         if let Some(folder) = &self.folder {
             return if folder.join(backup).exists() { Err(taken()) } else { Ok(()) };
         }
-        let marker = self.file(backup, MARKER_FILE);
+        let marker = self.path(&[backup, MARKER_FILE]);
         // Uses GET, because the response to HEAD has no body with the error code.
         let mode = match self.objects.get(&marker).await {
             Ok(_) => return Err(taken()),
@@ -296,9 +323,28 @@ impl BackupStore {
         }
     }
 
+    /// Creates the folder of a backup for its owner alone: a node's umask may let others read its files.
+    pub(crate) fn create_private_folder(&self, backup: &str) -> Result<(), BackupError> {
+        let created = self
+            .folder
+            .iter()
+            .try_for_each(|folder| DirBuilder::new().mode(0o700).create(folder.join(backup)));
+        created.map_err(|error| self.error_at(backup, error.to_string()))
+    }
+
+    /// As [`BackupStore::create_private_folder`], for a folder that may exist.
+    pub(crate) fn ensure_private_folder(&self, name: &str) -> Result<(), BackupError> {
+        let exists = || self.folder.as_ref().is_some_and(|folder| folder.join(name).is_dir());
+        self.create_private_folder(name).or_else(|error| if exists() { Ok(()) } else { Err(error) })
+    }
+
+    pub(crate) fn is_folder(&self) -> bool {
+        self.folder.is_some()
+    }
+
     /// Begins a file of about `expected` bytes.
     pub(crate) fn create(&self, backup: &str, file: &str, expected: u64) -> FileUpload {
-        FileUpload::new(Arc::clone(&self.objects), self.file(backup, file), expected)
+        FileUpload::new(Arc::clone(&self.objects), self.path(&[backup, file]), expected)
     }
 
     /// Writes the manifest, which completes the backup.
@@ -306,8 +352,16 @@ impl BackupStore {
     /// # Errors
     /// If the write fails.
     pub(crate) async fn complete(&self, backup: &str, manifest: &Manifest) -> Result<(), BackupError> {
-        let put = self.objects.put(&self.file(backup, MANIFEST_FILE), manifest.to_json().into()).await;
-        put.map(drop).map_err(|error| self.failed(&format!("{backup}/{MANIFEST_FILE}"), &error))
+        self.put(&[backup, MANIFEST_FILE], manifest.to_json()).await
+    }
+
+    /// Removes all files of a backup that has failed, and returns `cause` with the reason if files may be left.
+    pub(crate) async fn discard(&self, backup: &str, cause: BackupError) -> BackupError {
+        let late = |_| Err(self.error_at(backup, "timed out".to_owned()));
+        match timeout(CLEANUP_TIMEOUT, self.remove(backup)).await.unwrap_or_else(late) {
+            Ok(()) => cause,
+            Err(cleanup) => BackupError::NotRemoved { cause: Box::new(cause), cleanup: Box::new(cleanup) },
+        }
     }
 
     /// Removes all files of a backup.
@@ -323,16 +377,10 @@ impl BackupStore {
                 _ => Ok(()),
             };
         }
-        let backup_path = self.backup_path(backup);
-        let removed = async {
-            let objects: Vec<_> = self.objects.list(Some(&backup_path)).try_collect().await?;
-            for object in objects {
-                self.objects.delete(&object.location).await?;
-            }
-            Ok(())
-        };
-        let late = |_| self.error_at(backup, "timed out".to_owned());
-        timeout(CLEANUP_TIMEOUT, removed).await.map_err(late)?.map_err(|error| self.failed(backup, &error))
+        for file in self.objects_in(&[backup]).await? {
+            self.delete(&[backup, &file]).await?;
+        }
+        Ok(())
     }
 
     /// The size of a file in bytes, and a stream of its chunks.
@@ -344,7 +392,7 @@ impl BackupStore {
         backup: &str,
         file: &str,
     ) -> Result<(u64, impl Stream<Item = Result<Bytes, Error>> + use<>), Error> {
-        let path = self.file(backup, file);
+        let path = self.path(&[backup, file]);
         let bytes = self.objects.head(&path).await?.size;
         let objects = Arc::clone(&self.objects);
         let chunks = (0..bytes.div_ceil(READ_BYTES)).map(move |chunk| {

@@ -1,11 +1,15 @@
-//! Verifies a backup by reading every byte of it.
+//! Verifies or exports a backup by reading every byte of it.
 
-use crate::{BackupError, BackupEvent, BackupStore, ByteThrottle, StoredBackup, read::FileReader};
+use std::io::Write;
+
+use crate::{
+    BackupError, BackupEvent, BackupStore, ByteThrottle, SavedDatabase, StoredBackup, read::FileReader,
+};
 
 /// Returns one entry per database of the manifest: the damage of its file, or `None` if the file is intact.
 ///
 /// # Errors
-/// If the store fails, which says nothing about the backup.
+/// If the store fails or the master key is missing, which says nothing about the backup.
 pub async fn verify(
     store: &BackupStore,
     backup: &StoredBackup,
@@ -13,17 +17,31 @@ pub async fn verify(
 ) -> Result<Vec<Option<String>>, BackupError> {
     let (mut damage, mut keys, total) = (Vec::new(), 0, backup.manifest.keys());
     for saved in &backup.manifest.databases {
-        let reader = FileReader { store, backup: &backup.name, saved, in_pieces: true };
+        let reader = FileReader { store, backup: &backup.name, saved, in_pieces: true, copy_to: None };
         let read = reader.read(throttle, async |items| {
             keys += items.len() as u64;
             store.reporter.report(BackupEvent::Verified { database: &saved.name, keys, total });
-            Ok(())
+            Ok::<_, BackupError>(())
         });
-        damage.push(match read.await {
-            Ok(()) => None,
+        damage.push(match read.await.and(store.users(&backup.name, saved).await) {
+            Ok(_) => None,
             Err(BackupError::Damaged { reason, .. }) => Some(reason),
             Err(error) => return Err(error),
         });
     }
     Ok(damage)
+}
+
+/// Writes one database of the backup `backup` to `out`, as a plain RDB file.
+///
+/// # Errors
+/// If the file is damaged, which may show only at its end; if the store or `out` fails, or the master key is missing.
+pub async fn export(
+    store: &BackupStore,
+    backup: &str,
+    saved: &SavedDatabase,
+    out: impl Write + Send + 'static,
+) -> Result<(), BackupError> {
+    let reader = FileReader { store, backup, saved, in_pieces: true, copy_to: Some(Box::new(out)) };
+    reader.read(&mut ByteThrottle::new(0), async |_| Ok(())).await
 }

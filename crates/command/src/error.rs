@@ -666,8 +666,11 @@ impl ReplyError {
     /// A write was sent to a read-only replica. The command was not applied.
     pub const READ_ONLY: ReplyError =
         ReplyError::new("READONLY You can't write against a read only replica.");
-    /// The node is still loading its data. The command was not applied.
+    /// A restore has closed the database. The command was not applied.
     pub const LOADING: ReplyError = ReplyError::new("LOADING Redis is loading the dataset in memory");
+    /// The command's fencing token is not that of the database. The command was not applied, and never will be.
+    pub const FENCED: ReplyError =
+        ReplyError::new("ERR another restore has taken over the database, or it was reopened");
 }
 
 /// Errors of sharding and replication. The error code tells clients whether to retry.

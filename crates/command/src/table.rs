@@ -307,6 +307,8 @@ commands!(
         MoveSlots = 434 => internal::MOVE_SLOTS,
         WhereSlots = 435 => internal::WHERE_SLOTS,
         HoldSlots = 436 => internal::HOLD_SLOTS,
+        SetFence = 500 => internal::SET_FENCE,
+        ExecuteFenced = 501 => internal::EXECUTE_FENCED,
         RestorePiece = 488 => internal::RESTORE_PIECE,
         Throttle = 489 => internal::THROTTLE,
         Check = 490 => internal::CHECK,
@@ -316,6 +318,7 @@ commands!(
         Xnack = 494 => stream::XNACK,
         Xcfgset = 495 => stream::XCFGSET,
         Xidmprecord = 496 => stream::XIDMPRECORD,
+        Archive = 499 => internal::ARCHIVE,
 
         // Transactions and blocking: mostly internal commands that are sent to shards.
         ExecuteAll = 380 => transactions::EXECUTE_ALL,

@@ -6,6 +6,7 @@
 
 mod call;
 pub mod deferred;
+mod fenced;
 mod once;
 mod replies;
 
@@ -13,6 +14,7 @@ use std::fmt;
 
 use bytes::Bytes;
 pub use call::Call;
+pub use fenced::{HELD_WHILE_CLOSED, fenced, needs_token, unfenced};
 pub use once::{Once, fingerprint};
 pub use replies::Replies;
 use smallvec::SmallVec;
@@ -109,8 +111,11 @@ pub fn put_under_key(buffer: &mut Vec<u8>, start: usize, key: &[u8], keep_ms: u6
     Once { key, keep_ms, whole: None }.put(buffer, start);
 }
 
-/// Unwraps a record that [`put_under_key`] has wrapped. Returns any other record unchanged.
+/// Unwraps a record that [`put_under_key`] or [`fenced()`] has wrapped. Returns any other record unchanged.
 pub fn without_key(record: Record<'_>) -> Record<'_> {
+    if let Some((_, inner)) = unfenced(&record) {
+        return inner;
+    }
     if record.head.command != EngineCommand::ExecuteOnce {
         return record;
     }

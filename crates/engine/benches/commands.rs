@@ -10,10 +10,10 @@ use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use meridian_command::{Command, Protocol, resolve, wire};
 use meridian_engine::{
-    Engine,
+    ChangeBatch, Engine, Replay, ReplayBase,
     entry::{Builder, Header, SectionHead},
 };
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, ShardId, all_slots};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -176,6 +176,43 @@ fn expiry(criterion: &mut Criterion) {
     group.finish();
 }
 
+/// Commands while their changes are recorded, and the decoding and replay of those records into an empty keyspace.
+fn changes(criterion: &mut Criterion) {
+    const ROWS: [&str; 5] = ["SET", "HSET", "ZADD", "LPUSH", "XADD"];
+    let mut engine = filled();
+    engine.record_changes(DatabaseId::DEFAULT, true);
+    let mut group = criterion.benchmark_group("changes");
+    for (name, words) in WRITES.iter().filter(|(name, _)| ROWS.contains(name)) {
+        let entries: Vec<Bytes> = batches(words).iter().map(|batch| entry(batch, BATCH)).collect();
+        let mut next = entries.iter().cycle();
+        group.throughput(Throughput::Elements(BATCH as u64));
+        group.bench_function(format!("recorded {name}"), |bencher| {
+            bencher.iter(|| apply(&mut engine, next.next().expect("endless")));
+        });
+        let mut origin = Engine::new(7);
+        origin.record_changes(DatabaseId::DEFAULT, true);
+        let applied =
+            (1..).zip(&entries).map(|(index, entry)| origin.apply(index, entry).expect("well formed"));
+        let recorded: Vec<ChangeBatch> = applied.flat_map(|applied| applied.changes).collect();
+        let count: usize = recorded.iter().map(|batch| batch.records().count()).sum();
+        group.throughput(Throughput::Elements(count as u64));
+        group.bench_function(format!("replayed {name}"), |bencher| {
+            bencher.iter_with_large_drop(|| replayed(&recorded));
+        });
+    }
+    group.finish();
+}
+
+fn replayed(recorded: &[ChangeBatch]) -> Replay {
+    let base = ReplayBase { shard: ShardId(1), index: 0, slot_version: 0, slots: vec![all_slots()] };
+    let mut replay =
+        Replay::new(DatabaseId::DEFAULT, &[all_slots()], &[base], u64::MAX, 7).expect("all slots");
+    let decoded =
+        recorded.iter().map(|batch| ChangeBatch::decode(batch.bytes().clone()).expect("well formed"));
+    replay.apply_all([(ShardId(1), &decoded.collect::<Vec<_>>()[..])]).expect("complete");
+    replay
+}
+
 criterion_group! {
     name = benches;
     config = Criterion::default()
@@ -183,6 +220,6 @@ criterion_group! {
         .measurement_time(Duration::from_secs(1))
         .sample_size(20)
         .without_plots();
-    targets = commands, expiry
+    targets = commands, expiry, changes
 }
 criterion_main!(benches);

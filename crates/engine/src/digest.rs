@@ -199,6 +199,7 @@ fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl 
     part("time", &|out| out.extend(time_ms.to_le_bytes()));
     part("settings", &|out| shared.settings.encode(out));
     part("settings of databases", &|out| Store::encode_own_settings(&store.databases, out));
+    part("fences", &|out| Store::encode_fences(&store.databases, out));
     part("moves", &|out| Store::encode_homes(&store.databases, out));
     if !shared.key_watch.is_empty() {
         part("watches and blocked clients", &|out| shared.key_watch.encode(out));
@@ -211,6 +212,9 @@ fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl 
     }
     if !shared.throttle.is_empty() {
         part("deferrals", &|out| shared.throttle.encode(out));
+    }
+    if shared.archive.timeline != 0 {
+        part("archive", &|out| shared.archive.encode(out));
     }
     for (name, answer) in shared.answers.iter() {
         part("idempotency records", &|out| idempotency::encode(out, name, answer));

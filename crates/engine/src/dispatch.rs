@@ -62,10 +62,13 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::MemoryFull => Write(internal::memory_full),
         C::Throttle => Write(internal::throttle),
         C::Check => Write(internal::check),
+        C::Archive => Write(internal::archive),
         C::Verdict => Write(internal::verdict),
         C::MoveSlots => Write(migration::order),
         C::WhereSlots => Read(migration::where_slots),
         C::HoldSlots => Write(migration::hold),
+        C::SetFence => Write(crate::fence::set),
+        C::ExecuteFenced => Write(crate::fence::not_unwrapped),
 
         C::Eval => Write(scripting::run::eval),
         C::Evalsha => Write(scripting::run::evalsha),

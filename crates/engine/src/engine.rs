@@ -21,8 +21,10 @@ use meridian_command::wire::first_keys;
 use meridian_topology::{DatabaseId, SlotOwner};
 
 use crate::{
+    archive::ArchiveState,
     budget::{CommandLimits, Meter},
     chain::Chain,
+    changes::ChangeBatch,
     digest::digest,
     effect::Effect,
     entry::{CorruptEntry, Entry, FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY},
@@ -76,6 +78,8 @@ pub struct Applied {
     pub overrun: bool,
     /// The id of a consistency check that must digest the state as of this entry.
     pub check: Option<u64>,
+    /// One batch for each [recorded](Engine::record_changes) database that the entry has changed.
+    pub changes: Vec<ChangeBatch>,
 }
 
 /// The reply to a command that had blocked.
@@ -134,6 +138,7 @@ impl Engine {
         index: u64,
     ) -> Engine {
         store.settle_all();
+        store.shared.changes.follow(&store.shared.archive.scope);
         let reads = AtomicU64::new(seed as u64);
         Engine { store, sessions, time_ms, index, reads, seed, observer: None, on_long: None }
     }
@@ -144,6 +149,7 @@ impl Engine {
     /// changed, and the replica must stop. Commands that the leader proposes must have passed
     /// [`crate::entry::check_commands`].
     pub fn apply(&mut self, index: u64, entry: &[u8]) -> Result<Applied, CorruptEntry> {
+        self.store.shared.changes.begin_entry(index, entry.len());
         let entry = Entry::parse(entry)?;
         let last_ms = self.time_ms;
         self.time_ms = last_ms.max(entry.header.time_ms);
@@ -187,8 +193,21 @@ impl Engine {
         }
         self.store.settle();
         applied.effects = self.store.shared.effects.take();
+        applied.changes = self.store.shared.changes.end_entry();
+        if !self.store.shared.archive_orders.is_empty() {
+            self.obey_archive_orders();
+        }
         applied.lazy_free = self.store.shared.lazy_free.take();
         Ok(applied)
+    }
+
+    #[cold]
+    fn obey_archive_orders(&mut self) {
+        let shared = &mut self.store.shared;
+        for order in shared.archive_orders.drain(..) {
+            shared.archive.obey(order, self.index, self.time_ms);
+        }
+        shared.changes.follow(&shared.archive.scope);
     }
 
     /// Prefetches the keys of all sections together, because most sections have few commands.
@@ -238,10 +257,12 @@ impl Engine {
         self.store.describe(database.0, name, user_bytes);
     }
 
-    /// Copies the non-replicated state (observer and database descriptions) from the engine that this one replaces.
+    /// Copies the non-replicated state from the engine that this one replaces: the observer, the database descriptions
+    /// and the configuration of change records.
     pub fn succeed(&mut self, earlier: &Engine) {
         self.observer.clone_from(&earlier.observer);
         self.store.describe_like(&earlier.store);
+        self.store.shared.changes.configure_like(&earlier.store.shared.changes);
     }
 
     /// The observer that is notified of executed commands.
@@ -363,6 +384,11 @@ impl Engine {
         &self.store.shared.verdict
     }
 
+    /// The state of the shard's archive. [`Applied::changes`] has the changes of the databases in its scope.
+    pub fn archive(&self) -> &ArchiveState {
+        &self.store.shared.archive
+    }
+
     /// Statistics for `INFO` and metrics. Iterates over all tables, but not over keys.
     pub fn stats(&self) -> Stats {
         stats(&self.store, &self.sessions)
@@ -371,6 +397,17 @@ impl Engine {
     /// Sets whether [`Applied::effects`] are collected. Off by default.
     pub fn collect_effects(&mut self, wanted: bool) {
         self.store.shared.effects.want(wanted);
+    }
+
+    /// Sets whether [`Applied::changes`] has the changes of a database, from the next entry on. Off by default.
+    pub fn record_changes(&mut self, database: DatabaseId, wanted: bool) {
+        self.store.shared.changes.want(database.0, wanted);
+    }
+
+    /// Sets the bytes by which an entry's change records may exceed the size of the entry; 64 MiB by default. Beyond
+    /// that, the largest batch is replaced by a [gap](crate::DataChange::Gap).
+    pub fn limit_changes(&mut self, excess_bytes: usize) {
+        self.store.shared.changes.limit(excess_bytes);
     }
 
     /// The state of the blocked command with this session and sequence number.

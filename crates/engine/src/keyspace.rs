@@ -29,7 +29,7 @@ use std::{
 };
 
 use meridian_script::LogLimit;
-use meridian_topology::{SLOT_COUNT, Slot, SlotRange, have_slot};
+use meridian_topology::{Fence, SLOT_COUNT, Slot, SlotRange, have_slot};
 
 pub(crate) use access::Access;
 use expiry::dues;
@@ -46,8 +46,10 @@ pub(crate) use table::{Position, Table};
 pub(crate) use writer::{Key, Writer};
 
 use crate::{
+    archive::{ArchiveOrder, ArchiveState},
     budget::{CommandLimits, throttle::Throttle},
     chain::Chain,
+    changes::Recorder,
     effect::Effects,
     idempotency::IdempotencyRecords,
     key_watch::KeyWatch,
@@ -85,6 +87,7 @@ pub(crate) struct StoreContext {
     /// The snapshots and exports in progress.
     pub(crate) walks: Walks,
     pub(crate) effects: Effects,
+    pub(crate) changes: Recorder,
     /// The replicated settings, which `CONFIG SET` changes through the log.
     pub(crate) settings: EngineSettings,
     /// How key accesses are recorded in databases without their own policy.
@@ -99,11 +102,16 @@ pub(crate) struct StoreContext {
     pub(crate) throttle: Throttle,
     pub(crate) chain: Chain,
     pub(crate) verdict: Verdict,
+    pub(crate) archive: ArchiveState,
+    /// The current entry's orders for the archive. They take effect when it ends.
+    pub(crate) archive_orders: Vec<ArchiveOrder>,
     /// The id of the consistency check that the current entry starts.
     pub(crate) check: Option<u64>,
     /// The real time while an append-only file is replayed
     /// ([`Engine::load_foreign_log`](crate::Engine::load_foreign_log)). Never set on a replica.
     pub(crate) loading_at_ms: Option<u64>,
+    /// The time of the change record that a [`Replay`](crate::Replay) applies. Never set on a replica.
+    pub(crate) replayed_ms: Option<u64>,
     /// The leader has declared memory full for the rest of the entry, so commands that need more are rejected.
     pub(crate) full: bool,
     /// The databases whose own memory limit is declared reached for the rest of the entry.
@@ -169,10 +177,12 @@ impl Store {
     pub(crate) fn new(seed: u128) -> Store {
         let shared = StoreContext {
             loading_at_ms: None,
+            replayed_ms: None,
             placing: Placing::new(seed),
             expiries: ExpiryIndex::of_each_kind(),
             walks: Walks::default(),
             effects: Effects::default(),
+            changes: Recorder::default(),
             settings: EngineSettings::new(seed),
             access: Arc::new(Access::new(seed as u64)),
             key_watch: KeyWatch::default(),
@@ -181,6 +191,8 @@ impl Store {
             throttle: Throttle::default(),
             chain: Chain::default(),
             verdict: Verdict::default(),
+            archive: ArchiveState::default(),
+            archive_orders: Vec::new(),
             check: None,
             full: false,
             full_databases: Vec::new(),
@@ -256,6 +268,7 @@ pub(crate) struct Database {
     pub(crate) counts: Counts,
     /// Its migration state: which slots this shard serves.
     pub(crate) home: Home,
+    pub(crate) fence: Fence,
     pub(crate) storage: Storage,
 }
 
@@ -271,6 +284,7 @@ impl Database {
             script_log: Arc::default(),
             counts: Counts::default(),
             home: Home::default(),
+            fence: Fence::default(),
             storage: Storage::default(),
         }
     }
@@ -284,6 +298,12 @@ impl Database {
     /// snapshot lacks those that were emptied earlier.
     pub(crate) fn keyspace(&self, db_index: u8) -> Option<&Keyspace> {
         self.keyspaces.get(usize::from(db_index))?.as_deref().filter(|keyspace| keyspace.keys > 0)
+    }
+
+    /// Looks up a key, even an expired one, without recording an access.
+    pub(crate) fn stored(&self, db_index: u8, place: KeyLocation, key: &[u8]) -> Option<&Record> {
+        let table = self.keyspace(db_index)?.table(place.slot)?;
+        table.locate(place.hash, key).ok().map(|position| table.at(position))
     }
 
     fn keyspace_mut(&mut self, db_index: u8) -> Option<&mut Keyspace> {

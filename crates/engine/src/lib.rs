@@ -5,8 +5,10 @@
 //! types, and `family` the commands' syntax and replies. `keyspace` sits between them, and keeps expiry, counters,
 //! snapshots and effects consistent.
 
+mod archive;
 mod budget;
 mod chain;
+mod changes;
 mod digest;
 mod dispatch;
 mod effect;
@@ -14,6 +16,7 @@ mod engine;
 pub mod entry;
 mod eviction;
 mod family;
+mod fence;
 mod idempotency;
 mod key_watch;
 mod keyspace;
@@ -34,7 +37,14 @@ mod stats;
 mod value;
 mod verdict;
 
+pub use archive::{
+    ArchiveOrder, ArchiveScope, ArchiveSink, ArchiveState, ArchiveTarget, ChangeRun, SinkFuture,
+};
 pub use budget::Allowance;
+pub use changes::{
+    ChangeArgs, ChangeBatch, ChangeRecord, CorruptChanges, DataChange, FeedError, KeyChange, RedisFeed,
+    Replay, ReplayBase, ReplayError, ReplayStep,
+};
 pub use digest::{Digest, DigestPart, RUN_SLOTS};
 pub use effect::{Effect, EventClass, KeyAt};
 pub use engine::{
@@ -44,6 +54,7 @@ pub use engine::{
 pub use entry::CorruptEntry;
 pub use eviction::{Evictor, MemoryLimit, Victim};
 pub use family::scripting::place::{in_place_of_reads, runs_on_leader_alone};
+pub use fence::encode_fence;
 pub use keyspace::Size;
 pub use lazy_free::LazyFree;
 pub use migration::{MigrationChunk, MigrationOrder, MigrationReply, NoSuchMigration};

@@ -24,7 +24,7 @@ pub(crate) use change_log::{Change, ChangeLog};
 pub(crate) use home::{Home, HostingState, SlotHold};
 pub(crate) use importing::{ImportPosition, Importing};
 pub(crate) use items::{MigrationItem, items};
-pub(crate) use order::empties;
 pub use order::{MigrationOrder, MigrationReply};
+pub(crate) use order::{empties, put_runs, runs};
 pub use source::{MigrationChunk, NoSuchMigration};
 pub(crate) use source::{MigrationTail, bytes_left, encode_changes, memory_left};

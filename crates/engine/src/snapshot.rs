@@ -41,6 +41,8 @@ const OWN_SETTINGS: u8 = 7;
 const IDEMPOTENCY_RECORDS: u8 = 16;
 /// The state of past and current slot migrations; omitted if there is none. Since format 4.
 const HOMES: u8 = 24;
+/// The fences of databases; omitted if none has had one. Since format 5.
+const FENCES: u8 = 25;
 /// The databases and sessions whose commands are deferred; omitted if there are none. Since format 5.
 const THROTTLE: u8 = 32;
 /// A piece of an item with one large record: `is last u8 | bytes`. Other items may appear between pieces. Since format 5.
@@ -50,3 +52,5 @@ const PIECE: u8 = 33;
 /// The rolling hash (u64) and the verdict of the consistency checks; omitted until hashing has started. Since format 5.
 ///
 const CONSISTENCY: u8 = 34;
+/// The state of the shard's archive; omitted if it has never had one. Since format 5.
+const ARCHIVE: u8 = 40;

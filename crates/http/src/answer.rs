@@ -188,7 +188,7 @@ pub(crate) fn with_retry_after(mut response: Response<Body>, line: &[u8]) -> Res
 /// client errors (4xx).
 pub(crate) fn status(line: &[u8]) -> StatusCode {
     match line.split(|byte| *byte == b' ').next() {
-        Some(b"CLUSTERDOWN" | b"TRYAGAIN") => StatusCode::SERVICE_UNAVAILABLE,
+        Some(b"CLUSTERDOWN" | b"TRYAGAIN" | b"LOADING") => StatusCode::SERVICE_UNAVAILABLE,
         _ if Rejection::of(line) == Some(Rejection::Address) => StatusCode::FORBIDDEN,
         Some(b"IDEMPOTENCY") => StatusCode::UNPROCESSABLE_ENTITY,
         Some(b"TIMEOUT") => StatusCode::GATEWAY_TIMEOUT,
@@ -226,6 +226,7 @@ mod tests {
             ("ERR max request size exceeded", 400),
             ("OOM command not allowed when used memory > 'maxmemory'.", 429),
             ("TRYAGAIN not executed", 503),
+            ("LOADING Redis is loading the dataset in memory", 503),
             ("IDEMPOTENCY not executed", 422),
             ("", 400),
         ] {

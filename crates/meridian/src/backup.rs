@@ -4,19 +4,35 @@
 
 pub(crate) mod cluster;
 mod create;
+mod events;
+mod export;
 mod list;
+mod prune;
 mod restore;
+mod rotate_key;
+mod schedule;
+pub(crate) mod status;
 mod verify;
+pub(crate) mod worker;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
-use meridian_backup::{BackupError, BackupEvent, BackupReporter, ByteThrottle, RETRY_TIMEOUT_MAX};
+use meridian_backup::{
+    BackupError, BackupEvent, BackupReporter, BackupStore, ByteThrottle, RETRY_TIMEOUT_MAX,
+};
+use meridian_cipher::MasterKeys;
 use rustix::fs::Mode;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    cluster::target::ClusterTarget,
     config::{ByteSize, DurationSetting},
     failure::Failure,
+    key::source::read_key_file,
     output::size,
     process,
     progress::ProgressDisplay,
@@ -37,8 +53,22 @@ enum BackupVerb {
     List(list::BackupListArguments),
     /// Read a backup in full and check its integrity
     Verify(verify::VerifyArguments),
-    /// Restore databases from a backup
+    /// List the flushes, swaps and drops in the archive, for `restore --before`
+    Events(events::EventsArguments),
+    /// Restore databases from a backup, or one database to a point in time
     Restore(restore::RestoreArguments),
+    /// Let the cluster make, test and prune backups by itself. Replaces the current schedule, and begins a backup
+    Schedule(schedule::ScheduleArguments),
+    /// Remove the schedule. Existing backups are kept
+    Unschedule(ClusterTarget),
+    /// Show the schedule, and the last good backup of each database. Exits with 1 if there is a problem
+    Status(status::BackupStatusArguments),
+    /// Delete the scheduled backups that the schedule does not keep, as the cluster does after every backup
+    Prune(prune::PruneArguments),
+    /// Write one database of a backup to a plain RDB file
+    Export(export::BackupExportArguments),
+    /// Make all encrypted backups depend only on the first key of the key file
+    RotateKey(rotate_key::RotateKeyArguments),
 }
 
 /// The location of backups, and the retry timeout for accessing it.
@@ -52,6 +82,35 @@ struct StoreArguments {
     /// How long to retry an S3 request that fails or hangs, at most 14min [default: 10min; 20s for `list`]
     #[arg(long, value_name = "DURATION", value_parser = retry_timeout)]
     retry_timeout: Option<Duration>,
+}
+
+impl StoreArguments {
+    /// Opens the destination with the master keys, if a file is named.
+    fn open(&self, key: &KeyArguments, reporter: BackupReporter) -> Result<BackupStore, Failure> {
+        let keys = key.load()?;
+        Ok(BackupStore::open(&self.destination, self.retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?
+            .with_keys(keys))
+    }
+}
+
+/// The master keys of encrypted backups.
+#[derive(Debug, clap::Args)]
+struct KeyArguments {
+    /// File with the master keys of encrypted backups, one per line. The first encrypts, and all decrypt
+    #[arg(long, value_name = "FILE", value_parser = crate::config::path, env = "MERIDIAN_BACKUP_KEY_FILE", hide_env = true)]
+    backup_key_file: Option<PathBuf>,
+}
+
+impl KeyArguments {
+    fn load(&self) -> Result<Option<MasterKeys>, Failure> {
+        self.backup_key_file.as_deref().map_or(Ok(None), load_keys)
+    }
+}
+
+/// Reads the file that `backup_key_file` names. An empty path means none.
+pub(crate) fn load_keys(path: &Path) -> Result<Option<MasterKeys>, Failure> {
+    let keys = (!path.as_os_str().is_empty()).then(|| read_key_file(path)).transpose();
+    keys.map_err(|error| Failure::usage(format!("backup_key_file: {error:#}")))
 }
 
 /// The default of `--retry-timeout`.
@@ -79,7 +138,22 @@ pub(crate) fn run(arguments: &BackupArguments) -> Result<(), Failure> {
             BackupVerb::Verify(arguments) => {
                 interruptible(&stop, verify::run(arguments, reporter, &progress)).await
             }
-            BackupVerb::Restore(arguments) => restore::run(arguments, reporter, &progress, &stop).await,
+            BackupVerb::Events(arguments) => {
+                interruptible(&stop, Box::pin(events::run(arguments, reporter))).await
+            }
+            BackupVerb::Restore(arguments) => {
+                Box::pin(restore::run(arguments, reporter, &progress, &stop)).await
+            }
+            BackupVerb::Schedule(arguments) => interruptible(&stop, Box::pin(schedule::set(arguments))).await,
+            BackupVerb::Unschedule(target) => interruptible(&stop, Box::pin(schedule::remove(target))).await,
+            BackupVerb::Status(arguments) => interruptible(&stop, Box::pin(status::run(arguments))).await,
+            BackupVerb::Prune(arguments) => {
+                interruptible(&stop, Box::pin(prune::run(arguments, reporter))).await
+            }
+            BackupVerb::Export(arguments) => interruptible(&stop, export::run(arguments, reporter)).await,
+            BackupVerb::RotateKey(arguments) => {
+                interruptible(&stop, rotate_key::run(arguments, reporter)).await
+            }
         }
     });
     progress.clear();
@@ -96,6 +170,9 @@ fn reporter(progress: Arc<ProgressDisplay>) -> BackupReporter {
         }
         BackupEvent::Verified { database, keys, total } => {
             progress.show(|| format!("checking {database}: {} %", percent(keys, total)));
+        }
+        BackupEvent::Replayed { database, slots, total } => {
+            progress.show(|| format!("replaying {database}: {} %", percent(slots, total)));
         }
         BackupEvent::Restored { database, keys, total } => {
             progress.show(|| format!("{database}: {} %, {keys} keys", percent(keys, total)));

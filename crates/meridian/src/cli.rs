@@ -53,7 +53,7 @@ enum Verb {
     Drill(drill::DrillArguments),
     /// Restore service after the permanent loss of a majority of the nodes
     Recover(recover::RecoverArguments),
-    /// Create, verify and restore backups, in a directory or in S3
+    /// Create, schedule, verify and restore backups, in a directory or in S3
     Backup(backup::BackupArguments),
     /// Import data from a Redis or Valkey server, a cluster or a file, and verify the result
     Import(import::ImportArguments),

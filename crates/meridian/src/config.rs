@@ -352,6 +352,16 @@ settings! {
     #[arg(value_name = "COUNT", value_parser = count::<usize>)]
     threads: usize = 0;
 
+    /// File with the master keys of `meridian backup schedule --encrypt`, one per line. Must be the same on all nodes. It
+    /// is read again for every backup
+    #[arg(value_name = "FILE", value_parser = path)]
+    backup_key_file: PathBuf = PathBuf::new();
+
+    /// Disk space for changes that wait for the archive, at least 1MB. Beyond it the oldest are dropped, and the archive
+    /// has a gap [default: 2GB]
+    #[arg(value_name = "SIZE")]
+    archive_spool: ByteSize = ByteSize(2 << 30);
+
     /// Allow `meridian drill` to inject faults into this node. Any caller with access to `listen` can then do so
     /// [default: false]
     #[arg(value_name = "TRUE|FALSE", num_args = 0..=1, default_missing_value = "true")]
@@ -403,6 +413,8 @@ const ROLE_SETTINGS: [(ProcessRole, &[&str]); 2] = [
             "surplus_delay",
             "replace_after",
             "rebalance_after",
+            "backup_key_file",
+            "archive_spool",
             "drills",
             "cluster_secret_optional",
         ],
@@ -563,6 +575,9 @@ impl Config {
         }
         if self.audit_log_size.0 < AUDIT_LOG_BYTES_MIN {
             return refuse("audit_log_size: must be at least 64KB");
+        }
+        if self.archive_spool.0 < 1 << 20 {
+            return refuse("archive_spool: must be at least 1MB");
         }
         if self.max_clients == 0 {
             return refuse("max_clients: must be at least 1");

@@ -17,12 +17,13 @@ use meridian_topology::{AllowList, Database, DatabaseChange, ListedDatabase, Rea
 
 use crate::{
     cluster::target::{ClusterTarget, RPC_TIMEOUT, apply_change, note_unconfirmed},
-    config::{ByteSize, count},
+    config::{ByteSize, DurationSetting, count},
     failure::Failure,
     output, process,
 };
 
 use placement::PlacementFlags;
+pub(crate) use show::loading_note;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DbArguments {
@@ -45,7 +46,9 @@ enum DbVerb {
     /// Permanently delete a database and all of its data
     Drop(DropArguments),
     /// Put a database back in service without the keys of shards that have lost all replicas
-    AcceptLoss(LossArguments),
+    AcceptLoss(NameArguments),
+    /// Reopen a database that a restore has closed, with the data that it has now. A running restore fails
+    Open(NameArguments),
     /// Move a database to another shard while it stays online
     Move(relocate::MoveArguments),
     /// Create new credentials and print an application's connection settings as environment variables
@@ -115,6 +118,16 @@ struct LimitFlags {
     /// list; `any` removes the restriction
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     allow_ip: Vec<String>,
+    /// Recovery point objective: an alert fires if the archive lags by more than this, such as 30s. Without an
+    /// archive, the age of the last good scheduled backup counts
+    #[arg(long, value_name = "DURATION")]
+    rpo: Option<DurationSetting>,
+    /// Recovery time objective: an alert fires if the restore test of a scheduled backup takes longer than this
+    #[arg(long, value_name = "DURATION")]
+    rto: Option<DurationSetting>,
+    /// Whether the database's changes are archived, if the backup schedule has an archive. `off` spares a cache the cost
+    #[arg(long, value_name = "on|off", value_parser = ["on", "off"], hide_possible_values = true)]
+    archive: Option<String>,
 }
 
 impl LimitFlags {
@@ -131,6 +144,8 @@ impl LimitFlags {
                 Some(allowed.map_err(|error| Failure::usage(format!("--allow-ip: {error}")))?.networks())
             }
         };
+        // Rounds up, because 0 means no objective.
+        let seconds = |DurationSetting(time)| time.as_secs() + u64::from(time.subsec_nanos() > 0);
         Ok(LimitsPatch {
             allowed_ips,
             memory_bytes: self.memory.map(|size| size.0),
@@ -140,6 +155,9 @@ impl LimitFlags {
             burst: self.burst,
             request_bytes: self.request_size.map(|size| size.0),
             commands_per_day: self.commands_per_day,
+            rpo_seconds: self.rpo.map(seconds),
+            rto_seconds: self.rto.map(seconds),
+            archive: self.archive.as_ref().map(|switch| switch == "on"),
         })
     }
 }
@@ -176,7 +194,7 @@ struct DropArguments {
 }
 
 #[derive(Debug, clap::Args)]
-struct LossArguments {
+struct NameArguments {
     /// Name of the database
     name: String,
     #[command(flatten)]
@@ -191,7 +209,7 @@ impl DbVerb {
             DbVerb::Show(arguments) => &arguments.target,
             DbVerb::Explain(arguments) => &arguments.target,
             DbVerb::Drop(arguments) => &arguments.target,
-            DbVerb::AcceptLoss(arguments) => &arguments.target,
+            DbVerb::AcceptLoss(arguments) | DbVerb::Open(arguments) => &arguments.target,
             DbVerb::Move(arguments) => &arguments.target,
             DbVerb::Env(arguments) | DbVerb::Rotate(arguments) => &arguments.target,
             DbVerb::Token(arguments) => arguments.target(),
@@ -208,6 +226,7 @@ pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
         DbVerb::Explain(arguments) => explain::run(seed, arguments).await,
         DbVerb::Drop(arguments) => delete(seed, arguments).await,
         DbVerb::AcceptLoss(arguments) => accept_loss(seed, arguments).await,
+        DbVerb::Open(arguments) => open(seed, arguments).await,
         DbVerb::Move(arguments) => relocate::run(seed, arguments).await,
         DbVerb::Env(arguments) => env::run(seed, arguments, false).await,
         DbVerb::Token(arguments) => credentials::run(seed, arguments).await,
@@ -265,7 +284,7 @@ async fn alter(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Fai
     output::print(line)
 }
 
-async fn accept_loss(seed: &NodeClient, arguments: &LossArguments) -> Result<(), Failure> {
+async fn accept_loss(seed: &NodeClient, arguments: &NameArguments) -> Result<(), Failure> {
     let name = &arguments.name;
     let shards = find(seed, name).await?.database.slots.shards();
     let map = seed.leader_view(RPC_TIMEOUT).await?.map;
@@ -277,6 +296,16 @@ async fn accept_loss(seed: &NodeClient, arguments: &LossArguments) -> Result<(),
     apply_change(seed, DatabaseChange::AcceptLoss { name: name.clone() }).await?;
     placement::settle(seed, name, "the loss is accepted, but").await?;
     output::print("the database is available again, without the lost keys\n")
+}
+
+async fn open(seed: &NodeClient, arguments: &NameArguments) -> Result<(), Failure> {
+    let was_open = find(seed, &arguments.name).await?.database.fence.is_open();
+    // Even if the map says open, an earlier attempt may have ended before all shards had opened.
+    ClusterClient::from(seed.clone()).force_open_database(&arguments.name).await?;
+    output::print(match was_open {
+        true => "the database is open\n",
+        false => "opened. If its restore was incomplete, keys are missing\n",
+    })
 }
 
 async fn delete(seed: &NodeClient, arguments: &DropArguments) -> Result<(), Failure> {

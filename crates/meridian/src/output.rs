@@ -1,6 +1,9 @@
 //! Writes to standard output and standard error, and formats tables, lists and sizes.
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
 
 use meridian_command::quotes::printable;
 use tabled::{
@@ -68,6 +71,18 @@ pub(crate) fn size(bytes: u64) -> String {
     }
 }
 
+/// Formats a duration with its two largest units.
+pub(crate) fn age(age: Duration) -> String {
+    let seconds = age.as_secs();
+    let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
+    match (days, hours, minutes) {
+        (0, 0, 0) => format!("{seconds}s"),
+        (0, 0, _) => format!("{minutes}m{}s", seconds % 60),
+        (0, _, _) => format!("{hours}h{minutes}m"),
+        _ => format!("{days}d{hours}h"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -77,6 +92,14 @@ mod tests {
         for (bytes, text) in [(0, "0B"), (1000, "1000B"), (512 << 20, "512MB"), (1_500_000, "1.4MB")] {
             assert_eq!(size(bytes), text);
         }
+    }
+
+    #[test]
+    fn ages_have_two_units() {
+        assert_eq!(age(Duration::from_secs(59)), "59s");
+        assert_eq!(age(Duration::from_secs(61)), "1m1s");
+        assert_eq!(age(Duration::from_secs(2 * 3600 + 300)), "2h5m");
+        assert_eq!(age(Duration::from_secs(3 * 86_400)), "3d0h");
     }
 
     #[test]

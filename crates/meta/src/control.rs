@@ -23,6 +23,7 @@ use prost::Message;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::{
+    archives::ArchiveReports,
     clocks::{ClockReadings, ClusterClock},
     driver::{self, OverdueShards},
     liveness::{LIVENESS_TIMEOUT, Liveness, NodeHeartbeat, ObservedLiveness},
@@ -79,7 +80,9 @@ pub enum ControlError {
 fn needed_format(kind: &Kind) -> Format {
     match kind {
         Kind::ChangeAdministrators(_) | Kind::SetEndpoints(_) => Format::ACCESS,
+        Kind::ChangeBackups(_) => Format::BACKUPS,
         Kind::AlterDatabase(_) | Kind::AbandonShards(_) | Kind::AcceptLoss(_) => Format::CONVERGENCE,
+        Kind::SetFence(_) => Format::MODES,
         Kind::SetPlacement(_) | Kind::SetDatabaseReads(_) => Format::REGIONS,
         Kind::CreateDatabase(create) if create.placement.is_some() || create.spread > 0 => Format::REGIONS,
         _ => DATABASES,
@@ -104,6 +107,7 @@ pub(crate) struct ControlContext {
     pub(crate) overdue: Mutex<OverdueShards>,
     clocks: Mutex<ClusterClock>,
     pub(crate) loads: Mutex<DatabaseLoads>,
+    pub(crate) archives: Mutex<ArchiveReports>,
     /// How long a shard must be overloaded before one of its databases migrates away; `None`: never.
     pub(crate) rebalance_after: Option<Duration>,
 }
@@ -128,6 +132,7 @@ impl Control {
             overdue: Mutex::default(),
             clocks: Mutex::default(),
             loads: Mutex::default(),
+            archives: Mutex::default(),
             rebalance_after,
         };
         Control { shared: Arc::new(shared) }
@@ -178,6 +183,8 @@ impl Control {
         }
         let (node, nodes) = (NodeId(report.node), self.shared.machine.map().borrow().nodes.len());
         let is_overloaded = self.shared.loads.lock().note(&report, Instant::now());
+        let map = Arc::clone(&self.shared.machine.map().borrow());
+        self.shared.archives.lock().note(&report.archives, &map, Instant::now());
         let verdict = self.shared.clocks.lock().note(leadership.term, nodes, node, report.clocks, received);
         let heartbeat = NodeHeartbeat {
             generation: report.generation,
@@ -438,7 +445,8 @@ impl Control {
             shards: self.shared.overdue.lock().stalled(now),
             moves: present.stalled_migrations.clone(),
         };
-        Some(plan::review(&present.view(map, &BTreeMap::new()), &stalls).describe(map))
+        let review = plan::review(&present.view(map, &BTreeMap::new()), &stalls).describe(map);
+        Some(admin::Review { archives: self.shared.archives.lock().all(now), ..review })
     }
 
     fn check_leads(&self) -> Result<(), ControlError> {

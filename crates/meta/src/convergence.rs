@@ -1,6 +1,8 @@
 //! Property test of the state machine together with the planner: any sequence of commands, faults and steps ends in
 //! the desired state or in blockers, and the remedy of a blocker removes it.
 
+mod backups;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_proto::{
@@ -8,7 +10,8 @@ use meridian_proto::{
     meta::{self, command::Kind},
 };
 use meridian_topology::{
-    ClusterMap, Database, Format, NodeId, NodeState, Placement, Region, ShardId, ShardInfo, Survive,
+    ClusterMap, Database, DatabaseMode, Fence, Format, NodeId, NodeState, Placement, Region, ShardId,
+    ShardInfo, Survive,
 };
 use proptest::{collection::vec, prelude::*};
 
@@ -43,6 +46,13 @@ enum ClusterEvent {
     Refuse(bool),
     /// Sets the endpoint of a region to this port, or removes it.
     Endpoint(usize, Option<u16>),
+    Backup(backups::BackupEvent),
+    /// Closes or opens a database. The change is based on its current fence, or on the one before.
+    Fence {
+        name: usize,
+        closes: bool,
+        is_stale: bool,
+    },
     /// Takes one of the steps that are due.
     Step(usize),
 }
@@ -82,6 +92,8 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
         1 => (0_usize..9).prop_map(ClusterEvent::Recover),
         1 => any::<bool>().prop_map(ClusterEvent::Refuse),
         1 => (0_usize..3, any::<Option<u16>>()).prop_map(|(region, port)| ClusterEvent::Endpoint(region, port)),
+        2 => (0_usize..3, any::<bool>(), any::<bool>()).prop_map(|(name, closes, is_stale)| ClusterEvent::Fence { name, closes, is_stale }),
+        8 => backups::event().prop_map(ClusterEvent::Backup),
         24 => (0_usize..50).prop_map(ClusterEvent::Step),
     ]
 }
@@ -91,8 +103,12 @@ struct ClusterModel {
     faults: BTreeMap<NodeId, NodeFault>,
     refuses_migrations: bool,
     joined: u128,
+    /// The wall clock of the meta leader.
+    time_ms: u64,
     /// The last placement and spread that an administrator has set.
     desired: BTreeMap<&'static str, (Placement, u32)>,
+    /// The last fence that was accepted for each database.
+    fences: BTreeMap<&'static str, Fence>,
 }
 
 impl ClusterModel {
@@ -103,7 +119,9 @@ impl ClusterModel {
             faults: BTreeMap::new(),
             refuses_migrations: false,
             joined: 1,
+            time_ms: 0,
             desired,
+            fences: BTreeMap::new(),
         };
         assert!(world.apply(Kind::Initialise(meta::Initialise {
             cluster: bytes_of_u128(9),
@@ -126,7 +144,8 @@ impl ClusterModel {
 
     fn apply(&mut self, kind: Kind) -> bool {
         let before = self.state.clone();
-        let applied = self.state.apply(meta::Command { kind: Some(kind), ..Default::default() });
+        let applied =
+            self.state.apply(meta::Command { kind: Some(kind), time_ms: self.time_ms, ..Default::default() });
         assert!(applied.is_ok() || self.state == before, "a refused command has changed the state");
         applied.is_ok()
     }
@@ -311,6 +330,7 @@ impl ClusterModel {
         let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
         let node = |index: usize| nodes[index % nodes.len()];
         match event {
+            ClusterEvent::Backup(event) => self.happen_to_backups(event),
             ClusterEvent::Endpoint(region, port) => {
                 let http =
                     port.map(|port| meta::Endpoint { tls: true, host: "kv".to_owned(), port: port.into() });
@@ -344,6 +364,17 @@ impl ClusterModel {
             ClusterEvent::Drop(name) => {
                 self.apply(Kind::DropDatabase(meta::DropDatabase { name: NAMES[name].to_owned() }));
                 self.desired.remove(NAMES[name]);
+                self.fences.remove(NAMES[name]);
+            }
+            ClusterEvent::Fence { name, closes, is_stale } => {
+                let Some((id, database)) = self.map().database_named(NAMES[name]) else { return };
+                let current = database.fence.token;
+                let mode = if closes { DatabaseMode::Loading } else { DatabaseMode::Open };
+                let (seen, fence) =
+                    (current.wrapping_sub(is_stale.into()), Fence { mode, token: current + 1 });
+                let change = meta::SetFence { database: id.0, seen, fence: Some(fence.into()) };
+                assert_eq!(self.apply(Kind::SetFence(change)), !is_stale);
+                self.fences.extend((!is_stale).then_some((NAMES[name], fence)));
             }
             ClusterEvent::Join(region) => self.join(REGIONS[region]),
             ClusterEvent::Mark(index, state) => {
@@ -419,6 +450,7 @@ impl ClusterModel {
                 *desired,
                 "the desired state of {name} is overwritten"
             );
+            assert_eq!(database.fence, self.fences.get(name).copied().unwrap_or_default());
             let mut subjects =
                 database.uses().chain([ShardId::META]).map(Subject::Shard).chain([Subject::Database(id)]);
             assert!(
@@ -525,6 +557,7 @@ proptest! {
     fn every_desired_state_is_reached_or_has_a_blocker_whose_remedy_works(regions in vec(0_usize..3, 1..7), events in vec(event(), 0..90)) {
         let mut world = ClusterModel::new(&regions);
         events.into_iter().for_each(|event| world.happen(event));
+        world.check_backups();
         for _ in 0..40 {
             world.settle();
             world.check();

@@ -21,12 +21,16 @@ use meridian_proto::{
         RemoveShards, command::Kind,
     },
 };
-use meridian_rt::{Backoff, clock::Instant};
+use meridian_rt::{
+    Backoff,
+    clock::{Instant, wall_ms},
+};
 use meridian_topology::{ClusterMap, Database, Epoch, Format, NodeId, NodeInfo, NodeState, ShardId};
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
-    control::{ControlContext, ControlError, Leaders, StepFuture},
+    backups::{self, BackupStep},
+    control::{ControlContext, ControlError, Leaders, REPORT_INTERVAL, StepFuture},
     liveness::LiveNodes,
     plan::{self, Assessment, Members, NextStep, SlotStep, Step, View},
     state::{CommandRejection, would_change},
@@ -177,8 +181,9 @@ impl PlanDriver<'_> {
         self.remove_drained_nodes(&map).await?;
         let removal = self.remove_shards(&map, now).await?;
         let overload = self.relieve_shards(&view, now).await?;
+        let backup = self.assign_backups(&view, now).await?;
         let pauses = self.shards.values().filter(|pending| !pending.running && pending.until > now);
-        let others = [present.until, handover, retry, removal, overload].into_iter().flatten();
+        let others = [present.until, handover, retry, removal, overload, backup].into_iter().flatten();
         Ok(pauses.map(|pending| pending.until).chain(others).min())
     }
 
@@ -289,7 +294,24 @@ impl PlanDriver<'_> {
         Ok(self.shared.loads.lock().overload.next_at(after))
     }
 
-    /// Removes unused shards from the map after their grace period. Returns when the next grace period ends.
+    /// Starts the backup job that is due, or gives up one whose node is gone. Returns when to look again.
+    async fn assign_backups(&self, view: &View<'_>, now: Instant) -> Result<Option<Instant>, ControlError> {
+        let change = match backups::next_step(view.map, view.present, wall_ms()) {
+            None => return Ok(None),
+            Some(BackupStep::Wait(pause)) => return Ok(Some(now + pause)),
+            Some(BackupStep::Propose(change)) => change,
+        };
+        // A new leader has not heard from the job's node yet.
+        if !self.shared.liveness.lock().is_past_grace_period(view.map, now) {
+            return Ok(Some(now + REPORT_INTERVAL));
+        }
+        tracing::info!(?change, "changing the backup job");
+        // No timer is needed: the map changes.
+        self.shared.propose(Kind::ChangeBackups(change.into())).await.map(|_| None)
+    }
+
+    /// Removes unused shards from the map after their grace period, once their changes are archived. Returns when to
+    /// look again.
     async fn remove_shards(
         &mut self,
         map: &ClusterMap,
@@ -305,7 +327,10 @@ impl PlanDriver<'_> {
         self.unused = unused;
         let is_over = |since: &Instant| *since + UNUSED_SHARD_GRACE_PERIOD <= now;
         let over = self.unused.iter().filter(|(_, since)| is_over(since));
-        let shards: Vec<u32> = over.map(|(shard, _)| shard.0).collect();
+        let (archived, lagging): (Vec<ShardId>, Vec<ShardId>) = over
+            .map(|(shard, _)| *shard)
+            .partition(|shard| self.shared.archives.lock().may_remove(map, *shard, now));
+        let shards: Vec<u32> = archived.iter().map(|shard| shard.0).collect();
         if !shards.is_empty() {
             tracing::info!(?shards, "removing unused shards from the map");
             self.shared.propose(Kind::RemoveShards(RemoveShards { shards })).await?;
@@ -315,6 +340,7 @@ impl PlanDriver<'_> {
             .values()
             .filter(|since| !is_over(since))
             .map(|since| *since + UNUSED_SHARD_GRACE_PERIOD)
+            .chain(lagging.first().map(|_| now + REPORT_INTERVAL))
             .min())
     }
 

@@ -7,6 +7,8 @@
 //! The map both prescribes and records: it says which replicas a node has to open, and holds the roles and leaders
 //! that the Raft groups last reported. Raft decides membership; the map follows it.
 
+mod archives;
+mod backups;
 mod clocks;
 pub mod control;
 #[cfg(test)]

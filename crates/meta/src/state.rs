@@ -19,9 +19,9 @@ use meridian_proto::{
     meta::{self, command::Kind},
 };
 use meridian_topology::{
-    AdministratorError, ChangeDatabaseError, ChangeUsersError, ClusterId, ClusterMap, DATABASES, Database,
-    DatabaseId, EndpointError, Epoch, Format, MigrationError, NodeId, NodeInfo, NodeState, ReplicaRole,
-    SLOT_COUNT, ShardId, ShardInfo, SlotMap, SlotRange,
+    AdministratorError, BackupChangeError, ChangeDatabaseError, ChangeUsersError, ClusterId, ClusterMap,
+    DATABASES, Database, DatabaseId, EndpointError, Epoch, Format, MigrationError, NodeId, NodeInfo,
+    NodeState, ReplicaRole, SLOT_COUNT, ShardId, ShardInfo, SlotMap, SlotRange,
 };
 use prost::Message;
 
@@ -137,6 +137,9 @@ pub enum CommandRejection {
     /// The change of administrators is invalid.
     #[error(transparent)]
     Administrators(#[from] AdministratorError),
+    /// The change of the backup schedule or its jobs is invalid.
+    #[error(transparent)]
+    Backups(#[from] BackupChangeError),
     /// The change of endpoints is invalid.
     #[error(transparent)]
     Endpoints(#[from] EndpointError),
@@ -208,6 +211,12 @@ impl MetaState {
             Kind::Initialise(command) => Some(self.initialise(command)?),
             Kind::AddNode(command) => Some(self.add_node(command)?),
             Kind::AnnounceNode(command) => Some(self.announce_node(command)?),
+            // Backups use the command's own time: `time_ms` never recovers from a leader whose clock was ahead.
+            Kind::ChangeBackups(change) => {
+                let invalid = |_| CommandRejection::Invalid("the change of the backup schedule is invalid");
+                self.map.backups.change(change.try_into().map_err(invalid)?, command.time_ms)?;
+                None
+            }
             kind => {
                 self.change_map(kind, time_ms)?;
                 None
@@ -218,6 +227,7 @@ impl MetaState {
         if changed {
             self.reconcile(&before);
             self.map.epoch = self.next_epoch(&before);
+            self.map.update_backup_records(command.time_ms);
             self.note_new_replicas(&before);
         }
         if let Some(request) = u128_of_bytes(&command.request).filter(|_| self.converges()) {
@@ -229,7 +239,11 @@ impl MetaState {
     /// Applies a command that returns no node id.
     fn change_map(&mut self, kind: Kind, time_ms: u64) -> Result<(), CommandRejection> {
         match kind {
-            Kind::Initialise(_) | Kind::AddNode(_) | Kind::AnnounceNode(_) | Kind::AdoptMap(_) => {}
+            Kind::Initialise(_)
+            | Kind::AddNode(_)
+            | Kind::AnnounceNode(_)
+            | Kind::AdoptMap(_)
+            | Kind::ChangeBackups(_) => {}
             Kind::PlaceReplicas(command) => self.place_replicas(&command)?,
             Kind::RecordGroups(command) => self.record_groups(&command)?,
             Kind::ChangeUsers(command) => {
@@ -262,7 +276,12 @@ impl MetaState {
             Kind::FoundShards(command) => self.found_shards(&command)?,
             Kind::AlterDatabase(command) => self.alter_database(command)?,
             Kind::AbandonShards(command) => self.abandon_shards(&command)?,
-            Kind::AcceptLoss(command) => self.accept_loss(&command.name)?,
+            Kind::SetFence(command) => {
+                let fence = command.fence.and_then(|fence| fence.try_into().ok());
+                let fence = fence.ok_or(CommandRejection::Invalid("the mode is invalid"))?;
+                self.map.set_fence(DatabaseId(command.database), command.seen, fence)?;
+            }
+            Kind::AcceptLoss(command) => self.accept_loss(&command.name, time_ms)?,
             Kind::RecordUsage(command) => {
                 self.usage.record(command.processes, time_ms);
                 self.usage.record_uses(command.uses, &self.map);

@@ -82,6 +82,8 @@ async fn pass(member: &Member) -> Result<(), String> {
     if member.keys.state().older.is_empty() {
         return Ok(());
     }
+    let spool = member.local_replicas.spool.clone();
+    let spooled = blocking::offload(move || spool.rewrite_older()).await;
     let outcome = reencrypt(&member.keys, &member.log, &member.local_replicas.snapshots).await;
     // The state in memory is intact, so a new snapshot can replace a damaged one.
     if let Err(ReencryptError::Snapshot { group, source }) = &outcome
@@ -90,7 +92,8 @@ async fn pass(member: &Member) -> Result<(), String> {
     {
         group.trigger_snapshot();
     }
-    outcome.map_err(|error| error.to_string())
+    outcome.map_err(|error| error.to_string())?;
+    spooled.map_err(|error| format!("the archive's spool cannot be rewritten: {error}"))
 }
 
 /// The keys that the node's files use. Blocks on the disk.

@@ -4,6 +4,7 @@
 //! from an empty directory into a cluster, and shuts it down. A [`Member`] follows the cluster map, opens and closes
 //! replicas accordingly, announces its address and sends heartbeats. A [`MapWatcher`] only follows the map.
 
+mod archiver;
 mod cluster_map;
 mod consistency;
 mod drills;
@@ -18,6 +19,7 @@ mod node;
 pub mod shard;
 mod tasks;
 
+pub use archiver::ARCHIVE_INTERVAL;
 pub use cluster_map::watcher::MapWatcher;
 pub use consistency::Checker;
 pub use drills::{FaultHooks, StopOrder};
@@ -25,7 +27,7 @@ pub use grpc::access::Secrets;
 pub use grpc::exec;
 pub use health::clock::{ClockStanding, NodeClock};
 pub use health::status::NodeObserver;
-pub use member::{ClientListeners, Member};
+pub use member::{BackupProbe, BackupRunner, ClientListeners, Member, SpoolUsage};
 pub use meridian_storage::{Keyring, Latency};
 pub use node::{InitError, LogLimits, Node, NodeOptions, REBALANCE_AFTER, REPLACE_AFTER, StartError};
 pub use shard::{Shard, Shards, WriteStage};

@@ -2,13 +2,14 @@
 //! to date.
 
 mod announce;
+mod backups;
 mod handover;
 
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -16,9 +17,10 @@ use std::{
 use meridian_meta::{Control, control};
 use meridian_proto::admin::Review;
 use meridian_raft::{Applying, HostOptions, RaftHost};
-use meridian_rt::{blocking, clock};
+use meridian_rt::{blocking, clock, net::Dialer};
 use meridian_storage::{
-    Completions, DataDir, Keyring, LOG_FOLDER, Log, LogOptions, SNAPSHOTS_FOLDER, Snapshots,
+    Completions, DataDir, Keyring, LOG_FOLDER, Log, LogOptions, SNAPSHOTS_FOLDER, SPOOL_FOLDER, Snapshots,
+    Spool,
 };
 use meridian_topology::{
     ClusterId, ClusterMap, Epoch, Format, NodeId, NodeInfo, ShardId, SlotRange, WrittenFormat,
@@ -50,6 +52,7 @@ use crate::{
     tasks::MemberTasks,
 };
 pub use announce::ClientListeners;
+pub use backups::{BackupProbe, BackupRunner, SpoolUsage};
 
 /// How often a node that is unfit to lead transfers its leaderships. If no node is fit, this limits how fast they
 /// circulate.
@@ -91,6 +94,11 @@ pub struct Member {
     pub(crate) proxies: ProxyRegistry,
     /// The addresses of this process's client listeners, once they are open.
     client_listeners: watch::Sender<Option<ClientListeners>>,
+    /// Set by [`Member::attach_backups`].
+    pub(crate) backup_probe: OnceLock<BackupProbe>,
+    pub(crate) dialer: Dialer,
+    /// The number of gaps in the archive that this process has reported.
+    pub(crate) archive_gaps: AtomicU64,
 }
 
 impl Member {
@@ -122,11 +130,10 @@ impl Member {
         let generation = begin_generation(options, id, &mut map);
         let current_map = Arc::new(CurrentMap::new(map));
         let peers = Arc::new(PeerClients::new(Arc::clone(&current_map), options.dialer.clone()));
-        let (log, snapshots) = open_storage(options, &saved, id).await?;
+        let (log, snapshots, spool) = open_storage(options, &saved, id).await?;
         let raft = start_raft(options, cluster, id, &current_map, &log, &snapshots);
         let leader_client = Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers)));
         let shards = Arc::new(Shards::default());
-        let format = shards.format().clone();
         let tasks = MemberTasks::new();
         let local_replicas = Arc::new(LocalReplicas {
             node: id,
@@ -151,6 +158,7 @@ impl Member {
             conditions: ConditionTracker::new(id),
             log: log.clone(),
             snapshots,
+            spool,
             fences: MembershipFences::default(),
             leading: Arc::new(watch::Sender::new(BTreeMap::new())),
         });
@@ -160,6 +168,7 @@ impl Member {
             id,
             cluster,
             checker: Checker::of_member(options, cluster, &local_replicas, &peers),
+            format: shards.format().clone(),
             shards,
             current_map,
             local_replicas,
@@ -172,12 +181,14 @@ impl Member {
             draining: watch::Sender::new(false),
             stopping: AtomicBool::new(false),
             to_restart: CancellationToken::new(),
-            format,
             incompatibility: watch::Sender::new(None),
             generation,
             secret: options.secrets.fingerprint(),
             proxies: ProxyRegistry::default(),
             client_listeners: watch::Sender::new(None),
+            backup_probe: OnceLock::new(),
+            dialer: options.dialer.clone(),
+            archive_gaps: AtomicU64::new(0),
         });
         let on_disk = member.raft.shards_on_disk().map_err(StartError::Disk)?;
         member.spawn_tasks(options, on_disk, saved);
@@ -382,24 +393,37 @@ fn start_raft(
     })
 }
 
-/// Opens the log and the snapshots. Damage is an error if the saved map shows no other copy of the data.
+/// Opens the log, the snapshots and the spool. Damage is an error if the saved map shows no other copy of the data.
 async fn open_storage(
     options: &NodeOptions,
     map: &ClusterMap,
     id: NodeId,
-) -> Result<(Log, Snapshots), StartError> {
+) -> Result<(Log, Snapshots, Spool), StartError> {
     let (disk, data, keys) = (Arc::clone(&options.disk), options.data.clone(), options.keys.clone());
     // Before format 5 a node may be downgraded to a version that does not record which segments exist.
     let is_only_copy =
         map.format >= Format::CONSISTENCY && map.shards.values().any(|info| info.voters().eq([id]));
     let log_options = LogOptions { is_only_copy, keys: keys.clone(), ..log_options(options.limits) };
-    let map = map.clone();
+    let saved = map.clone();
     let opened = blocking::offload(move || {
         let log = Log::open(Arc::clone(&disk), &data.join(LOG_FOLDER), log_options)?;
-        let has_copies = |group| has_other_voters(&map, ShardId(group), id);
+        let has_copies = |group| has_other_voters(&saved, ShardId(group), id);
         Ok((log, Snapshots::open_with(disk, &data.join(SNAPSHOTS_FOLDER), keys, has_copies)?))
     });
-    opened.await.map_err(StartError::Storage)
+    let (log, snapshots) = opened.await.map_err(StartError::Storage)?;
+    Ok((log, snapshots, open_spool(options, map, id).await?))
+}
+
+/// Opens the archive's spool, without the files of replicas that the saved map does not place here.
+async fn open_spool(options: &NodeOptions, map: &ClusterMap, id: NodeId) -> Result<Spool, StartError> {
+    let (disk, folder, keys) =
+        (Arc::clone(&options.disk), options.data.join(SPOOL_FOLDER), options.keys.clone());
+    let (map, bytes_max) = (map.clone(), options.limits.spool_bytes);
+    let is_placed =
+        move |group| map.shards.get(&ShardId(group)).is_some_and(|info| info.replicas.contains_key(&id));
+    blocking::offload(move || Spool::open(disk, &folder, keys, bytes_max, is_placed)).await.map_err(|error| {
+        StartError::Disk(std::io::Error::new(error.kind(), format!("the folder {SPOOL_FOLDER}: {error}")))
+    })
 }
 
 /// Follows the map through the local meta replica while that is up to date, and through other nodes otherwise.

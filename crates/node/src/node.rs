@@ -122,7 +122,7 @@ pub const REPLACE_AFTER: Duration = Duration::from_secs(300);
 /// The default of [`NodeOptions::rebalance_after`].
 pub const REBALANCE_AFTER: Duration = Duration::from_secs(300);
 
-/// The size limits of a node's write-ahead log.
+/// The size limits of a node's write-ahead log and spool.
 #[derive(Clone, Copy, Debug)]
 pub struct LogLimits {
     /// Size of a segment file, once the log has grown.
@@ -131,6 +131,8 @@ pub struct LogLimits {
     pub cache_bytes: u64,
     /// Bytes of log that a replica accumulates before it writes a snapshot.
     pub snapshot_log_bytes: u64,
+    /// Bytes of changes that may wait on disk for the archive, for all replicas together.
+    pub spool_bytes: u64,
 }
 
 impl Default for LogLimits {
@@ -140,6 +142,7 @@ impl Default for LogLimits {
             segment_bytes: log.segment_bytes,
             cache_bytes: log.cache_bytes,
             snapshot_log_bytes: SNAPSHOT_LOG_BYTES,
+            spool_bytes: 2 << 30,
         }
     }
 }

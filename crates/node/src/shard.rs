@@ -5,6 +5,7 @@
 //! the last entry, a read goes through the log too, behind the commands queued before it. So commands execute in the
 //! order in which a proxy sent them. Long reads run on a thread of their own.
 
+pub(crate) mod archive;
 mod blocked_clients;
 mod clock;
 pub(crate) mod consistency;
@@ -24,6 +25,7 @@ pub(crate) mod migration;
 mod notifications;
 mod proposer;
 mod scripts;
+pub(crate) mod spooler;
 mod state;
 mod tracking;
 
@@ -51,7 +53,7 @@ use meridian_router::{
     pubsub::Hub,
 };
 use meridian_topology::{DatabaseId, NodeId, ShardId, WrittenFormat};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::{grpc::exec, health::clock::NodeClock, hot_keys::HotKeys};
@@ -84,6 +86,8 @@ pub struct Shard {
     needs_tick: Arc<AtomicBool>,
     /// The format of the entries that this replica proposes.
     format: WrittenFormat,
+    /// Why this replica's last upload to the archive has failed.
+    archive_error: Mutex<Option<String>>,
 }
 
 impl std::fmt::Debug for Shard {
@@ -130,6 +134,7 @@ impl Shard {
             largest: AtomicU64::new(UNLIMITED_ROOM),
             needs_tick: Arc::default(),
             format,
+            archive_error: Mutex::default(),
         });
         // Apply any fence before the replica serves its first read.
         shard.obey_verdict();
@@ -230,7 +235,10 @@ fn needs_no_memory(command: EngineCommand) -> bool {
     let spec = command.spec();
     !spec.flags.contains(Flags::DENYOOM)
         && spec.route != Route::Script
-        && !matches!(command, EngineCommand::ExecuteAll | EngineCommand::ExecuteOnce)
+        && !matches!(
+            command,
+            EngineCommand::ExecuteAll | EngineCommand::ExecuteOnce | EngineCommand::ExecuteFenced
+        )
 }
 
 impl Replica for Shard {

@@ -4,6 +4,7 @@
 //! data from the network or a disk is never trusted.
 
 mod access;
+mod backups;
 mod cluster_map;
 mod database;
 mod endpoint;

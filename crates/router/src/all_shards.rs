@@ -103,6 +103,12 @@ impl Router {
             let held = HeldShards { table, links, owners, token: random::next_u64() };
             let asked = held.links.iter().map(|link| self.probe(link, call.database, &held, self.held()));
             let answers = join_all(asked).await;
+            // Shards are reopened one by one, and the command must not run on only some of them.
+            let is_closed = answers.iter().flatten().any(|reply| reply.ends_with(wire::HELD_WHILE_CLOSED));
+            if is_closed && wire::commands(&call.commands).any(wire::needs_token) {
+                self.release(call.database, &held).await;
+                return Err(ReplyError::LOADING);
+            }
             let failed = answers.iter().find_map(|answer| answer.as_ref().err()).cloned();
             let refused = answers
                 .iter()

@@ -60,6 +60,14 @@ impl ShardCall {
         ShardCall { logged, ..self }
     }
 
+    /// Passes the fence of a database that was closed with `token`. With any other token, and in an open database,
+    /// each command is answered with [`ReplyError::FENCED`]. Call it after the last `push`; the call must stay logged.
+    /// For an [`AllShardsCall`](crate::AllShardsCall), use [`wire::fenced()`].
+    #[must_use]
+    pub fn fenced(self, token: u64) -> ShardCall {
+        ShardCall { logged: true, records: wire::fenced(token, &self.records), ..self }
+    }
+
     /// Orders the call with the other commands of a client of this process.
     #[must_use]
     pub fn for_client(self, client: u64) -> ShardCall {

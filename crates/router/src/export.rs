@@ -9,11 +9,11 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use meridian_admin::leader::{self, Resend, Retry, RetryPolicy};
 use meridian_proto::{
-    convert::{bytes_of_u128, run_of},
+    convert::{bytes_of_u128, range_of, run_of},
     copies::{CopyRequest, CopyResponse, copies_client::CopiesClient},
 };
 use meridian_rt::{Backoff, clock::Instant};
-use meridian_topology::{DatabaseId, ShardId};
+use meridian_topology::{DatabaseId, ShardId, SlotRange};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
@@ -38,8 +38,36 @@ pub struct DatabaseExport {
     pub libraries: Vec<Bytes>,
     /// The lowest RDB version that can hold the database's keys; 0 if no shard has reported one.
     pub rdb_version: u32,
+    /// The point in the log of each shard at which it was copied.
+    pub positions: Vec<ShardPosition>,
     /// One stream per shard. They are read one after the other, because a value may span several messages.
     rest: Vec<Streaming<CopyResponse>>,
+}
+
+/// The point in a shard's log that an export reflects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardPosition {
+    /// The shard.
+    pub shard: ShardId,
+    /// The index of the last entry; 0 from nodes before format 5, like `time_ms`.
+    pub index: u64,
+    /// The time of that entry, in Unix milliseconds.
+    pub time_ms: u64,
+    /// The archive's timeline that has the database's changes after that entry; 0 if they are not recorded.
+    pub timeline: u64,
+    /// The database's slot version at which the shard had `slots`.
+    pub slot_version: u64,
+    /// The slots that were copied from the shard.
+    pub slots: Vec<SlotRange>,
+}
+
+/// The scope and the limit of an export.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ExportOptions<'a> {
+    /// Exports only this part of the database.
+    pub only: Option<&'a DatabasePart>,
+    /// The export fails once a shard retains more than this many bytes for keys that were written meanwhile. 0: no limit.
+    pub retained_bytes_max: u64,
 }
 
 impl DatabaseExport {
@@ -69,6 +97,7 @@ struct PausedShard {
     go_on: mpsc::Sender<CopyRequest>,
     libraries: Vec<Bytes>,
     rdb_version: u32,
+    position: ShardPosition,
     rest: Streaming<CopyResponse>,
 }
 
@@ -82,14 +111,14 @@ pub struct DatabasePart {
 }
 
 impl Router {
-    /// Starts an export of a database, or of `only` a part of it. Writes to the database pause briefly.
+    /// Starts an export of a database. If it is on several shards, their writes pause briefly.
     ///
     /// # Errors
-    /// Fails if a shard has no leader for several seconds, or if slots have migrated since `only` was chosen.
+    /// Fails if a shard has no leader for several seconds, or if slots have migrated since a part was chosen.
     pub async fn export_database(
         &self,
         database: DatabaseId,
-        only: Option<&DatabasePart>,
+        options: ExportOptions<'_>,
     ) -> Result<DatabaseExport, DatabaseExportError> {
         let policy = RetryPolicy {
             retry: Some(Retry { until: Instant::now() + RETRY_DEADLINE, backoff: EXPORT_BACKOFF }),
@@ -97,7 +126,7 @@ impl Router {
             ..RetryPolicy::new(Resend::Always)
         };
         let attempt = |database| async move {
-            let tried = tokio::time::timeout(ATTEMPT_TIMEOUT, self.try_export(database, only)).await;
+            let tried = tokio::time::timeout(ATTEMPT_TIMEOUT, self.try_export(database, options)).await;
             tried.unwrap_or_else(|_| Err(Status::unavailable("timed out waiting for a shard")))
         };
         // The only candidate is the database: an attempt calls all of its shards, at the leaders that the links know.
@@ -109,7 +138,7 @@ impl Router {
     async fn try_export(
         &self,
         database: DatabaseId,
-        only: Option<&DatabasePart>,
+        ExportOptions { only, retained_bytes_max }: ExportOptions<'_>,
     ) -> Result<DatabaseExport, Status> {
         let map = self.map();
         let known = map.databases.get(&database);
@@ -122,6 +151,7 @@ impl Router {
                 shard: shard.0,
                 slot_version: known.version,
                 runs: Vec::new(),
+                retained_bytes_max,
             });
             request.runs.push(run_of(run, *shard));
         }
@@ -141,12 +171,15 @@ impl Router {
         let libraries =
             begun.first_mut().map(|first| std::mem::take(&mut first.libraries)).unwrap_or_default();
         let rdb_version = begun.iter().map(|one| one.rdb_version).max().unwrap_or(0);
-        Ok(DatabaseExport { libraries, rdb_version, rest: begun.into_iter().map(|one| one.rest).collect() })
+        let (positions, rest) = begun.into_iter().map(|one| (one.position, one.rest)).unzip();
+        Ok(DatabaseExport { libraries, rdb_version, positions, rest })
     }
 
     async fn begin_export(&self, shard: ShardId, request: CopyRequest) -> Result<PausedShard, Status> {
         let channel = self.leader(shard).and_then(|leader| self.channel(leader));
         let channel = channel.ok_or_else(|| Status::unavailable(format!("shard {shard} has no leader")))?;
+        let (slot_version, slots) =
+            (request.slot_version, request.runs.iter().copied().filter_map(range_of).collect());
         let (go_on, requests) = mpsc::channel(2);
         // Cannot fail: the channel has capacity for both requests.
         let _ = go_on.try_send(request);
@@ -154,8 +187,9 @@ impl Router {
             Some((requests.recv().await?, requests))
         });
         let mut rest = CopiesClient::new(channel).copy(requests).await?.into_inner();
-        let CopyResponse { libraries, rdb_version, .. } = answer(&mut rest).await?;
-        Ok(PausedShard { go_on, libraries, rdb_version, rest })
+        let CopyResponse { libraries, rdb_version, index, time_ms, timeline, .. } = answer(&mut rest).await?;
+        let position = ShardPosition { shard, index, time_ms, timeline, slot_version, slots };
+        Ok(PausedShard { go_on, libraries, rdb_version, position, rest })
     }
 }
 

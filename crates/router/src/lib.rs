@@ -30,7 +30,7 @@ mod table;
 
 pub use all_shards::AllShardsCall;
 pub use call::{ShardCall, ShardReplies};
-pub use export::{DatabaseExport, DatabaseExportError, DatabasePart};
+pub use export::{DatabaseExport, DatabaseExportError, DatabasePart, ExportOptions, ShardPosition};
 pub use link::{BatchPart, BlockedReply, BlockedReplyFuture, ClientCaches, Link, PartWaiter, WaitFor};
 pub use meridian_proto::{
     exec::{

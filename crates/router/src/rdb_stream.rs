@@ -5,7 +5,7 @@ use meridian_command::{REDIS_VERSION, rdb::RdbWriter};
 use meridian_rt::clock::wall_ms;
 use meridian_topology::DatabaseId;
 
-use crate::{DatabaseExport, DatabaseExportError, DatabasePart, Router};
+use crate::{DatabaseExport, DatabaseExportError, ExportOptions, Router, ShardPosition};
 
 /// A snapshot of a database in Redis's RDB format, produced chunk by chunk.
 pub struct RdbStream {
@@ -24,21 +24,26 @@ impl RdbStream {
     /// # Errors
     /// Fails if a shard has no leader for several seconds.
     pub async fn begin(router: &Router, database: DatabaseId) -> Result<RdbStream, DatabaseExportError> {
-        RdbStream::of_shards(router, database, None).await
+        RdbStream::with_options(router, database, ExportOptions::default()).await
     }
 
-    /// Like `begin`, but restricted to the shards in `only`, if given.
+    /// Like `begin`, for a part of the database or with a limit.
     ///
     /// # Errors
     /// As [`Router::export_database`].
-    pub async fn of_shards(
+    pub async fn with_options(
         router: &Router,
         database: DatabaseId,
-        only: Option<&DatabasePart>,
+        options: ExportOptions<'_>,
     ) -> Result<RdbStream, DatabaseExportError> {
-        let copy = router.export_database(database, only).await?;
+        let copy = router.export_database(database, options).await?;
         let writer = Some(RdbWriter::new(copy.rdb_version));
         Ok(RdbStream { copy, writer, begun: false, without_keys: false, keys: 0 })
+    }
+
+    /// The point in the log of each shard at which it is copied.
+    pub fn positions(&self) -> &[ShardPosition] {
+        &self.copy.positions
     }
 
     /// Omits the keys, so that the snapshot contains only function libraries.

@@ -2,8 +2,8 @@
 //! cluster.
 //!
 //! The file `lock` is held while the process lives. The file `identity` names the cluster, the node and the
-//! directory's format. It is created when the node joins, and is text so that an operator can read it. `keys`, `log/`
-//! and `snapshots/` belong to the other modules.
+//! directory's format. It is created when the node joins, and is text so that an operator can read it. `keys`, `log/`,
+//! `snapshots/` and `spool/` belong to the other modules.
 
 use std::{
     io,
@@ -19,6 +19,8 @@ use crate::OpenError;
 pub const LOG_FOLDER: &str = "log";
 /// The folder of the snapshots, inside the data directory.
 pub const SNAPSHOTS_FOLDER: &str = "snapshots";
+/// The folder of the archive's spool, inside the data directory.
+pub const SPOOL_FOLDER: &str = "spool";
 
 /// Format of a new data directory.
 const FIRST_FORMAT: u32 = 1;
@@ -27,7 +29,7 @@ const TITLE: &str = "meridian data directory, format ";
 const IDENTITY_BYTES: usize = 512;
 
 /// The entries that a process may create in its data directory, and the one that a file system creates at its root.
-const OWN_ENTRIES: [&str; 17] = [
+const OWN_ENTRIES: [&str; 18] = [
     "applying",
     "lock",
     "identity",
@@ -38,6 +40,7 @@ const OWN_ENTRIES: [&str; 17] = [
     "keys.copy.next",
     LOG_FOLDER,
     SNAPSHOTS_FOLDER,
+    SPOOL_FOLDER,
     "salvage",
     "map",
     "map.next",

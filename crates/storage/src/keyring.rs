@@ -1,4 +1,4 @@
-//! Holds the keys of a process: the operator's master keys, and the data keys of its log and snapshots.
+//! Holds the keys of a process: the operator's master keys, and the data keys of its log, snapshots and spool.
 //!
 //! Data keys are numbered from 1, and [`PLAIN`] stands for no encryption. Every segment and snapshot names its data key
 //! in its header ([`KeyHeader`]), so there is no registry of files. New files use the *current* key.
@@ -26,8 +26,8 @@ use tokio::sync::watch;
 use self::file::KeysFile;
 use crate::{
     OpenError,
-    directory::{LOG_FOLDER, SNAPSHOTS_FOLDER},
-    log, snapshot,
+    directory::{LOG_FOLDER, SNAPSHOTS_FOLDER, SPOOL_FOLDER},
+    log, snapshot, spool,
 };
 
 /// The number that stands for no data key.
@@ -320,8 +320,11 @@ impl Keyring {
         };
         used.extend(uses(&file)?.iter().map(|used| used.number));
         // A power failure must not bring back a deleted file whose key is gone.
-        for folder in [LOG_FOLDER, SNAPSHOTS_FOLDER] {
-            file.disk.sync_dir(&file.directory.join(folder))?;
+        for folder in [LOG_FOLDER, SNAPSHOTS_FOLDER, SPOOL_FOLDER] {
+            match file.disk.sync_dir(&file.directory.join(folder)) {
+                Err(error) if folder == SPOOL_FOLDER && error.kind() == io::ErrorKind::NotFound => {}
+                synced => synced?,
+            }
         }
         let mut state = self.0.state.lock();
         if state.rotations != rotations {
@@ -366,11 +369,15 @@ fn no_master() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, "the node was started without a master key")
 }
 
-/// Reads the headers of all segments, spares and snapshots.
+/// Reads the headers of all segments, spares, snapshots and spool files.
 fn uses(file: &KeysFile) -> io::Result<Vec<KeyUse>> {
     type Inspect = fn(&dyn Disk, &Path) -> io::Result<Option<KeyUse>>;
     let mut uses = Vec::new();
-    for (folder, inspect) in [(LOG_FOLDER, log::key_use as Inspect), (SNAPSHOTS_FOLDER, snapshot::key_use)] {
+    for (folder, inspect) in [
+        (LOG_FOLDER, log::key_use as Inspect),
+        (SNAPSHOTS_FOLDER, snapshot::key_use),
+        (SPOOL_FOLDER, spool::key_use),
+    ] {
         let folder = file.directory.join(folder);
         // A file may be renamed between the listing and its inspection, so the scan repeats until none has vanished.
         let mut is_complete = false;

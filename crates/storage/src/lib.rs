@@ -1,5 +1,5 @@
-//! Stores a node's on-disk state: the write-ahead log that all its groups share, snapshot files, the data
-//! directory, and the keys that encrypt them.
+//! Stores a node's on-disk state: the write-ahead log that all its groups share, snapshot files, the archive's spool,
+//! the data directory, and the keys that encrypt them.
 //!
 //! The crate is independent of Raft: a group is a number, and an entry is bytes with a term and an index. Data read
 //! from disk is trusted only after its checksum is verified, and a write is acknowledged only after it is durable.
@@ -13,8 +13,9 @@ mod keyring;
 mod log;
 mod reencrypt;
 mod snapshot;
+mod spool;
 
-pub use directory::{DataDir, Identity, LOG_FOLDER, SNAPSHOTS_FOLDER, make_private};
+pub use directory::{DataDir, Identity, LOG_FOLDER, SNAPSHOTS_FOLDER, SPOOL_FOLDER, make_private};
 pub use envelope::Envelope;
 pub use error::OpenError;
 pub use keyring::{KeyState, Keyring, PLAIN};
@@ -24,3 +25,4 @@ pub use log::{
 };
 pub use reencrypt::{ReencryptError, reencrypt};
 pub use snapshot::{SnapshotFile, SnapshotReader, SnapshotWriter, Snapshots};
+pub use spool::Spool;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AllowList, ClusterMap, DatabaseId, Format, Placement, PlacementError, ReadLevel, ShardId, SlotMap,
+    AllowList, ClusterMap, DatabaseId, Fence, Format, Placement, PlacementError, ReadLevel, ShardId, SlotMap,
     SlotMigration, User,
 };
 
@@ -46,6 +46,8 @@ pub struct Database {
     /// Shards that the meta group has ordered to serve their slots, each with the slot version, because another shard
     /// was abandoned.
     pub reopened: BTreeMap<ShardId, u64>,
+    /// The mode that its shards should enforce. Since format 5.
+    pub fence: Fence,
 }
 
 impl Database {
@@ -75,6 +77,7 @@ impl Database {
             revision: 0,
             refusal: None,
             reopened: BTreeMap::new(),
+            fence: Fence::default(),
         }
     }
 }
@@ -99,6 +102,22 @@ pub struct Limits {
     pub commands_per_day: u64,
     /// The addresses that clients may connect from. Since format 5.
     pub allowed: AllowList,
+    /// The recovery point objective: the archive's lag, or without one the age of the last good backup. Since format 5, like the next field.
+    pub rpo_seconds: u64,
+    /// The recovery time objective: the time that the restore test may take.
+    pub rto_seconds: u64,
+    /// The database's changes are left out of the archive. Since format 5.
+    pub is_unarchived: bool,
+}
+
+impl Limits {
+    /// Whether a field is set that nodes before format 5 would drop.
+    pub(crate) fn needs_access_format(&self) -> bool {
+        self.allowed != AllowList::default()
+            || self.rpo_seconds > 0
+            || self.rto_seconds > 0
+            || self.is_unarchived
+    }
 }
 
 /// Why a change of a database was rejected.

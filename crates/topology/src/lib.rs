@@ -5,9 +5,11 @@
 
 mod administrators;
 mod allow_list;
+mod backups;
 mod copy_on_write;
 mod database;
 mod endpoint;
+mod fence;
 mod format;
 mod id;
 mod manage;
@@ -22,9 +24,14 @@ mod users;
 
 pub use administrators::{AdminRole, Administrator, AdministratorChange, AdministratorError, Administrators};
 pub use allow_list::{AllowList, AllowListError};
+pub use backups::{
+    BackupChange, BackupChangeError, BackupJob, BackupOutcome, BackupRecord, BackupResult, BackupSchedule,
+    Backups, RestorableRange, Retention, TestedBackup,
+};
 pub use copy_on_write::CopyOnWrite;
 pub use database::{ChangeDatabaseError, DATABASES, Database, Limits};
 pub use endpoint::{Endpoint, EndpointError, EndpointProtocol, RegionEndpoints, UrlHost};
+pub use fence::{DatabaseMode, Fence};
 pub use format::{Format, WrittenFormat};
 pub use id::{ClusterId, DatabaseId, Epoch, NodeId, ParseClusterIdError, Region, ShardId, Zone};
 pub use manage::{DatabaseChange, ListedDatabase, Traffic};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AdministratorChange, AllowList, Database, DatabaseId, Format, Limits, Placement, ReadLevel, Region,
-    RegionEndpoints, UserChange,
+    AdministratorChange, BackupChange, Database, DatabaseId, Fence, Format, Limits, Placement, ReadLevel,
+    Region, RegionEndpoints, UserChange,
 };
 
 /// A change that the meta group applies or rejects atomically.
@@ -66,6 +66,15 @@ pub enum DatabaseChange {
         /// The level.
         reads: ReadLevel,
     },
+    /// Changes the mode of a database, unless that has changed since it was read.
+    SetFence {
+        /// The database.
+        database: DatabaseId,
+        /// The token of the fence that the change is based on.
+        seen: u64,
+        /// The new fence, with a higher token.
+        fence: Fence,
+    },
     /// Drops a database permanently.
     Drop {
         /// The name of the database.
@@ -80,6 +89,8 @@ pub enum DatabaseChange {
     },
     /// Changes the cluster's administrator tokens or revoked certificates.
     Administrators(AdministratorChange),
+    /// Changes the backup schedule, or ends one of its jobs.
+    Backups(BackupChange),
     /// Replaces the public endpoints of a region.
     Endpoints {
         /// The region.
@@ -100,17 +111,20 @@ impl DatabaseChange {
         let is_new = |user: &UserChange| !user.token.label.is_empty() || user.token.expires_ms.is_some();
         match self {
             DatabaseChange::Create { limits, users, .. } => {
-                limits.allowed != AllowList::default() || users.iter().any(is_new)
+                limits.needs_access_format() || users.iter().any(is_new)
             }
             DatabaseChange::SetLimits { limits, .. } | DatabaseChange::Alter { limits: Some(limits), .. } => {
-                limits.allowed != AllowList::default()
+                limits.needs_access_format()
             }
             DatabaseChange::Users { changes, .. } => changes.iter().any(is_new),
-            DatabaseChange::Administrators(_) | DatabaseChange::Endpoints { .. } => true,
+            DatabaseChange::Administrators(_)
+            | DatabaseChange::Backups(_)
+            | DatabaseChange::Endpoints { .. } => true,
             DatabaseChange::SetPlacement { .. }
             | DatabaseChange::SetReads { .. }
             | DatabaseChange::Alter { .. }
             | DatabaseChange::AcceptLoss { .. }
+            | DatabaseChange::SetFence { .. }
             | DatabaseChange::Drop { .. } => false,
         }
     }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    Administrators, ClusterId, CopyOnWrite, Database, DatabaseId, Epoch, Format, NodeId, Placement, Region,
-    RegionEndpoints, ShardId, Slot, Zone,
+    Administrators, Backups, ClusterId, CopyOnWrite, Database, DatabaseId, Epoch, Format, NodeId, Placement,
+    Region, RegionEndpoints, ShardId, Slot, Zone,
 };
 
 /// Everything a proxy or node knows of the cluster, at one [`Epoch`].
@@ -39,6 +39,8 @@ pub struct ClusterMap {
     pub expected_nodes: u32,
     /// The addresses at which applications reach each region. Since format 5.
     pub endpoints: BTreeMap<Region, RegionEndpoints>,
+    /// The backup schedule and the state of its jobs. Since format 5.
+    pub backups: CopyOnWrite<Backups>,
 }
 
 impl ClusterMap {

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use meridian_resp::Value;
 
 use crate::{DumpedKey, Inventory, Omissions, TransferError, TransferEvent, TransferReporter};
+pub use compare::normalized;
 use compare::{KeyDifference, TargetClock};
 use guard::SourceState;
 use request::RoutedRequest;

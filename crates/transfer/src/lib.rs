@@ -22,7 +22,9 @@ pub use file::{
     aof::{ReplaySetting, parse_aof_manifest},
     snapshot::{Inventory, VerifiedSnapshot},
 };
-pub use import::{Import, ImportCounts, ImportOptions, ImportReport, ImportSource, ImportTls, RedisUrl};
+pub use import::{
+    Import, ImportCounts, ImportOptions, ImportReport, ImportSource, ImportTls, RedisUrl, normalized,
+};
 pub use omissions::Omissions;
 pub use staging::name_in_slot;
 

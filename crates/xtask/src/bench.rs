@@ -5,6 +5,8 @@
 //! speed drifts more between rounds than a change of ours matters. What is written is read back: errors buy no speed.
 
 mod against;
+mod archive;
+mod backup;
 mod cluster;
 mod databases;
 mod encryption;
@@ -72,6 +74,10 @@ enum Part {
     Cluster,
     /// Pipelined SET with encryption at rest against without.
     Encryption,
+    /// Latency of one database while another is backed up and tested.
+    Backup,
+    /// Pipelined SET with a continuous archive against without.
+    Archive,
 }
 
 /// What `cargo xtask bench` takes.
@@ -155,60 +161,79 @@ pub(crate) fn run(options: &BenchOptions) -> Result<()> {
         table.forwarded("none");
         against::measure(&binary, other, effort, &mut table)?;
     }
-    if [Part::Set, Part::Get, Part::Shards, Part::OpenLoop].into_iter().any(wanted) {
-        under_load(&binary, effort, wanted, &mut table)?;
-    }
-    if wanted(Part::Types) {
-        types::measure(&binary, options.shards, effort, &mut table)?;
-    }
-    if wanted(Part::OneShard) {
-        table.forwarded("none");
-        one_shard::measure(&binary, &options.peer, effort, &mut table)?;
-    }
-    if wanted(Part::Memory) {
-        table.forwarded("none");
-        memory::measure(&binary, effort, &mut table)?;
-    }
-    if wanted(Part::Expiry) {
-        table.forwarded(FORWARDED);
-        expiry::measure(&binary, effort, &mut table)?;
-    }
-    if wanted(Part::Failover) {
-        table.forwarded(FORWARDED);
-        faults::failover(&binary, effort, &mut table)?;
-    }
-    if wanted(Part::Restart) {
-        table.forwarded("–");
-        faults::restart(&binary, effort, &mut table)?;
-    }
-    if wanted(Part::Idle) {
-        table.forwarded("–");
-        faults::idle(&binary, effort, &mut table)?;
-    }
-    if wanted(Part::Http) {
-        table.forwarded("none");
-        http::measure(&binary, options.quick, effort, &mut table)?;
-    }
-    if wanted(Part::Databases) {
-        table.forwarded("none");
-        databases::measure(&binary, if options.quick { 50 } else { 1000 }, effort, &mut table)?;
-    }
-    if wanted(Part::Regions) {
-        table.forwarded("if another node of the region leads");
-        regions::measure(&binary, effort, &mut table)?;
-    }
-    if wanted(Part::Cluster) {
-        table.forwarded("none, against 2 of 3");
-        cluster::measure(&binary, effort, &mut table)?;
-    }
-    if wanted(Part::Encryption) {
-        table.forwarded("none");
-        encryption::measure(&binary, effort, &mut table)?;
-    }
+    measure_parts(&binary, options, effort, wanted, &mut table)?;
     let text = format!("{}\n{}", conditions(options, effort), table.markdown());
     table::print(&text)?;
     if let Some(path) = &options.write {
         fs::write(path, &text).with_context(|| path.display().to_string())?;
+    }
+    Ok(())
+}
+
+fn measure_parts(
+    binary: &Path,
+    options: &BenchOptions,
+    effort: Effort,
+    wanted: impl Fn(Part) -> bool,
+    table: &mut ResultTable,
+) -> Result<()> {
+    if [Part::Set, Part::Get, Part::Shards, Part::OpenLoop].into_iter().any(&wanted) {
+        under_load(binary, effort, &wanted, table)?;
+    }
+    if wanted(Part::Types) {
+        types::measure(binary, options.shards, effort, table)?;
+    }
+    if wanted(Part::OneShard) {
+        table.forwarded("none");
+        one_shard::measure(binary, &options.peer, effort, table)?;
+    }
+    if wanted(Part::Memory) {
+        table.forwarded("none");
+        memory::measure(binary, effort, table)?;
+    }
+    if wanted(Part::Expiry) {
+        table.forwarded(FORWARDED);
+        expiry::measure(binary, effort, table)?;
+    }
+    if wanted(Part::Failover) {
+        table.forwarded(FORWARDED);
+        faults::failover(binary, effort, table)?;
+    }
+    if wanted(Part::Restart) {
+        table.forwarded("–");
+        faults::restart(binary, effort, table)?;
+    }
+    if wanted(Part::Idle) {
+        table.forwarded("–");
+        faults::idle(binary, effort, table)?;
+    }
+    if wanted(Part::Http) {
+        table.forwarded("none");
+        http::measure(binary, options.quick, effort, table)?;
+    }
+    if wanted(Part::Databases) {
+        table.forwarded("none");
+        databases::measure(binary, if options.quick { 50 } else { 1000 }, effort, table)?;
+    }
+    if wanted(Part::Regions) {
+        table.forwarded("if another node of the region leads");
+        regions::measure(binary, effort, table)?;
+    }
+    if wanted(Part::Cluster) {
+        table.forwarded("none, against 2 of 3");
+        cluster::measure(binary, effort, table)?;
+    }
+    if wanted(Part::Encryption) {
+        table.forwarded("none");
+        encryption::measure(binary, effort, table)?;
+    }
+    if wanted(Part::Archive) {
+        table.forwarded("none");
+        archive::measure(binary, effort, table)?;
+    }
+    if wanted(Part::Backup) {
+        table.forwarded("none");
+        backup::measure(binary, effort, table)?;
     }
     Ok(())
 }

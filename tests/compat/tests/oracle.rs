@@ -4,6 +4,8 @@
 
 #[path = "oracle/cases.rs"]
 mod cases;
+#[path = "oracle/changes.rs"]
+mod changes;
 #[path = "oracle/determinism.rs"]
 mod determinism;
 #[path = "oracle/dump.rs"]

@@ -2,8 +2,10 @@
 
 mod acl_rules;
 mod aof_file;
+mod archive_segment;
 mod auth_token;
 mod backup_manifest;
+mod change_batch;
 mod cursor;
 mod engine_snapshot;
 mod glob;
@@ -41,8 +43,10 @@ macro_rules! targets {
 pub const TARGETS: &[FuzzTarget] = targets![
     acl_rules,
     aof_file,
+    archive_segment,
     auth_token,
     backup_manifest,
+    change_batch,
     cursor,
     engine_snapshot,
     glob,

@@ -1,12 +1,14 @@
 //! Simulates the control plane: an operator changes databases and nodes while faults happen from the first moment, and one
 //! fault stays. The cluster must reach the desired state or name a blocker, and the remedies must remove the blockers.
 //!
-//! There are few writes and long steps, so that a run covers minutes of the cluster's time.
+//! There are few writes and long steps, so that a run covers minutes of the cluster's time. The scenarios of
+//! point-in-time restore run on the same machines, with another operator.
 
 mod host;
 mod operator;
 mod recovery;
 mod remedies;
+mod restores;
 mod scenario;
 mod strikes;
 mod world;
@@ -24,6 +26,7 @@ use crate::{
     scenario::node_name,
     trace::Trace,
 };
+pub use restores::FIRST_SEED as FIRST_RESTORE_SEED;
 use scenario::{Action, Scenario};
 use strikes::Strikes;
 use world::World;
@@ -43,7 +46,7 @@ pub struct Outcome {
     /// All events.
     pub trace: Arc<Trace>,
     elapsed: Duration,
-    acknowledged: usize,
+    summary: String,
     scenario: Scenario,
 }
 
@@ -61,7 +64,7 @@ impl fmt::Display for Outcome {
             Some(violation) => {
                 write!(f, "seed {seed}: {violation}\nagain: cargo xtask sim --first {seed} --seeds 1")
             }
-            None => write!(f, "{seconds:.1} s, {} acknowledged, trace {hash:016x}", self.acknowledged),
+            None => write!(f, "{seconds:.1} s, {}, trace {hash:016x}", self.summary),
         }
     }
 }
@@ -69,20 +72,16 @@ impl fmt::Display for Outcome {
 /// Runs the scenario of a seed.
 pub fn run(seed: u64) -> Outcome {
     random::reseed(Draw::new(seed, 3).next_u64());
-    let world = World::new(Scenario::new(seed));
+    let world =
+        World::new(if seed >= FIRST_RESTORE_SEED { restores::scenario(seed) } else { Scenario::new(seed) });
     let mut driver = Driver::new(Arc::clone(&world));
     let violation = driver.drive().err();
     let elapsed = driver.sim.elapsed();
     world.members.lock().clear();
     drop(driver);
-    let acknowledged = world.acknowledged.lock().len();
-    Outcome {
-        violation,
-        trace: Arc::clone(&world.trace),
-        elapsed,
-        acknowledged,
-        scenario: world.scenario.clone(),
-    }
+    let summary = world.summary.lock().take();
+    let summary = summary.unwrap_or_else(|| format!("{} acknowledged", world.acknowledged.lock().len()));
+    Outcome { violation, trace: Arc::clone(&world.trace), elapsed, summary, scenario: world.scenario.clone() }
 }
 
 struct Driver {
@@ -112,7 +111,10 @@ impl Driver {
             sim.host(node_name(node), move || host::live(Arc::clone(&world), node));
             sim.crash(node_name(node));
         }
-        sim.client(OPERATOR, operator::work(Arc::clone(&world)));
+        match &world.restores {
+            Some(shared) => sim.client(OPERATOR, restores::work(Arc::clone(&world), Arc::clone(shared))),
+            None => sim.client(OPERATOR, operator::work(Arc::clone(&world))),
+        }
         let (due, strikes) = (scenario.actions.clone(), Strikes::new(scenario));
         Driver { world, sim, due, strikes, one_leader: OneLeader::default() }
     }

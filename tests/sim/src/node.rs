@@ -18,6 +18,8 @@ use crate::{
     world::{World, now},
 };
 
+pub(crate) use managed::master_keys;
+
 /// How long an order may be tried again.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Where a node has its data.

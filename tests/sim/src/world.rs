@@ -17,8 +17,8 @@ use meridian_rt::{
     disk::{SimDisk, SimDisks},
 };
 use meridian_topology::{
-    Administrators, ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, NodeId, NodeInfo, NodeState,
-    Region, ReplicaRole, ShardId, ShardInfo, SlotMap, Zone,
+    Administrators, Backups, ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, NodeId, NodeInfo,
+    NodeState, Region, ReplicaRole, ShardId, ShardInfo, SlotMap, Zone,
 };
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -268,6 +268,7 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
         protected: true,
         expected_nodes: 0,
         endpoints: BTreeMap::new(),
+        backups: Backups::default().into(),
         removed: BTreeSet::new(),
         administrators: Administrators::default().into(),
     }

@@ -1,7 +1,7 @@
 //! Runs seeds, each in a process of its own: those asked for, and those that once failed.
 //!
 //! `MERIDIAN_SIM_SEEDS` is how many, `MERIDIAN_SIM_FIRST` the first of them. Several seeds bring as many scenarios of the
-//! control plane along.
+//! control plane along, and fewer of point-in-time restore.
 
 #![cfg_attr(clippy, deny(warnings))]
 
@@ -18,12 +18,14 @@ use std::{
     time::Duration,
 };
 
-use meridian_tests_sim::control::FIRST_SEED;
+use meridian_tests_sim::control::{FIRST_RESTORE_SEED, FIRST_SEED};
 
 /// Seeds that run unless told otherwise.
 const SEEDS: u64 = 25;
 /// Of the seeds that are asked for, every so many is run twice.
 const TWICE_EVERY: u64 = 10;
+/// A scenario of point-in-time restore comes along with every so many seeds.
+const SEEDS_PER_RESTORE: u64 = 4;
 /// A run takes seconds. One that takes so long goes in circles without simulated time passing.
 const LIMIT: Duration = Duration::from_secs(180);
 
@@ -126,6 +128,7 @@ fn requested_seeds() -> Vec<u64> {
     let mut seeds: Vec<u64> = (first..first + count).collect();
     if count > 1 && first < FIRST_SEED {
         seeds.extend(FIRST_SEED + first..FIRST_SEED + first + count);
+        seeds.extend((FIRST_RESTORE_SEED + first..).take(count.div_ceil(SEEDS_PER_RESTORE) as usize));
     }
     seeds
 }

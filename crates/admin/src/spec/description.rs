@@ -14,6 +14,8 @@ use crate::AdminError;
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct DatabaseDescription {
     name: String,
+    /// `open`, or `loading` while a restore has closed the database to its clients.
+    mode: String,
     limits: LimitsPatch,
     reads: String,
     placement: PlacementPatch,
@@ -64,6 +66,7 @@ impl DatabaseDescription {
         let (limits, placement) = (&database.limits, &database.placement);
         DatabaseDescription {
             name: database.name.clone(),
+            mode: database.fence.mode.to_string(),
             limits: LimitsPatch {
                 memory_bytes: Some(limits.memory_bytes),
                 eviction: Some(eviction_name(limits).to_owned()),
@@ -73,6 +76,9 @@ impl DatabaseDescription {
                 request_bytes: Some(limits.request_bytes),
                 commands_per_day: Some(limits.commands_per_day),
                 allowed_ips: (limits.allowed != AllowList::default()).then(|| limits.allowed.networks()),
+                rpo_seconds: Some(limits.rpo_seconds).filter(|seconds| *seconds > 0),
+                rto_seconds: Some(limits.rto_seconds).filter(|seconds| *seconds > 0),
+                archive: limits.is_unarchived.then_some(false),
             },
             reads: database.reads.to_string(),
             placement: PlacementPatch {

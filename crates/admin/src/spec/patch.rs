@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The fields of `limits`, which may stand at the top level too.
-const LIMIT_FIELDS: [&str; 8] = [
+const LIMIT_FIELDS: [&str; 11] = [
     "memory_bytes",
     "eviction",
     "connections",
@@ -25,6 +25,9 @@ const LIMIT_FIELDS: [&str; 8] = [
     "request_bytes",
     "commands_per_day",
     "allowed_ips",
+    "rpo_seconds",
+    "rto_seconds",
+    "archive",
 ];
 
 /// The limits of a database. 0 is no limit.
@@ -56,6 +59,18 @@ pub struct LimitsPatch {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
     pub allowed_ips: Option<Vec<String>>,
+    /// The recovery point objective: the age that the last good scheduled backup may reach.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub rpo_seconds: Option<u64>,
+    /// The recovery time objective: the time that the restore test of a scheduled backup may take.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub rto_seconds: Option<u64>,
+    /// `false` leaves the database's changes out of the cluster's archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "bool")]
+    pub archive: Option<bool>,
 }
 
 impl LimitsPatch {
@@ -69,6 +84,9 @@ impl LimitsPatch {
             request_bytes: fields.count("request_bytes")?,
             commands_per_day: fields.count("commands_per_day")?,
             allowed_ips: fields.take("allowed_ips")?,
+            rpo_seconds: fields.count("rpo_seconds")?,
+            rto_seconds: fields.count("rto_seconds")?,
+            archive: fields.take("archive")?,
         };
         fields.finish().map(|()| patch)
     }

@@ -7,10 +7,12 @@ use meridian_proto::{
     exec::RefusedCommands,
 };
 use meridian_rt::clock;
-use meridian_topology::{ClusterMap, Format, NodeId, NodeState, ReplicaRole, ShardId, ShardInfo};
+use meridian_topology::{
+    ClusterMap, DatabaseMode, Format, NodeId, NodeState, ReplicaRole, ShardId, ShardInfo,
+};
 use serde::Serialize;
 
-use super::NodeStatuses;
+use super::{BackupStatus, NodeStatuses};
 
 /// The status of a cluster.
 #[derive(Debug, Serialize)]
@@ -33,6 +35,10 @@ pub struct ClusterStatus {
     pub open_processes: u64,
     /// The nodes on which the setting `drills` lets any caller inject faults.
     pub breakable: Vec<u64>,
+    /// The databases that a restore has closed to their clients.
+    pub loading: Vec<String>,
+    /// The scheduled backups.
+    pub backups: BackupStatus,
 }
 
 /// A difference from the desired state that needs an operator.
@@ -279,6 +285,8 @@ impl ClusterStatus {
         let leader = shards.iter().find(|shard| shard.id == ShardId::META.0).and_then(|meta| meta.leader);
         let review = leader.and_then(|leader| statuses.get(&NodeId(leader))?.as_ref()?.review.as_ref());
         let blockers = review.map(|review| review.blockers.iter().map(BlockerSummary::from).collect());
+        let live = map.databases.values().filter(|database| !database.dropped);
+        let loading = live.filter(|database| database.fence.mode == DatabaseMode::Loading);
         ClusterStatus {
             cluster,
             epoch,
@@ -289,6 +297,8 @@ impl ClusterStatus {
             crossslot,
             open_processes,
             breakable: Vec::new(),
+            loading: loading.map(|database| database.name.clone()).collect(),
+            backups: BackupStatus::new(map, review, clock::wall_ms()),
         }
     }
 

@@ -34,6 +34,8 @@ pub struct SavedSettings {
 struct SavedLimits {
     #[serde(skip_serializing_if = "Option::is_none")]
     allowed_ips: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    archive: Option<bool>,
     burst: u64,
     commands_per_day: u64,
     commands_per_second: u64,
@@ -41,6 +43,10 @@ struct SavedLimits {
     eviction: String,
     memory_bytes: u64,
     request_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rpo_seconds: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rto_seconds: Option<u64>,
     #[serde(flatten)]
     unknown: BTreeMap<String, Value>,
 }
@@ -98,6 +104,9 @@ impl SavedSettings {
                 eviction: eviction.to_owned(),
                 memory_bytes: limits.memory_bytes,
                 request_bytes: limits.request_bytes,
+                rpo_seconds: Some(limits.rpo_seconds).filter(|seconds| *seconds > 0),
+                rto_seconds: Some(limits.rto_seconds).filter(|seconds| *seconds > 0),
+                archive: limits.is_unarchived.then_some(false),
                 unknown: BTreeMap::new(),
             },
             name: database.name.clone(),
@@ -151,6 +160,9 @@ impl SavedSettings {
                 eviction,
                 memory_bytes: limits.memory_bytes,
                 request_bytes: limits.request_bytes,
+                rpo_seconds: limits.rpo_seconds.unwrap_or(0),
+                rto_seconds: limits.rto_seconds.unwrap_or(0),
+                is_unarchived: limits.archive == Some(false),
             },
             placement: Placement {
                 home: placement.home.as_ref().filter(|home| !home.is_empty()).map(region),
@@ -211,6 +223,9 @@ mod tests {
             eviction: String::new(),
             memory_bytes: u64::MAX,
             request_bytes: 6,
+            rpo_seconds: 7,
+            rto_seconds: 8,
+            is_unarchived: true,
         };
         database.placement = Placement {
             home: Some(Region("fra".into())),

@@ -5,13 +5,42 @@ use meridian_topology::{DEFAULT_USER, DatabaseId};
 use super::{Restore, write::count_keys};
 use crate::{BackupError, SavedDatabase, verify};
 
+/// What a restore does with the keys that its database has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ExistingKeys {
+    /// The database must be empty.
+    #[default]
+    Refuse,
+    /// Restored keys replace those of the same names.
+    Replace,
+    /// Only keys whose names are free are restored.
+    Keep,
+    /// The database is closed to clients, emptied, filled, and then opened.
+    Rewind,
+}
+
+impl ExistingKeys {
+    /// The advice after a restore that has failed half way.
+    pub(super) fn remedy(self) -> &'static str {
+        match self {
+            ExistingKeys::Refuse | ExistingKeys::Replace => {
+                "the database may be partly restored: repeat the command with --replace"
+            }
+            ExistingKeys::Keep => "the database may be partly restored: repeat the command",
+            ExistingKeys::Rewind => "the database may answer LOADING until you repeat the command",
+        }
+    }
+}
+
 /// The options of a restore.
 #[derive(Clone, Debug, Default)]
 pub struct RestoreOptions {
     /// Restores the backup's only database under this name, and without its users.
     pub rename_to: Option<String>,
-    /// Allows databases that have keys. Keys of the backup replace those of the same names.
-    pub replace: bool,
+    /// How the keys of an existing database are treated.
+    pub existing: ExistingKeys,
+    /// Restores only the keys that match this pattern of `SCAN`. Not for [`ExistingKeys::Rewind`].
+    pub pattern: Option<Vec<u8>>,
     /// Adds the saved users to databases that exist, although they may have been revoked since.
     pub users: bool,
     /// Skips the verification of the files.
@@ -32,27 +61,47 @@ pub struct RestoreTask {
     /// Its name in the cluster.
     pub(super) name: String,
     pub(super) with_users: bool,
+    pub(super) existing: ExistingKeys,
+    pub(super) pattern: Option<Vec<u8>>,
 }
 
 impl Restore<'_> {
     /// Checks that every database can be restored, and returns a task for each.
     ///
     /// # Errors
-    /// If settings or a name are invalid, a database has keys that may not be replaced, or a file is damaged.
+    /// If settings or a name are invalid, a database has keys that may not be replaced, or a file or the archive is damaged.
     pub async fn plan(&mut self, options: &RestoreOptions) -> Result<Vec<RestoreTask>, BackupError> {
         let backup = self.backup;
         if options.rename_to.is_some() && backup.manifest.databases.len() != 1 {
             return Err(BackupError::Invalid("only one database can be renamed".to_owned()));
         }
+        if options.existing == ExistingKeys::Rewind && (options.pattern.is_some() || options.unchecked) {
+            return Err(BackupError::Invalid("a rewind restores all keys, and checks them first".to_owned()));
+        }
         let mut tasks = Vec::new();
         for saved in &backup.manifest.databases {
-            saved.settings.validate()?;
             let name = options.name_of(saved);
-            let is_new = self.check_target(name, options.replace).await?;
+            if options.users && self.point.is_some() && self.has_database(saved) {
+                return Err(BackupError::Invalid(format!(
+                    "the cluster has the database \"{name}\", whose users are newer than the archive's: leave out --users"
+                )));
+            }
+            let is_new = self.check_target(name, options.existing).await?;
             let with_users = options.rename_to.is_none() && (options.users || is_new);
-            tasks.push(RestoreTask { saved: saved.clone(), name: name.to_owned(), with_users });
+            let saved = match &self.point {
+                Some(point) => point.described(self.store).await?,
+                None => {
+                    SavedDatabase { users: self.store.users(&backup.name, saved).await?, ..saved.clone() }
+                }
+            };
+            saved.settings.validate()?;
+            let (existing, pattern) = (options.existing, options.pattern.clone());
+            tasks.push(RestoreTask { saved, name: name.to_owned(), with_users, existing, pattern });
         }
-        if !options.unchecked {
+        if let Some(point) = self.point.as_mut().filter(|_| !options.unchecked) {
+            let checked = Box::pin(point.check(self.store, &mut self.throttle)).await;
+            checked.map_err(|error| BackupError::NothingRestored(Box::new(error)))?;
+        } else if !options.unchecked {
             let damage = verify(self.store, backup, &mut self.throttle).await?;
             let mut files = backup.manifest.databases.iter().zip(damage);
             if let Some(damaged) =
@@ -64,24 +113,37 @@ impl Restore<'_> {
         Ok(tasks)
     }
 
+    /// Whether the cluster has the very database that was saved, and not only one of its name.
+    fn has_database(&self, saved: &SavedDatabase) -> bool {
+        let map = self.cluster.router.map();
+        self.backup.manifest.cluster == map.cluster.to_string()
+            && map.database_named(&saved.name).is_some_and(|(id, _)| Some(id.0) == saved.id)
+    }
+
     /// Checks that the database `name` may be written. Returns whether it is new to the cluster, so that none of its saved
     /// users can have been revoked here.
-    async fn check_target(&self, name: &str, replace: bool) -> Result<bool, BackupError> {
-        let map = self.cluster.router.map();
+    async fn check_target(&self, name: &str, existing: ExistingKeys) -> Result<bool, BackupError> {
+        let (map, may_have_keys) = (self.cluster.router.map(), existing != ExistingKeys::Refuse);
         let Some((id, database)) = map.database_named(name) else {
             let checked = map.check_new_database(name, std::iter::empty());
             return checked.map(|()| true).map_err(|error| BackupError::Invalid(error.to_string()));
         };
+        if !database.fence.is_open() {
+            return match existing {
+                ExistingKeys::Rewind => Ok(false),
+                _ => Err(BackupError::Closed { database: name.to_owned() }),
+            };
+        }
         let (lost, kept): (Vec<_>, Vec<_>) =
             database.slots.shards().into_iter().partition(|shard| map.is_abandoned(*shard));
         if !lost.is_empty() {
-            if !kept.is_empty() && !replace {
+            if !kept.is_empty() && !may_have_keys {
                 return Err(BackupError::PartlyLost { database: name.to_owned() });
             }
             return Ok(false);
         }
         let keys = count_keys(&self.cluster.router, id).await?;
-        if keys > 0 && !replace {
+        if keys > 0 && !may_have_keys {
             return Err(BackupError::NotEmpty { database: name.to_owned(), keys });
         }
         // Every cluster has `default`. In another cluster it counts as new until it gets keys or users.

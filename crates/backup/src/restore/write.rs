@@ -1,6 +1,6 @@
 //! Writes keys into a database, through the logs of its shards.
 //!
-//! Every key replaces the one of its name, so a batch with an unknown outcome can be retried. A large key is built piece by
+//! Every key replaces the one of its name, or yields to it, so a batch with an unknown outcome can be retried. A large key is built piece by
 //! piece under a staging name in its slot, and renamed when it is complete. Pieces are not idempotent, and are retried only if
 //! they were not applied.
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use meridian_command::{
     EngineCommand, Protocol, ReplyError,
-    wire::{Head, Replies, encode},
+    wire::{Head, Replies, encode, fenced},
 };
 use meridian_engine::RdbItem;
 use meridian_router::{AllShardsCall, Link, Router, ShardCall};
@@ -43,6 +43,8 @@ pub struct RestoreCounts {
     pub keys: u64,
     /// Keys that were skipped because they had expired.
     pub expired: u64,
+    /// Keys that were skipped because the database has keys of their names.
+    pub kept: u64,
     /// Function libraries that were loaded.
     pub libraries: u64,
 }
@@ -51,9 +53,14 @@ pub struct RestoreCounts {
 pub(super) struct KeyWriter<'r> {
     router: &'r Arc<Router>,
     database: DatabaseId,
+    /// Whether existing keys and libraries are replaced, or kept.
+    replaces: bool,
+    /// The fencing token, if the database is closed to clients.
+    token: Option<u64>,
     db_index: u8,
     batches: BTreeMap<KeyRoute, KeyBatch>,
-    in_flight: FuturesUnordered<BoxFuture<'r, Result<(), BackupError>>>,
+    /// Each batch returns its counts of written and kept keys.
+    in_flight: FuturesUnordered<BoxFuture<'r, Result<(u64, u64), BackupError>>>,
     /// The large key that is being built.
     staged: Option<StagedKey>,
     pub(super) counts: RestoreCounts,
@@ -111,10 +118,12 @@ impl ShardRetry {
 }
 
 impl<'r> KeyWriter<'r> {
-    pub(super) fn new(router: &'r Arc<Router>, database: DatabaseId) -> KeyWriter<'r> {
+    pub(super) fn new(router: &'r Arc<Router>, database: DatabaseId, replaces: bool) -> KeyWriter<'r> {
         KeyWriter {
             router,
             database,
+            replaces,
+            token: None,
             db_index: 0,
             batches: BTreeMap::new(),
             in_flight: FuturesUnordered::new(),
@@ -158,10 +167,10 @@ impl<'r> KeyWriter<'r> {
                     self.batches.entry(route).or_insert(KeyBatch { link, call, keys: Vec::new(), bytes: 0 });
                 let time = expires_at.unwrap_or(0).to_string();
                 let args: [&[u8]; 5] = [&key, time.as_bytes(), &payload, b"ABSTTL", b"REPLACE"];
-                batch.call.push(head(EngineCommand::Restore, self.db_index), args.into_iter());
+                let args = &args[..args.len() - usize::from(!self.replaces)];
+                batch.call.push(head(EngineCommand::Restore, self.db_index), args.iter().copied());
                 batch.bytes += key.len() + payload.len();
                 batch.keys.push(key);
-                self.counts.keys += 1;
                 if batch.bytes >= BATCH_BYTES || batch.keys.len() >= BATCH_KEYS {
                     self.send(route).await?;
                 }
@@ -178,8 +187,29 @@ impl<'r> KeyWriter<'r> {
         while let Some(route) = self.batches.keys().next().copied() {
             self.send(route).await?;
         }
-        while let Some(written) = self.in_flight.next().await {
-            written?;
+        self.wait_for_fewer_than(1).await
+    }
+
+    async fn wait_for_fewer_than(&mut self, batches: usize) -> Result<(), BackupError> {
+        while self.in_flight.len() >= batches
+            && let Some((written, kept)) = self.in_flight.next().await.transpose()?
+        {
+            self.counts.keys += written;
+            self.counts.kept += kept;
+        }
+        Ok(())
+    }
+
+    /// Deletes all keys and function libraries of a database that was closed with `token`, which all later writes pass.
+    ///
+    /// # Errors
+    /// As [`KeyWriter::write`].
+    pub(super) async fn empty(&mut self, token: u64) -> Result<(), BackupError> {
+        self.token = Some(token);
+        for command in [EngineCommand::Flushall, EngineCommand::FunctionFlush] {
+            if let Some(error) = self.call_all(command, &[b"ASYNC"]).await?.pop() {
+                return Err(BackupError::Shard(format!("the database was not emptied: {error}")));
+            }
         }
         Ok(())
     }
@@ -202,12 +232,17 @@ impl<'r> KeyWriter<'r> {
             }
             None => record(EngineCommand::Persist, self.db_index, &[&staged.name]),
         };
-        let both = [expiry, record(EngineCommand::Rename, self.db_index, &[&staged.name, key])].concat();
-        let reply = self.execute_once(key, EngineCommand::ExecuteAll, &[b"", &both]).await?;
-        if !reply.ends_with(b"+OK\r\n") {
+        let rename = if self.replaces { EngineCommand::Rename } else { EngineCommand::Renamenx };
+        let rename = record(rename, self.db_index, &[&staged.name, key]);
+        let all = [expiry, rename, record(EngineCommand::Unlink, self.db_index, &[&staged.name])].concat();
+        let reply = self.execute_once(key, EngineCommand::ExecuteAll, &[b"", &all]).await?;
+        if reply.ends_with(b"+OK\r\n:0\r\n") || reply.ends_with(b":1\r\n:0\r\n") {
+            self.counts.keys += 1;
+        } else if reply.ends_with(b":0\r\n:1\r\n") {
+            self.counts.kept += 1;
+        } else {
             return Err(key_failed(key, "its pieces were removed meanwhile"));
         }
-        self.counts.keys += 1;
         Ok(())
     }
 
@@ -222,6 +257,13 @@ impl<'r> KeyWriter<'r> {
         ShardCall::new(self.database).for_client(CLIENT_ID).planned_at(route.slot_version)
     }
 
+    fn with_token(&self, call: ShardCall) -> ShardCall {
+        match self.token {
+            Some(token) => call.fenced(token),
+            None => call,
+        }
+    }
+
     /// Executes one command at most once, on the shard of `key`, and returns its reply.
     async fn execute_once(
         &self,
@@ -234,7 +276,7 @@ impl<'r> KeyWriter<'r> {
             let (link, route) = self.route(key)?;
             let mut call = self.call_on(route);
             call.push(head(command, self.db_index), args.iter().copied());
-            match self.router.execute(&link, call.logged(true)).await {
+            match self.router.execute(&link, self.with_token(call.logged(true))).await {
                 Ok(replies) => {
                     let reply = replies.first().map_err(|error| key_failed(key, &error.text()))?;
                     return error_text(reply)
@@ -248,16 +290,30 @@ impl<'r> KeyWriter<'r> {
 
     async fn send(&mut self, route: KeyRoute) -> Result<(), BackupError> {
         let Some(batch) = self.batches.remove(&route) else { return Ok(()) };
-        while self.in_flight.len() >= BATCHES_IN_FLIGHT {
-            self.in_flight.next().await.transpose()?;
-        }
-        self.in_flight.push(Box::pin(write_batch(self.router, batch)));
+        self.wait_for_fewer_than(BATCHES_IN_FLIGHT).await?;
+        self.in_flight.push(Box::pin(write_batch(
+            self.router,
+            KeyBatch { call: self.with_token(batch.call), ..batch },
+        )));
         Ok(())
     }
 
     /// Loads a function library on all shards.
     async fn load_library(&mut self, code: &[u8]) -> Result<(), BackupError> {
-        let record = Bytes::from(record(EngineCommand::FunctionLoad, 0, &[b"REPLACE", code]));
+        let args = [b"REPLACE", code];
+        let errors = self.call_all(EngineCommand::FunctionLoad, &args[usize::from(!self.replaces)..]).await?;
+        if let Some(error) = errors.iter().find(|error| self.replaces || !error.ends_with(" already exists"))
+        {
+            return Err(BackupError::Library(error.clone()));
+        }
+        self.counts.libraries += u64::from(errors.is_empty());
+        Ok(())
+    }
+
+    /// Executes an idempotent command on all shards, and returns the errors among their replies.
+    async fn call_all(&self, command: EngineCommand, args: &[&[u8]]) -> Result<Vec<String>, BackupError> {
+        let record = record(command, 0, args);
+        let record = Bytes::from(self.token.map(|token| fenced(token, &record)).unwrap_or(record));
         let mut retry = ShardRetry::new();
         let frames = loop {
             let (database, commands) = (self.database, record.clone());
@@ -267,11 +323,7 @@ impl<'r> KeyWriter<'r> {
                 Err(error) => retry.wait(&error).await?,
             }
         };
-        if let Some(error) = frames.iter().flat_map(|frames| Replies::new(frames)).find_map(error_text) {
-            return Err(BackupError::Library(error));
-        }
-        self.counts.libraries += 1;
-        Ok(())
+        Ok(frames.iter().flat_map(|frames| Replies::new(frames)).filter_map(error_text).collect())
     }
 }
 
@@ -299,8 +351,8 @@ pub(super) async fn count_keys(router: &Router, database: DatabaseId) -> Result<
     Ok(keys)
 }
 
-/// Retries a batch until its shard replies.
-async fn write_batch(router: &Router, batch: KeyBatch) -> Result<(), BackupError> {
+/// Retries a batch until its shard replies. Returns the numbers of keys that were written, and that existed.
+async fn write_batch(router: &Router, batch: KeyBatch) -> Result<(u64, u64), BackupError> {
     let mut retry = ShardRetry::new();
     let replies = loop {
         match router.execute(&batch.link, batch.call.clone()).await {
@@ -308,12 +360,15 @@ async fn write_batch(router: &Router, batch: KeyBatch) -> Result<(), BackupError
             Err(error) => retry.wait(&error).await?,
         }
     };
-    let rejected = batch
-        .keys
-        .iter()
-        .zip(replies.iter())
-        .find_map(|(key, reply)| Some(key_failed(key, &error_text(reply)?)));
-    rejected.map_or(Ok(()), Err)
+    let (mut written, mut kept) = (0, 0);
+    for (key, reply) in batch.keys.iter().zip(replies.iter()) {
+        match error_text(reply) {
+            None => written += 1,
+            Some(error) if error == ReplyError::BUSY_KEY.text() => kept += 1,
+            Some(error) => return Err(key_failed(key, &error)),
+        }
+    }
+    Ok((written, kept))
 }
 
 fn head(command: EngineCommand, db_index: u8) -> Head {

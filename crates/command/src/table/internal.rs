@@ -36,6 +36,9 @@ pub(super) const CHECK: Row = Row::internal("CHECK", Exactly(2)).since_format(5)
 /// Records the result of consistency checks: `verdict`, the engine's `Verdict`. Proposed by the leader.
 pub(super) const VERDICT: Row = Row::internal("VERDICT", Exactly(2)).since_format(5);
 
+/// Changes the state of the shard's archive: `order`, the engine's `ArchiveOrder`. Proposed by the leader.
+pub(super) const ARCHIVE: Row = Row::internal("ARCHIVE", Exactly(2)).since_format(5);
+
 /// Performs one step of a slot migration: `order`, the engine's `MigrationOrder`. Proposed by the leader.
 pub(super) const MOVE_SLOTS: Row = Row::internal("MOVE-SLOTS", Exactly(2));
 
@@ -51,6 +54,14 @@ pub(super) const WHERE_SLOTS: Row = Row::read("WHERE-SLOTS", Server, Exactly(1))
 /// milliseconds`, each a u64 (little endian). Fails if the shard's slots have changed since `version`. A duration of 0
 /// releases the hold.
 pub(super) const HOLD_SLOTS: Row = Row::internal("HOLD-SLOTS", Exactly(4));
+
+/// Sets the database's fence, unless it has one with a higher token: `fence`, in the engine's encoding. Proposed by the
+/// leader.
+pub(super) const SET_FENCE: Row = Row::internal("SET-FENCE", Exactly(2)).since_format(5);
+
+/// Executes a record in a database that is closed to clients, if its fence has this token: `token record`. The token
+/// is a u64 (little endian).
+pub(super) const EXECUTE_FENCED: Row = Row::internal("EXECUTE-FENCED", Exactly(3)).since_format(5);
 
 /// Adds a piece of a large value to a staging key, which expires unless it is renamed: `key payload length`. `length`
 /// is the reply to the previous piece, or 0. Replies with the number of elements that the key holds. Sent by `meridian

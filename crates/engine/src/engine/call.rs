@@ -52,6 +52,7 @@ pub(super) fn execute(
     tell(&writer.take_script_report(), start, replies);
     writer.chain().add_reply(&replies[start + 4..]);
     writer.key_watch().waiters.may_park = None;
+    writer.end_group();
 }
 
 /// Inserts the report of scripts' ACL denials before the reply whose length prefix is at `start`.
@@ -100,6 +101,7 @@ fn handle(
         }
         Handler::Write(write) | Handler::ReadOrBlock(_, write) => write(writer, args, reply),
     };
+    writer.end_command(command, args, answered.is_ok());
     writer.count_change();
     answered?;
     serve::park(writer, call, reply);
@@ -180,6 +182,12 @@ pub(crate) fn bounded(
     }
 }
 
+/// Number of words in a command's name.
+#[inline]
+pub(crate) fn name_words(command: EngineCommand) -> usize {
+    NAME_WORDS[usize::from(command.id())]
+}
+
 /// Number of words in each command's name, indexed by command number.
 const NAME_WORDS: [usize; NAME_WORDS_COUNT] = {
     let mut words = [1; NAME_WORDS_COUNT];
@@ -219,7 +227,7 @@ fn check(call: &Call<'_>) -> Result<(), ReplyError> {
         return Err(ReplyError::DB_OUT_OF_RANGE);
     }
     let spec = call.head.command.spec();
-    if !spec.arity.admits(call.args().len() + NAME_WORDS[usize::from(call.head.command.id())]) {
+    if !spec.arity.admits(call.args().len() + name_words(call.head.command)) {
         return Err(ReplyError::wrong_arity(spec));
     }
     Ok(())

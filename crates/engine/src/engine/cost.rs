@@ -73,6 +73,9 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> ExpectedCos
         EngineCommand::ExecuteOnce => {
             return call.args().get(2).map_or(ExpectedCost::Short, |one| most(local, reader, one));
         }
+        EngineCommand::ExecuteFenced => {
+            return call.args().get(1).map_or(ExpectedCost::Short, |one| most(local, reader, one));
+        }
         // The cost grows with the product of the two lengths.
         EngineCommand::Lcs => true,
         EngineCommand::MoveSlots => call.args().iter().any(|order| {
@@ -96,7 +99,8 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> ExpectedCos
 
 /// Whether the command's running time grows with the stored data.
 fn grows(command: EngineCommand) -> bool {
-    matches!(command, EngineCommand::MoveSlots | EngineCommand::RestorePiece) || command.spec().grows()
+    use EngineCommand as C;
+    matches!(command, C::MoveSlots | C::RestorePiece | C::ExecuteFenced) || command.spec().grows()
 }
 
 #[cfg(test)]

@@ -18,8 +18,12 @@ use crate::{
 pub struct ExportHandle {
     /// The export's number, by which [`Engine::copied`] finds it.
     pub number: u64,
+    /// The index of the last entry that the export reflects.
+    pub index: u64,
     /// The shard's time when the export began, in Unix milliseconds. Data that had expired by then is omitted.
     pub time_ms: u64,
+    /// See [`ArchiveState::timeline_of`](crate::ArchiveState::timeline_of).
+    pub timeline: u64,
     /// The source code of the database's function libraries.
     pub libraries: Vec<Vec<u8>>,
     /// The lowest RDB version that can represent the database's keys.
@@ -36,7 +40,8 @@ pub struct ExportChunk {
     export: Option<rdb::LargeKeyExport>,
 }
 
-/// The export cannot continue, because the replica's state has been replaced since it began.
+/// The export cannot continue, because the replica's state has been replaced since it began, or the export has
+/// exceeded its [limit](Engine::limit_copy).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the copy is no longer under way")]
 pub struct ExportLost;
@@ -79,8 +84,8 @@ impl ExportChunk {
 
 impl Engine {
     /// Begins to export the current contents of these slots of a database. Returns `None` if this shard would not
-    /// serve commands for them that were planned with `slot_version`. `number` identifies the export, and must not
-    /// have been used by this or an earlier engine of the replica.
+    /// serve commands for them that were planned with `slot_version`, or if the database is closed. `number`
+    /// identifies the export, and must not have been used by this or an earlier engine of the replica.
     pub fn begin_copy(
         &mut self,
         database: DatabaseId,
@@ -93,7 +98,7 @@ impl Engine {
             home.refusal(FORMAT_OF_OWNERSHIP, slot_version, &[]).is_some()
                 || slots.iter().any(|slot| home.lacks(*slot))
         });
-        if is_refused {
+        if is_refused || !self.fence(database).is_open() {
             return None;
         }
         let known = self.store.shared.scripts.of(database.0);
@@ -102,10 +107,20 @@ impl Engine {
         let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
         is_begun.then_some(ExportHandle {
             number,
+            index: self.index,
+            timeline: self.archive().timeline_of(database),
             time_ms: self.time_ms,
             libraries,
             rdb_version: self.rdb_version(database),
         })
+    }
+
+    /// Ends an export as soon as it retains more than `bytes` for keys that were written ahead of its reader. Large
+    /// values and flushed databases do not count: they are shared with the export, not copied.
+    pub fn limit_copy(&mut self, copying: &ExportHandle, bytes: usize) {
+        if let Some(walk) = self.store.shared.walks.get(copying.number) {
+            walk.retained_bytes_max = bytes;
+        }
     }
 
     /// Begins to export the current keys of a database, including those in slots that this shard does not serve.
@@ -114,6 +129,8 @@ impl Engine {
         let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
         is_begun.then_some(ExportHandle {
             number,
+            index: self.index,
+            timeline: 0,
             time_ms: self.time_ms,
             libraries: Vec::new(),
             rdb_version: self.rdb_version(database),
@@ -134,8 +151,14 @@ impl Engine {
         number: u64,
         detail: BTreeSet<(DatabaseId, u16)>,
     ) -> Option<(ExportHandle, Digest)> {
-        let copying =
-            ExportHandle { number, time_ms: self.time_ms, libraries: Vec::new(), rdb_version: rdb::VERSION };
+        let copying = ExportHandle {
+            number,
+            index: self.index,
+            timeline: 0,
+            time_ms: self.time_ms,
+            libraries: Vec::new(),
+            rdb_version: rdb::VERSION,
+        };
         let is_begun = self.store.shared.walks.begin(number, Walk::of_keys());
         is_begun.then(|| (copying, Digest::begin(&self.store, &self.sessions, self.time_ms, detail)))
     }

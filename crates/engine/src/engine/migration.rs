@@ -1,6 +1,6 @@
-//! Answers leaders' queries about slot migrations.
+//! Answers leaders' queries about slot migrations, and about the fences that migrate with slots.
 
-use meridian_topology::{DatabaseId, Slot, SlotOwner, SlotRange};
+use meridian_topology::{DatabaseId, Fence, Slot, SlotOwner, SlotRange};
 
 use super::{Engine, redirect};
 use crate::{
@@ -138,6 +138,20 @@ impl Engine {
             Some(database) => database.home.is_served() && database.home.changed.max(1) >= version,
             None => version <= 1,
         }
+    }
+
+    /// The fence that this shard enforces on a database.
+    pub fn fence(&self, database: DatabaseId) -> Fence {
+        self.store.databases.get(&database.0).map(|database| database.fence).unwrap_or_default()
+    }
+
+    /// Like [`Engine::fence`], but `None` unless this shard serves all of `slots`. Otherwise they may be on their way
+    /// to another shard, with an earlier fence.
+    pub fn fence_of_slots(&self, database: DatabaseId, slots: &[SlotRange]) -> Option<Fence> {
+        let known = self.store.databases.get(&database.0);
+        let absent = known.map(|database| database.home.absent()).unwrap_or_default();
+        let lacks_some = absent.iter().any(|(run, _)| slots.iter().any(|wanted| run.overlaps(wanted)));
+        (!lacks_some).then(|| self.fence(database))
     }
 
     /// Whether this shard serves a slot of a database, according to its log.

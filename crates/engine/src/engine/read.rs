@@ -7,13 +7,14 @@ use meridian_topology::DatabaseId;
 
 use super::{
     Engine,
-    call::{answer_read, tell},
+    call::{answer_read, framed, tell},
     keys_of, redirect,
 };
 use crate::{
     budget::{Allowance, Meter, Spent},
     effect::Effect,
     entry::FORMAT_OF_OWNERSHIP,
+    fence,
     keyspace::{Reader, prefetch_keys},
     migration::Home,
     random::Random,
@@ -26,6 +27,8 @@ pub struct ReadOutcome {
     pub effects: Vec<Effect>,
     /// Whether a script was killed through [`RunningScripts`](crate::RunningScripts). Its reply reports that.
     pub killed: bool,
+    /// Whether the database is closed to clients. The replies report that.
+    pub is_closed: bool,
 }
 
 /// The budget of a batch of reads.
@@ -121,6 +124,7 @@ impl Engine {
         if database.is_some_and(|database| is_away(&database.home)) {
             return Err(ReadError::Moved);
         }
+        let fence = database.map(|database| database.fence).unwrap_or_default();
         let limits = self.store.shared.limits(database);
         let meter = Meter::new(limits.within(mode.allowance), None);
         let mut reader =
@@ -144,6 +148,11 @@ impl Engine {
             }
             rest = &rest[call.bytes.len()..];
             reader.expect_key(located.next_if(|(key, _)| key.as_ptr() <= rest.as_ptr()));
+            if let Some(error) = fence::refusal(fence, None, &call) {
+                framed(&meter, &call, replies, |_| Err(error));
+                meter.take();
+                continue;
+            }
             let start = replies.len();
             if !answer_read(&mut reader, &call, false, replies) {
                 return Err(ReadError::NotARead);
@@ -164,6 +173,10 @@ impl Engine {
         if let Some(observed) = observed {
             observed.end();
         }
-        Ok(ReadOutcome { effects: reader.take_misses(), killed: reader.was_killed() })
+        Ok(ReadOutcome {
+            effects: reader.take_misses(),
+            killed: reader.was_killed(),
+            is_closed: !fence.is_open(),
+        })
     }
 }

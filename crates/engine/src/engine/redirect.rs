@@ -4,26 +4,39 @@
 use meridian_command::{EngineCommand, wire};
 use meridian_topology::{DatabaseId, ShardId, SlotOwner};
 
-use crate::{entry::FORMAT_OF_OWNERSHIP, migration::Home};
+use crate::{
+    entry::{FORMAT_OF_OWNERSHIP, SectionHead},
+    migration::Home,
+};
 
 /// First byte of a redirect. No reply to a client begins with it.
 const MARK: u8 = 3;
 
 /// Whether commands must run on the shard that serves their database's slots, and so can be redirected. Other commands
-/// address this shard itself: its blocked clients, migrations and settings. The shard's settings belong to the default
+/// address this shard itself: its blocked clients, migrations, fences and settings. The shard's settings belong to the default
 /// database while that has slots here, and stay with the shard after it has migrated away.
 pub(super) fn is_bound(format: u8, database: u32, home: &Home, commands: &[u8]) -> bool {
     use EngineCommand as C;
     let has_settings = database == DatabaseId::DEFAULT.0 && home.is_gone();
     let of_shard = |command: EngineCommand| match command {
         C::CancelWaiter | C::RenewWaiters | C::EndWaiters => true,
-        C::MoveSlots | C::WhereSlots | C::HoldSlots | C::Throttle | C::Check | C::Verdict => true,
+        C::SetFence => true,
+        C::MoveSlots | C::WhereSlots | C::HoldSlots | C::Throttle | C::Check | C::Verdict | C::Archive => {
+            true
+        }
         C::Setting | C::Settings => has_settings,
         _ => false,
     };
     let mut commands = wire::commands(commands);
     // Older formats decide by the first command alone.
     !(commands.next().is_some_and(of_shard) && (format < FORMAT_OF_OWNERSHIP || commands.all(of_shard)))
+}
+
+/// Where to redirect the commands of a section; `None` if they run here.
+#[inline]
+pub(super) fn target(format: u8, head: &SectionHead, home: &Home, commands: &[u8]) -> Option<SlotOwner> {
+    home.refusal(format, head.slot_version, commands)
+        .filter(|_| is_bound(format, head.database.0, home, commands))
 }
 
 /// Appends the redirect for one command, with its length prefix.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use meridian_command::{
     ReplyError,
-    wire::{Records, Unreadable, deferred},
+    wire::{self, Record as Call, Records, Unreadable, deferred},
 };
 use smallvec::SmallVec;
 
@@ -15,6 +15,8 @@ use super::{
 use crate::{
     budget::{CommandLimits, Meter, Spent, throttle::passes},
     entry::{CorruptEntry, FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY, SectionHead},
+    family::transactions::exec,
+    fence,
     key_watch::Origin,
     keyspace::{Database, StoreContext, Writer},
     random::Random,
@@ -135,10 +137,7 @@ impl Engine {
         let is_throttled = shared.throttle.is_throttled(id);
         let (account, mut reply_bytes) = (&mut run.databases[account], 0);
         let mut writer = Writer::new(database, shared, &run.random, &run.meter, self.time_ms);
-        let home = writer.home();
-        let elsewhere = home
-            .refusal(format, head.slot_version, commands)
-            .filter(|_| !defers && redirect::is_bound(format, id, home, commands));
+        let elsewhere = redirect::target(format, head, writer.home(), commands).filter(|_| !defers);
         let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(head.database, true));
         let mut count = 0_u32;
         for call in Records::new(commands) {
@@ -147,29 +146,32 @@ impl Engine {
             if count <= remembered {
                 continue;
             }
+            let unfenced = wire::unfenced(&call);
+            let (token, call) = unfenced.as_ref().map_or((None, &call), |(token, call)| (Some(*token), call));
             let origin =
                 Origin { session: head.session, sequence: head.first_sequence + u64::from(count - 1) };
             writer.done_by(origin);
             let is_crowded = is_throttled || run.work > limits.work;
             defers |= may_defer
                 && elsewhere.is_none()
-                && (account.spent.fills_batch(&limits) || is_crowded && !passes(&call));
+                && (account.spent.fills_batch(&limits) || is_crowded && !passes(call));
             if defers {
                 deferred::put(replies, 1);
                 continue;
             }
             if let Some(place) = elsewhere {
                 redirect::put(place, replies);
-            } else if refuses(&writer, &call) {
-                framed(&run.meter, &call, replies, |_| Err(ReplyError::OUT_OF_MEMORY));
+            } else if let Some(error) = refusal(&mut writer, token, call) {
+                framed(&run.meter, call, replies, |_| Err(error));
             } else {
                 let start = replies.len() + 4;
                 if format >= FORMAT_OF_CONSISTENCY {
                     run.random.begin(run.seed, run.position);
                     run.position += 1;
                 }
-                execute(&mut writer, &call, Some(origin).filter(|_| head.session != 0), replies);
-                observed.iter_mut().for_each(|observed| observed.executed(&call, &replies[start..]));
+                let parks_as = Some(origin).filter(|_| head.session != 0 && token.is_none());
+                execute_and_enforce(&mut writer, call, parks_as, replies, late);
+                observed.iter_mut().for_each(|observed| observed.executed(call, &replies[start..]));
             }
             let mut spent = run.meter.take();
             reply_bytes += spent.replied;
@@ -194,6 +196,32 @@ impl Engine {
             self.store.shared.throttle.note_section(head, defers, reply_bytes);
         }
         Ok(())
+    }
+}
+
+/// The error for a command that the database's fence or its full memory keeps from running.
+#[inline]
+fn refusal(writer: &mut Writer<'_>, token: Option<u64>, call: &Call<'_>) -> Option<ReplyError> {
+    if let Some(error) = fence::refusal(writer.fence(), token, call) {
+        exec::end_watches_of(writer, call);
+        return Some(error);
+    }
+    if refuses(writer, call) { Some(ReplyError::OUT_OF_MEMORY) } else { None }
+}
+
+/// Executes a command. If that closes the database, its blocked clients get `LOADING`.
+#[inline]
+fn execute_and_enforce(
+    writer: &mut Writer<'_>,
+    call: &Call<'_>,
+    origin: Option<Origin>,
+    replies: &mut Vec<u8>,
+    late: &mut Vec<LateReply>,
+) {
+    let was_open = writer.fence().is_open();
+    execute(writer, call, origin, replies);
+    if was_open && !writer.fence().is_open() {
+        serve::refuse_all(writer, &ReplyError::LOADING, late);
     }
 }
 

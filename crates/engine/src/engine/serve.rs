@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use meridian_command::{
-    ReplyWriter,
-    wire::{self, Record as Call, Records},
+    ReplyError, ReplyWriter,
+    wire::{self, Record as Call, Records, Replies},
 };
 use meridian_topology::slot_of;
 
@@ -91,6 +91,21 @@ pub(super) fn all(store: &mut Store, run: &EntryRun, time_ms: u64, late: &mut Ve
         run.enter(database, &store.shared);
         ready(&mut Writer::new(database, &mut store.shared, &run.random, &run.meter, time_ms), late);
         run.meter.take();
+    }
+}
+
+/// Answers all blocked clients of the writer's database with an error.
+pub(super) fn refuse_all(writer: &mut Writer<'_>, error: &ReplyError, late: &mut Vec<LateReply>) {
+    let (mut line, mut reply) = (Vec::new(), Vec::new());
+    error.write(&mut line);
+    Replies::put(&mut reply, &line);
+    let (database, now_ms, reply) = (writer.database(), writer.time_ms(), Bytes::from(reply));
+    let waiters = &mut writer.key_watch().waiters;
+    let blocked = waiters.iter().filter(|waiter| waiter.database == database);
+    for origin in blocked.map(|waiter| waiter.origin).collect::<Vec<_>>() {
+        waiters.cancel(origin);
+        waiters.answered(origin, reply.clone(), now_ms);
+        late.push(LateReply { session: origin.session, sequence: origin.sequence, reply: reply.clone() });
     }
 }
 

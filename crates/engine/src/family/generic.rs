@@ -6,6 +6,7 @@ pub(crate) mod expire;
 pub(crate) mod key;
 pub(crate) mod memory;
 pub(crate) mod object;
+mod piece;
 pub(crate) mod rename;
 pub(crate) mod scan;
 pub(crate) mod slot;

@@ -6,6 +6,7 @@ pub(crate) mod increment;
 mod options;
 pub(crate) mod random;
 pub(crate) mod read;
+pub(crate) mod record;
 pub(crate) mod scan;
 pub(crate) mod write;
 

@@ -1,5 +1,5 @@
 //! Handlers of internal commands, which only the cluster itself sends: SETTING, SETTINGS, EVICT, MEMORY-FULL,
-//! THROTTLE, CHECK, VERDICT.
+//! THROTTLE, CHECK, VERDICT, ARCHIVE.
 
 use meridian_command::{
     Args, ReplyError, ReplyWriter,
@@ -8,6 +8,7 @@ use meridian_command::{
 
 use super::Outcome;
 use crate::{
+    archive::ArchiveOrder,
     keyspace::{Fill, Reader, Writer},
     snapshot::Input,
     verdict::Verdict,
@@ -81,6 +82,14 @@ pub(crate) fn check(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 pub(crate) fn verdict(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let verdict = Verdict::decode(&mut Input::new(&args[0])).map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
     writer.set_verdict(verdict);
+    reply.ok();
+    Ok(())
+}
+
+pub(crate) fn archive(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let order =
+        ArchiveOrder::decode(&mut Input::new(&args[0])).map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
+    writer.order_archive(order);
     reply.ok();
     Ok(())
 }

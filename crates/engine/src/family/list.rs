@@ -14,9 +14,10 @@ pub(crate) use push::{lpush, lpushx, rpush, rpushx};
 pub(crate) use read::{lindex, llen, lpos, lrange};
 pub(crate) use transfer::{lmove, rpoplpush};
 
-use meridian_command::ReplyError;
+use meridian_command::{EngineCommand, ReplyError};
 
 use crate::{
+    changes::ShortForm,
     effect::EventClass,
     keyspace::{Key, Writer},
     value::End,
@@ -30,6 +31,14 @@ fn end(text: &[u8]) -> Result<End, ReplyError> {
         Ok(End::Back)
     } else {
         Err(ReplyError::SYNTAX)
+    }
+}
+
+/// Records that `count` elements were popped.
+fn record_pop(form: &mut ShortForm<'_>, end: End, count: usize) {
+    form.command(if end == End::Front { EngineCommand::Lpop } else { EngineCommand::Rpop });
+    if count != 1 {
+        form.number(count);
     }
 }
 

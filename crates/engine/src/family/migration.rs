@@ -1,7 +1,7 @@
 //! Handlers of the internal commands that migrate slots between shards: MOVE-SLOTS, WHERE-SLOTS, HOLD-SLOTS.
 //! [`crate::migration`] describes how the steps fit together.
 
-use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_command::{Args, ReplyError, ReplyWriter, wire::HELD_WHILE_CLOSED};
 use meridian_topology::{SlotOwner, SlotRange, all_slots, are_valid_ranges};
 
 use super::Outcome;
@@ -87,7 +87,7 @@ pub(crate) fn where_slots(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWri
 
 /// `HOLD-SLOTS version token milliseconds`: blocks the cutover of a migration while a broadcast command is in flight.
 /// Each argument is a little-endian u64. Fails if the shard's slots have changed since `version`. A duration of 0
-/// releases the hold.
+/// releases the hold. The reply tells whether the database is open.
 pub(crate) fn hold(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let number = |at: usize| <[u8; 8]>::try_from(&args[at]).map(u64::from_le_bytes);
     let (Ok(version), Ok(token), Ok(for_ms)) = (number(0), number(1), number(2)) else {
@@ -103,7 +103,10 @@ pub(crate) fn hold(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         let until_ms = now_ms + for_ms.min(HELD_MS_MAX);
         home.held.insert(token, SlotHold { until_ms, is_last: false });
     }
-    reply.ok();
+    match writer.fence().is_open() {
+        true => reply.ok(),
+        false => reply.raw(HELD_WHILE_CLOSED),
+    }
     Ok(())
 }
 
@@ -188,6 +191,7 @@ fn open(writer: &mut Writer<'_>, version: u64, rest: &[u8]) -> Outcome {
     } else {
         *home = Home::arrived(version, &runs);
     }
+    writer.record_opened(version, &runs);
     Ok(())
 }
 
@@ -241,6 +245,7 @@ fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWrit
     if is_source && home.is_held(now_ms) {
         return Err(HELD);
     }
+    let mut closed = None;
     home.standing = match std::mem::take(&mut home.standing) {
         HostingState::Migrating(change_log) if is_source && left <= CLOSE_BYTES => {
             if !change_log.is_all() {
@@ -248,11 +253,15 @@ fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWrit
                 // the same client may be redirected from now on, and must not be overtaken.
                 (home.since, home.changed) = (version, version);
             }
+            closed = Some(change_log.runs.clone());
             HostingState::Closed(change_log)
         }
         other => other,
     };
-    match &home.standing {
+    if let Some(runs) = closed {
+        writer.record_closed(version, &runs);
+    }
+    match &writer.home().standing {
         HostingState::Closed(change_log) if change_log.to.version == version => {
             reply.bulk(&writer.rest(have))
         }
@@ -272,8 +281,10 @@ fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
         // executed a second time on all other shards.
         return Err(HELD);
     }
+    let mut reopened = None;
     match &home.standing {
         HostingState::Closed(change_log) if change_log.to.version == version => {
+            reopened = Some(change_log.runs.clone());
             home.since = version;
             home.standing = HostingState::Here;
         }
@@ -287,6 +298,9 @@ fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
     // Mark the migration as ended, so that any of its steps still in flight are ignored.
     home.last = home.last.max(version);
     home.changed = home.changed.max(version);
+    if let Some(runs) = reopened {
+        writer.record_opened(version, &runs);
+    }
     Ok(())
 }
 

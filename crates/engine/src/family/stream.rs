@@ -12,10 +12,11 @@ pub(crate) mod nack;
 pub(crate) mod pending;
 pub(crate) mod range;
 pub(crate) mod read;
+mod record;
 pub(crate) mod setid;
 mod syntax;
 
-use meridian_command::{ReplyError, ReplyWriter};
+use meridian_command::{EngineCommand, ReplyError, ReplyWriter};
 
 use crate::{
     keyspace::{Key, Writer},
@@ -63,13 +64,15 @@ fn reply_entries<'a>(
 }
 
 /// Finds or creates a consumer, and updates its seen time. Emits `xgroup-createconsumer` for a new one.
+///
+/// The caller must follow it with [`record::record_deliveries`].
 fn consumer(
     writer: &mut Writer<'_>,
     key: Key<'_>,
     group: &[u8],
     name: &[u8],
 ) -> Result<Option<ConsumerId>, ReplyError> {
-    let now_ms = writer.time_ms();
+    let now_ms = writer.original_time_ms();
     let found = change_group(writer, key, group, |group| {
         let (id, is_new) = group.find_or_make(name, now_ms);
         // Updating the seen time does not count as a change, because no blocked client waits for it.
@@ -77,6 +80,7 @@ fn consumer(
         ((id, is_new), is_new)
     })?;
     if let Some((_, true)) = found {
+        writer.record(key, |form| _ = form.command(EngineCommand::XgroupCreateconsumer).arg(group).arg(name));
         writer.event(crate::effect::EventClass::Stream, "xgroup-createconsumer", key);
     }
     Ok(found.map(|(id, _)| id))

@@ -3,6 +3,7 @@
 //! The amount per entry is bounded, so no entry takes long, however much expires at once. The remainder is still
 //! invisible to commands, and the leader proposes further entries to reclaim it.
 
+use meridian_command::EngineCommand;
 use meridian_topology::DatabaseId;
 use smallvec::SmallVec;
 
@@ -11,6 +12,7 @@ use super::{
     prefetch::look_at,
 };
 use crate::{
+    changes::Recorder,
     effect::{Effect, EventClass, KeyAt},
     migration::Change,
     value::ValueRef,
@@ -34,7 +36,10 @@ impl Store {
                 look_at(due.iter().filter_map(|due| Some((keyspace(due)?, due.place))));
                 for due in due {
                     let done = match self.databases.get_mut(&due.database) {
-                        Some(database) => drop_due(database, &mut self.shared, kind, due, now_ms, left),
+                        Some(database) => {
+                            self.shared.changes.enter(database, now_ms);
+                            drop_due(database, &mut self.shared, kind, due, now_ms, left)
+                        }
                         None => {
                             self.shared.expiries[kind].remove(due);
                             1
@@ -48,8 +53,8 @@ impl Store {
 }
 
 /// Reclaims one index entry: its keys for [`KEYS`], or up to `parts_max` parts of their values for [`PARTS`]. Returns
-/// the number of keys and parts removed. Hidden keys raise no events and are not counted, because the shard that
-/// serves them does that.
+/// the number of keys and parts removed. Hidden keys raise no events and are neither counted nor recorded, because
+/// the shard that serves them does that.
 pub(super) fn drop_due(
     database: &mut Database,
     shared: &mut StoreContext,
@@ -58,6 +63,12 @@ pub(super) fn drop_due(
     now_ms: u64,
     parts_max: usize,
 ) -> usize {
+    if shared.changes.is_on() && database.home.lacks(due.place.slot) {
+        shared.changes.pause();
+        let done = drop_due(database, shared, kind, due, now_ms, parts_max);
+        shared.changes.resume();
+        return done;
+    }
     if !database.home.hides(due.place.slot) {
         return take_due(database, shared, kind, due, now_ms, parts_max);
     }
@@ -118,6 +129,9 @@ fn drop_key(keyspace: &mut Keyspace, shared: &mut StoreContext, due: Due, positi
     let at =
         || KeyAt { database: DatabaseId(due.database), db_index: due.db_index, key: record.key().into() };
     shared.key_changed(due.database, due.db_index, record.key());
+    if shared.changes.is_on() {
+        shared.changes.delete(due.db_index, record.key());
+    }
     shared.effects.push(|| Effect::Expired(at()));
     shared.effects.event(EventClass::Expired, "expired", at);
     shared.lazy_free.add(record);
@@ -137,6 +151,9 @@ fn drop_parts(
     let Some(table) = keyspace.table_mut(due.place.slot) else { return (0, true) };
     let record = table.at_mut(position);
     let (size, old) = (record.heap_size(), dues(record));
+    if shared.changes.is_on() {
+        record_parts(&mut shared.changes, due.db_index, record, now_ms, parts_max);
+    }
     // A value whose parts have all expired is removed as a whole, which is cheap however many parts it has.
     let (parts, empty, expired) = if record.has_parts(now_ms) {
         let (parts, empty) = record.reclaim_parts(now_ms, parts_max);
@@ -165,6 +182,23 @@ fn drop_parts(
     shared.effects.push(|| Effect::Changed(at()));
     shared.index([None, new[PARTS]], |at_ms| Due { at_ms, ..due });
     (parts, new[PARTS] != Some(due.at_ms))
+}
+
+/// Records the removal that [`drop_parts`] is about to make.
+fn record_parts(changes: &mut Recorder, db_index: u8, record: &Record, now_ms: u64, parts_max: usize) {
+    match record.value() {
+        ValueRef::Hash(hash) if record.has_parts(now_ms) => {
+            changes.commands(db_index, record.key(), |form| {
+                for (at, name) in hash.expired(now_ms).take(parts_max).enumerate() {
+                    if at == 0 {
+                        form.command(EngineCommand::Hdel);
+                    }
+                    form.arg(&name);
+                }
+            })
+        }
+        _ => changes.delete(db_index, record.key()),
+    }
 }
 
 /// Number of parts in a value, whether or not they have expired.

@@ -4,13 +4,14 @@
 //! effects. An expired key is reclaimed as soon as a command looks it up. Each change happens in this order: snapshots
 //! in progress copy the old contents, then the table changes, then the expiry index.
 
+mod changes;
 mod key_watch;
 mod migration;
 mod replacing;
 
 use std::sync::Arc;
 
-use meridian_command::{ReplyError, acl::ScriptReport};
+use meridian_command::{EngineCommand, ReplyError, acl::ScriptReport};
 use meridian_topology::DatabaseId;
 
 use super::{
@@ -18,6 +19,7 @@ use super::{
     Record, StoreContext, dues, reclaim::drop_due,
 };
 use crate::{
+    archive::ArchiveOrder,
     budget::Meter,
     chain::Chain,
     effect::{Effect, EventClass, KeyAt},
@@ -28,7 +30,7 @@ use crate::{
     random::Random,
     scripts::DatabaseScripts,
     settings::EngineSettings,
-    value::{Collection, StringForm, ValueRef},
+    value::{Collection, StringForm, ValueRef, Variant, stream::Stream},
     verdict::Verdict,
 };
 
@@ -80,6 +82,7 @@ impl<'a> Writer<'a> {
         time_ms: u64,
     ) -> Writer<'a> {
         shared.note_writer(database.id);
+        shared.changes.enter(database, time_ms);
         shared.effects.want_events(database.events(&shared.settings));
         let access = Arc::clone(database.access.as_ref().unwrap_or(&shared.access));
         Writer {
@@ -143,7 +146,12 @@ impl<'a> Writer<'a> {
 
     /// The time to record for stream consumers and their pending entries.
     pub(crate) fn consumer_time_ms(&self) -> u64 {
-        self.loading_at_ms().unwrap_or(self.time_ms)
+        self.loading_at_ms().unwrap_or(self.original_time_ms())
+    }
+
+    /// The entry's time, or in a replay, whose clock stands still, the time of the change record.
+    pub(crate) fn original_time_ms(&self) -> u64 {
+        self.shared.replayed_ms.unwrap_or(self.time_ms)
     }
 
     /// The source of random numbers, which is the same on all replicas.
@@ -327,6 +335,9 @@ impl<'a> Writer<'a> {
             self.effect(key, Effect::Removed);
         } else if changed {
             self.changed(key);
+        } else if T::KIND != <Box<Stream>>::KIND {
+            // A stream counts as unchanged although its groups have changed.
+            self.shared.changes.note_unchanged();
         }
         Ok(outcome)
     }
@@ -387,7 +398,7 @@ impl<'a> Writer<'a> {
 
     /// Sets a key to a string, replacing any previous value.
     pub(crate) fn put_string(&mut self, key: Key<'_>, value: &[u8], form: StringForm, expiry: Option<u64>) {
-        self.before_write(key);
+        self.before_recorded_write(key);
         let position = self.place(key);
         let now_ms = self.time_ms;
         let keyspace = self.database.keyspace_or_new(self.db_index);
@@ -418,6 +429,9 @@ impl<'a> Writer<'a> {
             }
         };
         self.reindex(key.place, old, [expiry, None]);
+        if self.is_recording() && !self.database.home.lacks(key.place.slot) {
+            self.shared.changes.string(self.db_index, key.bytes, value, expiry);
+        }
         self.changed(key);
     }
 
@@ -432,6 +446,9 @@ impl<'a> Writer<'a> {
     fn insert(&mut self, key: Key<'_>, record: Record, replaced: bool) {
         let dues = dues(&record);
         self.before_write(key);
+        if self.is_recording() {
+            self.shared.changes.note_insertion();
+        }
         let position = self.place_of(key).unwrap_or_else(|position| position);
         self.access.put_in(&record, self.time_ms);
         self.database.keyspace_or_new(self.db_index).put(key.place, position, record);
@@ -457,7 +474,10 @@ impl<'a> Writer<'a> {
             self.access.touch(record, self.time_ms);
         }
         let size = record.heap_size();
-        let outcome = change(record)?;
+        let Some(outcome) = change(record) else {
+            self.shared.changes.note_unchanged();
+            return None;
+        };
         let grown = record.heap_size();
         keyspace.resized(size, grown);
         self.changed(key);
@@ -489,6 +509,7 @@ impl<'a> Writer<'a> {
     /// Sets or clears a key's expiry. Returns false if the key is absent.
     pub(crate) fn set_expiry(&mut self, key: Key<'_>, expiry: Option<u64>) -> bool {
         let Some([old, part]) = self.find(key).map(dues) else { return false };
+        let is_only_change = !self.shared.changes.has_unrecorded();
         let done = self.update(key, |record| {
             record.set_expiry(expiry);
             Some(())
@@ -498,6 +519,12 @@ impl<'a> Writer<'a> {
                 keyspace.dues_changed([old, part], [expiry, part]);
             }
             self.reindex(key.place, [old, part], [expiry, part]);
+        }
+        if is_only_change {
+            self.record(key, |form| match expiry {
+                Some(at_ms) => _ = form.command(EngineCommand::Pexpireat).number(at_ms),
+                None => _ = form.command(EngineCommand::Persist),
+            });
         }
         done.is_some()
     }
@@ -578,6 +605,10 @@ impl<'a> Writer<'a> {
         self.shared.verdict = verdict;
     }
 
+    pub(crate) fn order_archive(&mut self, order: ArchiveOrder) {
+        self.shared.archive_orders.push(order);
+    }
+
     /// Removes a key and frees it. Returns false if it is absent.
     pub(crate) fn delete(&mut self, key: Key<'_>) -> bool {
         let Some(record) = self.take(key) else { return false };
@@ -602,6 +633,7 @@ impl<'a> Writer<'a> {
 
     /// Drops all keys of the numbered database.
     pub(crate) fn flush(&mut self) {
+        self.record_flush(Some(self.db_index));
         let (id, db_index) = (self.database.id, self.db_index);
         let Some(place) = self.database.keyspaces.get_mut(usize::from(db_index)) else { return };
         self.shared.effects.push(|| Effect::Flushed { database: DatabaseId(id), db_index });
@@ -651,9 +683,18 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Runs before a key changes. Records the change in a migration's change log and in the rolling hash, and lets
-    /// snapshots in progress copy the old value if they still need it.
+    /// Runs before a key changes, and ensures that the change gets a change record.
+    #[inline]
     fn before_write(&mut self, key: Key<'_>) {
+        if self.is_recording() {
+            self.shared.changes.before_write(self.database, self.meter, self.db_index, key.place, key.bytes);
+        }
+        self.before_recorded_write(key);
+    }
+
+    /// Runs before a change whose change record is provided for. Notes the change in a migration's change log and in
+    /// the rolling hash, and lets snapshots in progress copy the old value if they still need it.
+    fn before_recorded_write(&mut self, key: Key<'_>) {
         let db_index = self.db_index;
         self.database.home.note(|| Change::of(db_index, key.place));
         self.shared.chain.add_change(db_index, key.place);

@@ -224,7 +224,7 @@ pub(super) fn shard(input: &mut Input<'_>) -> Result<ShardId, CorruptSnapshot> {
     u32::try_from(input.varint()?).map(ShardId).map_err(|_| CorruptSnapshot::Malformed)
 }
 
-pub(super) fn put_runs(out: &mut Vec<u8>, runs: &[SlotRange]) {
+pub(crate) fn put_runs(out: &mut Vec<u8>, runs: &[SlotRange]) {
     put_varint(out, runs.len() as u64);
     for SlotRange { first, last } in runs {
         out.extend_from_slice(&first.number().to_le_bytes());
@@ -232,7 +232,7 @@ pub(super) fn put_runs(out: &mut Vec<u8>, runs: &[SlotRange]) {
     }
 }
 
-pub(super) fn runs(input: &mut Input<'_>) -> Result<Vec<SlotRange>, CorruptSnapshot> {
+pub(crate) fn runs(input: &mut Input<'_>) -> Result<Vec<SlotRange>, CorruptSnapshot> {
     let mut runs = Vec::new();
     for _ in 0..input.varint()? {
         let mut slot = || Slot::new(u16::from_le_bytes(input.array()?)).ok_or(CorruptSnapshot::Malformed);

@@ -2,10 +2,11 @@
 //! cutover.
 
 use bytes::Bytes;
-use meridian_topology::{Slot, SlotRange, have_slot};
+use meridian_topology::{Fence, Slot, SlotRange, have_slot};
 
 use super::{Change, ChangeLog, HostingState, ImportPosition, items};
 use crate::{
+    fence::{self, encode_fence},
     idempotency::IdempotencyRecords,
     keyspace::{Database, KeyLocation, Keyspace, Record, Store},
     local::{Footprint, Local},
@@ -39,6 +40,8 @@ pub(crate) struct MigrationTail<'a> {
     pub(crate) scripts: &'a [u8],
     /// The last changes, in the encoding that [`items::items`] reads.
     pub(crate) items: &'a [u8],
+    /// The source's fence. Omitted from the encoding if the database has never had one, as before format 5.
+    pub(crate) fence: Fence,
 }
 
 impl<'a> MigrationTail<'a> {
@@ -50,6 +53,7 @@ impl<'a> MigrationTail<'a> {
             settings: input.bytes()?,
             scripts: input.bytes()?,
             items: input.bytes()?,
+            fence: if input.is_empty() { Fence::default() } else { fence::decode(&mut input)? },
         };
         if input.is_empty() { Ok(rest) } else { Err(CorruptSnapshot::Malformed) }
     }
@@ -61,6 +65,9 @@ impl<'a> MigrationTail<'a> {
         put_bytes(&mut out, self.settings);
         put_bytes(&mut out, self.scripts);
         put_bytes(&mut out, self.items);
+        if self.fence.token > 0 {
+            out.extend(encode_fence(self.fence));
+        }
         out
     }
 }

@@ -3,6 +3,7 @@
 //! A value in the file is a DUMP payload without its footer. The reader therefore only finds the end of each value,
 //! without decoding it, and returns it as a payload for RESTORE.
 
+mod item;
 mod pieces;
 mod stream;
 

@@ -3,7 +3,8 @@
 use meridian_command::rdb::{opcode, put_length, put_text, sealed};
 
 use super::{
-    FOOTER, Plain, VERSION, VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_VALKEY, kind, read, write::write,
+    FOOTER, Plain, PlainProducers, VERSION, VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_VALKEY, kind, read,
+    write::write,
 };
 use crate::{
     budget::Meter,
@@ -82,6 +83,32 @@ impl Plain {
             Plain::Stream(stream) if stream.needs_redis_8() => VERSION_ARRAY,
             _ => VERSION,
         }
+    }
+
+    /// Normalizes the value, so that equal data compares equal whichever server or replay it comes from.
+    ///
+    /// Members, fields and producers' message ids are sorted. Two statistics of streams are cleared, because change
+    /// records do not keep them: the time at which a consumer was last active, and the number of duplicate messages.
+    #[must_use]
+    pub fn normalized(mut self) -> Plain {
+        match &mut self {
+            Plain::Set(members) => members.sort_unstable(),
+            Plain::Hash(fields) => fields.sort_unstable(),
+            Plain::SortedSet(members) => members.sort_unstable_by(|(one, _), (other, _)| one.cmp(other)),
+            Plain::Stream(stream) => {
+                let consumers = stream.groups.iter_mut().flat_map(|group| &mut group.consumers);
+                consumers.for_each(|consumer| consumer.active_ms = None);
+                if let Some(producers) = &mut stream.producers {
+                    producers.duplicates = 0;
+                    producers.ids.iter_mut().for_each(|(_, messages)| messages.sort_unstable());
+                    producers.ids.sort_unstable();
+                }
+                stream.producers.take_if(|producers| *producers == PlainProducers::UNUSED);
+            }
+            Plain::Array(array) => array.elements.sort_unstable(),
+            Plain::Text(_) | Plain::List(_) | Plain::Json(_) => {}
+        }
+        self
     }
 
     /// Encodes the RDB file records that select a numbered database and store this value at a key.

@@ -108,6 +108,11 @@ impl<'a> Input<'a> {
         self.rest.len()
     }
 
+    /// The bytes that are left.
+    pub(crate) fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
@@ -143,7 +148,13 @@ impl<'a> Input<'a> {
     }
 
     pub(crate) fn bytes(&mut self) -> Result<&'a [u8], CorruptSnapshot> {
-        let length = usize::try_from(self.varint()?).map_err(|_| CorruptSnapshot::Malformed)?;
+        let length = self.varint()?;
+        self.take(length)
+    }
+
+    /// The next `length` bytes.
+    pub(crate) fn take(&mut self, length: u64) -> Result<&'a [u8], CorruptSnapshot> {
+        let length = usize::try_from(length).map_err(|_| CorruptSnapshot::Malformed)?;
         let (bytes, rest) = self.rest.split_at_checked(length).ok_or(CorruptSnapshot::Malformed)?;
         self.rest = rest;
         Ok(bytes)

@@ -3,12 +3,13 @@
 use meridian_topology::Slot;
 
 use super::{
-    CONSISTENCY, END, HEAD, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, MAGIC, OWN_SETTINGS, PIECE, RECORDS,
-    SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, WITHOUT_SETTINGS,
+    ARCHIVE, CONSISTENCY, END, FENCES, HEAD, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, MAGIC, OWN_SETTINGS,
+    PIECE, RECORDS, SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, WITHOUT_SETTINGS,
     codec::{self, Input},
 };
 use crate::{
     Engine,
+    archive::ArchiveState,
     budget::throttle::Throttle,
     chain::Chain,
     key_watch::KeyWatch,
@@ -129,12 +130,16 @@ impl Restorer {
                 (RestoreState::Records, SCRIPTS) => self.scripts(&mut input)?,
                 (RestoreState::Records, OWN_SETTINGS) => self.store.decode_own_settings(&mut input)?,
                 (RestoreState::Records, HOMES) => self.store.decode_homes(&mut input)?,
+                (RestoreState::Records, FENCES) => self.store.decode_fences(&mut input)?,
                 (RestoreState::Records, THROTTLE) => {
                     self.store.shared.throttle = Throttle::decode(&mut input)?
                 }
                 (RestoreState::Records, CONSISTENCY) => {
                     self.store.shared.chain = Chain::at(input.u64()?);
                     self.store.shared.verdict = Verdict::decode(&mut input)?;
+                }
+                (RestoreState::Records, ARCHIVE) => {
+                    self.store.shared.archive = ArchiveState::decode(&mut input)?
                 }
                 (RestoreState::Records, PIECE) => self.piece(&mut input)?,
                 (RestoreState::Records, IDEMPOTENCY_RECORDS) => {

@@ -14,8 +14,8 @@ use std::{
 use meridian_topology::{SLOT_COUNT, Slot};
 
 use super::{
-    CONSISTENCY, END, HEAD, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, MAGIC, OWN_SETTINGS, PIECE, RECORDS,
-    SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, codec, put_bytes,
+    ARCHIVE, CONSISTENCY, END, FENCES, HEAD, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, MAGIC, OWN_SETTINGS,
+    PIECE, RECORDS, SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, codec, put_bytes,
 };
 use crate::{
     idempotency::RecordsSnapshot,
@@ -57,6 +57,8 @@ pub(crate) struct Walk {
     cursor: Option<Cursor>,
     /// Large values that have been written. Freeing them may be slow.
     written: Vec<Frozen>,
+    /// See [`Walk::is_over_limit`].
+    pub(crate) retained_bytes_max: usize,
 }
 
 /// A record with a large value, as it was at the start of the walk.
@@ -142,6 +144,12 @@ impl Walk {
             ready.push(HOMES);
             ready.extend_from_slice(&homes);
         }
+        let mut fences = Vec::new();
+        Store::encode_fences(databases, &mut fences);
+        if !fences.is_empty() {
+            ready.push(FENCES);
+            ready.extend_from_slice(&fences);
+        }
         if !shared.throttle.is_empty() {
             ready.push(THROTTLE);
             shared.throttle.encode(&mut ready);
@@ -150,6 +158,10 @@ impl Walk {
             ready.push(CONSISTENCY);
             ready.extend_from_slice(&hash.to_le_bytes());
             ready.extend_from_slice(&shared.verdict.encode());
+        }
+        if shared.archive.timeline != 0 {
+            ready.push(ARCHIVE);
+            shared.archive.encode(&mut ready);
         }
         Walk { ready, answers: RecordsSnapshot::begin(&shared.answers), ..Walk::from(Spot::beginning(0, 0)) }
     }
@@ -197,6 +209,7 @@ impl Walk {
             large: None,
             cursor: None,
             written: Vec::new(),
+            retained_bytes_max: usize::MAX,
         }
     }
 
@@ -227,6 +240,12 @@ impl Walk {
             let written = run.end();
             self.note(database, written);
         }
+    }
+
+    /// Whether the copies and locations of keys that were written ahead of the position exceed the walk's limit.
+    pub(super) fn is_over_limit(&self) -> bool {
+        // The nodes of a B-tree are at least half full.
+        self.ready.len() + self.ahead.len() * 2 * size_of::<Spot>() > self.retained_bytes_max
     }
 
     fn note(&mut self, database: u32, written: Extent) {

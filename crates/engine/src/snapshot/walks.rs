@@ -44,7 +44,8 @@ impl Walks {
         self.in_flight.remove(&number)
     }
 
-    /// Lets every walk copy the keys at a location. Must be called before they change, with their table.
+    /// Lets every walk copy the keys at a location. Must be called before they change, with their table. Ends the
+    /// exports that then exceed their limit.
     pub(crate) fn before_write(
         &mut self,
         database: u32,
@@ -52,9 +53,10 @@ impl Walks {
         place: KeyLocation,
         table: Option<&Table>,
     ) {
-        for walk in self.in_flight.values_mut() {
+        self.in_flight.retain(|_, walk| {
             walk.before_write(database, db_index, place, table);
-        }
+            !walk.is_over_limit()
+        });
     }
 
     /// Hands a numbered database that is being flushed to the walks that still need it. Returns it if none does.

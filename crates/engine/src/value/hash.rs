@@ -250,6 +250,17 @@ impl Hash {
         self.all().filter(move |field| field.is_visible(at_ms))
     }
 
+    /// The names of the fields that have expired at `at_ms`, in the order in which they are reclaimed.
+    pub(crate) fn expired(&self, at_ms: u64) -> Box<dyn Iterator<Item = Text<'_>> + '_> {
+        match self {
+            Hash::Table(table) => {
+                let due = table.due.iter().take_while(move |(expiry, _)| *expiry <= at_ms);
+                Box::new(due.map(|(_, name)| Text::Borrowed(name)))
+            }
+            _ => Box::new(self.all().filter(move |field| !field.is_visible(at_ms)).map(|field| field.name)),
+        }
+    }
+
     pub(crate) fn get(&self, name: &[u8], at_ms: u64) -> Option<Field<'_>> {
         self.stored_field(name).filter(|field| field.is_visible(at_ms))
     }

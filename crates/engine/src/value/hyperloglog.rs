@@ -24,7 +24,8 @@ const ZEROES_BITS: u32 = 64 - REGISTER_BITS;
 const MAGIC: &[u8] = b"HYLL";
 const HEADER_BYTES: usize = 16;
 const ENCODING_AT: usize = 4;
-const COUNT_AT: usize = 8;
+/// The offset of the cached count.
+pub(crate) const COUNT_AT: usize = 8;
 
 /// The flag in the header's last byte that marks the cached count as stale.
 const STALE: u8 = 0x80;

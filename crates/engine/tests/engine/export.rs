@@ -126,3 +126,23 @@ fn a_copy_of_a_state_that_was_replaced_does_not_end_as_if_it_were_whole() {
     let copying = Engine::new(7).begin_copy(DatabaseId(0), 0, &slots(0..16384), 1).unwrap();
     assert_eq!(Engine::new(7).copied(&copying, 100).err(), Some(ExportLost));
 }
+
+#[test]
+fn a_copy_that_is_not_read_ends_at_its_limit() {
+    // Overwritten keys cost their old values, and new keys their locations.
+    for written in ["old", "new"] {
+        let mut engine = Engine::new(7);
+        for number in 0..100 {
+            run(&mut engine, 0, 0, &format!("SET old{number} {}", "v".repeat(100)));
+        }
+        let [limited, roomy] =
+            [1, 2].map(|number| engine.begin_copy(DatabaseId(0), 0, &slots(0..16384), number).unwrap());
+        engine.limit_copy(&limited, 2000);
+        engine.limit_copy(&roomy, 20_000);
+        for number in 0..100 {
+            run(&mut engine, 0, 0, &format!("SET {written}{number} x"));
+        }
+        assert_eq!(engine.copied(&limited, 100).err(), Some(ExportLost), "{written}");
+        assert!(engine.copied(&roomy, 100).is_ok(), "{written}");
+    }
+}

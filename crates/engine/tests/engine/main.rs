@@ -5,11 +5,13 @@
 mod arrays;
 mod blocking;
 mod budgets;
+mod changes;
 mod collections;
 mod databases;
 mod digests;
 mod exactly_once;
 mod export;
+mod fences;
 mod golden;
 mod grants;
 mod growth;

@@ -7,11 +7,14 @@ use meridian_engine::{
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{
-    DatabaseId, Format, ShardId, SlotMap, SlotOwner, SlotRange, all_slots, have_slot, slot_of,
+    DatabaseId, DatabaseMode, Format, ShardId, SlotMap, SlotOwner, SlotRange, all_slots, have_slot, slot_of,
 };
 use proptest::prelude::*;
 
-use crate::support::{apply, call, call_in, entry, restored, unframed, words};
+use crate::{
+    fences::set_fence,
+    support::{apply, call, call_in, entry, restored, unframed, words},
+};
 
 const SHOP: u32 = 3;
 const SEED: u128 = 0x77;
@@ -237,6 +240,21 @@ fn expired_keys_stay_expired_on_a_target_whose_clock_is_behind() {
     assert_eq!(order(&mut shards.to, 510, &MigrationOrder::Open { version: 2, rest: &rest }), Said::Done);
     assert_eq!(shards.to.time_ms(), 1060);
     assert_eq!(say(&mut shards.to, 520, "GET k"), "$-1\r\n");
+}
+
+#[test]
+fn slots_take_their_fence_along_unless_the_target_has_a_later_one() {
+    for (joins, target_token, wanted) in [(false, 0, "-LOADING"), (true, 3, "-LOADING"), (true, 5, "$-1")] {
+        let mut shards = Shards { joins, ..Shards::new(Engine::new(SEED)) };
+        apply(&mut shards.to, &entry(1, 1, SHOP, &[set_fence(DatabaseMode::Open, target_token)]));
+        shards.begin(1);
+        apply(&mut shards.from, &entry(1, 1, SHOP, &[set_fence(DatabaseMode::Loading, 4)]));
+        let token = |engine: &Engine| Some(engine.fence_of_slots(DatabaseId(SHOP), &[all_slots()])?.token);
+        assert_eq!((token(&shards.from), token(&shards.to)), (Some(4), None));
+        shards.finish(1, 100);
+        assert_eq!((token(&shards.from), token(&shards.to)), (None, Some(target_token.max(4))));
+        assert!(say(&mut shards.to, 1, "GET k").starts_with(wanted));
+    }
 }
 
 #[test]

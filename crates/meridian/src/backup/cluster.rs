@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// How long the router retries a command across failovers.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The router and administration clients for one cluster. The router tracks the cluster map until this is dropped.
 pub(crate) struct ClusterConnection {

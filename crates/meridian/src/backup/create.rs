@@ -5,7 +5,8 @@ use meridian_topology::AdminRole;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    RETRY_TIMEOUT, StoreArguments, cluster::ClusterConnection, interruptible, list::manifest_json, throttle,
+    KeyArguments, RETRY_TIMEOUT, StoreArguments, cluster::ClusterConnection, interruptible,
+    list::manifest_json, throttle,
 };
 use crate::{
     cluster::target::ClusterTarget,
@@ -25,6 +26,11 @@ pub(super) struct BackupCreateArguments {
     /// Limit the transfer rate to this size per second, such as 50MB
     #[arg(long, value_name = "SIZE")]
     rate: Option<ByteSize>,
+    /// Encrypt the backup with the first key of --backup-key-file
+    #[arg(long)]
+    encrypt: bool,
+    #[command(flatten)]
+    key: KeyArguments,
     #[command(flatten)]
     target: ClusterTarget,
     /// Print JSON
@@ -39,7 +45,14 @@ pub(super) async fn run(
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
     let StoreArguments { destination, retry_timeout } = &arguments.store;
-    let store = BackupStore::open_or_create(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?;
+    let keys = arguments.key.load()?;
+    match (arguments.encrypt, &keys) {
+        (true, None) => return Err(Failure::usage("--encrypt needs --backup-key-file")),
+        (false, Some(_)) => output::note("warning: without --encrypt, the backup is not encrypted"),
+        _ => {}
+    }
+    let store = BackupStore::open_or_create(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?
+        .with_keys(keys);
     let (connection, databases) = interruptible(
         stop,
         Box::pin(async {
@@ -54,7 +67,9 @@ pub(super) async fn run(
     )
     .await?;
     let (router, throttle) = (&connection.cluster.router, throttle(arguments.rate));
-    let backup = Box::pin(meridian_backup::create(&store, router, &databases, throttle, stop)).await?;
+    let backup =
+        Box::pin(meridian_backup::create(&store, router, &databases, arguments.encrypt, throttle, stop))
+            .await?;
     progress.clear();
     let (name, manifest) = (&backup.name, &backup.manifest);
     if arguments.json {

@@ -42,7 +42,11 @@ pub(super) async fn run(arguments: &BackupListArguments, reporter: BackupReporte
             BackupState::Complete(manifest) => {
                 let (keys, bytes) = (manifest.keys(), manifest.bytes());
                 let names: Vec<&str> = manifest.databases.iter().map(|saved| saved.name.as_str()).collect();
-                ["complete".to_owned(), keys.to_string(), size(bytes), names.join(" ")]
+                let mut names = names.join(" ");
+                if !manifest.missing.is_empty() {
+                    names += &format!("; missing: {}", manifest.missing.join(" "));
+                }
+                [state_name(&manifest).to_owned(), keys.to_string(), size(bytes), names]
             }
             BackupState::Damaged(_, reason) => ["damaged".to_owned(), unknown(), unknown(), reason],
             BackupState::Unreadable(reason) => ["unreadable".to_owned(), unknown(), unknown(), reason],
@@ -69,15 +73,24 @@ fn listed_json(listed: &ListedBackup) -> Value {
     }
 }
 
+fn state_name(manifest: &Manifest) -> &'static str {
+    if manifest.missing.is_empty() { "complete" } else { "partial" }
+}
+
 /// Renders a complete backup as JSON. Omits settings, and omits users because they include password hashes.
 pub(super) fn manifest_json(backup: &str, manifest: &Manifest) -> Value {
     let databases = manifest.databases.iter().map(|saved| {
-        let SavedDatabase { name, taken, keys, bytes, sha256, .. } = saved;
-        json!({ "name": name, "taken": taken, "keys": keys, "bytes": bytes, "sha256": sha256 })
+        let SavedDatabase { name, taken, keys, bytes, sha256, encryption, test_ms, .. } = saved;
+        json!({
+            "name": name, "taken": taken, "keys": keys, "bytes": bytes, "sha256": sha256,
+            "encrypted": encryption.is_some(), "test_ms": test_ms,
+        })
     });
     json!({
         "backup": backup,
-        "state": "complete",
+        "state": state_name(manifest),
+        "scheduled": manifest.scheduled_ms.is_some(),
+        "missing": manifest.missing,
         "begun": manifest.begun,
         "ended": manifest.ended,
         "cluster": manifest.cluster,

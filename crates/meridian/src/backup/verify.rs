@@ -1,10 +1,10 @@
 //! `meridian backup verify`: reads every byte of a backup and reports damaged databases.
 
-use meridian_backup::{BackupReporter, BackupStore, Manifest, SavedDatabase, StoredBackup};
+use meridian_backup::{BackupReporter, Manifest, SavedDatabase, StoredBackup};
 use serde_json::{Value, json};
 use tabled::builder::Builder;
 
-use super::{RETRY_TIMEOUT, StoreArguments, throttle};
+use super::{KeyArguments, StoreArguments, throttle};
 use crate::{
     config::ByteSize,
     failure::Failure,
@@ -21,6 +21,8 @@ pub(super) struct VerifyArguments {
     /// Limit the transfer rate to this size per second, such as 50MB
     #[arg(long, value_name = "SIZE")]
     rate: Option<ByteSize>,
+    #[command(flatten)]
+    key: KeyArguments,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -31,11 +33,11 @@ pub(super) async fn run(
     reporter: BackupReporter,
     progress: &ProgressDisplay,
 ) -> Result<(), Failure> {
-    let StoreArguments { destination, retry_timeout } = &arguments.store;
-    let store = BackupStore::open(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?;
+    let store = arguments.store.open(&arguments.key, reporter)?;
     let stored = store.find(arguments.backup.as_deref()).await?;
     let damage = meridian_backup::verify(&store, &stored, &mut throttle(arguments.rate)).await?;
     progress.clear();
+    let has_all = stored.check_has(&[]);
     let StoredBackup { name: backup, manifest } = stored;
     let damaged = damage.iter().filter(|why| why.is_some()).count();
     let rows = manifest.databases.iter().zip(&damage);
@@ -44,13 +46,14 @@ pub(super) async fn run(
             json!({ "name": name, "keys": keys, "bytes": bytes, "error": why })
         });
         let databases: Vec<Value> = rows.collect();
-        let object = json!({ "backup": backup, "whole": damaged == 0, "databases": databases });
+        let object =
+            json!({ "backup": backup, "whole": damaged == 0 && has_all.is_ok(), "databases": databases });
         output::print(&format!("{object}\n"))?;
     } else {
         output::print(&text(&backup, &manifest, &damage))?;
     }
     match damaged {
-        0 => Ok(()),
+        0 => Ok(has_all?),
         _ => Err(Failure::running(format!("the backup {backup} is damaged"))),
     }
 }

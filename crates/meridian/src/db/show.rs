@@ -1,15 +1,20 @@
 //! Renders databases as text or JSON for `meridian db list` and `meridian db show`.
 
+use std::time::Duration;
+
 use meridian_admin::{
     LeaderView,
     convergence::{ChangeScope, describe_blocker},
     spec::{DatabaseDescription, eviction_name},
 };
 use meridian_command::quotes::printable;
-use meridian_topology::{ClusterMap, Database, ListedDatabase, SLOT_COUNT, SlotMigration, slot_count};
+use meridian_topology::{
+    ClusterMap, Database, DatabaseMode, ListedDatabase, SLOT_COUNT, SlotMigration, slot_count,
+};
 use tabled::builder::Builder;
 
 use crate::{
+    config::DurationSetting,
     failure::Failure,
     output::{self, columns, size},
 };
@@ -33,7 +38,24 @@ pub(super) fn all(listed: &[ListedDatabase], json: bool) -> Result<String, Failu
             one.today.commands.to_string(),
         ]);
     }
-    Ok(columns(table))
+    Ok(columns(table) + &loading_note(&loading(listed)))
+}
+
+fn loading(listed: &[ListedDatabase]) -> Vec<String> {
+    let loading = listed.iter().filter(|one| one.database.fence.mode == DatabaseMode::Loading);
+    loading.map(|one| one.database.name.clone()).collect()
+}
+
+/// A paragraph about the databases that a restore has closed. Empty if there are none.
+pub(crate) fn loading_note(names: &[String]) -> String {
+    if names.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\nclosed by a restore, so clients get LOADING: {}\n  If the restore has failed, repeat it. `meridian db open NAME` \
+         opens a database as it is\n",
+        output::abbreviate_list(names)
+    )
 }
 
 /// Warns about the databases that have a shard without a quorum, because their usage figures are only the last
@@ -87,14 +109,26 @@ pub(super) fn one(listed: &ListedDatabase, leader_view: &LeaderView, json: bool)
     for (name, used, limit) in rows {
         table.push_record([name.to_owned(), used, limit]);
     }
+    let objectives = [("recovery point", limits.rpo_seconds), ("recovery time", limits.rto_seconds)];
+    for (name, seconds) in objectives.into_iter().filter(|(_, seconds)| *seconds > 0) {
+        table.push_record([
+            name.to_owned(),
+            String::new(),
+            DurationSetting(Duration::from_secs(seconds)).to_string(),
+        ]);
+    }
+    if limits.is_unarchived {
+        table.push_record(["archive", "", "off"]);
+    }
     let database = &listed.database;
     let blockers: String =
         blockers.iter().map(|line| format!("\n{}\n", printable(line.as_bytes()))).collect();
     Ok(format!(
-        "database {}: {}\n\n{}{blockers}",
+        "database {}: {}\n\n{}{}{blockers}",
         database.name,
         place(&leader_view.map, database),
-        columns(table)
+        columns(table),
+        loading_note(&loading(std::slice::from_ref(listed)))
     ))
 }
 

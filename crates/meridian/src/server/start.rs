@@ -18,6 +18,7 @@ use tokio::{signal::unix::Signal, sync::watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    backup,
     config::{ClientTopology, Config, ProcessRole, ProtectedMode, cluster_secrets},
     failure::Failure,
     key, process,
@@ -107,6 +108,7 @@ async fn run_node(
     hangups: Signal,
 ) -> Result<ServerExit, Failure> {
     let StartContext { config, tls, telemetry, keys, audit, .. } = context;
+    backup::load_keys(&config.backup_key_file)?;
     let listener = process::listen(process::resolve("listen", &config.listen).await?[0]).await?;
     let address = addresses::of_node(config, listener.local_addr().map_err(Failure::running)?).await?;
     let clients = match config.has_role(ProcessRole::Proxy) {
@@ -134,7 +136,7 @@ async fn run_node(
         dialer: tls.dialer.clone(),
         client_tls: tls.clients.clone(),
         secrets: Secrets::new(&cluster_secrets(&config.cluster_secret), config.cluster_secret_optional),
-        limits: LogLimits::default(),
+        limits: LogLimits { spool_bytes: config.archive_spool.0, ..LogLimits::default() },
         skipped: config.skip_entries.iter().map(|entry| (ShardId(entry.shard), entry.index)).collect(),
         surplus_delay: config.surplus_delay.0,
         replace_after: Some(config.replace_after.0).filter(|after| !after.is_zero()),
@@ -195,6 +197,7 @@ async fn serve(
         () = stop.cancelled() => return Ok(ServerExit::Stop),
     };
     telemetry.node.get_or_init(|| member.id);
+    backup::worker::attach(&member, context.tls.dialer.clone(), config.backup_key_file.clone());
     if let Some(places) = places {
         places.follow(member.map());
     }

@@ -30,6 +30,7 @@ impl Review {
     /// Converts the review to its admin API form.
     pub fn describe(&self, map: &ClusterMap) -> admin::Review {
         admin::Review {
+            archives: Vec::new(),
             blockers: self.blockers.iter().map(|blocker| blocker.describe(map)).collect(),
             pending: self.pending.iter().map(|shard| shard.0).collect(),
         }

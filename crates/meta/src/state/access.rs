@@ -1,4 +1,5 @@
-//! Handles the fields that format 5 adds to existing commands: token descriptions, allow-lists and node secrets.
+//! Handles the fields that format 5 adds to existing commands: token descriptions, allow-lists, recovery objectives and
+//! node secrets.
 
 use meridian_proto::meta::{self, change_administrators::Change, command::Kind};
 use meridian_topology::{Format, Limits};
@@ -37,17 +38,25 @@ impl MetaState {
             _ => return,
         };
         if let Some(limits) = limits.as_mut().filter(|_| !is_known) {
-            limits.allowed = None;
+            (limits.allowed, limits.rpo_seconds, limits.rto_seconds) = (None, 0, 0);
+            limits.is_unarchived = false;
         }
     }
 
-    /// Sets a database's limits. A command without an allow-list keeps the current one, because earlier versions never
-    /// send it.
+    /// Sets a database's limits. A command without an allow-list keeps the current one, the recovery objectives and
+    /// the archive's switch, because earlier versions send none of them.
     pub(super) fn set_limits(&mut self, command: meta::SetDatabaseLimits) -> Result<(), CommandRejection> {
         let keeps = command.limits.as_ref().is_none_or(|limits| limits.allowed.is_none());
         let mut limits = limits_of(command.limits)?;
         if let Some((_, before)) = self.map.database_named(&command.name).filter(|_| keeps) {
-            limits.allowed = before.limits.allowed.clone();
+            let Limits { rpo_seconds, rto_seconds, is_unarchived, .. } = before.limits;
+            limits = Limits {
+                allowed: before.limits.allowed.clone(),
+                rpo_seconds,
+                rto_seconds,
+                is_unarchived,
+                ..limits
+            };
         }
         self.map.set_limits(&command.name, limits)?;
         Ok(())

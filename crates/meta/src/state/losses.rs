@@ -44,7 +44,7 @@ impl MetaState {
         }
     }
 
-    pub(super) fn accept_loss(&mut self, name: &str) -> Result<(), CommandRejection> {
+    pub(super) fn accept_loss(&mut self, name: &str, time_ms: u64) -> Result<(), CommandRejection> {
         let unknown = || ChangeDatabaseError::Unknown(name.to_owned());
         let (id, database) = self.map.database_named(name).ok_or_else(unknown)?;
         let shards = database.slots.shards();
@@ -62,6 +62,7 @@ impl MetaState {
                 self.insert_shard(ShardInfo { placement, exclusive, ..ShardInfo::default() })
             });
             self.map.databases.entry(id).and_modify(|database| database.replace_shard(from, to));
+            self.map.backups.note_gap(time_ms);
         }
         Ok(())
     }

@@ -79,6 +79,7 @@ fn needed(path: &str) -> CallerRank {
         // fault.
         | ("AdminService", "Break")
         | ("AdminService", "KeyStatus")
+        | ("AdminService", "ShardFence")
         | ("ExecService", "Statistics") => AdminRole::View,
         // A backup uses `Exec` to find leaders; the handler refuses it everything else.
         ("Copies", _) | ("ExecService", "Exec") => AdminRole::Backup,
@@ -86,7 +87,7 @@ fn needed(path: &str) -> CallerRank {
             "AdminService",
             "Init" | "ChangeUsers" | "SetNodeState" | "ChangeDatabase" | "MoveDatabase" | "GoOnAlone",
         )
-        | ("AdminService", "TransferLeader" | "Heal" | "RecordRestore")
+        | ("AdminService", "TransferLeader" | "Heal" | "RecordRestore" | "ProbeBackups")
         | ("Consistency", "Check")
         | ("AdminService", "RotateKey")
  | ("ExecService" | "PubSubService", _) => AdminRole::Admin,

@@ -19,8 +19,9 @@ use meridian_proto::{
         HealRequest, HealResponse, InitRequest, InitResponse, JoinRequest, JoinResponse, KeyStatusRequest,
         KeyStatusResponse, ListDatabasesRequest, ListDatabasesResponse, ListNodesRequest, ListNodesResponse,
         ListReplicasRequest, ListReplicasResponse, MoveDatabaseRequest, MoveDatabaseResponse,
-        RecordRestoreRequest, RecordRestoreResponse, ReportRequest, ReportResponse, RotateKeyRequest,
-        RotateKeyResponse, SetNodeStateRequest, SetNodeStateResponse, StatusRequest, StatusResponse,
+        ProbeBackupsRequest, ProbeBackupsResponse, RecordRestoreRequest, RecordRestoreResponse,
+        ReportRequest, ReportResponse, RotateKeyRequest, RotateKeyResponse, SetNodeStateRequest,
+        SetNodeStateResponse, ShardFenceRequest, ShardFenceResponse, StatusRequest, StatusResponse,
         TransferLeaderRequest, TransferLeaderResponse, WatchMapRequest, WatchMapResponse,
         admin_service_server::AdminService,
     },
@@ -318,6 +319,21 @@ impl AdminService for AdminHandler {
         Ok(Response::new(RecordRestoreResponse {}))
     }
 
+    async fn probe_backups(
+        &self,
+        request: Request<ProbeBackupsRequest>,
+    ) -> Result<Response<ProbeBackupsResponse>, Status> {
+        let member = self.member()?;
+        let (caller, request) = (GrpcCaller::of(&request), request.into_inner());
+        known_cluster(&member, &request.cluster)?;
+        if request.node != member.id.0 {
+            return Err(Status::failed_precondition(format!("this is node {}", member.id)));
+        }
+        let probe = member.backup_probe.get().ok_or_else(|| Status::unavailable("this node is starting"))?;
+        let event = caller.event("backup probe", "", vec![request.destination.clone()]);
+        self.audited(event, async { probe(request).await.map_err(Status::failed_precondition) }).await
+    }
+
     async fn change_database(
         &self,
         request: Request<ChangeDatabaseRequest>,
@@ -336,6 +352,13 @@ impl AdminService for AdminHandler {
         let mut listed = databases::list(&*self.member()?, request.into_inner()).await?;
         caller.redact(&mut listed.databases);
         Ok(Response::new(listed))
+    }
+
+    async fn shard_fence(
+        &self,
+        request: Request<ShardFenceRequest>,
+    ) -> Result<Response<ShardFenceResponse>, Status> {
+        databases::shard_fence(&*self.member()?, request.get_ref()).map(Response::new)
     }
 
     async fn move_database(

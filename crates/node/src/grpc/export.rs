@@ -12,6 +12,7 @@ use meridian_proto::copies::{
     CopyRequest, CopyResponse,
     copies_server::{Copies, CopiesServer},
 };
+use meridian_rt::blocking;
 use meridian_topology::{DatabaseId, ShardId, Slot};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -59,7 +60,11 @@ impl Copies for ExportHandler {
             .map(|database| database.name.clone());
         let event = caller.event("copy database", &name.unwrap_or_default(), names);
         let mut copy = audited(&self.audit, event, begin(&member, first)).await?;
+        let (index, time_ms, timeline) = copy.position();
         let begun = CopyResponse {
+            index,
+            time_ms,
+            timeline,
             rdb_version: copy.rdb_version().into(),
             libraries: copy.take_libraries().into_iter().map(Into::into).collect(),
             ..CopyResponse::default()
@@ -70,21 +75,25 @@ impl Copies for ExportHandler {
 }
 
 async fn begin(member: &Member, request: CopyRequest) -> Result<Export, Status> {
-    let CopyRequest { cluster, database, shard, slot_version, runs } = request;
+    let CopyRequest { cluster, database, shard, slot_version, runs, retained_bytes_max } = request;
     cluster_id::check(member.cluster, &cluster, OnMismatch::PermissionDenied)?;
     let numbers = runs.into_iter().flat_map(|run| run.first..=run.last);
     let slots: Option<BTreeSet<Slot>> =
         numbers.map(|number| u16::try_from(number).ok().and_then(Slot::new)).collect();
     let slots = slots.ok_or_else(|| Status::invalid_argument("there is no such slot"))?;
     let shard = member.shards.get(ShardId(shard)).ok_or_else(|| status(ExportError::NotLeader))?;
-    Export::begin(shard, DatabaseId(database), slot_version, slots).await.map_err(status)
+    let limit = usize::try_from(retained_bytes_max).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
+    Export::begin(shard, DatabaseId(database), slot_version, slots, limit).await.map_err(status)
 }
 
 fn status(reason: ExportError) -> Status {
     match reason {
         ExportError::NotLeader => Status::unavailable(reason.to_string()),
+        ExportError::Closed => Status::failed_precondition(reason.to_string()),
         ExportError::Unreadable => Status::internal(reason.to_string()),
-        ExportError::Again | ExportError::TooLate | ExportError::Lost => Status::aborted(reason.to_string()),
+        ExportError::Again | ExportError::TooLate | ExportError::TooSlow | ExportError::Lost => {
+            Status::aborted(reason.to_string())
+        }
     }
 }
 
@@ -113,8 +122,7 @@ async fn step(step: ExportPhase) -> Result<Option<(CopyResponse, ExportPhase)>, 
         }
         ExportPhase::Reads(mut copy, _) => {
             // Encoding the values would block this thread's other tasks for too long.
-            let read = tokio::task::spawn_blocking(move || (copy.next(), copy)).await;
-            let (next, copy) = read.map_err(|error| Status::internal(error.to_string()))?;
+            let (next, copy) = blocking::offload(move || (copy.next(), copy)).await;
             copy.check().map_err(status)?;
             let Some((items, keys)) = next.map_err(status)? else { return Ok(None) };
             let mut items = Bytes::from(items);

@@ -21,7 +21,7 @@ use std::{
 
 use futures_util::future::join_all;
 use meridian_raft::{Group, Role};
-use meridian_rt::clock::Instant;
+use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::NodeId;
 
 use crate::member::{HAND_OVER_INTERVAL, Member};
@@ -59,6 +59,12 @@ pub(crate) async fn watch(member: Arc<Member>) {
         }
         cramped = member.log.is_cramped();
         limit_log_space(&member, full, cramped);
+        if member.local_replicas.spool.set_cramped(cramped) {
+            let spool = member.local_replicas.spool.clone();
+            if let Err(error) = blocking::offload(move || spool.shrink()).await {
+                tracing::warn!(%error, "the archive's spool cannot be shrunk");
+            }
+        }
         if cramped && !has_failed {
             compactor.poll(&member);
         }

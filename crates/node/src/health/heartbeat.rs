@@ -231,6 +231,7 @@ impl HeartbeatSender {
             sync_micros: 0,
             loads: Vec::new(),
             memory_limit_bytes: 0,
+            archives: self.local_replicas.shards.archives(),
         }
     }
 

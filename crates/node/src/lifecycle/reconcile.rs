@@ -18,7 +18,7 @@ use meridian_meta::{Control, Leaders, MetaStateMachine, state::adoption};
 use meridian_raft::{Group, OpenReplicaError, RaftHost};
 use meridian_router::local::Replicas;
 use meridian_rt::{blocking, clock::Instant};
-use meridian_storage::{Log, LogPosition, Snapshots};
+use meridian_storage::{Log, LogPosition, Snapshots, Spool};
 use meridian_topology::{ClusterMap, DatabaseId, Epoch, NodeId, NodeInfo, ShardId, ShardInfo};
 use parking_lot::{Mutex, RwLock};
 use tokio::{sync::watch, task::AbortHandle};
@@ -31,7 +31,7 @@ use crate::{
     health::conditions::ConditionTracker,
     hot_keys::HotKeysObserver,
     lifecycle::{membership::MembershipFences, restart::ReplicaRestarts},
-    shard::{Shard, ShardState, Shards, databases},
+    shard::{Shard, ShardState, Shards, archive::recovery_entry, databases},
     tasks::MemberTasks,
 };
 
@@ -78,6 +78,7 @@ pub(crate) struct LocalReplicas {
     /// The write-ahead log. With `snapshots`, it shows how much each replica has to replay.
     pub(crate) log: Log,
     pub(crate) snapshots: Snapshots,
+    pub(crate) spool: Spool,
     /// Serializes the membership changes of each group.
     pub(crate) fences: MembershipFences,
     /// The shards that this node leads and is ready to serve, each with its term.
@@ -237,6 +238,7 @@ impl LocalReplicas {
         } else {
             let (memory, clock) = (Arc::clone(self.shards.memory()), Arc::clone(self.shards.clock()));
             let state = ShardState::new(shard, map.hash_seed, memory, clock);
+            state.spool_to(self.spool.clone());
             let group = self.host.open(shard, Arc::<ShardState>::clone(&state)).await?;
             let (hot_keys, leadership) = (Arc::clone(self.shards.hot_keys()), group.leadership());
             state.observe(Arc::new(HotKeysObserver { hot_keys, node: self.node, leadership }));
@@ -296,7 +298,7 @@ impl LocalReplicas {
                 continue;
             }
             tracing::info!(%shard, "removing the leftover data of a replica that is no longer placed here");
-            if let Err(error) = self.host.close(shard, true).await {
+            if let Err(error) = self.delete(shard).await {
                 tracing::error!(%shard, %error, "the replica's data could not be removed");
                 found.push(shard);
                 return false;
@@ -325,9 +327,15 @@ impl LocalReplicas {
         tracing::info!(%shard, "the replica is no longer placed here: removing it");
         self.leave(shard);
         self.unfit.lock().remove(&shard);
-        if let Err(error) = self.host.close(shard, true).await {
+        if let Err(error) = self.delete(shard).await {
             tracing::error!(%shard, %error, "the replica's data could not be removed");
         }
+    }
+
+    /// Closes a replica and deletes its data.
+    async fn delete(&self, shard: ShardId) -> io::Result<()> {
+        let (closed, spool) = (self.host.close(shard, true).await, self.spool.clone());
+        closed.and(blocking::offload(move || spool.remove_group(shard.0)).await)
     }
 
     /// Makes the local replica the only voter of its group, to recover from a permanent loss of quorum.
@@ -342,7 +350,7 @@ impl LocalReplicas {
         let info = info.ok_or_else(|| io::Error::other("no replica is placed here"))?;
         self.leave(shard);
         self.host.close(shard, false).await?;
-        let first = if shard == ShardId::META { adoption(&map) } else { None };
+        let first = if shard == ShardId::META { adoption(&map) } else { recovery_entry(&map) };
         let begun = meridian_raft::force_single_voter(log, shard, self.node, info.leader_term, first).await;
         self.open(&map, shard, info).await.map_err(io::Error::other)?;
         begun

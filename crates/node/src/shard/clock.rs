@@ -58,6 +58,14 @@ impl ShardClock {
         self.last_ms.fetch_max(now, Ordering::Relaxed).max(now)
     }
 
+    /// How far the shard's time is ahead of the cluster time, in milliseconds.
+    pub(super) fn ahead_ms(&self) -> u64 {
+        let steady = steady_micros();
+        self.node
+            .ahead()
+            .map_or(0, |node| self.at(steady).saturating_sub(steady.saturating_add_signed(node) / 1000))
+    }
+
     fn at(&self, steady: u64) -> u64 {
         let node = self.node.ahead();
         let by_log = self.by_log(node, steady);

@@ -174,7 +174,11 @@ impl Shard {
         self.propose_own(EngineCommand::Verdict, &verdict.encode()).await
     }
 
-    async fn propose_own(&self, command: EngineCommand, argument: &[u8]) -> Result<(), ProposeError> {
+    pub(super) async fn propose_own(
+        &self,
+        command: EngineCommand,
+        argument: &[u8],
+    ) -> Result<(), ProposeError> {
         // Wait for the cluster time: an entry with a wrong time could expire keys early.
         self.state.clock().node().known_in_time().await;
         let mut builder = own_entry(self.format.get(), &self.state);

@@ -1,5 +1,5 @@
-//! Applies the cluster map's database settings through a shard's log: memory limits, and the deletion of dropped
-//! databases.
+//! Applies the cluster map's database settings through a shard's log: memory limits, fences, and the deletion of
+//! dropped databases.
 //!
 //! The shard's leader compares the map with the applied state, and proposes commands until they match. These commands
 //! are idempotent. A stale map does no harm: a dropped database never comes back, and its id is never reused.
@@ -12,10 +12,10 @@ use std::{
 
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, settings::Settings, wire};
-use meridian_engine::{Engine, MemoryLimit, entry::SectionHead};
+use meridian_engine::{Engine, MemoryLimit, encode_fence, entry::SectionHead};
 use meridian_proto::admin::HeldDatabase;
 use meridian_raft::{ProposalReply, ProposeError};
-use meridian_topology::{ClusterMap, Database, DatabaseId};
+use meridian_topology::{ClusterMap, Database, DatabaseId, DatabaseMode, Fence, Format, SlotRange};
 use tokio::sync::watch;
 
 use super::{Shard, Shards, state::AppliedEntry};
@@ -82,15 +82,25 @@ impl Shard {
     /// Proposes the commands needed to match the map. Returns `true` if none are needed, or another node is
     /// responsible.
     async fn carry_out(&self, map: &ClusterMap) -> bool {
-        if self.databases(map).next().is_none() {
+        // First, so that the archive does not record the flush of a dropped database.
+        if !self.configure_archive(map).await {
+            return false;
+        }
+        let is_fenced = |(_, database): (_, &Database)| database.fence.token > 0;
+        let has_fences = self.all_databases(map).any(is_fenced);
+        if self.databases(map).next().is_none() && !has_fences {
             return true;
+        }
+        if has_fences && self.format.get() < Format::MODES {
+            // This node has yet to mark its directory with the map's format.
+            return false;
         }
         if !self.group.can_propose() {
             // A leader must keep polling: it can regain its lease, or fail a transfer, without any leadership event.
             return !self.group.leadership().borrow().ready;
         }
         let missing: Vec<(DatabaseId, Vec<InternalCommand>)> = self.state.with_engine(|engine| {
-            let missing = self.databases(map).map(|(id, database)| (id, missing(engine, id, database)));
+            let missing = self.all_databases(map).map(|(id, database)| (id, missing(engine, id, database)));
             missing.filter(|(_, calls)| !calls.is_empty()).take(DATABASES_PER_ENTRY).collect()
         });
         if missing.is_empty() {
@@ -103,7 +113,7 @@ impl Shard {
             let mut commands = Vec::new();
             for InternalCommand(command, args) in &calls {
                 let head = wire::Head { command: *command, protocol: Protocol::Resp2, db_index: 0 };
-                wire::encode(&mut commands, head, args.iter().map(String::as_bytes));
+                wire::encode(&mut commands, head, args.iter().map(Vec::as_slice));
             }
             let count = u32::try_from(calls.len()).expect("a few");
             builder.section(SectionHead { database, count, ..SectionHead::default() }, &commands);
@@ -130,6 +140,14 @@ impl Shard {
         receiver.await.unwrap_or(Err(ProposeError::Unknown))
     }
 
+    /// The fence that the shard enforces on `slots`. `None` unless it serves them and this node holds the leader's
+    /// lease.
+    pub(crate) fn fence(&self, database: DatabaseId, slots: &[SlotRange]) -> Option<Fence> {
+        let led = self.group.can_read();
+        let fence = self.state.try_with_engine(|engine| engine.fence_of_slots(database, slots))?;
+        fence.filter(|_| led && self.group.can_read())
+    }
+
     /// The size of each database in this shard. Empty unless this node holds the leader's lease.
     fn held(&self, map: &ClusterMap) -> Vec<HeldDatabase> {
         if !self.group.can_read() {
@@ -145,7 +163,7 @@ impl Shard {
                     shard: self.id.0,
                     memory_bytes: size.bytes as u64,
                     keys: size.keys as u64,
-                    gone: database.dropped && !engine.holds(id),
+                    gone: database.dropped && !engine.holds(id) && self.has_archived_drop(map, id),
                     storage_bytes: engine.storage_bytes(id),
                 }
             });
@@ -163,11 +181,25 @@ impl Shards {
 }
 
 /// A command issued by the cluster rather than by a client.
-struct InternalCommand(EngineCommand, Vec<String>);
+struct InternalCommand(EngineCommand, Vec<Vec<u8>>);
 
 fn missing(engine: &Engine, id: DatabaseId, database: &Database) -> Vec<InternalCommand> {
+    let enforced = engine.fence(id);
+    let desired = match database.dropped {
+        // The flush must pass, and no restore may write after it.
+        true => (!enforced.is_open()).then_some(Fence { mode: DatabaseMode::Open, token: u64::MAX }),
+        false => Some(database.fence).filter(|desired| desired.token > enforced.token),
+    };
+    let fence = desired.map(|fence| InternalCommand(EngineCommand::SetFence, vec![encode_fence(fence)]));
+    fence.into_iter().chain(missing_settings(engine, id, database)).collect()
+}
+
+fn missing_settings(engine: &Engine, id: DatabaseId, database: &Database) -> Vec<InternalCommand> {
+    if id == DatabaseId::DEFAULT {
+        return Vec::new();
+    }
     let set =
-        |name: &str, value: String| InternalCommand(EngineCommand::Setting, vec![name.to_owned(), value]);
+        |name: &str, value: String| InternalCommand(EngineCommand::Setting, vec![name.into(), value.into()]);
     if database.dropped {
         if !engine.holds(id) {
             return Vec::new();
@@ -225,7 +257,7 @@ mod tests {
             let mut commands = Vec::new();
             for InternalCommand(command, args) in calls {
                 let head = wire::Head { command: *command, protocol: Protocol::Resp2, db_index: 0 };
-                wire::encode(&mut commands, head, args.iter().map(String::as_bytes));
+                wire::encode(&mut commands, head, args.iter().map(Vec::as_slice));
             }
             let mut builder =
                 meridian_engine::entry::Builder::new(meridian_engine::entry::Header { time_ms: 1, seed: 1 });
@@ -243,6 +275,10 @@ mod tests {
         assert!(missing(&engine, SHOP, &database).is_empty());
         apply(&mut engine, &[InternalCommand(EngineCommand::Set, vec!["key".into(), "value".into()])]);
         assert!(engine.holds(SHOP));
+        database.fence = Fence { mode: DatabaseMode::Loading, token: 4 };
+        let calls = missing(&engine, SHOP, &database);
+        apply(&mut engine, &calls);
+        assert!(engine.fence(SHOP) == database.fence && missing(&engine, SHOP, &database).is_empty());
         database.dropped = true;
         let calls = missing(&engine, SHOP, &database);
         apply(&mut engine, &calls);

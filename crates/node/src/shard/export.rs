@@ -1,10 +1,10 @@
 //! Exports a database's keys from one shard, as of an instant at which writes were paused in all of the database's
-//! shards.
+//! shards. A database on one shard needs no pause.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use meridian_engine::{ExportChunk, ExportHandle};
-use meridian_topology::{DatabaseId, Slot};
+use meridian_topology::{DatabaseId, SLOT_COUNT, Slot};
 
 use super::{Shard, proposer::WriteHoldGuard};
 
@@ -19,10 +19,14 @@ pub(crate) enum ExportError {
     NotLeader,
     #[error("the slots have migrated, or another export has just started")]
     Again,
+    #[error("a restore is loading it")]
+    Closed,
     #[error("timed out waiting for the other shards")]
     TooLate,
     #[error("the shard's leader has changed")]
     Lost,
+    #[error("its keys were written faster than the copy was read")]
+    TooSlow,
     #[error("this version cannot read its own export")]
     Unreadable,
 }
@@ -37,28 +41,44 @@ pub(crate) struct Export {
     slots: BTreeSet<Slot>,
     /// The term in which this node leads. A deposed leader may restore a snapshot, which discards the export's state.
     term: u64,
-    /// Pauses writes until it is released.
+    /// Pauses writes until it is released. `None` if the shard has the whole database.
     held: Option<WriteHoldGuard>,
 }
 
 impl Export {
-    /// Pauses writes and starts the export. `slots` are the shard's slots as of `slot_version`.
+    /// Pauses writes and starts the export. `slots` are the shard's slots as of `slot_version`. The export
+    /// fails once the shard retains more than `retained_bytes_max` for it.
     pub(crate) async fn begin(
         shard: Arc<Shard>,
         database: DatabaseId,
         slot_version: u64,
         slots: BTreeSet<Slot>,
+        retained_bytes_max: usize,
     ) -> Result<Export, ExportError> {
         if !shard.group.can_read() {
             return Err(ExportError::NotLeader);
         }
         let term = shard.leadership.borrow().term;
-        let (held, begun) = shard.proposer.hold(WRITE_HOLD_TIMEOUT).ok_or(ExportError::Again)?;
-        if !begun.await.unwrap_or(false) {
-            return Err(ExportError::NotLeader);
+        // Without a hold, the copy is a read under the lease, which `release` checks again.
+        let mut held = None;
+        if slots.len() < usize::from(SLOT_COUNT) {
+            let (hold, begun) = shard.proposer.hold(WRITE_HOLD_TIMEOUT).ok_or(ExportError::Again)?;
+            if !begun.await.unwrap_or(false) {
+                return Err(ExportError::NotLeader);
+            }
+            held = Some(hold);
         }
-        let copying = shard.state.begin_copy(database, slot_version, &slots).ok_or(ExportError::Again)?;
-        Ok(Export { shard, copying, part: None, slots, term, held: Some(held) })
+        let copying = shard.state.begin_copy(database, slot_version, &slots, retained_bytes_max);
+        let copying = copying.ok_or_else(|| match shard.fence(database, &[]) {
+            Some(fence) if !fence.is_open() => ExportError::Closed,
+            _ => ExportError::Again,
+        })?;
+        Ok(Export { shard, copying, part: None, slots, term, held })
+    }
+
+    /// The index and the time of the last log entry that the export reflects, and the archive's timeline.
+    pub(crate) fn position(&self) -> (u64, u64, u64) {
+        (self.copying.index, self.copying.time_ms, self.copying.timeline)
     }
 
     /// Takes the source code of the database's function libraries.
@@ -76,7 +96,7 @@ impl Export {
     /// # Errors
     /// If a write may have happened since this export started.
     pub(crate) fn release(&mut self) -> Result<(), ExportError> {
-        let was_held = self.held.take().is_some_and(|held| held.release());
+        let was_held = self.held.take().is_none_or(|held| held.release());
         // While this node holds its lease, no other leader can have accepted writes.
         let leads = self.shard.group.can_read();
         if was_held && leads { Ok(()) } else { Err(ExportError::TooLate) }
@@ -95,9 +115,14 @@ impl Export {
     /// The next bytes in RDB format, and the number of keys that start in them. `None` at the end.
     ///
     /// # Errors
-    /// If the replica has restored a snapshot, or this build cannot read its own encoding.
+    /// If the replica has restored a snapshot, the export has exceeded its limit, or this build cannot read its own
+    /// encoding.
     pub(crate) fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, ExportError> {
-        next_items(&self.shard, &self.copying, &mut self.part, &self.slots)
+        match next_items(&self.shard, &self.copying, &mut self.part, &self.slots) {
+            // A leader restores no snapshot.
+            Err(ExportError::Lost) if self.check().is_ok() => Err(ExportError::TooSlow),
+            next => next,
+        }
     }
 }
 

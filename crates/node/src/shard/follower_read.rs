@@ -69,14 +69,14 @@ impl Shard {
         }
         let start = replies.len();
         match self.state.read(database, wanted.slot_version, self.moment(wanted, age), commands, replies) {
-            ReadAttempt::Answered(Ok(looked)) => {
+            ReadAttempt::Answered(Ok(looked)) if !looked.is_closed => {
                 notifications::publish(&self.hub, &looked.effects);
                 FollowerReadReply::Done(ReadPoint { index: self.state.index(), age })
             }
             ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long)) => FollowerReadReply::Later,
-            // Leave it to the leader: only it can log that a key has expired, and it also reports commands that are
-            // not reads.
-            ReadAttempt::Answered(Err(_)) | ReadAttempt::Busy | ReadAttempt::Learns => {
+            // Leave it to the leader: only it can log that a key has expired, or knows that the database is still
+            // closed. It also reports commands that are not reads.
+            ReadAttempt::Answered(_) | ReadAttempt::Busy | ReadAttempt::Learns => {
                 replies.truncate(start);
                 FollowerReadReply::Behind
             }
@@ -120,7 +120,7 @@ impl Shard {
                 |mode| guard.read(database, wanted.slot_version, moment, mode, &commands, &mut replies);
             let looked = state.fairness().read(database, true, read).ok()?;
             // Refuse a partly deferred batch: only the link to the leader can resend it in slices.
-            deferred::find(&replies).is_none().then_some((replies, looked))
+            (deferred::find(&replies).is_none() && !looked.is_closed).then_some((replies, looked))
         });
         let (replies, looked) = read.await.ok()??;
         notifications::publish(&self.hub, &looked.effects);

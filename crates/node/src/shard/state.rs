@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     io, mem,
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -20,6 +20,7 @@ use meridian_engine::{
 use meridian_raft::{ProposalReply, SnapshotSource, StateMachine};
 use meridian_router::local::{BatchOutcome, BatchTicket};
 use meridian_rt::{blocking, clock::Instant, random};
+use meridian_storage::Spool;
 use meridian_topology::{DatabaseId, ShardId, Slot, SlotOwner};
 use tokio::sync::Notify;
 
@@ -33,12 +34,15 @@ use super::{
     lazy_free::LazyFreeCounters,
     memory::{NodeMemory, ReplicaMemory},
     scripts::ReadOnlyScripts,
+    spooler::Spooler,
     tracking::Trackers,
 };
 use crate::health::clock::NodeClock;
 
 /// How many bytes of a snapshot are produced per acquisition of the lock.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
+/// The same for an export or a digest. Scheduled backups make exports routine, and all databases of the shard wait for each chunk.
+const EXPORT_CHUNK_BYTES: usize = 64 << 10;
 
 /// An entry that takes longer is logged.
 const SLOW_ENTRY_THRESHOLD: Duration = Duration::from_secs(1);
@@ -74,6 +78,7 @@ pub struct ShardState {
     busy_nanos: AtomicU64,
     freeing: Arc<LazyFreeCounters>,
     consistency: ReplicaConsistency,
+    spooler: OnceLock<Arc<Spooler>>,
 }
 
 /// The keys that an eviction policy may evict.
@@ -166,9 +171,19 @@ impl ShardState {
             busy_nanos: AtomicU64::new(0),
             freeing: Arc::default(),
             consistency: ReplicaConsistency::default(),
+            spooler: OnceLock::new(),
         });
         state.note_memory(&state.engine.read().engine);
         state
+    }
+
+    /// Writes the changes that the shard archives to `spool`. Call it before the first entry or snapshot.
+    pub(crate) fn spool_to(&self, spool: Spool) {
+        self.spooler.get_or_init(|| Arc::new(Spooler::new(self.shard, spool)));
+    }
+
+    pub(super) fn spooler(&self) -> Option<&Arc<Spooler>> {
+        self.spooler.get()
     }
 
     /// Executes reads on the calling thread, unless they would take long or have to wait.
@@ -279,19 +294,23 @@ impl ShardState {
         &self.scripts
     }
 
-    /// See [`Engine::begin_copy`].
+    /// See [`Engine::begin_copy`] and [`Engine::limit_copy`].
     pub(super) fn begin_copy(
         &self,
         database: DatabaseId,
         slot_version: u64,
         slots: &BTreeSet<Slot>,
+        retained_bytes_max: usize,
     ) -> Option<ExportHandle> {
-        self.engine.write().engine.begin_copy(database, slot_version, slots, random::next_u64())
+        let engine = &mut self.engine.write().engine;
+        let copying = engine.begin_copy(database, slot_version, slots, random::next_u64())?;
+        engine.limit_copy(&copying, retained_bytes_max);
+        Some(copying)
     }
 
     /// See [`Engine::copied`].
     pub(super) fn copied(&self, copying: &ExportHandle) -> Result<Option<ExportChunk>, ExportLost> {
-        self.engine.write().engine.copied(copying, SNAPSHOT_CHUNK_BYTES)
+        self.engine.write().engine.copied(copying, EXPORT_CHUNK_BYTES)
     }
 
     /// See [`Engine::end_copy`].
@@ -436,7 +455,7 @@ impl StateMachine for ShardState {
     fn apply(&self, index: u64, payload: &Bytes) -> ProposalReply {
         let corrupted = corrupted(payload);
         let payload = corrupted.as_ref().unwrap_or(payload);
-        let begun = Instant::now();
+        let (begun, mut spooler) = (Instant::now(), None);
         let (mut outcome, late, lazy_free, next_due) = {
             let mut state = self.engine.write();
             let _whole = self.engine.keep_whole();
@@ -461,6 +480,9 @@ impl StateMachine for ShardState {
             if let Some(id) = applied.check {
                 self.consistency.begin_check(id, engine);
             }
+            if engine.archive().is_on() || engine.archive().scope_index == index {
+                spooler = self.spooler().inspect(|spooler| spooler.applied(engine, applied.changes));
+            }
             self.arrive(index);
             self.clock.applied(state.engine.time_ms());
             self.note_memory(&state.engine);
@@ -475,6 +497,9 @@ impl StateMachine for ShardState {
         self.freeing.free(lazy_free);
         self.hand_out(late);
         self.note_due(next_due);
+        if let Some(spooler) = spooler {
+            spooler.write_if_due();
+        }
         // Last, as it may take long.
         if let Some(reads) = self.scripts.due(payload) {
             let state = self.engine.read();
@@ -527,6 +552,9 @@ impl StateMachine for ShardState {
             restored.engine.succeed(&state.engine);
             self.note_memory(&restored.engine);
             self.consistency.restored(&restored.engine);
+            if let Some(spooler) = self.spooler() {
+                spooler.restored(&restored.engine);
+            }
             self.fairness.applied(index, None);
             let replaced = mem::replace(&mut *state, restored);
             // Publish the index before the lock is released and the new state can be read.
@@ -553,7 +581,12 @@ struct EngineSnapshotSource {
 
 impl SnapshotSource for EngineSnapshotSource {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
-        self.state.engine.write().engine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES)
+        let chunk = self.state.engine.write().engine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES);
+        // Once the snapshot is complete, a restart no longer replays the entries before it.
+        if let (None, Some(spooler)) = (&chunk, self.state.spooler()) {
+            spooler.sync();
+        }
+        chunk
     }
 }
 

@@ -30,11 +30,13 @@ pub(crate) struct Nodes {
     nodes: Vec<Option<Node>>,
     /// Each node's current or last address.
     pub(crate) addresses: Vec<String>,
+    /// The limits of the first nodes' spools.
+    pub(crate) spool_bytes: Vec<u64>,
 }
 
 impl Nodes {
     pub(crate) fn new() -> Nodes {
-        Nodes { directories: Vec::new(), nodes: Vec::new(), addresses: Vec::new() }
+        Nodes { directories: Vec::new(), nodes: Vec::new(), addresses: Vec::new(), spool_bytes: Vec::new() }
     }
 
     /// Forms a new cluster of `count` nodes.
@@ -86,7 +88,10 @@ impl Nodes {
             dialer: Dialer::direct(),
             client_tls: None,
             secrets: Secrets::default(),
-            limits: LogLimits::default(),
+            limits: LogLimits {
+                spool_bytes: self.spool_bytes.get(index).copied().unwrap_or(u64::MAX),
+                ..LogLimits::default()
+            },
             skipped: Default::default(),
             surplus_delay: meridian_raft::SURPLUS_DELAY,
             replace_after: None,

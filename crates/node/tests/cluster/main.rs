@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
+mod archive;
 mod harness;
 
 use std::{collections::BTreeSet, sync::Arc};

@@ -1,7 +1,9 @@
 //! Converts [`ClusterMap`] to and from its message.
 
 use bytes::Bytes;
-use meridian_topology::{ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, NodeId, ShardId};
+use meridian_topology::{
+    Backups, ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, NodeId, ShardId,
+};
 
 use super::InvalidField;
 use crate::meta;
@@ -29,6 +31,7 @@ impl From<&ClusterMap> for meta::ClusterMap {
             format: map.format.0,
             removed: map.removed.iter().map(|node| node.0).collect(),
             protected: map.protected,
+            backups: (*map.backups != Backups::default()).then(|| Backups::clone(&map.backups).into()),
             expected_nodes: map.expected_nodes,
             endpoints: map
                 .endpoints
@@ -66,6 +69,7 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
                 .into_iter()
                 .map(meta::RegionEndpoints::parsed)
                 .collect::<Result<_, _>>()?,
+            backups: Backups::try_from(map.backups.unwrap_or_default())?.into(),
             ..ClusterMap::default()
         };
         known.administrators.tokens =
@@ -148,6 +152,9 @@ mod tests {
             burst: 4,
             request_bytes: 5,
             commands_per_day: 6,
+            rpo_seconds: 7,
+            rto_seconds: 8,
+            is_unarchived: true,
         };
         let (from, to, runs) = (ShardId(1), ShardId(2), vec![all_slots()]);
         let moving = Some(SlotMigration { version: 4, from, to, runs, given_up: true });
@@ -200,6 +207,7 @@ mod tests {
             }
             .into(),
             protected: true,
+            backups: Backups { last_job: 4, ..Backups::default() }.into(),
         }
     }
 

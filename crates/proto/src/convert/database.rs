@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_topology::{
-    AllowList, Database, DatabaseId, Limits, Placement, ReadLevel, ShardId, Slot, SlotMap, SlotMigration,
-    SlotRange, User, UserChange,
+    AllowList, Database, DatabaseId, DatabaseMode, Fence, Limits, Placement, ReadLevel, ShardId, Slot,
+    SlotMap, SlotMigration, SlotRange, User, UserChange,
 };
 
 use super::{InvalidField, placement::unless_default};
@@ -32,6 +32,7 @@ impl meta::Database {
             revision: database.revision,
             refusal: database.refusal.clone().unwrap_or_default(),
             reopened: versions_of(&database.reopened),
+            fence: (database.fence != Fence::default()).then(|| database.fence.into()),
             reads: (database.reads != ReadLevel::default()).then(|| database.reads.into()),
         }
     }
@@ -43,6 +44,28 @@ fn versions_of(versions: &BTreeMap<ShardId, u64>) -> Vec<meta::ShardVersion> {
 
 fn versions_by_shard(versions: &[meta::ShardVersion]) -> BTreeMap<ShardId, u64> {
     versions.iter().map(|one| (ShardId(one.shard), one.version)).collect()
+}
+
+impl From<Fence> for meta::Fence {
+    fn from(Fence { mode, token }: Fence) -> Self {
+        let mode = match mode {
+            DatabaseMode::Open => meta::DatabaseMode::Unspecified,
+            DatabaseMode::Loading => meta::DatabaseMode::Loading,
+        };
+        meta::Fence { mode: mode.into(), token }
+    }
+}
+
+impl TryFrom<meta::Fence> for Fence {
+    type Error = InvalidField;
+
+    fn try_from(meta::Fence { mode, token }: meta::Fence) -> Result<Self, InvalidField> {
+        let mode = match meta::DatabaseMode::try_from(mode).map_err(|_| InvalidField::at("Fence.mode"))? {
+            meta::DatabaseMode::Unspecified => DatabaseMode::Open,
+            meta::DatabaseMode::Loading => DatabaseMode::Loading,
+        };
+        Ok(Fence { mode, token })
+    }
 }
 
 impl From<ReadLevel> for meta::ReadLevel {
@@ -124,6 +147,9 @@ impl From<Limits> for meta::DatabaseLimits {
             burst: limits.burst,
             request_bytes: limits.request_bytes,
             commands_per_day: limits.commands_per_day,
+            rpo_seconds: limits.rpo_seconds,
+            rto_seconds: limits.rto_seconds,
+            is_unarchived: limits.is_unarchived,
             allowed: Some(meta::AllowList { networks: limits.allowed.networks() }),
         }
     }
@@ -143,6 +169,9 @@ impl TryFrom<meta::DatabaseLimits> for Limits {
             burst: limits.burst,
             request_bytes: limits.request_bytes,
             commands_per_day: limits.commands_per_day,
+            rpo_seconds: limits.rpo_seconds,
+            rto_seconds: limits.rto_seconds,
+            is_unarchived: limits.is_unarchived,
         })
     }
 }
@@ -215,6 +244,7 @@ impl TryFrom<meta::Database> for Database {
             revision: database.revision,
             refusal: Some(database.refusal).filter(|why| !why.is_empty()),
             reopened: versions_by_shard(&database.reopened),
+            fence: database.fence.unwrap_or_default().try_into()?,
             moving: database.r#move.map(SlotMigration::try_from).transpose()?,
             next: (database.next != 0).then_some(ShardId(database.next)),
             placement: database.placement.map(Placement::from).unwrap_or_default(),

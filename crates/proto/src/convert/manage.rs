@@ -52,8 +52,12 @@ impl From<DatabaseChange> for Change {
             DatabaseChange::Administrators(change) => {
                 Change::Administrators(meta::ChangeAdministrators { change: Some(change.into()) })
             }
+            DatabaseChange::Backups(change) => Change::Backups(change.into()),
             DatabaseChange::Endpoints { region, endpoints } => {
                 Change::Endpoints(meta::RegionEndpoints::of(&region, &endpoints))
+            }
+            DatabaseChange::SetFence { database, seen, fence } => {
+                Change::Fence(meta::SetFence { database: database.0, seen, fence: Some(fence.into()) })
             }
             DatabaseChange::Drop { name } => Change::Drop(meta::DropDatabase { name }),
             DatabaseChange::Users { database, changes } => {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use meridian_command::{Args, ProxyCommand, ReplyError, ReplyWriter};
-use meridian_router::{DatabasePart, RdbStream};
+use meridian_router::{DatabasePart, ExportOptions, RdbStream};
 use meridian_rt::random;
 
 use super::{HandlerContext, HandlerOutcome, HandlerResult, administration};
@@ -133,7 +133,8 @@ pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, R
     // The snapshot data must not overtake the reply.
     output.hold();
     Ok(HandlerOutcome::Push(Box::pin(async move {
-        match RdbStream::of_shards(&db.process.router, db.id, sync_options.part.as_deref()).await {
+        let options = ExportOptions { only: sync_options.part.as_deref(), ..ExportOptions::default() };
+        match RdbStream::with_options(&db.process.router, db.id, options).await {
             Err(error) => format!("-ERR {error}\r\n").into_bytes(),
             Ok(snapshot) => {
                 let mark = format!("{:032x}{:08x}", random::next_u128(), random::next_u64() as u32);

@@ -145,7 +145,7 @@ fn has_value(reader: &mut KeyReader<'_>, value: Plain, clock: TargetClock) -> Re
 }
 
 /// A value without the parts in which equal values may differ: the order of members, and fields that expire by `soon`.
-fn normalized(mut value: Plain, soon: u64) -> Plain {
+pub fn normalized(mut value: Plain, soon: u64) -> Plain {
     match &mut value {
         Plain::Set(members) => members.sort_unstable(),
         Plain::SortedSet(members) => members.sort_unstable_by(|one, other| one.0.cmp(&other.0)),

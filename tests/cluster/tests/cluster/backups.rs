@@ -1,7 +1,10 @@
 //! `meridian backup`: what was there comes back, and nothing that is damaged or was never finished passes for a backup.
 
+mod archive;
 mod faults;
+mod point_in_time;
 mod s3;
+mod schedule;
 
 use std::{
     fs,
@@ -33,7 +36,10 @@ fn command_at(address: &str, arguments: &[&str]) -> Result<Command> {
             command.env_remove(&name);
         }
     }
-    if matches!(arguments.first(), Some(&"create" | &"restore")) {
+    if matches!(
+        arguments.first(),
+        Some(&("create" | "restore" | "schedule" | "unschedule" | "status" | "prune"))
+    ) {
         command.args(["--address", address]);
     }
     Ok(command)

@@ -16,7 +16,12 @@ const LIBRARY: &str = "#!lua name=lib\n\
 
 /// Fills an empty server, whose keys may live on several shards.
 pub(crate) fn fill(client: &mut Client) -> Result<()> {
-    let big = "x".repeat(300_000);
+    fill_with_string(client, 300_000)
+}
+
+/// The same, with a largest string of this many bytes.
+pub(crate) fn fill_with_string(client: &mut Client, bytes: usize) -> Result<()> {
+    let big = "x".repeat(bytes);
     let calls: &[&[&str]] = &[
         &["SET", "s:plain", "hello"],
         &["SET", "s:int", "12345"],

@@ -34,6 +34,8 @@ const LOCAL_WALK: &[&str] = &[
     "docs/operate/memory.md",
     "docs/operate/export.md",
     "docs/operate/consistency-checks.md",
+    // Leaves a backup schedule behind.
+    "docs/troubleshoot/deleted-data.md",
     // Restarts `meridian dev` with other options.
     "docs/start/local-cluster.md",
 ];
@@ -58,6 +60,9 @@ const BACKUP_AND_SECURITY_WALK: &[&str] = &[
     "docs/operate/backup.md",
     "docs/operate/import.md",
     "docs/operate/restore.md",
+    "docs/operate/backup-schedule.md",
+    "docs/operate/archive.md",
+    "docs/secure/backup-encryption.md",
     "docs/secure/administration-port.md",
     "docs/secure/audit-log.md",
     "docs/operate/monitoring.md",

@@ -4,6 +4,8 @@
 //! leaves such a pair of this build there, to be added when there is a new format. `golden/NAME.backup.txz` is a backup that the
 //! same version made of that directory.
 
+mod encrypted;
+
 use std::{env, fmt::Write as _, fs, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
@@ -18,12 +20,9 @@ use crate::{
 /// A user of the second database.
 const OTHER_USER: &str = "golden";
 
-fn tar(arguments: &[&str], folder: &Path, archive: &Path) -> Result<()> {
+fn tar(arguments: &[&str], folder: &Path, archive: &Path, members: &[&str]) -> Result<()> {
     let mut tar = Command::new("tar");
-    tar.args(arguments).arg(archive).arg("--directory").arg(folder);
-    if arguments.contains(&"--create") {
-        tar.arg("d");
-    }
+    tar.args(arguments).arg(archive).arg("--directory").arg(folder).args(members);
     ensure!(tar.status().context("cannot run tar")?.success(), "tar {}", archive.display());
     Ok(())
 }
@@ -101,7 +100,7 @@ fn directories_of_earlier_versions_open_whole() -> Result<()> {
         let archive = entry?.path();
         let Some(name) = archive.to_str().and_then(|path| path.strip_suffix(".tar.xz")) else { continue };
         let folder = tempfile::tempdir()?;
-        tar(&["--extract", "--xz", "--file"], folder.path(), &archive)?;
+        tar(&["--extract", "--xz", "--file"], folder.path(), &archive, &[])?;
         let data = folder.path().join("d");
         // Twice: what this version makes of it opens too.
         for _ in 0..2 {
@@ -121,7 +120,7 @@ fn directories_of_earlier_versions_open_whole() -> Result<()> {
 fn a_backup_of_the_last_release_restores_whole() -> Result<()> {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
     let folder = tempfile::tempdir()?;
-    tar(&["--extract", "--xz", "--file"], folder.path(), &golden.join("format-4.backup.txz"))?;
+    tar(&["--extract", "--xz", "--file"], folder.path(), &golden.join("format-4.backup.txz"), &[])?;
     let dev = Dev::start(&[])?;
     dev.ask(&["backup", "restore", folder.path().join("b").to_str().context("a path")?])?;
     // Backups do not contain these settings.
@@ -151,7 +150,12 @@ fn a_directory_of_this_version_opens_whole() -> Result<()> {
     if let Some(kept) = env::var_os("MERIDIAN_GOLDEN") {
         let name = Path::new(&kept).join("new");
         fs::write(name.with_extension("txt"), &wanted)?;
-        tar(&["--create", "--xz", "--sparse", "--file"], folder.path(), &name.with_extension("tar.xz"))?;
+        tar(
+            &["--create", "--xz", "--sparse", "--file"],
+            folder.path(),
+            &name.with_extension("tar.xz"),
+            &["d"],
+        )?;
     }
     let found = everything(&open()?)?;
     ensure!(found == wanted, "it held\n{wanted}\nand now holds\n{found}");

@@ -26,6 +26,7 @@ mod encryption;
 mod endpoints;
 mod eviction;
 mod faults;
+mod fences;
 mod follower_reads;
 mod forming;
 mod forwarded;

@@ -139,9 +139,16 @@ fn labels_in(query: &str) -> Vec<&str> {
 
 /// Whether the page has series of all metrics in the query, with the labels that it uses.
 fn check_query(query: &str, page: &str) -> Result<()> {
-    /// They have series only while slots move, while the cluster is blocked, or with TLS.
-    const RARE: [&str; 3] =
-        ["meridian_moving_slots", "meridian_blocked", "meridian_certificate_expiry_timestamp_seconds"];
+    /// They have series only while slots move, while the cluster is blocked, while backups fail, with an archive, or
+    /// with TLS.
+    const RARE: [&str; 6] = [
+        "meridian_archive_gaps_total",
+        "meridian_archive_spool_dropped_bytes_total",
+        "meridian_moving_slots",
+        "meridian_blocked",
+        "meridian_backup_problem",
+        "meridian_certificate_expiry_timestamp_seconds",
+    ];
     let is_ours = |word: &&str| word.starts_with("meridian_") || word.starts_with("process_");
     // The start of a process is only joined to other series, by the labels that Prometheus adds.
     let is_checked = |name: &&str| !RARE.contains(name) && *name != "process_start_time_seconds";

@@ -160,7 +160,7 @@ fn a_cluster_shrinks_to_two_nodes_that_both_have_everything() {
 }
 
 /// Declares everybody lost who does not run, and goes on at this node.
-fn recover(cluster: &Cluster, node: usize, expected: &str) -> Result<()> {
+pub(crate) fn recover(cluster: &Cluster, node: usize, expected: &str) -> Result<()> {
     let status = cluster.status(node)?;
     let ids = cluster.nodes().iter().filter_map(|node| status.node(&node.listen().to_string()));
     let lost: Vec<String> = ids.filter(|(_, up)| !up).map(|(id, _)| id.to_string()).collect();

@@ -54,6 +54,15 @@ fn upgrade(cluster: &mut Cluster, old: &Path, old_format: u64, new: &Path) -> Re
     ensure!(is_refused == (old_format == 1), "{refused:?}");
     let refused = cluster.client(0)?.call(&["CONFIG", "SET", "command-max-work", "200000000"]);
     ensure!(refused.is_err(), "{refused:?}");
+    let vault = cluster.nodes()[0].folder().join("vault").display().to_string();
+    for change in [
+        &["backup", "schedule", &vault, "--every", "1h", "--keep", "7d"][..],
+        &["db", "alter", "default", "--rpo", "1h"],
+    ] {
+        let refused = Command::new(new).args(change).args(["--address", &address]).output()?;
+        let said = String::from_utf8_lossy(&refused.stderr);
+        ensure!(!refused.status.success() && said.contains("all nodes to run this version"), "{refused:?}");
+    }
     written.is_on_every_replica(cluster)?;
     // One goes back before all go on.
     for (node, version) in [(0, old), (0, new), (2, new)] {

@@ -2,13 +2,16 @@
 //! effects, digest, rolling hash and snapshot after every entry, whatever else they have done.
 //!
 //! The leaders of two shards make the entries ([`log`]) while slots move between them ([`migration`]), and each has two [`twins`].
+//! Only twins record changes, and the records must lead from each backup of the leaders to the next ([`archive`]).
 //! `MERIDIAN_DIGESTS=FILE` writes the digests to a file, or compares them with those that another build of the same sources has
 //! left there (`cargo xtask soak` does that).
 
+#[path = "determinism/archive.rs"]
+mod archive;
 #[path = "determinism/calls.rs"]
-mod calls;
+pub(crate) mod calls;
 #[path = "determinism/log.rs"]
-mod log;
+pub(crate) mod log;
 #[path = "determinism/migration.rs"]
 mod migration;
 #[path = "determinism/twins.rs"]
@@ -26,6 +29,7 @@ use meridian_engine::Engine;
 use meridian_topology::Format;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
+use archive::Backup;
 use log::Log;
 use migration::Mover;
 
@@ -35,6 +39,8 @@ const ENTRIES: usize = 2500;
 const UPGRADE_AT: usize = 500;
 /// Every so many entries the digests are noted.
 const PER_DIGEST: usize = 100;
+/// Every so many entries a backup is taken, unless slots are closed.
+const PER_BACKUP: usize = 40;
 const HASH_SEED: u128 = 11;
 
 /// The commands that are not generated, and why.
@@ -72,6 +78,7 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
     let first = Format(seed as u32 % Format::NEWEST.0 + 1);
     let mut logs = [0, 1].map(|shard| Log::new(2 * seed + shard, first));
     let (mut mover, mut random) = (Mover::new(seed), StdRng::seed_from_u64(seed));
+    let mut last_backup = Backup::empty();
     for at in 1..=ENTRIES {
         if at == UPGRADE_AT {
             logs.iter_mut().for_each(|log| log.format = Format::NEWEST);
@@ -83,11 +90,22 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
         }
         let is_astray = mover.finished > 0 && random.random_bool(0.05);
         logs[mover.owners[random.random_range(0..2)] ^ usize::from(is_astray)].step();
+        if at.is_multiple_of(PER_BACKUP) && !mover.may_be_closed() {
+            let backup = Backup::take(&mut logs, mover.owners);
+            last_backup.assert_leads_to(&backup, &logs, seed);
+            last_backup = backup;
+        }
         if at.is_multiple_of(PER_DIGEST) {
             let [one, other] = logs.each_ref().map(|log| log.engine.digest());
             writeln!(digests, "{seed} {at} {one:032x} {other:032x}").expect("a string takes everything");
         }
     }
+    while mover.may_be_closed() {
+        mover.step(&mut logs);
+        logs[mover.owners[0]].step();
+    }
+    let backup = Backup::take(&mut logs, mover.owners);
+    Backup::empty().assert_leads_to(&backup, &logs, seed);
     let migration =
         [("moves", mover.finished), ("moves given up", mover.given_up), ("late closes", mover.postponed)];
     for (event, count) in logs.iter().flat_map(|log| log.seen.counts()).chain(migration) {

@@ -36,6 +36,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
             sha256: "0".repeat(64),
             settings: SavedSettings::of(&database),
             users: SavedUser::of(&database),
+            ..SavedDatabase::default()
         });
         manifest.to_json()
     };

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use meridian_node::{InitError, LogLimits, Node, NodeOptions, Secrets};
+use meridian_node::{InitError, Keyring, LogLimits, Node, NodeOptions, Secrets};
 use meridian_raft::Timing;
 use meridian_rt::net::{Dialer, TcpListener};
 use meridian_topology::{NodeId, Zone};
@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     invariants::Violation,
+    node::master_keys,
     scenario::node_name,
     world::{PORT, address},
 };
@@ -41,12 +42,17 @@ pub(super) async fn live(world: Arc<World>, host: NodeId) -> turmoil::Result {
 
 /// Serves until the process would end, and returns the fate of the process.
 async fn serve(world: &World, host: NodeId, node: &Node) -> Action {
-    while host == FOUNDER && !matches!(node.init(1, 3).await, Ok(_) | Err(InitError::Member(_))) {
+    while host == FOUNDER
+        && !matches!(node.init(world.scenario.shards, 3).await, Ok(_) | Err(InitError::Member(_)))
+    {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
     let member = node.member().await;
     world.note(format!("host {host} is node {}", member.id));
     world.members.lock().insert(host, Arc::clone(&member));
+    if let Some(restores) = &world.restores {
+        restores.attach(&member);
+    }
     tokio::select! {
         () = member.to_restart() => Action::Start(host),
         reason = member.incompatibility() => {
@@ -64,10 +70,11 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
     let is_misadvertised = *world.misadvertised.lock() == Some(host);
     // A spare one is told of all machines before it: the first ones may be gone.
     let known = (1..=world.scenario.nodes.max(host.0)).map(NodeId);
+    let plan = world.scenario.restores.as_ref();
     NodeOptions {
         data: "/data".into(),
         disk: world.disk(host).mount(),
-        keys: Default::default(),
+        keys: Keyring::new(plan.is_some_and(|plan| plan.encrypts).then(master_keys)),
         address: if is_misadvertised { format!("{}:{}", node_name(host), PORT + 1) } else { address(host) },
         client_address: String::new(),
         region: region(host),
@@ -77,7 +84,12 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
         dialer: Dialer::direct(),
         client_tls: None,
         secrets: Secrets::default(),
-        limits: LogLimits { segment_bytes: 64 << 10, cache_bytes: 64 << 10, snapshot_log_bytes: 8 << 10 },
+        limits: LogLimits {
+            segment_bytes: 64 << 10,
+            cache_bytes: 64 << 10,
+            snapshot_log_bytes: 8 << 10,
+            spool_bytes: plan.and_then(|plan| plan.spool_bytes).unwrap_or(LogLimits::default().spool_bytes),
+        },
         skipped: Default::default(),
         surplus_delay: meridian_raft::SURPLUS_DELAY,
         replace_after: Some(REPLACE_AFTER),

@@ -94,7 +94,11 @@ pub(super) async fn ask<T>(call: impl Future<Output = Result<T, impl Debug>>) ->
 }
 
 /// Surveys the cluster for ever, and stays with a node as long as it answers.
-async fn look(world: Arc<World>, maps: watch::Sender<Arc<ClusterMap>>, last: Arc<Mutex<Option<Survey>>>) {
+pub(super) async fn look(
+    world: Arc<World>,
+    maps: watch::Sender<Arc<ClusterMap>>,
+    last: Arc<Mutex<Option<Survey>>>,
+) {
     for host in world.scenario.hosts().collect::<Vec<_>>().into_iter().cycle() {
         if !world.members.lock().contains_key(&host) {
             sleep(POLL_INTERVAL / 10).await;

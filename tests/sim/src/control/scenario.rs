@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use meridian_topology::{NodeId, NodeState, Placement, Region, Survive};
 
+use super::restores;
 use crate::draw::Draw;
 
 const REGIONS: [&str; 3] = ["a", "b", "c"];
@@ -53,17 +54,22 @@ pub(super) struct Scenario {
     pub(super) seed: u64,
     /// The nodes that `join` names.
     pub(super) nodes: u64,
+    /// The shards of `default`.
+    pub(super) shards: u32,
     pub(super) actions: Vec<(Duration, Action)>,
     pub(super) commands: Vec<(Duration, Command)>,
     /// The chance in percent of a fault when a shard is founded or a replica is about to be promoted.
     pub(super) strikes: u64,
+    /// Set in a scenario of point-in-time restore.
+    pub(super) restores: Option<restores::Plan>,
 }
 
 impl Scenario {
     pub(super) fn new(seed: u64) -> Scenario {
         let draw = &mut Draw::new(seed, 1);
         let (nodes, strikes) = (draw.between(3, 5), *draw.pick(&[0, 20, 60]));
-        let mut scenario = Scenario { seed, nodes, actions: Vec::new(), commands: Vec::new(), strikes };
+        let (actions, commands) = (Vec::new(), Vec::new());
+        let mut scenario = Scenario { seed, nodes, shards: 1, actions, commands, strikes, restores: None };
         for node in (1..=nodes).map(NodeId) {
             let at = if draw.percent(25) { time(draw, 8000) } else { Duration::ZERO };
             scenario.actions.push((at, Action::Start(node)));

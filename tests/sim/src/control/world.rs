@@ -13,7 +13,10 @@ use meridian_rt::{
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId};
 use parking_lot::Mutex;
 
-use super::scenario::{Action, Scenario};
+use super::{
+    restores,
+    scenario::{Action, Scenario},
+};
 use crate::{draw::Draw, invariants::Violation, scenario::node_name, trace::Trace, world::now};
 
 /// Shared by all hosts of a run. Nodes are named by their hosts.
@@ -34,13 +37,20 @@ pub(super) struct World {
     /// A recovery has warned that acknowledged writes may be lost.
     pub(super) may_have_lost_writes: AtomicBool,
     pub(super) violation: Mutex<Option<Violation>>,
+    pub(super) restores: Option<Arc<restores::Shared>>,
+    /// The result of the run for people, if it is not the number of acknowledged writes.
+    pub(super) summary: Mutex<Option<String>>,
     disks: SimDisks,
 }
 
 impl World {
     pub(super) fn new(scenario: Scenario) -> Arc<World> {
+        let trace = Arc::default();
+        let shared = |plan| Arc::new(restores::Shared::new(scenario.seed, plan, Arc::clone(&trace)));
         Arc::new(World {
-            trace: Arc::default(),
+            restores: scenario.restores.clone().map(shared),
+            summary: Mutex::default(),
+            trace,
             skews: scenario.hosts().map(|host| (host, Skew::default())).collect(),
             members: Mutex::default(),
             destroyed: Mutex::default(),

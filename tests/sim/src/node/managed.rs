@@ -46,7 +46,7 @@ pub(super) async fn live(world: &Arc<World>, host: NodeId) -> Result<(), Failed>
     Ok(())
 }
 
-fn master_keys() -> meridian_cipher::MasterKeys {
+pub(crate) fn master_keys() -> meridian_cipher::MasterKeys {
     meridian_cipher::MasterKeys::parse(&[b'a'; 64]).expect("64 hexadecimal digits are a key")
 }
 
@@ -74,6 +74,7 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
             segment_bytes: world.scenario.segment_bytes,
             cache_bytes: CACHE_BYTES,
             snapshot_log_bytes: world.scenario.snapshot_log_bytes,
+            ..LogLimits::default()
         },
         skipped: Default::default(),
         surplus_delay: world.scenario.surplus_delay(),

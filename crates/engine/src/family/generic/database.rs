@@ -41,12 +41,7 @@ pub(crate) fn flushdb(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
 
 pub(crate) fn flushall(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     check_mode(args)?;
-    let selected = writer.db_index();
-    for db_index in 0..DB_COUNT {
-        writer.select(db_index);
-        writer.flush();
-    }
-    writer.select(selected);
+    writer.flush_all();
     reply.ok();
     Ok(())
 }

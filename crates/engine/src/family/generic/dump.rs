@@ -2,6 +2,7 @@
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_u64};
 
+use super::piece::record_piece;
 use crate::{
     effect::EventClass,
     family::{Outcome, integer},
@@ -125,6 +126,7 @@ pub(crate) fn restore_piece(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut
     let (key, piece, now_ms) = (writer.key(&args[0]), read(writer, &args[1])?, writer.time_ms());
     if writer.exists(key) {
         rdb::extend(writer, key, &piece)?;
+        record_piece(writer, key, &piece);
     } else if &args[2] != b"0" {
         // The staging key was evicted or flushed, so the earlier pieces are lost.
         return Err(ReplyError::NO_SUCH_KEY);

@@ -28,9 +28,13 @@ fn rename_key(writer: &mut Writer<'_>, args: Args<'_>, replace: bool) -> Result<
     if from.bytes == to.bytes || (!replace && writer.exists(to)) {
         return Ok(false);
     }
-    let Some(record) = writer.take(from) else { return Ok(false) };
-    let replaced = writer.replaced(to);
-    writer.put(to, record.renamed(to.bytes));
+    let renamed = writer.recording_rename(from, to, |writer| {
+        let record = writer.take(from)?;
+        let replaced = writer.replaced(to);
+        writer.put(to, record.renamed(to.bytes));
+        Some(replaced)
+    });
+    let Some(replaced) = renamed else { return Ok(false) };
     writer.event(EventClass::Generic, "rename_from", from);
     writer.event(EventClass::Generic, "rename_to", to);
     writer.tell_replaced(to, replaced);

@@ -6,6 +6,7 @@ use super::{
     exists,
     expire::{Measure, fields, tell_deleted},
     options::in_order,
+    record::record_fields,
 };
 use crate::{
     effect::EventClass,
@@ -28,6 +29,7 @@ pub(crate) fn hgetdel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         let changed = values.iter().any(Option::is_some);
         (values, changed)
     })?;
+    writer.record_from(key, |form, hash| record_fields(form, hash, names.iter(), false));
     let values = values.unwrap_or_else(|| vec![None; names.len()]);
     if values.iter().any(Option::is_some) {
         tell_deleted(writer, key)?;
@@ -92,6 +94,7 @@ pub(crate) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         let values: Vec<Option<Vec<u8>>> = names.iter().map(&mut get).collect();
         ((values, event), event.is_some())
     })?;
+    writer.record_from(key, |form, hash| record_fields(form, hash, names.iter(), false));
     let (values, event) = answered.unwrap_or_else(|| (vec![None; names.len()], None));
     match event {
         Some("hdel") => tell_deleted(writer, key)?,
@@ -189,6 +192,8 @@ pub(crate) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     } else if matches!(expiry, FieldExpiry::At(_)) {
         writer.event(EventClass::Hash, "hexpire", key);
     }
+    writer
+        .record_from(key, |form, hash| record_fields(form, hash, pairs.iter().map(|[name, _]| *name), true));
     reply.integer(1);
     Ok(())
 }

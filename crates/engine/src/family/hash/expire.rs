@@ -3,7 +3,7 @@
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{exists, options::in_order};
+use super::{exists, options::in_order, record::record_fields};
 use crate::{
     effect::EventClass,
     family::{Outcome, integer},
@@ -136,6 +136,7 @@ fn set(
         let changed = answers.iter().any(|answer| *answer > NOT_MET);
         (answers, changed)
     })?;
+    writer.record_from(key, |form, hash| record_fields(form, hash, names.iter(), false));
     let answers = answers.unwrap_or_else(|| vec![ABSENT; names.len()]);
     if answers.contains(&DONE) {
         writer.event(EventClass::Hash, "hexpire", key);
@@ -180,6 +181,7 @@ pub(crate) fn hpersist(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Repl
         let changed = answers.contains(&DONE);
         (answers, changed)
     })?;
+    writer.record_from(key, |form, hash| record_fields(form, hash, names.iter(), false));
     let answers = answers.unwrap_or_else(|| vec![ABSENT; names.len()]);
     if answers.contains(&DONE) {
         writer.event(EventClass::Hash, "hpersist", key);

@@ -2,7 +2,7 @@
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
-use super::exists;
+use super::{exists, record::record_field};
 use crate::{
     effect::EventClass,
     family::Outcome,
@@ -44,6 +44,7 @@ pub(crate) fn hsetnx(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         writer.change_or_make(key, |hash: &mut Hash, settings| {
             hash.set(name, &args[2], FieldExpiry::Clear, settings)
         })?;
+        writer.record(key, |form| record_field(form, name, &args[2], None));
         writer.event(EventClass::Hash, "hset", key);
     }
     reply.integer(i64::from(!found));

@@ -3,12 +3,12 @@
 //! The count is cached in the value's header until elements are added. Caching it changes the value, so a single-key
 //! PFCOUNT without a cached count goes through the log.
 
-use meridian_command::{Args, ReplyWriter};
+use meridian_command::{Args, EngineCommand, ReplyWriter};
 
 use crate::{
     family::Outcome,
     keyspace::{Reader, Writer},
-    value::hyperloglog::{Registers, count, keep_count, kept_count},
+    value::hyperloglog::{COUNT_AT, Registers, count, keep_count, kept_count},
 };
 
 pub(crate) fn pfcount(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -48,6 +48,9 @@ pub(crate) fn pfcount_logged(
             writer.update(key, |record| {
                 keep_count(record.string_mut(0)?, counted);
                 Some(())
+            });
+            writer.record(key, |form| {
+                form.command(EngineCommand::Setrange).number(COUNT_AT).arg(&counted.to_le_bytes());
             });
         }
     }

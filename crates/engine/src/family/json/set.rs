@@ -158,9 +158,9 @@ pub(crate) fn mset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         let places =
             target(meter, super::document(writer, key)?, path, &value, JsonSetCondition::Always)?.places();
         pay_copies(meter, &value, places)?;
-        read.push((key, *path, value, places));
+        read.push((key, *path, *text, value, places));
     }
-    for (key, path, value, paid) in read {
+    for (key, path, text, value, paid) in read {
         // An earlier triplet may have changed the same key.
         let target =
             match target(meter, super::document(writer, key)?, path, &value, JsonSetCondition::Always) {
@@ -171,6 +171,7 @@ pub(crate) fn mset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
             pay_copies(meter, &value, target.places() - paid)?;
         }
         if put(writer, key, target, value)? {
+            writer.record(key, |form| _ = form.command(EngineCommand::JsonSet).arg(path).arg(text));
             writer.event(EventClass::Module, "json.mset", key);
         }
     }

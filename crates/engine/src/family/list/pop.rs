@@ -2,7 +2,7 @@
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
-use super::{end, tell_popped};
+use super::{end, record_pop, tell_popped};
 use crate::{
     family::{Outcome, Popped, positive},
     keyspace::{Key, Writer},
@@ -56,6 +56,7 @@ pub(super) fn pop_one(
         list.pop(end, 1, |text| reply.bulk(text));
         list.settle(settings);
     })?;
+    writer.record(key, |form| record_pop(form, end, 1));
     if popped.is_some() {
         tell_popped(writer, key, end);
     }
@@ -76,6 +77,7 @@ pub(super) fn pop_many(
         list.pop(end, count, |text| reply.bulk(text));
         list.settle(settings);
     })?;
+    writer.record(key, |form| record_pop(form, end, count));
     if popped.is_some() {
         tell_popped(writer, key, end);
     }

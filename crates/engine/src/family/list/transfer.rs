@@ -1,8 +1,8 @@
 //! Commands that move an element from one list to another: LMOVE, RPOPLPUSH.
 
-use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
-use super::{end, tell_popped, tell_pushed};
+use super::{end, record_pop, tell_popped, tell_pushed};
 use crate::{
     family::Outcome,
     keyspace::Writer,
@@ -43,6 +43,7 @@ impl<'a> Move<'a> {
         }
         writer.collection::<List>(destination)?;
         let mut moved = Vec::new();
+        let push = if self.to == End::Front { EngineCommand::Lpush } else { EngineCommand::Rpush };
         if self.source == self.destination {
             // Rotate in a single change, so that a list of one element is not deleted in between.
             writer.change(source, |list: &mut List, settings| {
@@ -51,15 +52,23 @@ impl<'a> Move<'a> {
                 list.push(self.to, &moved);
                 list.settle(settings);
             })?;
+            writer.record(source, |form| {
+                // The push comes first, so that the list is never empty in between.
+                if self.from != self.to {
+                    record_pop(form.command(push).arg(&moved), self.from, 1);
+                }
+            });
         } else {
             writer.change(source, |list: &mut List, settings| {
                 list.pop(self.from, 1, |text| moved.extend_from_slice(text));
                 list.settle(settings);
             })?;
+            writer.record(source, |form| record_pop(form, self.from, 1));
             writer.change_or_make(destination, |list: &mut List, settings| {
                 list.prepare(&[&moved], settings);
                 list.push(self.to, &moved);
             })?;
+            writer.record(destination, |form| _ = form.command(push).arg(&moved));
         }
         tell_pushed(writer, destination, self.to);
         tell_popped(writer, source, self.from);

@@ -50,6 +50,7 @@ pub(crate) fn load(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     };
     let loader = Loader::of(writer);
     let name = add(writer.scripts().libraries_mut(), text, replace, &loader, ReplyError::library_exists)?;
+    writer.record_functions();
     reply.bulk(name.as_bytes());
     Ok(())
 }
@@ -82,6 +83,7 @@ pub(crate) fn delete(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     if !writer.scripts().libraries_mut().remove(&name) {
         return Err(ReplyError::LIBRARY_NOT_FOUND);
     }
+    writer.record_functions();
     reply.ok();
     Ok(())
 }
@@ -92,6 +94,7 @@ pub(crate) fn flush(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     }
     check_mode(args, ReplyError::FUNCTION_FLUSH_MODE)?;
     *writer.scripts().libraries_mut() = Libraries::default();
+    writer.record_functions();
     reply.ok();
     Ok(())
 }
@@ -121,6 +124,7 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         add(&mut libraries, text, replace, &Loader::of(writer), ReplyError::restored_library_exists)?;
     }
     *writer.scripts().libraries_mut() = libraries;
+    writer.record_functions();
     reply.ok();
     Ok(())
 }

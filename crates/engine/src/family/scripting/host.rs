@@ -319,7 +319,9 @@ impl<'k> ShardHost<'_, 'k> {
             (ExecutionTarget::Log(writer), Handler::Write(write) | Handler::ReadOrBlock(_, write)) => {
                 writer.select(self.db_index);
                 args.iter().for_each(|arg| writer.chain().add_bytes(arg));
-                write(writer, args, reply)
+                let answered = write(writer, args, reply);
+                writer.end_command(command, args, answered.is_ok());
+                answered
             }
             // Only read-only scripts in entries before format 5 reach this arm.
             (ExecutionTarget::Log(writer), Handler::Local(read)) => {

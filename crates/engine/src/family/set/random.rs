@@ -1,6 +1,6 @@
 //! Commands that pick random members of a set: SPOP, SRANDMEMBER.
 
-use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
 use crate::{
     effect::EventClass,
@@ -64,6 +64,8 @@ pub(crate) fn spop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     })?;
     let popped = popped.unwrap_or_default();
     if !popped.is_empty() {
+        writer
+            .record(key, |form| _ = form.command(EngineCommand::Srem).args(popped.iter().map(Vec::as_slice)));
         writer.event(EventClass::Set, "spop", key);
         if !writer.exists(key) {
             writer.event(EventClass::Generic, "del", key);

@@ -1,6 +1,6 @@
 //! Commands that add, remove and move members of sets: SADD, SREM, SMOVE.
 
-use meridian_command::{Args, ReplyWriter};
+use meridian_command::{Args, EngineCommand, ReplyWriter};
 
 use crate::{effect::EventClass, family::Outcome, keyspace::Writer, value::Set};
 
@@ -48,6 +48,7 @@ pub(crate) fn smove(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         return Ok(());
     }
     writer.change(from, |set: &mut Set, _| set.remove(member))?;
+    writer.record(from, |form| _ = form.command(EngineCommand::Srem).arg(member));
     writer.event(EventClass::Set, "srem", from);
     if !writer.exists(from) {
         writer.event(EventClass::Generic, "del", from);
@@ -57,6 +58,7 @@ pub(crate) fn smove(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         (added, added)
     })?;
     if added {
+        writer.record(to, |form| _ = form.command(EngineCommand::Sadd).arg(member));
         writer.event(EventClass::Set, "sadd", to);
     }
     reply.integer(1);

@@ -4,6 +4,7 @@ use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
 use super::{
     idempotency::{Sender, duplicate},
+    record::{record_message, record_trim},
     reply_id, syntax,
 };
 use crate::{
@@ -167,7 +168,9 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         reply_id(entry, reply);
         return Ok(());
     }
+    let mut had_producers = false;
     let added = writer.change_or_make_if(key, |stream: &mut Box<Stream>, settings| {
+        had_producers = stream.producers().is_some();
         let added = stream.add(id, pairs, now_ms, NodeLimits::of(settings)).map(|id| {
             if let Some((producer, message)) = &sent {
                 stream.producers_mut(settings).add(producer, message, id, now_ms);
@@ -178,6 +181,16 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         let is_added = added.is_ok();
         (added, is_added)
     })?;
+    writer.record_from::<Box<Stream>>(key, |form, stream| {
+        let Ok((id, trimmed)) = added else { return };
+        form.command(EngineCommand::Xadd).id(id).args(pairs.iter().flatten().copied());
+        if let Some((producer, message)) = &sent {
+            record_message(form, stream, !had_producers, [producer, message], id);
+        }
+        if trimmed > 0 {
+            record_trim(form, stream, options.references.unwrap_or_default());
+        }
+    });
     let (id, trimmed) = added?;
     reply_id(id, reply);
     writer.event(EventClass::Stream, "xadd", key);
@@ -195,6 +208,11 @@ pub(crate) fn xtrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         (removed, removed > 0)
     })?;
     let removed = removed.unwrap_or(0);
+    writer.record_from::<Box<Stream>>(key, |form, stream| {
+        if removed > 0 {
+            record_trim(form, stream, options.references.unwrap_or_default());
+        }
+    });
     if removed > 0 {
         writer.event(EventClass::Stream, "xtrim", key);
     }

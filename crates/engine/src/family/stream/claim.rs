@@ -4,7 +4,11 @@ use std::ops::Bound;
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{change_beside, change_group, consumer, reply_counted, reply_entry, reply_id, syntax};
+use super::{
+    change_beside, change_group, consumer,
+    record::{ChangedIds, record_deliveries},
+    reply_counted, reply_entry, reply_id, syntax,
+};
 use crate::{
     family::Outcome,
     keyspace::{Key, Writer},
@@ -152,29 +156,29 @@ pub(crate) fn xclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let min_idle_ms = min_idle(&args[3], ReplyError::XCLAIM_MIN_IDLE)?;
     let ids: Vec<StreamId> = args.from(4).iter().map_while(|text| StreamId::parse(text, 0)).collect();
     let claim = Claim::read(args.from(4 + ids.len()), min_idle_ms, now_ms)?;
-    change_group(writer, key, group, |group| {
+    let has_moved = change_group(writer, key, group, |group| {
         let moves = claim.last_id > group.last_id;
         group.last_id = group.last_id.max(claim.last_id);
-        ((), moves)
+        (moves, moves)
     })?;
     let Some(owner) = consumer(writer, key, group, &args[2])? else { return Ok(()) };
+    let mut changed = ChangedIds::new();
     change_beside(writer, key, |stream| {
-        let mut changed = false;
         reply_counted(reply, |reply| {
             let mut count = 0;
             for id in &ids {
                 match claim_one(stream, group, owner, *id, &claim, now_ms, reply) {
-                    Claimed::Yes => {
-                        (count, changed) = (count + 1, true);
-                    }
-                    Claimed::Deleted => changed = true,
-                    Claimed::No => {}
+                    Claimed::Yes => count += 1,
+                    Claimed::Deleted => {}
+                    Claimed::No => continue,
                 }
+                changed.push(*id);
             }
             count
         });
-        ((), changed)
+        ((), !changed.is_empty())
     })?;
+    record_deliveries(writer, key, group, owner, &changed, has_moved == Some(true));
     Ok(())
 }
 
@@ -207,9 +211,12 @@ pub(crate) fn xautoclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
         force: false,
         last_id: StreamId::MIN,
     };
-    change_beside(writer, key, |stream| {
-        ((), claim_idle(stream, group, owner, IdleScan { start, count }, &claim, now_ms, reply))
+    let changed = change_beside(writer, key, |stream| {
+        let changed = claim_idle(stream, group, owner, IdleScan { start, count }, &claim, now_ms, reply);
+        let any = !changed.is_empty();
+        (changed, any)
     })?;
+    record_deliveries(writer, key, group, owner, &changed.unwrap_or_default(), false);
     Ok(())
 }
 
@@ -221,7 +228,7 @@ struct IdleScan {
 }
 
 /// Claims the entries from `start` on that have been idle long enough. Replies with the next cursor, the claimed
-/// entries and the ids of deleted entries. Returns whether anything changed.
+/// entries and the ids of deleted entries. Returns the ids of both.
 fn claim_idle(
     stream: &mut Stream,
     group: &[u8],
@@ -230,32 +237,33 @@ fn claim_idle(
     claim: &Claim,
     now_ms: u64,
     reply: &mut ReplyWriter<'_>,
-) -> bool {
-    let (mut deleted, mut claimed, mut body) = (Vec::new(), 0, Vec::new());
+) -> ChangedIds {
+    let (mut deleted, mut claimed, mut body) = (Vec::new(), ChangedIds::new(), Vec::new());
     let mut out = reply.beside(&mut body);
     let mut looks = count.saturating_mul(LOOKS_PER_CLAIM);
     let mut at = Bound::Included(start);
     let next = loop {
         let found = stream.group(group).and_then(|group| group.pending_after(at));
         let Some((id, _)) = found else { break StreamId::MIN };
-        if looks == 0 || claimed + deleted.len() >= count {
+        if looks == 0 || claimed.len() + deleted.len() >= count {
             break id;
         }
         looks -= 1;
         at = Bound::Excluded(id);
         match claim_one(stream, group, owner, id, claim, now_ms, &mut out) {
-            Claimed::Yes => claimed += 1,
+            Claimed::Yes => claimed.push(id),
             Claimed::Deleted => deleted.push(id),
             Claimed::No => {}
         }
     };
     reply.array(3);
     reply_id(next, reply);
-    reply.array(claimed);
+    reply.array(claimed.len());
     reply.raw(&body);
     reply.array(deleted.len());
     for id in &deleted {
         reply_id(*id, reply);
     }
-    claimed + deleted.len() > 0
+    claimed.extend(deleted);
+    claimed
 }

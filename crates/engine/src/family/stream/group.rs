@@ -1,8 +1,8 @@
 //! The XGROUP subcommands, which manage consumer groups: CREATE, SETID, DESTROY, CREATECONSUMER, DELCONSUMER.
 
-use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
-use super::{change_beside, change_group, syntax};
+use super::{change_beside, change_group, record::record_position, syntax};
 use crate::{
     effect::EventClass,
     family::{Outcome, integer},
@@ -87,6 +87,11 @@ pub(crate) fn create(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         let made = stream.make_group(name, group);
         (made, last.is_none())
     })?;
+    writer.record_from::<Box<Stream>>(key, |form, stream| {
+        if made {
+            record_position(form, stream, EngineCommand::XgroupCreate, name);
+        }
+    });
     if !made {
         return Err(ReplyError::XGROUP_BUSY);
     }
@@ -111,6 +116,9 @@ pub(crate) fn setid(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         (group.last_id, group.entries_read) = (id, entries_read);
         ((), true)
     })?;
+    writer.record_from::<Box<Stream>>(key, |form, stream| {
+        record_position(form, stream, EngineCommand::XgroupSetid, name);
+    });
     writer.event(EventClass::Stream, "xgroup-setid", key);
     reply.ok();
     Ok(())

@@ -7,7 +7,10 @@ use meridian_command::{
 };
 use xxhash_rust::xxh3::Xxh3;
 
-use super::syntax;
+use super::{
+    record::{record_message, record_producer_limits},
+    syntax,
+};
 use crate::{
     family::{Outcome, integer},
     keyspace::{Key, Writer},
@@ -79,6 +82,8 @@ pub(super) fn duplicate(
     let entry = stream.and_then(|stream| stream.producers()?.find(producer, message, now_ms));
     if entry.is_some() {
         change(writer, key, |producers| producers.duplicates = producers.duplicates.wrapping_add(1))?;
+        // No command sets this statistic, and Redis does not replicate it either.
+        writer.record(key, |_| {});
     }
     Ok(entry)
 }
@@ -111,12 +116,14 @@ pub(crate) fn xcfgset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         return Err(ReplyError::XCFGSET_NOTHING);
     }
     change(writer, key, |producers| producers.configure(values[0], values[1]))?;
+    writer.record_from::<Box<Stream>>(key, |form, stream| record_producer_limits(form, stream));
     reply.ok();
     Ok(())
 }
 
 pub(crate) fn xidmprecord(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, producer, message, now_ms) = (writer.key(&args[0]), &args[1], &args[2], writer.time_ms());
+    let (key, producer, message, now_ms) =
+        (writer.key(&args[0]), &args[1], &args[2], writer.original_time_ms());
     let entry = syntax::id(&args[3])?;
     if producer.is_empty() || message.is_empty() {
         return Err(if producer.is_empty() {
@@ -127,11 +134,15 @@ pub(crate) fn xidmprecord(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
     }
     let stream = writer.collection::<Box<Stream>>(key)?.ok_or(ReplyError::NO_SUCH_KEY)?;
     stream.get(entry).ok_or(ReplyError::IDMP_NO_ENTRY)?;
+    let is_first = stream.producers().is_none();
     match stream.producers().and_then(|producers| producers.find(producer, message, now_ms)) {
         Some(known) if known != entry => return Err(ReplyError::IDMP_OTHER_ENTRY),
         Some(_) => {}
         None => change(writer, key, |producers| producers.add(producer, message, entry, now_ms))?,
     }
+    writer.record_from::<Box<Stream>>(key, |form, stream| {
+        record_message(form, stream, is_first, [producer, message], entry);
+    });
     reply.ok();
     Ok(())
 }

@@ -77,7 +77,9 @@ pub(super) fn look_after_ms(
     let now_ms = writer.time_ms();
     let mut next_ms = min_ms.max(RECHECK_DELAY_MS_MIN);
     for key in keys {
-        let first = change_beside(writer, writer.key(key), |stream| (pending(stream, group).next(), false))?;
+        let key = writer.key(key);
+        let first = change_beside(writer, key, |stream| (pending(stream, group).next(), false))?;
+        writer.record(key, |_| {});
         if let Some((_, Pending { delivered_ms, .. })) = first.flatten() {
             next_ms = next_ms.min(delivered_ms.saturating_add(min_ms).saturating_sub(now_ms));
         }

@@ -2,7 +2,11 @@
 
 use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{change_beside, change_group, consumer, idle, reply_entries, reply_entry, reply_id, syntax};
+use super::{
+    change_beside, change_group, consumer, idle,
+    record::{ChangedIds, record_deliveries},
+    reply_entries, reply_entry, reply_id, syntax,
+};
 use crate::{
     family::{Outcome, transactions::timeout::timeout_milliseconds},
     key_watch::{Awaits, Block, Empty},
@@ -232,7 +236,9 @@ fn deliver(
 ) -> Result<bool, ReplyError> {
     let now_ms = writer.time_ms();
     let keep = (!options.no_ack).then_some(now_ms);
-    let delivered = change_beside(writer, writer.key(key), |stream| {
+    let (name, key) = (key, writer.key(key));
+    let (is_recording, mut pending, mut has_moved) = (writer.is_recording(), ChangedIds::new(), false);
+    let delivered = change_beside(writer, key, |stream| {
         let claimed = match options.claim_ms {
             Some(min_ms) => idle::longest(stream, group, min_ms, now_ms, options.count),
             None => Vec::new(),
@@ -241,9 +247,12 @@ fn deliver(
         if claimed.is_empty() && stream.last_entry().is_none_or(|last| last.id <= behind) {
             return (false, false);
         }
-        open(key, reply);
+        open(name, reply);
         super::reply_counted(reply, |reply| {
             let mut count = claimed.len();
+            if is_recording {
+                pending.extend_from_slice(&claimed);
+            }
             for id in claimed {
                 idle::hand_over(stream, group, consumer, id, now_ms, reply);
             }
@@ -252,12 +261,16 @@ fn deliver(
                     Some(_) => idle::reply_entry(entry, 0, 0, reply),
                     None => reply_entry(entry, reply),
                 }
-                count += 1;
+                (count, has_moved) = (count + 1, true);
+                if is_recording && !options.no_ack {
+                    pending.push(entry.id);
+                }
             });
             count
         });
         (true, true)
     })?;
+    record_deliveries(writer, key, group, consumer, &pending, has_moved);
     Ok(delivered.unwrap_or(false))
 }
 
@@ -293,12 +306,13 @@ fn again(
         })
         .count()
     });
-    let now_ms = writer.time_ms();
+    let (key, now_ms) = (writer.key(key), writer.time_ms());
     writer.uncounted(|writer| {
-        change_group(writer, writer.key(key), group, |group| {
+        change_group(writer, key, group, |group| {
             redelivered.iter().for_each(|id| group.redeliver(*id, now_ms, reply.is_legacy()));
             ((), !redelivered.is_empty())
         })
     })?;
+    record_deliveries(writer, key, group, consumer, &redelivered, false);
     Ok(true)
 }

@@ -1,6 +1,9 @@
 //! Executes a transaction on a shard. The whole transaction is a single command in the log.
 
-use meridian_command::{Args, Flags, ReplyError, ReplyWriter, wire::Records};
+use meridian_command::{
+    Args, EngineCommand, Flags, ReplyError, ReplyWriter,
+    wire::{self, Record, Records},
+};
 
 use crate::{
     budget::{Meter, cost},
@@ -118,6 +121,14 @@ fn end_watches(writer: &mut Writer<'_>, conditions: &[WatchCondition<'_>]) {
 pub(super) fn pass_over(writer: &mut Writer<'_>, args: Args<'_>) -> Outcome {
     end_watches(writer, &conditions(&args[0])?);
     Ok(())
+}
+
+/// Ends the watches of a rejected command, if it is a transaction.
+pub(crate) fn end_watches_of(writer: &mut Writer<'_>, call: &Record<'_>) {
+    let call = wire::without_key(call.clone());
+    if let (EngineCommand::ExecuteAll, [watched, _]) = (call.head.command, call.args().as_slice()) {
+        end_watches(writer, &conditions(watched).unwrap_or_default());
+    }
 }
 
 fn conditions(bytes: &[u8]) -> Result<Vec<WatchCondition<'_>>, ReplyError> {

@@ -1,6 +1,6 @@
 //! Commands that pop from a sorted set: ZPOPMIN, ZPOPMAX, ZMPOP, and the blocking forms BZPOPMIN, BZPOPMAX, BZMPOP.
 
-use meridian_command::{Args, Protocol, ReplyError, ReplyWriter};
+use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter};
 
 use super::{tell_removed, write_score};
 use crate::{
@@ -44,7 +44,10 @@ impl Extreme {
             set.remove_range(range);
             popped
         })?;
-        if popped.is_some() {
+        if let Some(popped) = &popped {
+            let command =
+                if self == Extreme::Lowest { EngineCommand::Zpopmin } else { EngineCommand::Zpopmax };
+            writer.record(key, |form| _ = form.command(command).number(popped.len()));
             tell_removed(writer, key, self.event());
         }
         Ok(popped)

@@ -1,6 +1,6 @@
 //! Commands that remove members from a sorted set: ZREM, ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX.
 
-use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
 use super::{
     bound::{Bounds, By},
@@ -47,13 +47,21 @@ fn remove_range(
 ) -> Outcome {
     let bounds = Bounds::read(by, &args[1], &args[2])?;
     let (meter, format) = (writer.meter(), writer.format());
+    let mut ranks = 0..0;
     remove(writer, args, reply, event, |set| {
-        let ranks = bounds.ranks(set, false, format);
+        ranks = bounds.ranks(set, false, format);
         let removed = ranks.len();
         meter.spend(removed * RANKED)?;
-        set.remove_range(ranks);
+        set.remove_range(ranks.clone());
         Ok(removed)
-    })
+    })?;
+    // If scores differ, a range of members has no defined result, so all ranges are recorded by rank.
+    if let Some(last) = ranks.clone().next_back().filter(|_| writer.is_recording()) {
+        writer.record(writer.key(&args[0]), |form| {
+            form.command(EngineCommand::Zremrangebyrank).number(ranks.start).number(last);
+        });
+    }
+    Ok(())
 }
 
 fn remove(

@@ -86,6 +86,7 @@ impl Writer<'_> {
         if one == other {
             return;
         }
+        self.record_swap([one, other]);
         let id = self.database.id;
         let kept = [one, other].map(|db_index| self.database.keyspaces[usize::from(db_index)].take());
         for (at, db_index) in [one, other].into_iter().enumerate() {

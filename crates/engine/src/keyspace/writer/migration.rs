@@ -1,7 +1,7 @@
 //! Implements the writer's operations for slots that migrate to or from another shard. They raise no events or
 //! effects, because the database is unchanged for clients.
 
-use meridian_topology::{DatabaseId, SlotRange, have_slot, slot_of};
+use meridian_topology::{DatabaseId, Fence, SlotRange, have_slot, slot_of};
 
 use super::{KeyLocation, Record, Writer, dues};
 use crate::{
@@ -18,6 +18,18 @@ impl Writer<'_> {
     /// The database's migration state.
     pub(crate) fn home(&mut self) -> &mut Home {
         &mut self.database.home
+    }
+
+    /// The fence that the shard enforces on the database.
+    pub(crate) fn fence(&self) -> Fence {
+        self.database.fence
+    }
+
+    /// Replaces the database's fence, unless that has a higher token or the same.
+    pub(crate) fn raise_fence(&mut self, fence: Fence) {
+        if fence.token > self.database.fence.token {
+            self.database.fence = fence;
+        }
     }
 
     /// Whether the database has keys in these slots on this shard.
@@ -183,7 +195,8 @@ impl Writer<'_> {
         self.shared.scripts.encode_of(id, &mut scripts);
         let items = encode_changes(self.database, &self.shared.answers, change_log, have);
         let moment = self.shared.key_watch.watched.moment();
-        MigrationTail { time_ms: self.time_ms, moment, settings: &settings, scripts: &scripts, items: &items }
+        let (time_ms, fence) = (self.time_ms, self.fence());
+        MigrationTail { time_ms, moment, settings: &settings, scripts: &scripts, items: &items, fence }
             .encode()
     }
 
@@ -196,6 +209,7 @@ impl Writer<'_> {
         joins: bool,
     ) -> Result<(), CorruptSnapshot> {
         let id = self.database.id;
+        self.raise_fence(rest.fence);
         if joins {
             if self.format() >= FORMAT_OF_CONSISTENCY {
                 self.shared.scripts.merge_of(id, &mut Input::new(rest.scripts))?;

@@ -11,7 +11,7 @@ use crate::{
 
 /// A piece ends once it reaches this many bytes, or `PIECE_ELEMENTS` elements.
 const PIECE_BYTES: usize = 256 << 10;
-const PIECE_ELEMENTS: usize = 8192;
+pub(super) const PIECE_ELEMENTS: usize = 8192;
 
 /// A large key with pieces that have not been returned yet.
 #[derive(Debug)]

@@ -13,7 +13,10 @@ use meridian_topology::ShardId;
 use tabled::builder::Builder;
 
 use super::certificates;
-use crate::output::{abbreviate_list, columns};
+use crate::{
+    backup, db,
+    output::{abbreviate_list, age, columns},
+};
 
 /// The placeholder for an unknown value.
 const UNKNOWN: &str = "-";
@@ -37,8 +40,10 @@ pub(super) fn render(view: &ClusterStatus) -> String {
     text +=
         &table(["SHARD", "SLOTS", "LEADER", "TERM", "COMMITTED", "KEYS", "REPLICAS (LAG)", "STATE"], shards);
     text += &databases(view);
+    text += &db::loading_note(&view.loading);
     text += &blockers(view);
     text += &consistency(view);
+    text += &backup::status::summary(&view.backups);
     if !view.crossslot.is_empty() {
         let refused = view.crossslot.iter().map(|refused| format!("{} {}", refused.command, refused.count));
         let refused = refused.collect::<Vec<_>>().join(", ");
@@ -211,31 +216,11 @@ fn replica(replica: &ReplicaSummary) -> String {
     if replica.leader { replica.node.to_string() } else { format!("{}({learner}{lag})", replica.node) }
 }
 
-/// Formats a duration with its two largest units.
-fn age(age: Duration) -> String {
-    let seconds = age.as_secs();
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
-    match (days, hours, minutes) {
-        (0, 0, 0) => format!("{seconds}s"),
-        (0, 0, _) => format!("{minutes}m{}s", seconds % 60),
-        (0, _, _) => format!("{hours}h{minutes}m"),
-        _ => format!("{days}d{hours}h"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use meridian_admin::status::CrossSlotCount;
+    use meridian_admin::status::{BackupStatus, CrossSlotCount};
 
     use super::*;
-
-    #[test]
-    fn ages_have_two_units() {
-        assert_eq!(age(Duration::from_secs(59)), "59s");
-        assert_eq!(age(Duration::from_secs(61)), "1m1s");
-        assert_eq!(age(Duration::from_secs(2 * 3600 + 300)), "2h5m");
-        assert_eq!(age(Duration::from_secs(3 * 86_400)), "3d0h");
-    }
 
     #[test]
     fn a_clock_that_is_off_is_shown_with_its_side() {
@@ -286,6 +271,8 @@ mod tests {
             crossslot,
             open_processes: 0,
             breakable,
+            loading: Vec::new(),
+            backups: BackupStatus::default(),
         };
         let text = render(&view);
         assert!(text.ends_with("several shards: SUNION 7\n"), "{text}");

@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::rest;
 use crate::{
+    backup,
     failure::Failure,
     server::{
         run::ServerExit,
@@ -142,9 +143,10 @@ impl DevMachine {
         self.node.as_ref().expect("only `live` ends the node, and starts it again")
     }
 
-    /// Starts the proxy, if the machine is configured to serve clients.
+    /// Starts the backup worker, and the proxy if the machine is configured to serve clients.
     pub(super) async fn serve(&mut self) -> Result<(), Failure> {
         let member = self.node().member().await;
+        backup::worker::attach(&member, self.dialer.clone(), PathBuf::new());
         let Some(clients) = &mut self.clients else { return Ok(()) };
         let shards: Arc<dyn Replicas> = Arc::<meridian_node::Shards>::clone(&member.shards);
         let proxy = Proxy::start(ProxyOptions {

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use meridian_admin::status::{BackupProblem, BackupStatus};
 use meridian_node::{Latency, Member, NodeObserver};
 use meridian_proto::admin::{Blocker, ReplicaStatus, StatusResponse, blocker::Subject};
 use meridian_proxy::{DatabaseMetrics, DatabaseState, LATENCY_LIMITS, ProcessMetrics, REPLICA_TIMEOUT};
@@ -10,7 +11,7 @@ use meridian_router::{
     ShardStatistics,
     local::{Replica, Replicas},
 };
-use meridian_rt::net::tls::Expiry;
+use meridian_rt::{clock::wall_ms, net::tls::Expiry};
 use meridian_topology::{ClusterMap, DatabaseId, ShardId, slot_count};
 
 use super::metrics::{Metric, Samples, SeriesValue};
@@ -154,6 +155,16 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
         }
     }
     let map = map(&member);
+    // The map of another node may be stale, and would raise false alerts.
+    if let Some(review) = &status.review {
+        backups(samples, &BackupStatus::new(&map, Some(review), wall_ms()));
+    }
+    if map.backups.archive_generation != 0 {
+        let usage = member.spool_usage();
+        samples.add(Metric::SpoolBytes, &[&node], usage.bytes);
+        samples.add(Metric::SpoolDropped, &[&node], usage.dropped_bytes);
+        samples.add(Metric::ArchiveGaps, &[&node], usage.gaps);
+    }
     let databases: Vec<DatabaseId> = map.databases.keys().copied().collect();
     member.shards.statistics(&databases).iter().for_each(|led| shard(samples, &map, led));
     for (database, in_flight) in map.databases.values().filter_map(|one| Some((one, one.moving.as_ref()?))) {
@@ -168,6 +179,24 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
         let labels: [&dyn std::fmt::Display; 2] = [&name, &held.shard];
         samples.add(Metric::Memory, &labels, held.memory_bytes);
         samples.add(Metric::Storage, &labels, held.storage_bytes);
+    }
+}
+
+fn backups(samples: &mut Samples, status: &BackupStatus) {
+    if status.error.is_some() {
+        samples.add(Metric::BackupProblem, &[&"", &BackupProblem::Failed.as_str()], true);
+    }
+    for database in &status.databases {
+        for (metric, millis) in [
+            (Metric::BackupAge, database.age_ms),
+            (Metric::BackupTest, database.test_ms),
+            (Metric::ArchiveLag, database.lag_ms),
+        ] {
+            millis.into_iter().for_each(|millis| samples.add(metric, &[&database.name], millis as f64 / 1e3));
+        }
+        for problem in &database.problems {
+            samples.add(Metric::BackupProblem, &[&database.name, &problem.as_str()], true);
+        }
     }
 }
 

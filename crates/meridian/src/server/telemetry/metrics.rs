@@ -121,6 +121,22 @@ metrics! {
     /// 1 for each blocker: a difference from the desired state that needs an operator. It has a `shard` or a `database`, and
     /// `meridian status` names the remedy. Only the leader of the meta group reports it.
     Blocked: Gauge "meridian_blocked" ["shard", "database", "why"];
+    /// Age of the database's last good scheduled backup. Without one, the time for which the schedule has covered the
+    /// database. Only the leader of the meta group reports the metrics of backups.
+    BackupAge: Gauge "meridian_backup_age_seconds" ["database"];
+    /// Duration of the restore test of the database's last good backup.
+    BackupTest: Gauge "meridian_backup_test_duration_seconds" ["database"];
+    /// 1 for each problem of scheduled backups: `too_old`, `failed`, `test_failed`, `archive_lags`, `rpo_missed` or
+    /// `rto_missed`. `failed` without a `database` means that the last job failed as a whole, or that its pruning did.
+    BackupProblem: Gauge "meridian_backup_problem" ["database", "problem"];
+    /// Age of the database's oldest change that is not archived yet; 0 if there is none.
+    ArchiveLag: Gauge "meridian_archive_lag_seconds" ["database"];
+    /// Size of the changes that wait on the node's disk for the archive. Like the next two, only while there is an archive.
+    SpoolBytes: Gauge "meridian_archive_spool_bytes" ["node"];
+    /// Changes that the node's spool has dropped at its limit. They become a gap unless another replica has them.
+    SpoolDropped: Counter "meridian_archive_spool_dropped_bytes_total" ["node"];
+    /// Gaps in the archive that the node has reported.
+    ArchiveGaps: Counter "meridian_archive_gaps_total" ["node"];
     /// 1 while the node's disk is full.
     DiskFull: Gauge "meridian_node_disk_full" ["node"];
     /// 1 while the node transfers its leaderships away, because it is stopping or should not lead.

@@ -11,7 +11,7 @@ const HEADER: &str = "\
 <!-- Generated from the table of metrics; do not edit. To update: MERIDIAN_BLESS=1 cargo test -p meridian page -->
 
 `/metrics` serves these metrics ([how to enable it](../operate/monitoring.md)). Series with the label `database` and without \
-`shard` are per process, except for the memory limit: they count client activity since the process started or since `CONFIG RESETSTAT`. Series with the label \
+`shard` are per process, except for the memory limit and backups: they count client activity since the process started or since `CONFIG RESETSTAT`. Series with the label \
 `node` describe the node in that process. Series with `shard` and without `node` come only from the shard's leader (except for `meridian_shard_info`), as does \
 `meridian_follower_lag_entries`, so a sum over all processes counts everything once. The meta group is the shard `meta`.
 

@@ -5,10 +5,11 @@ use meridian_meta::{control, state::CommandRejection};
 use meridian_proto::{
     admin::{
         ChangeDatabaseRequest, ChangeDatabaseResponse, ListDatabasesRequest, ListDatabasesResponse,
-        MoveDatabaseRequest, MoveDatabaseResponse, change_database_request::Change,
+        MoveDatabaseRequest, MoveDatabaseResponse, ShardFenceRequest, ShardFenceResponse,
+        change_database_request::Change,
     },
-    convert::bytes_of_u128,
-    meta::{self, command::Kind},
+    convert::{bytes_of_u128, range_of},
+    meta::{self, change_backups::Change as BackupChange, command::Kind},
 };
 use meridian_topology::{
     AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, Database, DatabaseId, ShardId,
@@ -29,6 +30,11 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
         Some(Change::Drop(drop)) => about("db drop", &drop.name),
         Some(Change::Alter(alter)) => about("db alter", &alter.name),
         Some(Change::AcceptLoss(loss)) => about("db accept-loss", &loss.name),
+        Some(Change::Fence(change)) => {
+            let opens = change.fence.unwrap_or_default().mode() == meta::DatabaseMode::Unspecified;
+            let name = map.databases.get(&DatabaseId(change.database)).map(|database| database.name.clone());
+            about(if opens { "db open" } else { "db close" }, &name.unwrap_or_default())
+        }
         Some(Change::Abandon(abandon)) => caller.event(
             "recover",
             "",
@@ -57,7 +63,17 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
             let names = [endpoints.region.clone()].into_iter().chain(urls.iter().map(ToString::to_string));
             caller.event(command, "", names.collect())
         }
-        Some(Change::Administrators(_)) | None => caller.event("db", "", Vec::new()),
+        Some(Change::Backups(meta::ChangeBackups { change: Some(change) })) => {
+            let (command, names) = match change {
+                BackupChange::Schedule(schedule) => ("backup schedule", vec![schedule.destination.clone()]),
+                BackupChange::Unschedule(_) => ("backup unschedule", Vec::new()),
+                BackupChange::Gap(_) => ("backup gap", Vec::new()),
+                BackupChange::Begin(meta::BackupJob { number: job, .. })
+                | BackupChange::End(meta::BackupOutcome { job, .. }) => ("backup job", vec![job.to_string()]),
+            };
+            caller.event(command, "", names)
+        }
+        Some(Change::Administrators(_) | Change::Backups(_)) | None => caller.event("db", "", Vec::new()),
     }
 }
 
@@ -75,10 +91,12 @@ pub(super) async fn change(
         Some(Change::Drop(drop)) => Kind::DropDatabase(drop),
         Some(Change::Alter(alter)) => Kind::AlterDatabase(alter),
         Some(Change::AcceptLoss(loss)) => Kind::AcceptLoss(loss),
+        Some(Change::Fence(change)) => Kind::SetFence(change),
         Some(Change::Abandon(abandon)) => Kind::AbandonShards(abandon),
         Some(Change::Users(users)) => Kind::ChangeUsers(users),
         Some(Change::Administrators(change)) => Kind::ChangeAdministrators(change),
         Some(Change::Endpoints(endpoints)) => Kind::SetEndpoints(endpoints),
+        Some(Change::Backups(change)) => Kind::ChangeBackups(change),
         None => return Err(Status::invalid_argument("the request changes nothing")),
     };
     let result = match member.control() {
@@ -100,6 +118,20 @@ pub(super) async fn change(
         }
         Err(error) => Err(refused(error)),
     }
+}
+
+/// The fence that a shard enforces, if this node leads it.
+pub(super) fn shard_fence(
+    member: &Member,
+    request: &ShardFenceRequest,
+) -> Result<ShardFenceResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    let slots: Option<Vec<_>> = request.runs.iter().copied().map(range_of).collect();
+    let slots = slots.ok_or_else(|| Status::invalid_argument("there is no such slot"))?;
+    let shard = member.shards.get(ShardId(request.shard));
+    let fence = shard.and_then(|shard| shard.fence(DatabaseId(request.database), &slots));
+    let fence = fence.ok_or_else(|| Status::unavailable("it has no leader, or its slots are migrating"))?;
+    Ok(ShardFenceResponse { fence: Some(fence.into()) })
 }
 
 /// Starts the migration of a database to another shard, or cancels it.

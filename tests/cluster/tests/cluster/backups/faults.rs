@@ -1,9 +1,9 @@
-//! Backups where the destination fails or holds something unexpected, and the nightly job of the manual.
+//! Backups where the destination fails or holds something unexpected.
 
-use std::{fs, path::Path, process::Command};
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Dev, binary};
+use meridian_testkit::Dev;
 
 use super::{
     backup, command, done, only, refused,
@@ -24,7 +24,7 @@ fn an_older_backup_is_used_only_by_its_name() -> Result<()> {
     let output = command(&dev, &["restore", place])?.output()?;
     ensure!(refused(&output, 0)?.contains("2021-01-01T00-00-00Z is skipped"), "{output:?}");
     ensure!(done(output)?.starts_with(&format!("using the backup {OLD}")));
-    for (manifest, complaint) in [(r#"{"format":2,"meridian":"0.2.0"}"#, "later version"), ("{", "damaged")] {
+    for (manifest, complaint) in [(r#"{"format":3,"meridian":"0.2.0"}"#, "later version"), ("{", "damaged")] {
         fs::write(newer.join("manifest.json"), manifest)?;
         for verb in ["verify", "restore"] {
             let said = refused(&command(&dev, &[verb, place])?.output()?, 1)?;
@@ -76,29 +76,5 @@ fn faults_of_s3_are_retried_or_named() -> Result<()> {
         "{said}"
     );
     ensure!(done(run("list", "full", &[])?.output()?)?.contains("incomplete"));
-    Ok(())
-}
-
-#[test]
-fn the_cron_job_of_the_manual_runs_with_nothing_but_its_own_variables() -> Result<()> {
-    let manual =
-        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operate/backup.md"))?;
-    let (_, file) = manual.split_once("# /etc/cron.d/meridian\n").context("the cron file")?;
-    let lines: Vec<&str> = file.lines().take_while(|line| *line != "```").collect();
-    let (job, variables) = lines.split_last().context("a job")?;
-    let (s3, dev) = (S3::start()?, Dev::start(&["--nodes", "1"])?);
-    let installed = binary()?.parent().context("a folder")?.display().to_string();
-    let mut cron = Command::new("/bin/sh");
-    cron.env_clear().env("PATH", "/usr/bin:/bin").env("MERIDIAN_ADDRESS", dev.node_address()?);
-    for (name, value) in variables.iter().filter_map(|line| line.split_once('=')) {
-        // A placeholder for a value of the operator.
-        if value != "…" {
-            cron.env(name, value.replace("/usr/local/bin", &installed));
-        }
-    }
-    // Five fields of the schedule, and the user.
-    let job = job.split_whitespace().skip(6).collect::<Vec<_>>().join(" ").replace("my-bucket", BUCKET);
-    let said = done(cron.envs(s3.environment()).args(["-c", &job]).output()?)?;
-    ensure!(said.contains("1 database") && said.contains(" ok"), "{said}");
     Ok(())
 }

@@ -38,6 +38,8 @@ pub(super) struct State {
     pub(super) busy: usize,
     /// So many of the next requests that write get no response.
     pub(super) hanging: usize,
+    /// Writes of keys that end like this get no response.
+    pub(super) stuck: Option<&'static str>,
     /// Requests with one of these methods, for keys that end like this, are refused with 403 and this code.
     pub(super) denied: Vec<(&'static str, &'static str, &'static str)>,
     next: usize,
@@ -98,6 +100,9 @@ fn serve(stream: TcpStream, state: &Mutex<State>) -> Result<()> {
         let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
         if request.method == "PUT" && state.hanging > 0 {
             state.hanging -= 1;
+            continue;
+        }
+        if request.method == "PUT" && state.stuck.is_some_and(|end| request.key.ends_with(end)) {
             continue;
         }
         let Reply { status, headers, body } = answer(request, &mut state);

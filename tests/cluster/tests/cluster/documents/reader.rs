@@ -4,7 +4,7 @@
 //! end with a comment such as `# on 10.0.0.2`. Only these things are not as printed:
 //!
 //! - `cargo run --profile quick --` is the binary under test, and `npm install` links the packages from `scripts/setup`.
-//! - The machines' addresses and `/var/lib` are the test's, and `scp` copies between the machines' directories.
+//! - The machines' addresses, `/var/lib` and `/mnt/shared` are the test's, and `scp` copies between the machines' directories.
 //! - Each command has its own shell, so the harness carries the variables of `export` and `source` forward.
 
 use std::{
@@ -28,6 +28,8 @@ pub(super) const CLUSTER_PAGE: &str = "docs/start/first-cluster.md";
 const MACHINES: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 /// The parent of the data directory in the pages.
 const DATA: &str = "/var/lib";
+/// A file system that all machines share in the pages.
+const SHARED: &str = "/mnt/shared";
 /// The command that runs the binary in a checkout.
 const UNINSTALLED: &str = "cargo run --profile quick --";
 /// Drops all databases except `default`, because several pages create one with the same name.
@@ -89,6 +91,7 @@ impl Reader {
     fn real(&self, text: &str, machine: usize) -> String {
         let mut text = text
             .replace(UNINSTALLED, "meridian")
+            .replace(SHARED, &self.folder.path().join("shared").display().to_string())
             .replace(DATA, &self.home(machine).join("lib").display().to_string());
         for (index, address) in MACHINES.iter().enumerate() {
             text = text.replace(address, &self.network.address(index).to_string());

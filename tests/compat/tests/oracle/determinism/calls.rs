@@ -1,7 +1,7 @@
 //! Calls that random arguments seldom produce.
 
 /// Bodies of scripts and functions. The first key is `KEYS[1]`, the first argument `ARGV[1]`.
-pub(super) const BODIES: &[&str] = &[
+pub(crate) const BODIES: &[&str] = &[
     "return redis.call('incr', KEYS[1])",
     "local t, s = {}, '' for i = 1, 9 do t[{}] = i t[function() end] = -i end for _, v in pairs(t) do s = s .. v end return s",
     "return redis.pcall('object', 'idletime', KEYS[1])",
@@ -27,7 +27,7 @@ pub(super) const BODIES: &[&str] = &[
 ];
 
 /// Calls of those who wait, and of those who are waited for.
-pub(super) const WAITING: &[&[&str]] = &[
+pub(crate) const WAITING: &[&[&str]] = &[
     &["BLPOP", "w1", "w2", "0"],
     &["BRPOP", "w2", "0"],
     &["BLMOVE", "w1", "w2", "LEFT", "LEFT", "0"],

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 
 use meridian_command::{Command, EngineCommand, Flags, Protocol, Route, resolve, wire};
 use meridian_engine::{
-    Applied, Dialect, Effect, Engine, EventClass, Evictor, MigrationOrder, Plain, SectionResult, Verdict,
+    Applied, ArchiveOrder, ArchiveScope, ChangeBatch, Dialect, Effect, Engine, EventClass, Evictor,
+    MigrationOrder, Plain, SectionResult, Verdict, encode_fence,
     entry::{Builder, Header, SectionHead},
 };
-use meridian_topology::{DatabaseId, Format, NodeId};
+use meridian_topology::{DatabaseId, DatabaseMode, Fence, Format, NodeId};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
@@ -31,6 +32,8 @@ pub(super) struct Log {
     pub(super) slot_version: u64,
     pub(super) twins: [Twin; 2],
     pub(super) engine: Engine,
+    /// The change records of all entries, from the twin that always records.
+    pub(super) changes: Vec<ChangeBatch>,
     evictor: Evictor,
     time_ms: u64,
     /// One that was forgotten never comes back.
@@ -56,6 +59,8 @@ pub(super) struct Seen {
     refused: usize,
     expired: usize,
     deferred: usize,
+    loading: usize,
+    fenced: usize,
     /// Commands that were in an entry.
     pub(super) generated: BTreeSet<&'static str>,
     /// Commands that were answered by something else than an error.
@@ -64,7 +69,7 @@ pub(super) struct Seen {
 
 impl Seen {
     /// How often each of what must happen has happened.
-    pub(super) fn counts(&self) -> [(&'static str, usize); 9] {
+    pub(super) fn counts(&self) -> [(&'static str, usize); 11] {
         [
             ("published", self.published),
             ("late replies", self.late),
@@ -75,11 +80,13 @@ impl Seen {
             ("refused for want of memory", self.refused),
             ("expired", self.expired),
             ("deferred", self.deferred),
+            ("refused while loading", self.loading),
+            ("fenced writers", self.fenced),
         ]
     }
 }
 
-pub(super) fn record(db_index: u8, protocol: Protocol, call: &Call) -> Option<(EngineCommand, Vec<u8>)> {
+pub(crate) fn record(db_index: u8, protocol: Protocol, call: &Call) -> Option<(EngineCommand, Vec<u8>)> {
     let words: Vec<&[u8]> = call.iter().map(Vec::as_slice).collect();
     let Ok((Command::Engine(command), name)) = resolve(&words) else { return None };
     let routed = match command.spec().route {
@@ -97,11 +104,11 @@ fn internal(command: EngineCommand, db_index: u8, protocol: Protocol, args: &[&[
     bytes
 }
 
-pub(super) fn make(command: EngineCommand, args: &[&[u8]]) -> (EngineCommand, Vec<u8>) {
+pub(crate) fn make(command: EngineCommand, args: &[&[u8]]) -> (EngineCommand, Vec<u8>) {
     (command, internal(command, 0, Protocol::Resp2, args))
 }
 
-pub(super) fn texts(words: &[&str]) -> Call {
+pub(crate) fn texts(words: &[&str]) -> Call {
     words.iter().map(|word| word.as_bytes().to_vec()).collect()
 }
 
@@ -134,6 +141,7 @@ impl Log {
             twins: [Kind::Restored, Kind::Busy].map(|kind| Twin::start(kind, seed)),
             random: StdRng::seed_from_u64(seed),
             engine: engine(),
+            changes: Vec::new(),
             evictor: Evictor::new(seed),
             time_ms: START_MS,
             session: 9,
@@ -263,6 +271,26 @@ impl Log {
         make(EngineCommand::ExecuteAll, &[&conditions, &records])
     }
 
+    /// An order that may be stale, or of another timeline.
+    fn archive_order(&mut self) -> ArchiveOrder {
+        let (state, entries) = (self.engine.archive(), self.engine.index());
+        let (epoch, index) =
+            (state.epoch + self.random.random_range(0..3), self.random.random_range(0..entries + 3));
+        let timeline = state.timeline + u64::from(self.random.random_bool(0.2));
+        match self.random.random_range(0..6) {
+            0 => ArchiveOrder::Recover { epoch },
+            1 => ArchiveOrder::Missing { timeline, index },
+            2 => ArchiveOrder::Archived { timeline, index, time_ms: self.time_ms },
+            _ => {
+                let unrecorded: BTreeSet<DatabaseId> =
+                    (self.random.random_range(0..3)..2).map(DatabaseId).collect();
+                let dropped = unrecorded.iter().copied().skip(1).collect();
+                let scope = ArchiveScope { generation: self.random.random_range(0..3), unrecorded, dropped };
+                ArchiveOrder::Configure { epoch: epoch.saturating_sub(1), scope }
+            }
+        }
+    }
+
     /// What proxies send besides what clients call.
     fn of_proxies(&mut self) -> (EngineCommand, Vec<u8>) {
         let (session, sequence) =
@@ -273,7 +301,8 @@ impl Log {
         let name = name[self.random.random_range(0..3)].as_bytes();
         let policy = ["allkeys-random", "volatile-ttl", "allkeys-lfu", "volatile-lru", "noeviction"];
         let policy = policy[self.random.random_range(0..5)].as_bytes();
-        match self.random.random_range(0..20) {
+        match self.random.random_range(0..22) {
+            20 | 21 => make(EngineCommand::Archive, &[&self.archive_order().encode()]),
             13 => make(EngineCommand::Check, &[&self.random.random::<u64>().to_le_bytes()]),
             14 => {
                 let fenced = (1..self.random.random_range(1..3)).map(NodeId).collect();
@@ -334,6 +363,24 @@ impl Log {
         records
     }
 
+    /// Rarely closes the database. While it is closed: the writes of a restore, which may have been superseded, or
+    /// the next fence, which may be outdated.
+    fn restore(&mut self) -> Option<(EngineCommand, Vec<u8>)> {
+        let fence = self.engine.fence(DatabaseId::DEFAULT);
+        if self.format < Format::MODES || !self.random.random_bool(if fence.is_open() { 0.01 } else { 0.7 }) {
+            return None;
+        }
+        let missed = u64::from(self.random.random_bool(0.2));
+        if !fence.is_open() && self.random.random_bool(0.6) {
+            let (_, record) =
+                if self.random.random_bool(0.2) { self.transaction() } else { self.any_record() };
+            return Some((EngineCommand::ExecuteFenced, wire::fenced(fence.token - missed, &record)));
+        }
+        let closes = fence.is_open() || self.random.random_bool(0.2);
+        let mode = if closes { DatabaseMode::Loading } else { DatabaseMode::Open };
+        Some(make(EngineCommand::SetFence, &[&encode_fence(Fence { mode, token: fence.token + 1 - missed })]))
+    }
+
     /// What clients send in one section.
     fn commands(&mut self) -> Vec<(EngineCommand, Vec<u8>)> {
         if self.format == Format::NEWEST && self.random.random_bool(0.02) {
@@ -347,7 +394,7 @@ impl Log {
             1 | 2 => log.transaction(),
             _ => log.any_record(),
         };
-        (0..count).map(|_| one(self)).collect()
+        (0..count).map(|_| self.restore().unwrap_or_else(|| one(self))).collect()
     }
 
     /// Of the session that commands are in, or of none.
@@ -424,6 +471,15 @@ impl Log {
         replies(&applied.sections[0]).first().map(|reply| reply.to_vec()).unwrap_or_default()
     }
 
+    /// Opens the database, if it is closed.
+    pub(super) fn open(&mut self) {
+        let fence = self.engine.fence(DatabaseId::DEFAULT);
+        if !fence.is_open() {
+            let open = Fence { mode: DatabaseMode::Open, token: fence.token + 1 };
+            self.propose(&[make(EngineCommand::SetFence, &[&encode_fence(open)])]);
+        }
+    }
+
     /// Applies the well-formed calls in their order, in which each finds its keys.
     pub(super) fn call_well_formed(&mut self) {
         for call in WELL_FORMED {
@@ -455,6 +511,7 @@ impl Log {
             "a key of another shard was written: {}",
             entry.escape_ascii()
         );
+        let mut changes = None;
         for (kind, outcome) in begun {
             let context = || {
                 format!(
@@ -463,8 +520,13 @@ impl Log {
                     entry.escape_ascii().to_string()
                 )
             };
-            outcome.recv().expect("the twin runs").assert_is(&wanted, &context);
+            let outcome = outcome.recv().expect("the twin runs");
+            outcome.assert_is(&wanted, &context);
+            if let Some(own) = outcome.changes {
+                assert!(*changes.get_or_insert_with(|| own.clone()) == own, "records differ: {}", context());
+            }
         }
+        self.changes.extend(changes.expect("one twin always records"));
         applied
     }
 
@@ -482,6 +544,8 @@ impl Log {
         for reply in applied.sections.iter().flat_map(replies) {
             self.seen.refused += usize::from(reply.starts_with(b"-OOM "));
             self.seen.deferred += usize::from(reply == DEFERRED);
+            self.seen.loading += usize::from(reply.starts_with(b"-LOADING "));
+            self.seen.fenced += usize::from(reply.starts_with(b"-ERR another restore"));
             self.seen.failed_transactions += usize::from(reply == b"*-1\r\n");
             self.seen.ended += usize::from(reply.starts_with(b"-ERR script exceeded"));
             self.seen.ran += usize::from(reply == b"+DONE\r\n");

@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::log::{Log, make};
 
-const SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];
+pub(super) const SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];
 
 pub(super) struct Mover {
     random: StdRng,
@@ -43,7 +43,7 @@ enum Stage {
     Over,
 }
 
-fn runs(half: Option<usize>) -> Vec<SlotRange> {
+pub(super) fn runs(half: Option<usize>) -> Vec<SlotRange> {
     vec![half.map_or_else(all_slots, |half| SlotMap::spread(&SHARDS).ranges()[half].0)]
 }
 
@@ -114,6 +114,12 @@ impl Mover {
             logs.iter_mut().for_each(|log| log.slot_version = version);
         }
         self.in_flight = Some(current).filter(|current| !matches!(current.stage, Stage::Over));
+    }
+
+    /// Whether the source may have closed slots that no shard has opened yet.
+    pub(super) fn may_be_closed(&self) -> bool {
+        let stage = self.in_flight.as_ref().map(|current| &current.stage);
+        matches!(stage, Some(Stage::Open(_) | Stage::Refuse | Stage::Reopen))
     }
 
     fn begin(&mut self) -> Move {

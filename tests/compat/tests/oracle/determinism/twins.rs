@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::mpsc, thread};
 
 use bytes::Bytes;
 use meridian_command::Protocol;
-use meridian_engine::{Applied, Effect, Engine, LateReply, Restorer, SectionResult};
+use meridian_engine::{Applied, ChangeBatch, Effect, Engine, LateReply, Restorer, SectionResult};
 use meridian_topology::DatabaseId;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
@@ -21,6 +21,8 @@ pub(super) struct Outcome {
     late: Vec<LateReply>,
     /// `None` on a replica that does not collect them.
     effects: Option<Vec<Effect>>,
+    /// `None` on a replica that does not record them.
+    pub(super) changes: Option<Vec<ChangeBatch>>,
     rolling_hash: Option<u64>,
     digest: u128,
     snapshot: Vec<Vec<u8>>,
@@ -32,6 +34,7 @@ impl Outcome {
             sections: applied.sections.clone(),
             late: applied.late.clone(),
             effects: has_effects.then(|| applied.effects.clone()),
+            changes: None,
             rolling_hash: engine.rolling_hash(),
             digest: engine.digest(),
             snapshot: snapshot(engine),
@@ -67,10 +70,10 @@ fn restore(chunks: &[Vec<u8>]) -> Engine {
 /// How a twin differs from the leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
-    /// It restarts from its snapshot after every 1 to 5 entries.
+    /// It records changes, and restarts from its snapshot after every 1 to 5 entries.
     Restored,
-    /// It serves reads and scripts between entries, keeps copies open, collects effects only at times, and now and then restores
-    /// a snapshot that was written while it went on.
+    /// It serves reads and scripts between entries, keeps copies open, collects effects and records changes only at times, and
+    /// now and then restores a snapshot that was written while it went on.
     Busy,
 }
 
@@ -79,6 +82,7 @@ struct Replica {
     engine: Engine,
     random: StdRng,
     has_effects: bool,
+    is_recording: bool,
     /// Entries until the next restart.
     left: u32,
     /// A snapshot that is being written by a copy of this replica.
@@ -94,11 +98,16 @@ struct Writing {
 
 impl Replica {
     fn apply(&mut self, index: u64, entry: &Bytes) -> Outcome {
+        let is_recording = self.is_recording || self.engine.archive().timeline_of(DatabaseId::DEFAULT) != 0;
         let applied = self.engine.apply(index, entry).expect("the leader has applied it");
-        let outcome = Outcome::new(&mut self.engine, &applied, self.has_effects);
+        let mut outcome = Outcome::new(&mut self.engine, &applied, self.has_effects);
+        assert!(is_recording || applied.changes.is_empty());
+        outcome.changes = is_recording.then_some(applied.changes);
         match (self.kind, self.left) {
             (Kind::Restored, 0) => {
-                (self.engine, self.left) = (restore(&outcome.snapshot), self.random.random_range(0..5));
+                let mut restored = restore(&outcome.snapshot);
+                restored.succeed(&self.engine);
+                (self.engine, self.left) = (restored, self.random.random_range(0..5));
             }
             (Kind::Restored, _) => self.left -= 1,
             (Kind::Busy, _) => {
@@ -152,9 +161,11 @@ impl Replica {
             // An open copy shares the values, so a write allocates them anew.
             1 => drop(self.engine.begin_digest(1, BTreeSet::new())),
             2 => self.engine.end_copy(1),
+            3 => self.is_recording = !self.is_recording,
             _ => {}
         }
         self.engine.collect_effects(self.has_effects);
+        self.engine.record_changes(DatabaseId::DEFAULT, self.is_recording);
     }
 }
 
@@ -177,8 +188,16 @@ impl Twin {
         let (jobs, received) = mpsc::channel::<Job>();
         thread::spawn(move || {
             let random = StdRng::seed_from_u64(seed);
-            let mut replica =
-                Replica { kind, engine: engine(), random, has_effects: true, left: 0, writing: None };
+            let mut replica = Replica {
+                kind,
+                engine: engine(),
+                random,
+                has_effects: true,
+                is_recording: true,
+                left: 0,
+                writing: None,
+            };
+            replica.engine.record_changes(DatabaseId::DEFAULT, true);
             received.into_iter().for_each(|job| job(&mut replica));
         });
         Twin { kind, jobs }

@@ -1,0 +1,156 @@
+//! Closes a database to its clients for a restore, and opens it again.
+//!
+//! The new fence is committed to the cluster map, and the leader of each shard then writes it to its log. A shard
+//! confirms the fence only for slots that it serves, and migrating slots take their fence along. So once every slot is
+//! confirmed, no shard serves one under an earlier fence.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use meridian_proto::{
+    admin::ShardFenceRequest,
+    convert::{bytes_of_u128, runs_of},
+};
+use meridian_rt::{Backoff, clock::Instant};
+use meridian_topology::{ClusterMap, Database, DatabaseChange, DatabaseId, DatabaseMode, Fence, ShardId};
+use tonic::Status;
+
+use crate::{
+    AdminError, ClusterClient,
+    leader::{self, Resend, RetryPolicy},
+};
+
+/// How long the shards may take to enforce a fence, including failovers and the cutover of a migration.
+const ENFORCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long one replica may take to answer.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
+
+/// A database that [`ClusterClient::close_database`] has closed. Dropping this does not open it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClosedDatabase {
+    /// The name of the database.
+    pub name: String,
+    /// The id of the database.
+    pub id: DatabaseId,
+    /// The fencing token, for the router's `ShardCall::fenced`. The next change of the mode invalidates it.
+    pub token: u64,
+}
+
+impl ClusterClient {
+    /// Sets a database's mode to `loading`, and returns once all of its shards enforce that. The database may be
+    /// closed already: the earlier token then passes on no shard any more.
+    ///
+    /// # Errors
+    /// A refusal if there is no such database, the cluster's format is too old, or another request has changed the
+    /// mode meanwhile. After [`AdminError::Unknown`], the database may be closed, or close later.
+    pub async fn close_database(&self, name: &str) -> Result<ClosedDatabase, AdminError> {
+        self.set_mode(name, DatabaseMode::Loading).await
+    }
+
+    /// Opens a database after its restore, and returns once all of its shards serve clients.
+    ///
+    /// # Errors
+    /// A refusal if the token is no longer valid, because the database was closed again or opened. After
+    /// [`AdminError::Unknown`], the database may be open, or open later.
+    pub async fn open_database(&self, closed: &ClosedDatabase) -> Result<(), AdminError> {
+        match self.replace_fence(closed, DatabaseMode::Open).await {
+            Err(AdminError::Conflict) => Err(superseded(&closed.name)),
+            opened => opened.map(drop),
+        }
+    }
+
+    /// Like [`ClusterClient::open_database`], but whichever restore has closed the database. That restore fails at its
+    /// next write.
+    ///
+    /// # Errors
+    /// As [`ClusterClient::close_database`].
+    pub async fn force_open_database(&self, name: &str) -> Result<(), AdminError> {
+        self.set_mode(name, DatabaseMode::Open).await.map(drop)
+    }
+
+    async fn set_mode(&self, name: &str, mode: DatabaseMode) -> Result<ClosedDatabase, AdminError> {
+        for _ in 0..DatabaseChange::ATTEMPTS {
+            let listed = self.database(name).await?;
+            let seen =
+                ClosedDatabase { name: name.to_owned(), id: listed.id, token: listed.database.fence.token };
+            match self.replace_fence(&seen, mode).await {
+                Err(AdminError::Conflict) => {}
+                replaced => return replaced.map(|token| ClosedDatabase { token, ..seen }),
+            }
+        }
+        Err(AdminError::Conflict)
+    }
+
+    /// Replaces the fence that has the token of `seen`, waits until the shards enforce the new one, and returns its
+    /// token.
+    async fn replace_fence(&self, seen: &ClosedDatabase, mode: DatabaseMode) -> Result<u64, AdminError> {
+        // A recovered meta group may have forgotten a fence that a shard enforces, but its epoch has jumped ahead.
+        let token = self.map().await?.epoch.0.max(seen.token).saturating_add(1);
+        let fence = Fence { mode, token };
+        self.change_database(DatabaseChange::SetFence { database: seen.id, seen: seen.token, fence }).await?;
+        let (deadline, mut backoff) = (Instant::now() + ENFORCE_TIMEOUT, POLL_BACKOFF);
+        loop {
+            match self.check_enforced(seen, token).await {
+                Ok(()) => return Ok(token),
+                Err(error) if error.is_refusal() => return Err(error),
+                Err(error) if Instant::now() >= deadline => {
+                    return Err(AdminError::Unknown(format!(
+                        "the mode of the database \"{}\" is {mode} now, but is not in effect everywhere yet: {error}",
+                        seen.name
+                    )));
+                }
+                Err(_) => backoff.wait().await,
+            }
+        }
+    }
+
+    /// Checks that all slots are served under the fence with `token`. Only a refusal means that they never will be.
+    async fn check_enforced(&self, seen: &ClosedDatabase, token: u64) -> Result<(), AdminError> {
+        let map = self.map().await?;
+        let database = map.databases.get(&seen.id).filter(|database| !database.dropped);
+        let gone = || AdminError::NotFound(format!("there is no database \"{}\"", seen.name));
+        let (database, shards) = database.map(|found| (found, found.slots.shards())).ok_or_else(gone)?;
+        let tokens =
+            join_all(shards.iter().map(|shard| self.enforced_token(&map, seen.id, database, *shard)));
+        for (shard, enforced) in shards.iter().zip(tokens.await) {
+            let reason = match enforced {
+                Ok(enforced) if enforced == token => continue,
+                Ok(enforced) if enforced > token => return Err(superseded(&seen.name)),
+                Ok(_) => "it has not logged the mode".to_owned(),
+                Err(status) => status.message().to_owned(),
+            };
+            return Err(AdminError::Unknown(format!("shard {shard}: {reason}")));
+        }
+        Ok(())
+    }
+
+    /// The token of the fence that a shard's leader enforces on the slots that `map` assigns to the shard.
+    async fn enforced_token(
+        &self,
+        map: &ClusterMap,
+        id: DatabaseId,
+        database: &Database,
+        shard: ShardId,
+    ) -> Result<u64, Status> {
+        let runs = runs_of(&database.slots.runs_of(shard), shard);
+        let request = &ShardFenceRequest {
+            cluster: bytes_of_u128(map.cluster.0),
+            database: id.0,
+            shard: shard.0,
+            runs,
+        };
+        let attempt = |node| async move {
+            let mut stub = self.stub_of(map, node)?;
+            let answer = tokio::time::timeout(REPLICA_TIMEOUT, stub.shard_fence(request.clone())).await;
+            answer.unwrap_or_else(|_| Err(Status::unavailable(format!("node {node} is silent"))))
+        };
+        let candidates = || leader::candidates(map, shard, None);
+        let (_, answer) = leader::call(RetryPolicy::new(Resend::Always), candidates, attempt).await?;
+        Ok(answer.into_inner().fence.unwrap_or_default().token)
+    }
+}
+
+fn superseded(name: &str) -> AdminError {
+    AdminError::Invalid(format!("another restore has taken over the database \"{name}\", or it was reopened"))
+}

@@ -1,0 +1,248 @@
+//! Names, lists and reads the objects of an archive.
+
+use std::fmt;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt};
+use meridian_cipher::DataKey;
+use meridian_engine::ChangeBatch;
+use meridian_rt::blocking::offload;
+use meridian_topology::ShardId;
+use object_store::{ObjectStoreExt, path::Path as ObjectPath};
+
+use super::segment::{Block, DatabaseBlocks, DescribedDatabase, SegmentError, SegmentIndex};
+use crate::{BackupError, BackupStore};
+
+/// The folder of a destination that holds the archives of all clusters.
+pub const ARCHIVE_FOLDER: &str = "archive";
+const GAP_SUFFIX: &str = ".gap";
+/// The first request for an index asks for this many bytes, which is usually all of it.
+const INDEX_GUESS_BYTES: u64 = 16 << 10;
+
+/// The name of a segment or gap. Names are ordered by shard, timeline and log index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ArchiveObject {
+    /// The shard.
+    pub shard: ShardId,
+    /// The history of the log that the indexes belong to.
+    pub timeline: u64,
+    /// The log index of the first entry.
+    pub first: u64,
+    /// The log index of the last entry.
+    pub last: u64,
+    /// In Unix milliseconds. No later entry has a record at or before this time. For a gap, it only says that no lost
+    /// record is later.
+    pub resolved_ms: u64,
+    /// Whether the entries' changes are lost.
+    pub is_gap: bool,
+}
+
+/// An object that a listing has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ListedObject {
+    /// Its name.
+    pub name: ArchiveObject,
+    /// Its size.
+    pub bytes: u64,
+}
+
+impl ArchiveObject {
+    /// Parses the [`Display`](fmt::Display) form. `None` for any other name.
+    pub fn parse(path: &str) -> Option<ArchiveObject> {
+        let mut numbers = path.trim_end_matches(GAP_SUFFIX).split(['/', '-']).map(str::parse::<u64>);
+        let mut next = || numbers.next()?.ok();
+        let name = ArchiveObject {
+            shard: ShardId(next()?.try_into().ok()?),
+            timeline: next()?,
+            first: next()?,
+            last: next()?,
+            resolved_ms: next()?,
+            is_gap: path.ends_with(GAP_SUFFIX),
+        };
+        ((1..=name.last).contains(&name.first) && name.last < u64::MAX && name.to_string() == path)
+            .then_some(name)
+    }
+
+    /// The path below the destination. `cluster` is the cluster's id, as in a manifest.
+    pub fn path(&self, cluster: &str) -> String {
+        format!("{ARCHIVE_FOLDER}/{cluster}/{self}")
+    }
+}
+
+/// The path below the cluster's folder. Indexes are padded, so that a bucket lists a timeline in order.
+impl fmt::Display for ArchiveObject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ArchiveObject { shard, timeline, first, last, resolved_ms, is_gap } = *self;
+        let suffix = if is_gap { GAP_SUFFIX } else { "" };
+        write!(f, "{}/{timeline}/{first:020}-{last:020}-{resolved_ms}{suffix}", shard.0)
+    }
+}
+
+impl BackupStore {
+    fn archive_path(&self, path: &str) -> ObjectPath {
+        self.path(&path.split('/').collect::<Vec<_>>())
+    }
+
+    /// All segments and gaps of a cluster, in the order of their names.
+    ///
+    /// # Errors
+    /// If the destination cannot be listed.
+    pub async fn list_archive(&self, cluster: &str) -> Result<Vec<ListedObject>, BackupError> {
+        self.list_archive_in(cluster, &format!("{ARCHIVE_FOLDER}/{cluster}"), None).await
+    }
+
+    /// The segments and gaps of one timeline that begin at `first` or later, in order.
+    ///
+    /// # Errors
+    /// If the destination cannot be listed.
+    pub async fn list_timeline(
+        &self,
+        cluster: &str,
+        shard: ShardId,
+        timeline: u64,
+        first: u64,
+    ) -> Result<Vec<ListedObject>, BackupError> {
+        let folder = format!("{ARCHIVE_FOLDER}/{cluster}/{}/{timeline}", shard.0);
+        self.list_archive_in(cluster, &folder, Some(format!("{folder}/{first:020}"))).await
+    }
+
+    async fn list_archive_in(
+        &self,
+        cluster: &str,
+        folder: &str,
+        after: Option<String>,
+    ) -> Result<Vec<ListedObject>, BackupError> {
+        let (root, path) = (format!("{}/", self.path(&[ARCHIVE_FOLDER, cluster])), self.archive_path(folder));
+        let objects = match after {
+            Some(after) => self.objects.list_with_offset(Some(&path), &self.archive_path(&after)),
+            None => self.objects.list(Some(&path)),
+        };
+        let named = objects.try_filter_map(|object| {
+            let name = object.location.as_ref().strip_prefix(&root).and_then(ArchiveObject::parse);
+            std::future::ready(Ok(name.map(|name| ListedObject { name, bytes: object.size })))
+        });
+        let listed: Result<Vec<ListedObject>, _> = named.boxed().try_collect().await;
+        let mut listed = listed.map_err(|error| self.failed(folder, &error))?;
+        listed.sort_unstable();
+        Ok(listed)
+    }
+
+    /// Reads the index of a segment, usually with one request.
+    ///
+    /// # Errors
+    /// [`BackupError::Store`] if it cannot be read, and [`BackupError::Segment`] if the object is damaged, cut short,
+    /// or not the segment that its name promises.
+    pub async fn segment_index(
+        &self,
+        cluster: &str,
+        object: &ListedObject,
+    ) -> Result<SegmentIndex, BackupError> {
+        let path = object.name.path(cluster);
+        let damaged = |cause| BackupError::Segment { path: path.clone(), cause };
+        let mut start = self.read_range(&path, 0, object.bytes.min(INDEX_GUESS_BYTES)).await?;
+        let needed = SegmentIndex::bytes_needed(&start).map_err(damaged)?;
+        if needed > start.len() as u64 && needed <= object.bytes {
+            start = self.read_range(&path, 0, needed).await?;
+        }
+        let index = SegmentIndex::decode(&start, object.bytes).map_err(damaged)?;
+        if index.name() != object.name || index.cluster != cluster {
+            return Err(damaged(SegmentError::Misplaced));
+        }
+        Ok(index)
+    }
+
+    /// The data key of a database's blocks; `None` if they are not encrypted. Blocks with the same
+    /// [`DatabaseBlocks::key`] share it.
+    ///
+    /// # Errors
+    /// If the key or its master key is missing.
+    pub async fn block_key(&self, blocks: &DatabaseBlocks) -> Result<Option<DataKey>, BackupError> {
+        match &blocks.key {
+            Some(name) => self.named_key(name).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Reads a database's batches from a segment, in log order. `key` comes from [`BackupStore::block_key`].
+    ///
+    /// # Errors
+    /// As [`BackupStore::segment_index`].
+    pub async fn segment_changes(
+        &self,
+        index: &SegmentIndex,
+        blocks: &DatabaseBlocks,
+        key: Option<&DataKey>,
+    ) -> Result<Vec<ChangeBatch>, BackupError> {
+        let Some(block) = blocks.changes else { return Ok(Vec::new()) };
+        let (path, stored) = self.read_block(index, block).await?;
+        let (name, blocks, key) = (index.name(), blocks.clone(), key.cloned());
+        let batches = offload(move || blocks.decode_changes(name, stored, key.as_ref())).await;
+        batches.map_err(|cause| BackupError::Segment { path, cause })
+    }
+
+    /// Reads a database's description from a segment, if it has one.
+    ///
+    /// # Errors
+    /// As [`BackupStore::segment_index`].
+    pub async fn segment_description(
+        &self,
+        index: &SegmentIndex,
+        blocks: &DatabaseBlocks,
+        key: Option<&DataKey>,
+    ) -> Result<Option<DescribedDatabase>, BackupError> {
+        let Some(block) = blocks.description else { return Ok(None) };
+        let (path, stored) = self.read_block(index, block).await?;
+        let described = blocks.decode_description(index.name(), stored, key);
+        described.map(Some).map_err(|cause| BackupError::Segment { path, cause })
+    }
+
+    async fn read_block(&self, index: &SegmentIndex, block: Block) -> Result<(String, Bytes), BackupError> {
+        let path = index.name().path(&index.cluster);
+        let range = index.range_of(block);
+        self.read_range(&path, range.start, range.end).await.map(|stored| (path, stored))
+    }
+
+    async fn read_range(&self, path: &str, start: u64, end: u64) -> Result<Bytes, BackupError> {
+        if start == end {
+            return Ok(Bytes::new());
+        }
+        let read = self.objects.get_range(&self.archive_path(path), start..end).await;
+        read.map_err(|error| self.failed(path, &error))
+    }
+
+    /// Writes a segment or a gap.
+    pub(crate) async fn put_archive(
+        &self,
+        cluster: &str,
+        name: ArchiveObject,
+        contents: Vec<u8>,
+    ) -> Result<(), BackupError> {
+        self.put(&name.path(cluster).split('/').collect::<Vec<_>>(), contents).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_survive_text_and_sort_by_log_index() {
+        let name = |first, is_gap| ArchiveObject {
+            shard: ShardId(3),
+            timeline: 7,
+            first,
+            last: 100,
+            resolved_ms: 5,
+            is_gap,
+        };
+        assert_eq!(name(9, true).to_string(), "3/7/00000000000000000009-00000000000000000100-5.gap");
+        assert!(name(9, false).to_string() < name(10, false).to_string());
+        for name in [name(9, true), name(100, false)] {
+            assert_eq!(ArchiveObject::parse(&name.to_string()), Some(name));
+            assert_eq!(ArchiveObject::parse(&format!("{name}#1")), None);
+        }
+        for other in [name(0, false).to_string(), name(101, false).to_string(), "3/7/9-100-5".to_owned()] {
+            assert_eq!(ArchiveObject::parse(&other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Uploads a node's segments to the destination of the backup schedule.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use meridian_engine::{ArchiveSink, ArchiveTarget, ChangeRun, SinkFuture};
+use meridian_rt::blocking::offload;
+use meridian_topology::{BackupSchedule, ClusterMap, CopyOnWrite, Database, DatabaseId, ShardId};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::{
+    ARCHIVE_FOLDER, ArchiveObject,
+    segment::{DescribedDatabase, SegmentDraft},
+};
+use crate::{
+    BackupError, BackupStore,
+    keys::{KeyRing, NamedKey},
+};
+
+/// How long an upload to a bucket may take. A write to a folder has no limit: it cannot be cancelled, so each further
+/// attempt would keep another thread and another segment in memory.
+const BUCKET_TIMEOUT: Duration = Duration::from_secs(120);
+
+type OpenStore = dyn Fn(&BackupSchedule) -> Result<BackupStore, BackupError> + Send + Sync;
+type Descriptions = BTreeMap<DatabaseId, CopyOnWrite<Database>>;
+
+/// Writes the archive for one node.
+pub struct ArchiveWriter {
+    open: Arc<OpenStore>,
+    session: Mutex<Option<Arc<Session>>>,
+    /// For each shard, the end of the last segment that this node has uploaded, and the databases as of then.
+    described: Mutex<BTreeMap<ShardId, (ArchiveObject, Descriptions)>>,
+}
+
+/// An open destination. It is opened anew after an error and with every backup job, so that the node notices a file
+/// system that is no longer mounted, a new master key and a deleted data key.
+struct Session {
+    schedule: BackupSchedule,
+    job: u64,
+    store: BackupStore,
+    keys: Mutex<BTreeMap<DatabaseId, NamedKey>>,
+}
+
+impl std::fmt::Debug for ArchiveWriter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ArchiveWriter(..)")
+    }
+}
+
+impl ArchiveWriter {
+    /// `open` returns the store of a schedule's destination, with master keys if the schedule encrypts. It may block.
+    pub fn new(
+        open: impl Fn(&BackupSchedule) -> Result<BackupStore, BackupError> + Send + Sync + 'static,
+    ) -> ArchiveWriter {
+        ArchiveWriter { open: Arc::new(open), session: Mutex::default(), described: Mutex::default() }
+    }
+
+    async fn session(&self, map: &ClusterMap) -> Result<Arc<Session>, BackupError> {
+        let unscheduled = || BackupError::Invalid("no backups are scheduled".to_owned());
+        let (schedule, job) = (map.backups.schedule.clone().ok_or_else(unscheduled)?, map.backups.last_job);
+        let known = self.session.lock().clone();
+        if let Some(known) = known.filter(|known| known.schedule == schedule && known.job == job) {
+            return Ok(known);
+        }
+        let open = Arc::clone(&self.open);
+        let opened = offload(move || {
+            let store = open(&schedule)?;
+            if let Some(key) = schedule.key.as_ref().filter(|key| !store.has_master(key)) {
+                return Err(BackupError::Invalid(format!(
+                    "backup_key_file lacks the schedule's master key {key}"
+                )));
+            }
+            store.ensure_private_folder(ARCHIVE_FOLDER)?;
+            Ok(Arc::new(Session { schedule, job, store, keys: Mutex::default() }))
+        });
+        let session = opened.await?;
+        *self.session.lock() = Some(Arc::clone(&session));
+        Ok(session)
+    }
+
+    fn request<'a, T: Send, F: Future<Output = Result<T, BackupError>> + Send>(
+        &'a self,
+        map: &'a ClusterMap,
+        send: impl FnOnce(Arc<Session>) -> F + Send + 'a,
+    ) -> SinkFuture<'a, T> {
+        Box::pin(async move {
+            let session = self.session(map).await.map_err(|error| error.to_string())?;
+            let sent = send(Arc::clone(&session));
+            let outcome = if session.store.is_folder() {
+                sent.await
+            } else {
+                let late = |_| Err(session.store.error_at(ARCHIVE_FOLDER, "timed out".to_owned()));
+                timeout(BUCKET_TIMEOUT, sent).await.unwrap_or_else(late)
+            };
+            outcome.map_err(|error| {
+                *self.session.lock() = None;
+                error.to_string()
+            })
+        })
+    }
+
+    async fn write(
+        &self,
+        session: Arc<Session>,
+        target: &ArchiveTarget,
+        run: ChangeRun,
+        clock_ahead_ms: u64,
+    ) -> Result<bool, BackupError> {
+        let (map, shard, timeline, first) = (&target.map, target.shard, target.timeline, run.first);
+        let cluster = map.cluster.to_string();
+        let failed =
+            |cause| BackupError::Segment { path: format!("{ARCHIVE_FOLDER}/{cluster}/{}", shard.0), cause };
+        let is_here = |id: &DatabaseId, database: &Database| {
+            !database.dropped && !run.unrecorded.contains(id) && database.slots.shards().contains(&shard)
+        };
+        let here = map.databases.iter().filter(|(id, database)| is_here(id, database));
+        let here: Descriptions = here.map(|(id, database)| (*id, database.clone())).collect();
+        let owned = cluster.clone();
+        let draft = offload(move || SegmentDraft::new(owned, (shard, timeline), run, clock_ahead_ms));
+        let mut draft = draft.await.map_err(failed)?;
+        // Another node may have uploaded other descriptions in between.
+        let before = self.described.lock().remove(&shard);
+        let before = before.filter(|(name, _)| name.timeline == timeline && name.last + 1 == first);
+        let before = before.map(|(_, before)| before).unwrap_or_default();
+        for (id, database) in here.iter().filter(|(id, database)| before.get(*id) != Some(*database)) {
+            draft.parts.entry(*id).or_default().description = Some(DescribedDatabase::of(database));
+        }
+        let mut ring = None;
+        for (id, part) in &mut draft.parts {
+            part.name = map.databases.get(id).map(|database| database.name.clone());
+            if session.schedule.key.is_some() {
+                part.key = Some(session.key_of(&mut ring, *id, part.name.as_deref()).await?);
+            }
+        }
+        let has_gap = draft.has_gap();
+        let (name, contents) = offload(move || draft.finish()).await.map_err(failed)?;
+        session.store.put_archive(&cluster, name, contents).await?;
+        self.described.lock().insert(shard, (name, here));
+        Ok(has_gap)
+    }
+}
+
+impl Session {
+    /// A data key of the database. Without a name, the key is named after the id, which no database's name can be.
+    async fn key_of<'s>(
+        &'s self,
+        ring: &mut Option<KeyRing<'s>>,
+        id: DatabaseId,
+        name: Option<&str>,
+    ) -> Result<NamedKey, BackupError> {
+        if let Some(key) = self.keys.lock().get(&id) {
+            return Ok(key.clone());
+        }
+        let ring = match ring {
+            Some(ring) => ring,
+            None => ring.insert(KeyRing::open(&self.store).await?),
+        };
+        let Some(name) = name else { return ring.key_of(&id.0.to_string()).await };
+        let key = ring.key_of(name).await?;
+        self.keys.lock().insert(id, key.clone());
+        Ok(key)
+    }
+}
+
+impl ArchiveSink for ArchiveWriter {
+    fn upload<'a>(
+        &'a self,
+        target: &'a ArchiveTarget,
+        run: ChangeRun,
+        clock_ahead_ms: u64,
+    ) -> SinkFuture<'a, bool> {
+        self.request(&target.map, move |session| self.write(session, target, run, clock_ahead_ms))
+    }
+
+    fn record_gap<'a>(
+        &'a self,
+        target: &'a ArchiveTarget,
+        first: u64,
+        last: u64,
+        time_ms: u64,
+    ) -> SinkFuture<'a, ()> {
+        let ArchiveTarget { shard, timeline, .. } = *target;
+        let name = ArchiveObject { shard, timeline, first, last, resolved_ms: time_ms, is_gap: true };
+        self.request(&target.map, move |session| async move {
+            session.store.put_archive(&target.map.cluster.to_string(), name, Vec::new()).await
+        })
+    }
+
+    fn stored_after<'a>(
+        &'a self,
+        target: &'a ArchiveTarget,
+        index: u64,
+    ) -> SinkFuture<'a, Option<(u64, u64)>> {
+        self.request(&target.map, move |session| async move {
+            let cluster = target.map.cluster.to_string();
+            let listed =
+                session.store.list_timeline(&cluster, target.shard, target.timeline, index + 1).await?;
+            let mut end: Option<(u64, u64)> = None;
+            for name in listed.iter().map(|object| object.name).filter(|name| !name.is_gap) {
+                let next = end.map_or(index, |(last, _)| last) + 1;
+                if (name.first..=name.last).contains(&next) {
+                    end = Some((name.last, name.resolved_ms));
+                }
+            }
+            Ok(end)
+        })
+    }
+}

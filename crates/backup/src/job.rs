@@ -1,0 +1,233 @@
+//! Runs one job of the backup schedule: copies and tests every database, writes the manifest, tests the archive,
+//! and prunes.
+//!
+//! A database that fails does not discard the others: the manifest names it as missing. The manifest follows the tests, so
+//! it says which copies are good, and pruning needs nothing else.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use meridian_admin::AdminError;
+use meridian_router::ExportOptions;
+use meridian_rt::clock::{Instant, wall_ms};
+use meridian_topology::{
+    BackupJob, BackupOutcome, BackupResult, ClusterMap, DatabaseId, ListedDatabase, TestedBackup,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    BackupCluster, BackupError, BackupStore, ByteThrottle, Manifest, Pruned,
+    create::{DatabaseCopier, Snapshot, SnapshotSource},
+    error::interruptible,
+    manifest::{MANIFEST_FILE, timestamp},
+    name::scheduled_name,
+    point::compare::test_archives,
+    prune,
+    restore_test::test_restore,
+};
+
+/// A shard gives a copy up once it retains this many bytes for it, or a quarter of the database's size if that is more.
+const RETAINED_BYTES_MAX: u64 = 256 << 20;
+/// How often, and at which intervals, a copy is begun until its shards record the database's changes.
+const RECORDING_ATTEMPTS: u32 = 12;
+const RECORDING_DELAY: Duration = Duration::from_millis(250);
+
+/// Runs `job`, which `map` assigns, against the schedule's destination. An encrypting schedule needs a store with its
+/// master key. Once `stop` is cancelled, the job removes its files, unless it is writing the manifest.
+pub async fn run_job(
+    store: &BackupStore,
+    cluster: &BackupCluster,
+    map: &ClusterMap,
+    job: BackupJob,
+    stop: &CancellationToken,
+) -> BackupOutcome {
+    match cluster.admin.list_databases(None).await {
+        Ok(databases) => JobRun { store, source: cluster, map, job, stop }.run(&databases).await,
+        Err(error) => {
+            BackupOutcome { job: job.number, error: Some(error.to_string()), ..BackupOutcome::default() }
+        }
+    }
+}
+
+/// The cluster as a job sees it.
+#[async_trait::async_trait]
+trait JobSource: SnapshotSource {
+    async fn is_dropped(&self, listed: &ListedDatabase) -> bool;
+}
+
+#[async_trait::async_trait]
+impl JobSource for BackupCluster {
+    async fn is_dropped(&self, listed: &ListedDatabase) -> bool {
+        match self.admin.database(&listed.database.name).await {
+            Ok(now) => now.id != listed.id,
+            Err(AdminError::NotFound(_)) => true,
+            Err(_) => self.router.map().databases.get(&listed.id).is_none_or(|database| database.dropped),
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl SnapshotSource for BackupCluster {
+    async fn snapshot(&self, listed: &ListedDatabase, label: &str) -> Result<Snapshot, BackupError> {
+        // Waiting for a shard that is down, once for each of its databases, would delay the others by hours.
+        let shards = listed.database.slots.shards();
+        if shards.iter().any(|shard| self.router.leader(*shard).is_none())
+            && let Some(shard) =
+                self.admin.shards_down().await?.into_iter().find(|down| shards.contains(down))
+        {
+            return Err(BackupError::Shard(format!("shard {shard} is down")));
+        }
+        let retained_bytes_max = RETAINED_BYTES_MAX.max(listed.memory_bytes / 4);
+        let options = ExportOptions { only: None, retained_bytes_max };
+        // A shard begins to record a moment after the map asks for it, and an earlier copy would be no base.
+        for _ in 0..RECORDING_ATTEMPTS {
+            let snapshot = Snapshot::begin(&self.router, listed, label, options).await?;
+            let map = self.router.map();
+            let is_archived = map.backups.databases.get(&listed.id).is_some_and(|record| record.is_archived);
+            if !is_archived
+                || snapshot.shards.iter().all(|shard| shard.timeline >= map.backups.archive_generation)
+            {
+                return Ok(snapshot);
+            }
+            drop(snapshot);
+            tokio::time::sleep(RECORDING_DELAY).await;
+        }
+        Err(BackupError::Shard("its shards do not record changes for the archive yet".to_owned()))
+    }
+}
+
+struct JobRun<'j> {
+    store: &'j BackupStore,
+    source: &'j dyn JobSource,
+    map: &'j ClusterMap,
+    job: BackupJob,
+    stop: &'j CancellationToken,
+}
+
+impl JobRun<'_> {
+    async fn run(&self, databases: &[ListedDatabase]) -> BackupOutcome {
+        let mut outcome = BackupOutcome { job: self.job.number, ..BackupOutcome::default() };
+        match Box::pin(self.back_up(databases)).await {
+            Ok(results) => outcome.databases = results,
+            Err(error) => outcome.error = Some(error.to_string()),
+        }
+        if outcome.databases.values().all(|result| matches!(result, BackupResult::CopyFailed(_))) {
+            return outcome;
+        }
+        let name = scheduled_name(self.map.cluster, self.job);
+        let test = Box::pin(test_archives(self.store, self.map, &name, &mut outcome.databases));
+        // Without the test's result in the manifest, pruning could take a backup for dispensable that is not.
+        let pruned = match interruptible(self.stop, test).await {
+            Ok(()) => self.prune().await.map_err(|error| format!("pruning: {error}")),
+            Err(error) => Err(format!("the test of the archive: {error}")),
+        };
+        match pruned {
+            Ok(pruned) => outcome.ranges = pruned.ranges,
+            Err(error) => outcome.error = Some(error),
+        }
+        outcome
+    }
+
+    async fn prune(&self) -> Result<Pruned, BackupError> {
+        let pruned = interruptible(self.stop, Box::pin(prune(self.store, self.map, false))).await?;
+        let reporter = &self.store.reporter;
+        pruned.backups.iter().for_each(|name| reporter.note(&format!("pruned the backup {name}")));
+        if pruned.segments > 0 {
+            reporter.note(&format!("pruned {} segments of the archive", pruned.segments));
+        }
+        Ok(pruned)
+    }
+
+    /// Makes the backup, unless no database can be copied.
+    async fn back_up(
+        &self,
+        databases: &[ListedDatabase],
+    ) -> Result<BTreeMap<DatabaseId, BackupResult>, BackupError> {
+        let JobRun { store, source, map, job, stop } = *self;
+        let name = scheduled_name(map.cluster, job);
+        let mut manifest =
+            Manifest { scheduled_ms: Some(job.begun_ms), ..Manifest::begin(map.cluster.to_string()) };
+        let mut copier =
+            DatabaseCopier { store, source, backup: &name, keys: None, throttle: ByteThrottle::new(0), stop };
+        copier.begin(&mut manifest, self.check_key()?).await?;
+        store.create_private_folder(&name)?;
+        let mut results = BTreeMap::new();
+        for listed in databases {
+            let result = self.copy_and_test(&mut copier, listed, &mut manifest).await;
+            if stop.is_cancelled() {
+                return Err(store.discard(&name, BackupError::Interrupted).await);
+            }
+            results.extend(result.map(|result| (listed.id, result)));
+        }
+        if manifest.databases.is_empty() {
+            if let Err(error) = interruptible(stop, store.remove(&name)).await {
+                store.reporter.note(&format!("the empty backup could not be removed: {error}"));
+            }
+            return Ok(results);
+        }
+        manifest.ended = timestamp(wall_ms());
+        // The files stay after an error: the manifest may have been written, and only its answer lost.
+        let written = store.complete(&name, &manifest).await;
+        match store.manifest(&name).await {
+            Ok(Some(read)) if read == manifest => Ok(results),
+            Ok(_) => {
+                written.and(Err(store.error_at(&name, format!("{MANIFEST_FILE} is not as it was written"))))
+            }
+            Err(reason) => written.and(Err(store.error_at(&name, reason))),
+        }
+    }
+
+    /// Whether the backup is to be encrypted. A node with another key would make backups that pass their test, displace
+    /// the older ones, and cannot be opened with the operator's key.
+    fn check_key(&self) -> Result<bool, BackupError> {
+        let Some(key) = self.map.backups.schedule.as_ref().and_then(|schedule| schedule.key.as_ref()) else {
+            return Ok(false);
+        };
+        if self.store.has_master(key) {
+            return Ok(true);
+        }
+        let node = self.job.node;
+        Err(BackupError::Invalid(format!(
+            "the backup_key_file of node {node} lacks the schedule's master key {key}"
+        )))
+    }
+
+    /// Adds a database to the manifest, as saved or as missing. `None` if it was dropped meanwhile.
+    async fn copy_and_test(
+        &self,
+        copier: &mut DatabaseCopier<'_>,
+        listed: &ListedDatabase,
+        manifest: &mut Manifest,
+    ) -> Option<BackupResult> {
+        let copied = copier.copy(listed, &listed.database.name).await;
+        // Its shards may have freed its keys before the snapshot, which would then displace its last good copy.
+        if self.source.is_dropped(listed).await {
+            return None;
+        }
+        let (mut saved, taken_ms) = match copied {
+            Ok(copied) => copied,
+            Err(error) => {
+                manifest.missing.push(listed.database.name.clone());
+                return Some(BackupResult::CopyFailed(error.to_string()));
+            }
+        };
+        let begun = Instant::now();
+        let result = match interruptible(self.stop, test_restore(self.store, copier.backup, &saved)).await {
+            Ok(()) => {
+                let test_ms =
+                    *saved.test_ms.insert(u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX));
+                BackupResult::Tested(TestedBackup {
+                    name: copier.backup.to_owned(),
+                    taken_ms,
+                    test_ms,
+                    archive_error: None,
+                })
+            }
+            Err(error) => BackupResult::TestFailed(error.to_string()),
+        };
+        manifest.databases.push(saved);
+        Some(result)
+    }
+}
+
+#[cfg(test)]
+mod tests;

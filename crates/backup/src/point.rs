@@ -1,0 +1,245 @@
+//! Rebuilds a database as of a point in time, from a backup and the [archive](crate::archive), without a cluster.
+//!
+//! [`base`] finds the backups to start from, and [`chain`] the segments that continue one. [`replay`] applies them.
+//! Restores, the [test of the archive](compare) and pruning all use the same chains, so they agree on what is restorable.
+
+pub(crate) mod base;
+pub(crate) mod catalog;
+pub(crate) mod chain;
+pub(crate) mod compare;
+mod events;
+mod replay;
+mod search;
+
+use meridian_engine::{RdbItem, Replay};
+use meridian_topology::{SlotRange, all_slots};
+
+use crate::{
+    BackupError, BackupStore, ByteThrottle, DescribedDatabase, ListedObject, SavedDatabase, StoredBackup,
+    read::{BATCH_BYTES, BATCH_ITEMS},
+};
+use base::Base;
+use catalog::{Catalog, pruned_times};
+use chain::{Chain, Cut};
+pub use events::{DatabaseEvent, EventId, EventKind, list_events};
+use replay::Passes;
+
+/// The default limit for the keys of one pass.
+const MEMORY_BYTES: u64 = 1 << 30;
+
+/// The point to which a database is restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PointInTime {
+    /// After all changes up to this Unix time in milliseconds.
+    At(u64),
+    /// The latest time that can be restored.
+    Latest,
+    /// Just before a flush, swap or drop.
+    Before(EventId),
+}
+
+/// A base and an unbroken chain of segments, which lead to a point in time.
+#[derive(Debug)]
+pub struct RestorePoint {
+    catalog: Catalog,
+    chain: Chain,
+    /// The database's newest base, whose chain has its last users.
+    newest: Base,
+    memory_bytes_max: u64,
+    /// The result of an earlier replay that took only one pass.
+    whole: Option<Replay>,
+}
+
+/// The keys and function libraries of a database at a Unix time in milliseconds, each value whole. It uses no thread if
+/// the base and its segments have at most 4 MB.
+///
+/// # Errors
+/// As [`RestorePoint::find`], and if the base or a segment is damaged.
+pub async fn keys_at(store: &BackupStore, database: &str, time_ms: u64) -> Result<Vec<RdbItem>, BackupError> {
+    Box::pin(RestorePoint::find(store, database, PointInTime::At(time_ms), None)).await?.items(store).await
+}
+
+/// The bases of the databases that have had this name, or of all, the oldest backup first.
+async fn all_bases(store: &BackupStore, database: Option<&str>) -> Result<Vec<Base>, BackupError> {
+    let mut bases = Base::all(&store.list().await?);
+    bases.retain(|base| database.is_none_or(|name| name == base.saved().name));
+    if bases.is_empty() {
+        let of = database.map(|name| format!(" of a database \"{name}\"")).unwrap_or_default();
+        let reason = format!(
+            "there is no archive{of}. It begins with the first backup after `meridian backup schedule --archive`"
+        );
+        return Err(store.error_at("", reason));
+    }
+    Ok(bases)
+}
+
+impl RestorePoint {
+    /// Finds the database that had this name at the point, and checks the indexes of all segments up to there. The base is
+    /// the backup named `backup`, or else the latest one before the point.
+    ///
+    /// # Errors
+    /// [`BackupError::Unrestorable`] with the nearest times that work; [`BackupError::Invalid`] if there is no such event
+    /// or base, or several clusters qualify; or the error of the store.
+    pub async fn find(
+        store: &BackupStore,
+        database: &str,
+        point: PointInTime,
+        backup: Option<&str>,
+    ) -> Result<RestorePoint, BackupError> {
+        let bases = all_bases(store, Some(database)).await?;
+        let (catalog, chain) = Box::pin(search::find(store, &bases, point, backup)).await?;
+        let same = bases.iter().filter(|base| base.id == chain.base.id && base.cluster() == catalog.cluster);
+        let mut later = same.skip_while(|base| base.backup.name != chain.base.backup.name).skip(1).peekable();
+        if let Some(next) = later.peek()
+            && let Some(error) = &next.saved().archive_error
+        {
+            store.reporter.note(&format!(
+                "warning: the test of the archive between this backup and {} has failed: {error}",
+                next.backup.name
+            ));
+        }
+        if chain.clock_ahead_ms > search::CLOCK_AHEAD_MS_MAX {
+            store.reporter.note(&format!(
+                "warning: a shard's time was {} ms ahead, so its changes count as that much later",
+                chain.clock_ahead_ms
+            ));
+        }
+        let newest = later.last().unwrap_or(&chain.base).clone();
+        Ok(RestorePoint { catalog, chain, newest, memory_bytes_max: MEMORY_BYTES, whole: None })
+    }
+
+    /// The backup that the replay starts from. Its manifest has only this database.
+    pub fn base(&self) -> &StoredBackup {
+        &self.chain.base.backup
+    }
+
+    /// The time of the point, in Unix milliseconds.
+    pub fn time_ms(&self) -> u64 {
+        self.chain.cut.time_ms
+    }
+
+    /// Limits the bytes of keys that are in memory at once. One slot is never split.
+    pub fn limit_memory(&mut self, bytes: u64) {
+        self.memory_bytes_max = bytes;
+    }
+
+    /// Checks that pruning has not announced the deletion of the chain. Once the base is
+    /// [protected](crate::while_protected) and this has passed, the chain stays.
+    ///
+    /// # Errors
+    /// If it has, or the store fails.
+    pub async fn check_not_pruned(&self, store: &BackupStore) -> Result<(), BackupError> {
+        match pruned_times(store, &self.catalog.cluster).await?.last() {
+            Some(pruned_ms) if *pruned_ms > self.chain.base.earliest_ms() => {
+                Err(store
+                    .error_at(&self.base().name, "its part of the archive has just been pruned".to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Collects all items in memory, each value whole.
+    ///
+    /// # Errors
+    /// If the base or a segment is damaged, or the store fails.
+    pub async fn items(&mut self, store: &BackupStore) -> Result<Vec<RdbItem>, BackupError> {
+        let (mut all, mut throttle) = (Vec::new(), ByteThrottle::new(0));
+        let collect = async |items| {
+            all.extend(items);
+            Ok(())
+        };
+        Box::pin(self.read(store, false, &mut throttle, collect)).await.map(|()| all)
+    }
+
+    /// The database's entry in the base, with its settings as of the point. Its users are the last that were archived, so
+    /// that a restore revives none that were revoked after the point.
+    pub(crate) async fn described(&self, store: &BackupStore) -> Result<SavedDatabase, BackupError> {
+        let mut saved = self.chain.base.saved().clone();
+        if let Some(described) = self.description(store, self.chain.description).await? {
+            saved.settings = described.settings;
+        }
+        let last = Chain::trace(store, &self.catalog, &self.newest, Cut::at(u64::MAX)).await?.description;
+        saved.users = match self.description(store, last).await? {
+            Some(described) => described.users,
+            None => store.users(&self.newest.backup.name, self.newest.saved()).await?,
+        };
+        Ok(saved)
+    }
+
+    async fn description(
+        &self,
+        store: &BackupStore,
+        segment: Option<ListedObject>,
+    ) -> Result<Option<DescribedDatabase>, BackupError> {
+        let Some(segment) = segment else { return Ok(None) };
+        let index = store.segment_index(&self.catalog.cluster, &segment).await?;
+        let Some(blocks) = index.database(self.chain.base.id) else { return Ok(None) };
+        store.segment_description(&index, blocks, store.block_key(blocks).await?.as_ref()).await
+    }
+
+    /// Replays everything, which reads and checks every byte of the base and the chain.
+    pub(crate) async fn check(
+        &mut self,
+        store: &BackupStore,
+        throttle: &mut ByteThrottle,
+    ) -> Result<(), BackupError> {
+        let mut passes = Passes::new(&self.chain, self.memory_bytes_max);
+        while let Some((slots, replay)) = passes.next(store, &self.chain, throttle).await? {
+            self.whole = (slots == all_slots()).then_some(replay);
+        }
+        Ok(())
+    }
+
+    /// Streams the items to `consume`. An empty batch ends each pass.
+    pub(crate) async fn read(
+        &mut self,
+        store: &BackupStore,
+        in_pieces: bool,
+        throttle: &mut ByteThrottle,
+        mut consume: impl AsyncFnMut(Vec<RdbItem>) -> Result<(), BackupError>,
+    ) -> Result<(), BackupError> {
+        if let Some(whole) = &self.whole {
+            return self.emit(all_slots(), whole, in_pieces, &mut consume).await;
+        }
+        let mut passes = Passes::new(&self.chain, self.memory_bytes_max);
+        while let Some((slots, replay)) = passes.next(store, &self.chain, throttle).await? {
+            self.emit(slots, &replay, in_pieces, &mut consume).await?;
+            self.whole = (slots == all_slots()).then_some(replay);
+        }
+        Ok(())
+    }
+
+    async fn emit(
+        &self,
+        slots: SlotRange,
+        replay: &Replay,
+        in_pieces: bool,
+        consume: &mut impl AsyncFnMut(Vec<RdbItem>) -> Result<(), BackupError>,
+    ) -> Result<(), BackupError> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for item in replay::items(slots, replay, self.time_ms()) {
+            if let RdbItem::Key { payload, .. } = &item {
+                bytes += payload.len();
+            }
+            if in_pieces {
+                let damaged = |error| {
+                    self.chain.base.saved().damaged(&self.base().name, format!("after its replay: {error}"))
+                };
+                item.split_into(&mut batch).map_err(damaged)?;
+            } else {
+                batch.push(item);
+            }
+            if batch.len() >= BATCH_ITEMS || bytes >= BATCH_BYTES {
+                bytes = 0;
+                consume(std::mem::take(&mut batch)).await?;
+            }
+        }
+        if !batch.is_empty() {
+            consume(batch).await?;
+        }
+        consume(Vec::new()).await
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,156 @@
+//! Lists one cluster's archive, and caches the parts of its segments' indexes that chains and events need.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use futures_util::future::try_join_all;
+use meridian_topology::ShardId;
+use parking_lot::Mutex;
+
+use crate::{
+    ARCHIVE_FOLDER, ArchiveEvent, ArchiveObject, BackupError, BackupStore, ListedObject, SegmentIndex,
+};
+
+/// How many indexes are read at the same time.
+pub(super) const INDEXES_IN_FLIGHT: usize = 32;
+/// The empty object `pruned.TIME` in a cluster's folder says that chains which begin before this Unix time in
+/// milliseconds may have lost segments, or are about to.
+pub(crate) const PRUNED_PREFIX: &str = "pruned.";
+
+/// A segment's index without the positions of its blocks. A week of them must fit into memory.
+#[derive(Debug, Default)]
+pub(super) struct Summary {
+    pub(super) clock_ahead_ms: u64,
+    pub(super) unrecorded: BTreeSet<u32>,
+    /// The ids of the databases that have batches, and of those that have a description.
+    pub(super) changed: Vec<u32>,
+    pub(super) described: Vec<u32>,
+    pub(super) events: BTreeMap<u32, Vec<ArchiveEvent>>,
+    /// The names of the databases in `events`, as far as the index has them.
+    pub(super) names: BTreeMap<u32, String>,
+    /// The numbers of flushes and swaps that `events` lacks.
+    pub(super) omitted: BTreeMap<u32, u64>,
+}
+
+impl From<SegmentIndex> for Summary {
+    fn from(index: SegmentIndex) -> Summary {
+        let SegmentIndex { clock_ahead_ms, unrecorded, databases, .. } = index;
+        let mut summary = Summary { clock_ahead_ms, unrecorded, ..Summary::default() };
+        for blocks in databases {
+            let id = blocks.id;
+            summary.changed.extend(blocks.changes.map(|_| id));
+            summary.described.extend(blocks.description.map(|_| id));
+            summary.omitted.extend((blocks.events_omitted > 0).then_some((id, blocks.events_omitted)));
+            if !blocks.events.is_empty() {
+                summary.names.extend(blocks.name.map(|name| (id, name)));
+                summary.events.insert(id, blocks.events);
+            }
+        }
+        summary
+    }
+}
+
+impl Summary {
+    pub(super) fn events_of(&self, database: u32) -> &[ArchiveEvent] {
+        self.events.get(&database).map_or(&[], Vec::as_slice)
+    }
+}
+
+/// A segment's summary, or the reason why the segment is unusable.
+pub(super) type Examined = Result<Arc<Summary>, String>;
+
+/// The objects of one cluster's archive, as of one listing.
+#[derive(Debug)]
+pub(crate) struct Catalog {
+    pub(crate) cluster: String,
+    /// Ordered by name.
+    pub(crate) objects: Vec<ListedObject>,
+    /// The time in the last [`PRUNED_PREFIX`] object; 0 without one.
+    pub(crate) pruned_ms: u64,
+    examined: Mutex<BTreeMap<ArchiveObject, Examined>>,
+}
+
+/// The times of a cluster's [`PRUNED_PREFIX`] objects.
+pub(crate) async fn pruned_times(store: &BackupStore, cluster: &str) -> Result<BTreeSet<u64>, BackupError> {
+    let names = store.objects_in(&[ARCHIVE_FOLDER, cluster]).await?;
+    Ok(names.iter().filter_map(|name| name.strip_prefix(PRUNED_PREFIX)?.parse().ok()).collect())
+}
+
+impl Catalog {
+    pub(crate) async fn list(store: &BackupStore, cluster: &str) -> Result<Catalog, BackupError> {
+        let mut catalog = Catalog {
+            cluster: cluster.to_owned(),
+            objects: Vec::new(),
+            pruned_ms: 0,
+            examined: Mutex::default(),
+        };
+        catalog.refresh(store).await.map(|()| catalog)
+    }
+
+    /// Lists the archive again.
+    pub(super) async fn refresh(&mut self, store: &BackupStore) -> Result<(), BackupError> {
+        self.objects = store.list_archive(&self.cluster).await?;
+        // Read last, so that it explains every object that pruning has taken from the listing.
+        self.pruned_ms = pruned_times(store, &self.cluster).await?.pop_last().unwrap_or(0);
+        Ok(())
+    }
+
+    /// The objects of one timeline, ordered by their first entries.
+    pub(super) fn timeline(&self, shard: ShardId, timeline: u64) -> &[ListedObject] {
+        let of = |object: &ListedObject| (object.name.shard, object.name.timeline);
+        let start = self.objects.partition_point(|object| of(object) < (shard, timeline));
+        &self.objects[start..self.objects.partition_point(|object| of(object) <= (shard, timeline))]
+    }
+
+    /// Whether the shard has objects of a later timeline.
+    pub(super) fn is_superseded(&self, shard: ShardId, timeline: u64) -> bool {
+        let end = self.objects.partition_point(|object| object.name.shard <= shard);
+        self.objects[..end]
+            .last()
+            .is_some_and(|last| last.name.shard == shard && last.name.timeline > timeline)
+    }
+
+    /// The segments of all shards that may have records from `time_ms` on, the earliest first.
+    pub(super) fn segments_since(&self, time_ms: u64) -> Vec<ListedObject> {
+        let is_recent = |object: &&ListedObject| {
+            !object.name.is_gap && object.name.resolved_ms.saturating_add(1) >= time_ms
+        };
+        let mut segments: Vec<ListedObject> = self.objects.iter().filter(is_recent).copied().collect();
+        segments.sort_by_key(|object| object.name.resolved_ms);
+        segments
+    }
+
+    /// Examines a segment. If that takes a request, the first of the `following` objects are examined along with it.
+    ///
+    /// # Errors
+    /// If the store fails, which says nothing about the segment.
+    pub(super) async fn examine(
+        &self,
+        store: &BackupStore,
+        segment: &ListedObject,
+        following: &[ListedObject],
+    ) -> Result<Examined, BackupError> {
+        if let Some(examined) = self.examined.lock().get(&segment.name) {
+            return Ok(examined.clone());
+        }
+        let is_wanted = |object: &&ListedObject| {
+            *object != segment && !object.name.is_gap && !self.examined.lock().contains_key(&object.name)
+        };
+        let ahead = following.iter().take(INDEXES_IN_FLIGHT).filter(is_wanted);
+        let reads = std::iter::once(segment).chain(ahead).map(|object| async move {
+            match store.segment_index(&self.cluster, object).await {
+                Ok(index) => Ok(Some((object.name, Ok(Arc::new(Summary::from(index)))))),
+                Err(error @ BackupError::Segment { .. }) => Ok(Some((object.name, Err(error.to_string())))),
+                Err(error) if object == segment => Err(error),
+                // It is requested again if it is needed.
+                Err(_) => Ok(None),
+            }
+        });
+        let read = try_join_all(reads.collect::<Vec<_>>()).await?;
+        let mut examined = self.examined.lock();
+        examined.extend(read.into_iter().flatten());
+        Ok(examined[&segment.name].clone())
+    }
+}

@@ -1,0 +1,237 @@
+//! Tests the archive: the previous backup and the segments since must give the data of the new backup.
+//!
+//! Errors name no key. They go into the manifest and the cluster map, which are not encrypted.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use meridian_engine::{Dialect, Plain, RdbItem, ReplayError};
+use meridian_rt::clock::Instant;
+use meridian_topology::{BackupResult, ClusterMap, DatabaseId};
+use sha2::{Digest, Sha256};
+use tokio::time::sleep;
+
+use super::{
+    base::Base,
+    catalog::Catalog,
+    chain::{BreakKind, Chain, Cut},
+    replay::{self, Passes, compute},
+};
+use crate::{
+    BackupError, BackupStore, ByteThrottle,
+    name::BackupName,
+    read::{FileReader, IN_PLACE_BYTES_MAX},
+};
+
+/// The replay may take this much memory, or as much as a quarter of the backup's file, which bounds the passes.
+const MEMORY_BYTES: u64 = 256 << 20;
+/// How long a job waits for segments, in all. Followers get 30 s to upload entries that their leader lacks.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(45);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Tests the archive of each database that has a good copy in the new backup `name` and in an earlier one. A failure is
+/// added to the database's result, and to the manifest. The duration of a replay is added to that of the restore test.
+///
+/// # Errors
+/// If the store fails. A database that could not be tested for that reason keeps no other from being tested.
+pub(crate) async fn test_archives(
+    store: &BackupStore,
+    map: &ClusterMap,
+    name: &str,
+    results: &mut BTreeMap<DatabaseId, BackupResult>,
+) -> Result<(), BackupError> {
+    if map.backups.archive_generation == 0 {
+        return Ok(());
+    }
+    let (cluster, job_of) =
+        (map.cluster.to_string(), |name: &str| BackupName::parse(name)?.job_of(map.cluster));
+    let mut names = store.names().await?;
+    names.retain(|other| job_of(other).is_some() && job_of(other) < job_of(name));
+    names.sort_by_key(|name| job_of(name));
+    let earlier = Base::all(&store.states(names).await).into_iter().filter(|base| base.cluster() == cluster);
+    let previous: BTreeMap<u32, Base> = earlier.map(|base| (base.id, base)).collect();
+    let written = store.find(Some(name)).await?.manifest;
+    let mut tester = ArchiveTester { store, catalog: Catalog::list(store, &cluster).await?, deadline: None };
+    let (mut manifest, mut outcome) = (written.clone(), Ok(()));
+    for saved in &mut manifest.databases {
+        let Some(new) = Base::new(name, &written, saved) else { continue };
+        let (Some(previous), Some(BackupResult::Tested(tested))) =
+            (previous.get(&new.id), results.get_mut(&DatabaseId(new.id)))
+        else {
+            continue;
+        };
+        match tester.test(previous, &new).await {
+            Ok(ArchiveTest::Passed(took)) => tested.test_ms += took.as_millis() as u64,
+            Ok(ArchiveTest::Skipped(reason)) => {
+                store.reporter.note(&format!("the archive of {} was not tested: {reason}", saved.name));
+            }
+            Ok(ArchiveTest::Failed(reason)) => {
+                (saved.archive_error, tested.archive_error) = (Some(reason.clone()), Some(reason));
+            }
+            Err(error) => outcome = Err(error),
+        }
+    }
+    if manifest != written {
+        store.complete(name, &manifest).await?;
+    }
+    outcome
+}
+
+/// The outcome of a test that could be run.
+enum ArchiveTest {
+    /// The data is equal. The replay took this long.
+    Passed(Duration),
+    /// There is nothing to compare, for this reason.
+    Skipped(String),
+    /// A restore to a time between the two backups would fail or be wrong, for this reason.
+    Failed(String),
+}
+
+/// Tests the archives of one job's databases.
+struct ArchiveTester<'t> {
+    store: &'t BackupStore,
+    catalog: Catalog,
+    /// Set by the first wait.
+    deadline: Option<Instant>,
+}
+
+impl ArchiveTester<'_> {
+    /// Replays `previous` up to the positions of `new`, and compares.
+    ///
+    /// # Errors
+    /// If the store fails, which says nothing about the archive.
+    async fn test(&mut self, previous: &Base, new: &Base) -> Result<ArchiveTest, BackupError> {
+        let failure = match Box::pin(self.compare(previous, new)).await {
+            Err(BackupError::Replay(ReplayError::Rejected { shard, index, .. })) => {
+                format!("a change in entry {index} of shard {shard} does not fit its key")
+            }
+            Err(BackupError::Replay(ReplayError::Value(_)) | BackupError::Damaged { .. }) => {
+                format!("the file of the backup {} is damaged", previous.backup.name)
+            }
+            Err(error @ (BackupError::Replay(_) | BackupError::Segment { .. })) => error.to_string(),
+            compared => return compared,
+        };
+        Ok(ArchiveTest::Failed(failure))
+    }
+
+    async fn compare(&mut self, previous: &Base, new: &Base) -> Result<ArchiveTest, BackupError> {
+        let (store, mut wanted) = (self.store, None);
+        loop {
+            let chain = Chain::trace(store, &self.catalog, previous, Cut::of(new)).await?;
+            let broken = chain.broken.clone().map(|broken| (broken.kind, broken.reason));
+            // An idle shard uploads only once a minute, and its last entries change nothing. So the first attempt does
+            // without them, and only a difference makes the job wait.
+            let is_worth_trying =
+                broken.as_ref().is_none_or(|(kind, _)| *kind == BreakKind::Pending && wanted.is_none());
+            if is_worth_trying {
+                let wanted = match wanted {
+                    Some(wanted) => wanted,
+                    None => *wanted.insert(digest_of_file(store, new).await?),
+                };
+                let begun = Instant::now();
+                match digest_of_replay(store, &chain, new).await {
+                    Ok(found) if found == wanted => return Ok(ArchiveTest::Passed(begun.elapsed())),
+                    Ok(_) | Err(BackupError::Replay(_)) if broken.is_some() => {}
+                    Ok(found) => return Ok(ArchiveTest::Failed(found.difference(wanted, previous))),
+                    Err(error) => return Err(error),
+                }
+            }
+            let is_late =
+                Instant::now() >= *self.deadline.get_or_insert_with(|| Instant::now() + UPLOAD_TIMEOUT);
+            match broken {
+                Some((BreakKind::Gap, reason)) => return Ok(ArchiveTest::Skipped(reason)),
+                Some((BreakKind::Damaged, reason)) => return Ok(ArchiveTest::Failed(reason)),
+                Some((BreakKind::Pending, reason)) if is_late => return Ok(ArchiveTest::Skipped(reason)),
+                Some((BreakKind::Missing, reason)) if is_late => return Ok(ArchiveTest::Failed(reason)),
+                _ => sleep(POLL_INTERVAL).await,
+            }
+            self.catalog.refresh(store).await?;
+        }
+    }
+}
+
+/// A digest of keys and libraries that depends neither on their order nor on their encoding.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct DataDigest {
+    keys: u64,
+    sum: u128,
+}
+
+impl DataDigest {
+    fn difference(self, wanted: DataDigest, previous: &Base) -> String {
+        format!(
+            "the backup {} and the archive give {} keys that differ from the {} keys of the new backup",
+            previous.backup.name, self.keys, wanted.keys
+        )
+    }
+}
+
+/// Computes the [`DataDigest`] of items whose values are whole.
+#[derive(Clone, Copy)]
+struct Digester {
+    digest: DataDigest,
+    db_index: u64,
+    /// Data that has expired by this time is left out: a backup lacks it, while a replay awaits its record.
+    time_ms: u64,
+    /// Libraries are loaded on one shard after the other, and a backup may fall in between.
+    has_libraries: bool,
+}
+
+impl Digester {
+    fn new(backup: &Base) -> Digester {
+        let has_libraries = backup.saved().shards.len() == 1;
+        Digester { digest: DataDigest::default(), db_index: 0, time_ms: backup.latest_ms(), has_libraries }
+    }
+
+    fn add(mut self, item: RdbItem) -> Digester {
+        let is_live = |expiry: Option<u64>| expiry.is_none_or(|at_ms| at_ms > self.time_ms);
+        let hash = match item {
+            RdbItem::Database(db_index) => return Digester { db_index, ..self },
+            RdbItem::Library(code) if self.has_libraries => Sha256::digest(code),
+            RdbItem::Key { key, payload, expires_at } if is_live(expires_at) => {
+                let mut value = Plain::of_payload(&payload);
+                if let Some(Plain::Hash(fields)) = &mut value {
+                    fields.retain(|(.., expiry)| is_live(*expiry));
+                    if fields.is_empty() {
+                        return self;
+                    }
+                }
+                self.digest.keys += 1;
+                let item =
+                    |value: Plain| value.normalized().item(Dialect::Redis, self.db_index, &key, expires_at);
+                Sha256::digest(value.map_or(payload, item))
+            }
+            _ => return self,
+        };
+        let (start, _) = hash.split_first_chunk().expect("a SHA-256 has 32 bytes");
+        self.digest.sum = self.digest.sum.wrapping_add(u128::from_le_bytes(*start));
+        self
+    }
+}
+
+async fn digest_of_file(store: &BackupStore, backup: &Base) -> Result<DataDigest, BackupError> {
+    let (mut digester, saved, mut throttle) = (Digester::new(backup), backup.saved(), ByteThrottle::new(0));
+    let reader = FileReader { store, backup: &backup.backup.name, saved, in_pieces: false, copy_to: None };
+    let add = async |items: Vec<RdbItem>| {
+        let before = digester;
+        digester =
+            compute(saved.bytes > IN_PLACE_BYTES_MAX, move || items.into_iter().fold(before, Digester::add))
+                .await?;
+        Ok::<_, BackupError>(())
+    };
+    Box::pin(reader.read(&mut throttle, add)).await?;
+    Ok(digester.digest)
+}
+
+async fn digest_of_replay(
+    store: &BackupStore,
+    chain: &Chain,
+    backup: &Base,
+) -> Result<DataDigest, BackupError> {
+    let (mut digester, mut throttle) = (Digester::new(backup), ByteThrottle::new(0));
+    let mut passes = Passes::new(chain, MEMORY_BYTES.max(backup.saved().bytes / 4));
+    while let Some((slots, replay)) = passes.next(store, chain, &mut throttle).await? {
+        let add = move || replay::items(slots, &replay, digester.time_ms).fold(digester, Digester::add);
+        digester = compute(chain.is_large(), add).await?;
+    }
+    Ok(digester.digest)
+}

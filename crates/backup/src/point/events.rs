@@ -1,0 +1,267 @@
+//! Lists the flushes, swaps and drops in an archive, and finds one by its id.
+//!
+//! An event of a database on several shards has a part in each of their logs. Nothing links the parts, so they are matched
+//! by kind and time. The id of any part names the whole event, so an id stays valid when further parts are uploaded.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    ops::RangeInclusive,
+    str::FromStr,
+};
+
+use meridian_topology::ShardId;
+
+use super::{
+    all_bases,
+    catalog::Catalog,
+    chain::{Cut, LogPosition},
+};
+use crate::{ArchiveChange, BackupError, BackupStore, format_time};
+
+/// The parts of one event are at most this far apart. It allows for a failover in between.
+const PARTS_APART_MS_MAX: u64 = 10_000;
+/// The search for the other parts of an event covers this much on either side. A segment may end a minute after a record.
+const SEARCH_MS: u64 = 120_000;
+
+/// Names a flush, swap or drop by its place in a shard's log: `eSHARD.TIMELINE.INDEX`, followed by `.NUMBER` from the
+/// entry's second event on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EventId {
+    shard: ShardId,
+    timeline: u64,
+    index: u64,
+    /// The number of events of the database before it in the entry.
+    earlier: usize,
+}
+
+impl fmt::Display for EventId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "e{}.{}.{}", self.shard.0, self.timeline, self.index)?;
+        if self.earlier > 0 { write!(f, ".{}", self.earlier + 1) } else { Ok(()) }
+    }
+}
+
+impl FromStr for EventId {
+    type Err = BackupError;
+
+    fn from_str(text: &str) -> Result<EventId, BackupError> {
+        let parse = || {
+            let mut numbers = text.strip_prefix('e')?.split('.');
+            let id = EventId {
+                shard: ShardId(numbers.next()?.parse().ok()?),
+                timeline: numbers.next()?.parse().ok()?,
+                index: numbers.next()?.parse().ok()?,
+                earlier: numbers
+                    .next()
+                    .map_or(Some(0), |number| number.parse::<usize>().ok()?.checked_sub(1))?,
+            };
+            (id.to_string() == text).then_some(id)
+        };
+        let malformed =
+            || "write the id of an event from `meridian backup events`, like e1.7.4711".to_owned();
+        parse().ok_or_else(|| BackupError::Invalid(malformed()))
+    }
+}
+
+/// The command behind an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventKind {
+    /// FLUSHALL, or the start of a rewind.
+    FlushAll,
+    /// FLUSHDB in this numbered database.
+    FlushDb(u8),
+    /// SWAPDB of these numbered databases.
+    SwapDb([u8; 2]),
+    /// `meridian db drop`.
+    Drop,
+}
+
+/// A command that has taken many keys from a database at once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DatabaseEvent {
+    /// The id of the cluster.
+    pub cluster: String,
+    /// The name of the database. It is its number if neither a segment nor a backup has the name.
+    pub database: String,
+    /// The command.
+    pub kind: EventKind,
+    /// The time of its earliest part, in Unix milliseconds.
+    pub time_ms: u64,
+    /// The number of keys that it has deleted or exchanged. A drop does not record that.
+    pub keys: Option<u64>,
+    pub(super) database_id: u32,
+    /// The time of its latest part.
+    last_ms: u64,
+    parts: BTreeSet<EventId>,
+}
+
+impl DatabaseEvent {
+    /// Its id, for [`PointInTime::Before`](super::PointInTime::Before).
+    pub fn id(&self) -> EventId {
+        *self.parts.first().expect("an event has a part")
+    }
+
+    /// Ends each shard just before its part, so that no write is lost that the event has deleted.
+    pub(super) fn cut(&self) -> Cut {
+        let ends = self.parts.iter().map(|&EventId { shard, timeline, index, earlier }| {
+            (
+                shard,
+                LogPosition {
+                    timeline,
+                    index,
+                    before_event: Some(earlier).filter(|_| self.kind != EventKind::Drop),
+                },
+            )
+        });
+        Cut { time_ms: self.last_ms, ends: ends.collect() }
+    }
+}
+
+/// The events in a destination's archives from `since_ms` on, the earliest first: those of all databases that have had
+/// the name `database`, or of all. Segments that cannot be read are reported as notes.
+///
+/// # Errors
+/// If the destination has no archive, or the store fails.
+pub async fn list_events(
+    store: &BackupStore,
+    database: Option<&str>,
+    since_ms: u64,
+) -> Result<Vec<DatabaseEvent>, BackupError> {
+    let mut names: BTreeMap<String, BTreeMap<u32, String>> = BTreeMap::new();
+    for base in all_bases(store, database).await? {
+        names.entry(base.cluster().to_owned()).or_default().insert(base.id, base.saved().name.clone());
+    }
+    let mut events = Vec::new();
+    for (cluster, names) in names {
+        let catalog = Catalog::list(store, &cluster).await?;
+        events.extend(
+            scan(store, &catalog, names, since_ms.saturating_sub(PARTS_APART_MS_MAX)..=u64::MAX).await?,
+        );
+    }
+    events.retain(|event| event.last_ms >= since_ms && database.is_none_or(|name| name == event.database));
+    events.sort_by_key(|event| event.time_ms);
+    Ok(events)
+}
+
+/// The event with this part, among those of the databases with these ids.
+pub(super) async fn find(
+    store: &BackupStore,
+    catalog: &Catalog,
+    databases: &BTreeSet<u32>,
+    id: EventId,
+) -> Result<Option<DatabaseEvent>, BackupError> {
+    let objects = catalog.timeline(id.shard, id.timeline).iter();
+    for segment in objects
+        .filter(|object| !object.name.is_gap && (object.name.first..=object.name.last).contains(&id.index))
+    {
+        let Ok(summary) = catalog.examine(store, segment, &[]).await? else { continue };
+        let mut events = databases.iter().flat_map(|database| summary.events_of(*database));
+        let Some(time_ms) = events.find(|event| event.index == id.index).map(|event| event.time_ms) else {
+            continue;
+        };
+        let end_ms = time_ms.saturating_add(SEARCH_MS).max(segment.name.resolved_ms);
+        let around =
+            scan(store, catalog, BTreeMap::new(), time_ms.saturating_sub(SEARCH_MS)..=end_ms).await?;
+        return Ok(around
+            .into_iter()
+            .find(|event| databases.contains(&event.database_id) && event.parts.contains(&id)));
+    }
+    Ok(None)
+}
+
+/// The events in the segments that end within `times`.
+async fn scan(
+    store: &BackupStore,
+    catalog: &Catalog,
+    mut names: BTreeMap<u32, String>,
+    times: RangeInclusive<u64>,
+) -> Result<Vec<DatabaseEvent>, BackupError> {
+    let mut segments = catalog.segments_since(*times.start());
+    segments.retain(|segment| segment.name.resolved_ms <= *times.end());
+    // Overlapping segments have the same parts.
+    let mut parts = BTreeMap::new();
+    for (at, segment) in segments.iter().enumerate() {
+        let summary = match catalog.examine(store, segment, &segments[at..]).await? {
+            Ok(summary) => summary,
+            Err(reason) => {
+                store.reporter.note(&format!("warning: events may be missing: {reason}"));
+                continue;
+            }
+        };
+        names.extend(summary.names.clone());
+        for (database, events) in &summary.events {
+            for entry in events.chunk_by(|one, next| one.index == next.index) {
+                let (shard, timeline, mut earlier) = (segment.name.shard, segment.name.timeline, 0);
+                for event in entry {
+                    let id = EventId { shard, timeline, index: event.index, earlier };
+                    // A mark gets no number, and must not take that of the next event.
+                    let is_mark = describe(&event.change).is_none();
+                    parts.insert((*database, event.time_ms, id, is_mark), event.change.clone());
+                    earlier += usize::from(!is_mark);
+                }
+            }
+        }
+        for (database, count) in &summary.omitted {
+            let (name, time) = (name_of(&names, *database), format_time(segment.name.resolved_ms));
+            store.reporter.note(&format!("{count} further events of {name} up to {time} are not listed"));
+        }
+    }
+    let mut events: Vec<DatabaseEvent> = Vec::new();
+    // The events from this position on may get further parts.
+    let mut open = 0;
+    for ((database_id, time_ms, id, _), change) in parts {
+        let Some((kind, keys)) = describe(&change) else {
+            // After a migration, the same slots may be flushed again on another shard. The mark that opens them is
+            // no border: it may follow the source's part of a flush that began after the migration.
+            if matches!(change, ArchiveChange::Closed { .. }) {
+                open = events.len();
+            }
+            continue;
+        };
+        let is_over = |event: &DatabaseEvent| {
+            event.database_id != database_id
+                || event.kind != EventKind::Drop && time_ms - event.time_ms > PARTS_APART_MS_MAX
+        };
+        open += events[open..].iter().take_while(|event| is_over(event)).count();
+        let lacks_part = |event: &&mut DatabaseEvent| {
+            !is_over(event) && event.kind == kind && event.parts.iter().all(|part| part.shard != id.shard)
+        };
+        // A database is dropped only once.
+        let first = if kind == EventKind::Drop { 0 } else { open };
+        match events[first..].iter_mut().find(lacks_part) {
+            Some(event) => {
+                event.parts.insert(id);
+                (event.last_ms, event.keys) =
+                    (time_ms, event.keys.zip(keys).map(|(sum, keys)| sum.saturating_add(keys)));
+            }
+            None => events.push(DatabaseEvent {
+                cluster: catalog.cluster.clone(),
+                database: name_of(&names, database_id),
+                kind,
+                time_ms,
+                keys,
+                database_id,
+                last_ms: time_ms,
+                parts: BTreeSet::from([id]),
+            }),
+        }
+    }
+    Ok(events)
+}
+
+fn name_of(names: &BTreeMap<u32, String>, database: u32) -> String {
+    names.get(&database).cloned().unwrap_or_else(|| database.to_string())
+}
+
+/// The kind of an event and its number of keys; `None` for a mark.
+fn describe(change: &ArchiveChange) -> Option<(EventKind, Option<u64>)> {
+    match *change {
+        ArchiveChange::Flush { db_index, keys } => {
+            Some((db_index.map_or(EventKind::FlushAll, EventKind::FlushDb), Some(keys)))
+        }
+        ArchiveChange::Swap { db_indexes, keys } => Some((EventKind::SwapDb(db_indexes), Some(keys))),
+        ArchiveChange::Dropped => Some((EventKind::Drop, None)),
+        ArchiveChange::Closed { .. } | ArchiveChange::Opened { .. } | ArchiveChange::Gap => None,
+    }
+}

@@ -1,0 +1,100 @@
+//! Parses and formats the times of a point-in-time restore, which are exact to the millisecond.
+
+use meridian_rt::clock::rfc3339;
+
+use crate::BackupError;
+
+const FORM: &str = "0000-00-00T00:00:00";
+/// The last millisecond of the year 9999.
+const TIME_MS_MAX: u64 = 253_402_300_799_999;
+
+/// A Unix time in milliseconds in RFC 3339, as [`parse_time`] reads it: `2026-12-25T09:14:07.312Z`.
+pub fn format_time(time_ms: u64) -> String {
+    format!("{}Z", &rfc3339(time_ms.min(TIME_MS_MAX) * 1000)[..FORM.len() + ".000".len()])
+}
+
+/// Parses a time in RFC 3339, and returns it in Unix milliseconds. Finer digits are dropped.
+///
+/// # Errors
+/// [`BackupError::Invalid`] if it is malformed, is before 1970, or has no time zone.
+pub fn parse_time(text: &str) -> Result<u64, BackupError> {
+    let invalid = |why: &str| BackupError::Invalid(why.to_owned());
+    let malformed = || invalid("write a time like 2026-12-25T09:00:00Z or 2026-12-25T10:00:00.250+01:00");
+    let text = text.to_ascii_uppercase().replacen(' ', "T", 1);
+    let (local, rest) = text.split_at_checked(FORM.len()).ok_or_else(malformed)?;
+    let local_ms = local_ms(local).ok_or_else(malformed)?;
+    let zone =
+        rest.strip_prefix('.').map_or(rest, |rest| rest.trim_start_matches(|one: char| one.is_ascii_digit()));
+    let fraction_ms = match &rest[..rest.len() - zone.len()] {
+        "" => 0,
+        "." => return Err(malformed()),
+        fraction => number(&format!("{fraction}00")[1..4]).ok_or_else(malformed)?,
+    };
+    if zone.is_empty() {
+        return Err(invalid("the time zone is missing: append Z for UTC, or an offset such as +01:00"));
+    }
+    offset_ms(zone)
+        .and_then(|offset| (local_ms + fraction_ms).checked_add_signed(-offset))
+        .ok_or_else(malformed)
+}
+
+fn number(digits: &str) -> Option<u64> {
+    digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
+}
+
+/// The inverse of [`rfc3339`], which also rejects dates that do not exist.
+fn local_ms(text: &str) -> Option<u64> {
+    let field = |at: usize, digits: usize| number(text.get(at..at + digits)?);
+    let (month, day) = (field(5, 2)?, field(8, 2)?);
+    // Years count from March, so that the leap day comes last.
+    let year = field(0, 4)?.checked_sub(u64::from(month <= 2))?;
+    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * ((month + 9) % 12) + 2) / 5 + day;
+    let hours = days.checked_sub(719_469)? * 24 + field(11, 2)?;
+    let time_ms = ((hours * 60 + field(14, 2)?) * 60 + field(17, 2)?) * 1000;
+    format_time(time_ms).starts_with(text).then_some(time_ms)
+}
+
+fn offset_ms(zone: &str) -> Option<i64> {
+    let (sign, rest) = match zone.split_at_checked(1)? {
+        ("Z", "") => return Some(0),
+        ("+", rest) => (1, rest),
+        ("-", rest) => (-1, rest),
+        _ => return None,
+    };
+    let (hours, minutes) =
+        rest.split_once(':').filter(|(hours, minutes)| hours.len() == 2 && minutes.len() == 2)?;
+    let (hours, minutes) =
+        (number(hours).filter(|hours| *hours < 24)?, number(minutes).filter(|minutes| *minutes < 60)?);
+    Some(sign * i64::try_from((hours * 60 + minutes) * 60_000).ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_time_needs_its_zone_and_must_exist() {
+        for text in
+            ["2000-02-29T00:00:00.25Z", "2000-02-29 01:30:00.250999+01:30", "2000-02-28t23:00:00.250-01:00"]
+        {
+            assert_eq!(parse_time(text).unwrap(), 951_782_400_250, "{text}");
+        }
+        for text in ["2026-12-25T09:00:00", "2026-12-25 09:00:00.5"] {
+            assert!(parse_time(text).unwrap_err().to_string().contains("time zone"), "{text}");
+        }
+        let malformed = "09:00;2026-02-29T00:00:00Z;2026-13-01T00:00:00Z;2026-01-01T24:00:00Z;2026-01-01T00:00:00.Z;\
+            2026-01-01T00:00:00+1:00;2026-01-01T00:00:00CET;1970-01-01T00:00:00+01:00;0000-01-01T00:00:00Z;2026-01-01T00:00:0äZ";
+        for text in malformed.split(';') {
+            assert!(parse_time(text).unwrap_err().to_string().contains("write a time like"), "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn every_printed_time_can_be_typed(time_ms in 0..=TIME_MS_MAX) {
+            prop_assert_eq!(parse_time(&format_time(time_ms)).unwrap(), time_ms);
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Holds a shard's part of the continuous archive: which databases it records, and how far the records are uploaded.
+//!
+//! The state is replicated, so all replicas record the same databases from the same entry on, and a new leader knows where
+//! to go on. A shard records every database but those that are named, so a database that is created here or migrates
+//! here is recorded from its first write. Since format 5.
+
+mod run;
+
+use std::collections::BTreeSet;
+
+use meridian_topology::DatabaseId;
+
+use crate::snapshot::{CorruptSnapshot, Input, put_varint};
+pub use run::{ArchiveSink, ArchiveTarget, ChangeRun, SinkFuture};
+
+/// The databases that a shard records.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ArchiveScope {
+    /// The [generation](meridian_topology::Backups::archive_generation) of the archive; 0 if nothing is recorded.
+    pub generation: u64,
+    /// The databases that are not recorded.
+    pub unrecorded: BTreeSet<DatabaseId>,
+    /// Those among them that have been dropped from this shard.
+    pub dropped: BTreeSet<DatabaseId>,
+}
+
+/// The replicated state of a shard's archive.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ArchiveState {
+    /// The databases that are recorded after the entry `scope_index`.
+    pub scope: ArchiveScope,
+    /// The epoch of the cluster map that the scope follows.
+    pub epoch: u64,
+    /// The log index of the entry that has last changed the scope or the timeline.
+    pub scope_index: u64,
+    /// Identifies one unbroken history of the log. It grows with every change of generation and with every recovery, and
+    /// is never below the generation. 0 if the shard has never had an archive.
+    pub timeline: u64,
+    /// The log index up to which the timeline is uploaded, or recorded as a gap.
+    pub archived: u64,
+    /// The shard's time as of that entry, in Unix milliseconds.
+    pub archived_ms: u64,
+    /// The leader lacks records up to this index, and asks the other replicas to upload them.
+    pub missing: u64,
+    /// A recovery has begun the timeline, and no full backup has been requested for it yet.
+    pub needs_base: bool,
+}
+
+/// The argument of the internal command `ARCHIVE`. Every order may be repeated, or arrive late.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ArchiveOrder {
+    /// Sets the scope, unless it follows a later map already.
+    Configure {
+        /// The epoch of the cluster map.
+        epoch: u64,
+        /// The scope that this map asks for.
+        scope: ArchiveScope,
+    },
+    /// Begins a new timeline, because a recovery may have taken back committed entries.
+    Recover {
+        /// The epoch of the cluster map, which is above the timelines that the lost replicas may have begun.
+        epoch: u64,
+    },
+    /// Sets [`ArchiveState::missing`].
+    Missing {
+        /// The order is ignored in any other timeline.
+        timeline: u64,
+        /// The last log index that the leader lacks.
+        index: u64,
+    },
+    /// Advances [`ArchiveState::archived`].
+    Archived {
+        /// The order is ignored in any other timeline.
+        timeline: u64,
+        /// The last log index that is uploaded.
+        index: u64,
+        /// The shard's time as of that entry, in Unix milliseconds.
+        time_ms: u64,
+    },
+}
+
+impl ArchiveState {
+    /// Whether the shard records changes.
+    pub fn is_on(&self) -> bool {
+        self.scope.generation != 0
+    }
+
+    /// The timeline in which the next change of a database is recorded; 0 if it is not recorded.
+    pub fn timeline_of(&self, database: DatabaseId) -> u64 {
+        if self.is_on() && !self.scope.unrecorded.contains(&database) { self.timeline } else { 0 }
+    }
+
+    /// Applies an order of the entry with this log index and time.
+    pub(crate) fn obey(&mut self, order: ArchiveOrder, entry_index: u64, entry_ms: u64) {
+        match order {
+            ArchiveOrder::Configure { epoch, scope } if epoch >= self.epoch && scope != self.scope => {
+                if scope.generation != self.scope.generation || self.timeline == 0 {
+                    self.begin_timeline(scope.generation, entry_index, entry_ms);
+                }
+                (self.scope, self.epoch, self.scope_index) = (scope, epoch, entry_index);
+            }
+            ArchiveOrder::Recover { epoch } => {
+                self.begin_timeline(epoch, entry_index, entry_ms);
+                self.needs_base = true;
+            }
+            _ if !self.is_on() => {}
+            ArchiveOrder::Missing { timeline, index } if timeline == self.timeline && index < entry_index => {
+                self.missing = self.missing.max(index);
+            }
+            ArchiveOrder::Archived { timeline, index, time_ms }
+                if timeline == self.timeline && self.archived < index && index < entry_index =>
+            {
+                (self.archived, self.archived_ms, self.needs_base) = (index, time_ms, false);
+            }
+            _ => {}
+        }
+    }
+
+    fn begin_timeline(&mut self, timeline_min: u64, index: u64, time_ms: u64) {
+        self.timeline = timeline_min.max(self.timeline.saturating_add(1));
+        (self.scope_index, self.archived, self.archived_ms, self.missing) = (index, index, time_ms, 0);
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        self.scope.encode(out);
+        put_numbers(out, [self.epoch, self.scope_index, self.timeline, self.archived, self.archived_ms]);
+        put_numbers(out, [self.missing, self.needs_base.into()]);
+    }
+
+    pub(crate) fn decode(input: &mut Input<'_>) -> Result<ArchiveState, CorruptSnapshot> {
+        Ok(ArchiveState {
+            scope: ArchiveScope::decode(input)?,
+            epoch: input.varint()?,
+            scope_index: input.varint()?,
+            timeline: input.varint()?,
+            archived: input.varint()?,
+            archived_ms: input.varint()?,
+            missing: input.varint()?,
+            needs_base: input.varint()? != 0,
+        })
+    }
+}
+
+impl ArchiveScope {
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.generation);
+        put_databases(out, &self.unrecorded);
+        put_databases(out, &self.dropped);
+    }
+
+    fn decode(input: &mut Input<'_>) -> Result<ArchiveScope, CorruptSnapshot> {
+        Ok(ArchiveScope {
+            generation: input.varint()?,
+            unrecorded: databases(input)?,
+            dropped: databases(input)?,
+        })
+    }
+}
+
+impl ArchiveOrder {
+    /// Encodes the order as the argument of `ARCHIVE`.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        match *self {
+            ArchiveOrder::Configure { epoch, ref scope } => {
+                put_numbers(&mut out, [1, epoch]);
+                scope.encode(&mut out);
+            }
+            ArchiveOrder::Recover { epoch } => put_numbers(&mut out, [2, epoch]),
+            ArchiveOrder::Missing { timeline, index } => put_numbers(&mut out, [3, timeline, index]),
+            ArchiveOrder::Archived { timeline, index, time_ms } => {
+                put_numbers(&mut out, [4, timeline, index, time_ms]);
+            }
+        }
+        out
+    }
+
+    pub(crate) fn decode(input: &mut Input<'_>) -> Result<ArchiveOrder, CorruptSnapshot> {
+        Ok(match input.varint()? {
+            1 => ArchiveOrder::Configure { epoch: input.varint()?, scope: ArchiveScope::decode(input)? },
+            2 => ArchiveOrder::Recover { epoch: input.varint()? },
+            3 => ArchiveOrder::Missing { timeline: input.varint()?, index: input.varint()? },
+            4 => ArchiveOrder::Archived {
+                timeline: input.varint()?,
+                index: input.varint()?,
+                time_ms: input.varint()?,
+            },
+            _ => return Err(CorruptSnapshot::Malformed),
+        })
+    }
+}
+
+fn put_numbers(out: &mut Vec<u8>, numbers: impl IntoIterator<Item = u64>) {
+    numbers.into_iter().for_each(|number| put_varint(out, number));
+}
+
+fn put_databases(out: &mut Vec<u8>, databases: &BTreeSet<DatabaseId>) {
+    put_varint(out, databases.len() as u64);
+    put_numbers(out, databases.iter().map(|database| database.0.into()));
+}
+
+fn databases(input: &mut Input<'_>) -> Result<BTreeSet<DatabaseId>, CorruptSnapshot> {
+    let id = |number| u32::try_from(number).map(DatabaseId).map_err(|_| CorruptSnapshot::Malformed);
+    (0..input.varint()?).map(|_| id(input.varint()?)).collect()
+}

@@ -1,0 +1,162 @@
+//! Implements the writer's support for change records. Each method costs one branch while the database is not
+//! recorded.
+
+use meridian_command::{Args, EngineCommand};
+use meridian_topology::{SlotRange, have_slot, other_slots};
+
+use super::{Key, Keyspace, Record, Writer};
+use crate::{changes::ShortForm, keyspace::DB_COUNT, value::Collection};
+
+impl Writer<'_> {
+    /// Whether changes are recorded, for a handler that must collect something for its short form.
+    #[inline]
+    pub(crate) fn is_recording(&self) -> bool {
+        self.shared.changes.is_on()
+    }
+
+    /// Records the command's writes to a key as the commands that `write` adds, instead of the key's whole value.
+    /// Adding none says that nothing has changed.
+    ///
+    /// Call it before writing to another key. It must cover all writes to the key since the last such call.
+    #[inline]
+    pub(crate) fn record(&mut self, key: Key<'_>, write: impl FnOnce(&mut ShortForm<'_>)) {
+        if self.is_recording() {
+            self.shared.changes.short_form(self.db_index, key.bytes, write);
+        }
+    }
+
+    /// Like [`Writer::record`], with the key's collection after the change. If the key is gone, its deletion is
+    /// recorded instead.
+    #[inline]
+    pub(crate) fn record_from<T: Collection>(
+        &mut self,
+        key: Key<'_>,
+        write: impl FnOnce(&mut ShortForm<'_>, &T),
+    ) {
+        if self.shared.changes.has_unrecorded()
+            && let Some(record) = self.database.stored(self.db_index, key.place, key.bytes)
+            && let Some(collection) = record.collection::<T>()
+        {
+            self.shared.changes.short_form(self.db_index, key.bytes, |form| write(form, &collection));
+        }
+    }
+
+    /// Runs `rename`, and records it as one RENAME if both keys are in one slot. Slots are replayed independently, so
+    /// otherwise the whole value is recorded.
+    #[inline]
+    pub(crate) fn recording_rename<R>(
+        &mut self,
+        from: Key<'_>,
+        to: Key<'_>,
+        rename: impl FnOnce(&mut Self) -> R,
+    ) -> R {
+        let slot = from.place.slot;
+        let is_short = self.is_recording() && slot == to.place.slot && !self.database.home.lacks(slot);
+        if is_short {
+            self.shared.changes.commands(self.db_index, from.bytes, |form| {
+                form.command(EngineCommand::Rename).arg(to.bytes);
+            });
+        }
+        self.unrecorded_if(is_short, rename)
+    }
+
+    fn unrecorded_if<R>(&mut self, is_paused: bool, change: impl FnOnce(&mut Self) -> R) -> R {
+        if is_paused {
+            self.shared.changes.pause();
+        }
+        let outcome = change(self);
+        if is_paused {
+            self.shared.changes.resume();
+        }
+        outcome
+    }
+
+    /// Ends a handler's call, also within a transaction or script, and records the changes that it has left.
+    #[inline]
+    pub(crate) fn end_command(&mut self, command: EngineCommand, args: Args<'_>, has_succeeded: bool) {
+        if self.shared.changes.has_unrecorded() {
+            self.shared.changes.end_command(self.database, self.meter, command, args, has_succeeded);
+        }
+    }
+
+    /// Ends an atomic group of records.
+    #[inline]
+    pub(crate) fn end_group(&mut self) {
+        self.shared.changes.end_group();
+    }
+
+    /// Drops all keys of all numbered databases.
+    pub(crate) fn flush_all(&mut self) {
+        let (selected, is_recording) = (self.db_index, self.is_recording());
+        self.record_flush(None);
+        self.unrecorded_if(is_recording, |writer| {
+            for db_index in 0..DB_COUNT {
+                writer.select(db_index);
+                writer.flush();
+            }
+        });
+        self.select(selected);
+    }
+
+    /// Records that a numbered database is about to be flushed, or all of them.
+    pub(super) fn record_flush(&mut self, db_index: Option<u8>) {
+        if self.is_recording() {
+            let (keys, slots) = self.served(|other| db_index.is_none_or(|db_index| db_index == other));
+            self.shared.changes.flush(db_index, keys, &slots);
+        }
+    }
+
+    pub(super) fn record_swap(&mut self, db_indexes: [u8; 2]) {
+        if self.is_recording() {
+            let (keys, slots) = self.served(|other| db_indexes.contains(&other));
+            self.shared.changes.swap(db_indexes, keys, &slots);
+        }
+    }
+
+    /// The slots that this shard serves, and before them the number of their keys in the chosen numbered databases.
+    fn served(&self, is_chosen: impl Fn(u8) -> bool) -> (usize, Vec<SlotRange>) {
+        let absent: Vec<SlotRange> = self.database.home.absent().iter().map(|(run, _)| run).collect();
+        let slots = other_slots(&absent);
+        let chosen = (0..DB_COUNT).filter(|db_index| is_chosen(*db_index));
+        let keyspaces = chosen.filter_map(|db_index| self.database.keyspace(db_index));
+        (keyspaces.map(|keyspace| keyspace.keys_in(&slots)).sum(), slots)
+    }
+
+    /// Records the database's libraries after a change.
+    pub(crate) fn record_functions(&mut self) {
+        if self.is_recording() {
+            let known = self.shared.scripts.of(self.database.id);
+            let libraries = known.into_iter().flat_map(|known| known.libraries().iter());
+            self.shared.changes.functions(libraries.map(|(_, library)| library.program.text()));
+        }
+    }
+
+    /// Records that the migration with this version has closed slots.
+    pub(crate) fn record_closed(&mut self, version: u64, slots: &[SlotRange]) {
+        if self.is_recording() {
+            self.shared.changes.closed(version, slots);
+        }
+    }
+
+    /// Records that the shard serves the slots of the migration with this version.
+    pub(crate) fn record_opened(&mut self, version: u64, slots: &[SlotRange]) {
+        if self.is_recording() {
+            self.shared.changes.opened(version, slots, self.time_ms.max(self.shared.time_min_ms));
+            // A replay takes the libraries from the shard of one slot, which may now be this shard.
+            self.record_functions();
+        }
+    }
+
+    /// Sets the time of the change record that is replayed next.
+    pub(crate) fn replay_at(&mut self, time_ms: u64) {
+        self.shared.replayed_ms = Some(time_ms);
+    }
+
+    /// Removes the keys of these slots from the numbered database, and returns their records.
+    pub(crate) fn take_slots(&mut self, slots: &[SlotRange]) -> Vec<Record> {
+        let tables = self.database.keyspace(self.db_index).into_iter().flat_map(Keyspace::tables);
+        let records = tables.filter(|(slot, _)| have_slot(slots, *slot)).flat_map(|(_, table)| table.iter());
+        let names: Vec<Box<[u8]>> = records.map(|(_, record)| record.key().into()).collect();
+        names.iter().filter_map(|name| self.take(self.key(name))).collect()
+    }
+}

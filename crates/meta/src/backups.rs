@@ -1,0 +1,61 @@
+//! Decides when a backup job starts, on which node, and when it is given up. Pure; the driver proposes the changes.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use meridian_topology::{BackupChange, BackupJob, BackupOutcome, ClusterMap, NodeId};
+
+/// A job is given up after this long, or after the schedule's interval if that is longer. A write to a network file
+/// system can hang for ever.
+const JOB_TIMEOUT_MS: u64 = 12 * 3_600_000;
+/// The longest wait, because the wall clock may jump meanwhile.
+const WAIT_MS_MAX: u64 = 60_000;
+/// How far the clocks of two meta leaders may differ before a due time counts as wrong.
+const CLOCK_TOLERANCE_MS: u64 = 60_000;
+
+/// The meta leader's next action for the backup schedule.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum BackupStep {
+    Propose(BackupChange),
+    /// Decide again after this time, or when the map or a node's liveness changes.
+    Wait(Duration),
+}
+
+/// The next action at the Unix time `now_ms`, given the nodes that are alive. `None` without a schedule.
+pub(crate) fn next_step(map: &ClusterMap, present: &BTreeSet<NodeId>, now_ms: u64) -> Option<BackupStep> {
+    let (backups, every_ms) = (&map.backups, map.backups.schedule.as_ref()?.every_ms);
+    let wait = |ms: u64| Some(BackupStep::Wait(Duration::from_millis(ms.min(WAIT_MS_MAX))));
+    if let Some(job) = backups.running {
+        let is_same_process = map.nodes.get(&job.node).is_some_and(|node| node.generation == job.generation);
+        let reason = if !is_same_process || !present.contains(&job.node) {
+            "stopped during the backup"
+        } else if now_ms.abs_diff(job.begun_ms) > JOB_TIMEOUT_MS.max(every_ms) {
+            "did not finish the backup in time"
+        } else {
+            return wait(WAIT_MS_MAX);
+        };
+        // This counts as a failure and backs off, in case the job itself ends the nodes that get it.
+        let error = Some(format!("node {} {reason}", job.node));
+        let outcome = BackupOutcome { job: job.number, error, ..BackupOutcome::default() };
+        return Some(BackupStep::Propose(BackupChange::End(outcome)));
+    }
+    // A due time beyond one interval comes from a clock that was ahead, and must not suspend the backups.
+    let left_ms = backups.due_ms().saturating_sub(now_ms);
+    if (1..=every_ms + CLOCK_TOLERANCE_MS).contains(&left_ms) {
+        return wait(left_ms);
+    }
+    // The nodes take turns, so one that cannot reach the destination only delays a backup.
+    let nodes: Vec<_> = map
+        .nodes
+        .values()
+        .filter(|node| present.contains(&node.id) && !map.is_decommissioned(node.id))
+        .collect();
+    let Some(turn) = backups.last_job.checked_rem(nodes.len() as u64) else { return wait(WAIT_MS_MAX) };
+    let node = nodes[turn as usize];
+    let job = BackupJob {
+        number: backups.last_job + 1,
+        node: node.id,
+        generation: node.generation,
+        begun_ms: now_ms,
+    };
+    Some(BackupStep::Propose(BackupChange::Begin(job)))
+}

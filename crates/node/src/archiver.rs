@@ -1,0 +1,302 @@
+//! Uploads the spooled changes of a node's replicas to the archive.
+//!
+//! A shard's leader commits a tick, uploads the entries after [`ArchiveState::archived`], and logs the new position. A
+//! leader that dies in between only causes an overlap. If the leader lacks entries, because it came by a snapshot or its
+//! spool has overflowed, it logs that, and the followers upload what they have. Entries that no replica delivers in time
+//! are recorded as a gap, and the meta group is asked for a new backup.
+//!
+//! [`ArchiveState::archived`]: meridian_engine::ArchiveState::archived
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use meridian_admin::{AdminError, ClusterClient};
+use meridian_engine::{ArchiveOrder, ArchiveSink, ArchiveState, ArchiveTarget, ChangeRun};
+use meridian_raft::ProposeError;
+use meridian_rt::{Backoff, blocking::offload, clock::Instant, net::Pool};
+use meridian_topology::{BackupChange, ClusterMap, Database, DatabaseChange, Epoch, ShardId};
+use tokio::{
+    sync::Semaphore,
+    task::{AbortHandle, JoinSet},
+    time::sleep,
+};
+
+use crate::{
+    Member, Shard,
+    shard::spooler::{SpoolProgress, Spooler},
+};
+
+/// The usual time between two segments of a shard that is being written.
+pub const ARCHIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// A segment is cut at this size.
+const SEGMENT_BYTES: usize = 16 << 20;
+/// A node holds at most this many segments in memory.
+const UPLOADS_MAX: usize = 4;
+/// How often per interval a replica checks whether it has something to upload.
+const POLLS_PER_INTERVAL: u32 = 20;
+/// A shard is idle after this many intervals without a change, and then uploads once in as many.
+const IDLE_INTERVALS: u32 = 6;
+/// A leader waits this many intervals for followers to upload the entries that it lacks.
+const HELP_INTERVALS: u32 = 3;
+
+/// Why a step of the archiver has failed.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error("{0}")]
+    Sink(String),
+    #[error("the spool cannot be read: {0}")]
+    Spool(#[from] std::io::Error),
+    #[error("the backup that must follow a gap cannot be requested: {0}")]
+    Request(#[from] AdminError),
+    /// The leadership has changed, which is no fault of the archive.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+}
+
+/// The parts that all replicas of a node share.
+struct NodeArchiver {
+    member: Arc<Member>,
+    sink: Arc<dyn ArchiveSink>,
+    interval: Duration,
+    uploads: Semaphore,
+}
+
+/// Runs an archiver for every replica while the cluster has an archive. A new destination abandons all uploads.
+pub(crate) async fn run(member: Arc<Member>, sink: Arc<dyn ArchiveSink>, interval: Duration) {
+    let mut maps = member.map();
+    let node = Arc::new(NodeArchiver { member, sink, interval, uploads: Semaphore::new(UPLOADS_MAX) });
+    let generation = |map: &Arc<ClusterMap>| map.backups.archive_generation;
+    while let Ok(current) = maps.wait_for(|map| generation(map) != 0).await.map(|map| generation(&map)) {
+        let mut tasks = JoinSet::new();
+        let mut running: BTreeMap<ShardId, (Arc<Shard>, AbortHandle)> = BTreeMap::new();
+        while generation(&node.member.current_map.map()) == current {
+            running.retain(|id, (shard, task)| {
+                let is_open = node.member.shards.get(*id).is_some_and(|open| Arc::ptr_eq(&open, shard));
+                if !is_open {
+                    task.abort();
+                }
+                is_open
+            });
+            for shard in node.member.shards.all() {
+                let Some(spooler) = shard.spooler().cloned() else { continue };
+                running.entry(shard.id()).or_insert_with(|| {
+                    let (node, own) = (Arc::clone(&node), Arc::clone(&shard));
+                    let archiver = ShardArchiver { node, shard: own, spooler, memory: Memory::default() };
+                    (shard, tasks.spawn(archiver.run()))
+                });
+            }
+            while let Some(ended) = tasks.try_join_next() {
+                if let Some(panic) = ended.err().and_then(|error| error.try_into_panic().ok()) {
+                    std::panic::resume_unwind(panic);
+                }
+            }
+            sleep(interval / POLLS_PER_INTERVAL).await;
+        }
+    }
+}
+
+struct ShardArchiver {
+    node: Arc<NodeArchiver>,
+    shard: Arc<Shard>,
+    spooler: Arc<Spooler>,
+    memory: Memory,
+}
+
+/// An archiver's notes on one timeline in one term.
+#[derive(Default)]
+struct Memory {
+    timeline_and_term: (u64, u64),
+    /// When the last upload began that left nothing behind, and the epoch of its map.
+    caught_up: Option<(Instant, Epoch)>,
+    /// The part of [`SpoolProgress::recorded_bytes`] that is uploaded.
+    uploaded_bytes: u64,
+    /// The last value of [`SpoolProgress::changed`], and when it was first seen.
+    changed: Option<(u64, Instant)>,
+    /// Since when the leader has waited for entries that it lacks, while the destination has answered.
+    waiting_since: Option<Instant>,
+    /// The log index up to which this follower has uploaded for its leader.
+    helped: u64,
+}
+
+impl ShardArchiver {
+    async fn run(mut self) {
+        let (shard, interval) = (self.shard.id(), self.node.interval);
+        let mut backoff = Backoff::new(interval / POLLS_PER_INTERVAL, interval / 2);
+        self.shard.set_archive_error(None);
+        loop {
+            match self.step().await {
+                Ok(true) => {
+                    backoff.reset();
+                    if self.shard.set_archive_error(None) {
+                        tracing::info!(%shard, "changes are archived again");
+                    }
+                }
+                Ok(false) | Err(StepError::Propose(_)) => sleep(interval / POLLS_PER_INTERVAL).await,
+                Err(error) => {
+                    self.memory.waiting_since = None;
+                    let report = format!("node {}: {error}", self.node.member.id);
+                    if !self.shard.set_archive_error(Some(report)) {
+                        tracing::warn!(%shard, %error, "changes cannot be archived: they wait in the spool");
+                    }
+                    backoff.wait().await;
+                }
+            }
+        }
+    }
+
+    /// Returns whether the archive has advanced.
+    async fn step(&mut self) -> Result<bool, StepError> {
+        let (map, progress) = (self.node.member.current_map.map(), self.spooler.progress());
+        let state = &progress.state;
+        if !state.is_on() || state.scope.generation != map.backups.archive_generation {
+            return Ok(false);
+        }
+        let timeline_and_term = (state.timeline, self.shard.group().leadership().borrow().term);
+        if self.memory.timeline_and_term != timeline_and_term {
+            self.memory = Memory { timeline_and_term, ..Memory::default() };
+        }
+        let target = ArchiveTarget { map, shard: self.shard.id(), timeline: state.timeline };
+        if !self.shard.group().can_propose() {
+            self.help(&target, state).await
+        } else if self.is_due(&target, &progress) {
+            self.lead(&target, state).await
+        } else {
+            Ok(false)
+        }
+    }
+
+    fn is_due(&mut self, ArchiveTarget { map, shard, .. }: &ArchiveTarget, progress: &SpoolProgress) -> bool {
+        let (memory, idle) = (&mut self.memory, self.node.interval * IDLE_INTERVALS);
+        memory.changed.take_if(|(index, _)| *index != progress.changed);
+        let (_, changed_at) = *memory.changed.get_or_insert_with(|| (progress.changed, Instant::now()));
+        let Some((caught_up_at, epoch)) = memory.caught_up else { return true };
+        // A spread database can be restored only to the earliest resolved time of its shards.
+        let is_spread = |database: &Database| {
+            let shards = database.slots.shards();
+            shards.len() > 1 && shards.contains(shard) && !database.limits.is_unarchived
+        };
+        let is_active = || {
+            changed_at.elapsed() < idle
+                || epoch != map.epoch
+                || map.databases.values().any(|one| is_spread(one))
+        };
+        progress.state.archived < progress.state.scope_index
+            || progress.recorded_bytes.saturating_sub(memory.uploaded_bytes) >= SEGMENT_BYTES as u64
+            || caught_up_at.elapsed() >= idle
+            || caught_up_at.elapsed() >= self.node.interval && is_active()
+    }
+
+    async fn lead(&mut self, target: &ArchiveTarget, state: &ArchiveState) -> Result<bool, StepError> {
+        let node = Arc::clone(&self.node);
+        let permit = node.uploads.acquire().await;
+        let begun = Instant::now();
+        self.shard.resolve_time().await?;
+        let ticked = self.spooler.progress();
+        if (ticked.state.timeline, ticked.state.archived) != (state.timeline, state.archived) {
+            return Ok(false);
+        }
+        let run = match self.read(target, state.archived + 1).await? {
+            Some(run) if run.first == state.archived + 1 => run,
+            later => {
+                drop(permit);
+                let lacking = later.map_or(ticked.index, |run| run.first - 1);
+                return self.fill(target, state, lacking).await;
+            }
+        };
+        let (index, time_ms, bytes) = (run.last, run.time_ms, run.bytes() as u64);
+        let has_gap =
+            node.sink.upload(target, run, self.shard.clock_ahead_ms()).await.map_err(StepError::Sink)?;
+        drop(permit);
+        self.advance(state, index, time_ms, has_gap).await?;
+        self.memory.uploaded_bytes += bytes;
+        if index >= ticked.index {
+            (self.memory.caught_up, self.memory.uploaded_bytes) =
+                (Some((begun, target.map.epoch)), ticked.recorded_bytes);
+        }
+        Ok(true)
+    }
+
+    /// Gets the entries up to `lacking` into the archive, which this leader does not have.
+    async fn fill(
+        &mut self,
+        target: &ArchiveTarget,
+        state: &ArchiveState,
+        lacking: u64,
+    ) -> Result<bool, StepError> {
+        let (node, first) = (Arc::clone(&self.node), state.archived + 1);
+        if let Some((index, time_ms)) =
+            node.sink.stored_after(target, state.archived).await.map_err(StepError::Sink)?
+        {
+            return self.advance(state, index, time_ms, false).await.map(|()| true);
+        }
+        let is_alone = target.map.shards.get(&target.shard).is_some_and(|info| info.replicas.len() == 1);
+        let waited = self.memory.waiting_since.get_or_insert_with(Instant::now).elapsed();
+        if !is_alone && waited < node.interval * HELP_INTERVALS {
+            if state.missing < lacking {
+                self.shard
+                    .order_archive(&ArchiveOrder::Missing { timeline: state.timeline, index: lacking })
+                    .await?;
+            }
+            return Ok(false);
+        }
+        node.sink.record_gap(target, first, lacking, self.shard.now_ms()).await.map_err(StepError::Sink)?;
+        tracing::warn!(shard = %target.shard, first, last = lacking, "no replica has the changes of these log entries");
+        self.advance(state, lacking, state.archived_ms, true).await.map(|()| true)
+    }
+
+    /// Logs that the entries up to `index` are archived. The backup is requested first, or a failover could lose the request.
+    async fn advance(
+        &mut self,
+        state: &ArchiveState,
+        index: u64,
+        time_ms: u64,
+        has_gap: bool,
+    ) -> Result<(), StepError> {
+        if has_gap || state.needs_base {
+            self.report_gap().await?;
+        }
+        self.shard
+            .order_archive(&ArchiveOrder::Archived { timeline: state.timeline, index, time_ms })
+            .await?;
+        self.memory.waiting_since = None;
+        Ok(())
+    }
+
+    async fn report_gap(&self) -> Result<(), StepError> {
+        let member = &self.node.member;
+        let admin = ClusterClient::from_map(member.map(), Pool::new(member.dialer.clone()));
+        admin.change_database(DatabaseChange::Backups(BackupChange::Gap)).await?;
+        member.archive_gaps.fetch_add(1, Ordering::Relaxed);
+        tracing::warn!(shard = %self.shard.id(), "the archive has a gap: a new backup is requested");
+        Ok(())
+    }
+
+    /// Uploads entries that the leader lacks. A diverged replica's records are not trusted.
+    async fn help(&mut self, target: &ArchiveTarget, state: &ArchiveState) -> Result<bool, StepError> {
+        let first = state.archived.max(self.memory.helped) + 1;
+        if first > state.missing || self.shard.verdict().fenced.contains(&self.node.member.id) {
+            self.shard.set_archive_error(None);
+            return Ok(false);
+        }
+        let node = Arc::clone(&self.node);
+        let _permit = node.uploads.acquire().await;
+        let Some(run) = self.read(target, first).await?.filter(|run| run.first <= state.missing) else {
+            self.memory.helped = state.missing;
+            return Ok(false);
+        };
+        let last = run.last;
+        if node.sink.upload(target, run, self.shard.clock_ahead_ms()).await.map_err(StepError::Sink)? {
+            self.report_gap().await?;
+        }
+        self.memory.helped = last;
+        Ok(true)
+    }
+
+    async fn read(&self, target: &ArchiveTarget, first: u64) -> std::io::Result<Option<ChangeRun>> {
+        let (spooler, timeline) = (Arc::clone(&self.spooler), target.timeline);
+        offload(move || spooler.read(timeline, first, SEGMENT_BYTES)).await
+    }
+}

@@ -1,0 +1,107 @@
+//! Makes a shard record the databases that the cluster map asks for, and reports how far its archive has come.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_command::{EngineCommand, wire};
+use meridian_engine::{
+    ArchiveOrder, ArchiveScope,
+    entry::{Builder, Header, SectionHead},
+};
+use meridian_proto::admin::ShardArchive;
+use meridian_raft::ProposeError;
+use meridian_topology::{ClusterMap, DatabaseId, Format, ShardId};
+
+use super::{
+    Shard, Shards,
+    proposer::own_entry,
+    spooler::{SpoolProgress, Spooler},
+};
+
+fn wanted_scope(map: &ClusterMap, shard: ShardId) -> ArchiveScope {
+    let mut scope = ArchiveScope { generation: map.backups.archive_generation, ..ArchiveScope::default() };
+    for (id, database) in map.databases.iter().filter(|_| map.backups.archive_generation != 0) {
+        let is_dropped = database.dropped && database.uses().any(|used| used == shard);
+        scope.dropped.extend(is_dropped.then_some(*id));
+        scope.unrecorded.extend((is_dropped || database.limits.is_unarchived).then_some(*id));
+    }
+    scope
+}
+
+/// The log entry with which a recovered shard begins a new timeline; `None` without an archive.
+pub(crate) fn recovery_entry(map: &ClusterMap) -> Option<Bytes> {
+    (map.backups.archive_generation != 0).then(|| {
+        // A time of 0 leaves the shard's time as it is.
+        let mut builder = Builder::with_format(map.format, Header { time_ms: 0, seed: 0 });
+        let order = ArchiveOrder::Recover { epoch: map.epoch.0 }.encode();
+        let head = SectionHead { count: 1, ..SectionHead::default() };
+        builder.section(head, &wire::record(EngineCommand::Archive, &[&order]));
+        builder.finish()
+    })
+}
+
+impl Shard {
+    pub(crate) fn spooler(&self) -> Option<&Arc<Spooler>> {
+        self.state.spooler()
+    }
+
+    pub(crate) fn spool_progress(&self) -> SpoolProgress {
+        self.spooler().map(|spooler| spooler.progress()).unwrap_or_default()
+    }
+
+    /// Proposes the scope that the map asks for. Returns `true` if the shard has it, or another node is responsible.
+    pub(super) async fn configure_archive(&self, map: &ClusterMap) -> bool {
+        let (state, scope) = (self.spool_progress().state, wanted_scope(map, self.id));
+        if scope == state.scope || map.epoch.0 < state.epoch {
+            return true;
+        }
+        if !self.group.can_propose() || self.format.get() < Format::BACKUPS {
+            return !self.group.leadership().borrow().ready;
+        }
+        self.order_archive(&ArchiveOrder::Configure { epoch: map.epoch.0, scope }).await.is_ok()
+    }
+
+    pub(crate) async fn order_archive(&self, order: &ArchiveOrder) -> Result<(), ProposeError> {
+        self.propose_own(EngineCommand::Archive, &order.encode()).await
+    }
+
+    /// Commits an empty entry, so that no later entry has an earlier time than now.
+    pub(crate) async fn resolve_time(&self) -> Result<(), ProposeError> {
+        self.state.clock().node().known_in_time().await;
+        self.commit(own_entry(self.format.get(), &self.state).finish()).await.map(drop)
+    }
+
+    /// How far the shard's time is ahead of the cluster time, in milliseconds.
+    pub(crate) fn clock_ahead_ms(&self) -> u64 {
+        self.state.clock().ahead_ms()
+    }
+
+    /// Whether the archive has a dropped database's history to its end, or there is no archive.
+    pub(super) fn has_archived_drop(&self, map: &ClusterMap, database: DatabaseId) -> bool {
+        let state = self.spool_progress().state;
+        map.backups.archive_generation == 0
+            || state.scope.dropped.contains(&database) && state.archived >= state.scope_index
+    }
+
+    /// Sets why the last upload has failed. Returns whether the one before had failed.
+    pub(crate) fn set_archive_error(&self, error: Option<String>) -> bool {
+        std::mem::replace(&mut *self.archive_error.lock(), error).is_some()
+    }
+}
+
+impl Shards {
+    /// The archive's state in the shards that this node leads.
+    pub fn archives(&self) -> Vec<ShardArchive> {
+        let led = self.all().into_iter().filter(|shard| shard.group.can_read());
+        let archives = led.filter_map(|shard| {
+            let progress = shard.spool_progress();
+            progress.state.is_on().then(|| ShardArchive {
+                shard: shard.id.0,
+                lag_ms: progress.lag_ms(shard.now_ms()),
+                resolved_ms: progress.state.archived_ms.saturating_sub(1),
+                error: shard.archive_error.lock().clone(),
+            })
+        });
+        archives.collect()
+    }
+}

@@ -1,0 +1,211 @@
+//! Collects the change records of a replica, and writes them to the node's spool.
+//!
+//! Applying an entry only moves its batches into a buffer, which a blocking thread writes out. The spool is synced before
+//! a snapshot gets its name, so after a crash the replay of the log produces exactly the records that the spool lacks.
+
+use std::{io, mem, sync::Arc};
+
+use meridian_engine::{ArchiveState, ChangeBatch, ChangeRun, Engine};
+use meridian_rt::blocking;
+use meridian_storage::Spool;
+use meridian_topology::ShardId;
+use parking_lot::Mutex;
+
+/// The buffer is written once it has this many bytes.
+const WRITE_BYTES: usize = 256 << 10;
+/// If the disk falls this far behind, the applying thread writes the buffer itself.
+const BUFFER_BYTES_MAX: usize = 32 << 20;
+
+/// A replica's end of the spool.
+#[derive(Debug)]
+pub(crate) struct Spooler {
+    shard: ShardId,
+    spool: Spool,
+    buffer: Mutex<Buffer>,
+    /// Keeps the writes in order. It holds whether the last one has failed.
+    writing: Mutex<bool>,
+}
+
+/// How far a replica has recorded and archived its changes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SpoolProgress {
+    /// The replicated state as of the last entry.
+    pub(crate) state: Arc<ArchiveState>,
+    /// The log index of the last entry.
+    pub(crate) index: u64,
+    /// The bytes of all records since the replica was opened.
+    pub(crate) recorded_bytes: u64,
+    /// The log index of the last entry that may have records.
+    pub(crate) changed: u64,
+    /// No record that is still to be archived is older, in Unix milliseconds.
+    oldest_ms: u64,
+}
+
+impl SpoolProgress {
+    /// The age of the oldest change that is not archived, at the shard's time `now_ms`. It is 0 only if there is none.
+    pub(crate) fn lag_ms(&self, now_ms: u64) -> u64 {
+        let lags = self.state.is_on() && self.changed > self.state.archived;
+        if lags { now_ms.saturating_sub(self.oldest_ms).max(1) } else { 0 }
+    }
+
+    fn note_change(&mut self, time_ms: u64) {
+        if self.changed <= self.state.archived {
+            self.oldest_ms = time_ms;
+        }
+        self.changed = self.index;
+    }
+}
+
+#[derive(Debug, Default)]
+struct Buffer {
+    progress: SpoolProgress,
+    /// The runs that are not written yet. They belong to the current timeline.
+    runs: Vec<ChangeRun>,
+    /// Whether the next entry continues the last run.
+    is_open: bool,
+    bytes: usize,
+    /// Whether the spool has files to trim.
+    may_trim: bool,
+    is_scheduled: bool,
+}
+
+impl Buffer {
+    fn record(&mut self, first: u64, time_ms: u64, batches: Vec<ChangeBatch>) {
+        if !mem::replace(&mut self.is_open, true) {
+            let unrecorded = self.progress.state.scope.unrecorded.clone();
+            self.runs.push(ChangeRun { first, unrecorded, ..ChangeRun::default() });
+        }
+        let run = self.runs.last_mut().expect("a run is open");
+        (run.last, run.time_ms) = (self.progress.index, time_ms);
+        for batch in batches {
+            self.bytes += batch.bytes().len();
+            self.progress.recorded_bytes += batch.bytes().len() as u64;
+            self.progress.note_change(time_ms);
+            run.batches.push((run.last, batch.bytes().clone()));
+        }
+    }
+
+    /// Adopts a new replicated state, and discards the runs that it no longer needs.
+    fn follow(&mut self, state: &ArchiveState) {
+        let is_same_timeline = state.timeline == self.progress.state.timeline;
+        self.runs.retain(|run| is_same_timeline && run.last > state.archived);
+        self.runs.first_mut().into_iter().for_each(|run| run.skip_to(state.archived + 1));
+        self.is_open &= !self.runs.is_empty();
+        self.bytes = self.runs.iter().map(ChangeRun::bytes).sum();
+        self.progress.oldest_ms = self.progress.oldest_ms.max(state.archived_ms);
+        (self.progress.state, self.may_trim) = (Arc::new(state.clone()), true);
+    }
+}
+
+impl Spooler {
+    pub(crate) fn new(shard: ShardId, spool: Spool) -> Spooler {
+        Spooler { shard, spool, buffer: Mutex::default(), writing: Mutex::new(false) }
+    }
+
+    pub(crate) fn progress(&self) -> SpoolProgress {
+        self.buffer.lock().progress.clone()
+    }
+
+    /// Takes the batches of the entry that `engine` has just applied.
+    pub(super) fn applied(&self, engine: &Engine, batches: Vec<ChangeBatch>) {
+        let (buffer, state) = (&mut *self.buffer.lock(), engine.archive());
+        let first = mem::replace(&mut buffer.progress.index, engine.index()) + 1;
+        let before = &buffer.progress.state;
+        let position = |state: &ArchiveState| (state.scope_index, state.archived, state.missing);
+        let has_moved = position(before) != position(state);
+        if before.is_on() {
+            buffer.record(first, engine.time_ms(), batches);
+        }
+        if state.scope_index == engine.index() {
+            if let Some(run) = buffer.runs.last_mut() {
+                run.dropped = &state.scope.dropped - &buffer.progress.state.scope.dropped;
+            }
+            buffer.is_open = false;
+            buffer.progress.note_change(engine.time_ms());
+        }
+        if has_moved {
+            buffer.follow(state);
+        }
+    }
+
+    /// Continues after a snapshot. The spool lacks the entries before it, unless this replica has applied them.
+    pub(super) fn restored(&self, engine: &Engine) {
+        let buffer = &mut *self.buffer.lock();
+        (buffer.progress.index, buffer.progress.changed, buffer.is_open) =
+            (engine.index(), engine.index(), false);
+        buffer.follow(engine.archive());
+    }
+
+    /// Starts a write if one is due. Call it after an entry, without the engine's lock.
+    pub(super) fn write_if_due(self: &Arc<Self>) {
+        let mut buffer = self.buffer.lock();
+        if buffer.bytes >= BUFFER_BYTES_MAX {
+            drop(buffer);
+            blocking::in_place(|| self.write());
+        } else if (buffer.bytes >= WRITE_BYTES || buffer.may_trim)
+            && !mem::replace(&mut buffer.is_scheduled, true)
+        {
+            let spooler = Arc::clone(self);
+            tokio::spawn(blocking::offload(move || spooler.write()));
+        }
+    }
+
+    /// Writes the buffer, and trims the spool. Blocks on the disk. Records that cannot be written are lost here.
+    fn write(&self) {
+        let mut has_failed = self.writing.lock();
+        let (runs, state, may_trim) = {
+            let buffer = &mut *self.buffer.lock();
+            (buffer.bytes, buffer.is_open, buffer.is_scheduled) = (0, false, false);
+            (mem::take(&mut buffer.runs), Arc::clone(&buffer.progress.state), mem::take(&mut buffer.may_trim))
+        };
+        let mut outcome =
+            if may_trim { self.spool.trim(self.shard.0, state.timeline, state.archived) } else { Ok(()) };
+        for run in runs {
+            outcome = outcome.and(self.spool.append(
+                self.shard.0,
+                state.timeline,
+                run.first..=run.last,
+                run.encode(),
+            ));
+        }
+        if let (false, Err(error)) = (mem::replace(&mut *has_failed, outcome.is_err()), outcome) {
+            tracing::warn!(shard = %self.shard, %error, "changes cannot be written to the archive's spool");
+        }
+    }
+
+    /// Makes all records durable. Blocks on the disk. A failure must not hold up the snapshot, which frees the log's space.
+    pub(super) fn sync(&self) {
+        self.write();
+        if let Err(error) = self.spool.sync(self.shard.0) {
+            tracing::warn!(shard = %self.shard, %error, "the archive's spool cannot be synced: a restart may lose changes");
+        }
+    }
+
+    /// Reads about `bytes` of records from the log index `first` on. The run begins later if this replica lacks that
+    /// entry, and is `None` if it lacks all. Blocks on the disk.
+    pub(crate) fn read(&self, timeline: u64, first: u64, bytes: usize) -> io::Result<Option<ChangeRun>> {
+        self.write();
+        let (mut whole, mut next, mut taken): (Option<ChangeRun>, _, _) = (None, first, 0);
+        loop {
+            let payloads = self.spool.read(self.shard.0, timeline, next)?;
+            if payloads.is_empty() {
+                return Ok(whole);
+            }
+            for payload in payloads {
+                let mut run = ChangeRun::decode(&payload).map_err(io::Error::other)?;
+                run.skip_to(next);
+                (next, taken) = (run.last + 1, taken + run.bytes());
+                let fits = match &mut whole {
+                    Some(whole) => whole.append(run),
+                    None => whole.replace(run).is_none(),
+                };
+                if !fits || taken >= bytes {
+                    return Ok(whole);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,338 @@
+//! Keeps the change records of a node's replicas on disk until they are archived.
+//!
+//! A group appends payloads, each of which covers a range of log indexes, without a sync. [`Spool::sync`] makes them
+//! durable and gives their files a final name. A start deletes all other files, because the replay of the log writes their
+//! records again, so a torn file is never read.
+//!
+//! The spool may lose any range: when it exceeds its limit, when a write fails, or when a file is damaged. It never
+//! returns a wrong payload, and its reader notices the loss from the indexes. All methods but the counters block on the
+//! disk.
+
+mod file;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use bytes::Bytes;
+use meridian_rt::disk::Disk;
+use parking_lot::Mutex;
+
+use crate::{Keyring, PLAIN};
+pub(crate) use file::key_use;
+use file::{Chunks, Encoder, FileId};
+
+/// A file takes no more payloads once it has this many bytes, or a quarter of the spool's limit.
+const FILE_BYTES: u64 = 4 << 20;
+/// The limit of the spool while the log is short of disk space.
+const CRAMPED_BYTES: u64 = 32 << 20;
+/// The name of a file while it is rewritten with another key.
+const REWRITTEN: &str = "rewritten";
+
+/// The spool of a node; clones share it.
+#[derive(Clone)]
+pub struct Spool(Arc<Shared>);
+
+struct Shared {
+    disk: Arc<dyn Disk>,
+    folder: PathBuf,
+    keys: Keyring,
+    bytes_max: u64,
+    is_cramped: AtomicBool,
+    bytes: AtomicU64,
+    dropped_bytes: AtomicU64,
+    /// Held during reads, writes and renames, but not while [`Spool::sync`] waits for the disk.
+    files: Mutex<Files>,
+}
+
+type Files = BTreeMap<FileId, SpoolFile>;
+
+struct SpoolFile {
+    /// The log index at which its last payload ends.
+    last: u64,
+    bytes: u64,
+    /// The number of its data key.
+    key: u32,
+    is_synced: bool,
+    /// Set while the file takes more payloads.
+    encoder: Option<Encoder>,
+}
+
+impl std::fmt::Debug for Spool {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Spool").field("bytes", &self.bytes()).finish_non_exhaustive()
+    }
+}
+
+fn of_group(group: u32) -> RangeInclusive<FileId> {
+    FileId { group, timeline: 0, first: 0 }..=FileId { group, timeline: u64::MAX, first: u64::MAX }
+}
+
+fn unless_missing(outcome: io::Result<()>) -> io::Result<()> {
+    outcome.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+impl Spool {
+    /// Opens a spool of at most `bytes_max`, with the synced files of the groups that are `wanted`, and deletes all
+    /// others. The folder is created by the first append.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        folder: &Path,
+        keys: Keyring,
+        bytes_max: u64,
+        is_wanted: impl Fn(u32) -> bool,
+    ) -> io::Result<Spool> {
+        let names = match disk.list(folder) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            names => names?,
+        };
+        let mut files = Files::new();
+        for name in names {
+            let path = folder.join(&name);
+            match FileId::parse_synced(&name).filter(|(id, _)| is_wanted(id.group) && !files.contains_key(id))
+            {
+                Some((id, last)) => {
+                    let bytes = disk.open(&path, false)?.len()?;
+                    let key = key_use(&*disk, &path)?.map_or(PLAIN, |used| used.number);
+                    files.insert(id, SpoolFile { last, bytes, key, is_synced: true, encoder: None });
+                }
+                None => disk.remove(&path)?,
+            }
+        }
+        Ok(Spool(Arc::new(Shared {
+            disk,
+            folder: folder.to_owned(),
+            keys,
+            bytes_max,
+            is_cramped: AtomicBool::new(false),
+            bytes: AtomicU64::new(files.values().map(|file| file.bytes).sum()),
+            dropped_bytes: AtomicU64::new(0),
+            files: Mutex::new(files),
+        })))
+    }
+
+    /// The size of all files.
+    pub fn bytes(&self) -> u64 {
+        self.0.bytes.load(Relaxed)
+    }
+
+    /// The bytes that were deleted to keep the limit, since the spool was opened.
+    pub fn dropped_bytes(&self) -> u64 {
+        self.0.dropped_bytes.load(Relaxed)
+    }
+
+    /// Lowers the limit while the disk is short of space. Returns whether [`Spool::shrink`] has work to do.
+    pub fn set_cramped(&self, is_cramped: bool) -> bool {
+        self.0.is_cramped.store(is_cramped, Relaxed);
+        self.bytes() > self.limit()
+    }
+
+    fn limit(&self) -> u64 {
+        if self.0.is_cramped.load(Relaxed) { self.0.bytes_max.min(CRAMPED_BYTES) } else { self.0.bytes_max }
+    }
+
+    fn path(&self, id: FileId, file: &SpoolFile) -> PathBuf {
+        self.0.folder.join(id.name(file.is_synced.then_some(file.last)))
+    }
+
+    /// Appends the payload for these log indexes, unless the group has come as far already. It may overlap the one before.
+    ///
+    /// # Errors
+    /// If the disk fails or is full. The payload may then be lost.
+    pub fn append(
+        &self,
+        group: u32,
+        timeline: u64,
+        indexes: RangeInclusive<u64>,
+        payload: Vec<u8>,
+    ) -> io::Result<()> {
+        let ((first, last), files) = (indexes.into_inner(), &mut *self.0.files.lock());
+        let (mut id, mut open) = (FileId { group, timeline, first }, None);
+        if let Some((newest, file)) = files.range_mut(of_group(group)).next_back() {
+            if (newest.timeline, file.last) >= (timeline, last) {
+                return Ok(());
+            }
+            let continues = (newest.timeline, file.last + 1) == (timeline, first)
+                && file.key == self.0.keys.current()
+                && file.bytes < FILE_BYTES.min(self.0.bytes_max / 4);
+            open = file.encoder.take().filter(|_| continues).map(|encoder| (encoder, file.bytes));
+            if open.is_some() {
+                id = *newest;
+            } else if newest.timeline == timeline {
+                // Keeps the files in order if the payload begins in an earlier one.
+                id.first = first.max(file.last + 1);
+            }
+        }
+        let (mut encoder, offset) = match open {
+            Some(open) => open,
+            None => {
+                self.0.disk.create_dir_all(&self.0.folder)?;
+                (Encoder::new(&self.0.keys, id)?, 0)
+            }
+        };
+        let (bytes, path) = (encoder.next(last, payload)?, self.0.folder.join(id.name(None)));
+        if let Err(error) =
+            self.0.disk.open(&path, offset == 0).and_then(|file| file.write_at(&bytes, offset))
+        {
+            if offset == 0 {
+                unless_missing(self.0.disk.remove(&path))?;
+            }
+            return Err(error);
+        }
+        self.0.bytes.fetch_add(bytes.len() as u64, Relaxed);
+        let (bytes, key) = (offset + bytes.len() as u64, encoder.cipher.number());
+        files.insert(id, SpoolFile { last, bytes, key, is_synced: false, encoder: Some(encoder) });
+        self.keep_limit(files)
+    }
+
+    /// Deletes the oldest files of the largest groups until the spool is within its limit.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn shrink(&self) -> io::Result<()> {
+        self.keep_limit(&mut self.0.files.lock())
+    }
+
+    fn keep_limit(&self, files: &mut Files) -> io::Result<()> {
+        while self.bytes() > self.limit() {
+            let mut groups: BTreeMap<u32, (u64, FileId)> = BTreeMap::new();
+            files.iter().for_each(|(id, file)| groups.entry(id.group).or_insert((0, *id)).0 += file.bytes);
+            let Some((_, oldest)) = groups.into_values().max() else { break };
+            self.0.dropped_bytes.fetch_add(files[&oldest].bytes, Relaxed);
+            self.delete(files, oldest)?;
+        }
+        Ok(())
+    }
+
+    fn delete(&self, files: &mut Files, id: FileId) -> io::Result<()> {
+        let Some(file) = files.remove(&id) else { return Ok(()) };
+        self.0.bytes.fetch_sub(file.bytes, Relaxed);
+        unless_missing(self.0.disk.remove(&self.path(id, &file)))
+    }
+
+    /// Makes a group's payloads durable.
+    ///
+    /// # Errors
+    /// If the disk fails. A start may then not find them.
+    pub fn sync(&self, group: u32) -> io::Result<()> {
+        let mut unsynced = Vec::new();
+        for (id, file) in self.0.files.lock().range_mut(of_group(group)).filter(|(_, file)| !file.is_synced) {
+            file.encoder = None;
+            unsynced.push((*id, file.last));
+        }
+        for (id, last) in &unsynced {
+            let path = self.0.folder.join(id.name(None));
+            // The file may be trimmed or dropped meanwhile.
+            unless_missing(self.0.disk.open(&path, false).and_then(|file| file.sync()))?;
+            let mut files = self.0.files.lock();
+            if let Some(file) = files.get_mut(id).filter(|file| file.last == *last && !file.is_synced) {
+                self.0.disk.rename(&path, &self.0.folder.join(id.name(Some(*last))))?;
+                file.is_synced = true;
+            }
+        }
+        if unsynced.is_empty() { Ok(()) } else { self.0.disk.sync_dir(&self.0.folder) }
+    }
+
+    /// The next few payloads that end at `index` or later, in order. Empty if there are none. A file that is damaged or
+    /// unreadable is deleted and skipped.
+    ///
+    /// # Errors
+    /// If the disk fails, or a file cannot be opened for now.
+    pub fn read(&self, group: u32, timeline: u64, index: u64) -> io::Result<Vec<Bytes>> {
+        let files = &mut *self.0.files.lock();
+        loop {
+            let mut own = files.range(of_group(group));
+            let Some((&id, _)) = own.find(|(id, file)| id.timeline == timeline && file.last >= index) else {
+                return Ok(Vec::new());
+            };
+            if let Some(chunks) = self.load(files, id)? {
+                return Ok(chunks
+                    .into_iter()
+                    .filter(|(last, _)| *last >= index)
+                    .map(|(_, payload)| payload)
+                    .collect());
+            }
+        }
+    }
+
+    /// Reads a file. Deletes it and returns `None` if its contents are lost.
+    fn load(&self, files: &mut Files, id: FileId) -> io::Result<Option<Chunks>> {
+        let (path, last) = (self.path(id, &files[&id]), files[&id].last);
+        let mut bytes = vec![0; files[&id].bytes as usize];
+        let filled = match self.0.disk.open(&path, false) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            file => file?.read_at(&mut bytes, 0).ok(),
+        };
+        let chunks = filled
+            .and_then(|filled| file::decode(&self.0.keys, id, last, Bytes::from(bytes).slice(..filled)));
+        if chunks.is_none() {
+            tracing::warn!(path = %path.display(), "a file of the archive's spool is damaged or unreadable");
+            self.delete(files, id)?;
+        }
+        Ok(chunks)
+    }
+
+    /// Deletes a group's files that belong to earlier timelines, or end at `index` or before.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn trim(&self, group: u32, timeline: u64, index: u64) -> io::Result<()> {
+        let files = &mut *self.0.files.lock();
+        let done =
+            files.range(of_group(group)).filter(|(id, file)| (id.timeline, file.last) <= (timeline, index));
+        let done: Vec<FileId> = done.map(|(id, _)| *id).collect();
+        done.into_iter().try_for_each(|id| self.delete(files, id))
+    }
+
+    /// Durably deletes all files of a group.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn remove_group(&self, group: u32) -> io::Result<()> {
+        self.trim(group, u64::MAX, u64::MAX)?;
+        unless_missing(self.0.disk.sync_dir(&self.0.folder))
+    }
+
+    /// Replaces the files that have another data key than the current one by copies with that key.
+    ///
+    /// # Errors
+    /// If the disk fails or is full. It is safe to retry.
+    pub fn rewrite_older(&self) -> io::Result<()> {
+        loop {
+            let files = &mut *self.0.files.lock();
+            let Some((&id, _)) = files.iter().find(|(_, file)| file.key != self.0.keys.current()) else {
+                return Ok(());
+            };
+            let Some(chunks) = self.load(files, id)? else { continue };
+            let (mut encoder, mut bytes) = (Encoder::new(&self.0.keys, id)?, Vec::new());
+            for (last, payload) in chunks {
+                bytes.extend(encoder.next(last, payload.to_vec())?);
+            }
+            let (copy, file) = (self.0.folder.join(REWRITTEN), files.get_mut(&id).expect("it was just read"));
+            let written = self.0.disk.open(&copy, true).and_then(|copy| {
+                copy.set_len(0)?;
+                copy.write_at(&bytes, 0)?;
+                copy.sync()
+            });
+            if let Err(error) = written.and_then(|()| self.0.disk.rename(&copy, &self.path(id, file))) {
+                return unless_missing(self.0.disk.remove(&copy)).and(Err(error));
+            }
+            self.0.bytes.fetch_add(bytes.len() as u64, Relaxed);
+            self.0.bytes.fetch_sub(file.bytes, Relaxed);
+            (file.bytes, file.key, file.encoder) = (bytes.len() as u64, encoder.cipher.number(), None);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

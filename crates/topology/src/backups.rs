@@ -1,0 +1,423 @@
+//! Defines the backup schedule, and the state of its jobs in the cluster map. Since format 5.
+//!
+//! At most one job runs. Its number fences it: the outcome of any other job is ignored. All times are Unix milliseconds.
+
+use std::{collections::BTreeMap, fmt, ops::RangeInclusive, str::FromStr};
+
+use crate::{ClusterMap, DatabaseId, NodeId};
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+const INTERVALS_MS: RangeInclusive<u64> = 1000..=366 * DAY_MS;
+const DESTINATION_BYTES_MAX: usize = 2048;
+/// The map keeps at most this many characters of an error or a name.
+const TEXT_CHARS_MAX: usize = 300;
+/// The delay after a failed job. It doubles with every further failure, up to an hour.
+const RETRY_MS: u64 = 4000;
+/// A job that only makes a base for the archive waits for this many times the duration of the last job.
+const REST_FACTOR: u64 = 3;
+
+/// Why a change of the backup schedule was rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BackupChangeError {
+    /// The destination would mean something else on each node, or is too long.
+    #[error(
+        "the destination must be an absolute path or s3://BUCKET/PREFIX, of at most {DESTINATION_BYTES_MAX} bytes"
+    )]
+    Destination,
+    /// The interval is out of range.
+    #[error("the interval must be between 1s and 366d")]
+    Interval,
+    /// The time of day is invalid, or the interval would not meet it again.
+    #[error("a time of day needs an interval that divides 24h, or is a number of days")]
+    TimeOfDay,
+    /// The retention is malformed or out of range.
+    #[error(
+        "write how many hourly, daily, weekly and monthly backups to keep, each once and from 1 to 1000, like 24h,7d,4w,12m"
+    )]
+    Retention,
+    /// The id of the master key is too long.
+    #[error("the id of the master key is invalid")]
+    Key,
+    /// The archive's window is out of range.
+    #[error("the archive must reach back between 1s and 366d")]
+    Window,
+    /// The job was planned from an earlier map.
+    #[error("the backup job is no longer due")]
+    NotDue,
+}
+
+/// How many hourly, daily, weekly and monthly backups pruning keeps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Retention(pub [u32; 4]);
+
+impl Retention {
+    const UNITS: [char; 4] = ['h', 'd', 'w', 'm'];
+    const PERIODS_MS: [u64; 4] = [HOUR_MS, DAY_MS, 7 * DAY_MS, 31 * DAY_MS];
+    const COUNT_MAX: u32 = 1000;
+
+    /// The time that the finest unit in use covers: seven days for `7d,4w`.
+    pub fn finest_span_ms(self) -> u64 {
+        let spans = self.0.into_iter().zip(Self::PERIODS_MS);
+        spans.map(|(count, period)| u64::from(count) * period).find(|span| *span > 0).unwrap_or(0)
+    }
+
+    fn is_valid(self) -> bool {
+        self != Retention::default() && self.0.iter().all(|count| *count <= Self::COUNT_MAX)
+    }
+}
+
+impl FromStr for Retention {
+    type Err = BackupChangeError;
+
+    fn from_str(text: &str) -> Result<Retention, BackupChangeError> {
+        let mut keep = Retention::default();
+        for part in text.split(',').map(str::trim) {
+            let count_of = |unit| part.strip_suffix(unit)?.parse::<u32>().ok().filter(|count| *count > 0);
+            match keep.0.iter_mut().zip(Self::UNITS).find_map(|(kept, unit)| Some((kept, count_of(unit)?))) {
+                Some((kept, count)) if *kept == 0 => *kept = count,
+                _ => return Err(BackupChangeError::Retention),
+            }
+        }
+        if keep.is_valid() { Ok(keep) } else { Err(BackupChangeError::Retention) }
+    }
+}
+
+impl fmt::Display for Retention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let used = self.0.into_iter().zip(Self::UNITS).filter(|(count, _)| *count > 0);
+        f.write_str(&used.map(|(count, unit)| format!("{count}{unit}")).collect::<Vec<_>>().join(","))
+    }
+}
+
+/// When and where the cluster backs up its databases.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupSchedule {
+    /// An absolute path that all nodes share, or `s3://BUCKET/PREFIX`.
+    pub destination: String,
+    /// The interval between the starts of two jobs.
+    pub every_ms: u64,
+    /// A time of day at which a job starts, in milliseconds since midnight UTC.
+    pub at_ms: Option<u64>,
+    /// The backups that pruning keeps.
+    pub keep: Retention,
+    /// Set if backups are encrypted: the id of the master key that a node must have to make them.
+    pub key: Option<String>,
+    /// Set if changes are archived: how far back a database can be restored to any time.
+    pub archive_ms: Option<u64>,
+}
+
+impl BackupSchedule {
+    /// Checks the ranges of all fields.
+    ///
+    /// # Errors
+    /// Names the first invalid field.
+    pub fn check(&self) -> Result<(), BackupChangeError> {
+        let BackupSchedule { destination, every_ms, at_ms, keep, key, .. } = self;
+        let is_absolute = destination.starts_with('/') || destination.starts_with("s3://");
+        let fits_days = DAY_MS.is_multiple_of(*every_ms) || every_ms.is_multiple_of(DAY_MS);
+        if !is_absolute || destination.len() > DESTINATION_BYTES_MAX {
+            Err(BackupChangeError::Destination)
+        } else if !INTERVALS_MS.contains(every_ms) {
+            Err(BackupChangeError::Interval)
+        } else if at_ms.is_some_and(|at_ms| at_ms >= DAY_MS || !fits_days) {
+            Err(BackupChangeError::TimeOfDay)
+        } else if self.archive_ms.is_some_and(|window_ms| !INTERVALS_MS.contains(&window_ms)) {
+            Err(BackupChangeError::Window)
+        } else if !keep.is_valid() {
+            Err(BackupChangeError::Retention)
+        } else if key.as_ref().is_some_and(|key| key.len() > TEXT_CHARS_MAX) {
+            Err(BackupChangeError::Key)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// When the job is due that follows one that began at `begun_ms`: later, by one interval at most.
+    fn next_after(&self, begun_ms: u64) -> u64 {
+        let next_ms = begun_ms.saturating_add(self.every_ms);
+        self.at_ms.map_or(next_ms, |at_ms| next_ms - (next_ms - at_ms % self.every_ms) % self.every_ms)
+    }
+}
+
+/// One run of the schedule, on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BackupJob {
+    /// Grows by one with every job of the cluster.
+    pub number: u64,
+    /// The node that does the work.
+    pub node: NodeId,
+    /// The [generation](crate::NodeInfo::generation) of that node. A restarted node never resumes a job.
+    pub generation: u64,
+    /// When the meta leader assigned the job.
+    pub begun_ms: u64,
+}
+
+/// A copy of a database that has passed its restore test.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TestedBackup {
+    /// The name of the backup that has it.
+    pub name: String,
+    /// The time of its snapshot.
+    pub taken_ms: u64,
+    /// The duration of the test.
+    pub test_ms: u64,
+    /// Why the previous backup and the archive since have not given this copy. The copy itself is good.
+    pub archive_error: Option<String>,
+}
+
+/// The latest times without a gap to which a database can be restored, as a job has found them at the destination.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RestorableRange {
+    /// The first time.
+    pub from_ms: u64,
+    /// The last time. It is before the first if no segment had followed the backup yet.
+    pub until_ms: u64,
+    /// Whether later segments extend the range.
+    pub is_growing: bool,
+}
+
+/// The outcome of a job for one database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupResult {
+    /// The database was copied, and the copy has passed its test.
+    Tested(TestedBackup),
+    /// The database was not copied, for this reason.
+    CopyFailed(String),
+    /// The copy has not passed its test, for this reason.
+    TestFailed(String),
+}
+
+/// The outcome of a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupOutcome {
+    /// The job's number.
+    pub job: u64,
+    /// Empty if the job has failed as a whole.
+    pub databases: BTreeMap<DatabaseId, BackupResult>,
+    /// The ranges that are left after pruning; empty if that has failed.
+    pub ranges: BTreeMap<DatabaseId, RestorableRange>,
+    /// Why the job has failed as a whole, or why pruning has.
+    pub error: Option<String>,
+}
+
+/// The state of one database's scheduled backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupRecord {
+    /// Since when the schedule has covered the database.
+    pub since_ms: u64,
+    /// Its last good backup.
+    pub tested: Option<TestedBackup>,
+    /// Why the last attempt to copy it has failed.
+    pub copy_error: Option<String>,
+    /// Why its last copy has failed the restore test.
+    pub test_error: Option<String>,
+    /// Whether its changes are archived.
+    pub is_archived: bool,
+    /// Its range in the archive, as of the last job that has made a backup.
+    pub restorable: Option<RestorableRange>,
+}
+
+/// The schedule and the state of its jobs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Backups {
+    /// Without a schedule, all other fields but `last_job` are empty.
+    pub schedule: Option<BackupSchedule>,
+    /// The number of the newest job.
+    pub last_job: u64,
+    /// The job in progress.
+    pub running: Option<BackupJob>,
+    /// When the next job is due by the schedule, or as a retry.
+    pub next_ms: u64,
+    /// The number of consecutive jobs that have failed for at least one database.
+    pub failures: u32,
+    /// The [error](BackupOutcome::error) of the last job.
+    pub error: Option<String>,
+    /// A record for every database that is not dropped.
+    pub databases: BTreeMap<DatabaseId, BackupRecord>,
+    /// The epoch in which the archive was switched on or changed its destination; 0 without an archive.
+    pub archive_generation: u64,
+    /// The archive of some database has no backup to start from, and no job has begun since.
+    pub needs_base: bool,
+    /// The earliest time for a job that is due only because of `needs_base`.
+    pub rested_ms: u64,
+    /// When a shard has last reported a gap in the archive.
+    pub gap_ms: Option<u64>,
+}
+
+/// A change of [`Backups`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupChange {
+    /// Replaces or removes the schedule. A running job is abandoned, and a new one is due at once.
+    Schedule(Option<BackupSchedule>),
+    /// Assigns the next job.
+    Begin(BackupJob),
+    /// Ends the running job. Ignored for any other.
+    End(BackupOutcome),
+    /// Notes that a shard's archive has a gap, and asks for a job. Ignored without an archive.
+    Gap,
+}
+
+impl Backups {
+    /// Applies a change that was proposed at `time_ms`.
+    ///
+    /// # Errors
+    /// If a schedule is invalid, or a job is not the next. Nothing has changed then.
+    pub fn change(&mut self, change: BackupChange, time_ms: u64) -> Result<(), BackupChangeError> {
+        match change {
+            BackupChange::Schedule(schedule) => {
+                schedule.as_ref().map_or(Ok(()), BackupSchedule::check)?;
+                let Backups { schedule: before, last_job, databases, archive_generation, gap_ms, .. } =
+                    std::mem::take(self);
+                let pair = before.as_ref().zip(schedule.as_ref());
+                if pair.is_some_and(|(before, after)| before.destination == after.destination) {
+                    self.databases = databases;
+                    if schedule.as_ref().is_some_and(|schedule| schedule.archive_ms.is_some()) {
+                        (self.archive_generation, self.gap_ms) = (archive_generation, gap_ms);
+                    }
+                }
+                (self.schedule, self.last_job) = (schedule, last_job);
+            }
+            BackupChange::Begin(job) => {
+                if self.schedule.is_none() || self.running.is_some() || job.number != self.last_job + 1 {
+                    return Err(BackupChangeError::NotDue);
+                }
+                (self.last_job, self.running, self.needs_base) = (job.number, Some(job), false);
+            }
+            BackupChange::End(outcome) => self.end(outcome, time_ms),
+            BackupChange::Gap => self.note_gap(time_ms),
+        }
+        Ok(())
+    }
+
+    /// Notes a gap in the archive, if there is one.
+    pub fn note_gap(&mut self, time_ms: u64) {
+        if self.archive_generation != 0 {
+            (self.needs_base, self.gap_ms) = (true, Some(time_ms));
+        }
+    }
+
+    /// When the next job is due, once none is running.
+    pub fn due_ms(&self) -> u64 {
+        if self.needs_base { self.next_ms.min(self.rested_ms) } else { self.next_ms }
+    }
+
+    fn end(&mut self, outcome: BackupOutcome, time_ms: u64) {
+        let Some(job) = self.running.take_if(|job| job.number == outcome.job) else { return };
+        let cut = |text: &str| text.chars().take(TEXT_CHARS_MAX).collect::<String>();
+        let mut has_failed = outcome.databases.is_empty();
+        if outcome.databases.values().any(|result| !matches!(result, BackupResult::CopyFailed(_))) {
+            for (id, record) in &mut self.databases {
+                record.restorable = outcome.ranges.get(id).copied().filter(|_| record.is_archived);
+            }
+        }
+        for (id, result) in outcome.databases {
+            let Some(record) = self.databases.get_mut(&id) else { continue };
+            has_failed |= !matches!(result, BackupResult::Tested(_));
+            record.copy_error = None;
+            match result {
+                BackupResult::Tested(tested) => {
+                    let archive_error = tested.archive_error.as_deref().map(cut);
+                    record.tested = Some(TestedBackup { name: cut(&tested.name), archive_error, ..tested });
+                    record.test_error = None;
+                }
+                BackupResult::CopyFailed(error) => record.copy_error = Some(cut(&error)),
+                BackupResult::TestFailed(error) => record.test_error = Some(cut(&error)),
+            }
+        }
+        self.error = outcome.error.as_deref().map(cut);
+        self.next_ms = self.schedule.as_ref().map_or(0, |schedule| schedule.next_after(job.begun_ms));
+        let rest_ms = time_ms.saturating_sub(job.begun_ms).saturating_mul(REST_FACTOR);
+        self.rested_ms = time_ms.saturating_add(rest_ms.min(HOUR_MS));
+        if has_failed {
+            let delay_ms = (RETRY_MS << self.failures.min(16)).min(HOUR_MS);
+            self.next_ms = self.next_ms.min(time_ms.saturating_add(delay_ms));
+        }
+        self.failures = if has_failed { self.failures.saturating_add(1) } else { 0 };
+    }
+}
+
+impl ClusterMap {
+    /// Completes a change of the map, once its epoch is raised. Gives new databases a [`BackupRecord`] that starts at
+    /// `time_ms`, removes those of dropped ones, and asks for a base if a database's archive has begun.
+    pub fn update_backup_records(&mut self, time_ms: u64) {
+        let Some(schedule) = &self.backups.schedule else { return };
+        let has_archive = schedule.archive_ms.is_some();
+        if has_archive && self.backups.archive_generation == 0 {
+            self.backups.archive_generation = self.epoch.0;
+        }
+        let existing = self.databases.iter().filter(|(_, database)| !database.dropped);
+        let existing = existing.map(|(id, database)| (*id, has_archive && !database.limits.is_unarchived));
+        if self.backups.databases.iter().map(|(id, record)| (*id, record.is_archived)).eq(existing.clone()) {
+            return;
+        }
+        let backups = &mut *self.backups;
+        let mut before = std::mem::take(&mut backups.databases);
+        for (id, is_archived) in existing {
+            let record =
+                before.remove(&id).unwrap_or(BackupRecord { since_ms: time_ms, ..BackupRecord::default() });
+            backups.needs_base |= is_archived && !record.is_archived;
+            let restorable = record.restorable.filter(|_| is_archived);
+            backups.databases.insert(id, BackupRecord { is_archived, restorable, ..record });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AT_MS: u64 = 5 * HOUR_MS / 2;
+
+    fn schedule(every_ms: u64, at_ms: Option<u64>) -> BackupSchedule {
+        BackupSchedule {
+            destination: "/b".to_owned(),
+            every_ms,
+            at_ms,
+            keep: Retention([0, 7, 0, 0]),
+            key: None,
+            archive_ms: None,
+        }
+    }
+
+    #[test]
+    fn a_retention_survives_text_and_nonsense_is_refused() {
+        let keep: Retention = "12m, 7d,4w".parse().unwrap();
+        assert_eq!((keep.to_string(), keep.finest_span_ms()), ("7d,4w,12m".to_owned(), 7 * DAY_MS));
+        for text in ["", "7", "d", "0d", "7d,", "7d,8d", "1001d", "-1d", "1y", "7ä"] {
+            assert_eq!(text.parse::<Retention>(), Err(BackupChangeError::Retention), "{text}");
+        }
+    }
+
+    #[test]
+    fn jobs_keep_to_their_time_of_day() {
+        let day = 20_000 * DAY_MS;
+        for (every_ms, at_ms, begun_ms, next_ms) in [
+            (DAY_MS, None, day + 5, day + DAY_MS + 5),
+            (DAY_MS, Some(AT_MS), day, day + AT_MS),
+            (DAY_MS, Some(AT_MS), day + AT_MS, day + DAY_MS + AT_MS),
+            (HOUR_MS, Some(AT_MS), day + 7, day + HOUR_MS / 2),
+            (2 * DAY_MS, Some(AT_MS), day + AT_MS + 9, day + 2 * DAY_MS + AT_MS),
+        ] {
+            assert_eq!(schedule(every_ms, at_ms).next_after(begun_ms), next_ms, "{every_ms} {begun_ms}");
+        }
+        assert_eq!(schedule(7 * HOUR_MS, Some(AT_MS)).check(), Err(BackupChangeError::TimeOfDay));
+        assert_eq!(schedule(0, Some(AT_MS)).check(), Err(BackupChangeError::Interval));
+    }
+
+    #[test]
+    fn failed_jobs_are_retried_for_ever_and_at_least_hourly() {
+        let mut backups = Backups::default();
+        backups.change(BackupChange::Schedule(Some(schedule(DAY_MS, None))), 0).unwrap();
+        let mut delays = Vec::new();
+        for number in 1..=100 {
+            let begun_ms = backups.next_ms;
+            let job = BackupJob { number, node: NodeId(1), generation: 1, begun_ms };
+            backups.change(BackupChange::Begin(job), begun_ms).unwrap();
+            let failed = BackupOutcome { job: number, ..BackupOutcome::default() };
+            backups.change(BackupChange::End(failed), begun_ms).unwrap();
+            delays.push(backups.next_ms - begun_ms);
+        }
+        assert_eq!((delays[0], delays[1], delays[99]), (RETRY_MS, 2 * RETRY_MS, HOUR_MS));
+    }
+}

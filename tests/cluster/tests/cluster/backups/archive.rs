@@ -1,0 +1,130 @@
+//! The continuous archive keeps up through a failover, a drop and a recovery, and shows no data when it is encrypted.
+
+use std::{fs, path::Path, process::Command, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use meridian_testkit::{Cluster, HttpClient, Setup, until, within};
+use serde_json::Value as Json;
+
+use super::{done, only};
+use crate::{WITHIN, metrics::values, replacement::recover};
+
+const PLANTED: &str = "planted-text";
+/// Two uploads, and room for a busy machine.
+const UPLOADED_WITHIN: Duration = Duration::from_secs(45);
+
+fn ask(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
+    let node = cluster.nodes().iter().find(|node| node.is_running()).context("no node runs")?;
+    done(cluster.command(&[arguments, &["--address", &node.listen().to_string()]].concat())?)
+}
+
+fn metric(cluster: &Cluster, name: &str, labels: &[&str]) -> Vec<f64> {
+    let running = cluster.nodes().iter().filter(|node| node.is_running());
+    let pages =
+        running.flat_map(|node| HttpClient::connect(node.metrics_listen(), "", WITHIN)?.get("/metrics"));
+    pages.flat_map(|page| values(&page.body, name, labels)).collect()
+}
+
+/// Waits until all `count` databases have a good backup whose name is not `other`, and returns the first's name.
+fn backed_up(cluster: &Cluster, count: usize, other: &str) -> Result<String> {
+    within(UPLOADED_WITHIN, "a new backup of every database", || {
+        let status: Json = serde_json::from_str(&ask(cluster, &["backup", "status", "--json"]).ok()?).ok()?;
+        let names: Option<Vec<&str>> =
+            status["databases"].as_array()?.iter().map(|one| one["backup"].as_str()).collect();
+        names.filter(|names| names.len() == count && !names.contains(&other)).map(|names| names[0].to_owned())
+    })
+}
+
+/// The indexes of the only shard's segments, by timeline and in order. A gap is an error.
+fn timelines(vault: &Path) -> Result<Vec<Vec<Json>>> {
+    let mut timelines = Vec::new();
+    for timeline in fs::read_dir(only(&only(&vault.join("archive"))?)?)? {
+        let mut indexes = Vec::new();
+        // A name with `#` is an upload that is not complete.
+        for object in
+            fs::read_dir(timeline?.path())?.flatten().filter(|one| !format!("{one:?}").contains('#'))
+        {
+            let bytes = fs::read(object.path())?;
+            let mut json =
+                serde_json::Deserializer::from_slice(bytes.get(16..).context("a gap")?).into_iter::<Json>();
+            indexes.push(json.next().context("no index")??);
+        }
+        indexes.sort_by_key(|index| index["first"].as_u64());
+        timelines.push(indexes);
+    }
+    Ok(timelines)
+}
+
+/// Writes enough that the records reach the spool's files.
+fn plant(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
+    let (mut client, value) = (cluster.client(node)?, PLANTED.repeat(10_000));
+    (0..count)
+        .try_for_each(|number| client.call(&["SET", &format!("{PLANTED}{number}"), &value]).map(drop))?;
+    Ok(())
+}
+
+#[test]
+fn an_encrypted_archive_is_unbroken_through_a_failover_and_begins_anew_after_a_recovery() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (vault, key) = (folder.path().join("vault"), folder.path().join("key"));
+    fs::write(&key, "a".repeat(64))?;
+    fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
+    let setup = Setup::new(3).shards(1).metrics();
+    let setup = setup.setting(&format!("key_file = {key:?}")).setting(&format!("backup_key_file = {key:?}"));
+    setup.run(|cluster| {
+        let schedule = ["--every", "24h", "--keep", "1d", "--archive", "1d", "--encrypt"];
+        ask(cluster, &[&["backup", "schedule", vault.to_str().context("a path")?], &schedule[..]].concat())?;
+        let first = backed_up(cluster, 1, "")?;
+        ask(cluster, &["db", "create", "shop"])?;
+        let second = backed_up(cluster, 2, &first)?;
+        ask(cluster, &["db", "create", "cache", "--archive", "off"])?;
+
+        let leader = cluster.leaders()?[1];
+        let survivor = (leader + 1) % 3;
+        plant(cluster, survivor, 10)?;
+        until(WITHIN, "spool files", || {
+            metric(cluster, "meridian_archive_spool_bytes", &[]).iter().filter(|bytes| **bytes > 0.0).count()
+                == 3
+        })?;
+        cluster.node(leader).kill();
+        plant(cluster, survivor, 5)?;
+        cluster.client(survivor)?.call(&["FLUSHALL"])?;
+        ask(cluster, &["db", "drop", "shop", "--yes"])?;
+        let has_dropped = |index: &Json| index.to_string().contains("\"dropped\"");
+        let indexes = within(UPLOADED_WITHIN, "the drop in the archive", || {
+            timelines(&vault).ok()?.pop().filter(|indexes| indexes.iter().any(has_dropped))
+        })?;
+        let range = |index: &Json| index["first"].as_u64().zip(index["last"].as_u64());
+        let end = indexes
+            .iter()
+            .filter_map(range)
+            .try_fold(0, |end, (first, last)| (end == 0 || first <= end + 1).then_some(last.max(end)));
+        let records: u64 = indexes.iter().filter_map(|index| index["databases"][0]["records"].as_u64()).sum();
+        let text = Json::from(indexes).to_string();
+        ensure!(end.is_some() && records >= 16 && text.contains("\"keys\":10"), "{text}");
+        ensure!(text.contains("\"unrecorded\":[2]"), "{text}");
+        until(UPLOADED_WITHIN, "no lag, and none for the cache", || {
+            metric(cluster, "meridian_archive_lag_seconds", &[]) == [0.0]
+        })?;
+        ensure!(ask(cluster, &["status"])?.contains("and 1d of changes"));
+
+        let last = (leader + 2) % 3;
+        cluster.node(last).kill();
+        let found = Command::new("grep")
+            .args(["-rlF", PLANTED])
+            .args([vault.as_path(), cluster.nodes()[leader].data(), cluster.nodes()[last].data()])
+            .output()?;
+        ensure!(found.status.code() == Some(1), "{found:?}");
+
+        recover(cluster, survivor, "")?;
+        let third = backed_up(cluster, 2, &second)?;
+        let manifest: Json = serde_json::from_slice(&fs::read(vault.join(third).join("manifest.json"))?)?;
+        let base = &manifest["databases"][0]["shards"][0];
+        let timelines = timelines(&vault)?;
+        let newest = timelines.iter().flatten().filter_map(|index| index["timeline"].as_u64()).max();
+        ensure!(timelines.len() == 2 && base["timeline"].as_u64() == newest, "{base} {timelines:?}");
+        ensure!(metric(cluster, "meridian_archive_gaps_total", &[]) == [1.0]);
+        Ok(())
+    });
+    Ok(())
+}

@@ -1,0 +1,211 @@
+//! Backups that the cluster makes, tests and prunes by itself.
+
+use std::{fs, process::Output};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use meridian_testkit::{Cluster, Dev, HttpClient, Setup, until, within};
+use serde_json::{Value as Json, json};
+
+use super::{
+    backup, command, command_at, done, held, refused,
+    s3::{BUCKET, S3},
+};
+use crate::{WITHIN, contents, databases::login, metrics::values};
+
+const PLANTED: [&str; 3] = ["planted-name", "planted-value", "planted-user"];
+
+fn contains(bytes: &[u8], text: &str) -> bool {
+    bytes.windows(text.len()).any(|window| window == text.as_bytes())
+}
+
+/// Waits until `backup status --json` satisfies the condition, and returns it with the command's output.
+fn status_when(address: &str, what: &str, condition: impl Fn(&Json) -> bool) -> Result<(Json, Output)> {
+    let mut last = anyhow!("it was not asked");
+    let found = within(WITHIN, what, || {
+        let output = command_at(address, &["status", "--json"]).ok()?.output().ok()?;
+        last = anyhow!("{output:?}");
+        serde_json::from_slice(&output.stdout).ok().filter(&condition).map(|status| (status, output))
+    });
+    found.map_err(|error| error.context(last.to_string()))
+}
+
+fn is_all_good(status: &Json) -> bool {
+    let is_good = |database: &Json| database["backup"].is_string() && database["problems"] == json!([]);
+    status["error"].is_null() && status["databases"].as_array().is_some_and(|all| all.iter().all(is_good))
+}
+
+#[test]
+fn a_schedule_backs_up_every_type_into_a_folder_and_watches_the_objectives() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let vault = folder.path().join("vault");
+    let place = vault.to_str().context("a path")?;
+    let dev = Dev::start(&["--nodes", "1", "--shards", "2"])?;
+    let (address, mut client) = (dev.node_address()?, dev.client()?);
+    contents::fill(&mut client)?;
+    let wanted = held(&mut client)?;
+    client.call(&["SELECT", "5"])?;
+    client.call(&["ARSET", "array", "7", "a", "b"])?;
+    client.call(&["SET", PLANTED[0], PLANTED[1]])?;
+    // Large enough to be tested in pieces, of which the last has only the group.
+    for number in 0..40 {
+        client.call(&["XADD", "stream", "*", "field", &format!("{number:08000}")])?;
+    }
+    client.call(&["XGROUP", "CREATE", "stream", "group", "0"])?;
+    client.call(&["XREADGROUP", "GROUP", "group", "reader", "COUNT", "3", "STREAMS", "stream", ">"])?;
+
+    fs::write(folder.path().join("file"), "")?;
+    let hourly = ["--every", "1h", "--keep", "7d"];
+    for (destination, more, code, complaint) in [
+        ("vault", &hourly[..], 2, "absolute path"),
+        (place, &["--every", "7h", "--at", "02:30", "--keep", "7d"], 2, "divides 24h"),
+        (place, &["--every", "1h", "--keep", "0d"], 2, "from 1 to 1000"),
+        (place, &["--every", "1h", "--keep", "7d", "--encrypt"], 1, "backup_key_file"),
+        (&format!("{}/file/below", folder.path().display()), &hourly, 1, "node 1"),
+    ] {
+        let said = refused(&command(&dev, &[&["schedule", destination], more].concat())?.output()?, code)?;
+        ensure!(said.contains(complaint), "{destination} {more:?}: {said}");
+    }
+    ensure!(refused(&command(&dev, &["status"])?.output()?, 1)?.contains("no backups are scheduled"));
+
+    // Every new schedule begins a backup at once.
+    let mut names: Vec<String> = Vec::new();
+    for job in 1..=3 {
+        backup(&dev, &[&["schedule", place], &hourly[..]].concat())?;
+        let name = |status: &Json| status["databases"][0]["backup"].as_str().unwrap_or_default().to_owned();
+        let (status, output) = status_when(address, "a good backup", |status| {
+            is_all_good(status) && name(status).ends_with(&format!("-{job}"))
+        })?;
+        done(output)?;
+        names.push(name(&status));
+    }
+    ensure!(dev.ask(&["status"])?.contains(&format!("backups go to {place} every 1h, keeping 7d")));
+    // A job spares the last good backup that the map names, so the second one is left to `prune`. At midnight, one of
+    // them is the last of its day.
+    if names[0][..10] == names[2][..10] {
+        ensure!(backup(&dev, &["prune", "--dry-run"])? == format!("would delete {}\n", names[1]));
+        ensure!(backup(&dev, &["prune"])? == format!("deleted {}\n", names[1]));
+        ensure!(super::only(&vault)? == vault.join(&names[2]));
+    }
+    ensure!(contains(&fs::read(vault.join(&names[2]).join("default.rdb"))?, PLANTED[1]));
+
+    dev.ask(&["db", "alter", "default", "--rpo", "1s", "--rto", "1h"])?;
+    let (_, output) = status_when(address, "a missed objective", |status| {
+        status["databases"][0]["problems"] == json!(["rpo_missed"])
+    })?;
+    ensure!(refused(&output, 1)?.contains("default (RPO missed)"));
+    dev.ask(&["db", "alter", "default", "--rpo", "0"])?;
+    ensure!(backup(&dev, &["status"])?.contains(&names[2]));
+
+    backup(&dev, &["unschedule"])?;
+    ensure!(dev.ask(&["status"])?.contains("no backups are scheduled; backups have problems: default (RTO"));
+    client.call(&["FLUSHALL"])?;
+    backup(&dev, &["restore", place, "--replace"])?;
+    ensure!(held(&mut dev.client()?)? == wanted);
+    Ok(())
+}
+
+#[test]
+fn an_encrypting_schedule_outlives_its_worker_and_the_meta_leader() -> Result<()> {
+    let (s3, folder) = (S3::start()?, tempfile::tempdir()?);
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let [old, new] = ["a", "b"].map(|digit| digit.repeat(64) + "\n");
+    for (name, text) in [("old", old.clone()), ("both", new.clone() + &old), ("new", new)] {
+        fs::write(path(name), text)?;
+    }
+    let variables = s3.environment().map(|(name, value)| format!("{name}={value}"));
+    let wrapper: Vec<&str> =
+        ["env", "NO_PROXY=*"].into_iter().chain(variables.iter().map(String::as_str)).collect();
+    let setting = format!("backup_key_file = \"{}\"", path("old"));
+    Setup::new(3).metrics().wrapper(&wrapper).setting(&setting).run(|cluster| {
+        let place = format!("s3://{BUCKET}/prod");
+        let address = survive_faults(cluster, &s3, &place)?;
+        for (name, object) in &s3.state().objects {
+            ensure!(!PLANTED.iter().any(|text| name.contains(text) || contains(object, text)), "{name}");
+        }
+        let run = |arguments: &[&str], key: &str| -> Result<Output> {
+            let mut command = command_at(&address, arguments)?;
+            command.envs(s3.environment());
+            if !key.is_empty() {
+                command.args(["--backup-key-file", &path(key)]);
+            }
+            Ok(command.output()?)
+        };
+        let restore = ["restore", &place, "--db", "shop", "--as", "copy"];
+        ensure!(refused(&run(&restore, "")?, 2)?.contains("--backup-key-file"));
+        ensure!(refused(&run(&restore, "new")?, 2)?.contains("needs the master key"));
+        ensure!(done(run(&["rotate-key", &place], "both")?)?.starts_with("2 of 2 data keys changed"));
+        ensure!(done(run(&restore, "new")?)?.contains("copy: created, 1 keys"));
+        done(run(&["export", &place, "--db", "shop", "--to", &path("shop.rdb")], "new")?)?;
+        let file = fs::read(path("shop.rdb"))?;
+        ensure!(file.starts_with(b"REDIS") && contains(&file, PLANTED[0]) && contains(&file, PLANTED[1]));
+        Ok(())
+    });
+    Ok(())
+}
+
+/// Schedules backups, and removes the schedule once they are good after all faults. Returns the address of a live node.
+fn survive_faults(cluster: &mut Cluster, s3: &S3, place: &str) -> Result<String> {
+    let addresses: Vec<String> = cluster.nodes().iter().map(|node| node.listen().to_string()).collect();
+    let ask = |cluster: &Cluster, node: usize, arguments: &[&str]| {
+        done(cluster.command(&[arguments, &["--address", &addresses[node]]].concat())?)
+    };
+    ask(cluster, 0, &["db", "create", "shop"])?;
+    let (user, password) = login(&ask(cluster, 0, &["db", "env", "shop"])?)?;
+    let mut shop = cluster.client(0)?;
+    shop.call(&["AUTH", &user, &password])?;
+    shop.call(&["SET", PLANTED[0], PLANTED[1]])?;
+    cluster.client(0)?.call(&["ACL", "SETUSER", PLANTED[2]])?;
+
+    // The first job hangs in its upload until its node dies. Later ones cannot read the copy of one database back.
+    s3.state().stuck = Some("-1/default.rdb.enc");
+    s3.state().denied.push(("GET HEAD", "shop.rdb.enc", "AccessDenied"));
+    let said = ask(cluster, 0, &["backup", "schedule", place, "--every", "2s", "--keep", "1h", "--encrypt"])?;
+    ensure!(said.contains("all 3 nodes") && said.contains("nothing can be restored"), "{said}");
+    let has_first = || s3.state().objects.keys().any(|name| name.ends_with("-1/begun"));
+    until(WITHIN, "the first job", has_first)?;
+    let (status, _) = status_when(&addresses[0], "its node", |status| status["running"]["job"] == 1)?;
+    let nodes = cluster.status(0)?;
+    let has_job =
+        |address: &String| nodes.node(address).is_some_and(|(id, _)| status["running"]["node"] == id);
+    let worker = addresses.iter().position(has_job).context("no node has the job")?;
+    cluster.node(worker).kill();
+
+    let other = (worker + 1) % 3;
+    let (status, output) = status_when(&addresses[other], "a failed test", |status| {
+        status["databases"][1]["problems"] == json!(["test_failed"])
+    })?;
+    ensure!(status["databases"][0]["backup"].is_string(), "one database has discarded another: {status}");
+    ensure!(refused(&output, 1)?.contains("shop (test failed)"));
+    ensure!(
+        status["databases"][1]["error"].as_str().is_some_and(|error| error.starts_with("node ")),
+        "{status}"
+    );
+    until(WITHIN, "the warning of `meridian status`", || {
+        ask(cluster, other, &["status"]).is_ok_and(|said| said.contains("shop (test failed)"))
+    })?;
+    let metric = |cluster: &Cluster, name: &str, labels: &[&str]| -> Vec<f64> {
+        let running = cluster.nodes().iter().filter(|node| node.is_running());
+        let pages =
+            running.flat_map(|node| HttpClient::connect(node.metrics_listen(), "", WITHIN)?.get("/metrics"));
+        pages.flat_map(|page| values(&page.body, name, labels)).collect()
+    };
+    until(WITHIN, "the problem in the metrics of one node", || {
+        metric(cluster, "meridian_backup_problem", &["database=\"shop\"", "problem=\"test_failed\""]) == [1.0]
+    })?;
+
+    cluster.start_node(worker)?;
+    cluster.wait_ready()?;
+    let leader = within(WITHIN, "the meta leader", || cluster.leaders().ok())?[0];
+    cluster.node(leader).kill();
+    s3.state().denied.clear();
+    let other = (leader + 1) % 3;
+    status_when(&addresses[other], "good backups", is_all_good)?;
+    until(WITHIN, "the pruning of the first job's files", || !has_first())?;
+    until(WITHIN, "the metrics of the next meta leader", || {
+        let counts = ["age_seconds", "test_duration_seconds", "problem"]
+            .map(|name| metric(cluster, &format!("meridian_backup_{name}"), &[]).len());
+        counts == [2, 2, 0]
+    })?;
+    ask(cluster, other, &["backup", "unschedule"])?;
+    Ok(addresses[other].clone())
+}

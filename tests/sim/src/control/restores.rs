@@ -1,0 +1,292 @@
+//! Simulates point-in-time restore. Nodes back up and archive three databases into a faulty [`bucket`], while
+//! [`clients`] write and [`faults`] strike. Then every second of the run is restored and compared with the [`history`].
+
+mod bucket;
+mod clients;
+mod faults;
+mod history;
+mod verify;
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures_util::{FutureExt, future::try_join_all};
+use meridian_backup::{ArchiveWriter, BackupCluster, BackupReporter, BackupStore, run_job};
+use meridian_node::{ARCHIVE_INTERVAL, Member};
+use meridian_router::{Router, RouterOptions};
+use meridian_rt::net::Dialer;
+use meridian_topology::{
+    BackupChange, BackupSchedule, ClusterMap, DatabaseChange, DatabaseId, Limits, NodeId, Placement,
+    ReadLevel, Retention, ShardId, SlotRange,
+};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{broadcast, mpsc, oneshot, watch},
+    task::spawn_local,
+    time::{Instant, sleep},
+};
+
+use super::{
+    operator::{self, POLL_INTERVAL},
+    scenario::{Action, Scenario},
+    world::World,
+};
+use crate::{draw::Draw, invariants::Violation, node::master_keys, trace::Trace};
+use bucket::{Bucket, Health, INJECTED};
+use clients::Client;
+use history::History;
+
+/// Seeds from this one on stand for scenarios of point-in-time restore.
+pub const FIRST_SEED: u64 = 2_000_000;
+
+/// The database whose number of shards changes.
+const RESHARDED: &str = "resharded";
+/// The database whose slots move between the two shards of `default`.
+const MOVED: &str = "moved";
+/// Longer than any outage, so that no command has an unknown outcome.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long a cluster without faults may take to form, to make a backup, or to archive an idle shard.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+const HOUR_MS: u64 = 3_600_000;
+
+/// The settings of a run. Each rare one has its own residue of the seed, so that a few seeds cover all.
+#[derive(Clone, Debug)]
+pub(super) struct Plan {
+    pub(super) encrypts: bool,
+    /// The limit of each node's spool, if it is so small that the spool overflows.
+    pub(super) spool_bytes: Option<u64>,
+    /// How long the bucket is away.
+    outage_ms: Option<u64>,
+    /// How far one node's wall clock is ahead.
+    skew_ms: u64,
+    /// A database is dropped before it is restored.
+    drops: bool,
+    backup_every_ms: u64,
+    archive_interval: Duration,
+}
+
+impl Plan {
+    /// How far a shard's time may differ from that of the clients. Nodes learn it from messages with a latency.
+    fn slack_ms(&self) -> u64 {
+        50 + self.skew_ms
+    }
+}
+
+pub(super) fn scenario(seed: u64) -> Scenario {
+    let draw = &mut Draw::new(seed, 1);
+    let overflows = seed % 5 == 4;
+    let plan = Plan {
+        encrypts: seed % 2 == 1,
+        spool_bytes: overflows.then_some(24 << 10),
+        outage_ms: (overflows || draw.percent(50)).then(|| draw.between(8000, 14_000)),
+        skew_ms: if seed % 7 == 3 { 1500 } else { 0 },
+        drops: seed % 3 == 2,
+        backup_every_ms: *draw.pick(&[7000, 15_000, HOUR_MS]),
+        archive_interval: *draw.pick(&[ARCHIVE_INTERVAL, Duration::from_secs(2)]),
+    };
+    let nodes = draw.between(3, 4);
+    let skew = Action::Skew(NodeId(draw.between(1, nodes)), plan.skew_ms.cast_signed());
+    let actions = [skew].into_iter().chain((1..=nodes).map(NodeId).map(Action::Start));
+    let actions = actions.map(|action| (Duration::ZERO, action)).collect();
+    Scenario { seed, nodes, shards: 2, actions, commands: Vec::new(), strikes: 0, restores: Some(plan) }
+}
+
+/// The parts of a run that the nodes share with the operator.
+pub(super) struct Shared {
+    plan: Plan,
+    bucket: Bucket,
+    /// Orders for the meta leader: slots of [`MOVED`] go to a shard, or else its migration is cancelled.
+    moves: broadcast::Sender<Option<(ShardId, Vec<SlotRange>)>>,
+}
+
+impl Shared {
+    pub(super) fn new(seed: u64, plan: Plan, trace: Arc<Trace>) -> Shared {
+        Shared { plan, bucket: Bucket::new(seed, trace), moves: broadcast::Sender::new(1) }
+    }
+
+    fn store(&self) -> BackupStore {
+        let (objects, reporter) = (Arc::new(self.bucket.clone()), BackupReporter::new(|_| ()));
+        let store = BackupStore::in_bucket("s3://bucket", objects, Default::default(), reporter);
+        store.with_keys(self.plan.encrypts.then(master_keys))
+    }
+
+    /// Lets a node make backups and archive its changes, as the binary does, but without threads.
+    pub(super) fn attach(self: &Arc<Shared>, member: &Arc<Member>) {
+        let shared = Arc::clone(self);
+        let writer = ArchiveWriter::new(move |_| Ok(shared.store()));
+        member.attach_archive(Arc::new(writer), self.plan.archive_interval);
+        // A job is not `Send`, and only this task can spawn local ones.
+        let (jobs, mut queue) = mpsc::unbounded_channel();
+        let run = move |map, job, stop| {
+            let (done, outcome) = oneshot::channel();
+            // Either channel closes only when the host is going down.
+            drop(jobs.send((map, job, stop, done)));
+            async move {
+                match outcome.await {
+                    Ok(outcome) => outcome,
+                    Err(_) => std::future::pending().await,
+                }
+            }
+            .boxed()
+        };
+        let (shared, maps) = (Arc::clone(self), member.map());
+        spawn_local(async move {
+            while let Some((map, job, stop, done)) = queue.recv().await {
+                let (map, store, router): (Arc<ClusterMap>, _, _) =
+                    (map, shared.store(), router(maps.clone()));
+                let cluster = BackupCluster { admin: router.admin(), router };
+                spawn_local(async move {
+                    drop(done.send(Box::pin(run_job(&store, &cluster, &map, job, &stop)).await))
+                });
+            }
+        });
+        let probe = |_| async { Err("the simulation sends no probes".to_owned()) }.boxed();
+        member.attach_backups(Box::new(probe), Box::new(run));
+        let (member, mut moves) = (Arc::clone(member), self.moves.subscribe());
+        tokio::spawn(async move {
+            loop {
+                // Only the meta leader accepts an order, and only if no migration is in its way.
+                let outcome = match moves.recv().await {
+                    Ok(Some((to, runs))) => member.migrate_slots(MOVED, to, &runs).await,
+                    Ok(None) => member.give_up_migration(MOVED).await,
+                    Err(_) => continue,
+                };
+                tracing::debug!(?outcome, "an order to move slots");
+            }
+        });
+    }
+}
+
+fn router(map: watch::Receiver<Arc<ClusterMap>>) -> Arc<Router> {
+    Router::new(RouterOptions { map, local: None, dialer: Dialer::direct(), deadline: COMMAND_TIMEOUT })
+}
+
+/// The state of the operator and the clients.
+struct Run {
+    world: Arc<World>,
+    shared: Arc<Shared>,
+    router: Arc<Router>,
+    histories: Mutex<BTreeMap<DatabaseId, History>>,
+    /// For each database, the time of the first good backup that was seen. All later seconds must be restorable.
+    first_backups_ms: Mutex<BTreeMap<DatabaseId, u64>>,
+    has_overflowed: AtomicBool,
+    is_ending: AtomicBool,
+}
+
+/// The operator's part in a run.
+pub(super) async fn work(world: Arc<World>, shared: Arc<Shared>) -> turmoil::Result {
+    let (maps, map) = watch::channel(Arc::default());
+    tokio::spawn(operator::look(Arc::clone(&world), maps, Arc::default()));
+    let run = Arc::new(Run {
+        world,
+        shared,
+        router: router(map),
+        histories: Mutex::default(),
+        first_backups_ms: Mutex::default(),
+        has_overflowed: AtomicBool::new(false),
+        is_ending: AtomicBool::new(false),
+    });
+    let outcome = tokio::select! {
+        outcome = Box::pin(run.load_and_verify()) => outcome,
+        violation = run.watch() => Err(violation),
+    };
+    outcome.unwrap_or_else(|violation| run.world.fail(violation));
+    Ok(())
+}
+
+impl Run {
+    async fn load_and_verify(self: &Arc<Run>) -> Result<(), Violation> {
+        let databases = self.set_up().await?;
+        let clients = databases.values().zip([2, 1, 3]).flat_map(|(id, count)| {
+            (0..count).map(move |number| Box::pin(Client::new(self, *id, number, count == 1).work()))
+        });
+        let clients = try_join_all(clients)
+            .map(|ended| ended.map_err(|what| Violation::new("commands succeed through all faults", what)));
+        let storm = async {
+            self.schedule().await?;
+            self.until("first backups", |_| self.first_backups_ms.lock().len() == databases.len()).await?;
+            faults::storm(self).await;
+            self.is_ending.store(true, Ordering::Relaxed);
+            Ok(())
+        };
+        tokio::try_join!(clients, storm)?;
+        verify::every_second(self, &databases).await
+    }
+
+    /// Waits for the cluster to form, and creates the databases.
+    async fn set_up(&self) -> Result<BTreeMap<&'static str, DatabaseId>, Violation> {
+        let has_voters = |map: &ClusterMap| map.shards.values().all(|shard| shard.voters().count() == 3);
+        self.until("a cluster", |map| !map.shards.is_empty() && has_voters(map)).await?;
+        for name in [MOVED, RESHARDED] {
+            let (limits, placement, reads) = (Limits::default(), Placement::default(), ReadLevel::default());
+            let (name, users) = (name.to_owned(), Vec::new());
+            self.change(DatabaseChange::Create { name, limits, users, placement, spread: 0, reads }).await?;
+        }
+        let map = self.router.map();
+        let named = |name| Some((name, map.database_named(name)?.0));
+        Ok(["default", MOVED, RESHARDED].map(|name| named(name).expect("it was created")).into())
+    }
+
+    async fn schedule(&self) -> Result<(), Violation> {
+        let Shared { plan, bucket, .. } = &*self.shared;
+        bucket.set_health(Health::Flaky(2));
+        let schedule = BackupSchedule {
+            destination: "s3://bucket".to_owned(),
+            every_ms: plan.backup_every_ms,
+            at_ms: None,
+            keep: Retention([1, 0, 0, 0]),
+            key: plan.encrypts.then(|| master_keys().current().to_string()),
+            archive_ms: Some(HOUR_MS),
+        };
+        self.change(DatabaseChange::Backups(BackupChange::Schedule(Some(schedule)))).await
+    }
+
+    async fn change(&self, change: DatabaseChange) -> Result<(), Violation> {
+        let changed = self.router.admin().change_database(change.clone()).await;
+        changed
+            .map(drop)
+            .map_err(|error| Violation::new("progress without faults", format!("{change:?}: {error}")))
+    }
+
+    async fn until(&self, what: &str, holds: impl Fn(&ClusterMap) -> bool) -> Result<(), Violation> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        while !holds(&self.router.map()) {
+            if Instant::now() >= deadline {
+                let what = format!("waited in vain for {what}: {:?}", self.router.map().backups);
+                return Err(Violation::new("progress without faults", what));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Notes first backups and overflows. Returns if a restore test fails, except for a fault of the bucket.
+    async fn watch(&self) -> Violation {
+        loop {
+            let overflows =
+                self.world.members.lock().values().any(|member| member.spool_usage().dropped_bytes > 0);
+            self.has_overflowed.fetch_or(overflows, Ordering::Relaxed);
+            for (id, record) in &self.router.map().backups.databases {
+                if let Some(tested) = &record.tested {
+                    self.first_backups_ms.lock().entry(*id).or_insert(tested.taken_ms);
+                }
+                let of_archive = record.tested.iter().filter_map(|tested| tested.archive_error.as_ref());
+                if let Some(error) =
+                    record.test_error.iter().chain(of_archive).find(|error| !error.contains(INJECTED))
+                {
+                    return Violation::new(
+                        "backups and archive pass their tests",
+                        format!("database {id}: {error}"),
+                    );
+                }
+            }
+            sleep(POLL_INTERVAL / 5).await;
+        }
+    }
+}
