@@ -81,6 +81,12 @@ pub enum BackupError {
         "the database \"{database}\" is closed by a rewind that has not finished: restore it with --rewind"
     )]
     Closed { database: String },
+    /// The keys of a rewind exceed the database's memory limit. Both sizes are in bytes.
+    #[error(
+        "the keys need about {needed} bytes, but the database \"{database}\" is limited to {limit}: raise that with \
+         `meridian db alter {database} --memory`; nothing was restored"
+    )]
+    TooLarge { database: String, needed: u64, limit: u64 },
     /// An administrative call failed.
     #[error(transparent)]
     Admin(#[from] meridian_admin::AdminError),
@@ -110,7 +116,7 @@ pub enum BackupError {
     NothingRestored(Box<BackupError>),
     /// The restore of a database failed after it had begun.
     #[error("{database}: {cause}; {remedy}")]
-    PartlyRestored { database: String, cause: Box<BackupError>, remedy: &'static str },
+    PartlyRestored { database: String, cause: Box<BackupError>, remedy: String },
 }
 
 fn nearest(earlier_ms: Option<u64>, later_ms: Option<u64>) -> String {

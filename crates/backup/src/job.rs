@@ -152,7 +152,7 @@ impl JobRun<'_> {
         store.create_private_folder(&name)?;
         let mut results = BTreeMap::new();
         for listed in databases {
-            let result = self.copy_and_test(&mut copier, listed, &mut manifest).await;
+            let result = Box::pin(self.copy_and_test(&mut copier, listed, &mut manifest)).await;
             if stop.is_cancelled() {
                 return Err(store.discard(&name, BackupError::Interrupted).await);
             }
@@ -212,7 +212,7 @@ impl JobRun<'_> {
         };
         let begun = Instant::now();
         let result = match interruptible(self.stop, test_restore(self.store, copier.backup, &saved)).await {
-            Ok(()) => {
+            Ok(_) => {
                 let test_ms =
                     *saved.test_ms.insert(u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX));
                 BackupResult::Tested(TestedBackup {

@@ -8,11 +8,11 @@ pub(crate) mod catalog;
 pub(crate) mod chain;
 pub(crate) mod compare;
 mod events;
-mod replay;
+pub(crate) mod replay;
 mod search;
 
 use meridian_engine::{RdbItem, Replay};
-use meridian_topology::{SlotRange, all_slots};
+use meridian_topology::{ClusterMap, DatabaseId, SlotRange, all_slots};
 
 use crate::{
     BackupError, BackupStore, ByteThrottle, DescribedDatabase, ListedObject, SavedDatabase, StoredBackup,
@@ -32,7 +32,7 @@ const MEMORY_BYTES: u64 = 1 << 30;
 pub enum PointInTime {
     /// After all changes up to this Unix time in milliseconds.
     At(u64),
-    /// The latest time that can be restored.
+    /// The end of the archive. It is refused if a gap or a damaged segment comes before it.
     Latest,
     /// Just before a flush, swap or drop.
     Before(EventId),
@@ -118,6 +118,13 @@ impl RestorePoint {
         self.chain.cut.time_ms
     }
 
+    /// Whether `map` shows that the database was dropped, and its last changes are still to be uploaded.
+    pub fn awaits_drop(&self, map: &ClusterMap) -> bool {
+        self.catalog.cluster == map.cluster.to_string()
+            && map.databases.get(&DatabaseId(self.chain.base.id)).is_some_and(|database| database.dropped)
+            && map.backups.archive_generation != 0
+    }
+
     /// Limits the bytes of keys that are in memory at once. One slot is never split.
     pub fn limit_memory(&mut self, bytes: u64) {
         self.memory_bytes_max = bytes;
@@ -177,17 +184,19 @@ impl RestorePoint {
         store.segment_description(&index, blocks, store.block_key(blocks).await?.as_ref()).await
     }
 
-    /// Replays everything, which reads and checks every byte of the base and the chain.
+    /// Replays everything, which reads and checks every byte of the base and the chain. Returns the bytes of memory
+    /// that the keys take.
     pub(crate) async fn check(
         &mut self,
         store: &BackupStore,
         throttle: &mut ByteThrottle,
-    ) -> Result<(), BackupError> {
-        let mut passes = Passes::new(&self.chain, self.memory_bytes_max);
-        while let Some((slots, replay)) = passes.next(store, &self.chain, throttle).await? {
+    ) -> Result<u64, BackupError> {
+        let (mut passes, mut bytes) = (Passes::new(&self.chain, self.memory_bytes_max), 0);
+        while let Some((slots, mut replay)) = passes.next(store, &self.chain, throttle).await? {
+            bytes += replay.data_bytes() as u64;
             self.whole = (slots == all_slots()).then_some(replay);
         }
-        Ok(())
+        Ok(bytes)
     }
 
     /// Streams the items to `consume`. An empty batch ends each pass.

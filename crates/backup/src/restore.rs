@@ -77,8 +77,13 @@ impl Restore<'_> {
         }
         restored.map_err(|cause| BackupError::PartlyRestored {
             database: task.name.clone(),
+            remedy: match &cause {
+                BackupError::Key { reason, .. } if reason.starts_with("OOM") => {
+                    format!("raise its memory limit first; {}", task.existing.remedy())
+                }
+                _ => task.existing.remedy().to_owned(),
+            },
             cause: Box::new(cause),
-            remedy: task.existing.remedy(),
         })
     }
 

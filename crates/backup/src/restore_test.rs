@@ -7,12 +7,15 @@
 use meridian_command::{EngineCommand, Protocol};
 use meridian_engine::{Engine, Plain, RdbItem};
 use meridian_transfer::{BareEngine, normalized};
-use tokio::task::spawn_blocking;
 
-use crate::{BackupError, BackupStore, ByteThrottle, SavedDatabase, read::FileReader};
+use crate::{
+    BackupError, BackupStore, ByteThrottle, SavedDatabase, point::replay::compute, read::FileReader,
+};
 
 /// The scratch engine is replaced once its data exceeds this many bytes.
 const SCRATCH_BYTES_MAX: usize = 32 << 20;
+/// A file up to this size is tested without a thread, which the simulation could not schedule.
+const IN_PLACE_BYTES_MAX: u64 = 64 << 10;
 /// The engine's time, at which no key has expired.
 const TIME_MS: u64 = 1;
 /// Settings that are lifted, because the cluster may have raised them.
@@ -21,7 +24,7 @@ const DB_INDEX_COUNT: u8 = 16;
 /// The version and checksum that end a payload.
 const FOOTER_BYTES: usize = 10;
 
-/// Tests the file, the settings and the users of one database.
+/// Tests the file, the settings and the users of one database. Returns the bytes of memory that its keys take.
 ///
 /// # Errors
 /// [`BackupError::Damaged`] or [`BackupError::Settings`] if they would not be restored, or the error of the store.
@@ -29,7 +32,7 @@ pub(crate) async fn test_restore(
     store: &BackupStore,
     backup: &str,
     saved: &SavedDatabase,
-) -> Result<(), BackupError> {
+) -> Result<u64, BackupError> {
     saved.settings.validate()?;
     store.users(backup, saved).await?;
     let mut scratch = Scratch::default();
@@ -37,7 +40,7 @@ pub(crate) async fn test_restore(
     let mut throttle = ByteThrottle::new(0);
     let read = reader.read(&mut throttle, async |items| {
         let mut taken = std::mem::take(&mut scratch);
-        let restored = spawn_blocking(move || {
+        let restored = compute(saved.bytes > IN_PLACE_BYTES_MAX, move || {
             let restored = items.into_iter().try_for_each(|item| taken.restore(item));
             restored.map_err(|reason| format!("after {} keys: {reason}", taken.keys)).map(|()| taken)
         });
@@ -49,7 +52,8 @@ pub(crate) async fn test_restore(
             saved.damaged(backup, "a key cannot be parsed".to_owned())
         }
         error => error,
-    })
+    })?;
+    Ok(scratch.total_bytes())
 }
 
 #[derive(Default)]
@@ -61,11 +65,18 @@ struct Scratch {
     keys: u64,
     /// The engine has pieces of the current key.
     is_staging: bool,
+    /// The memory of the keys in the engines that were replaced.
+    earlier_bytes: u64,
 }
 
 impl Scratch {
+    fn total_bytes(&self) -> u64 {
+        self.earlier_bytes + self.engine.as_ref().map_or(0, |bare| bare.engine.data_bytes() as u64)
+    }
+
     fn restore(&mut self, item: RdbItem) -> Result<(), String> {
         if self.engine.as_ref().is_none_or(|bare| bare.engine.data_bytes() > SCRATCH_BYTES_MAX) {
+            self.earlier_bytes = self.total_bytes();
             (self.engine, self.is_staging) = (Some(BareEngine { engine: Engine::new(0) }), false);
             for name in BUDGETS {
                 self.call(EngineCommand::Setting, &[name.as_bytes(), i64::MAX.to_string().as_bytes()])?;

@@ -115,8 +115,9 @@ struct Memory {
     uploaded_bytes: u64,
     /// The last value of [`SpoolProgress::changed`], and when it was first seen.
     changed: Option<(u64, Instant)>,
-    /// Since when the leader has waited for entries that it lacks, while the destination has answered.
-    waiting_since: Option<Instant>,
+    /// How often the destination has answered without the entries that the leader lacks. Failed requests do not count,
+    /// because followers cannot upload then either.
+    polls_in_vain: u32,
     /// The log index up to which this follower has uploaded for its leader.
     helped: u64,
 }
@@ -136,7 +137,6 @@ impl ShardArchiver {
                 }
                 Ok(false) | Err(StepError::Propose(_)) => sleep(interval / POLLS_PER_INTERVAL).await,
                 Err(error) => {
-                    self.memory.waiting_since = None;
                     let report = format!("node {}: {error}", self.node.member.id);
                     if !self.shard.set_archive_error(Some(report)) {
                         tracing::warn!(%shard, %error, "changes cannot be archived: they wait in the spool");
@@ -233,8 +233,8 @@ impl ShardArchiver {
             return self.advance(state, index, time_ms, false).await.map(|()| true);
         }
         let is_alone = target.map.shards.get(&target.shard).is_some_and(|info| info.replicas.len() == 1);
-        let waited = self.memory.waiting_since.get_or_insert_with(Instant::now).elapsed();
-        if !is_alone && waited < node.interval * HELP_INTERVALS {
+        self.memory.polls_in_vain += 1;
+        if !is_alone && self.memory.polls_in_vain <= POLLS_PER_INTERVAL * HELP_INTERVALS {
             if state.missing < lacking {
                 self.shard
                     .order_archive(&ArchiveOrder::Missing { timeline: state.timeline, index: lacking })
@@ -261,7 +261,7 @@ impl ShardArchiver {
         self.shard
             .order_archive(&ArchiveOrder::Archived { timeline: state.timeline, index, time_ms })
             .await?;
-        self.memory.waiting_since = None;
+        self.memory.polls_in_vain = 0;
         Ok(())
     }
 

@@ -21,7 +21,7 @@ const GROUP_BYTES: u64 = 16 << 20;
 const MEMORY_PER_FILE_BYTE: u64 = 2;
 
 /// Runs `work` in place, or on a blocking thread. A job's blocking threads have a low priority.
-pub(super) async fn compute<T: Send + 'static>(
+pub(crate) async fn compute<T: Send + 'static>(
     is_large: bool,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, BackupError> {

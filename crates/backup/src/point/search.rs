@@ -6,7 +6,7 @@ use super::{
     EventId, PointInTime,
     base::Base,
     catalog::Catalog,
-    chain::{Chain, Cut, LogPosition},
+    chain::{BreakKind, Chain, Cut, LogPosition},
     events,
 };
 use crate::{BackupError, BackupStore, format_time};
@@ -82,7 +82,14 @@ impl Search<'_> {
 
     async fn latest(&self) -> Result<Chain, BackupError> {
         let base = self.bases[self.bases.len() - 1];
-        let until_ms = self.trace(base, Cut::at(u64::MAX)).await?.ends_early().unwrap_or(0);
+        let whole = self.trace(base, Cut::at(u64::MAX)).await?;
+        let until_ms = whole.ends_early().unwrap_or(0);
+        // Older data must not pass for the end of the archive.
+        if whole.broken.as_ref().is_some_and(|broken| broken.kind != BreakKind::Pending) {
+            let times = self.catalogs[base.cluster()].objects.iter().map(|object| object.name.resolved_ms);
+            let end_ms = times.fold(until_ms.max(base.start_ms()).saturating_add(1), u64::max);
+            return Err(self.refusal(end_ms, Some(&whole)).await?);
+        }
         let cut = match until_ms < base.start_ms() {
             true => Cut { time_ms: base.start_ms(), ..Cut::of(base) },
             false => Cut::at(until_ms),

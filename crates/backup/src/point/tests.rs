@@ -174,6 +174,25 @@ async fn a_time_outside_the_archive_or_in_a_gap_is_refused_with_the_nearest() {
 }
 
 #[tokio::test]
+async fn the_latest_time_is_refused_behind_a_hole() {
+    let mut world = counting(4).await;
+    let (_, path) = world.segments(0).await.remove(2);
+    let whole = world.bucket.get(&path).await.unwrap().bytes().await.unwrap();
+    let nearest = async |world: &World| match find(world, PointInTime::Latest).await.unwrap_err() {
+        BackupError::Unrestorable { earlier_ms, .. } => earlier_ms.unwrap() - START_MS,
+        error => panic!("{error}"),
+    };
+    world.bucket.delete(&path).await.unwrap();
+    assert_eq!(nearest(&world).await, 1999);
+    world.bucket.put(&path, whole.slice(1..).into()).await.unwrap();
+    assert_eq!(nearest(&world).await, 1999);
+    world.bucket.put(&path, whole.into()).await.unwrap();
+    assert_eq!(find(&world, PointInTime::Latest).await.unwrap().time_ms(), START_MS + 3999);
+    world.lose().await;
+    assert_eq!(nearest(&world).await, 3999);
+}
+
+#[tokio::test]
 async fn migrated_slots_need_the_segments_of_their_new_shard() {
     let mut world = counting(2).await;
     world.spread();

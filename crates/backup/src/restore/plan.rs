@@ -1,9 +1,9 @@
 //! The checks before a restore. They cover all databases, and write nothing.
 
-use meridian_topology::{DEFAULT_USER, DatabaseId};
+use meridian_topology::{DEFAULT_USER, DatabaseId, Format};
 
 use super::{Restore, write::count_keys};
-use crate::{BackupError, SavedDatabase, verify};
+use crate::{BackupError, SavedDatabase, restore_test::test_restore, verify};
 
 /// What a restore does with the keys that its database has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -78,7 +78,10 @@ impl Restore<'_> {
         if options.existing == ExistingKeys::Rewind && (options.pattern.is_some() || options.unchecked) {
             return Err(BackupError::Invalid("a rewind restores all keys, and checks them first".to_owned()));
         }
-        let mut tasks = Vec::new();
+        if options.existing == ExistingKeys::Rewind && self.cluster.router.map().format < Format::BACKUPS {
+            return Err(BackupError::Invalid("a rewind needs all nodes to run this version".to_owned()));
+        }
+        let (mut tasks, mut replayed_bytes) = (Vec::new(), None);
         for saved in &backup.manifest.databases {
             let name = options.name_of(saved);
             if options.users && self.point.is_some() && self.has_database(saved) {
@@ -100,7 +103,7 @@ impl Restore<'_> {
         }
         if let Some(point) = self.point.as_mut().filter(|_| !options.unchecked) {
             let checked = Box::pin(point.check(self.store, &mut self.throttle)).await;
-            checked.map_err(|error| BackupError::NothingRestored(Box::new(error)))?;
+            replayed_bytes = Some(checked.map_err(|error| BackupError::NothingRestored(Box::new(error)))?);
         } else if !options.unchecked {
             let damage = verify(self.store, backup, &mut self.throttle).await?;
             let mut files = backup.manifest.databases.iter().zip(damage);
@@ -110,7 +113,39 @@ impl Restore<'_> {
                 return Err(BackupError::NothingRestored(Box::new(damaged)));
             }
         }
+        for task in tasks.iter().filter(|_| !options.unchecked) {
+            Box::pin(self.check_memory(task, replayed_bytes)).await?;
+        }
         Ok(tasks)
+    }
+
+    /// Refuses a rewind that would empty a database and then fail at its memory limit, and warns of evictions.
+    async fn check_memory(&self, task: &RestoreTask, replayed_bytes: Option<u64>) -> Result<(), BackupError> {
+        let (map, name) = (self.cluster.router.map(), &task.name);
+        let Some((_, database)) = map.database_named(name) else { return Ok(()) };
+        let (limit, evicts) =
+            (database.limits.memory_bytes, !["", "noeviction"].contains(&database.limits.eviction.as_str()));
+        let kept_bytes = match task.existing {
+            ExistingKeys::Rewind if limit > 0 => 0,
+            ExistingKeys::Keep if limit > 0 && evicts => {
+                self.cluster.admin.database(name).await?.memory_bytes
+            }
+            _ => return Ok(()),
+        };
+        let needed = match replayed_bytes {
+            Some(bytes) => bytes,
+            None => test_restore(self.store, &self.backup.name, &task.saved).await?,
+        };
+        if needed.saturating_add(kept_bytes) <= limit {
+            return Ok(());
+        }
+        if !evicts {
+            return Err(BackupError::TooLarge { database: name.clone(), needed, limit });
+        }
+        self.store.reporter.note(&format!(
+            "warning: the keys may exceed the memory limit of {name}, which then evicts keys, newer ones too"
+        ));
+        Ok(())
     }
 
     /// Whether the cluster has the very database that was saved, and not only one of its name.

@@ -5,14 +5,17 @@ use std::{
     ffi::OsString,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
+use meridian_admin::ClusterClient;
 use meridian_backup::{
     BackupReporter, BackupStore, EventId, ExistingKeys, KeySource, PointInTime, Restore, RestoreCounts,
     RestoreOptions, RestorePoint, RestoredDatabase, RestoredUsers, StoredBackup, format_time, parse_time,
     select_databases, while_protected,
 };
 use meridian_command::quotes::printable;
+use meridian_rt::clock::Instant;
 use meridian_topology::AdminRole;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -26,6 +29,10 @@ use super::{
 use crate::{
     cluster::target::ClusterTarget, config::ByteSize, failure::Failure, output, progress::ProgressDisplay,
 };
+
+/// How long `--at latest` waits for the last changes of a dropped database, and how often it looks for them.
+const DROP_TIMEOUT: Duration = Duration::from_secs(60);
+const DROP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("point").args(["at", "before"]).requires("databases"))]
@@ -250,8 +257,27 @@ async fn find_point(
     store: &BackupStore,
     wanted: PointInTime,
 ) -> Result<RestorePoint, Failure> {
-    let mut point =
-        RestorePoint::find(store, &arguments.databases[0], wanted, arguments.backup.as_deref()).await?;
+    let (name, deadline) = (&arguments.databases[0], Instant::now() + DROP_TIMEOUT);
+    let mut point = loop {
+        // The map is read first: a dropped database leaves it only once the archive has its last changes.
+        let mut map = None;
+        if wanted == PointInTime::Latest && arguments.to_file.is_none() {
+            let read = arguments.target.run(async |seed| Ok(ClusterClient::from(seed.clone()).map().await?));
+            map = Some(Box::pin(read).await?);
+        }
+        let point = RestorePoint::find(store, name, wanted, arguments.backup.as_deref()).await?;
+        if !map.is_some_and(|map| point.awaits_drop(&map)) {
+            break point;
+        }
+        if Instant::now() >= deadline {
+            return Err(Failure::running(format!(
+                "the last changes of the dropped database are not archived yet: see `meridian backup status`, or do \
+                 without them with --at {}",
+                format_time(point.time_ms())
+            )));
+        }
+        tokio::time::sleep(DROP_POLL_INTERVAL).await;
+    };
     if let Some(memory) = arguments.memory {
         point.limit_memory(memory.0);
     }

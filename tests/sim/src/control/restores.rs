@@ -235,7 +235,8 @@ impl Run {
 
     async fn schedule(&self) -> Result<(), Violation> {
         let Shared { plan, bucket, .. } = &*self.shared;
-        bucket.set_health(Health::Flaky(2));
+        // Failures begin with the storm: the backoff of failed jobs could exceed the wait for the first backups.
+        bucket.set_health(Health::Flaky(0));
         let schedule = BackupSchedule {
             destination: "s3://bucket".to_owned(),
             every_ms: plan.backup_every_ms,
@@ -266,7 +267,8 @@ impl Run {
         Ok(())
     }
 
-    /// Notes first backups and overflows. Returns if a restore test fails, except for a fault of the bucket.
+    /// Notes first backups and overflows. Returns if a restore test fails, except for a fault of the bucket, or a
+    /// gap that the leader has not recorded yet.
     async fn watch(&self) -> Violation {
         loop {
             let overflows =
@@ -277,8 +279,12 @@ impl Run {
                     self.first_backups_ms.lock().entry(*id).or_insert(tested.taken_ms);
                 }
                 let of_archive = record.tested.iter().filter_map(|tested| tested.archive_error.as_ref());
+                let is_explained = |error: &String| {
+                    error.contains(INJECTED)
+                        || error.contains("lacks the segment") && self.has_overflowed.load(Ordering::Relaxed)
+                };
                 if let Some(error) =
-                    record.test_error.iter().chain(of_archive).find(|error| !error.contains(INJECTED))
+                    record.test_error.iter().chain(of_archive).find(|error| !is_explained(error))
                 {
                     return Violation::new(
                         "backups and archive pass their tests",

@@ -84,6 +84,8 @@ fn a_flush_a_drop_and_a_rewind_are_undone() -> Result<()> {
     }
     connect(&dev, "gone")?.call(&["SET", "old", "1"])?;
     dev.ask(&["db", "drop", "gone", "--yes"])?;
+    let said = backup(&dev, &["restore", place, "--db", "gone", "--at", "latest", "--as", "at-once"])?;
+    ensure!(said.contains("created, 1 keys"), "{said}");
     dev.ask(&["db", "create", "gone"])?;
 
     let flush = event(&dev, place, "shop", 0, |event| event["keys_before"] == KEYS)?;
@@ -172,6 +174,14 @@ fn restore_beside_and_into(dev: &Dev, place: &str, flush: &Json, shop: &mut Clie
 
 fn rewind_and_undo(dev: &Dev, place: &str, flush: &str, shop: &mut Client) -> Result<()> {
     let restore = ["restore", place, "--db", "shop"];
+    // A rewind that cannot fit deletes nothing, with or without the archive.
+    dev.ask(&["db", "alter", "shop", "--memory", "10kb"])?;
+    let first = json_of(dev, &["list", place])?[0]["backup"].take();
+    for point in [&["--before", flush][..], &[text(&first)?]] {
+        let said = refused(&command(dev, &[&restore[..], point, &["--rewind"]].concat())?.output()?, 1)?;
+        ensure!(said.contains("is limited to 10240") && number(shop, &["DBSIZE"])? == KEYS + 1, "{said}");
+    }
+    dev.ask(&["db", "alter", "shop", "--memory", "64mb"])?;
     // The rate holds the command up between its check and its first key.
     let mut slow = command(dev, &[&restore[..], &["--rewind", "--rate", "1B"]].concat())?
         .stdout(Stdio::null())

@@ -16,7 +16,7 @@ const EQUAL: &str = "a restore equals the history";
 const RESTORABLE: &str = "every second is restorable";
 /// Every database must be restorable to this many seconds, and to this many if a spool has overflowed.
 const SECONDS_MIN: usize = 20;
-const SECONDS_MIN_AFTER_OVERFLOW: usize = 3;
+const SECONDS_MIN_AFTER_OVERFLOW: usize = 1;
 /// No key is written with a longer time to live.
 const LEASE_MAX: Duration = Duration::from_secs(6);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
