@@ -5,7 +5,7 @@ use meridian_topology::{DEFAULT_USER, DatabaseId, Format};
 use super::{Restore, write::count_keys};
 use crate::{BackupError, SavedDatabase, restore_test::test_restore, verify};
 
-/// What a restore does with the keys that its database has.
+/// The treatment of the keys that a database has before its restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExistingKeys {
     /// The database must be empty.
