@@ -172,6 +172,13 @@ groups:
         annotations:
           summary: "node {{ $labels.node }} has dropped changes that were not archived, or has found a gap in the archive"
 
+      - alert: MeridianMigrationStalled
+        expr: max by (job, database) (meridian_live_migration_stalled) == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "the migration of the database {{ $labels.database }} from a Redis does not advance"
+
       - alert: MeridianCertificateExpires
         expr: meridian_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }

@@ -310,6 +310,18 @@ tests:
           - { value: 1, labels: 'ALERTS{alertname="MeridianArchiveLags", alertstate="firing", job="meridian", severity="warning", database="shop", problem="archive_lags"}' }
       - { eval_time: 7m, expr: 'ALERTS{alertname="MeridianArchiveLags", alertstate="firing"}' }
 
+  - name: a migration from a Redis stalls
+    interval: 1m
+    input_series:
+      - { series: 'meridian_live_migration_stalled{job="meridian", instance="a", database="shop"}', values: 0 1x2 0 }
+    promql_expr_test:
+      - { eval_time: 2m, expr: 'ALERTS{alertname="MeridianMigrationStalled", alertstate="firing"}' }
+      - eval_time: 3m
+        expr: 'ALERTS{alertname="MeridianMigrationStalled", alertstate="firing"}'
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="MeridianMigrationStalled", alertstate="firing", job="meridian", severity="warning", database="shop"}' }
+      - { eval_time: 4m, expr: 'ALERTS{alertname="MeridianMigrationStalled", alertstate="firing"}' }
+
   - name: a spool overflows, and another node reports a gap later
     interval: 1m
     input_series:

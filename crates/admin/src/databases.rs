@@ -25,7 +25,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 const NEEDS_ACCESS_FORMAT: &str = "labels, expiries, allow-lists, endpoints, backup schedules, recovery objectives and tokens of administrators need all nodes to run this version: `meridian status` names the others";
 
 /// The error for a change of a database's mode, in a cluster with an older format.
-const NEEDS_MODES_FORMAT: &str = "a database can be closed and opened only when all nodes run this version: `meridian status` names the others";
+const NEEDS_MODES_FORMAT: &str = "a database can be closed, opened and migrated only when all nodes run this version: `meridian status` names the others";
 
 /// The result of [`ClusterClient::alter_database`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,9 +95,18 @@ impl ClusterClient {
     /// A [refusal](Error::is_refusal), or the cluster is unavailable. Only after [`AdminError::Unknown`] may the change still take
     /// effect. Before format 5 a change may be several commands, and those before a refused one stay applied.
     pub async fn change_database(&self, change: DatabaseChange) -> Result<Vec<String>, AdminError> {
+        self.commit_change(change, true).await
+    }
+
+    /// Like [`ClusterClient::change_database`], but waits for other processes only if `confirms`.
+    pub(crate) async fn commit_change(
+        &self,
+        change: DatabaseChange,
+        confirms: bool,
+    ) -> Result<Vec<String>, AdminError> {
         match &self.discovery {
-            Discovery::Map(maps) => self.change_by_map(maps, change).await,
-            Discovery::Seeds(seeds) => self.change_by_seed(seeds, change).await,
+            Discovery::Map(maps) => self.change_by_map(maps, change, confirms).await,
+            Discovery::Seeds(seeds) => self.change_by_seed(seeds, change, confirms).await,
         }
     }
 
@@ -105,6 +114,7 @@ impl ClusterClient {
         &self,
         maps: &watch::Receiver<Arc<ClusterMap>>,
         change: DatabaseChange,
+        confirms: bool,
     ) -> Result<Vec<String>, AdminError> {
         let mut unconfirmed = Vec::new();
         for (step, change) in commands(change, current(maps).format)?.into_iter().enumerate() {
@@ -128,7 +138,9 @@ impl ClusterClient {
             let mut updates = maps.clone();
             let arrived = async { updates.wait_for(|map| map.epoch.0 >= answer.epoch).await.is_ok() };
             let _ = tokio::time::timeout(ADMIN_CALL_TIMEOUT, arrived).await;
-            unconfirmed = self.propagate(&current(maps), answer.epoch).await;
+            if confirms {
+                unconfirmed = self.propagate(&current(maps), answer.epoch).await;
+            }
         }
         Ok(unconfirmed)
     }
@@ -137,6 +149,7 @@ impl ClusterClient {
         &self,
         seeds: &[NodeClient],
         change: DatabaseChange,
+        confirms: bool,
     ) -> Result<Vec<String>, AdminError> {
         // Locates the leader before sending the change, which may revoke the credential of this client.
         let (seed, map) = locate(seeds).await?;
@@ -153,7 +166,7 @@ impl ClusterClient {
             }
             epoch = answer.epoch;
         }
-        Ok(self.unconfirmed(&map, epoch, CONFIRM_TIMEOUT).await)
+        Ok(if confirms { self.unconfirmed(&map, epoch, CONFIRM_TIMEOUT).await } else { Vec::new() })
     }
 
     /// All databases, with their usage. With a name only that one, unless the meta leader is of an earlier version.
@@ -194,7 +207,9 @@ fn commands(change: DatabaseChange, format: Format) -> Result<Vec<DatabaseChange
     if change.needs_access_format() && format < Format::ACCESS {
         return Err(AdminError::invalid(NEEDS_ACCESS_FORMAT));
     }
-    if matches!(change, DatabaseChange::SetFence { .. }) && format < Format::MODES {
+    if matches!(change, DatabaseChange::SetFence { .. } | DatabaseChange::Live { .. })
+        && format < Format::MODES
+    {
         return Err(AdminError::invalid(NEEDS_MODES_FORMAT));
     }
     Ok(change.for_format(format))

@@ -85,19 +85,33 @@ impl ClusterClient {
     /// Replaces the fence that has the token of `seen`, waits until the shards enforce the new one, and returns its
     /// token.
     async fn replace_fence(&self, seen: &ClosedDatabase, mode: DatabaseMode) -> Result<u64, AdminError> {
-        // A recovered meta group may have forgotten a fence that a shard enforces, but its epoch has jumped ahead.
-        let token = self.map().await?.epoch.0.max(seen.token).saturating_add(1);
-        let fence = Fence { mode, token };
+        let fence = Fence::new(mode, self.next_token(seen.token).await?);
         self.change_database(DatabaseChange::SetFence { database: seen.id, seen: seen.token, fence }).await?;
+        self.await_fence(&seen.name, seen.id, fence).await.map(|()| fence.token)
+    }
+
+    /// A fencing token above `seen`.
+    pub(crate) async fn next_token(&self, seen: u64) -> Result<u64, AdminError> {
+        // A recovered meta group may have forgotten a fence that a shard enforces, but its epoch has jumped ahead.
+        Ok(self.map().await?.epoch.0.max(seen).saturating_add(1))
+    }
+
+    /// Waits until the shards of a database enforce a fence that the cluster map has.
+    pub(crate) async fn await_fence(
+        &self,
+        name: &str,
+        id: DatabaseId,
+        fence: Fence,
+    ) -> Result<(), AdminError> {
         let (deadline, mut backoff) = (Instant::now() + ENFORCE_TIMEOUT, POLL_BACKOFF);
         loop {
-            match self.check_enforced(seen, token).await {
-                Ok(()) => return Ok(token),
+            match self.check_enforced(name, id, fence.token).await {
+                Ok(()) => return Ok(()),
                 Err(error) if error.is_refusal() => return Err(error),
                 Err(error) if Instant::now() >= deadline => {
                     return Err(AdminError::Unknown(format!(
-                        "the mode of the database \"{}\" is {mode} now, but is not in effect everywhere yet: {error}",
-                        seen.name
+                        "the mode of the database \"{name}\" is {} now, but is not in effect everywhere yet: {error}",
+                        fence.mode
                     )));
                 }
                 Err(_) => backoff.wait().await,
@@ -106,17 +120,16 @@ impl ClusterClient {
     }
 
     /// Checks that all slots are served under the fence with `token`. Only a refusal means that they never will be.
-    async fn check_enforced(&self, seen: &ClosedDatabase, token: u64) -> Result<(), AdminError> {
+    async fn check_enforced(&self, name: &str, id: DatabaseId, token: u64) -> Result<(), AdminError> {
         let map = self.map().await?;
-        let database = map.databases.get(&seen.id).filter(|database| !database.dropped);
-        let gone = || AdminError::NotFound(format!("there is no database \"{}\"", seen.name));
+        let database = map.databases.get(&id).filter(|database| !database.dropped);
+        let gone = || AdminError::NotFound(format!("there is no database \"{name}\""));
         let (database, shards) = database.map(|found| (found, found.slots.shards())).ok_or_else(gone)?;
-        let tokens =
-            join_all(shards.iter().map(|shard| self.enforced_token(&map, seen.id, database, *shard)));
+        let tokens = join_all(shards.iter().map(|shard| self.enforced_token(&map, id, database, *shard)));
         for (shard, enforced) in shards.iter().zip(tokens.await) {
             let reason = match enforced {
                 Ok(enforced) if enforced == token => continue,
-                Ok(enforced) if enforced > token => return Err(superseded(&seen.name)),
+                Ok(enforced) if enforced > token => return Err(superseded(name)),
                 Ok(_) => "it has not logged the mode".to_owned(),
                 Err(status) => status.message().to_owned(),
             };
@@ -152,5 +165,7 @@ impl ClusterClient {
 }
 
 fn superseded(name: &str) -> AdminError {
-    AdminError::Invalid(format!("another restore has taken over the database \"{name}\", or it was reopened"))
+    AdminError::Invalid(format!(
+        "another restore or migration has taken over the database \"{name}\", or it was reopened"
+    ))
 }

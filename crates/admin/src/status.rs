@@ -1,9 +1,11 @@
 //! The status of a cluster, gathered from its nodes. It needs no meta leader.
 
 mod backups;
+mod migrations;
 mod model;
 
 pub use backups::{BackupProblem, BackupStatus, DatabaseBackups, RunningBackup, ScheduleSummary};
+pub use migrations::MigrationSummary;
 pub use model::{
     BlockerSummary, CertificateExpiry, ClusterStatus, CrossSlotCount, NodeSummary, ReplicaHealth,
     ReplicaSummary, ShardConsistency, ShardHealth, ShardSummary,

@@ -110,7 +110,8 @@ impl Scratch {
 
     /// Restores a key that must be new to the engine, and reads it back.
     fn restore_key(&mut self, key: &[u8], payload: &[u8], expires_at: Option<u64>) -> Result<(), String> {
-        let time = expires_at.unwrap_or(0).to_string();
+        // The copy of a database that follows a Redis has expired keys too.
+        let time = expires_at.map_or(0, |at_ms| at_ms.max(TIME_MS + 1)).to_string();
         self.call(EngineCommand::Restore, &[key, time.as_bytes(), payload, b"ABSTTL"])?;
         let reply = self.call(EngineCommand::Dump, &[key])?;
         let dumped =

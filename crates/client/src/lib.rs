@@ -5,7 +5,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use meridian_resp::{ReplyScanner, Value, decode, write_command};
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::{
@@ -103,6 +103,26 @@ impl RespClient {
         self.read_reply().await.map_err(ClientError::OutcomeUnknown)
     }
 
+    /// Returns the next bytes as they are, for a replication stream. `None` if none arrive within `wait`.
+    ///
+    /// # Errors
+    /// [`ClientError::OutcomeUnknown`] if the connection has ended.
+    pub async fn read_raw(&mut self, wait: Duration) -> Result<Option<Bytes>, ClientError> {
+        if self.unread.is_empty() {
+            let Ok(filled) = tokio::time::timeout(wait, self.fill()).await else { return Ok(None) };
+            filled.map_err(ClientError::OutcomeUnknown)?;
+        }
+        Ok(Some(self.unread.split().freeze()))
+    }
+
+    async fn fill(&mut self) -> io::Result<()> {
+        self.unread.reserve(READ_BYTES);
+        if self.socket.read_buf(&mut self.unread).await? == 0 {
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it has closed the connection"));
+        }
+        Ok(())
+    }
+
     async fn write_all(&mut self, mut rest: &[u8]) -> io::Result<()> {
         while !rest.is_empty() {
             if within(self.idle_timeout, self.socket.write_buf(&mut rest)).await? == 0 {
@@ -128,10 +148,7 @@ impl RespClient {
             if self.unread.len() > REPLY_BYTES_MAX {
                 return Err(io::Error::other("a reply is longer than 16 GB"));
             }
-            self.unread.reserve(READ_BYTES);
-            if within(self.idle_timeout, self.socket.read_buf(&mut self.unread)).await? == 0 {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it has closed the connection"));
-            }
+            within(self.idle_timeout, self.fill()).await?;
         }
     }
 }

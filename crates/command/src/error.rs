@@ -9,6 +9,7 @@ mod counters;
 mod fields;
 #[macro_use]
 mod outcome;
+mod migration;
 mod scripting;
 mod streams;
 mod users;
@@ -670,7 +671,7 @@ impl ReplyError {
     pub const LOADING: ReplyError = ReplyError::new("LOADING Redis is loading the dataset in memory");
     /// The command's fencing token is not that of the database. The command was not applied, and never will be.
     pub const FENCED: ReplyError =
-        ReplyError::new("ERR another restore has taken over the database, or it was reopened");
+        ReplyError::new("ERR another restore or migration has taken over the database, or it was reopened");
 }
 
 /// Errors of sharding and replication. The error code tells clients whether to retry.

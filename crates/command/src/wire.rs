@@ -7,6 +7,7 @@
 mod call;
 pub mod deferred;
 mod fenced;
+mod follow;
 mod once;
 mod replies;
 
@@ -15,6 +16,7 @@ use std::fmt;
 use bytes::Bytes;
 pub use call::Call;
 pub use fenced::{HELD_WHILE_CLOSED, fenced, needs_token, unfenced};
+pub use follow::{FollowGroup, FollowHead, FollowPosition, FollowState, HISTORY_BYTES_MAX};
 pub use once::{Once, fingerprint};
 pub use replies::Replies;
 use smallvec::SmallVec;

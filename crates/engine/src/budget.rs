@@ -186,6 +186,14 @@ impl Meter {
         spent
     }
 
+    /// Charges the current command with the usage of its inner commands, which [`Meter::take`] has ended.
+    pub(crate) fn resume(&self, spent: Spent) {
+        self.earlier.set(self.earlier.get().saturating_sub(spent.work));
+        self.work.set(spent.work);
+        self.replied.set(spent.replied);
+        self.grown.set(spent.grown);
+    }
+
     /// Whether any command was rejected or aborted for exceeding its budget.
     pub(crate) fn has_refused(&self) -> bool {
         self.refused.get()

@@ -69,6 +69,10 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::HoldSlots => Write(migration::hold),
         C::SetFence => Write(crate::fence::set),
         C::ExecuteFenced => Write(crate::fence::not_unwrapped),
+        C::Follow => Write(crate::follow::follow),
+        C::FollowBegin => Write(crate::follow::begin),
+        C::FollowState => Read(crate::follow::state),
+        C::FlushSlots => Write(crate::follow::flush_slots),
 
         C::Eval => Write(scripting::run::eval),
         C::Evalsha => Write(scripting::run::evalsha),

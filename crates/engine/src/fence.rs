@@ -1,32 +1,48 @@
 //! Enforces a database's mode on this shard.
 //!
-//! While a database is closed, its data is accessible only to commands with the token of its fence. A fence replaces
-//! only one with a lower token, so it does not matter in which order the leader's commands and migrations bring them.
+//! While a database is loading, its data is accessible only to commands with the token of its fence. While it follows,
+//! only such commands change it. A fence replaces only one with a lower token, so it does not matter in which order the
+//! leader's commands and migrations bring them.
+
+mod restriction;
 
 use std::collections::BTreeMap;
 
 use meridian_command::{
-    Args, ReplyError, ReplyWriter,
-    wire::{self, Record as Call},
+    Access, Args, EngineCommand, ReplyError, ReplyWriter,
+    wire::{self, FollowState, Record as Call},
 };
-use meridian_topology::{DatabaseMode, Fence};
+use meridian_topology::{DatabaseMode, Fence, ServerVersion};
 
 use crate::{
     family::Outcome,
-    keyspace::{Database, Store, Writer},
+    keyspace::{Database, Store, StoreContext, Writer},
     snapshot::{CorruptSnapshot, Input, put_varint},
 };
 
-/// Encodes a fence as the argument of `SET-FENCE`: `mode u8 | token (LEB128)`.
+/// Set in the byte of the mode if a restriction follows the token.
+const RESTRICTED: u8 = 0x80;
+
+/// Encodes a fence as the argument of `SET-FENCE`: `mode u8 | token (LEB128)`, and for a restriction `is_valkey u8 |
+/// major u8 | minor u8 | has_json u8`.
 pub fn encode_fence(fence: Fence) -> Vec<u8> {
-    let mut out = vec![fence.mode as u8];
+    let mut out = vec![fence.mode as u8 | fence.restriction.map_or(0, |_| RESTRICTED)];
     put_varint(&mut out, fence.token);
+    if let Some(ServerVersion { is_valkey, version: [major, minor], has_json }) = fence.restriction {
+        out.extend([is_valkey.into(), major, minor, has_json.into()]);
+    }
     out
 }
 
 pub(crate) fn decode(input: &mut Input<'_>) -> Result<Fence, CorruptSnapshot> {
-    let mode = DatabaseMode::from_number(input.byte()?).ok_or(CorruptSnapshot::Malformed)?;
-    Ok(Fence { mode, token: input.varint()? })
+    let first = input.byte()?;
+    let mode = DatabaseMode::from_number(first & !RESTRICTED).ok_or(CorruptSnapshot::Malformed)?;
+    let mut fence = Fence::new(mode, input.varint()?);
+    if first & RESTRICTED != 0 {
+        let (is_valkey, version) = (input.byte()? != 0, [input.byte()?, input.byte()?]);
+        fence.restriction = Some(ServerVersion { is_valkey, version, has_json: input.byte()? != 0 });
+    }
+    Ok(fence)
 }
 
 /// `SET-FENCE fence`.
@@ -45,15 +61,73 @@ pub(crate) fn not_unwrapped(_: &mut Writer<'_>, _: Args<'_>, _: &mut ReplyWriter
 #[inline]
 pub(crate) fn refusal(fence: Fence, token: Option<u64>, call: &Call<'_>) -> Option<ReplyError> {
     match token {
-        None if fence.is_open() || !wire::needs_token(call.head.command) => None,
-        None => Some(ReplyError::LOADING),
-        Some(token) if token == fence.token && !fence.is_open() => None,
-        Some(_) => Some(ReplyError::FENCED),
+        None if fence.is_open() && fence.restriction.is_none() => None,
+        _ => checked_refusal(fence, token, call),
+    }
+}
+
+fn checked_refusal(fence: Fence, token: Option<u64>, call: &Call<'_>) -> Option<ReplyError> {
+    let command = call.head.command;
+    match (token, fence.mode) {
+        (None, _) if !wire::needs_token(command) => None,
+        (None, DatabaseMode::Loading) => Some(ReplyError::LOADING),
+        // A transaction is refused as a whole.
+        (None, _) => {
+            call.inner().find_map(|one| write_refusal(fence, one.head.command, one.args().as_slice()))
+        }
+        (Some(token), _) if token != fence.token => Some(ReplyError::FENCED),
+        (Some(_), DatabaseMode::Loading) => None,
+        (Some(_), DatabaseMode::Following)
+            if matches!(command, EngineCommand::Follow | EngineCommand::FollowBegin) =>
+        {
+            None
+        }
+        (Some(_), _) => Some(ReplyError::FENCED),
+    }
+}
+
+/// The error for a client's command, also in a script, if it is a write that the fence refuses.
+#[inline]
+pub(crate) fn write_refusal(fence: Fence, command: EngineCommand, args: &[&[u8]]) -> Option<ReplyError> {
+    match (fence.mode, fence.restriction) {
+        (DatabaseMode::Open, None) | (DatabaseMode::Loading, _) => None,
+        _ if command.spec().access != Access::Write => None,
+        (DatabaseMode::Following | DatabaseMode::ReadOnly, _) => Some(ReplyError::READ_ONLY),
+        (DatabaseMode::Open, Some(server)) => restriction::refusal(server, command, args),
+    }
+}
+
+/// The error for the blocked clients of a database that enters this mode.
+pub(crate) fn unblocking(mode: DatabaseMode) -> Option<ReplyError> {
+    match mode {
+        DatabaseMode::Open => None,
+        DatabaseMode::Loading => Some(ReplyError::LOADING),
+        DatabaseMode::Following | DatabaseMode::ReadOnly => Some(ReplyError::READ_ONLY),
+    }
+}
+
+impl Database {
+    /// Whether keys may be evicted. A database that is a copy of another server, or is being copied to one, keeps them.
+    pub(crate) fn may_evict(&self) -> bool {
+        matches!(self.fence.mode, DatabaseMode::Open | DatabaseMode::Loading)
+    }
+
+    /// Replaces the fence. Expiry is suspended, and the positions of sources are kept, only while the database follows.
+    pub(crate) fn set_fence(&mut self, shared: &mut StoreContext, fence: Fence) {
+        self.fence = fence;
+        let follows = fence.mode == DatabaseMode::Following;
+        for index in &mut shared.expiries {
+            if follows { index.suspend(self.id()) } else { index.resume(self.id()) }
+        }
+        if !follows {
+            self.sources.clear();
+        }
     }
 }
 
 impl Store {
-    /// Appends a count, then the id and fence of each database that has had one. Appends nothing if there are none.
+    /// Appends a count, then the id and fence of each database that has had one, with the states of its sources if it
+    /// follows. Appends nothing if there are none.
     pub(crate) fn encode_fences(databases: &BTreeMap<u32, Database>, out: &mut Vec<u8>) {
         let fenced: Vec<_> = databases.values().filter(|database| database.fence.token > 0).collect();
         if fenced.is_empty() {
@@ -63,6 +137,15 @@ impl Store {
         for database in fenced {
             put_varint(out, database.id().into());
             out.extend(encode_fence(database.fence));
+            if database.fence.mode == DatabaseMode::Following {
+                put_varint(out, database.sources.len() as u64);
+                for (source, state) in &database.sources {
+                    let state = state.encode();
+                    put_varint(out, (*source).into());
+                    put_varint(out, state.len() as u64);
+                    out.extend(state);
+                }
+            }
         }
     }
 
@@ -70,7 +153,15 @@ impl Store {
     pub(crate) fn decode_fences(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
         for _ in 0..input.varint()? {
             let id = u32::try_from(input.varint()?).map_err(|_| CorruptSnapshot::Malformed)?;
-            self.databases.entry(id).or_insert_with(|| Database::new(id)).fence = decode(input)?;
+            let database = self.databases.entry(id).or_insert_with(|| Database::new(id));
+            database.set_fence(&mut self.shared, decode(input)?);
+            if database.fence.mode == DatabaseMode::Following {
+                for _ in 0..input.varint()? {
+                    let source = u16::try_from(input.varint()?).map_err(|_| CorruptSnapshot::Malformed)?;
+                    let state = FollowState::decode(input.bytes()?).ok_or(CorruptSnapshot::Malformed)?;
+                    database.sources.insert(source, state);
+                }
+            }
         }
         Ok(())
     }

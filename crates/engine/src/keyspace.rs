@@ -28,6 +28,7 @@ use std::{
     },
 };
 
+use meridian_command::wire::FollowState;
 use meridian_script::LogLimit;
 use meridian_topology::{Fence, SLOT_COUNT, Slot, SlotRange, have_slot};
 
@@ -112,6 +113,8 @@ pub(crate) struct StoreContext {
     pub(crate) loading_at_ms: Option<u64>,
     /// The time of the change record that a [`Replay`](crate::Replay) applies. Never set on a replica.
     pub(crate) replayed_ms: Option<u64>,
+    /// The current command comes from the source of a live migration.
+    pub(crate) is_following: bool,
     /// The leader has declared memory full for the rest of the entry, so commands that need more are rejected.
     pub(crate) full: bool,
     /// The databases whose own memory limit is declared reached for the rest of the entry.
@@ -178,6 +181,7 @@ impl Store {
         let shared = StoreContext {
             loading_at_ms: None,
             replayed_ms: None,
+            is_following: false,
             placing: Placing::new(seed),
             expiries: ExpiryIndex::of_each_kind(),
             walks: Walks::default(),
@@ -268,7 +272,10 @@ pub(crate) struct Database {
     pub(crate) counts: Counts,
     /// Its migration state: which slots this shard serves.
     pub(crate) home: Home,
+    /// Changed only by [`Database::set_fence`].
     pub(crate) fence: Fence,
+    /// The state of each server that the database follows.
+    pub(crate) sources: BTreeMap<u16, FollowState>,
     pub(crate) storage: Storage,
 }
 
@@ -285,6 +292,7 @@ impl Database {
             counts: Counts::default(),
             home: Home::default(),
             fence: Fence::default(),
+            sources: BTreeMap::new(),
             storage: Storage::default(),
         }
     }

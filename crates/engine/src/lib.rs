@@ -17,6 +17,7 @@ pub mod entry;
 mod eviction;
 mod family;
 mod fence;
+mod follow;
 mod idempotency;
 mod key_watch;
 mod keyspace;
@@ -42,8 +43,8 @@ pub use archive::{
 };
 pub use budget::Allowance;
 pub use changes::{
-    ChangeArgs, ChangeBatch, ChangeRecord, CorruptChanges, DataChange, FeedError, KeyChange, RedisFeed,
-    Replay, ReplayBase, ReplayError, ReplayStep,
+    ChangeArgs, ChangeBatch, ChangeRecord, CorruptChanges, DataChange, FeedError, FeedMerger, FeedPosition,
+    FeedWait, KeyChange, RedisFeed, Replay, ReplayBase, ReplayError, ReplayStep,
 };
 pub use digest::{Digest, DigestPart, RUN_SLOTS};
 pub use effect::{Effect, EventClass, KeyAt};

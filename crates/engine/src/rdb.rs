@@ -91,6 +91,19 @@ pub struct PlainArray {
     pub elements: Vec<(u64, Vec<u8>)>,
 }
 
+/// A command that only the servers have which can hold the value of a payload; `None` if Redis 7.0 can.
+pub(crate) fn command_for(payload: &[u8]) -> Option<meridian_command::EngineCommand> {
+    use meridian_command::EngineCommand as C;
+    match *payload.first()? {
+        kind::HASH_METADATA_EARLY..=kind::HASH_LISTPACK_EX => Some(C::Hpexpireat),
+        kind::STREAM_LISTPACKS_4 => Some(C::Xcfgset),
+        kind::STREAM_LISTPACKS_5 => Some(C::Xnack),
+        kind::ARRAY => Some(C::Arset),
+        kind::MODULE_2 => Some(C::JsonSet),
+        _ => None,
+    }
+}
+
 /// The RDB type codes, which precede each value.
 mod kind {
     pub(super) const STRING: u8 = 0;

@@ -122,6 +122,7 @@ fn needs_connection(command: Command) -> bool {
                 | C::Sunsubscribe
                 | C::Monitor
                 | C::Sync
+                | C::Psync
                 | C::Hello
                 | C::Auth
                 | C::Select

@@ -13,7 +13,7 @@ use crate::{
     failure::Failure,
     health, import,
     key::{self, source::KeySource},
-    output,
+    migrate, output,
     security::{administrators, audit, cert, tls},
     server::{dev, run, start},
 };
@@ -55,6 +55,8 @@ enum Verb {
     Recover(recover::RecoverArguments),
     /// Create, schedule, verify and restore backups, in a directory or in S3
     Backup(backup::BackupArguments),
+    /// Move a live Redis or Valkey into a database with a short pause, and keep the way back
+    Migrate(migrate::MigrateArguments),
     /// Import data from a Redis or Valkey server, a cluster or a file, and verify the result
     Import(import::ImportArguments),
     /// Export a database to a Redis snapshot file (RDB) or to JSON Lines
@@ -133,6 +135,7 @@ pub(crate) fn run() -> Result<(), Failure> {
         Verb::Drill(arguments) => drill::run(&arguments),
         Verb::Recover(arguments) => recover::run(&arguments),
         Verb::Backup(arguments) => backup::run(&arguments),
+        Verb::Migrate(arguments) => migrate::run(&arguments),
         Verb::Import(arguments) => import::run(&arguments),
         Verb::Export(arguments) => export::run(&arguments),
         Verb::Admin(arguments) => administrators::run(&arguments),

@@ -362,6 +362,11 @@ settings! {
     #[arg(value_name = "SIZE")]
     archive_spool: ByteSize = ByteSize(2 << 30);
 
+    /// Memory for changes that Redis replicas have yet to read, at least 1MB. A replica that falls further behind needs
+    /// a full sync [default: 256MB]
+    #[arg(value_name = "SIZE")]
+    replication_backlog: ByteSize = ByteSize(256 << 20);
+
     /// Allow `meridian drill` to inject faults into this node. Any caller with access to `listen` can then do so
     /// [default: false]
     #[arg(value_name = "TRUE|FALSE", num_args = 0..=1, default_missing_value = "true")]
@@ -415,6 +420,7 @@ const ROLE_SETTINGS: [(ProcessRole, &[&str]); 2] = [
             "rebalance_after",
             "backup_key_file",
             "archive_spool",
+            "replication_backlog",
             "drills",
             "cluster_secret_optional",
         ],
@@ -575,6 +581,9 @@ impl Config {
         }
         if self.audit_log_size.0 < AUDIT_LOG_BYTES_MIN {
             return refuse("audit_log_size: must be at least 64KB");
+        }
+        if self.replication_backlog.0 < 1 << 20 {
+            return refuse("replication_backlog: must be at least 1MB");
         }
         if self.archive_spool.0 < 1 << 20 {
             return refuse("archive_spool: must be at least 1MB");

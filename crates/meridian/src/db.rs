@@ -13,7 +13,7 @@ use meridian_admin::{
     AlterOutcome, ClusterClient, NodeClient,
     spec::{DatabasePatch, DatabaseSpec, LimitsPatch, parse_eviction},
 };
-use meridian_topology::{AllowList, Database, DatabaseChange, ListedDatabase, ReadLevel};
+use meridian_topology::{AllowList, Database, DatabaseChange, DatabaseMode, ListedDatabase, ReadLevel};
 
 use crate::{
     cluster::target::{ClusterTarget, RPC_TIMEOUT, apply_change, note_unconfirmed},
@@ -22,8 +22,9 @@ use crate::{
     output, process,
 };
 
+pub(crate) use explain::write_latencies;
 use placement::PlacementFlags;
-pub(crate) use show::loading_note;
+pub(crate) use show::mode_notes;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DbArguments {
@@ -47,7 +48,7 @@ enum DbVerb {
     Drop(DropArguments),
     /// Put a database back in service without the keys of shards that have lost all replicas
     AcceptLoss(NameArguments),
-    /// Reopen a database that a restore has closed, with the data that it has now. A running restore fails
+    /// Reopen a database that a restore has closed or a migration has left read-only, with the data that it has now. A running restore fails
     Open(NameArguments),
     /// Move a database to another shard while it stays online
     Move(relocate::MoveArguments),
@@ -299,12 +300,15 @@ async fn accept_loss(seed: &NodeClient, arguments: &NameArguments) -> Result<(),
 }
 
 async fn open(seed: &NodeClient, arguments: &NameArguments) -> Result<(), Failure> {
-    let was_open = find(seed, &arguments.name).await?.database.fence.is_open();
+    let mode = find(seed, &arguments.name).await?.database.fence.mode;
     // Even if the map says open, an earlier attempt may have ended before all shards had opened.
     ClusterClient::from(seed.clone()).force_open_database(&arguments.name).await?;
-    output::print(match was_open {
-        true => "the database is open\n",
-        false => "opened. If its restore was incomplete, keys are missing\n",
+    output::print(match mode {
+        DatabaseMode::Open => "the database is open\n",
+        DatabaseMode::Loading => "opened. If its restore was incomplete, keys are missing\n",
+        DatabaseMode::Following | DatabaseMode::ReadOnly => {
+            "opened. It lacks the writes that its source has taken since the migration ended\n"
+        }
     })
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct ImportArguments {
 }
 
 #[derive(Debug, clap::Args)]
-struct TlsArguments {
+pub(crate) struct TlsArguments {
     /// CA certificates, or a server's self-signed certificate, to trust for rediss:// in addition to the system's CAs.
     /// Can be repeated
     #[arg(long, value_name = "FILE", alias = "cacert")]
@@ -53,6 +53,13 @@ struct TlsArguments {
     insecure: bool,
 }
 
+impl TlsArguments {
+    pub(crate) fn settings(&self) -> ImportTls {
+        let TlsArguments { ca, cert, key, insecure } = self;
+        ImportTls { ca: ca.clone(), cert: cert.clone(), key: key.clone(), insecure: *insecure }
+    }
+}
+
 pub(crate) fn run(arguments: &ImportArguments) -> Result<(), Failure> {
     let source = source(&arguments.from)?;
     let variable = std::env::var("REDIS_URL").ok().filter(|url| !url.trim().is_empty());
@@ -61,14 +68,13 @@ pub(crate) fn run(arguments: &ImportArguments) -> Result<(), Failure> {
         (None, Some(to)) => ("REDIS_URL", to.as_str()),
         (None, None) => ("the default of --to", DEFAULT_TARGET),
     };
-    let TlsArguments { ca, cert, key, insecure } = &arguments.tls;
     let options = ImportOptions {
         source,
         target: parse_url(origin, to)?,
         meridian_only: arguments.to.is_none(),
         replace: arguments.replace,
         source_db: arguments.source_db,
-        tls: ImportTls { ca: ca.clone(), cert: cert.clone(), key: key.clone(), insecure: *insecure },
+        tls: arguments.tls.settings(),
     };
     let progress = Arc::new(ProgressDisplay::new());
     let import = Import::prepare(options, reporter(&progress)).map_err(|error| match error {

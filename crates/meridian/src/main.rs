@@ -21,6 +21,7 @@ mod failure;
 mod health;
 mod import;
 mod key;
+mod migrate;
 mod output;
 mod process;
 mod progress;

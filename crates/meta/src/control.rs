@@ -80,9 +80,10 @@ pub enum ControlError {
 fn needed_format(kind: &Kind) -> Format {
     match kind {
         Kind::ChangeAdministrators(_) | Kind::SetEndpoints(_) => Format::ACCESS,
+        Kind::RecordDatabase(_) => Format::FEEDS,
         Kind::ChangeBackups(_) => Format::BACKUPS,
         Kind::AlterDatabase(_) | Kind::AbandonShards(_) | Kind::AcceptLoss(_) => Format::CONVERGENCE,
-        Kind::SetFence(_) => Format::MODES,
+        Kind::SetFence(_) | Kind::ChangeLiveMigration(_) => Format::MODES,
         Kind::SetPlacement(_) | Kind::SetDatabaseReads(_) => Format::REGIONS,
         Kind::CreateDatabase(create) if create.placement.is_some() || create.spread > 0 => Format::REGIONS,
         _ => DATABASES,

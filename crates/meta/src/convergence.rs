@@ -2,6 +2,7 @@
 //! the desired state or in blockers, and the remedy of a blocker removes it.
 
 mod backups;
+mod live;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,6 +47,8 @@ enum ClusterEvent {
     Refuse(bool),
     /// Sets the endpoint of a region to this port, or removes it.
     Endpoint(usize, Option<u16>),
+    /// Records a database for some seconds.
+    Record(usize, u32),
     Backup(backups::BackupEvent),
     /// Closes or opens a database. The change is based on its current fence, or on the one before.
     Fence {
@@ -53,6 +56,8 @@ enum ClusterEvent {
         closes: bool,
         is_stale: bool,
     },
+    /// Begins the live migration of a database, or tries to take it to a step.
+    Live(usize, meridian_topology::LiveStep),
     /// Takes one of the steps that are due.
     Step(usize),
 }
@@ -93,6 +98,8 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
         1 => any::<bool>().prop_map(ClusterEvent::Refuse),
         1 => (0_usize..3, any::<Option<u16>>()).prop_map(|(region, port)| ClusterEvent::Endpoint(region, port)),
         2 => (0_usize..3, any::<bool>(), any::<bool>()).prop_map(|(name, closes, is_stale)| ClusterEvent::Fence { name, closes, is_stale }),
+        2 => (0_usize..3, 1_u32..1000).prop_map(|(name, seconds)| ClusterEvent::Record(name, seconds)),
+        4 => (0_usize..3, live::step()).prop_map(|(name, step)| ClusterEvent::Live(name, step)),
         8 => backups::event().prop_map(ClusterEvent::Backup),
         24 => (0_usize..50).prop_map(ClusterEvent::Step),
     ]
@@ -147,6 +154,7 @@ impl ClusterModel {
         let applied =
             self.state.apply(meta::Command { kind: Some(kind), time_ms: self.time_ms, ..Default::default() });
         assert!(applied.is_ok() || self.state == before, "a refused command has changed the state");
+        live::check(self.map());
         applied.is_ok()
     }
 
@@ -326,6 +334,15 @@ impl ClusterModel {
         }
     }
 
+    fn record_database(&mut self, name: &str, seconds: u32) {
+        let Some((id, database)) = self.map().database_named(name) else { return };
+        let before = database.recording;
+        assert!(self.apply(Kind::RecordDatabase(meta::RecordDatabase { database: id.0, seconds })));
+        let after = self.map().databases[&id].recording.unwrap();
+        assert_eq!(after.id, before.map_or(self.map().epoch.0, |before| before.id));
+        assert!(before.is_none_or(|before| before.until_ms <= after.until_ms));
+    }
+
     fn happen(&mut self, event: ClusterEvent) {
         let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
         let node = |index: usize| nodes[index % nodes.len()];
@@ -368,14 +385,15 @@ impl ClusterModel {
             }
             ClusterEvent::Fence { name, closes, is_stale } => {
                 let Some((id, database)) = self.map().database_named(NAMES[name]) else { return };
-                let current = database.fence.token;
+                let (current, is_refused) = (database.fence.token, is_stale || database.live.is_some());
                 let mode = if closes { DatabaseMode::Loading } else { DatabaseMode::Open };
-                let (seen, fence) =
-                    (current.wrapping_sub(is_stale.into()), Fence { mode, token: current + 1 });
+                let (seen, fence) = (current.wrapping_sub(is_stale.into()), Fence::new(mode, current + 1));
                 let change = meta::SetFence { database: id.0, seen, fence: Some(fence.into()) };
-                assert_eq!(self.apply(Kind::SetFence(change)), !is_stale);
-                self.fences.extend((!is_stale).then_some((NAMES[name], fence)));
+                assert_eq!(self.apply(Kind::SetFence(change)), !is_refused);
+                self.fences.extend((!is_refused).then_some((NAMES[name], fence)));
             }
+            ClusterEvent::Record(name, seconds) => self.record_database(NAMES[name], seconds),
+            ClusterEvent::Live(name, step) => self.take_live_step(NAMES[name], step),
             ClusterEvent::Join(region) => self.join(REGIONS[region]),
             ClusterEvent::Mark(index, state) => {
                 self.apply(Kind::SetNodeState(meta::SetNodeState {
@@ -558,6 +576,7 @@ proptest! {
         let mut world = ClusterModel::new(&regions);
         events.into_iter().for_each(|event| world.happen(event));
         world.check_backups();
+        world.end_live_migrations();
         for _ in 0..40 {
             world.settle();
             world.check();

@@ -283,6 +283,10 @@ impl PlanDriver<'_> {
                 );
                 continue;
             };
+            if view.map.databases.get(&id).is_some_and(|database| database.live.is_some()) {
+                tracing::warn!(%shard, database = %id, ?excess, "a shard stays overloaded until the migration of this database from a Redis is finished");
+                continue;
+            }
             tracing::info!(%shard, database = %id, ?excess, "a shard is overloaded: one of its databases gets a shard of its own");
             let add = AddShard { database: id.0, founders: Vec::new(), leaves: shard.0 };
             match self.shared.propose(Kind::AddShard(add)).await {

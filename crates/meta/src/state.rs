@@ -217,12 +217,19 @@ impl MetaState {
                 self.map.backups.change(change.try_into().map_err(invalid)?, command.time_ms)?;
                 None
             }
+            Kind::ChangeLiveMigration(change) => {
+                self.change_live_migration(change, command.time_ms)?;
+                None
+            }
             kind => {
                 self.change_map(kind, time_ms)?;
                 None
             }
         };
         self.time_ms = time_ms;
+        // A recovery may take back log entries, so that the position of a feed would name other ones.
+        let ended_ms = if self.declares_loss(&before) { u64::MAX } else { time_ms };
+        self.map.end_recordings(ended_ms);
         let changed = self.map != before;
         if changed {
             self.reconcile(&before);
@@ -243,7 +250,8 @@ impl MetaState {
             | Kind::AddNode(_)
             | Kind::AnnounceNode(_)
             | Kind::AdoptMap(_)
-            | Kind::ChangeBackups(_) => {}
+            | Kind::ChangeBackups(_)
+            | Kind::ChangeLiveMigration(_) => {}
             Kind::PlaceReplicas(command) => self.place_replicas(&command)?,
             Kind::RecordGroups(command) => self.record_groups(&command)?,
             Kind::ChangeUsers(command) => {
@@ -273,6 +281,9 @@ impl MetaState {
                 self.remove_shards(command.shards.into_iter().map(ShardId).collect())
             }
             Kind::GiveUpMove(command) => self.give_up(DatabaseId(command.database))?,
+            Kind::RecordDatabase(command) => {
+                self.map.record(DatabaseId(command.database), command.seconds, time_ms)?;
+            }
             Kind::FoundShards(command) => self.found_shards(&command)?,
             Kind::AlterDatabase(command) => self.alter_database(command)?,
             Kind::AbandonShards(command) => self.abandon_shards(&command)?,

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod admin;
+mod changes;
 pub(crate) mod cluster_id;
 pub mod exec;
 pub(crate) mod export;

@@ -30,7 +30,7 @@ pub use health::status::NodeObserver;
 pub use member::{BackupProbe, BackupRunner, ClientListeners, Member, SpoolUsage};
 pub use meridian_storage::{Keyring, Latency};
 pub use node::{InitError, LogLimits, Node, NodeOptions, REBALANCE_AFTER, REPLACE_AFTER, StartError};
-pub use shard::{Shard, Shards, WriteStage};
+pub use shard::{Shard, Shards, WriteStage, backlog::NodeBacklogs};
 
 /// The version of the program.
 const VERSION: &str = env!("CARGO_PKG_VERSION");

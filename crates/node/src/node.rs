@@ -122,7 +122,7 @@ pub const REPLACE_AFTER: Duration = Duration::from_secs(300);
 /// The default of [`NodeOptions::rebalance_after`].
 pub const REBALANCE_AFTER: Duration = Duration::from_secs(300);
 
-/// The size limits of a node's write-ahead log and spool.
+/// The size limits of a node's write-ahead log, spool and backlogs.
 #[derive(Clone, Copy, Debug)]
 pub struct LogLimits {
     /// Size of a segment file, once the log has grown.
@@ -133,6 +133,8 @@ pub struct LogLimits {
     pub snapshot_log_bytes: u64,
     /// Bytes of changes that may wait on disk for the archive, for all replicas together.
     pub spool_bytes: u64,
+    /// Bytes of changes that are kept in memory for feeds, for all replicas together.
+    pub backlog_bytes: u64,
 }
 
 impl Default for LogLimits {
@@ -143,6 +145,7 @@ impl Default for LogLimits {
             cache_bytes: log.cache_bytes,
             snapshot_log_bytes: SNAPSHOT_LOG_BYTES,
             spool_bytes: 2 << 30,
+            backlog_bytes: 256 << 20,
         }
     }
 }

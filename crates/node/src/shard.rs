@@ -6,6 +6,7 @@
 //! order in which a proxy sent them. Long reads run on a thread of their own.
 
 pub(crate) mod archive;
+pub(crate) mod backlog;
 mod blocked_clients;
 mod clock;
 pub(crate) mod consistency;
@@ -410,9 +411,15 @@ pub struct Shards {
     cross_slot: Arc<CrossSlotWarnings>,
     served: Arc<ServedUsage>,
     hot_keys: Arc<HotKeys>,
+    backlogs: Arc<backlog::NodeBacklogs>,
 }
 
 impl Shards {
+    /// No replicas yet. Together they will keep at most `backlog_bytes` of changes for feeds.
+    pub(crate) fn new(backlog_bytes: u64) -> Shards {
+        Shards { backlogs: Arc::new(backlog::NodeBacklogs::new(backlog_bytes)), ..Shards::default() }
+    }
+
     /// The memory used by the data of all replicas.
     pub fn memory(&self) -> &Arc<NodeMemory> {
         &self.memory
@@ -426,6 +433,11 @@ impl Shards {
     /// The cluster time, which the shards' clocks follow.
     pub fn clock(&self) -> &Arc<NodeClock> {
         &self.clock
+    }
+
+    /// The changes that the replicas keep for feeds.
+    pub fn backlogs(&self) -> &Arc<backlog::NodeBacklogs> {
+        &self.backlogs
     }
 
     /// This node's hot key counters.

@@ -8,6 +8,7 @@ mod backups;
 mod cluster_map;
 mod database;
 mod endpoint;
+mod live_migration;
 mod manage;
 mod node;
 mod placement;

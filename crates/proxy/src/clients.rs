@@ -58,6 +58,8 @@ bitflags! {
         const PROVEN = 1 << 14;
         /// The client has subscribed to maintenance notifications at a cluster listener, not at its replica listener.
         const MAINT_NOTIFICATIONS = 1 << 15;
+        /// The client is a Redis replica.
+        const REPLICA = 1 << 16;
     }
 }
 

@@ -25,6 +25,7 @@ mod script;
 mod sentinel;
 mod slot_stats;
 mod slow_log;
+mod sync;
 mod time;
 mod tracking;
 mod transactions;
@@ -39,7 +40,7 @@ use meridian_router::pubsub::ChannelSpace;
 
 use crate::{DatabaseState, connection::Output, session::Session};
 pub(crate) use info::ProcessStats;
-pub(crate) use saving::SyncOptions;
+pub(crate) use sync::SyncOptions;
 
 pub(crate) use pubsub::unsubscribe_moved;
 
@@ -202,8 +203,9 @@ fn answer(
         C::Save => return saving::save(context),
         C::Bgsave => saving::save_in_background(context, args, reply)?,
         C::Lastsave => saving::last_save(context, reply)?,
-        C::Replconf => saving::configure(context, args, reply)?,
-        C::Sync => return saving::sync(context),
+        C::Replconf => sync::configure(context, args, reply)?,
+        C::Sync => return sync::sync(context),
+        C::Psync => return sync::psync(context, args),
         C::Bgrewriteaof => administration::rewrite_log(reply)?,
         C::Replicaof | C::Slaveof => administration::replica_of(command, args, reply)?,
         C::Shutdown
@@ -211,7 +213,6 @@ fn answer(
         | C::ModuleLoad
         | C::ModuleLoadex
         | C::ModuleUnload
-        | C::Psync
         | C::Migrate
         | C::RestoreAsking
         | C::ClusterAddslots

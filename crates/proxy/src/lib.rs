@@ -17,6 +17,7 @@ mod follower_read;
 mod idempotency;
 mod listener;
 mod pubsub;
+mod replicas;
 mod saving;
 mod script_sync;
 mod server;

@@ -19,6 +19,7 @@ use crate::{
     idempotency::ScopedIdempotencyKey,
     listener::{Listener, ListenerKind},
     pubsub::ClientSubscriptions,
+    replicas::ReplicaSession,
     stats::{held_keys::HeldKeysGuard, monitor::MonitorGuard},
     tracking::{self, InFlightGuard, TrackedClient},
     transaction::{Transaction, WatchedKey},
@@ -67,6 +68,8 @@ pub(crate) struct Session {
     reads: SessionReads,
     /// The options set with REPLCONF.
     sync_options: SyncOptions,
+    /// Set by PSYNC, for the rest of the connection.
+    replica: Option<ReplicaSession>,
     /// The listener that accepted the connection.
     listener: Arc<Listener>,
     maintenance: MaintenanceSubscription,
@@ -117,6 +120,7 @@ impl Session {
             key: None,
             reads: SessionReads::default(),
             sync_options: SyncOptions::default(),
+            replica: None,
             listener: Arc::default(),
             maintenance: MaintenanceSubscription::Off,
         }
@@ -157,6 +161,18 @@ impl Session {
     /// Whether the client has set an idempotency key for its next command.
     pub(crate) fn has_key(&self) -> bool {
         self.key.is_some()
+    }
+
+    /// Makes the connection the link of a Redis replica.
+    pub(crate) fn become_replica(&mut self, link: ReplicaSession) {
+        self.client().set(ClientFlags::REPLICA, true);
+        self.replica = Some(link);
+    }
+
+    /// The link, if the client is a Redis replica.
+    #[inline]
+    pub(crate) fn replica(&self) -> Option<&ReplicaSession> {
+        self.replica.as_ref()
     }
 
     /// The options that the client has set with REPLCONF.

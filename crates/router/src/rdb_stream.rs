@@ -46,6 +46,11 @@ impl RdbStream {
         &self.copy.positions
     }
 
+    /// The lowest RDB version that can hold the keys; 0 if no shard has reported one.
+    pub fn rdb_version(&self) -> u32 {
+        self.copy.rdb_version
+    }
+
     /// Omits the keys, so that the snapshot contains only function libraries.
     pub fn omit_keys(&mut self) {
         self.without_keys = true;

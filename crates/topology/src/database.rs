@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AllowList, ClusterMap, DatabaseId, Fence, Format, Placement, PlacementError, ReadLevel, ShardId, SlotMap,
-    SlotMigration, User,
+    AllowList, ClusterMap, DatabaseId, Fence, Format, LiveMigration, LiveMigrationError, Placement,
+    PlacementError, ReadLevel, ShardId, SlotMap, SlotMigration, User,
 };
 
 /// The first format that supports databases other than the default one.
@@ -30,6 +30,8 @@ pub struct Database {
     /// For each shard, the slot version at which it last gained or lost slots. A missing entry means the current
     /// version.
     pub changed: BTreeMap<ShardId, u64>,
+    /// Set while the replicas keep the database's changes for feeds. Since format 5.
+    pub recording: Option<crate::Recording>,
     /// The migration in progress, if any.
     pub moving: Option<SlotMigration>,
     /// A new shard that is being set up exclusively for this database. All or some slots migrate there once it has all
@@ -48,6 +50,8 @@ pub struct Database {
     pub reopened: BTreeMap<ShardId, u64>,
     /// The mode that its shards should enforce. Since format 5.
     pub fence: Fence,
+    /// Its migration from a Redis, from the start until it is finished. Since format 5.
+    pub live: Option<Box<LiveMigration>>,
 }
 
 impl Database {
@@ -70,6 +74,7 @@ impl Database {
             dropped: false,
             version: 1,
             changed: BTreeMap::new(),
+            recording: None,
             moving: None,
             next: None,
             placement: Placement::default(),
@@ -78,6 +83,7 @@ impl Database {
             refusal: None,
             reopened: BTreeMap::new(),
             fence: Fence::default(),
+            live: None,
         }
     }
 }
@@ -146,6 +152,9 @@ pub enum ChangeDatabaseError {
     /// The placement is not possible.
     #[error(transparent)]
     Placement(#[from] PlacementError),
+    /// The change of a live migration is invalid, or a live migration prevents the change.
+    #[error(transparent)]
+    Live(#[from] LiveMigrationError),
 }
 
 impl ClusterMap {
@@ -193,6 +202,7 @@ impl ClusterMap {
             database.dropped = true;
             database.users.clear();
             database.next = None;
+            database.live = None;
             // Abort any migration: the data is freed on the shard that has it now.
             database.moving.iter_mut().for_each(|in_flight| in_flight.given_up = true);
         });

@@ -12,11 +12,13 @@ mod endpoint;
 mod fence;
 mod format;
 mod id;
+mod live_migration;
 mod manage;
 mod map;
 mod migration;
 mod placement;
 mod reads;
+mod recording;
 mod runs;
 mod slot;
 mod slot_map;
@@ -31,14 +33,18 @@ pub use backups::{
 pub use copy_on_write::CopyOnWrite;
 pub use database::{ChangeDatabaseError, DATABASES, Database, Limits};
 pub use endpoint::{Endpoint, EndpointError, EndpointProtocol, RegionEndpoints, UrlHost};
-pub use fence::{DatabaseMode, Fence};
+pub use fence::{DatabaseMode, Fence, ServerVersion};
 pub use format::{Format, WrittenFormat};
 pub use id::{ClusterId, DatabaseId, Epoch, NodeId, ParseClusterIdError, Region, ShardId, Zone};
+pub use live_migration::{
+    LiveChange, LiveMethod, LiveMigration, LiveMigrationError, LiveProgress, LiveRunner, LiveStep, LiveStream,
+};
 pub use manage::{DatabaseChange, ListedDatabase, Traffic};
 pub use map::{ClusterMap, NodeInfo, NodeState, ReplicaRole, ShardInfo};
 pub use migration::{MigrationError, SlotMigration, SlotOwner, all_slots};
 pub use placement::{Placement, PlacementError, Survive};
 pub use reads::{ParseReadLevelError, READ_LEVELS, ReadLevel};
+pub use recording::Recording;
 pub use runs::{SlotRuns, are_all_slots, are_valid_ranges, have_slot, other_slots, slot_count};
 pub use slot::{SLOT_COUNT, Slot, hash_tag, slot_of};
 pub use slot_map::{SlotMap, SlotRange};

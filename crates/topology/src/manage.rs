@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AdministratorChange, BackupChange, Database, DatabaseId, Fence, Format, Limits, Placement, ReadLevel,
-    Region, RegionEndpoints, UserChange,
+    AdministratorChange, BackupChange, Database, DatabaseId, Fence, Format, Limits, LiveChange, Placement,
+    ReadLevel, Region, RegionEndpoints, UserChange,
 };
 
 /// A change that the meta group applies or rejects atomically.
@@ -75,10 +75,26 @@ pub enum DatabaseChange {
         /// The new fence, with a higher token.
         fence: Fence,
     },
+    /// Changes the live migration of a database, unless that has changed since it was read.
+    Live {
+        /// The database.
+        database: DatabaseId,
+        /// The revision of the migration that the change is based on; 0 if there is none.
+        seen: u64,
+        /// The change.
+        change: LiveChange,
+    },
     /// Drops a database permanently.
     Drop {
         /// The name of the database.
         name: String,
+    },
+    /// Begins or extends the [recording](crate::Recording) of a database.
+    Record {
+        /// The database.
+        database: DatabaseId,
+        /// The recording lasts at least this long from now.
+        seconds: u32,
     },
     /// Creates, changes and removes users.
     Users {
@@ -122,9 +138,11 @@ impl DatabaseChange {
             | DatabaseChange::Endpoints { .. } => true,
             DatabaseChange::SetPlacement { .. }
             | DatabaseChange::SetReads { .. }
+            | DatabaseChange::Record { .. }
             | DatabaseChange::Alter { .. }
             | DatabaseChange::AcceptLoss { .. }
             | DatabaseChange::SetFence { .. }
+            | DatabaseChange::Live { .. }
             | DatabaseChange::Drop { .. } => false,
         }
     }

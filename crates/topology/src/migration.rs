@@ -15,7 +15,8 @@
 //! cancelled migration, which may have closed its slots already, and the replacement of an abandoned shard.
 
 use crate::{
-    ClusterMap, Database, DatabaseId, SLOT_COUNT, ShardId, Slot, SlotRange, are_all_slots, are_valid_ranges,
+    ClusterMap, Database, DatabaseId, LiveMigrationError, SLOT_COUNT, ShardId, Slot, SlotRange,
+    are_all_slots, are_valid_ranges,
 };
 
 /// The shard that serves a database, and the slot version since which it does.
@@ -73,6 +74,9 @@ pub enum MigrationError {
     /// The slot ranges are invalid or do not belong to a single shard.
     #[error("the slots to migrate of the database \"{0}\" must be disjoint ranges on a single shard")]
     InvalidRanges(String),
+    /// A live migration keeps its positions in the database's shards.
+    #[error(transparent)]
+    Live(#[from] LiveMigrationError),
 }
 
 impl Database {
@@ -157,6 +161,7 @@ impl ClusterMap {
         }
         let known = self.databases.get_mut(&id).filter(|database| !database.dropped);
         let database = known.ok_or(MigrationError::Unknown(id))?;
+        database.check_no_live_migration()?;
         let name = || database.name.clone();
         if let Some(in_flight) = &database.moving {
             return Err(MigrationError::Moving(name(), in_flight.to));

@@ -3,18 +3,19 @@
 //! The source is read twice: once to write its keys, and once to compare each with the target. Success follows from that
 //! comparison, not from the replies to the writes.
 
-mod compare;
-mod connection;
-mod guard;
+pub(crate) mod compare;
+pub(crate) mod connection;
+pub(crate) mod guard;
 mod pieces;
 mod read_back;
-mod request;
-mod scan;
-mod server;
+pub(crate) mod request;
+pub(crate) mod scan;
+pub(crate) mod server;
 mod source;
 mod tls;
-mod url;
-mod write;
+pub(crate) mod url;
+pub(crate) mod values;
+pub(crate) mod write;
 
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ use crate::{DumpedKey, Inventory, Omissions, TransferError, TransferEvent, Trans
 pub use compare::normalized;
 use compare::{KeyDifference, TargetClock};
 use guard::SourceState;
+pub use pieces::commands as building_commands;
 use request::RoutedRequest;
 use server::ServerClient;
 pub use source::ImportSource;

@@ -2,12 +2,13 @@
 //!
 //! [`Import`] copies a file or a running server to a server and compares every key afterwards. [`ExportOutput`] writes a
 //! database as an RDB file or as JSON Lines. [`VerifiedSnapshot`] reads these formats and append-only files, from disk or from
-//! memory. Nothing here prints: progress and notes go to a [`TransferReporter`].
+//! memory. [`Follower`] applies the replication stream of a Redis. Nothing here prints: progress and notes go to a [`TransferReporter`].
 
 mod bare_engine;
 mod error;
 mod export;
 mod file;
+mod follow;
 mod import;
 mod omissions;
 mod staging;
@@ -22,11 +23,28 @@ pub use file::{
     aof::{ReplaySetting, parse_aof_manifest},
     snapshot::{Inventory, VerifiedSnapshot},
 };
+pub use follow::{FollowError, FollowPosition, FollowTarget, Follower, count_keys, followed_position};
+pub use import::building_commands;
 pub use import::{
     Import, ImportCounts, ImportOptions, ImportReport, ImportSource, ImportTls, RedisUrl, normalized,
 };
 pub use omissions::Omissions;
 pub use staging::name_in_slot;
+
+/// The client for running servers, which live migration shares with import.
+pub mod server {
+    pub use crate::import::{
+        compare::is_same_value,
+        connection::{ServerConnection, ServerLogin},
+        guard::check_slots_at_rest,
+        request::{KeyServer, RoutedRequest, TimedReply, Words},
+        scan::{Fetched, KeyCount, contents, each_page, key_counts, libraries},
+        server::{MastersBySlots, ServerClient, bytes_of, field_of, info_field},
+        url::ServerAddress,
+        values::ValueReader,
+        write::replace_keys,
+    };
+}
 
 /// The progress of an import or export. Counts are keys.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,6 +14,7 @@ mod expiry;
 mod faults;
 pub(crate) mod http;
 mod memory;
+mod migration;
 mod one_shard;
 mod open_loop;
 mod regions;
@@ -78,6 +79,8 @@ enum Part {
     Backup,
     /// Pipelined SET with a continuous archive against without.
     Archive,
+    /// Following a redis-server, and the pauses of cutover and rollback.
+    Migration,
 }
 
 /// What `cargo xtask bench` takes.
@@ -230,6 +233,10 @@ fn measure_parts(
     if wanted(Part::Archive) {
         table.forwarded("none");
         archive::measure(binary, effort, table)?;
+    }
+    if wanted(Part::Migration) {
+        table.forwarded("none");
+        migration::measure(binary, effort, table)?;
     }
     if wanted(Part::Backup) {
         table.forwarded("none");

@@ -8,14 +8,18 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{DatabasePatch, DatabaseSpec, LimitsPatch, PlacementPatch, eviction_name};
-use crate::AdminError;
+use crate::{AdminError, status::MigrationSummary};
 
 /// A database with its settings and its usage.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct DatabaseDescription {
     name: String,
-    /// `open`, or `loading` while a restore has closed the database to its clients.
+    /// `open`; `loading` while a restore has closed the database to its clients; `following` while it is a copy of a
+    /// Redis that is being migrated; or `read-only`.
     mode: String,
+    /// Present only during a migration from a Redis.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    migration: Option<MigrationSummary>,
     limits: LimitsPatch,
     reads: String,
     placement: PlacementPatch,
@@ -67,6 +71,7 @@ impl DatabaseDescription {
         DatabaseDescription {
             name: database.name.clone(),
             mode: database.fence.mode.to_string(),
+            migration: MigrationSummary::of(database, meridian_rt::clock::wall_ms()),
             limits: LimitsPatch {
                 memory_bytes: Some(limits.memory_bytes),
                 eviction: Some(eviction_name(limits).to_owned()),

@@ -37,6 +37,10 @@ pub struct ClusterStatus {
     pub breakable: Vec<u64>,
     /// The databases that a restore has closed to their clients.
     pub loading: Vec<String>,
+    /// The databases that are read-only because their migration has ended without a cutover, or after a rollback.
+    pub read_only: Vec<String>,
+    /// The migrations from a Redis.
+    pub migrations: Vec<super::MigrationSummary>,
     /// The scheduled backups.
     pub backups: BackupStatus,
 }
@@ -286,7 +290,11 @@ impl ClusterStatus {
         let review = leader.and_then(|leader| statuses.get(&NodeId(leader))?.as_ref()?.review.as_ref());
         let blockers = review.map(|review| review.blockers.iter().map(BlockerSummary::from).collect());
         let live = map.databases.values().filter(|database| !database.dropped);
-        let loading = live.filter(|database| database.fence.mode == DatabaseMode::Loading);
+        let in_mode = |mode| {
+            let found =
+                live.clone().filter(|database| database.fence.mode == mode && database.live.is_none());
+            found.map(|database| database.name.clone()).collect()
+        };
         ClusterStatus {
             cluster,
             epoch,
@@ -297,7 +305,9 @@ impl ClusterStatus {
             crossslot,
             open_processes,
             breakable: Vec::new(),
-            loading: loading.map(|database| database.name.clone()).collect(),
+            loading: in_mode(DatabaseMode::Loading),
+            read_only: in_mode(DatabaseMode::ReadOnly),
+            migrations: super::MigrationSummary::all(map, clock::wall_ms()),
             backups: BackupStatus::new(map, review, clock::wall_ms()),
         }
     }

@@ -1,8 +1,9 @@
 //! The checks before a restore. They cover all databases, and write nothing.
 
-use meridian_topology::{DEFAULT_USER, DatabaseId, Format};
+use meridian_topology::{DEFAULT_USER, DatabaseId, DatabaseMode, Format};
+use meridian_transfer::count_keys;
 
-use super::{Restore, write::count_keys};
+use super::Restore;
 use crate::{BackupError, SavedDatabase, restore_test::test_restore, verify};
 
 /// The treatment of the keys that a database has before its restore.
@@ -163,6 +164,12 @@ impl Restore<'_> {
             let checked = map.check_new_database(name, std::iter::empty());
             return checked.map(|()| true).map_err(|error| BackupError::Invalid(error.to_string()));
         };
+        database.check_no_live_migration().map_err(|error| BackupError::Invalid(error.to_string()))?;
+        if database.fence.mode == DatabaseMode::ReadOnly && existing != ExistingKeys::Rewind {
+            return Err(BackupError::Invalid(format!(
+                "the database \"{name}\" is read-only: run `meridian db open {name}` first"
+            )));
+        }
         if !database.fence.is_open() {
             return match existing {
                 ExistingKeys::Rewind => Ok(false),
@@ -177,7 +184,9 @@ impl Restore<'_> {
             }
             return Ok(false);
         }
-        let keys = count_keys(&self.cluster.router, id).await?;
+        let keys = count_keys(&self.cluster.router, id)
+            .await
+            .map_err(|error| BackupError::Shard(error.to_string()))?;
         if keys > 0 && !may_have_keys {
             return Err(BackupError::NotEmpty { database: name.to_owned(), keys });
         }

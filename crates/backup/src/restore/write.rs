@@ -327,30 +327,6 @@ impl<'r> KeyWriter<'r> {
     }
 }
 
-/// The current number of keys in a database, over all of its database indexes.
-///
-/// # Errors
-/// If a shard is unavailable.
-pub(super) async fn count_keys(router: &Router, database: DatabaseId) -> Result<u64, BackupError> {
-    let mut call = ShardCall::new(database);
-    for db_index in 0..DB_INDEX_COUNT {
-        call.push(head(EngineCommand::Dbsize, db_index), std::iter::empty());
-    }
-    let (table, mut keys) = (router.table(), 0);
-    for link in table.owners(database) {
-        let replies =
-            router.execute(table.link(link), call.clone()).await.map_err(|error| unavailable(&error))?;
-        for reply in replies.iter() {
-            let count = reply
-                .strip_prefix(b":")
-                .and_then(|line| std::str::from_utf8(line).ok()?.trim().parse::<u64>().ok());
-            keys +=
-                count.ok_or_else(|| BackupError::Shard("a shard did not report its key count".to_owned()))?;
-        }
-    }
-    Ok(keys)
-}
-
 /// Retries a batch until its shard replies. Returns the numbers of keys that were written, and that existed.
 async fn write_batch(router: &Router, batch: KeyBatch) -> Result<(u64, u64), BackupError> {
     let mut retry = ShardRetry::new();

@@ -12,9 +12,11 @@ const SAVED: &str = "Writes a point-in-time snapshot of all shards to `dump.rdb`
      of the node that the caller is connected to. Durability does not depend on this file: every write is \
      on disk before its reply. Only for users of the database `default`. Refused by a process with an encrypted \
      data directory.";
-/// How SYNC and REPLCONF differ from Redis.
-const SENT: &str = "Supported only for fetching a snapshot, as `redis-cli --rdb` does. A server that tries to attach as \
-     a replica is refused.";
+/// How SYNC differs from Redis.
+const SENT: &str = "Only fetches a snapshot, as `redis-cli --rdb` does. A replica needs `PSYNC`.";
+/// How PSYNC and REPLCONF differ from Redis.
+const REPLICATED: &str = "A [replica](../operate/redis-replicas.md) gets the caller's whole database, and can continue \
+     without a full sync only at the same process. `WAIT` does not count it.";
 /// How ACL LOAD and ACL SAVE differ from Redis.
 const NO_FILE: &str = "Not supported: users are in the cluster map, not in a file.";
 
@@ -148,13 +150,13 @@ pub(super) const PSYNC: Row = Row::local("PSYNC", Server, AtLeast(3))
     .flags(SAVES.union(Flags::NO_MULTI))
     .args(&[Arg::string("replicationid"), Arg::integer("offset")])
     .doc("2.8.0", "Makes the server a replica.", "O(1)")
-    .differs(ELSEWHERE);
+    .differs(REPLICATED);
 
 pub(super) const REPLCONF: Row = Row::local("REPLCONF", Server, AtLeast(1))
     .flags(ADMIN.union(Flags::ANYTIME).union(Flags::ALLOW_BUSY))
     .system()
     .doc("3.0.0", "Says how `SYNC` is to answer.", "O(1)")
-    .differs(SENT);
+    .differs(REPLICATED);
 
 /// The ACL categories of `MIGRATE` and `RESTORE-ASKING`.
 const MOVES: Categories = Categories::KEYSPACE.union(Categories::WRITE).union(Categories::DANGEROUS);

@@ -70,3 +70,22 @@ pub(super) const RESTORE_PIECE: Row = Row::internal("RESTORE-PIECE", Exactly(4))
     .keys(&[KeySpec::at(1, KeyFlags::REPLACE)])
     .denyoom()
     .since_format(5);
+
+/// Applies commands of a live migration's source, exactly once: `head groups records`. `head` is a `FollowHead`, and
+/// `groups` has a `FollowGroup` for each run of `records`. Replies with the number of the session's groups that are
+/// applied, which may be fewer than were sent.
+pub(super) const FOLLOW: Row = Row::internal("FOLLOW", Exactly(4)).since_format(5);
+
+/// Makes a session the only one that may send FOLLOW for a source: `head`. Replies like FOLLOW-STATE.
+pub(super) const FOLLOW_BEGIN: Row = Row::internal("FOLLOW-BEGIN", Exactly(2)).since_format(5);
+
+/// Returns the shard's `FollowState` for a source: `source`, a u16 (little endian).
+pub(super) const FOLLOW_STATE: Row = Row::read("FOLLOW-STATE", Server, Exactly(2))
+    .flags(Flags::INTERNAL)
+    .route(Route::FirstShard, Merge::Single)
+    .since_format(5)
+    .doc("7.0.0", "Returns the position of a live migration.", "O(1)");
+
+/// Removes the keys of some slots: `ALL|SELECTED ranges`, for all numbered databases or the selected one. A range is its
+/// first and its last slot, each a u16 (little endian). Valid only within FOLLOW.
+pub(super) const FLUSH_SLOTS: Row = Row::internal("FLUSH-SLOTS", Exactly(3)).since_format(5);

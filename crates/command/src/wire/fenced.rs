@@ -1,4 +1,4 @@
-//! Encodes the records with which a restore writes to a database that is closed to clients: `token record`.
+//! Encodes the records with which a restore or a live migration writes to a database that clients cannot: `token record`.
 
 use super::{Head, Record, Records, encode};
 use crate::EngineCommand;
@@ -29,5 +29,9 @@ pub fn unfenced<'a>(record: &Record<'a>) -> Option<(u64, Record<'a>)> {
 /// Whether a command needs a fencing token while its database is closed. The others neither read nor change its data.
 pub fn needs_token(command: EngineCommand) -> bool {
     use EngineCommand as C;
-    !command.spec().is_internal() || matches!(command, C::ExecuteAll | C::ExecuteOnce | C::RestorePiece)
+    !command.spec().is_internal()
+        || matches!(
+            command,
+            C::ExecuteAll | C::ExecuteOnce | C::RestorePiece | C::Follow | C::FollowBegin | C::FlushSlots
+        )
 }

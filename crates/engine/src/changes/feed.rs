@@ -7,7 +7,7 @@
 use meridian_topology::are_all_slots;
 use smallvec::SmallVec;
 
-use super::batch::{ChangeBatch, DataChange, KeyChange};
+use super::batch::{ChangeBatch, ChangeRecord, DataChange, KeyChange};
 use crate::rdb::{Dialect, Plain};
 
 /// Why a batch has no equivalent in commands.
@@ -22,6 +22,9 @@ pub enum FeedError {
     /// A value must be encoded anew for the receiver, and cannot be decoded.
     #[error("a value in the changes is damaged")]
     Payload,
+    /// A shard has changed a slot whose migration to it was not seen.
+    #[error("the changes lack the migration of a slot")]
+    MissingMark,
 }
 
 /// Converts the batches of one database for one connection, whose selected database it tracks.
@@ -49,10 +52,34 @@ impl RedisFeed {
         &mut self,
         batch: &ChangeBatch,
         is_spread: bool,
+        emit: impl FnMut(&[&[u8]]),
+    ) -> Result<(), FeedError> {
+        let records: Vec<ChangeRecord<'_>> = batch.records().collect();
+        let is_partial = |record: &ChangeRecord<'_>| match &record.change {
+            DataChange::Flush { slots, .. } | DataChange::Swap { slots, .. } => {
+                is_spread || !are_all_slots(slots)
+            }
+            _ => false,
+        };
+        if records.iter().any(is_partial) {
+            return Err(FeedError::SomeSlots);
+        }
+        self.convert_records(records, emit)
+    }
+
+    /// Makes the next command that needs a numbered database select it.
+    pub(super) fn forget_selection(&mut self) {
+        self.selected = None;
+    }
+
+    /// Like [`RedisFeed::convert`], for records whose flushes and swaps concern all slots.
+    pub(super) fn convert_records(
+        &mut self,
+        records: Vec<ChangeRecord<'_>>,
         mut emit: impl FnMut(&[&[u8]]),
     ) -> Result<(), FeedError> {
-        let mut payloads = self.prepare(batch, is_spread)?.into_iter();
-        let (mut records, mut is_in_multi) = (batch.records().peekable(), false);
+        let mut payloads = self.prepare(&records)?.into_iter();
+        let (mut records, mut is_in_multi) = (records.into_iter().peekable(), false);
         while let Some(record) = records.next() {
             let is_continued = records.peek().is_some_and(|next| next.continues_group);
             let takes_several = matches!(
@@ -74,16 +101,11 @@ impl RedisFeed {
     }
 
     /// Checks that all records can be converted. For Valkey, returns their payloads in its encoding.
-    fn prepare(&self, batch: &ChangeBatch, is_spread: bool) -> Result<Vec<Vec<u8>>, FeedError> {
+    fn prepare(&self, records: &[ChangeRecord<'_>]) -> Result<Vec<Vec<u8>>, FeedError> {
         let mut payloads = Vec::new();
-        for record in batch.records() {
+        for record in records {
             match record.change {
                 DataChange::Gap => return Err(FeedError::Gap),
-                DataChange::Flush { slots, .. } | DataChange::Swap { slots, .. }
-                    if is_spread || !are_all_slots(&slots) =>
-                {
-                    return Err(FeedError::SomeSlots);
-                }
                 DataChange::Key { change: KeyChange::Value { payload, .. }, .. }
                     if self.dialect != Dialect::Redis =>
                 {

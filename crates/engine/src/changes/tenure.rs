@@ -1,9 +1,14 @@
-//! Tracks, during a replay, which shard's records count for each slot.
+//! Tracks, during a replay or a feed, which shard's records count for each slot.
 //!
 //! A slot's records are those of the shard that the backup copied it from, up to the mark *closed*, then those of the
 //! shard with the mark *opened* of the same slot version, and so on.
 
-use meridian_topology::{ShardId, Slot, SlotRange, SlotRuns, other_slots};
+use meridian_topology::{ShardId, Slot, SlotRange, SlotRuns, are_valid_ranges, other_slots};
+
+use crate::{
+    migration::{put_runs, runs},
+    snapshot::{CorruptSnapshot, Input, put_varint},
+};
 
 /// The position in one shard's log at which a backup copied slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +52,7 @@ impl Tenure {
 pub(super) struct NotServed;
 
 /// The current tenure of every slot that is replayed.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Tenures(SlotRuns<Tenure>);
 
 impl Tenures {
@@ -129,5 +134,43 @@ impl Tenures {
         let closed: Vec<SlotRange> = closed.map(|(run, _)| run).collect();
         self.0.set(&closed, &Tenure { shard, after_index: 0, version, is_closed: false });
         true
+    }
+
+    /// Whether a shard serves any slot.
+    pub(super) fn has_slots(&self, shard: ShardId) -> bool {
+        self.0.iter().any(|(_, tenure)| tenure.shard == shard && !tenure.is_closed)
+    }
+
+    /// The lowest version at which slots were closed and have not been opened since.
+    pub(super) fn closed_version(&self) -> Option<u64> {
+        self.0.iter().filter(|(_, tenure)| tenure.is_closed).map(|(_, tenure)| tenure.version).min()
+    }
+
+    /// The lowest version among these slots.
+    pub(super) fn version_min(&self, slots: &[SlotRange]) -> u64 {
+        self.within(slots).map(|(_, tenure)| tenure.version).min().unwrap_or(0)
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_runs(out, &self.0.iter().map(|(run, _)| run).collect::<Vec<_>>());
+        for (_, Tenure { shard, after_index, version, is_closed }) in self.0.iter() {
+            for number in [shard.0.into(), *after_index, *version, (*is_closed).into()] {
+                put_varint(out, number);
+            }
+        }
+    }
+
+    /// Decodes the tenures of all slots.
+    pub(super) fn decode(input: &mut Input<'_>) -> Result<Tenures, CorruptSnapshot> {
+        let (runs, mut tenures) = (runs(input)?, SlotRuns::default());
+        if !are_valid_ranges(&runs) || !other_slots(&runs).is_empty() {
+            return Err(CorruptSnapshot::Malformed);
+        }
+        for run in runs {
+            let shard = ShardId(u32::try_from(input.varint()?).map_err(|_| CorruptSnapshot::Malformed)?);
+            let (after_index, version) = (input.varint()?, input.varint()?);
+            tenures.set(&[run], &Tenure { shard, after_index, version, is_closed: input.varint()? != 0 });
+        }
+        Ok(Tenures(tenures))
     }
 }

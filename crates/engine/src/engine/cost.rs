@@ -76,6 +76,11 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> ExpectedCos
         EngineCommand::ExecuteFenced => {
             return call.args().get(1).map_or(ExpectedCost::Short, |one| most(local, reader, one));
         }
+        EngineCommand::Follow => match call.args().get(2) {
+            Some(records) if records.len() <= LONG_BYTES => return most(local, reader, records),
+            _ => true,
+        },
+        EngineCommand::FlushSlots => true,
         // The cost grows with the product of the two lengths.
         EngineCommand::Lcs => true,
         EngineCommand::MoveSlots => call.args().iter().any(|order| {
@@ -100,7 +105,8 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> ExpectedCos
 /// Whether the command's running time grows with the stored data.
 fn grows(command: EngineCommand) -> bool {
     use EngineCommand as C;
-    matches!(command, C::MoveSlots | C::RestorePiece | C::ExecuteFenced) || command.spec().grows()
+    matches!(command, C::MoveSlots | C::RestorePiece | C::ExecuteFenced | C::Follow | C::FlushSlots)
+        || command.spec().grows()
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use meridian_topology::{DatabaseId, Slot, slot_of};
+use meridian_topology::{DatabaseId, DatabaseMode, Slot, slot_of};
 
 use super::Engine;
 use crate::{
@@ -20,8 +20,11 @@ pub struct ExportHandle {
     pub number: u64,
     /// The index of the last entry that the export reflects.
     pub index: u64,
-    /// The shard's time when the export began, in Unix milliseconds. Data that had expired by then is omitted.
+    /// The shard's time when the export began, in Unix milliseconds.
     pub time_ms: u64,
+    /// Data that had expired by this time is omitted. That is `time_ms`, or 0 for a database that follows, because
+    /// later change records may extend the expiry of its data.
+    pub expired_ms: u64,
     /// See [`ArchiveState::timeline_of`](crate::ArchiveState::timeline_of).
     pub timeline: u64,
     /// The source code of the database's function libraries.
@@ -98,7 +101,7 @@ impl Engine {
             home.refusal(FORMAT_OF_OWNERSHIP, slot_version, &[]).is_some()
                 || slots.iter().any(|slot| home.lacks(*slot))
         });
-        if is_refused || !self.fence(database).is_open() {
+        if is_refused || self.fence(database).is_closed() {
             return None;
         }
         let known = self.store.shared.scripts.of(database.0);
@@ -110,6 +113,7 @@ impl Engine {
             index: self.index,
             timeline: self.archive().timeline_of(database),
             time_ms: self.time_ms,
+            expired_ms: if self.fence(database).mode == DatabaseMode::Following { 0 } else { self.time_ms },
             libraries,
             rdb_version: self.rdb_version(database),
         })
@@ -132,6 +136,7 @@ impl Engine {
             index: self.index,
             timeline: 0,
             time_ms: self.time_ms,
+            expired_ms: self.time_ms,
             libraries: Vec::new(),
             rdb_version: self.rdb_version(database),
         })
@@ -156,6 +161,7 @@ impl Engine {
             index: self.index,
             timeline: 0,
             time_ms: self.time_ms,
+            expired_ms: self.time_ms,
             libraries: Vec::new(),
             rdb_version: rdb::VERSION,
         };
@@ -176,7 +182,7 @@ impl Engine {
         let walk = self.store.shared.walks.get(copying.number).ok_or(ExportLost)?;
         let chunk = walk.chunk(&self.store.databases, budget);
         Ok(chunk.map(|chunk| ExportChunk {
-            time_ms: copying.time_ms,
+            time_ms: copying.expired_ms,
             chunk,
             large: walk.take_large(),
             export: None,

@@ -176,7 +176,7 @@ impl Engine {
         Ok(ReadOutcome {
             effects: reader.take_misses(),
             killed: reader.was_killed(),
-            is_closed: !fence.is_open(),
+            is_closed: fence.is_closed(),
         })
     }
 }

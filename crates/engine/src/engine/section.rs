@@ -209,7 +209,7 @@ fn refusal(writer: &mut Writer<'_>, token: Option<u64>, call: &Call<'_>) -> Opti
     if refuses(writer, call) { Some(ReplyError::OUT_OF_MEMORY) } else { None }
 }
 
-/// Executes a command. If that closes the database, its blocked clients get `LOADING`.
+/// Executes a command. If that sets a mode other than `open`, the blocked clients of the database get an error.
 #[inline]
 fn execute_and_enforce(
     writer: &mut Writer<'_>,
@@ -218,10 +218,12 @@ fn execute_and_enforce(
     replies: &mut Vec<u8>,
     late: &mut Vec<LateReply>,
 ) {
-    let was_open = writer.fence().is_open();
+    let mode = writer.fence().mode;
     execute(writer, call, origin, replies);
-    if was_open && !writer.fence().is_open() {
-        serve::refuse_all(writer, &ReplyError::LOADING, late);
+    if writer.fence().mode != mode
+        && let Some(error) = fence::unblocking(writer.fence().mode)
+    {
+        serve::refuse_all(writer, &error, late);
     }
 }
 

@@ -87,7 +87,7 @@ pub(crate) fn where_slots(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWri
 
 /// `HOLD-SLOTS version token milliseconds`: blocks the cutover of a migration while a broadcast command is in flight.
 /// Each argument is a little-endian u64. Fails if the shard's slots have changed since `version`. A duration of 0
-/// releases the hold. The reply tells whether the database is open.
+/// releases the hold. The reply tells whether the database is closed to clients.
 pub(crate) fn hold(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let number = |at: usize| <[u8; 8]>::try_from(&args[at]).map(u64::from_le_bytes);
     let (Ok(version), Ok(token), Ok(for_ms)) = (number(0), number(1), number(2)) else {
@@ -103,9 +103,9 @@ pub(crate) fn hold(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         let until_ms = now_ms + for_ms.min(HELD_MS_MAX);
         home.held.insert(token, SlotHold { until_ms, is_last: false });
     }
-    match writer.fence().is_open() {
-        true => reply.ok(),
-        false => reply.raw(HELD_WHILE_CLOSED),
+    match writer.fence().is_closed() {
+        true => reply.raw(HELD_WHILE_CLOSED),
+        false => reply.ok(),
     }
     Ok(())
 }

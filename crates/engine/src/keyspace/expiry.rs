@@ -87,6 +87,8 @@ const ENTRY_BYTES: usize = 32;
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryIndex {
     entries: BTreeSet<ExpiryEntry>,
+    /// The entries of the databases in which nothing is reclaimed. They are kept in order, so that resuming is a merge.
+    suspended: BTreeMap<u32, BTreeSet<ExpiryEntry>>,
     /// How many entries each numbered database has.
     counts: BTreeMap<(u32, u8), usize>,
     wait_ms: u64,
@@ -98,14 +100,38 @@ impl ExpiryIndex {
         [0, PARTS_WAIT_MS].map(|wait_ms| ExpiryIndex { wait_ms, ..ExpiryIndex::default() })
     }
 
+    /// Sets a database's entries aside, so that they never become due.
+    pub(crate) fn suspend(&mut self, database: u32) {
+        if !self.suspended.contains_key(&database) {
+            let has_entries =
+                self.counts.range((database, 0)..=(database, u8::MAX)).any(|(_, count)| *count > 0);
+            let own = has_entries
+                .then(|| self.entries.extract_if(.., |entry| entry.database == database).collect());
+            self.suspended.insert(database, own.unwrap_or_default());
+        }
+    }
+
+    /// Undoes [`ExpiryIndex::suspend`].
+    pub(crate) fn resume(&mut self, database: u32) {
+        if let Some(mut own) = self.suspended.remove(&database) {
+            self.entries.append(&mut own);
+        }
+    }
+
+    fn entries_of(&mut self, database: u32) -> &mut BTreeSet<ExpiryEntry> {
+        self.suspended.get_mut(&database).unwrap_or(&mut self.entries)
+    }
+
     pub(crate) fn insert(&mut self, due: Due) {
-        if self.entries.insert(ExpiryEntry::of(due, self.wait_ms)) {
+        let entry = ExpiryEntry::of(due, self.wait_ms);
+        if self.entries_of(due.database).insert(entry) {
             *self.counts.entry((due.database, due.db_index)).or_default() += 1;
         }
     }
 
     pub(crate) fn remove(&mut self, due: Due) {
-        if self.entries.remove(&ExpiryEntry::of(due, self.wait_ms))
+        let entry = ExpiryEntry::of(due, self.wait_ms);
+        if self.entries_of(due.database).remove(&entry)
             && let Some(count) = self.counts.get_mut(&(due.database, due.db_index))
         {
             *count -= 1;
@@ -119,7 +145,8 @@ impl ExpiryIndex {
 
     /// Whether anything may have expired by `now_ms`. A `false` is certain.
     pub(crate) fn may_be_due(&self, now_ms: u64) -> bool {
-        self.next_ms().is_some_and(|at_ms| at_ms <= now_ms + 2 * self.wait_ms)
+        let mut firsts = self.suspended.values().chain([&self.entries]).filter_map(BTreeSet::first);
+        firsts.any(|first| first.at_ms() <= now_ms + 2 * self.wait_ms)
     }
 
     /// The entries that are ready to be reclaimed at `now_ms`, earliest first.
@@ -128,9 +155,9 @@ impl ExpiryIndex {
         due.map(|entry| entry.due(self.wait_ms))
     }
 
-    /// How many entries there are.
+    /// How many entries there are, including suspended ones.
     pub(crate) fn len(&self) -> usize {
-        self.entries.len()
+        self.suspended.values().chain([&self.entries]).map(BTreeSet::len).sum()
     }
 
     /// Bytes that the entries of one numbered database take.
@@ -138,7 +165,7 @@ impl ExpiryIndex {
         self.counts.get(&(database, db_index)).map_or(0, |count| count * ENTRY_BYTES)
     }
 
-    /// All entries, earliest first.
+    /// The entries that are not suspended, earliest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Due> {
         self.entries.iter().map(|entry| entry.due(self.wait_ms))
     }
@@ -162,13 +189,14 @@ impl ExpiryIndex {
     /// the entries for lazy freeing.
     pub(crate) fn clear(&mut self, database: u32, db_index: u8) -> BTreeSet<ExpiryEntry> {
         let count = self.counts.remove(&(database, db_index)).unwrap_or(0);
-        if count == self.entries.len() {
-            return std::mem::take(&mut self.entries);
+        let entries = self.entries_of(database);
+        if count == entries.len() {
+            return std::mem::take(entries);
         }
         let cleared = |entry: &ExpiryEntry| {
             entry.database == database && entry.db_index_and_slot >> 16 == u32::from(db_index)
         };
-        self.entries.retain(|entry| !cleared(entry));
+        entries.retain(|entry| !cleared(entry));
         BTreeSet::new()
     }
 }

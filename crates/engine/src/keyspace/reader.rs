@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use meridian_command::{CommandSpec, ReplyError, acl::ScriptReport};
+use meridian_command::{CommandSpec, ReplyError, acl::ScriptReport, wire::FollowState};
 use meridian_script::ScriptLog;
 use meridian_topology::{DatabaseId, Slot, have_slot};
 
@@ -99,6 +99,11 @@ impl<'a> Reader<'a> {
     /// The database's migration state, if the shard's log has ever mentioned the database.
     pub(crate) fn home(&self) -> Option<&Home> {
         self.database.map(|database| &database.home)
+    }
+
+    /// The state of a server that the database follows.
+    pub(crate) fn source(&self, source: u16) -> Option<&'a FollowState> {
+        self.database?.sources.get(&source)
     }
 
     /// Whether a script was killed.

@@ -5,6 +5,7 @@
 //! in progress copy the old contents, then the table changes, then the expiry index.
 
 mod changes;
+mod follow;
 mod key_watch;
 mod migration;
 mod replacing;
@@ -139,14 +140,9 @@ impl<'a> Writer<'a> {
         self.time_ms
     }
 
-    /// The real time, if the command is replayed from a Redis append-only file.
-    pub(crate) fn loading_at_ms(&self) -> Option<u64> {
-        self.shared.loading_at_ms
-    }
-
     /// The time to record for stream consumers and their pending entries.
     pub(crate) fn consumer_time_ms(&self) -> u64 {
-        self.loading_at_ms().unwrap_or(self.original_time_ms())
+        self.shared.loading_at_ms.unwrap_or(self.original_time_ms())
     }
 
     /// The entry's time, or in a replay, whose clock stands still, the time of the change record.
@@ -222,14 +218,15 @@ impl<'a> Writer<'a> {
 
     /// A reader of the same numbered database.
     pub(crate) fn reader(&self) -> Reader<'_> {
+        let time_ms = if self.shared.is_following { 0 } else { self.time_ms };
         let mut reader = Reader::new(
             self.database.id,
             Some(self.database),
             self.shared,
             self.random,
             self.meter,
-            self.time_ms,
-            self.time_ms,
+            time_ms,
+            time_ms,
         );
         reader.select(self.db_index);
         reader.leave_untouched(self.uses.untouched);
@@ -544,8 +541,8 @@ impl<'a> Writer<'a> {
 
     /// Evicts a key, if it exists.
     pub(crate) fn evict(&mut self, key: Key<'_>) {
-        // The key's slot may have migrated away since the leader chose it.
-        if self.database.home.hides(key.place.slot) {
+        // The key's slot may have migrated away since the leader chose it, or the mode may have changed.
+        if self.database.home.hides(key.place.slot) || !self.database.may_evict() {
             return;
         }
         if self.uncounted(|writer| writer.delete(key)) {
@@ -665,7 +662,7 @@ impl<'a> Writer<'a> {
             let table = keyspace.and_then(|keyspace| keyspace.table(key.place.slot));
             let Some(table) = table else { return Err(Position::default()) };
             let position = table.locate(key.place.hash, key.bytes)?;
-            let due = dues(table.at(position)).map(|at_ms| at_ms.filter(|at_ms| *at_ms <= self.time_ms));
+            let due = dues(table.at(position)).map(|at_ms| at_ms.filter(|at_ms| *at_ms <= self.expired_ms()));
             let (kind, due) = match due {
                 [Some(at_ms), _] => (KEYS, self.due(key.place, at_ms)),
                 [None, Some(at_ms)] => (PARTS, self.due(key.place, at_ms)),

@@ -73,6 +73,8 @@ pub struct RdbFile<R> {
     version: u16,
     /// The names of the modules whose auxiliary data was skipped.
     modules: Vec<String>,
+    /// The auxiliary field `repl-stream-db`.
+    stream_db: Option<u64>,
     position: u64,
     /// The bytes of the current value that have been read so far.
     value: Vec<u8>,
@@ -105,6 +107,7 @@ impl<R: Read> RdbFile<R> {
             from,
             version,
             modules: Vec::new(),
+            stream_db: None,
             position: head.len() as u64,
             value: Vec::new(),
             in_pieces: false,
@@ -121,6 +124,11 @@ impl<R: Read> RdbFile<R> {
     /// returned as items.
     pub fn modules(&self) -> &[String] {
         &self.modules
+    }
+
+    /// The numbered database that is selected in the replication stream after this file, once that was read.
+    pub fn stream_db(&self) -> Option<u64> {
+        self.stream_db
     }
 
     /// Returns the underlying input, positioned after the part that was read.
@@ -150,8 +158,11 @@ impl<R: Read> RdbFile<R> {
                 opcode::IDLE | opcode::FLASH_USE => self.counts(1)?,
                 opcode::FREQUENCY => drop(self.byte()?),
                 opcode::NOTE => {
-                    self.skip_text()?;
-                    self.skip_text()?;
+                    if self.text()? == b"repl-stream-db" {
+                        self.stream_db = String::from_utf8_lossy(&self.text()?).parse().ok();
+                    } else {
+                        self.skip_text()?;
+                    }
                 }
                 opcode::MODULE => {
                     let id = self.count()?;

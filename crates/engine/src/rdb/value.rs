@@ -91,7 +91,7 @@ pub(crate) fn restored(plain: Plain, now_ms: u64, settings: &EngineSettings) -> 
 /// # Errors
 /// Fails if the key holds another type, or the piece is not a valid continuation of the stored value.
 pub(crate) fn extend(writer: &mut Writer<'_>, key: Key<'_>, piece: &Plain) -> Result<(), ReplyError> {
-    let now_ms = writer.time_ms();
+    let now_ms = writer.expired_ms();
     let extended = match piece {
         Plain::List(items) => {
             writer.change(key, |list, settings| extend_list(list, items, settings))?.map(Ok)

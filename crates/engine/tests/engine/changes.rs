@@ -14,6 +14,8 @@ use meridian_engine::{
 use meridian_topology::{DatabaseId, ShardId, SlotMap, SlotRange, all_slots, have_slot, slot_of};
 use proptest::prelude::*;
 
+mod merging;
+
 use crate::support::{apply, call, entry, unframed, words};
 
 const SHOP: DatabaseId = DatabaseId(3);

@@ -14,7 +14,7 @@ use crate::support::{apply, call, entry, read, restored, run, unframed, words};
 const LOADING: &str = "-LOADING Redis is loading the dataset in memory\r\n";
 
 pub(crate) fn set_fence(mode: DatabaseMode, token: u64) -> Vec<u8> {
-    wire::record(EngineCommand::SetFence, &[&encode_fence(Fence { mode, token })]).into()
+    wire::record(EngineCommand::SetFence, &[&encode_fence(Fence::new(mode, token))]).into()
 }
 
 fn fenced(token: u64, line: &str) -> Vec<u8> {
@@ -55,7 +55,7 @@ fn a_closed_database_refuses_every_command_of_its_clients() {
 }
 
 /// The fewest arguments that a command takes.
-fn arguments(command: EngineCommand) -> usize {
+pub(crate) fn arguments(command: EngineCommand) -> usize {
     let name = command.spec().name.split('|').count();
     (0..16).find(|count| command.spec().arity.admits(name + count)).unwrap()
 }

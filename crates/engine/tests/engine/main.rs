@@ -12,6 +12,7 @@ mod digests;
 mod exactly_once;
 mod export;
 mod fences;
+mod following;
 mod golden;
 mod grants;
 mod growth;

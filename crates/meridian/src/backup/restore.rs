@@ -175,7 +175,8 @@ pub(super) async fn run(
         }
         match &arguments.to_file {
             Some(to) => {
-                interruptible(stop, write_file(arguments, &store, &backup, point, to, progress)).await
+                interruptible(stop, Box::pin(write_file(arguments, &store, &backup, point, to, progress)))
+                    .await
             }
             None => Box::pin(restore(arguments, &store, &backup, point, progress, stop)).await,
         }

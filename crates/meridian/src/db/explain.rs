@@ -45,6 +45,33 @@ pub(super) async fn run(seed: &NodeClient, arguments: &ExplainArguments) -> Resu
     output::print(&text(&arguments.name, &show::place(&map, database), &map, &shards, &distances))
 }
 
+/// Estimates the latency of a write to a database for the clients in each region, as the worst case over its shards.
+pub(crate) async fn write_latencies(
+    seed: &NodeClient,
+    name: &str,
+) -> Result<Vec<(String, Option<Duration>)>, Failure> {
+    let map = seed.leader_view(RPC_TIMEOUT).await?.map;
+    let distances = RoundTrips::measured(seed.pool(), &map).await;
+    let shards = map.database_named(name).map(|(_, database)| database.slots.shards()).unwrap_or_default();
+    let layouts: Vec<ShardLayout> =
+        shards.iter().filter_map(|shard| map.shards.get(shard)).map(ShardLayout::now).collect();
+    let worst = |clients: &Region| {
+        let times = layouts.iter().map(|layout| write_latency(&distances, &map, layout, clients));
+        (clients.to_string(), times.collect::<Option<Vec<_>>>().and_then(|times| times.into_iter().max()))
+    };
+    Ok(map.regions().into_iter().map(worst).collect())
+}
+
+fn write_latency(
+    distances: &RoundTrips,
+    map: &ClusterMap,
+    layout: &ShardLayout,
+    clients: &Region,
+) -> Option<Duration> {
+    let way = distances.between(map, clients, region(map, layout.leader?)?)?;
+    Some(way + quorum_round_trip(distances, map, layout)? + WRITE_OVERHEAD)
+}
+
 /// Prints the explanation for a database with `spec`, without changing the cluster.
 pub(super) async fn dry_run(seed: &NodeClient, name: &str, spec: &DatabaseSpec) -> Result<(), Failure> {
     let placement = &spec.placement;
@@ -184,9 +211,7 @@ fn expected(
     clients: &Region,
 ) -> [String; 3] {
     let way = |layout: &ShardLayout| distances.between(map, clients, region(map, layout.leader?)?);
-    let write = |layout: &ShardLayout| {
-        Some(way(layout)? + quorum_round_trip(distances, map, layout)? + WRITE_OVERHEAD)
-    };
+    let write = |layout: &ShardLayout| write_latency(distances, map, layout, clients);
     let near = |layout: &ShardLayout| {
         let copies = layout.members.voters.iter().chain(&layout.members.readers);
         copies.filter_map(|node| distances.between(map, clients, region(map, *node)?)).min()

@@ -6,10 +6,11 @@ use meridian_admin::{
     LeaderView,
     convergence::{ChangeScope, describe_blocker},
     spec::{DatabaseDescription, eviction_name},
+    status::MigrationSummary,
 };
 use meridian_command::quotes::printable;
 use meridian_topology::{
-    ClusterMap, Database, DatabaseMode, ListedDatabase, SLOT_COUNT, SlotMigration, slot_count,
+    ClusterMap, Database, DatabaseMode, ListedDatabase, LiveStep, SLOT_COUNT, SlotMigration, slot_count,
 };
 use tabled::builder::Builder;
 
@@ -38,24 +39,55 @@ pub(super) fn all(listed: &[ListedDatabase], json: bool) -> Result<String, Failu
             one.today.commands.to_string(),
         ]);
     }
-    Ok(columns(table) + &loading_note(&loading(listed)))
+    Ok(columns(table) + &notes(listed))
 }
 
-fn loading(listed: &[ListedDatabase]) -> Vec<String> {
-    let loading = listed.iter().filter(|one| one.database.fence.mode == DatabaseMode::Loading);
-    loading.map(|one| one.database.name.clone()).collect()
+fn notes(listed: &[ListedDatabase]) -> String {
+    let databases = listed.iter().map(|one| &one.database);
+    let in_mode = |mode| {
+        let found =
+            databases.clone().filter(|database| database.fence.mode == mode && database.live.is_none());
+        found.map(|database| database.name.clone()).collect::<Vec<_>>()
+    };
+    let now_ms = meridian_rt::clock::wall_ms();
+    let migrations: Vec<_> = databases.clone().filter_map(|one| MigrationSummary::of(one, now_ms)).collect();
+    mode_notes(&in_mode(DatabaseMode::Loading), &in_mode(DatabaseMode::ReadOnly), &migrations)
 }
 
-/// A paragraph about the databases that a restore has closed. Empty if there are none.
-pub(crate) fn loading_note(names: &[String]) -> String {
-    if names.is_empty() {
-        return String::new();
+/// Paragraphs about the databases that are not open or are being migrated. Empty if there are none.
+pub(crate) fn mode_notes(
+    loading: &[String],
+    read_only: &[String],
+    migrations: &[MigrationSummary],
+) -> String {
+    let mut text = String::new();
+    if !loading.is_empty() {
+        text += &format!(
+            "\nclosed by a restore, so clients get LOADING: {}\n  If the restore has failed, repeat it. `meridian db open \
+             NAME` opens a database as it is\n",
+            output::abbreviate_list(loading)
+        );
     }
-    format!(
-        "\nclosed by a restore, so clients get LOADING: {}\n  If the restore has failed, repeat it. `meridian db open NAME` \
-         opens a database as it is\n",
-        output::abbreviate_list(names)
-    )
+    if !read_only.is_empty() {
+        text += &format!(
+            "\nread-only since a migration has ended, so writes get READONLY: {}\n  `meridian db open NAME` opens a \
+             database as it is\n",
+            output::abbreviate_list(read_only)
+        );
+    }
+    for migration in migrations {
+        let MigrationSummary { database, step, copied_keys, source_keys, lag_ms, .. } = migration;
+        let progress = match *step == LiveStep::Copying.to_string() {
+            true => format!("{copied_keys} of {source_keys} keys"),
+            false => format!("lag {lag_ms} ms ({})", size(migration.lag_bytes)),
+        };
+        let source = printable(migration.source.as_bytes());
+        text += &format!("\nmigration of {database} from {source}: {step}, {progress}\n");
+        if let Some(problem) = &migration.problem {
+            text += &format!("  {}\n", printable(problem.as_bytes()));
+        }
+    }
+    text
 }
 
 /// Warns about the databases that have a shard without a quorum, because their usage figures are only the last
@@ -128,7 +160,7 @@ pub(super) fn one(listed: &ListedDatabase, leader_view: &LeaderView, json: bool)
         database.name,
         place(&leader_view.map, database),
         columns(table),
-        loading_note(&loading(std::slice::from_ref(listed)))
+        notes(std::slice::from_ref(listed))
     ))
 }
 

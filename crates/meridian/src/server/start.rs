@@ -136,7 +136,11 @@ async fn run_node(
         dialer: tls.dialer.clone(),
         client_tls: tls.clients.clone(),
         secrets: Secrets::new(&cluster_secrets(&config.cluster_secret), config.cluster_secret_optional),
-        limits: LogLimits { spool_bytes: config.archive_spool.0, ..LogLimits::default() },
+        limits: LogLimits {
+            spool_bytes: config.archive_spool.0,
+            backlog_bytes: config.replication_backlog.0,
+            ..LogLimits::default()
+        },
         skipped: config.skip_entries.iter().map(|entry| (ShardId(entry.shard), entry.index)).collect(),
         surplus_delay: config.surplus_delay.0,
         replace_after: Some(config.replace_after.0).filter(|after| !after.is_zero()),

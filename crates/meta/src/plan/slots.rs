@@ -25,10 +25,11 @@ pub enum SlotStep {
     },
 }
 
-/// The next step; `None` if there is nothing to do or a migration is in progress.
+/// The next step; `None` if there is nothing to do or a migration of slots or from a Redis is in progress.
 pub fn next_slots(map: &ClusterMap, id: DatabaseId) -> Option<SlotStep> {
-    let database =
-        map.databases.get(&id).filter(|database| !database.dropped && database.moving.is_none())?;
+    let is_free =
+        |database: &Database| !database.dropped && database.moving.is_none() && database.live.is_none();
+    let database = map.databases.get(&id).filter(|database| is_free(database))?;
     let wanted = wanted(map, id, database)?;
     let held = held(database);
     if held.keys().any(|shard| map.is_abandoned(*shard)) {

@@ -86,6 +86,22 @@ impl MetaState {
         Ok(())
     }
 
+    pub(super) fn change_live_migration(
+        &mut self,
+        command: meta::ChangeLiveMigration,
+        now_ms: u64,
+    ) -> Result<(), CommandRejection> {
+        let id = DatabaseId(command.database);
+        let change = command.change.and_then(|change| change.try_into().ok());
+        let change = change.ok_or(CommandRejection::Invalid("the change of the migration is invalid"))?;
+        // Between two moves of a resharding, the database itself shows none.
+        if let Some(database) = self.map.databases.get(&id).filter(|_| next_slots(&self.map, id).is_some()) {
+            let moving = meridian_topology::LiveMigrationError::Moving(database.name.clone());
+            return Err(ChangeDatabaseError::from(moving).into());
+        }
+        Ok(self.map.change_live_migration(id, command.seen, change, now_ms)?)
+    }
+
     /// The number of shards that only this database uses, including the one being filled.
     fn own_shards(&self, id: DatabaseId, database: &Database) -> usize {
         let shards = database.slots.shards().into_iter().chain(database.next).collect::<BTreeSet<_>>();
@@ -163,6 +179,10 @@ impl MetaState {
         }
         let (shards, next) = (database.slots.shards(), database.next);
         let is_shared = shards.iter().any(|shard| self.map.is_shared(id, *shard));
+        // The replicas of dedicated shards may move, but no slots.
+        if is_shared || command.spread != database.spread {
+            database.check_no_live_migration().map_err(ChangeDatabaseError::from)?;
+        }
         if is_shared && shards.len() > 1 && command.spread == 0 {
             return Err(CommandRejection::SharesShard(command.name));
         }
@@ -198,6 +218,7 @@ impl MetaState {
         self.map.databases.get(&id).is_some_and(|database| {
             let is_idle = !database.dropped && database.moving.is_none() && database.next.is_none();
             is_idle
+                && database.live.is_none()
                 && database.spread == 0
                 && database.slots.shards() == [shard]
                 && self.map.is_shared(id, shard)

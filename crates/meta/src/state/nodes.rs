@@ -59,11 +59,14 @@ impl MetaState {
         Ok(())
     }
 
+    /// Whether a node was declared lost since `before`.
+    pub(super) fn declares_loss(&self, before: &ClusterMap) -> bool {
+        let was_lost = |id| before.nodes.get(id).is_none_or(|node| node.state == NodeState::Lost);
+        self.map.nodes.iter().any(|(id, node)| node.state == NodeState::Lost && !was_lost(id))
+    }
+
     /// The epoch of the map that follows `before`.
     pub(super) fn next_epoch(&self, before: &ClusterMap) -> Epoch {
-        let was_lost = |id| before.nodes.get(id).is_none_or(|node| node.state == NodeState::Lost);
-        let mut nodes = self.map.nodes.iter();
-        let declares = nodes.any(|(id, node)| node.state == NodeState::Lost && !was_lost(id));
-        Epoch(before.epoch.0 + if declares { EPOCH_JUMP_AFTER_LOSS } else { 1 })
+        Epoch(before.epoch.0 + if self.declares_loss(before) { EPOCH_JUMP_AFTER_LOSS } else { 1 })
     }
 }

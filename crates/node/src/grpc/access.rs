@@ -82,12 +82,13 @@ fn needed(path: &str) -> CallerRank {
         | ("AdminService", "ShardFence")
         | ("ExecService", "Statistics") => AdminRole::View,
         // A backup uses `Exec` to find leaders; the handler refuses it everything else.
-        ("Copies", _) | ("ExecService", "Exec") => AdminRole::Backup,
+        ("Copies", "Copy") | ("ExecService", "Exec") => AdminRole::Backup,
         (
             "AdminService",
             "Init" | "ChangeUsers" | "SetNodeState" | "ChangeDatabase" | "MoveDatabase" | "GoOnAlone",
         )
         | ("AdminService", "TransferLeader" | "Heal" | "RecordRestore" | "ProbeBackups")
+        | ("Copies", "Changes" | "LastChange")
         | ("Consistency", "Check")
         | ("AdminService", "RotateKey")
  | ("ExecService" | "PubSubService", _) => AdminRole::Admin,
@@ -188,11 +189,19 @@ impl GrpcCaller {
         &self.remote
     }
 
-    /// Removes password hashes from `databases`, unless the caller may back up the data anyway.
+    /// Removes password hashes from `databases`, unless the caller may back up the data anyway, and the secrets of
+    /// live migrations, unless it may change them.
     pub(crate) fn redact<'d>(&self, databases: impl IntoIterator<Item = &'d mut meta::Database>) {
-        if self.rank < CallerRank::Administrator(AdminRole::Backup) {
-            let users = databases.into_iter().flat_map(|database| &mut database.users);
-            users.for_each(|user| user.rules.retain(|rule| !rule.starts_with(b"#")));
+        if self.may_change() {
+            return;
+        }
+        for database in databases {
+            if let Some(runner) = database.live.as_mut().and_then(|live| live.runner.as_mut()) {
+                runner.secret.clear();
+            }
+            if self.rank < CallerRank::Administrator(AdminRole::Backup) {
+                database.users.iter_mut().for_each(|user| user.rules.retain(|rule| !rule.starts_with(b"#")));
+            }
         }
     }
 

@@ -339,6 +339,9 @@ impl AdminService for AdminHandler {
         request: Request<ChangeDatabaseRequest>,
     ) -> Result<Response<ChangeDatabaseResponse>, Status> {
         let member = self.member()?;
+        if databases::is_report(request.get_ref()) {
+            return databases::change(&member, request.into_inner()).await.map(Response::new);
+        }
         let event =
             databases::describe(&member.current_map.map(), &GrpcCaller::of(&request), request.get_ref());
         self.audited(event, databases::change(&member, request.into_inner())).await

@@ -1,4 +1,4 @@
-//! Serves [exports](crate::shard::export) over gRPC, with one call per shard of a database.
+//! Serves [exports](crate::shard::export) over gRPC, with one call per shard of a database, and the [`changes`] after them.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream, stream::BoxStream};
 use meridian_audit::Audit;
 use meridian_proto::copies::{
-    CopyRequest, CopyResponse,
+    ChangesRequest, ChangesResponse, CopyRequest, CopyResponse, LastChangeRequest, LastChangeResponse,
     copies_server::{Copies, CopiesServer},
 };
 use meridian_rt::blocking;
@@ -20,6 +20,7 @@ use crate::{
     grpc::{
         access::GrpcCaller,
         admin::audited,
+        changes,
         cluster_id::{self, OnMismatch},
     },
     member::Member,
@@ -27,7 +28,7 @@ use crate::{
 };
 
 /// The maximum payload of one message.
-const PIECE_BYTES: usize = 1 << 20;
+pub(super) const PIECE_BYTES: usize = 1 << 20;
 
 /// Creates the export service of a member.
 pub(crate) fn service(member: &Arc<Member>, audit: Audit) -> CopiesServer<impl Copies> {
@@ -39,15 +40,22 @@ struct ExportHandler {
     audit: Audit,
 }
 
+impl ExportHandler {
+    fn member(&self) -> Result<Arc<Member>, Status> {
+        self.member.upgrade().ok_or_else(|| Status::unavailable("this process is stopping"))
+    }
+}
+
 #[tonic::async_trait]
 impl Copies for ExportHandler {
+    type ChangesStream = BoxStream<'static, Result<ChangesResponse, Status>>;
     type CopyStream = BoxStream<'static, Result<CopyResponse, Status>>;
 
     async fn copy(
         &self,
         request: Request<Streaming<CopyRequest>>,
     ) -> Result<Response<Self::CopyStream>, Status> {
-        let member = self.member.upgrade().ok_or_else(|| Status::unavailable("this process is stopping"))?;
+        let member = self.member()?;
         let (caller, mut requests) = (GrpcCaller::of(&request), request.into_inner());
         let first = requests.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("the request names no database"))?;
@@ -71,6 +79,21 @@ impl Copies for ExportHandler {
         };
         let rest = stream::try_unfold(ExportPhase::Begun(copy, requests), step);
         Ok(Response::new(stream::iter([Ok(begun)]).chain(rest).boxed()))
+    }
+
+    async fn changes(
+        &self,
+        request: Request<ChangesRequest>,
+    ) -> Result<Response<Self::ChangesStream>, Status> {
+        let responses = changes::read(self.member()?, request.into_inner()).await?;
+        Ok(Response::new(stream::iter(responses).map(Ok).boxed()))
+    }
+
+    async fn last_change(
+        &self,
+        request: Request<LastChangeRequest>,
+    ) -> Result<Response<LastChangeResponse>, Status> {
+        changes::last(&*self.member()?, request.into_inner()).map(Response::new)
     }
 }
 

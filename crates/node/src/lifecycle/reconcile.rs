@@ -239,6 +239,9 @@ impl LocalReplicas {
             let (memory, clock) = (Arc::clone(self.shards.memory()), Arc::clone(self.shards.clock()));
             let state = ShardState::new(shard, map.hash_seed, memory, clock);
             state.spool_to(self.spool.clone());
+            state.keep_changes_in(self.shards.backlogs());
+            // Before the log is replayed, which then fills the backlogs again.
+            state.follow_recordings(map);
             let group = self.host.open(shard, Arc::<ShardState>::clone(&state)).await?;
             let (hot_keys, leadership) = (Arc::clone(self.shards.hot_keys()), group.leadership());
             state.observe(Arc::new(HotKeysObserver { hot_keys, node: self.node, leadership }));

@@ -34,6 +34,8 @@ pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<Clu
         let map = Arc::clone(&maps.borrow_and_update());
         leadership.mark_unchanged();
         let Some(held) = shard.upgrade() else { return };
+        // Before a dropped database is flushed, which must not reach its feeds.
+        held.state.follow_recordings(&map);
         held.describe(&map, &mut described);
         let is_done = held.carry_out(&map).await;
         drop(held);
@@ -187,7 +189,8 @@ fn missing(engine: &Engine, id: DatabaseId, database: &Database) -> Vec<Internal
     let enforced = engine.fence(id);
     let desired = match database.dropped {
         // The flush must pass, and no restore may write after it.
-        true => (!enforced.is_open()).then_some(Fence { mode: DatabaseMode::Open, token: u64::MAX }),
+        true => (!enforced.is_open() || enforced.restriction.is_some())
+            .then_some(Fence::new(DatabaseMode::Open, u64::MAX)),
         false => Some(database.fence).filter(|desired| desired.token > enforced.token),
     };
     let fence = desired.map(|fence| InternalCommand(EngineCommand::SetFence, vec![encode_fence(fence)]));
@@ -275,7 +278,7 @@ mod tests {
         assert!(missing(&engine, SHOP, &database).is_empty());
         apply(&mut engine, &[InternalCommand(EngineCommand::Set, vec!["key".into(), "value".into()])]);
         assert!(engine.holds(SHOP));
-        database.fence = Fence { mode: DatabaseMode::Loading, token: 4 };
+        database.fence = Fence::new(DatabaseMode::Loading, 4);
         let calls = missing(&engine, SHOP, &database);
         apply(&mut engine, &calls);
         assert!(engine.fence(SHOP) == database.fence && missing(&engine, SHOP, &database).is_empty());

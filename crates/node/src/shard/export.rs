@@ -70,7 +70,7 @@ impl Export {
         }
         let copying = shard.state.begin_copy(database, slot_version, &slots, retained_bytes_max);
         let copying = copying.ok_or_else(|| match shard.fence(database, &[]) {
-            Some(fence) if !fence.is_open() => ExportError::Closed,
+            Some(fence) if fence.is_closed() => ExportError::Closed,
             _ => ExportError::Again,
         })?;
         Ok(Export { shard, copying, part: None, slots, term, held })

@@ -78,6 +78,10 @@ impl Buffer {
         let run = self.runs.last_mut().expect("a run is open");
         (run.last, run.time_ms) = (self.progress.index, time_ms);
         for batch in batches {
+            // Such a database is recorded only for a feed.
+            if run.unrecorded.contains(&batch.database()) {
+                continue;
+            }
             self.bytes += batch.bytes().len();
             self.progress.recorded_bytes += batch.bytes().len() as u64;
             self.progress.note_change(time_ms);

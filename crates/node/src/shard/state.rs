@@ -21,10 +21,11 @@ use meridian_raft::{ProposalReply, SnapshotSource, StateMachine};
 use meridian_router::local::{BatchOutcome, BatchTicket};
 use meridian_rt::{blocking, clock::Instant, random};
 use meridian_storage::Spool;
-use meridian_topology::{DatabaseId, ShardId, Slot, SlotOwner};
+use meridian_topology::{ClusterMap, DatabaseId, ShardId, Slot, SlotOwner};
 use tokio::sync::Notify;
 
 use super::{
+    backlog::{NodeBacklogs, ReplicaBacklogs},
     blocked_clients::{CommandOrigin, LateReplyRequests},
     clock::ShardClock,
     consistency::ReplicaConsistency,
@@ -79,6 +80,7 @@ pub struct ShardState {
     freeing: Arc<LazyFreeCounters>,
     consistency: ReplicaConsistency,
     spooler: OnceLock<Arc<Spooler>>,
+    backlogs: OnceLock<ReplicaBacklogs>,
 }
 
 /// The keys that an eviction policy may evict.
@@ -172,6 +174,7 @@ impl ShardState {
             freeing: Arc::default(),
             consistency: ReplicaConsistency::default(),
             spooler: OnceLock::new(),
+            backlogs: OnceLock::new(),
         });
         state.note_memory(&state.engine.read().engine);
         state
@@ -184,6 +187,22 @@ impl ShardState {
 
     pub(super) fn spooler(&self) -> Option<&Arc<Spooler>> {
         self.spooler.get()
+    }
+
+    /// Keeps the changes of recorded databases in `backlogs`. Call it before [`ShardState::follow_recordings`].
+    pub(crate) fn keep_changes_in(&self, backlogs: &Arc<NodeBacklogs>) {
+        self.backlogs.get_or_init(|| ReplicaBacklogs::new(backlogs));
+    }
+
+    pub(super) fn backlogs(&self) -> Option<&ReplicaBacklogs> {
+        self.backlogs.get()
+    }
+
+    /// Records the databases that `map` asks for, from the next entry on.
+    pub(crate) fn follow_recordings(&self, map: &ClusterMap) {
+        if let Some(backlogs) = self.backlogs().filter(|backlogs| !backlogs.agree_with(map)) {
+            backlogs.follow(map, &mut self.engine.write().engine);
+        }
     }
 
     /// Executes reads on the calling thread, unless they would take long or have to wait.
@@ -480,6 +499,9 @@ impl StateMachine for ShardState {
             if let Some(id) = applied.check {
                 self.consistency.begin_check(id, engine);
             }
+            if let Some(backlogs) = self.backlogs().filter(|_| !applied.changes.is_empty()) {
+                backlogs.applied(engine, &applied.changes);
+            }
             if engine.archive().is_on() || engine.archive().scope_index == index {
                 spooler = self.spooler().inspect(|spooler| spooler.applied(engine, applied.changes));
             }
@@ -554,6 +576,9 @@ impl StateMachine for ShardState {
             self.consistency.restored(&restored.engine);
             if let Some(spooler) = self.spooler() {
                 spooler.restored(&restored.engine);
+            }
+            if let Some(backlogs) = self.backlogs() {
+                backlogs.restored(index);
             }
             self.fairness.applied(index, None);
             let replaced = mem::replace(&mut *state, restored);

@@ -21,6 +21,7 @@ impl meta::Database {
             users: database.users.iter().map(|(name, user)| meta::User::of(name, user)).collect(),
             limits: (database.limits != Limits::default()).then(|| database.limits.clone().into()),
             dropped: database.dropped,
+            recording: database.recording.map(|one| meta::Recording { id: one.id, until_ms: one.until_ms }),
             r#move: database.moving.as_ref().map(meta::Move::from),
             next: database.next.map_or(0, |shard| shard.0),
             // Encoding the initial version as 0 omits the field, so the map is unchanged for nodes that predate slot
@@ -33,6 +34,7 @@ impl meta::Database {
             refusal: database.refusal.clone().unwrap_or_default(),
             reopened: versions_of(&database.reopened),
             fence: (database.fence != Fence::default()).then(|| database.fence.into()),
+            live: database.live.as_deref().map(|live| live.clone().into()),
             reads: (database.reads != ReadLevel::default()).then(|| database.reads.into()),
         }
     }
@@ -47,24 +49,28 @@ fn versions_by_shard(versions: &[meta::ShardVersion]) -> BTreeMap<ShardId, u64> 
 }
 
 impl From<Fence> for meta::Fence {
-    fn from(Fence { mode, token }: Fence) -> Self {
+    fn from(Fence { mode, token, restriction }: Fence) -> Self {
         let mode = match mode {
             DatabaseMode::Open => meta::DatabaseMode::Unspecified,
             DatabaseMode::Loading => meta::DatabaseMode::Loading,
+            DatabaseMode::Following => meta::DatabaseMode::Following,
+            DatabaseMode::ReadOnly => meta::DatabaseMode::ReadOnly,
         };
-        meta::Fence { mode: mode.into(), token }
+        meta::Fence { mode: mode.into(), token, restriction: restriction.map(Into::into) }
     }
 }
 
 impl TryFrom<meta::Fence> for Fence {
     type Error = InvalidField;
 
-    fn try_from(meta::Fence { mode, token }: meta::Fence) -> Result<Self, InvalidField> {
+    fn try_from(meta::Fence { mode, token, restriction }: meta::Fence) -> Result<Self, InvalidField> {
         let mode = match meta::DatabaseMode::try_from(mode).map_err(|_| InvalidField::at("Fence.mode"))? {
             meta::DatabaseMode::Unspecified => DatabaseMode::Open,
             meta::DatabaseMode::Loading => DatabaseMode::Loading,
+            meta::DatabaseMode::Following => DatabaseMode::Following,
+            meta::DatabaseMode::ReadOnly => DatabaseMode::ReadOnly,
         };
-        Ok(Fence { mode, token })
+        Ok(Fence { mode, token, restriction: restriction.map(TryInto::try_into).transpose()? })
     }
 }
 
@@ -239,12 +245,16 @@ impl TryFrom<meta::Database> for Database {
             limits,
             reads: database.reads.map(ReadLevel::from).unwrap_or_default(),
             dropped: database.dropped,
+            recording: database
+                .recording
+                .map(|one| meridian_topology::Recording { id: one.id, until_ms: one.until_ms }),
             version: database.version.max(FIRST_VERSION),
             changed: versions_by_shard(&database.changed),
             revision: database.revision,
             refusal: Some(database.refusal).filter(|why| !why.is_empty()),
             reopened: versions_by_shard(&database.reopened),
             fence: database.fence.unwrap_or_default().try_into()?,
+            live: database.live.map(|live| live.try_into().map(Box::new)).transpose()?,
             moving: database.r#move.map(SlotMigration::try_from).transpose()?,
             next: (database.next != 0).then_some(ShardId(database.next)),
             placement: database.placement.map(Placement::from).unwrap_or_default(),

@@ -59,7 +59,15 @@ impl From<DatabaseChange> for Change {
             DatabaseChange::SetFence { database, seen, fence } => {
                 Change::Fence(meta::SetFence { database: database.0, seen, fence: Some(fence.into()) })
             }
+            DatabaseChange::Live { database, seen, change } => Change::Live(meta::ChangeLiveMigration {
+                database: database.0,
+                seen,
+                change: Some(change.into()),
+            }),
             DatabaseChange::Drop { name } => Change::Drop(meta::DropDatabase { name }),
+            DatabaseChange::Record { database, seconds } => {
+                Change::Record(meta::RecordDatabase { database: database.0, seconds })
+            }
             DatabaseChange::Users { database, changes } => {
                 let changes = changes.into_iter().map(Into::into).collect();
                 Change::Users(meta::ChangeUsers { database: database.0, changes })

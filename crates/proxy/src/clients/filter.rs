@@ -10,7 +10,7 @@ pub(crate) enum ClientKind {
     Normal,
     /// The link from a master in Redis replication. No connection has this kind here.
     Leader,
-    /// The link from a replica in Redis replication. No connection has this kind here.
+    /// The link from a Redis replica.
     Replica,
     PubSub,
 }
@@ -29,7 +29,11 @@ impl ClientKind {
     }
 
     pub(crate) fn of(client: &ConnectedClient) -> ClientKind {
-        if client.flags().contains(ClientFlags::PUBSUB) { ClientKind::PubSub } else { ClientKind::Normal }
+        match client.flags() {
+            flags if flags.contains(ClientFlags::REPLICA) => ClientKind::Replica,
+            flags if flags.contains(ClientFlags::PUBSUB) => ClientKind::PubSub,
+            _ => ClientKind::Normal,
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use super::{ClientFlags, ConnectedClient};
 /// Letters of `flags=`, in the order Redis prints them.
 const LETTERS: &[(ClientFlags, char)] = &[
     (ClientFlags::MONITOR, 'O'),
+    (ClientFlags::REPLICA, 'S'),
     (ClientFlags::PUBSUB, 'P'),
     (ClientFlags::MULTI, 'x'),
     (ClientFlags::BLOCKED, 'b'),

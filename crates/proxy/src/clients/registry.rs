@@ -142,10 +142,10 @@ impl ClientRegistry {
         self.inner.clients.lock().get(&id).filter(|client| self.shows(client)).cloned()
     }
 
-    /// Kills the connections that have been idle for more than `longest`. Blocked clients, subscribers, monitors and
-    /// clients awaiting a reply are exempt.
+    /// Kills the connections that have been idle for more than `longest`. Blocked clients, subscribers, monitors,
+    /// replicas and clients awaiting a reply are exempt.
     pub(crate) fn kill_idle(&self, longest: Duration, now: Instant) {
-        let spared = ClientFlags::BLOCKED | ClientFlags::PUBSUB | ClientFlags::MONITOR;
+        let spared = ClientFlags::BLOCKED | ClientFlags::PUBSUB | ClientFlags::MONITOR | ClientFlags::REPLICA;
         for client in self.everybody() {
             let waits = client.flags().intersects(spared) || client.awaits_reply();
             if !waits && client.idle(now) > longest {

@@ -30,9 +30,6 @@ pub(super) fn unsupported(command: ProxyCommand) -> ReplyError {
         C::ClusterBumpepoch | C::ClusterSetConfigEpoch => {
             "ERR the epoch is the version of the cluster map, which only the cluster itself changes"
         }
-        C::Sync | C::Psync | C::Replconf => {
-            "ERR replicas follow the cluster's Raft log: add a node with 'meridian start --join HOST:PORT'"
-        }
         C::Migrate | C::RestoreAsking => {
             "ERR keys are moved by the cluster; to take one elsewhere, DUMP it here and RESTORE it there"
         }
@@ -82,7 +79,7 @@ pub(super) fn rewrite_log(reply: &mut ReplyWriter<'_>) -> HandlerResult {
     Ok(())
 }
 
-/// ROLE. Offsets are Raft log indexes, as in the `replication` section of INFO.
+/// ROLE. Offsets are Raft log indexes, except those of Redis replicas, as in the `replication` section of INFO.
 pub(super) fn role(context: &HandlerContext<'_>) -> HandlerOutcome {
     let (db, protocol) = (Arc::clone(context.db), context.session.protocol());
     let cluster_nodes = ClusterNodes::of_cluster(&db, context.session);
@@ -92,6 +89,7 @@ pub(super) fn role(context: &HandlerContext<'_>) -> HandlerOutcome {
         if let Some(cluster_nodes) = &cluster_nodes {
             cluster_nodes.address(&mut replication);
         }
+        replication.followers.extend(db.process.replicas.of(db.id));
         let Replication { last_index, followers } = replication;
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);

@@ -89,6 +89,10 @@ impl Connection {
         if reader.is_turned_away(&words, settings.request_limit(), session, db) {
             return CommandStep::Close;
         }
+        // Acknowledgements bypass admission, so that they are neither audited nor charged to a quota.
+        if let Some(link) = session.replica() {
+            return if link.take(&words) { CommandStep::Taken } else { CommandStep::Close };
+        }
         if let Some(key) = reader.key() {
             session.set_key(key);
         }

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     ProcessSettings, auth::throttle::LoginThrottle, cluster::departure::Departure, config::Config,
-    saving::SnapshotSaver,
+    replicas::Replicas, saving::SnapshotSaver,
 };
 
 /// The identity of this process, for `INFO` and `HELLO`.
@@ -65,6 +65,7 @@ pub struct ProcessState {
     pub(crate) readiness: Readiness,
     /// Writes snapshot files of the default database.
     pub(crate) saving: Arc<SnapshotSaver>,
+    pub(crate) replicas: Arc<Replicas>,
 }
 
 impl ProcessState {
@@ -89,6 +90,7 @@ impl ProcessState {
             departure: Departure::default(),
             readiness: Readiness::default(),
             saving: Arc::default(),
+            replicas: Arc::default(),
         })
     }
 

@@ -91,6 +91,11 @@ pub(crate) struct Totals {
     pub(crate) output_limit_closed: AtomicU64,
     /// Connections closed for exceeding the query buffer limit.
     pub(crate) query_limit_closed: AtomicU64,
+    /// Snapshots that were begun for Redis replicas.
+    pub(crate) full_syncs: AtomicU64,
+    /// Redis replicas that have continued their stream, and those that asked in vain.
+    pub(crate) partial_syncs: AtomicU64,
+    pub(crate) refused_partial_syncs: AtomicU64,
 }
 
 /// The usage of a database that is reported to the cluster. Never decreases.
@@ -337,6 +342,9 @@ impl DatabaseCounters {
             &totals.error_replies,
             &totals.output_limit_closed,
             &totals.query_limit_closed,
+            &totals.full_syncs,
+            &totals.partial_syncs,
+            &totals.refused_partial_syncs,
         ] {
             value.store(0, Ordering::Relaxed);
         }

@@ -144,7 +144,7 @@ async fn manual_cluster_and_replication_commands_are_refused_with_a_reason() {
         "MODULE LOADEX x",
         "SYNC",
         "PSYNC x 1",
-        "REPLCONF listening-port 6379",
+        "REPLCONF ACK 0",
         "MIGRATE h 1 k 0 1",
         "RESTORE-ASKING k 0 x",
     ] {

@@ -165,11 +165,15 @@ async fn an_entry_that_cannot_be_applied_ends_the_replicas_until_it_is_skipped()
     let index = leader.status().last_index + 1;
     assert_eq!(propose(&leader, entry(2, FATAL)).await.err(), Some(ProposeError::Unknown));
     assert!(!leader.can_read(), "half an entry is not to be read");
-    for node in 1..=3 {
+    // The last replica may never learn that the entry is committed.
+    let stopped = until("a quorum that has stopped", || {
+        let nodes = (1..=3).filter(|node| cluster.group(*node, 1).status().role == Role::Stopped);
+        Some(nodes.collect::<Vec<_>>()).filter(|nodes| nodes.len() >= 2)
+    });
+    for node in stopped.await {
         let why =
             tokio::time::timeout(WAIT_TIMEOUT, cluster.group(node, 1).stopped()).await.unwrap().unwrap();
         assert!(why.contains(&format!("entry {index} cannot be applied: no ledger can apply this")), "{why}");
-        assert_eq!(cluster.group(node, 1).status().role, Role::Stopped);
     }
     cluster.skipped.insert((ShardId(1), index));
     for node in 1..=3 {

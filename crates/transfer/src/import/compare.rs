@@ -77,17 +77,21 @@ pub(super) fn compare(
 
 fn difference(key: &DumpedKey, arrived: Option<&DumpedKey>, soon: u64) -> Option<KeyDifference> {
     let value = |key: &DumpedKey| Plain::of_payload(&key.payload).map(|value| normalized(value, soon));
-    let is_equal = |own, arrived| match (own, arrived) {
-        (Plain::Stream(own), Plain::Stream(arrived)) => stream::is_equal(own, arrived, soon),
-        (own, arrived) => own == arrived,
-    };
     let Some(arrived) = arrived else {
         return (value(key) != Some(Plain::Hash(Vec::new()))).then_some(KeyDifference::Missing);
     };
     let body = |key: &'_ DumpedKey| key.payload.len().saturating_sub(FOOTER_BYTES);
     let is_same = key.payload[..body(key)] == arrived.payload[..body(arrived)]
-        || value(key).zip(value(arrived)).is_some_and(|(own, arrived)| is_equal(own, arrived));
+        || value(key).zip(value(arrived)).is_some_and(|(own, arrived)| is_same_value(own, arrived, soon));
     if is_same { expiry_difference(key.expires_at, arrived.expires_at) } else { Some(KeyDifference::Value) }
+}
+
+/// Whether two [`normalized`] values are equal. Statistics of streams that no command can set are left out.
+pub fn is_same_value(own: Plain, arrived: Plain, soon: u64) -> bool {
+    match (own, arrived) {
+        (Plain::Stream(own), Plain::Stream(arrived)) => stream::is_equal(own, arrived, soon),
+        (own, arrived) => own == arrived,
+    }
 }
 
 fn expiry_difference(one: Option<u64>, other: Option<u64>) -> Option<KeyDifference> {

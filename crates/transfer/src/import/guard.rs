@@ -8,7 +8,7 @@ use meridian_rt::random;
 
 use super::{
     request::RoutedRequest,
-    server::{MastersBySlots, ServerClient, bytes_of},
+    server::{MastersBySlots, ServerClient, bytes_of, info_field},
     url::ServerAddress,
 };
 use crate::TransferError;
@@ -23,10 +23,6 @@ fn info(
         Value::Error(refusal) => Err(refusal),
         text => Ok(String::from_utf8_lossy(bytes_of(&text).unwrap_or_default()).into_owned()),
     })
-}
-
-fn field<'t>(info: &'t str, name: &str) -> Option<&'t str> {
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
 /// The state of a source, to be compared with a later one.
@@ -48,13 +44,13 @@ impl SourceState {
         for node in source.masters() {
             let text = info(source, &node, "default")?
                 .map_err(|refusal| source.failed(format!("INFO: {refusal}")))?;
-            if field(&text, "master_link_status") == Some("down") {
+            if info_field(&text, "master_link_status") == Some("down") {
                 return Err(source.failed(
                     "it is a replica without a link to its master, so its data may be old or absent: import from the master, or send it REPLICAOF NO ONE",
                 ));
             }
             state.run_ids.extend(
-                field(&text, "run_id").filter(|_| !source.is_meridian()).map(|id| (node, id.to_owned())),
+                info_field(&text, "run_id").filter(|_| !source.is_meridian()).map(|id| (node, id.to_owned())),
             );
             let counts =
                 super::scan::key_counts(&text).filter(|count| only.is_none_or(|only| only == count.db));
@@ -89,15 +85,12 @@ impl SourceState {
 ///
 /// # Errors
 /// If a slot has moved since `before`, or is moving.
-pub(super) fn check_slots_at_rest(
-    source: &mut ServerClient,
-    before: &MastersBySlots,
-) -> Result<(), TransferError> {
+pub fn check_slots_at_rest(source: &mut ServerClient, before: &MastersBySlots) -> Result<(), TransferError> {
     if before.is_empty() {
         return Ok(());
     }
     if source.read_slots()? != *before {
-        return Err(source.failed("slots of the source have moved during the comparison"));
+        return Err(source.failed("slots of the source have moved meanwhile"));
     }
     for node in source.masters() {
         let nodes = source.call(0, RoutedRequest::at(&node, &[b"CLUSTER", b"NODES"]))?;
@@ -181,7 +174,7 @@ pub(super) fn evicted(target: &mut ServerClient) -> Result<Option<u64>, Transfer
     for node in target.masters() {
         let count = info(target, &node, "stats")?
             .ok()
-            .and_then(|text| field(&text, "evicted_keys")?.parse::<u64>().ok());
+            .and_then(|text| info_field(&text, "evicted_keys")?.parse::<u64>().ok());
         sum = sum.zip(count).map(|(sum, count)| sum + count);
     }
     Ok(sum)

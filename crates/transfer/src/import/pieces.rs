@@ -56,7 +56,7 @@ pub(super) fn id(entry: EntryId) -> String {
 }
 
 /// The commands, of about `piece` bytes, that build `value` at a key that does not exist.
-pub(super) fn commands(key: &[u8], value: &Plain, piece: usize) -> Vec<Words> {
+pub fn commands(key: &[u8], value: &Plain, piece: usize) -> Vec<Vec<Vec<u8>>> {
     match value {
         Plain::Text(text) => std::iter::once(words!["SET", key, ""])
             .chain(text.chunks(piece).map(|part| words!["APPEND", key, part]))

@@ -8,8 +8,8 @@ use meridian_resp::Value;
 use super::{
     compare::TargetClock,
     pieces::{EntryId, id, words},
-    request::{RoutedRequest, Words},
-    server::{ServerClient, bytes_of, field_of},
+    request::{KeyServer, RoutedRequest, Words},
+    server::{bytes_of, field_of},
 };
 use crate::TransferError;
 
@@ -29,7 +29,7 @@ pub(super) enum ReadBackError {
 
 /// Reads one key.
 pub(super) struct KeyReader<'r> {
-    pub(super) target: &'r mut ServerClient,
+    pub(super) target: &'r mut dyn KeyServer,
     pub(super) db: u64,
     pub(super) key: &'r [u8],
     /// The size that requests and replies should keep to, in bytes.
@@ -42,7 +42,8 @@ impl KeyReader<'_> {
     pub(super) fn call(&mut self, command: &Words) -> Result<Value, ReadBackError> {
         let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
         let request = RoutedRequest::for_key(self.key, &words);
-        match self.target.call(self.db, request).map_err(ReadBackError::Server)? {
+        let mut replies = self.target.run(self.db, &[request]).map_err(ReadBackError::Server)?;
+        match replies.pop().map_or(Value::Null, |reply| reply.value) {
             Value::Error(error) => {
                 let is_mismatch =
                     ["WRONGTYPE", "NOGROUP", "ERR no such key"].iter().any(|code| error.starts_with(code));
@@ -110,8 +111,9 @@ impl KeyReader<'_> {
             let settings = count_of(info, "idmp-duration").zip(count_of(info, "idmp-maxsize"));
             Some(PlainStream {
                 last_id: entry_id(field_of(info, "last-generated-id")?)?,
-                max_deleted_id: entry_id(field_of(info, "max-deleted-entry-id")?)?,
-                entries_added: count_of(info, "entries-added")?,
+                // Redis 6.2 has neither counter, and later versions load its streams with these values.
+                max_deleted_id: field_of(info, "max-deleted-entry-id").map_or(Some((0, 0)), entry_id)?,
+                entries_added: count_of(info, "entries-added").or_else(|| count_of(info, "length"))?,
                 producers: settings.map(|(duration_s, size_max)| PlainProducers {
                     duration_s,
                     size_max,
@@ -190,7 +192,7 @@ impl PendingRow {
     }
 }
 
-fn each<T>(reply: &Value, parse: impl FnMut(&Value) -> Option<T>) -> Option<Vec<T>> {
+pub(super) fn each<T>(reply: &Value, parse: impl FnMut(&Value) -> Option<T>) -> Option<Vec<T>> {
     reply.as_array()?.iter().map(parse).collect()
 }
 
@@ -203,13 +205,13 @@ fn count_of(info: &Value, name: &str) -> Option<u64> {
     field_of(info, name)?.as_integer().and_then(|count| u64::try_from(count).ok())
 }
 
-fn entry_id(text: &Value) -> Option<EntryId> {
+pub(super) fn entry_id(text: &Value) -> Option<EntryId> {
     let (ms, sequence) = text.as_str()?.split_once('-')?;
     Some((ms.parse().ok()?, sequence.parse().ok()?))
 }
 
 /// The smallest id after `entry`. Exclusive ranges would need Redis 6.2.
-fn next_id(entry: EntryId) -> Option<EntryId> {
+pub(super) fn next_id(entry: EntryId) -> Option<EntryId> {
     let (ms, sequence) = entry;
     sequence.checked_add(1).map(|sequence| (ms, sequence)).or_else(|| Some((ms.checked_add(1)?, 0)))
 }

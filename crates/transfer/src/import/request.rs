@@ -4,9 +4,10 @@ use meridian_resp::{Value, write_command};
 use meridian_topology::{Slot, slot_of};
 
 use super::url::ServerAddress;
+use crate::TransferError;
 
 /// The words of a command.
-pub(super) type Words = Vec<Vec<u8>>;
+pub type Words = Vec<Vec<u8>>;
 
 /// The node that gets a request.
 #[derive(Clone, Debug)]
@@ -17,7 +18,7 @@ pub(super) enum RequestRoute {
 
 /// One command, or a transaction.
 #[derive(Debug)]
-pub(super) struct RoutedRequest {
+pub struct RoutedRequest {
     pub(super) route: RequestRoute,
     pub(super) bytes: Vec<u8>,
     pub(super) replies: usize,
@@ -27,18 +28,23 @@ pub(super) struct RoutedRequest {
 
 impl RoutedRequest {
     /// An idempotent command whose second word is its key.
-    pub(super) fn keyed(words: &[&[u8]]) -> RoutedRequest {
+    pub fn keyed(words: &[&[u8]]) -> RoutedRequest {
         RoutedRequest::for_key(words[1], words)
     }
 
     /// An idempotent command on `key`, wherever that is among its words.
-    pub(super) fn for_key(key: &[u8], words: &[&[u8]]) -> RoutedRequest {
+    pub fn for_key(key: &[u8], words: &[&[u8]]) -> RoutedRequest {
         RoutedRequest::new(RequestRoute::Slot(slot_of(key)), words)
     }
 
     /// An idempotent command for one node.
-    pub(super) fn at(node: &ServerAddress, words: &[&[u8]]) -> RoutedRequest {
+    pub fn at(node: &ServerAddress, words: &[&[u8]]) -> RoutedRequest {
         RoutedRequest::new(RequestRoute::Node(node.clone()), words)
+    }
+
+    /// Its commands in RESP.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
     }
 
     fn new(route: RequestRoute, words: &[&[u8]]) -> RoutedRequest {
@@ -70,9 +76,18 @@ impl RoutedRequest {
 
 /// A reply, and when it was read, in milliseconds since 1970.
 #[derive(Debug)]
-pub(super) struct TimedReply {
-    pub(super) value: Value,
-    pub(super) at_ms: u64,
+pub struct TimedReply {
+    pub value: Value,
+    pub at_ms: u64,
+}
+
+/// A server or a database whose keys can be read.
+pub trait KeyServer {
+    /// The replies to requests in the numbered database `db`, which may be executed in any order.
+    ///
+    /// # Errors
+    /// If it stays unavailable, or gives an error that other requests would get too.
+    fn run(&mut self, db: u64, requests: &[RoutedRequest]) -> Result<Vec<TimedReply>, TransferError>;
 }
 
 /// The error of a request whose connection broke before the reply.

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use meridian_resp::Value;
 
 use super::{
-    request::RoutedRequest,
+    request::{KeyServer, RoutedRequest},
     server::{ServerClient, bytes_of, field_of},
     url::ServerAddress,
 };
 use crate::{DumpedKey, Inventory, TransferError};
 
 /// The COUNT of each SCAN.
-const SCAN_COUNT: &[u8] = b"200";
+const SCAN_COUNT: usize = 200;
 /// How often the scan of one node may begin again.
 const RESTARTS_MAX: u32 = 10;
 
@@ -25,13 +25,14 @@ pub(super) struct RefusedKey {
 pub(super) type Scanned = Result<DumpedKey, RefusedKey>;
 
 /// A line of INFO about a numbered database.
-pub(super) struct KeyCount {
-    pub(super) db: u64,
-    pub(super) keys: u64,
-    pub(super) expiring: u64,
+pub struct KeyCount {
+    pub db: u64,
+    pub keys: u64,
+    pub expiring: u64,
 }
 
-pub(super) fn key_counts(info: &str) -> impl Iterator<Item = KeyCount> {
+/// The numbered databases in the text of INFO.
+pub fn key_counts(info: &str) -> impl Iterator<Item = KeyCount> {
     info.lines().filter_map(|line| {
         let (db, fields) = line.strip_prefix("db")?.split_once(':')?;
         let count = |name| fields.split(',').find_map(|field| field.strip_prefix(name)?.parse().ok());
@@ -47,7 +48,7 @@ pub(super) fn key_counts(info: &str) -> impl Iterator<Item = KeyCount> {
 ///
 /// # Errors
 /// If it refuses INFO, without which neither its databases nor other nodes of its cluster are known.
-pub(super) fn contents(server: &mut ServerClient) -> Result<Inventory, TransferError> {
+pub fn contents(server: &mut ServerClient) -> Result<Inventory, TransferError> {
     if let Err(refusal) = &server.info {
         return Err(server.failed(format!(
             "{refusal}; the import needs INFO, SCAN, PTTL, DUMP, SELECT and FUNCTION LIST there"
@@ -73,7 +74,7 @@ pub(super) fn contents(server: &mut ServerClient) -> Result<Inventory, TransferE
 }
 
 /// The source code of a node's libraries of functions, or its refusal.
-pub(super) fn libraries(
+pub fn libraries(
     server: &mut ServerClient,
     node: &ServerAddress,
 ) -> Result<Result<Vec<Bytes>, String>, TransferError> {
@@ -99,11 +100,39 @@ pub(super) fn each_key(
     clock_offset_ms: i64,
     each: &mut dyn FnMut(Scanned) -> Result<(), TransferError>,
 ) -> Result<(), TransferError> {
+    each_page(server, db, SCAN_COUNT, |server, names| {
+        for (name, key) in names.iter().zip(fetch(server, db, names, clock_offset_ms)?) {
+            match key {
+                Ok(Some(key)) => each(Ok(key))?,
+                Ok(None) => {}
+                Err(refusal) => each(Err(RefusedKey {
+                    db,
+                    name: name.to_vec(),
+                    reason: format!("the source refuses it: {refusal}"),
+                }))?,
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Calls `each` with about `count` names at a time, for the keys of a numbered database on every master. Some names may
+/// come twice.
+///
+/// # Errors
+/// If a master refuses SCAN or stays unavailable; or the error of `each`.
+pub fn each_page<E: From<TransferError>>(
+    server: &mut ServerClient,
+    db: u64,
+    count: usize,
+    mut each: impl FnMut(&mut ServerClient, &[&[u8]]) -> Result<(), E>,
+) -> Result<(), E> {
+    let count = count.to_string();
     for node in server.masters() {
         let (mut cursor, mut breaks, mut restarts) = (b"0".to_vec(), server.breaks, 0);
         loop {
             let page =
-                server.call(db, RoutedRequest::at(&node, &[b"SCAN", &cursor, b"COUNT", SCAN_COUNT]))?;
+                server.call(db, RoutedRequest::at(&node, &[b"SCAN", &cursor, b"COUNT", count.as_bytes()]))?;
             // A cursor of Redis means nothing after a restart or a failover.
             if std::mem::replace(&mut breaks, server.breaks) != server.breaks
                 && cursor != b"0"
@@ -111,7 +140,7 @@ pub(super) fn each_key(
             {
                 restarts += 1;
                 if restarts > RESTARTS_MAX {
-                    return Err(server.failed("the connection keeps breaking"));
+                    return Err(server.failed("the connection keeps breaking").into());
                 }
                 cursor = b"0".to_vec();
                 continue;
@@ -127,17 +156,7 @@ pub(super) fn each_key(
                 )
             };
             let (next, names) = parsed.ok_or_else(refused)?;
-            for (name, key) in names.iter().zip(fetch(server, db, &names, clock_offset_ms)?) {
-                match key {
-                    Ok(Some(key)) => each(Ok(key))?,
-                    Ok(None) => {}
-                    Err(refusal) => each(Err(RefusedKey {
-                        db,
-                        name: name.to_vec(),
-                        reason: format!("the source refuses it: {refusal}"),
-                    }))?,
-                }
-            }
+            each(server, &names)?;
             if next == b"0" {
                 break;
             }
@@ -148,7 +167,7 @@ pub(super) fn each_key(
 }
 
 /// A key, `None` if it does not exist, or the refusal.
-pub(super) type Fetched = Result<Option<DumpedKey>, String>;
+pub type Fetched = Result<Option<DumpedKey>, String>;
 
 /// The values and expiry times of keys.
 pub(super) fn fetch(
@@ -163,6 +182,17 @@ pub(super) fn fetch(
             Some(server.call(db, RoutedRequest::keyed(&[b"PEXPIRETIME", name]))?.as_integer().is_some());
     }
     let is_absolute = server.has_pexpiretime == Some(true);
+    dumps(server, db, names, is_absolute, clock_offset_ms)
+}
+
+/// As [`fetch`], with PEXPIRETIME if `is_absolute`, and otherwise with PTTL.
+pub(super) fn dumps(
+    server: &mut dyn KeyServer,
+    db: u64,
+    names: &[&[u8]],
+    is_absolute: bool,
+    clock_offset_ms: i64,
+) -> Result<Vec<Fetched>, TransferError> {
     let expiry: &[u8] = if is_absolute { b"PEXPIRETIME" } else { b"PTTL" };
     // The expiry times are requested first, because their replies would be read late behind large values.
     let requests = [expiry, b"DUMP"]

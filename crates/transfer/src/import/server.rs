@@ -13,14 +13,14 @@ use meridian_topology::Slot;
 use rustls::ClientConfig;
 
 use super::{
-    connection::ServerConnection,
-    request::{CONNECTION_LOST, ErrorClass, RequestRoute, RoutedRequest, TimedReply},
+    connection::{ServerConnection, ServerLogin},
+    request::{CONNECTION_LOST, ErrorClass, KeyServer, RequestRoute, RoutedRequest, TimedReply},
     tls::{ImportTls, explained},
     url::{RedisUrl, ServerAddress, UrlLogin},
 };
 use crate::{TransferError, TransferEvent, TransferReporter};
 
-/// How long requests are retried while none succeeds.
+/// The default of [`ServerClient::set_patience`].
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// After this long without progress, the user is notified, and a sentinel is queried for the current master.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,25 +33,28 @@ const BREAKS_MAX: u32 = 4;
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 
 /// The masters of a cluster, by the first and last slot of their ranges.
-pub(super) type MastersBySlots = BTreeMap<(usize, usize), ServerAddress>;
+pub type MastersBySlots = BTreeMap<(usize, usize), ServerAddress>;
 
-pub(super) struct ServerClient {
+/// A blocking client for one server or a whole cluster.
+pub struct ServerClient {
     reporter: TransferReporter,
     url: RedisUrl,
     tls: Option<Arc<ClientConfig>>,
     /// The server of the URL, or the master that its sentinel names.
-    pub(super) entry: ServerAddress,
+    pub entry: ServerAddress,
     /// The text of INFO, or the refusal.
-    pub(super) info: Result<String, String>,
+    pub info: Result<String, String>,
     /// When `info` was read, in milliseconds since 1970.
     pub(super) info_at_ms: u64,
     /// Empty unless it is a cluster.
-    pub(super) slots: MastersBySlots,
+    pub slots: MastersBySlots,
     connections: BTreeMap<ServerAddress, ServerConnection>,
     /// How often a connection has broken.
     pub(super) breaks: u64,
     /// Whether it answers PEXPIRETIME, once that was tried.
     pub(super) has_pexpiretime: Option<bool>,
+    /// How long requests are retried while none succeeds, and how long a connection may be silent.
+    patience: Duration,
     /// The current pipeline length. It shrinks while the server refuses requests.
     window: usize,
 }
@@ -89,7 +92,7 @@ impl ServerClient {
     ///
     /// # Errors
     /// If no address of the URL answers, or it refuses the login.
-    pub(super) fn connect(
+    pub fn connect(
         url: RedisUrl,
         options: &ImportTls,
         reporter: TransferReporter,
@@ -108,6 +111,7 @@ impl ServerClient {
             connections,
             breaks: 0,
             has_pexpiretime: None,
+            patience: RETRY_TIMEOUT,
             window: WINDOW_MAX,
         };
         let mut entered = Ok(());
@@ -181,15 +185,27 @@ impl ServerClient {
     }
 
     /// A field of INFO.
-    pub(super) fn field(&self, name: &str) -> Option<&str> {
-        self.info.as_ref().ok()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+    pub fn field(&self, name: &str) -> Option<&str> {
+        info_field(self.info.as_ref().ok()?, name)
     }
 
-    pub(super) fn is_meridian(&self) -> bool {
+    /// Whether the server is meridian.
+    pub fn is_meridian(&self) -> bool {
         self.field("meridian_version").is_some()
     }
 
-    pub(super) fn masters(&self) -> BTreeSet<ServerAddress> {
+    /// Sets how long requests are retried while none succeeds, and how long a connection may be silent.
+    pub fn set_patience(&mut self, patience: Duration) {
+        self.patience = patience;
+    }
+
+    /// The settings for further connections to its nodes.
+    pub fn login(&self) -> ServerLogin {
+        ServerLogin { tls: self.tls.clone(), login: self.url.login.clone() }
+    }
+
+    /// The masters of a cluster, or else the entry.
+    pub fn masters(&self) -> BTreeSet<ServerAddress> {
         if self.slots.is_empty() {
             [self.entry.clone()].into()
         } else {
@@ -197,7 +213,8 @@ impl ServerClient {
         }
     }
 
-    pub(super) fn failed(&self, error: impl fmt::Display) -> TransferError {
+    /// An error that names the entry.
+    pub fn failed(&self, error: impl fmt::Display) -> TransferError {
         TransferError::server(&self.entry, error)
     }
 
@@ -205,7 +222,7 @@ impl ServerClient {
     ///
     /// # Errors
     /// If the server refuses CLUSTER SLOTS, or a slot has no master.
-    pub(super) fn read_slots(&mut self) -> Result<MastersBySlots, TransferError> {
+    pub fn read_slots(&mut self) -> Result<MastersBySlots, TransferError> {
         let reply = self.call(0, RoutedRequest::at(&self.entry, &[b"CLUSTER", b"SLOTS"]))?;
         let slots = slot_map(&reply, &self.entry);
         slots.ok_or_else(|| {
@@ -214,7 +231,7 @@ impl ServerClient {
     }
 
     /// The reply to one request.
-    pub(super) fn call(&mut self, db: u64, request: RoutedRequest) -> Result<Value, TransferError> {
+    pub fn call(&mut self, db: u64, request: RoutedRequest) -> Result<Value, TransferError> {
         Ok(self.run(db, &[request])?.pop().map_or(Value::Null, |reply| reply.value))
     }
 
@@ -223,11 +240,7 @@ impl ServerClient {
     ///
     /// # Errors
     /// If the server stays unavailable, or gives an error that other requests would get too.
-    pub(super) fn run(
-        &mut self,
-        db: u64,
-        requests: &[RoutedRequest],
-    ) -> Result<Vec<TimedReply>, TransferError> {
+    pub fn run(&mut self, db: u64, requests: &[RoutedRequest]) -> Result<Vec<TimedReply>, TransferError> {
         let mut replies: BTreeMap<usize, TimedReply> = BTreeMap::new();
         let mut pending: VecDeque<PendingRequest> =
             (0..requests.len()).map(|index| PendingRequest { index, ask: None, breaks: 0 }).collect();
@@ -278,7 +291,7 @@ impl ServerClient {
             }
             self.window = (2 * if trouble.is_some() { done } else { self.window }).clamp(8, WINDOW_MAX);
             if let Some(trouble) = trouble {
-                if progressed.elapsed() > RETRY_TIMEOUT {
+                if progressed.elapsed() > self.patience {
                     return Err(trouble);
                 }
                 if progressed.elapsed() > STALL_TIMEOUT {
@@ -338,6 +351,7 @@ impl ServerClient {
                     }
                 }
             };
+            connection.set_idle_timeout(self.patience);
             if connection.db != db {
                 if let Value::Error(refusal) = connection.call(&[b"SELECT", db.to_string().as_bytes()])? {
                     return Ok(Err(refusal));
@@ -405,6 +419,12 @@ impl ServerClient {
     }
 }
 
+impl KeyServer for ServerClient {
+    fn run(&mut self, db: u64, requests: &[RoutedRequest]) -> Result<Vec<TimedReply>, TransferError> {
+        ServerClient::run(self, db, requests)
+    }
+}
+
 impl fmt::Display for ServerClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}://", if self.url.tls { "rediss" } else { "redis" })?;
@@ -458,11 +478,17 @@ fn slot_map(reply: &Value, asked: &ServerAddress) -> Option<MastersBySlots> {
 }
 
 /// The value behind `name` in a list of names and values.
-pub(super) fn field_of<'v>(fields: &'v Value, name: &str) -> Option<&'v Value> {
+pub fn field_of<'v>(fields: &'v Value, name: &str) -> Option<&'v Value> {
     fields.as_array()?.chunks_exact(2).find(|pair| pair[0].as_str() == Some(name)).map(|pair| &pair[1])
 }
 
-pub(super) fn bytes_of(value: &Value) -> Option<&[u8]> {
+/// A field in the text of INFO.
+pub fn info_field<'t>(info: &'t str, name: &str) -> Option<&'t str> {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+/// The bytes of a string reply.
+pub fn bytes_of(value: &Value) -> Option<&[u8]> {
     if let Value::Bulk(bytes) | Value::Simple(bytes) | Value::Verbatim(bytes) = value {
         Some(bytes)
     } else {

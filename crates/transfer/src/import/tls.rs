@@ -17,6 +17,7 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, UnixTime},
     sign::{CertifiedKey, SingleCertAndKey},
 };
+use serde::{Deserialize, Serialize};
 
 use crate::TransferError;
 
@@ -25,7 +26,7 @@ const SYSTEM_CA_FILES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// The TLS settings for `rediss://` URLs. All files are in PEM format.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ImportTls {
     /// Authorities, or self-signed certificates of servers, that are trusted besides those of the system.
     pub ca: Vec<PathBuf>,

@@ -5,21 +5,24 @@
 use std::{fmt, str::FromStr};
 
 use percent_encoding::percent_decode_str;
+use serde::{Deserialize, Serialize};
 
 use crate::TransferError;
 
 const URL_FORM: &str = "write redis://user:password@host:port/number, or rediss:// for TLS";
 
 /// A host and a port.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ServerAddress {
-    pub(super) host: String,
-    pub(super) port: u16,
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ServerAddress {
+    /// A name, or an IP address without brackets.
+    pub host: String,
+    /// The TCP port.
+    pub port: u16,
 }
 
 impl ServerAddress {
     /// Reads `host`, `host:port` or `[v6]:port`.
-    fn parse(text: &str, usual_port: u16) -> Option<ServerAddress> {
+    pub fn parse(text: &str, usual_port: u16) -> Option<ServerAddress> {
         let (host, port) =
             match text.rsplit_once(':').filter(|(host, _)| !host.contains(':') || host.ends_with(']')) {
                 Some((host, port)) => (host, port.parse().ok()?),
@@ -70,6 +73,34 @@ impl FromStr for RedisUrl {
 }
 
 impl RedisUrl {
+    /// The numbered database that the URL names.
+    pub fn db(&self) -> Option<u64> {
+        self.db
+    }
+
+    /// The URL with its scheme and addresses only, which may be shown and stored.
+    pub fn without_login(&self) -> String {
+        let addresses: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
+        format!("{}://{}", if self.tls { "rediss" } else { "redis" }, addresses.join(","))
+    }
+
+    /// The URL with another user.
+    #[must_use]
+    pub fn with_user(self, user: &str, password: &str) -> RedisUrl {
+        RedisUrl { login: UrlLogin::Both { user: user.to_owned(), password: password.to_owned() }, ..self }
+    }
+
+    /// Its addresses, at least one.
+    pub fn addresses(&self) -> &[ServerAddress] {
+        &self.addresses
+    }
+
+    /// The URL with other addresses, at least one.
+    #[must_use]
+    pub fn with_addresses(self, addresses: Vec<ServerAddress>) -> RedisUrl {
+        RedisUrl { addresses, ..self }
+    }
+
     fn parse(text: &str) -> Result<RedisUrl, String> {
         let (scheme, rest) = text.trim().trim_matches(['"', '\'']).split_once("://").ok_or(URL_FORM)?;
         let scheme = scheme.to_ascii_lowercase();

@@ -196,6 +196,19 @@ impl ImportWriter {
     }
 }
 
+/// Writes keys into the numbered database `db` of a server, and replaces those of their names.
+///
+/// # Errors
+/// If the server stays unavailable, or refuses a key.
+pub fn replace_keys(server: &mut ServerClient, db: u64, keys: &[DumpedKey]) -> Result<(), TransferError> {
+    for (key, outcome) in keys.iter().zip(ImportWriter::new(server, true).write(server, db, keys)?) {
+        if let WriteOutcome::Refused(reason) = outcome {
+            return Err(server.failed(format!("the key \"{}\": {reason}", key.name.escape_ascii())));
+        }
+    }
+    Ok(())
+}
+
 /// A name in the slot of `key` that begins like it, so that ACL patterns allow it. Every run takes the same one, and so clears
 /// the pieces of an interrupted run.
 fn staging_name(key: &[u8]) -> Vec<u8> {

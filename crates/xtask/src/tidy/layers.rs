@@ -21,7 +21,7 @@ const LAYERS: &[&[&str]] = &[
         "meridian-client",
     ],
     &["meridian-raft", "meridian-meta", "meridian-admin", "meridian-router"],
-    &["meridian-transfer", "meridian-backup", "meridian-drill"],
+    &["meridian-transfer", "meridian-replication", "meridian-backup", "meridian-migrate", "meridian-drill"],
     &["meridian-node", "meridian-proxy"],
     &["meridian-http"],
     &["meridian"],

@@ -49,6 +49,9 @@ const DATABASES_WALK: &[&str] = &[
     "docs/develop/sentinel.md",
     "docs/secure/tokens.md",
     "docs/reference/management-api.md",
+    "docs/operate/migrate-from-redis.md",
+    "docs/operate/migrate-from-upstash.md",
+    "docs/operate/redis-replicas.md",
     "docs/operate/placement.md",
     "docs/operate/resharding.md",
     // Removes a node.

@@ -15,7 +15,7 @@ use crate::{
     WITHIN,
     consistency::{corruptible, expect, wait_equal, with_corrupt_follower},
     databases::{Application, db},
-    read_back, write,
+    metrics, read_back, write,
 };
 
 /// A part of every key name, value and user name that must not be readable.
@@ -104,11 +104,12 @@ fn catch_up_by_snapshot(cluster: &mut Cluster) -> Result<()> {
     for _ in 0..130 {
         client.call(&["SET", "large", &value])?;
     }
-    until(WITHIN, "snapshots on both nodes", || {
-        let is_written = |node: usize| {
-            cluster.nodes()[node].log_of_run().is_ok_and(|log| log.contains("snapshot written"))
-        };
-        client.call(&["INCR", "{large}count"]).is_ok() && is_written(0) && is_written(1)
+    // A new key causes a snapshot too, but only a short log shows that the entries are gone.
+    until(WITHIN, "a purge of the leader's log", || {
+        let pages = [0, 1].into_iter().flat_map(|node| metrics::ask(cluster, node, "/metrics"));
+        let mut sizes =
+            pages.flat_map(|page| metrics::values(&page.body, "meridian_shard_log_bytes", &["shard=\"1\""]));
+        client.call(&["INCR", "{large}count"]).is_ok() && sizes.any(|bytes| bytes < f64::from(100 << 20))
     })?;
     cluster.start_node(2)?;
     until(WITHIN, "the snapshot", || {
@@ -220,7 +221,7 @@ fn a_wrong_key_changes_nothing(cluster: &mut Cluster, id: &str) -> Result<()> {
 #[test]
 fn a_lagging_node_of_the_last_release_gets_a_snapshot_from_an_encrypted_one() -> Result<()> {
     let Some(release) = Release::find("0b414c3")? else { return Ok(()) };
-    Setup::new(3).binary(release.binary().to_owned()).run(|cluster| {
+    Setup::new(3).metrics().binary(release.binary().to_owned()).run(|cluster| {
         write(&mut cluster.client(0)?, PLANTED, 200)?;
         for node in [0, 1] {
             cluster.node(node).set_binary(&binary()?);

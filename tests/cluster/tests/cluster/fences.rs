@@ -14,7 +14,7 @@ use tokio::{runtime::Runtime, sync::watch};
 use crate::{WITHIN, write};
 
 /// Runs a subcommand against a node, and returns whether it succeeded and all that it printed.
-fn run(cluster: &Cluster, node: usize, line: &str) -> Result<(bool, String)> {
+pub(crate) fn run(cluster: &Cluster, node: usize, line: &str) -> Result<(bool, String)> {
     let address = cluster.nodes()[node].listen().to_string();
     let output = cluster.command(&line.split(' ').chain(["--address", &address]).collect::<Vec<_>>())?;
     Ok((output.status.success(), String::from_utf8([output.stdout, output.stderr].concat())?))

@@ -7,7 +7,7 @@ use meridian_testkit::{Client, Cluster, Dev, HttpClient, HttpReply, Setup, until
 
 use crate::{WITHIN, write};
 
-fn ask(cluster: &Cluster, node: usize, path: &str) -> Result<HttpReply> {
+pub(crate) fn ask(cluster: &Cluster, node: usize, path: &str) -> Result<HttpReply> {
     HttpClient::connect(cluster.nodes()[node].metrics_listen(), "", WITHIN)?.get(path)
 }
 
@@ -139,9 +139,10 @@ fn labels_in(query: &str) -> Vec<&str> {
 
 /// Whether the page has series of all metrics in the query, with the labels that it uses.
 fn check_query(query: &str, page: &str) -> Result<()> {
-    /// They have series only while slots move, while the cluster is blocked, while backups fail, with an archive, or
+    /// They have series only while slots move or a Redis is migrated, while the cluster is blocked, while backups fail, with an archive, or
     /// with TLS.
-    const RARE: [&str; 6] = [
+    const RARE: [&str; 7] = [
+        "meridian_live_migration_stalled",
         "meridian_archive_gaps_total",
         "meridian_archive_spool_dropped_bytes_total",
         "meridian_moving_slots",

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Cluster, Load, LoadOptions, Setup, client_folder, until};
+use meridian_testkit::{Client, Cluster, Load, LoadOptions, RedisServer, Setup, client_folder, until};
 
 use crate::{WITHIN, clients::missing, faults::around};
 
@@ -220,6 +220,21 @@ fn certificates_change_while_clients_are_busy() {
     });
 }
 
+fn a_redis_replicates_over_tls(ours: &Certificates, tls: SocketAddr, large: &str) -> Result<()> {
+    let (host, port) = (tls.ip().to_string(), tls.port().to_string());
+    let files =
+        ["ca.crt", &format!("{host}/node.crt"), &format!("{host}/node.key")].map(|name| ours.file(name));
+    let arguments = [
+        &["--replicaof", &host, &port, "--tls-replication", "yes", "--tls-ca-cert-file", &files[0]][..],
+        &["--tls-cert-file", &files[1], "--tls-key-file", &files[2]],
+    ];
+    let Some(replica) = RedisServer::start(&arguments.concat())? else { return Ok(()) };
+    let mut client = Client::connect(replica.address(), WITHIN)?;
+    until(WITHIN, "the replica's copy", || {
+        client.call(&["GET", "large"]).is_ok_and(|value| value.as_str() == Some(large))
+    })
+}
+
 #[test]
 fn tls_and_plaintext_clients_are_distinguished() {
     Setup::new(1).run(|cluster| {
@@ -230,6 +245,7 @@ fn tls_and_plaintext_clients_are_distinguished() {
         let large = "x".repeat(3 << 20);
         client.call(&["SET", "large", &large])?;
         ensure!(client.call(&["GET", "large"])?.as_str() == Some(&large), "a large value");
+        a_redis_replicates_over_tls(&ours, tls, &large)?;
         let slots = client.call(&["CLUSTER", "SLOTS"])?;
         ensure!(format!("{slots:?}").contains(&tls.port().to_string()), "{slots:?}");
         let port = client.call(&["CONFIG", "GET", "tls-port"])?;

@@ -5,6 +5,8 @@
 mod calls;
 #[path = "changes/data.rs"]
 pub(crate) mod data;
+#[path = "changes/followed.rs"]
+mod followed;
 #[path = "changes/server.rs"]
 mod server;
 

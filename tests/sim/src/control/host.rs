@@ -89,6 +89,7 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
             cache_bytes: 64 << 10,
             snapshot_log_bytes: 8 << 10,
             spool_bytes: plan.and_then(|plan| plan.spool_bytes).unwrap_or(LogLimits::default().spool_bytes),
+            ..LogLimits::default()
         },
         skipped: Default::default(),
         surplus_delay: meridian_raft::SURPLUS_DELAY,

@@ -1,10 +1,12 @@
 //! Simulates point-in-time restore. Nodes back up and archive three databases into a faulty [`bucket`], while
 //! [`clients`] write and [`faults`] strike. Then every second of the run is restored and compared with the [`history`].
+//! A fourth database is the target of a live [`migration`] meanwhile.
 
 mod bucket;
 mod clients;
 mod faults;
 mod history;
+mod migration;
 mod verify;
 
 use std::{
@@ -208,14 +210,21 @@ impl Run {
         });
         let clients = try_join_all(clients)
             .map(|ended| ended.map_err(|what| Violation::new("commands succeed through all faults", what)));
+        // Its changes would shorten the restorable seconds of a run whose spools overflow.
+        let migrates = self.shared.plan.spool_bytes.is_none();
+        if migrates {
+            Box::pin(migration::begin(self)).await?;
+        }
+        let migration = async { if migrates { Box::pin(migration::follow(self)).await } else { Ok(()) } };
         let storm = async {
             self.schedule().await?;
-            self.until("first backups", |_| self.first_backups_ms.lock().len() == databases.len()).await?;
+            let has_backup = |id: &DatabaseId| self.first_backups_ms.lock().contains_key(id);
+            self.until("first backups", |_| databases.values().all(has_backup)).await?;
             faults::storm(self).await;
             self.is_ending.store(true, Ordering::Relaxed);
             Ok(())
         };
-        tokio::try_join!(clients, storm)?;
+        tokio::try_join!(clients, migration, storm)?;
         verify::every_second(self, &databases).await
     }
 

@@ -72,8 +72,8 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     integer(&args[1])?;
     let ttl = parse_u64(&args[1]).ok_or(ReplyError::RESTORE_TTL)?;
     let plain = read(writer, &args[2])?;
-    let now_ms = writer.time_ms();
-    let value = match rdb::restored(plain, now_ms, writer.settings()) {
+    let (now_ms, expired_ms) = (writer.time_ms(), writer.expired_ms());
+    let value = match rdb::restored(plain, expired_ms, writer.settings()) {
         Ok(value) => Some(value),
         Err(NotRestored::Gone) => None,
         Err(NotRestored::Corrupt) => return Err(ReplyError::PAYLOAD),
@@ -84,7 +84,7 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         ttl => Some(ttl.saturating_add(now_ms)),
     };
     let replaced = options.replace && writer.exists(key);
-    let due = expiry.is_some_and(|at_ms| at_ms <= now_ms);
+    let due = expiry.is_some_and(|at_ms| at_ms <= expired_ms);
     match value.filter(|_| !due) {
         Some(value) => {
             // The payload's size is already charged, but a compressed payload expands to more data.
@@ -131,7 +131,7 @@ pub(crate) fn restore_piece(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut
         // The staging key was evicted or flushed, so the earlier pieces are lost.
         return Err(ReplyError::NO_SUCH_KEY);
     } else {
-        match rdb::restored(piece, now_ms, writer.settings()) {
+        match rdb::restored(piece, writer.expired_ms(), writer.settings()) {
             Ok(value) => writer.put(key, Record::new(key.bytes, value, None)),
             Err(NotRestored::Gone) => {}
             Err(NotRestored::Corrupt) => return Err(ReplyError::PAYLOAD),

@@ -91,7 +91,7 @@ fn set(
         reply.integer(0);
         return Ok(());
     }
-    let event = if at_ms <= now_ms {
+    let event = if at_ms <= i64::try_from(writer.expired_ms()).unwrap_or(i64::MAX) {
         writer.delete(key);
         "del"
     } else {

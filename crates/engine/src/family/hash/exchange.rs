@@ -16,7 +16,7 @@ use crate::{
 };
 
 pub(crate) fn hgetdel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, now_ms) = (writer.key(&args[0]), writer.time_ms());
+    let (key, now_ms) = (writer.key(&args[0]), writer.expired_ms());
     exists(writer, key)?;
     let names = fields(args.from(1), ReplyError::FIELD_COUNT_NOT_POSITIVE)?;
     let values = writer.change_if(key, |hash: &mut Hash, _| {
@@ -53,14 +53,14 @@ fn measure(option: &[u8]) -> Option<Measure> {
 }
 
 pub(crate) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, now_ms) = (writer.key(&args[0]), writer.time_ms());
+    let (key, now_ms) = (writer.key(&args[0]), writer.expired_ms());
     exists(writer, key)?;
     let ordered = in_order(args.from(1), EngineCommand::Hgetex, reply)?;
     let args = Args::new(&ordered);
     let (expiry, rest) = match args.as_slice() {
         [option, ..] if option.eq_ignore_ascii_case(b"PERSIST") => (Some(None), args.from(1)),
         [option, time, ..] if let Some(measure) = measure(option) => {
-            (Some(Some(measure.at_ms(time, now_ms, EngineCommand::Hgetex)?)), args.from(2))
+            (Some(Some(measure.at_ms(time, writer.time_ms(), EngineCommand::Hgetex)?)), args.from(2))
         }
         _ => (None, args),
     };
@@ -166,9 +166,9 @@ impl<'a> SetOptions<'a> {
 }
 
 pub(crate) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, now_ms) = (writer.key(&args[0]), writer.time_ms());
+    let (key, now_ms) = (writer.key(&args[0]), writer.expired_ms());
     let ordered = in_order(args.from(1), EngineCommand::Hsetex, reply)?;
-    let options = SetOptions::read(Args::new(&ordered), now_ms)?;
+    let options = SetOptions::read(Args::new(&ordered), writer.time_ms())?;
     if !conditions_hold(writer, key, &options)? {
         reply.integer(0);
         return Ok(());
@@ -203,7 +203,7 @@ fn conditions_hold(
     key: Key<'_>,
     options: &SetOptions<'_>,
 ) -> Result<bool, ReplyError> {
-    let now_ms = writer.time_ms();
+    let now_ms = writer.expired_ms();
     let hash = writer.collection::<Hash>(key)?;
     let has = |[name, _]: &[&[u8]; 2]| hash.as_deref().is_some_and(|hash| hash.get(name, now_ms).is_some());
     Ok(!(options.only_new && options.pairs.iter().any(has)

@@ -47,7 +47,7 @@ fn value(
     key: Key<'_>,
     name: &[u8],
 ) -> Result<(Option<Vec<u8>>, Option<u64>), ReplyError> {
-    let now_ms = writer.time_ms();
+    let now_ms = writer.expired_ms();
     let hash = writer.collection::<Hash>(key)?;
     let field = hash.as_deref().and_then(|hash| hash.get(name, now_ms));
     Ok(field.map_or((None, None), |field| (Some(field.value.to_vec()), field.expiry)))

@@ -39,7 +39,10 @@ pub(crate) fn pfcount_logged(
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
-    if let [name] = args.as_slice() {
+    // A client must not make the value differ from that of a migration's source.
+    if let [name] = args.as_slice()
+        && (writer.fence().is_open() || writer.is_following())
+    {
         let key = writer.key(name);
         if let Some(bytes) = writer.string(key)?
             && kept_count(bytes)?.is_none()

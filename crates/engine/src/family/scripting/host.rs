@@ -245,6 +245,12 @@ impl<'k> ShardHost<'_, 'k> {
         if format >= FORMAT_OF_CONSISTENCY && self.slots.cut_short(command, words) {
             return Err(ReplyError::script_one_shard(spec.name));
         }
+        if let ExecutionTarget::Log(writer) = &self.place
+            && !writer.is_following()
+            && let Some(error) = crate::fence::write_refusal(writer.fence(), command, args.as_slice())
+        {
+            return Err(error);
+        }
         if self.full && spec.flags.contains(Flags::DENYOOM) {
             return Err(ReplyError::OUT_OF_MEMORY);
         }

@@ -38,7 +38,7 @@ impl<'a> XaddOptions<'a> {
         args: Args<'a>,
         adding: bool,
         is_legacy: bool,
-        is_loading: bool,
+        is_propagated: bool,
     ) -> Result<(XaddOptions<'a>, Option<(NewId, usize)>), ReplyError> {
         let mut options = XaddOptions::default();
         let (mut at, mut id) = (1, None);
@@ -71,7 +71,7 @@ impl<'a> XaddOptions<'a> {
                 at += values;
             } else if adding {
                 id = Some((NewId::parse(option, 0).ok_or(ReplyError::STREAM_ID)?, at));
-                if options.sender.is_some() && !is_loading {
+                if options.sender.is_some() && !is_propagated {
                     return Err(ReplyError::IDMP_EXPLICIT_ID);
                 }
                 break;
@@ -80,7 +80,7 @@ impl<'a> XaddOptions<'a> {
             }
             at += 1;
         }
-        options.check(adding)?;
+        options.check(adding, is_propagated)?;
         Ok((options, id))
     }
 
@@ -102,12 +102,15 @@ impl<'a> XaddOptions<'a> {
         Ok(threshold_at)
     }
 
-    fn check(&self, adding: bool) -> Outcome {
+    fn check(&self, adding: bool, is_propagated: bool) -> Outcome {
         let limits = self.limit.is_some_and(|limit| limit > 0);
         match self.by {
             None if limits => Err(ReplyError::STREAM_LIMIT_ALONE),
             None if !adding => Err(ReplyError::STREAM_NO_STRATEGY),
-            _ if self.limit.is_some() && !self.is_approximate => Err(ReplyError::STREAM_LIMIT_EXACT),
+            // Redis makes the trimming exact for its replicas, and leaves LIMIT in the command.
+            _ if self.limit.is_some() && !self.is_approximate && !is_propagated => {
+                Err(ReplyError::STREAM_LIMIT_EXACT)
+            }
             _ => Ok(()),
         }
     }
@@ -140,7 +143,7 @@ impl From<NotAdded> for ReplyError {
 }
 
 pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (options, id) = XaddOptions::read(args, true, reply.is_legacy(), writer.loading_at_ms().is_some())?;
+    let (options, id) = XaddOptions::read(args, true, reply.is_legacy(), writer.is_propagated())?;
     let arity = || ReplyError::wrong_arity(EngineCommand::Xadd.spec());
     let (id, at) = id.ok_or_else(arity)?;
     let (pairs, odd) = args.as_slice().get(at + 1..).unwrap_or_default().as_chunks::<2>();
@@ -158,11 +161,20 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         }
         // Check the size first, so that a rejected entry does not create an empty stream.
         None if Stream::is_too_large(pairs) => return Err(ReplyError::STREAM_ENTRY_TOO_LARGE),
+        // Only a propagated command has both a producer and an id. Redis propagates a duplicate too, with the id of
+        // the first entry.
+        Some(stream)
+            if let (Some(_), NewId::Exactly(first)) = (options.sender, id)
+                && first <= stream.last_id() =>
+        {
+            reply_id(first, reply);
+            return Ok(());
+        }
         _ => {}
     }
     let sent = options.sender.map(|sender| (sender.producer, sender.message(pairs)));
     if let Some((producer, message)) = &sent
-        && writer.loading_at_ms().is_none()
+        && !writer.is_propagated()
         && let Some(entry) = duplicate(writer, key, producer, message)?
     {
         reply_id(entry, reply);
@@ -201,7 +213,7 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
 }
 
 pub(crate) fn xtrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (options, _) = XaddOptions::read(args, false, reply.is_legacy(), false)?;
+    let (options, _) = XaddOptions::read(args, false, reply.is_legacy(), writer.is_propagated())?;
     let key = writer.key(&args[0]);
     let removed = writer.change_if(key, |stream: &mut Box<Stream>, settings| {
         let removed = options.trim(settings).map_or(0, |trim| stream.trim(trim));

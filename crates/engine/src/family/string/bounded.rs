@@ -217,7 +217,7 @@ fn add<N: Number>(
     new.reply(reply);
     applied.reply(reply);
     let at_ms = at_ms.filter(|_| !options.keeps_expiry || expiry.is_none());
-    if at_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+    if at_ms.is_some_and(|at_ms| at_ms <= writer.expired_ms()) {
         if writer.delete(key) {
             writer.event(EventClass::Generic, "del", key);
         }

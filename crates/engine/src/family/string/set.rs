@@ -248,7 +248,7 @@ pub(crate) fn getex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     reply_with_string(writer, key, reply)?;
     let has_expiry = writer.find(key).is_some_and(|record| record.expiry().is_some());
     let event = match at_ms {
-        Some(at_ms) if at_ms <= writer.time_ms() => {
+        Some(at_ms) if at_ms <= writer.expired_ms() => {
             writer.delete(key);
             "del"
         }

@@ -28,7 +28,7 @@ impl Writer<'_> {
     /// Replaces the database's fence, unless that has a higher token or the same.
     pub(crate) fn raise_fence(&mut self, fence: Fence) {
         if fence.token > self.database.fence.token {
-            self.database.fence = fence;
+            self.database.set_fence(self.shared, fence);
         }
     }
 

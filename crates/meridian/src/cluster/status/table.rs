@@ -40,7 +40,7 @@ pub(super) fn render(view: &ClusterStatus) -> String {
     text +=
         &table(["SHARD", "SLOTS", "LEADER", "TERM", "COMMITTED", "KEYS", "REPLICAS (LAG)", "STATE"], shards);
     text += &databases(view);
-    text += &db::loading_note(&view.loading);
+    text += &db::mode_notes(&view.loading, &view.read_only, &view.migrations);
     text += &blockers(view);
     text += &consistency(view);
     text += &backup::status::summary(&view.backups);
@@ -272,6 +272,8 @@ mod tests {
             open_processes: 0,
             breakable,
             loading: Vec::new(),
+            read_only: Vec::new(),
+            migrations: Vec::new(),
             backups: BackupStatus::default(),
         };
         let text = render(&view);

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use meridian_admin::status::{BackupProblem, BackupStatus};
+use meridian_admin::status::{BackupProblem, BackupStatus, MigrationSummary};
 use meridian_node::{Latency, Member, NodeObserver};
 use meridian_proto::admin::{Blocker, ReplicaStatus, StatusResponse, blocker::Subject};
 use meridian_proxy::{DatabaseMetrics, DatabaseState, LATENCY_LIMITS, ProcessMetrics, REPLICA_TIMEOUT};
@@ -158,7 +158,9 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     // The map of another node may be stale, and would raise false alerts.
     if let Some(review) = &status.review {
         backups(samples, &BackupStatus::new(&map, Some(review), wall_ms()));
+        MigrationSummary::all(&map, wall_ms()).iter().for_each(|summary| live_migration(samples, summary));
     }
+    samples.add(Metric::ReplicationBacklog, &[&node], member.shards.backlogs().bytes());
     if map.backups.archive_generation != 0 {
         let usage = member.spool_usage();
         samples.add(Metric::SpoolBytes, &[&node], usage.bytes);
@@ -198,6 +200,16 @@ fn backups(samples: &mut Samples, status: &BackupStatus) {
             samples.add(Metric::BackupProblem, &[&database.name, &problem.as_str()], true);
         }
     }
+}
+
+fn live_migration(samples: &mut Samples, summary: &MigrationSummary) {
+    let database = &summary.database;
+    samples.add(Metric::LiveStep, &[database, &summary.step], true);
+    samples.add(Metric::LiveStalled, &[database], summary.problem.is_some());
+    samples.add(Metric::LiveCopied, &[database], summary.copied_keys);
+    samples.add(Metric::LiveSourceKeys, &[database], summary.source_keys);
+    samples.add(Metric::LiveLagBytes, &[database], summary.lag_bytes);
+    samples.add(Metric::LiveLag, &[database], summary.lag_ms as f64 / 1e3);
 }
 
 fn blocker(samples: &mut Samples, blocker: &Blocker) {

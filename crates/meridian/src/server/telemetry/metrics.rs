@@ -137,6 +137,21 @@ metrics! {
     SpoolDropped: Counter "meridian_archive_spool_dropped_bytes_total" ["node"];
     /// Gaps in the archive that the node has reported.
     ArchiveGaps: Counter "meridian_archive_gaps_total" ["node"];
+    /// Size of the changes that the node keeps in memory for Redis replicas and for the way back of a migration.
+    ReplicationBacklog: Gauge "meridian_replication_backlog_bytes" ["node"];
+    /// 1 for the step of the database's migration from a Redis. Only the leader of the meta group reports the metrics of
+    /// such migrations.
+    LiveStep: Gauge "meridian_live_migration_step" ["database", "step"];
+    /// 1 if the migration has reported an error, or nothing for 30 seconds; otherwise 0.
+    LiveStalled: Gauge "meridian_live_migration_stalled" ["database"];
+    /// Keys that the migration's current or last copy has written.
+    LiveCopied: Gauge "meridian_live_migration_copied_keys" ["database"];
+    /// Keys at the migration's source.
+    LiveSourceKeys: Gauge "meridian_live_migration_source_keys" ["database"];
+    /// Size of the writes that the following side lacks: the database before the cutover, and then the source.
+    LiveLagBytes: Gauge "meridian_live_migration_lag_bytes" ["database"];
+    /// Age of the oldest write that the following side lacks, as of the migration's last report.
+    LiveLag: Gauge "meridian_live_migration_lag_seconds" ["database"];
     /// 1 while the node's disk is full.
     DiskFull: Gauge "meridian_node_disk_full" ["node"];
     /// 1 while the node transfers its leaderships away, because it is stopping or should not lead.

@@ -12,12 +12,19 @@ use meridian_proto::{
     meta::{self, change_backups::Change as BackupChange, command::Kind},
 };
 use meridian_topology::{
-    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, Database, DatabaseId, ShardId,
+    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, Database, DatabaseId, LiveChange,
+    ShardId,
 };
 use tonic::Status;
 
 use super::{nodes::check_cluster, refused};
 use crate::{grpc::access::GrpcCaller, member::Member};
+
+/// Whether a request only reports the progress of a live migration. The audit log omits these.
+pub(super) fn is_report(request: &ChangeDatabaseRequest) -> bool {
+    let Some(Change::Live(live)) = &request.change else { return false };
+    matches!(live.change, Some(meta::change_live_migration::Change::Report(_)))
+}
 
 /// The audit record of a request.
 pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDatabaseRequest) -> Event {
@@ -34,6 +41,20 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
             let opens = change.fence.unwrap_or_default().mode() == meta::DatabaseMode::Unspecified;
             let name = map.databases.get(&DatabaseId(change.database)).map(|database| database.name.clone());
             about(if opens { "db open" } else { "db close" }, &name.unwrap_or_default())
+        }
+        Some(Change::Live(change)) => {
+            let name = map.databases.get(&DatabaseId(change.database)).map(|database| database.name.clone());
+            let name = name.unwrap_or_default();
+            match change.change.clone().map(LiveChange::try_from) {
+                Some(Ok(LiveChange::Set(live))) => {
+                    caller.event("migrate", &name, vec![name.clone(), live.step.to_string()])
+                }
+                _ => about("migrate finish", &name),
+            }
+        }
+        Some(Change::Record(record)) => {
+            let name = map.databases.get(&DatabaseId(record.database)).map(|database| database.name.clone());
+            about("record changes", &name.unwrap_or_default())
         }
         Some(Change::Abandon(abandon)) => caller.event(
             "recover",
@@ -92,7 +113,9 @@ pub(super) async fn change(
         Some(Change::Alter(alter)) => Kind::AlterDatabase(alter),
         Some(Change::AcceptLoss(loss)) => Kind::AcceptLoss(loss),
         Some(Change::Fence(change)) => Kind::SetFence(change),
+        Some(Change::Live(change)) => Kind::ChangeLiveMigration(change),
         Some(Change::Abandon(abandon)) => Kind::AbandonShards(abandon),
+        Some(Change::Record(record)) => Kind::RecordDatabase(record),
         Some(Change::Users(users)) => Kind::ChangeUsers(users),
         Some(Change::Administrators(change)) => Kind::ChangeAdministrators(change),
         Some(Change::Endpoints(endpoints)) => Kind::SetEndpoints(endpoints),

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use meridian_command::{Command, ProxyCommand};
 use meridian_router::pubsub::ChannelSpace;
 use meridian_topology::{ClusterMap, DatabaseId, ShardId};
 
@@ -80,6 +81,12 @@ fn close_revoked(db: &DatabaseState, before: &Accounts, now: &Accounts) {
         };
         if client.flags().contains(ClientFlags::PROVEN) && !now.allows(client.address.ip()) {
             close(&client, "its address is not in the allow-list");
+            continue;
+        }
+        let may_replicate =
+            || next.rules.check(Command::Proxy(ProxyCommand::Psync), &[b"PSYNC", b"?", b"-1"], 1).is_ok();
+        if client.flags().contains(ClientFlags::REPLICA) && !may_replicate() {
+            close(&client, "its user lost the permission for PSYNC");
             continue;
         }
         if !Arc::ptr_eq(next, &account) {

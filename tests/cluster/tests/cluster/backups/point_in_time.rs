@@ -194,9 +194,9 @@ fn rewind_and_undo(dev: &Dev, place: &str, flush: &str, shop: &mut Client) -> Re
     slow.wait()?;
     let rewind = rewind?;
     ensure!(is_loading(shop));
-    ensure!(
-        refused(&command(dev, &[&restore[..], &["--missing"]].concat())?.output()?, 1)?.contains("--rewind")
-    );
+    // A job that runs now cannot copy the database, so the newest backup may lack it.
+    let said = refused(&command(dev, &[&restore[..], &[text(&first)?, "--missing"]].concat())?.output()?, 1)?;
+    ensure!(said.contains("--rewind"), "{said}");
 
     backup(dev, &[&restore[..], &["--before", flush, "--rewind"]].concat())?;
     read_back(shop, "order", 200)?;

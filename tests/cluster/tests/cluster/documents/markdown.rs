@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `skip: REASON` | the next block is not tested |
 //! | `cluster`, `dev` | the following blocks need this [`Fixture`] |
+//! | `source RULE…` | the following blocks need a Redis with three keys, whose user `default` also has these ACL rules |
 //! | `destroy ADDRESS…` | these machines are lost permanently |
 
 use std::{
@@ -24,6 +25,8 @@ pub(super) enum Step {
     Type(Typed),
     /// Make sure that a cluster is running.
     Require(Fixture),
+    /// Start the source of a migration, with these ACL rules.
+    Source(Vec<String>),
     /// Kill these machines and delete their data.
     Destroy(Vec<String>),
 }
@@ -71,6 +74,9 @@ fn steps(text: &str) -> Result<Vec<Step>> {
                 ("skip:", reason) if !reason.is_empty() => is_skipped = true,
                 ("cluster", "") => steps.push(Step::Require(Fixture::Cluster)),
                 ("dev", "") => steps.push(Step::Require(Fixture::Dev)),
+                ("source", rules) => {
+                    steps.push(Step::Source(rules.split_whitespace().map(str::to_owned).collect()))
+                }
                 ("destroy", machines) => {
                     steps.push(Step::Destroy(machines.split(' ').map(str::to_owned).collect()));
                 }

@@ -5,6 +5,7 @@
 //!
 //! - `cargo run --profile quick --` is the binary under test, and `npm install` links the packages from `scripts/setup`.
 //! - The machines' addresses, `/var/lib` and `/mnt/shared` are the test's, and `scp` copies between the machines' directories.
+//! - The source of a migration is a redis-server on the first machine, without TLS.
 //! - Each command has its own shell, so the harness carries the variables of `export` and `source` forward.
 
 use std::{
@@ -30,6 +31,9 @@ const MACHINES: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 const DATA: &str = "/var/lib";
 /// A file system that all machines share in the pages.
 const SHARED: &str = "/mnt/shared";
+/// The sources of migrations in the pages, and the test's.
+const SOURCES: [&str; 2] = ["redis://old:6379", "rediss://default:PASSWORD@example.upstash.io:6379"];
+const SOURCE: &str = "redis://127.0.0.1:6380";
 /// The command that runs the binary in a checkout.
 const UNINSTALLED: &str = "cargo run --profile quick --";
 /// Drops all databases except `default`, because several pages create one with the same name.
@@ -41,6 +45,8 @@ pub(super) struct Reader {
     network: Network,
     /// The `meridian start` or `meridian dev` of each machine.
     servers: [Option<Process>; MACHINES.len()],
+    /// The source of a migration, and its `meridian migrate start`.
+    migration: Vec<Process>,
     /// The fixture that an earlier page has started.
     fixture: Option<Fixture>,
     /// Variables set by `export` and `source`. A later entry overrides an earlier one.
@@ -55,6 +61,7 @@ impl Reader {
         let reader = Reader {
             network,
             servers: Default::default(),
+            migration: Vec::new(),
             fixture: None,
             exported: Vec::new(),
             folder: tempfile::tempdir()?,
@@ -93,6 +100,9 @@ impl Reader {
             .replace(UNINSTALLED, "meridian")
             .replace(SHARED, &self.folder.path().join("shared").display().to_string())
             .replace(DATA, &self.home(machine).join("lib").display().to_string());
+        for source in SOURCES {
+            text = text.replace(source, SOURCE);
+        }
         for (index, address) in MACHINES.iter().enumerate() {
             text = text.replace(address, &self.network.address(index).to_string());
         }
@@ -109,6 +119,15 @@ impl Reader {
                 self.type_at(machine.unwrap_or(0), typed)
             }
             Step::Require(fixture) => self.require(*fixture),
+            Step::Source(rules) => {
+                self.migration.clear();
+                let rules = rules.join(" ");
+                let settings = format!(
+                    "--port 6380 --repl-diskless-sync-delay 0 --user default on nopass '~*' '&*' +@all {rules}"
+                );
+                self.in_background(&format!("redis-server --save '' {settings}"))?;
+                self.run(0, "redis-cli -p 6380 mset a 1 b 2 c 3", &["OK".to_owned()])
+            }
             Step::Destroy(machines) => machines.iter().try_for_each(|address| {
                 let machine = MACHINES.iter().position(|known| known == address);
                 self.destroy(machine.with_context(|| format!("there is no machine {address}"))?)
@@ -168,11 +187,22 @@ impl Reader {
         }
         let command = self.real(&typed.command, machine);
         let expected: Vec<String> = typed.output.iter().map(|line| self.real(line, machine)).collect();
+        if command.starts_with("meridian migrate start") {
+            return self.in_background(&command);
+        }
         let serves = ["meridian dev", "meridian start"].iter().any(|server| command.starts_with(server));
         match serves {
             true => self.serve(machine, &command, &expected),
             false => self.run(machine, &command, &expected),
         }
+    }
+
+    /// Starts a process of a migration on the first machine. The commands after it wait for its effects.
+    fn in_background(&mut self, line: &str) -> Result<()> {
+        let mut process = Process::new(line.to_owned(), self.home(0).join("migration.log"));
+        process.start(&mut self.shell(0, &format!("exec {line}")), None)?;
+        self.migration.push(process);
+        Ok(())
     }
 
     /// Runs a command, and retries until it succeeds with the expected output: a test types faster than a person.
@@ -233,6 +263,7 @@ impl Reader {
         command
             .env("PATH", format!("{programs}:{path}"))
             .env("FAKETTY", "1")
+            .env("XDG_STATE_HOME", self.home(machine))
             .env("TMPDIR", self.home(machine));
         command
     }

@@ -79,6 +79,12 @@ impl Server {
         self.commands.contains("XIDMPRECORD") || !call.iter().any(is_new)
     }
 
+    /// Sends a command that must succeed.
+    pub(super) fn call(&mut self, call: Call) {
+        let replies = call_all(&mut self.client, &[call]);
+        assert!(!replies.iter().any(has_error), "{replies:?}");
+    }
+
     pub(super) fn follow(&mut self, batch: &ChangeBatch, context: &dyn Fn() -> String) {
         let mut calls = Vec::new();
         self.feed.convert(batch, false, |call| calls.push(words(call))).expect("one shard has all slots");

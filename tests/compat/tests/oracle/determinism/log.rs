@@ -4,13 +4,16 @@
 
 use std::collections::BTreeSet;
 
-use meridian_command::{Command, EngineCommand, Flags, Protocol, Route, resolve, wire};
+use meridian_command::{
+    Command, EngineCommand, Flags, Protocol, Route, resolve,
+    wire::{self, FollowGroup, FollowHead, FollowState},
+};
 use meridian_engine::{
     Applied, ArchiveOrder, ArchiveScope, ChangeBatch, Dialect, Effect, Engine, EventClass, Evictor,
     MigrationOrder, Plain, SectionResult, Verdict, encode_fence,
     entry::{Builder, Header, SectionHead},
 };
-use meridian_topology::{DatabaseId, DatabaseMode, Fence, Format, NodeId};
+use meridian_topology::{DatabaseId, DatabaseMode, Fence, Format, NodeId, ServerVersion};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
@@ -61,6 +64,9 @@ pub(super) struct Seen {
     deferred: usize,
     loading: usize,
     fenced: usize,
+    read_only: usize,
+    restricted: usize,
+    damaged: usize,
     /// Commands that were in an entry.
     pub(super) generated: BTreeSet<&'static str>,
     /// Commands that were answered by something else than an error.
@@ -69,7 +75,7 @@ pub(super) struct Seen {
 
 impl Seen {
     /// How often each of what must happen has happened.
-    pub(super) fn counts(&self) -> [(&'static str, usize); 11] {
+    pub(super) fn counts(&self) -> [(&'static str, usize); 14] {
         [
             ("published", self.published),
             ("late replies", self.late),
@@ -82,6 +88,9 @@ impl Seen {
             ("deferred", self.deferred),
             ("refused while loading", self.loading),
             ("fenced writers", self.fenced),
+            ("refused while read-only", self.read_only),
+            ("refused for the source's sake", self.restricted),
+            ("transactions of a source that were cut", self.damaged),
         ]
     }
 }
@@ -301,7 +310,8 @@ impl Log {
         let name = name[self.random.random_range(0..3)].as_bytes();
         let policy = ["allkeys-random", "volatile-ttl", "allkeys-lfu", "volatile-lru", "noeviction"];
         let policy = policy[self.random.random_range(0..5)].as_bytes();
-        match self.random.random_range(0..22) {
+        match self.random.random_range(0..23) {
+            22 => make(EngineCommand::FollowState, &[&[0, 0]]),
             20 | 21 => make(EngineCommand::Archive, &[&self.archive_order().encode()]),
             13 => make(EngineCommand::Check, &[&self.random.random::<u64>().to_le_bytes()]),
             14 => {
@@ -363,22 +373,80 @@ impl Log {
         records
     }
 
-    /// Rarely closes the database. While it is closed: the writes of a restore, which may have been superseded, or
-    /// the next fence, which may be outdated.
+    /// Rarely changes the mode of the database. In another mode: the writes of a restore or a migration, which may have
+    /// been superseded, or the next fence, which may be outdated.
     fn restore(&mut self) -> Option<(EngineCommand, Vec<u8>)> {
         let fence = self.engine.fence(DatabaseId::DEFAULT);
-        if self.format < Format::MODES || !self.random.random_bool(if fence.is_open() { 0.01 } else { 0.7 }) {
+        let is_plain = fence.is_open() && fence.restriction.is_none();
+        let chance = match fence.mode {
+            _ if is_plain => 0.012,
+            DatabaseMode::Open | DatabaseMode::ReadOnly => 0.3,
+            DatabaseMode::Loading | DatabaseMode::Following => 0.7,
+        };
+        if self.format < Format::MODES || !self.random.random_bool(chance) {
             return None;
         }
         let missed = u64::from(self.random.random_bool(0.2));
+        if fence.mode == DatabaseMode::Following && self.random.random_bool(0.9) {
+            let (command, record) = self.follow();
+            return Some((
+                command,
+                wire::fenced(fence.token - missed * u64::from(self.random.random_bool(0.2)), &record),
+            ));
+        }
         if !fence.is_open() && self.random.random_bool(0.6) {
             let (_, record) =
                 if self.random.random_bool(0.2) { self.transaction() } else { self.any_record() };
             return Some((EngineCommand::ExecuteFenced, wire::fenced(fence.token - missed, &record)));
         }
-        let closes = fence.is_open() || self.random.random_bool(0.2);
-        let mode = if closes { DatabaseMode::Loading } else { DatabaseMode::Open };
-        Some(make(EngineCommand::SetFence, &[&encode_fence(Fence { mode, token: fence.token + 1 - missed })]))
+        let mut next = Fence::new(DatabaseMode::Open, fence.token + 1 - missed);
+        match self.random.random_range(0..if is_plain { 4 } else { 16 }) {
+            0 => next.mode = DatabaseMode::ReadOnly,
+            1 => {
+                let version = [self.random.random_range(6..10), self.random.random_range(0..5)];
+                next.restriction =
+                    Some(ServerVersion { is_valkey: self.random.random(), version, has_json: false });
+            }
+            // A migration begins with an empty database, so it never revives data that the last backup omitted.
+            2 if !self.engine.may_be_due(self.engine.time_ms()) => next.mode = DatabaseMode::Following,
+            2 | 3 => next.mode = DatabaseMode::Loading,
+            _ => {}
+        }
+        Some(make(EngineCommand::SetFence, &[&encode_fence(next)]))
+    }
+
+    /// The next command of a migration's runner, for one of two sources. It may repeat groups, or leave a gap.
+    fn follow(&mut self) -> (EngineCommand, Vec<u8>) {
+        let (source, mut reply) = (u16::from(self.random.random_bool(0.1)), Vec::new());
+        let (_, query) = make(EngineCommand::FollowState, &[&source.to_le_bytes()]);
+        let read = self.engine.read(DatabaseId::DEFAULT, 0, &query, &mut reply).ok();
+        let encoded =
+            read.and_then(|()| reply[4..].splitn(2, |byte| *byte == b'\n').nth(1)?.strip_suffix(b"\r\n"));
+        let state = encoded.and_then(FollowState::decode).unwrap_or_default();
+        let from = (state.groups + u64::from(self.random.random_bool(0.1)))
+            .saturating_sub(self.random.random_range(0..2));
+        let head = FollowHead { source, session: state.session, from, history: "history" };
+        if state.session == 0 || self.random.random_bool(0.05) {
+            let head = FollowHead { session: self.random.random_range(1..3), ..head };
+            return make(EngineCommand::FollowBegin, &[&head.encode()]);
+        }
+        let (mut groups, mut records, mut name) = (Vec::new(), Vec::new(), EngineCommand::Follow);
+        for _ in 0..self.random.random_range(1..6) {
+            let count = [1, 1, 1, 0, 2][self.random.random_range(0..5)];
+            let mut own: Vec<u8> = (0..count).flat_map(|_| self.any_record().1).collect();
+            let restarts = self.random.random_bool(if state.is_damaged { 0.7 } else { 0.05 });
+            if restarts {
+                let first = self.random.random_range(0..14_000_u16);
+                let range = [first, first + 2000].map(u16::to_le_bytes);
+                (name, own) = make(EngineCommand::FlushSlots, &[b"ALL", range.as_flattened()]);
+            }
+            let (offset, is_copying) = (self.engine.index(), self.random.random());
+            groups.extend(
+                FollowGroup { offset, db_index: 2, is_copying, restarts, bytes: own.len() as u32 }.encode(),
+            );
+            records.extend(own);
+        }
+        (name, make(EngineCommand::Follow, &[&head.encode(), &groups, &records]).1)
     }
 
     /// What clients send in one section.
@@ -475,7 +543,7 @@ impl Log {
     pub(super) fn open(&mut self) {
         let fence = self.engine.fence(DatabaseId::DEFAULT);
         if !fence.is_open() {
-            let open = Fence { mode: DatabaseMode::Open, token: fence.token + 1 };
+            let open = Fence::new(DatabaseMode::Open, fence.token + 1);
             self.propose(&[make(EngineCommand::SetFence, &[&encode_fence(open)])]);
         }
     }
@@ -546,6 +614,9 @@ impl Log {
             self.seen.deferred += usize::from(reply == DEFERRED);
             self.seen.loading += usize::from(reply.starts_with(b"-LOADING "));
             self.seen.fenced += usize::from(reply.starts_with(b"-ERR another restore"));
+            self.seen.read_only += usize::from(reply.starts_with(b"-READONLY "));
+            self.seen.restricted += usize::from(reply.ends_with(b" lacks it\r\n"));
+            self.seen.damaged += usize::from(reply.ends_with(b"copied again\r\n"));
             self.seen.failed_transactions += usize::from(reply == b"*-1\r\n");
             self.seen.ended += usize::from(reply.starts_with(b"-ERR script exceeded"));
             self.seen.ran += usize::from(reply == b"+DONE\r\n");

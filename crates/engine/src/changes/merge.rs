@@ -1,0 +1,298 @@
+//! Merges the batches of a database's shards into one sequence of commands.
+//!
+//! Each key's changes keep their order: a shard that opens slots waits until their previous shard has closed them. A flush
+//! or swap waits until all shards have reached it, and then becomes one command. Other changes of different shards have no
+//! defined order.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use meridian_topology::{SLOT_COUNT, ShardId, SlotRange, all_slots, slot_count, slot_of};
+
+use super::{
+    batch::{ChangeBatch, ChangeRecord, CorruptChanges, DataChange},
+    feed::{FeedError, RedisFeed},
+    tenure::{ReplayBase, Source, Tenures},
+};
+use crate::{
+    rdb::Dialect,
+    snapshot::{Input, put_varint},
+};
+
+/// The version of an encoded position.
+const VERSION: u8 = 1;
+
+/// A point in the changes of a database. It lies between log entries, so it holds at every replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FeedPosition {
+    recording: u64,
+    /// The last log index that is merged, for each shard that is followed.
+    indexes: BTreeMap<ShardId, u64>,
+    tenures: Tenures,
+}
+
+impl FeedPosition {
+    /// The position after `bases`, in the [recording](meridian_topology::Recording) with this id. `None` unless exactly one
+    /// base has each slot.
+    pub fn new(recording: u64, bases: &[ReplayBase]) -> Option<FeedPosition> {
+        let indexes = bases.iter().map(|base| (base.shard, base.index)).collect();
+        Some(FeedPosition { recording, indexes, tenures: Tenures::new(&[all_slots()], bases)? })
+    }
+
+    /// The id of the recording in which the position is valid.
+    pub fn recording(&self) -> u64 {
+        self.recording
+    }
+
+    /// Whether all changes of the slots of `base`, up to its index, are before this position.
+    pub fn has_passed(&self, base: &ReplayBase) -> bool {
+        self.indexes.get(&base.shard).is_some_and(|index| *index >= base.index)
+            || self.tenures.version_min(&base.slots) > base.slot_version
+    }
+
+    /// Encodes the position for a file.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = vec![VERSION];
+        put_varint(&mut out, self.recording);
+        self.tenures.encode(&mut out);
+        for (shard, index) in &self.indexes {
+            put_varint(&mut out, shard.0.into());
+            put_varint(&mut out, *index);
+        }
+        out
+    }
+
+    /// Decodes the output of [`FeedPosition::encode`].
+    ///
+    /// # Errors
+    /// Fails if the bytes are malformed or of another version.
+    pub fn decode(bytes: &[u8]) -> Result<FeedPosition, CorruptChanges> {
+        let input = &mut Input::new(bytes);
+        let version = input.byte()?;
+        if version != VERSION {
+            return Err(CorruptChanges::Version(version));
+        }
+        let (recording, tenures, mut indexes) = (input.varint()?, Tenures::decode(input)?, BTreeMap::new());
+        while !input.is_empty() {
+            let shard = u32::try_from(input.varint()?).map_err(|_| CorruptChanges::Malformed)?;
+            indexes.insert(ShardId(shard), input.varint()?);
+        }
+        Ok(FeedPosition { recording, indexes, tenures })
+    }
+}
+
+/// A record that a merge needs from another shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FeedWait {
+    /// Slots are closed, and the shard that opens them may not be [followed](FeedMerger::follow) yet.
+    Opening {
+        /// The migration's slot version.
+        version: u64,
+        /// Openings up to this slot version are merged.
+        version_min: u64,
+    },
+    /// A shard has opened slots that no other has closed yet.
+    Closing,
+    /// Some shards have flushed or swapped their keys, and others have not.
+    AllShards,
+}
+
+/// A flush or a swap, without the details that differ between shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WholeChange {
+    Flush(Option<u8>),
+    Swap([u8; 2]),
+}
+
+/// The kind of record at which a shard has stopped.
+#[derive(Debug)]
+enum Stop {
+    Opened,
+    /// With the slots of the record.
+    Whole(WholeChange, Vec<SlotRange>),
+}
+
+/// The batches of one shard that are not merged yet.
+#[derive(Debug, Default)]
+struct Queue {
+    batches: VecDeque<ChangeBatch>,
+    /// The records of the first batch that are merged.
+    merged: usize,
+    /// The log index up to which the shard has no other batches.
+    through: u64,
+    stop: Option<Stop>,
+    /// The first batch has closed the shard's last slots.
+    is_leaving: bool,
+}
+
+/// Merges the batches that it is given. The caller fetches those that it [needs](FeedMerger::needs).
+#[derive(Debug)]
+pub struct FeedMerger {
+    position: FeedPosition,
+    queues: BTreeMap<ShardId, Queue>,
+    feed: RedisFeed,
+}
+
+impl FeedMerger {
+    /// Begins a merge after `position`.
+    pub fn new(position: FeedPosition, dialect: Dialect) -> FeedMerger {
+        let queue =
+            |(shard, index): (&ShardId, &u64)| (*shard, Queue { through: *index, ..Queue::default() });
+        FeedMerger {
+            queues: position.indexes.iter().map(queue).collect(),
+            position,
+            feed: RedisFeed::new(dialect),
+        }
+    }
+
+    /// The position after all commands so far. `None` while a batch is merged in part.
+    pub fn position(&self) -> Option<&FeedPosition> {
+        self.queues.values().all(|queue| queue.merged == 0).then_some(&self.position)
+    }
+
+    /// The shards without waiting batches, each with the log index after which the next ones are needed.
+    pub fn needs(&self) -> impl Iterator<Item = (ShardId, u64)> {
+        let empty = self.queues.iter().filter(|(_, queue)| queue.batches.is_empty());
+        empty.map(|(shard, queue)| (*shard, queue.through))
+    }
+
+    /// Whether the batches of a shard are merged.
+    pub fn follows(&self, shard: ShardId) -> bool {
+        self.queues.contains_key(&shard)
+    }
+
+    /// The record that is missing after the last [`FeedMerger::merge`], if any.
+    pub fn wait(&self) -> Option<FeedWait> {
+        let tenures = &self.position.tenures;
+        // If all slots are closed, they all have the version whose opening is still to come.
+        let opening = |version: u64| FeedWait::Opening {
+            version,
+            version_min: tenures.version_min(&[all_slots()]).min(version.saturating_sub(1)),
+        };
+        tenures.closed_version().map(opening).or_else(|| {
+            self.queues.values().find_map(|queue| queue.stop.as_ref()).map(|stop| match stop {
+                Stop::Opened => FeedWait::Closing,
+                Stop::Whole(..) => FeedWait::AllShards,
+            })
+        })
+    }
+
+    /// Adds a shard that opens slots after the log index `after`. Does nothing if it is followed already.
+    pub fn follow(&mut self, shard: ShardId, after: u64) {
+        self.queues.entry(shard).or_insert_with(|| Queue { through: after, ..Queue::default() });
+        self.position.indexes.entry(shard).or_insert(after);
+    }
+
+    /// Takes all batches of a followed shard, from the index that it needs up to `through`.
+    pub fn add(&mut self, shard: ShardId, batches: Vec<ChangeBatch>, through: u64) {
+        if let Some(queue) = self.queues.get_mut(&shard) {
+            queue.batches.extend(batches);
+            queue.through = queue.through.max(through);
+        }
+    }
+
+    /// Passes the commands for all records that need not wait to `emit`, as [`RedisFeed::convert`] does. The commands of
+    /// each call select their numbered database anew.
+    ///
+    /// # Errors
+    /// Fails if changes are lost. The merger is then unusable.
+    pub fn merge(&mut self, mut emit: impl FnMut(&[&[u8]])) -> Result<(), FeedError> {
+        self.feed.forget_selection();
+        loop {
+            let tenures = self.position.tenures.clone();
+            for shard in self.queues.keys().copied().collect::<Vec<_>>() {
+                while self.merge_batch(shard, &mut emit)? {}
+            }
+            if !self.merge_whole_change(&mut emit)? && self.position.tenures == tenures {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Merges a shard's first batch as far as possible. Returns whether the next may follow.
+    fn merge_batch(&mut self, shard: ShardId, emit: &mut impl FnMut(&[&[u8]])) -> Result<bool, FeedError> {
+        let FeedPosition { indexes, tenures, .. } = &mut self.position;
+        let Some(queue) = self.queues.get_mut(&shard) else { return Ok(false) };
+        let Some(batch) = queue.batches.front() else {
+            indexes.insert(shard, queue.through);
+            return Ok(false);
+        };
+        let (source, mut admitted) = (Source { shard, index: batch.index() }, Vec::new());
+        queue.stop = None;
+        for record in batch.records().skip(queue.merged) {
+            let is_closing = matches!(record.change, DataChange::Closed { .. }) && tenures.has_slots(shard);
+            match admit(tenures, source, &record)? {
+                Ok(true) => admitted.push(record),
+                Ok(false) => queue.is_leaving |= is_closing,
+                Err(stop) => {
+                    queue.stop = Some(stop);
+                    break;
+                }
+            }
+            queue.merged += 1;
+        }
+        self.feed.convert_records(admitted, emit)?;
+        if queue.stop.is_some() {
+            return Ok(false);
+        }
+        queue.batches.pop_front();
+        queue.merged = 0;
+        indexes.insert(shard, source.index);
+        // A shard without slots may be removed from the cluster. If it gets some again, it is found like any other.
+        if std::mem::take(&mut queue.is_leaving) && !tenures.has_slots(shard) {
+            indexes.remove(&shard);
+            self.queues.remove(&shard);
+        }
+        Ok(true)
+    }
+
+    /// Emits a flush or swap at which the shards of all slots have stopped. Returns whether there was one.
+    fn merge_whole_change(&mut self, emit: &mut impl FnMut(&[&[u8]])) -> Result<bool, FeedError> {
+        let (mut agreed, mut served, mut stopped) = (None, 0, Vec::new());
+        for (shard, queue) in &mut self.queues {
+            let (Some(Stop::Whole(change, slots)), Some(batch)) = (&queue.stop, queue.batches.front()) else {
+                continue;
+            };
+            if *agreed.get_or_insert(*change) != *change {
+                return Err(FeedError::SomeSlots);
+            }
+            served += slot_count(
+                &self.position.tenures.served(Source { shard: *shard, index: batch.index() }, slots).0,
+            );
+            stopped.push(queue);
+        }
+        let Some(first) = stopped.first().filter(|_| served == SLOT_COUNT) else { return Ok(false) };
+        self.feed.convert_records(first.batches[0].records().skip(first.merged).take(1).collect(), emit)?;
+        for queue in stopped {
+            (queue.merged, queue.stop) = (queue.merged + 1, None);
+        }
+        Ok(true)
+    }
+}
+
+/// Whether a record becomes a command, or why it has to wait. Marks change the tenures.
+fn admit(
+    tenures: &mut Tenures,
+    source: Source,
+    record: &ChangeRecord<'_>,
+) -> Result<Result<bool, Stop>, FeedError> {
+    let whole = |tenures: &Tenures, change, slots: &[SlotRange]| match tenures.served(source, slots) {
+        (served, is_all) if is_all || served.is_empty() => Ok(is_all),
+        _ => Err(Stop::Whole(change, slots.to_vec())),
+    };
+    Ok(match &record.change {
+        DataChange::Key { key, .. } => Ok(tenures
+            .admits(source, slot_of(key), record.slot_version)
+            .map_err(|_| FeedError::MissingMark)?),
+        DataChange::Flush { db_index, slots, .. } => whole(tenures, WholeChange::Flush(*db_index), slots),
+        DataChange::Swap { db_indexes, slots, .. } => whole(tenures, WholeChange::Swap(*db_indexes), slots),
+        // Every shard's record counts, because an export may have taken the libraries from any of them.
+        DataChange::Functions(_) => Ok(tenures.has_slots(source.shard)),
+        DataChange::Closed { version, slots } => {
+            tenures.close(source, *version, slots).map_err(|_| FeedError::MissingMark)?;
+            Ok(false)
+        }
+        DataChange::Opened { version, slots } if tenures.open(source.shard, *version, slots) => Ok(false),
+        DataChange::Opened { .. } => Err(Stop::Opened),
+        DataChange::Gap => return Err(FeedError::Gap),
+    })
+}

@@ -1,0 +1,122 @@
+//! Merging the records of several shards for a Redis.
+
+use meridian_engine::{FeedMerger, FeedPosition, FeedWait};
+
+use super::*;
+
+/// A merger with the commands that it has emitted, without SELECT.
+struct Merged {
+    merger: FeedMerger,
+    lines: Vec<String>,
+}
+
+impl Merged {
+    fn new(bases: &[ReplayBase]) -> Merged {
+        Merged {
+            merger: FeedMerger::new(FeedPosition::new(1, bases).unwrap(), Dialect::Redis),
+            lines: Vec::new(),
+        }
+    }
+
+    /// Merges the next batch of a shard, if the merger needs one. Returns whether there was one.
+    fn step(&mut self, number: usize, shard: &Shard) -> Result<bool, FeedError> {
+        let needed = self.merger.needs().find(|(id, _)| *id == SHARDS[number]);
+        let Some(batch) =
+            needed.and_then(|(_, after)| shard.batches.iter().find(|batch| batch.index() > after))
+        else {
+            return Ok(false);
+        };
+        self.merger.add(SHARDS[number], vec![batch.clone()], batch.index());
+        self.merger.merge(|words| self.lines.push(words.join(&b' ').escape_ascii().to_string()))?;
+        self.lines.retain(|line| !line.starts_with("SELECT"));
+        Ok(true)
+    }
+
+    /// Continues from the encoded position, if there is one.
+    fn restart(&mut self) {
+        if let Some(position) = self.merger.position() {
+            self.merger = FeedMerger::new(FeedPosition::decode(&position.encode()).unwrap(), Dialect::Redis);
+        }
+    }
+
+    fn of_key(&self, key: &str) -> String {
+        let lines =
+            self.lines.iter().filter(|line| *line == "FLUSHALL" || line.split(' ').nth(1) == Some(key));
+        lines.cloned().collect::<Vec<_>>().join(";")
+    }
+}
+
+/// Migrates the slots of the key `a`.
+fn migrate(shards: &mut [Shard; 2], from: usize, version: u64) {
+    let ([source, target], runs) = (shards.get_disjoint_mut([from, 1 - from]).unwrap(), vec![halves()[1]]);
+    let joins = from == 1;
+    target.order(&MigrationOrder::Expect { version, from: SHARDS[from], runs: runs.clone(), joins });
+    source.order(&MigrationOrder::TrackChanges { version, to: SHARDS[1 - from], runs, have: 0 });
+    let have = loop {
+        match target.engine.arrival(SHOP, version) {
+            ImportState::Importing { have, is_whole: true, .. } => break have,
+            ImportState::Importing { position, .. } => {
+                let chunk = source.engine.migration_chunk(SHOP, version, &position, 1 << 20).unwrap().chunk;
+                target.order(&MigrationOrder::Take { version, chunk: &chunk });
+            }
+            _ => panic!("not importing"),
+        }
+    };
+    let closed = source.order(&MigrationOrder::Close { version, have });
+    let MigrationReply::Rest(rest) = MigrationReply::read(&closed) else { panic!("not closed") };
+    target.order(&MigrationOrder::Open { version, rest });
+    source.order(&MigrationOrder::Drop { version, keeps: !joins });
+    source.order(&MigrationOrder::Free);
+}
+
+proptest! {
+    #[test]
+    fn each_key_keeps_its_order_through_migrations_flushes_and_restarts(
+        steps in proptest::collection::vec((0_usize..2, any::<bool>()), 0..40),
+    ) {
+        let mut shards = [Shard::new(), Shard::new()];
+        shards[0].run("SET a 1;SET b 1");
+        migrate(&mut shards, 0, 2);
+        shards[0].run("SET b 2;FLUSHALL;SET b 3");
+        shards[1].run("SET a 2");
+        shards[1].run("FLUSHALL;SET a 3");
+        migrate(&mut shards, 1, 3);
+        shards[0].run("SET a 4;FLUSHALL;SET b 4");
+        let mut merged = Merged::new(&[base(0, all_slots())]);
+        for (number, restarts) in steps.into_iter().chain([(0, false), (1, false)].repeat(12)) {
+            if merged.merger.wait() == Some(FeedWait::Opening { version: 2, version_min: 1 }) && number == 1 {
+                merged.merger.follow(SHARDS[1], 0);
+            }
+            merged.step(number, &shards[number]).unwrap();
+            if restarts {
+                merged.restart();
+            }
+        }
+        prop_assert_eq!(merged.of_key("a"), "SET a 1;SET a 2;FLUSHALL;SET a 3;SET a 4;FLUSHALL");
+        prop_assert_eq!(merged.of_key("b"), "SET b 1;SET b 2;FLUSHALL;SET b 3;FLUSHALL;SET b 4");
+        prop_assert!(merged.merger.wait().is_none() && !merged.merger.follows(SHARDS[1]));
+        let left = ReplayBase { index: shards[1].engine.index(), slot_version: 2, ..base(1, halves()[1]) };
+        prop_assert!(merged.merger.position().unwrap().has_passed(&left));
+        let ahead = ReplayBase { index: u64::MAX, slot_version: 3, ..base(0, all_slots()) };
+        prop_assert!(!merged.merger.position().unwrap().has_passed(&ahead));
+    }
+}
+
+#[test]
+fn a_flush_waits_for_all_shards_and_different_ones_are_an_error() {
+    let mut shards = [Shard::new(), Shard::new()];
+    shards[0].run("SET b 1;FLUSHDB");
+    shards[1].run("SWAPDB 0 1");
+    let mut merged = Merged::new(&[base(0, halves()[0]), base(1, halves()[1])]);
+    assert_eq!(merged.step(0, &shards[0]), Ok(true));
+    assert_eq!((merged.merger.wait(), merged.merger.position()), (Some(FeedWait::AllShards), None));
+    assert_eq!(merged.step(1, &shards[1]), Err(FeedError::SomeSlots));
+    assert_eq!(merged.lines, ["SET b 1"]);
+}
+
+#[test]
+fn a_position_that_is_cut_off_or_of_another_version_is_refused() {
+    let bytes = FeedPosition::new(300, &[base(0, halves()[0]), base(1, halves()[1])]).unwrap().encode();
+    assert_eq!(FeedPosition::decode(&[&[2], &bytes[1..]].concat()), Err(CorruptChanges::Version(2)));
+    assert!((0..bytes.len() - 4).all(|length| FeedPosition::decode(&bytes[..length]).is_err()));
+}

@@ -1,0 +1,182 @@
+//! Decides whether a key is the same on both sides. No I/O.
+
+use std::fmt;
+
+use meridian_engine::{Plain, PlainGroup};
+use meridian_transfer::{
+    DumpedKey, normalized,
+    server::{Fetched, is_same_value},
+};
+
+/// The version and checksum behind a payload.
+const FOOTER_BYTES: usize = 10;
+/// A HyperLogLog is a string with this prefix. These bytes of it cache its count, and reads change them.
+const HYPERLOGLOG: &[u8] = b"HYLL";
+const CACHED_COUNT: std::ops::Range<usize> = 8..16;
+
+/// The parts of a key that the source cannot report or replicate exactly.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Tolerance {
+    /// Expiry times count as equal within this many milliseconds.
+    pub(crate) expiry_ms: u64,
+    /// Whether the source has the counters of streams and groups.
+    pub(crate) has_stream_counters: bool,
+    /// Whether the message ids of XADD IDMP can be read.
+    pub(crate) has_message_ids: bool,
+}
+
+/// How a key of the database differs from the source's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Difference {
+    Missing,
+    Surplus,
+    Value,
+    Expiry,
+    /// Only the state of a stream's groups differs that some versions of Redis do not replicate: the number of entries read,
+    /// consumers without pending entries, and the deliveries of entries that were read again.
+    GroupState,
+    /// One side does not return the key, for this reason.
+    Unreadable(String),
+}
+
+impl fmt::Display for Difference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Difference::Missing => f.write_str("only the source has it"),
+            Difference::Surplus => f.write_str("only meridian has it"),
+            Difference::Value => f.write_str("the values differ"),
+            Difference::Expiry => f.write_str("the expiry times differ"),
+            Difference::GroupState => f.write_str("the statistics of its groups differ"),
+            Difference::Unreadable(reason) => write!(f, "it cannot be read: {reason}"),
+        }
+    }
+}
+
+impl Tolerance {
+    /// `None` if the keys are equal. Keys and fields that expire by `soon_ms`, a Unix time, may be absent.
+    pub(crate) fn difference(self, source: &Fetched, target: &Fetched, soon_ms: u64) -> Option<Difference> {
+        let is_going = |key: &DumpedKey| {
+            key.expires_at.is_some_and(|at| at <= soon_ms)
+                || self.value(key, soon_ms) == Some(Plain::Hash(Vec::new()))
+        };
+        let (source, target) = match (source, target) {
+            (Err(reason), _) | (_, Err(reason)) => return Some(Difference::Unreadable(reason.clone())),
+            (Ok(None), Ok(None)) => return None,
+            (Ok(Some(key)), Ok(None)) => return (!is_going(key)).then_some(Difference::Missing),
+            (Ok(None), Ok(Some(key))) => return (!is_going(key)).then_some(Difference::Surplus),
+            (Ok(Some(source)), Ok(Some(target))) => (source, target),
+        };
+        let in_value =
+            if body(source) == body(target) { None } else { self.in_value(source, target, soon_ms) };
+        let has_same_expiry = match source.expires_at.zip(target.expires_at) {
+            Some((one, other)) => one.abs_diff(other) <= self.expiry_ms,
+            None => source.expires_at == target.expires_at,
+        };
+        match in_value {
+            None | Some(Difference::GroupState) if !has_same_expiry => Some(Difference::Expiry),
+            in_value => in_value,
+        }
+    }
+
+    fn in_value(self, source: &DumpedKey, target: &DumpedKey, soon_ms: u64) -> Option<Difference> {
+        let (Some(mut source), Some(mut target)) = (self.value(source, soon_ms), self.value(target, soon_ms))
+        else {
+            return Some(Difference::Unreadable("meridian lacks its type".to_owned()));
+        };
+        if !matches!(source, Plain::Stream(_)) {
+            return (!is_same_value(source, target, soon_ms)).then_some(Difference::Value);
+        }
+        if is_same_value(source.clone(), target.clone(), soon_ms) {
+            return None;
+        }
+        [&mut source, &mut target].into_iter().for_each(clear_group_state);
+        Some(if is_same_value(source, target, soon_ms) { Difference::GroupState } else { Difference::Value })
+    }
+
+    /// The value without the parts that may differ.
+    fn value(self, key: &DumpedKey, soon_ms: u64) -> Option<Plain> {
+        let mut value = normalized(Plain::of_payload(&key.payload)?, soon_ms);
+        match &mut value {
+            Plain::Text(text) if text.starts_with(HYPERLOGLOG) && text.len() >= CACHED_COUNT.end => {
+                text[CACHED_COUNT].fill(0);
+            }
+            Plain::Stream(stream) => {
+                if !self.has_stream_counters {
+                    (stream.entries_added, stream.max_deleted_id) = (0, (0, 0));
+                    stream.groups.iter_mut().for_each(|group| group.entries_read = None);
+                }
+                if let Some(producers) = stream.producers.as_mut().filter(|_| !self.has_message_ids) {
+                    producers.ids.clear();
+                }
+            }
+            _ => {}
+        }
+        Some(value)
+    }
+}
+
+fn body(key: &DumpedKey) -> &[u8] {
+    &key.payload[..key.payload.len().saturating_sub(FOOTER_BYTES)]
+}
+
+/// Removes the parts of a stream that [`Difference::GroupState`] names.
+fn clear_group_state(value: &mut Plain) {
+    let Plain::Stream(stream) = value else { return };
+    for PlainGroup { entries_read, consumers, pending, .. } in &mut stream.groups {
+        let mut owners: Vec<usize> = pending.iter().map(|entry| entry.consumer).collect();
+        owners.sort_unstable();
+        owners.dedup();
+        for entry in pending {
+            (entry.consumer, entry.deliveries, entry.delivered_ms) =
+                (owners.partition_point(|owner| *owner < entry.consumer), 0, 0);
+        }
+        (*entries_read, *consumers) = (None, owners.iter().map(|owner| consumers[*owner].clone()).collect());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_engine::{Dialect, PlainStream};
+
+    use super::*;
+
+    const EXACT: Tolerance = Tolerance { expiry_ms: 0, has_stream_counters: true, has_message_ids: true };
+
+    fn key(value: &Plain, expires_at: Option<u64>) -> Fetched {
+        Ok(Some(DumpedKey { db: 0, name: b"k".to_vec(), payload: value.payload(Dialect::Redis), expires_at }))
+    }
+
+    fn set(members: [&str; 2]) -> Plain {
+        Plain::Set(members.map(|member| member.as_bytes().to_vec()).into())
+    }
+
+    #[test]
+    fn values_expiry_times_and_absent_keys_differ() {
+        let own = key(&set(["a", "b"]), Some(500));
+        for (other, difference) in [
+            (key(&set(["b", "a"]), Some(500)), None),
+            (key(&set(["a", "c"]), Some(501)), Some(Difference::Value)),
+            (key(&set(["a", "b"]), Some(501)), Some(Difference::Expiry)),
+            (key(&set(["a", "b"]), None), Some(Difference::Expiry)),
+            (Ok(None), Some(Difference::Missing)),
+            (Err("NOPERM".to_owned()), Some(Difference::Unreadable("NOPERM".to_owned()))),
+        ] {
+            assert_eq!(EXACT.difference(&own, &other, 499), difference);
+        }
+        assert_eq!(EXACT.difference(&Ok(None), &own, 499), Some(Difference::Surplus));
+        assert_eq!(EXACT.difference(&Ok(None), &own, 500), None);
+    }
+
+    #[test]
+    fn the_entries_that_a_group_has_read_are_a_difference_of_their_own() {
+        let stream = |entries_read, last_id| {
+            let groups = vec![PlainGroup { entries_read, last_id, ..PlainGroup::default() }];
+            let stream = PlainStream { groups, last_id: (9, 0), entries_added: 9, ..PlainStream::default() };
+            key(&Plain::Stream(stream), None)
+        };
+        let (own, uncounted) = (stream(Some(3), (3, 0)), stream(None, (3, 0)));
+        assert_eq!(EXACT.difference(&own, &uncounted, 0), Some(Difference::GroupState));
+        assert_eq!(EXACT.difference(&own, &stream(None, (2, 0)), 0), Some(Difference::Value));
+        assert_eq!(Tolerance { has_stream_counters: false, ..EXACT }.difference(&own, &uncounted, 0), None);
+    }
+}

@@ -1,0 +1,337 @@
+//! Keeps the source from taking writes after a cutover, and gives it back.
+//!
+//! A pause alone is no fence: it ends by itself, and the writes that have waited are then executed. Every method here can be
+//! repeated, also after one that was interrupted.
+
+mod acl;
+
+use std::{net::SocketAddr, time::Duration};
+
+use meridian_transfer::server::{ServerAddress, info_field};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    WayBackKind,
+    error::{MigrateError, Result},
+    folder::FolderState,
+    source::{Source, SourceNode, StreamPoint, master_in},
+};
+pub(crate) use acl::{AclFence, RUNNER_USER, acl_users};
+
+/// The way in which one cutover fences the source and feeds it afterwards. It is in the migration's record, so it holds no
+/// secret.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CutoverPlan {
+    pub(crate) fence: SourceFence,
+    pub(crate) way_back: WayBackKind,
+    /// The point at which a replica was demoted.
+    pub(crate) origin: Option<StreamPoint>,
+}
+
+/// The means that keeps writes from the source.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum SourceFence {
+    Replica(ReplicaFence),
+    Acl(AclFence),
+    /// The operator has stopped the writers.
+    Operator,
+}
+
+/// The source is a read-only replica of the runner.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplicaFence {
+    pub(crate) server: ServerAddress,
+    run_id: String,
+    /// The runner's listener, and the address at which the source reaches it.
+    pub(crate) listen: SocketAddr,
+    pub(crate) master: ServerAddress,
+    /// Whether the source allows CONFIG, so that it can get a password for its master.
+    pub(crate) has_password: bool,
+    /// Whether it had `replica-read-only no`.
+    was_writable: bool,
+}
+
+impl ReplicaFence {
+    /// Reads the state of a master. Also returns its `masterauth`, if it allows CONFIG.
+    pub(crate) fn plan(
+        node: &mut SourceNode,
+        listen: SocketAddr,
+        master: ServerAddress,
+    ) -> Result<(ReplicaFence, Option<String>)> {
+        let masterauth = node.setting("masterauth")?;
+        let has_password = match &masterauth {
+            Some(password) => node.try_call(&["CONFIG", "SET", "masterauth", password])?.is_ok(),
+            None => false,
+        };
+        let was_writable = node.setting("replica-read-only")?.is_some_and(|value| value == "no");
+        let (server, run_id) = (node.address.clone(), node.run_id()?);
+        Ok((ReplicaFence { server, run_id, listen, master, has_password, was_writable }, masterauth))
+    }
+
+    /// Why a master cannot become the runner's replica, if it cannot.
+    pub(crate) fn obstacle(source: &Source, node: &mut SourceNode) -> Result<Option<&'static str>> {
+        Ok(if source.is_cluster {
+            Some("a node of a Redis Cluster cannot follow another server")
+        } else if source.is_before_7() {
+            Some("a Redis before 7.0 cannot read meridian's values")
+        } else if node.setting("tls-replication")?.is_some_and(|value| value == "yes") {
+            Some("it replicates with TLS")
+        } else {
+            // The port is invalid, so the command changes nothing even if it is allowed.
+            let refusal = node.try_call(&["REPLICAOF", "meridian", "probe"])?.err().unwrap_or_default();
+            let is_allowed = refusal.contains("master port") || refusal.contains("not an integer");
+            (!is_allowed).then_some("it refuses REPLICAOF")
+        })
+    }
+
+    fn raise(&self, node: &mut SourceNode) -> Result<()> {
+        node.call(&["REPLICAOF", &self.master.host, &self.master.port.to_string()])?;
+        let info = node.info("replication")?;
+        if master_in(&info).is_none() || info_field(&info, "slave_read_only") != Some("1") {
+            return Err(MigrateError::server(
+                &self.server,
+                "it takes writes as a replica: set replica-read-only to yes",
+            ));
+        }
+        Ok(())
+    }
+
+    fn lift(&self, node: &mut SourceNode, state: &FolderState, lifting: Lifting) -> Result<()> {
+        let master = master_in(&node.info("replication")?);
+        // Before a cutover, the server may have become another's replica in a failover.
+        if master.is_some_and(|master| master == self.master || lifting == Lifting::Rollback) {
+            node.call(&["REPLICAOF", "NO", "ONE"])?;
+        }
+        if self.has_password {
+            node.call(&["CONFIG", "SET", "masterauth", state.masterauth.as_deref().unwrap_or_default()])?;
+        }
+        if self.was_writable {
+            node.call(&["CONFIG", "SET", "replica-read-only", "no"])?;
+        }
+        Ok(())
+    }
+}
+
+/// The occasion on which a fence is lifted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lifting {
+    /// It was prepared, but not raised.
+    Prepared,
+    /// The cutover has failed after it may have been raised.
+    Raised,
+    Rollback,
+}
+
+/// Connections to the servers of a fence. They are opened before the pause, so that it is short.
+pub(crate) struct FencedServers<'f> {
+    fence: &'f SourceFence,
+    /// Each with its place in the fence.
+    nodes: Vec<(usize, SourceNode)>,
+    /// The replicas that do not answer.
+    unreachable: Vec<ServerAddress>,
+}
+
+impl SourceFence {
+    /// Connects to all servers of the fence.
+    pub(crate) fn connect(&self, source: &Source) -> Result<FencedServers<'_>> {
+        let nodes =
+            self.servers().into_iter().enumerate().map(|(at, (address, _))| Ok((at, source.node(address)?)));
+        Ok(FencedServers { fence: self, nodes: nodes.collect::<Result<_>>()?, unreachable: Vec::new() })
+    }
+
+    /// Connects to the servers that answer, which must include all current masters.
+    pub(crate) fn connect_available(&self, source: &Source) -> Result<FencedServers<'_>> {
+        let mut servers = FencedServers { fence: self, nodes: Vec::new(), unreachable: Vec::new() };
+        let mut failure = None;
+        for (at, (address, _)) in self.servers().into_iter().enumerate() {
+            match source.node(address) {
+                Ok(node) => servers.nodes.push((at, node)),
+                Err(error) => {
+                    servers.unreachable.push(address.clone());
+                    failure.get_or_insert(error);
+                }
+            }
+        }
+        let Some(failure) = failure else { return Ok(servers) };
+        // A server may have several addresses.
+        let reached = servers.each().map(SourceNode::run_id).collect::<Result<Vec<_>>>()?;
+        if reached.is_empty() {
+            return Err(failure);
+        }
+        for master in self.at_master(source)?.servers()? {
+            if !reached.contains(&source.node(&master.address)?.run_id()?) {
+                return Err(failure);
+            }
+        }
+        Ok(servers)
+    }
+
+    fn at_master(&self, source: &Source) -> Result<Source> {
+        source.at_master(self.addresses())
+    }
+
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = ServerAddress> {
+        self.servers().into_iter().map(|(address, _)| address.clone())
+    }
+
+    /// The address of each server, and the id of its process at the cutover.
+    fn servers(&self) -> Vec<(&ServerAddress, &str)> {
+        match self {
+            SourceFence::Replica(fence) => vec![(&fence.server, &fence.run_id)],
+            SourceFence::Acl(fence) => {
+                fence.nodes.iter().map(|node| (&node.address, &node.run_id[..])).collect()
+            }
+            SourceFence::Operator => Vec::new(),
+        }
+    }
+
+    /// The source as the runner reads and writes it behind the fence.
+    pub(crate) fn behind(&self, source: &Source, state: &FolderState) -> Result<Source> {
+        Ok(match self {
+            SourceFence::Replica(fence) => source.at(&fence.server),
+            SourceFence::Acl(_) => self.at_master(source)?.with_user(RUNNER_USER, &state.password),
+            SourceFence::Operator => self.at_master(source)?,
+        })
+    }
+}
+
+impl FencedServers<'_> {
+    fn each(&mut self) -> impl Iterator<Item = &mut SourceNode> {
+        self.nodes.iter_mut().map(|(_, node)| node)
+    }
+
+    /// Makes the changes that no client notices: the credentials of the way back.
+    pub(crate) fn prepare(&mut self, state: &FolderState) -> Result<()> {
+        self.nodes.iter_mut().try_for_each(|(_, node)| prepare(self.fence, node, state))
+    }
+
+    /// Holds back writes for at most `time`. Returns whether every server does so.
+    pub(crate) fn pause(&mut self, time: Duration) -> Result<bool> {
+        let mut is_paused = !self.nodes.is_empty();
+        let is_replica =
+            |at: usize| matches!(self.fence, SourceFence::Acl(fence) if fence.nodes[at].is_replica);
+        for (_, node) in self.nodes.iter_mut().filter(|(at, _)| !is_replica(*at)) {
+            is_paused &= node.try_call(&["CLIENT", "PAUSE", &time.as_millis().to_string(), "WRITE"])?.is_ok();
+        }
+        Ok(is_paused)
+    }
+
+    /// Ends a pause. A server that refuses this has refused the pause too, or ends it by itself.
+    pub(crate) fn unpause(&mut self) -> Result<()> {
+        self.each().try_for_each(|node| node.try_call(&["CLIENT", "UNPAUSE"]).map(drop))
+    }
+
+    /// Makes every server refuse writes. Returns a warning if that will not outlast a restart.
+    pub(crate) fn raise(&mut self) -> Result<Option<String>> {
+        for (index, node) in &mut self.nodes {
+            raise(self.fence, *index, node)?;
+        }
+        let unsaved = self.save()?;
+        Ok(unsaved.map(|reason| format!("the source will take writes again if it restarts: {reason}")))
+    }
+
+    /// Makes every server take writes again, and removes the credentials of the way back. Returns a warning if that will not
+    /// outlast a restart.
+    pub(crate) fn lift(&mut self, state: &FolderState, lifting: Lifting) -> Result<Option<String>> {
+        match self.fence {
+            SourceFence::Replica(fence) => fence.lift(&mut self.nodes[0].1, state, lifting)?,
+            SourceFence::Acl(fence) => {
+                // This closes the connections of the way back, so no late write of it can replace a client's.
+                self.remove_runner()?;
+                if lifting != Lifting::Prepared {
+                    self.nodes.iter_mut().try_for_each(|(at, node)| fence.nodes[*at].lift(node))?;
+                }
+            }
+            SourceFence::Operator => {}
+        }
+        self.unpause()?;
+        let unsaved = if lifting == Lifting::Prepared { None } else { self.save()? };
+        if let (Some(address), SourceFence::Acl(fence)) = (self.unreachable.first(), self.fence) {
+            return Ok(Some(format!(
+                "{address} does not answer, and may keep its fence; {}",
+                fence.instructions()
+            )));
+        }
+        let unsaved = unsaved.filter(|reason| !NEVER_SAVED.iter().any(|text| reason.contains(text)));
+        Ok(unsaved
+            .map(|reason| format!("check the configuration of the source before it restarts: {reason}")))
+    }
+
+    /// Deletes the user with which the way back writes, if there is one.
+    pub(crate) fn remove_runner(&mut self) -> Result<()> {
+        if let SourceFence::Acl(_) = self.fence {
+            self.each().try_for_each(|node| node.call(&["ACL", "DELUSER", RUNNER_USER]).map(drop))?;
+        }
+        Ok(())
+    }
+
+    /// Writes each server's state to its files. Returns the first refusal.
+    pub(crate) fn save(&mut self) -> Result<Option<String>> {
+        let mut unsaved = None;
+        for (_, node) in &mut self.nodes {
+            let is_acl = matches!(self.fence, SourceFence::Acl(_));
+            if is_acl && node.try_call(&["ACL", "SAVE"])?.is_ok() {
+                continue;
+            }
+            let refusal = node.try_call(&["CONFIG", "REWRITE"])?.err();
+            unsaved =
+                unsaved.or(refusal.map(|refusal| format!("{}: CONFIG REWRITE: {refusal}", node.address)));
+        }
+        Ok(unsaved)
+    }
+
+    /// Raises the fence again at the servers that have lost it in a restart, and returns their addresses.
+    ///
+    /// # Errors
+    /// If somebody has lifted the fence. That may be an emergency, in which the runner must not interfere.
+    pub(crate) fn restore(&mut self, state: &FolderState) -> Result<Vec<ServerAddress>> {
+        let (mut restored, servers) = (Vec::new(), self.fence.servers());
+        for (index, node) in &mut self.nodes {
+            let is_fenced = match self.fence {
+                SourceFence::Acl(_) => acl::has_runner(node)?,
+                _ => master_in(&node.info("replication")?).is_some(),
+            };
+            if is_fenced {
+                continue;
+            }
+            if node.run_id()? == servers[*index].1 {
+                return Err(MigrateError::server(
+                    &node.address,
+                    "somebody has lifted its fence, so both sides take writes",
+                ));
+            }
+            prepare(self.fence, node, state)?;
+            raise(self.fence, *index, node)?;
+            restored.push(node.address.clone());
+        }
+        Ok(restored)
+    }
+}
+
+/// Refusals of CONFIG REWRITE by a server that cannot have saved the fence either.
+const NEVER_SAVED: [&str; 3] = ["without a config file", "NOPERM", "unknown command"];
+
+fn prepare(fence: &SourceFence, node: &mut SourceNode, state: &FolderState) -> Result<()> {
+    match fence {
+        SourceFence::Replica(fence) => {
+            if fence.has_password {
+                node.call(&["CONFIG", "SET", "masterauth", &state.password])?;
+            }
+            if fence.was_writable {
+                node.call(&["CONFIG", "SET", "replica-read-only", "yes"])?;
+            }
+            Ok(())
+        }
+        SourceFence::Acl(_) => acl::add_runner(node, &state.password),
+        SourceFence::Operator => Ok(()),
+    }
+}
+
+fn raise(fence: &SourceFence, index: usize, node: &mut SourceNode) -> Result<()> {
+    match fence {
+        SourceFence::Replica(fence) => fence.raise(node),
+        SourceFence::Acl(fence) => fence.nodes[index].raise(node, &fence.writes),
+        SourceFence::Operator => Ok(()),
+    }
+}

@@ -1,0 +1,197 @@
+//! Applies one server's spool to the database.
+
+use std::{
+    fs::File,
+    io::{self, BufReader},
+    sync::atomic::Ordering::{Relaxed, SeqCst},
+    time::Duration,
+};
+
+use meridian_engine::{RdbError, RdbFile, RdbItem};
+use meridian_resp::{Progress, RequestLimits, RequestParser};
+use meridian_transfer::{FollowError, Follower};
+
+use super::{
+    Stream,
+    spool::{SpoolReader, Start},
+};
+use crate::{
+    TargetCluster,
+    compare::key_count,
+    error::{MigrateError, Result},
+    source::StreamPoint,
+    worker::StopSignal,
+};
+
+/// The bytes of the stream in one commit, at most.
+const BATCH_BYTES: usize = 1 << 20;
+/// How long a read waits before the thread checks whether it should stop.
+const READ_SLICE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The streams whose groups are remembered for the cutover.
+const CLAIMED_MAX: usize = 10_000;
+/// Commands that a master sends by itself, for example when keys and fields expire.
+const OWN_COMMANDS: [&[u8]; 8] =
+    [b"PING", b"REPLCONF", b"SELECT", b"MULTI", b"EXEC", b"DEL", b"UNLINK", b"HDEL"];
+
+pub(super) struct Applier<'a> {
+    pub(super) stream: &'a Stream,
+    pub(super) cluster: &'a TargetCluster,
+    pub(super) stop: &'a StopSignal,
+}
+
+impl Applier<'_> {
+    /// Applies the spool until it is stopped, the server's slots move, or a key or command cannot be applied.
+    pub(super) fn run(&self, follower: Follower) -> Result<()> {
+        let (spool, mut opened) = (&self.stream.spool, Some(follower));
+        loop {
+            let open = || self.cluster.call(Follower::open(&self.cluster.router, self.stream.target.clone()));
+            match opened.take().map_or_else(open, Ok).and_then(|follower| self.follow(follower)) {
+                Ok(()) => {}
+                Err(MigrateError::Follow(FollowError::NeedsCopy)) => {
+                    spool.clear().map_err(self.on_disk())?;
+                }
+                Err(MigrateError::Follow(FollowError::ForeignKey(_))) => {
+                    self.stream.is_displaced.store(true, Relaxed);
+                    return Ok(());
+                }
+                Err(error) if error.is_transient() => {
+                    self.stream.apply_problem.set(&error);
+                    self.stop.sleep(RETRY_DELAY)?;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns `Ok` once the spool was cleared.
+    fn follow(&self, mut follower: Follower) -> Result<()> {
+        let (start, mut reader) = loop {
+            self.stop.check()?;
+            if let Some(started) =
+                self.stream.spool.start(follower.position(), READ_SLICE).map_err(self.on_disk())?
+            {
+                break started;
+            }
+        };
+        if let Start::Copy(point, file) = start {
+            self.load(&mut follower, &point, file, &reader)?;
+        }
+        let Some(position) = follower.position().cloned() else { return Ok(()) };
+        let limits =
+            RequestLimits { bulk: u32::MAX as usize, args: i32::MAX as usize, ..RequestLimits::default() };
+        // `offset` is that of the byte before the buffer.
+        let (mut parser, mut buffer, mut offset) = (RequestParser::new(), Vec::new(), position.offset);
+        let (mut history, mut db) = (position.history, u64::from(position.db_index));
+        loop {
+            self.publish(&follower, &reader)?;
+            self.stop.check()?;
+            let Some(current) = reader.read(&mut buffer, BATCH_BYTES, READ_SLICE).map_err(self.on_disk())?
+            else {
+                return Ok(());
+            };
+            if current != history {
+                follower.continue_as(&current)?;
+                history = current;
+            }
+            let malformed =
+                |error| MigrateError::failed(format!("the source's stream is malformed: {error}"));
+            let (mut pushed, mut writes) = (Ok(()), 0);
+            while pushed.is_ok() && parser.parse(&buffer, &limits).map_err(malformed)? == Progress::Command {
+                let words: Vec<&[u8]> = parser.args(&buffer).collect();
+                pushed = follower.push(&words, offset + parser.span().end as u64);
+                writes += u64::from(self.observe(&words, &mut db));
+            }
+            self.stream.writes.fetch_add(writes, Relaxed);
+            // The commands before one that is refused are applied, so that the error comes again at once after a restart.
+            if pushed.is_ok() || matches!(pushed, Err(FollowError::Unsupported(_))) {
+                self.commit(&mut follower)?;
+            }
+            pushed?;
+            let consumed = parser.take_consumed();
+            buffer.drain(..consumed);
+            buffer.shrink_to(2 * BATCH_BYTES.max(buffer.len()));
+            offset += consumed as u64;
+        }
+    }
+
+    /// Tracks the selected database and the streams that groups read. Returns whether a client has sent the command.
+    fn observe(&self, words: &[&[u8]], db: &mut u64) -> bool {
+        let is = |name: &[u8]| words[0].eq_ignore_ascii_case(name);
+        match words {
+            [_, number] if is(b"SELECT") => *db = String::from_utf8_lossy(number).parse().unwrap_or(*db),
+            [_, key, ..] if is(b"XCLAIM") => {
+                let mut claimed = self.stream.claimed.lock();
+                if claimed.get(db).is_none_or(|keys| !keys.contains(*key))
+                    && key_count(&claimed) < CLAIMED_MAX
+                {
+                    claimed.entry(*db).or_default().insert(key.to_vec());
+                }
+            }
+            _ => {}
+        }
+        !OWN_COMMANDS.into_iter().any(is)
+    }
+
+    /// Replaces the server's keys by those of its snapshot. Stops early if the spool is cleared.
+    fn load(
+        &self,
+        follower: &mut Follower,
+        point: &StreamPoint,
+        file: File,
+        reader: &SpoolReader<'_>,
+    ) -> Result<()> {
+        let damaged = |error: RdbError| {
+            // The next start asks for another snapshot, in case the damage is in this copy of it.
+            let cleared = self.stream.spool.clear().map_err(self.on_disk());
+            cleared.err().unwrap_or_else(|| MigrateError::failed(format!("the source's snapshot: {error}")))
+        };
+        // A cutover raises the signal and then reads the count, so it knows of every copy that may remove keys.
+        self.stream.copies.fetch_add(1, SeqCst);
+        self.stop.check()?;
+        self.stream.copied_keys.store(0, Relaxed);
+        follower.begin_copy(&point.history, point.offset)?;
+        let mut snapshot = RdbFile::open(BufReader::new(file)).map_err(damaged)?.in_pieces(true);
+        let mut keys = 0;
+        while let Some(item) = snapshot.next_item().map_err(damaged)? {
+            follower.restore(&item)?;
+            keys += u64::from(matches!(item, RdbItem::Key { .. } | RdbItem::Piece { is_last: true, .. }));
+            if follower.is_full() {
+                self.commit_copy(follower)?;
+                self.stream.copied_keys.store(keys, Relaxed);
+                if !reader.is_current() {
+                    return Ok(());
+                }
+            }
+        }
+        follower.end_copy(snapshot.stream_db().unwrap_or(0))?;
+        self.commit_copy(follower)?;
+        self.stream.copied_keys.store(keys, Relaxed);
+        Ok(())
+    }
+
+    /// As [`Applier::commit`]. A snapshot with a key that is rejected is of no use even after the operator has deleted the key.
+    fn commit_copy(&self, follower: &mut Follower) -> Result<()> {
+        let committed = self.commit(follower);
+        if matches!(committed, Err(MigrateError::Follow(FollowError::Rejected(_)))) {
+            self.stream.spool.clear().map_err(self.on_disk())?;
+        }
+        committed.and_then(|()| self.stop.check())
+    }
+
+    fn commit(&self, follower: &mut Follower) -> Result<()> {
+        self.cluster.commit(follower, &self.stream.apply_problem, &|| self.stop.check())
+    }
+
+    /// Announces the committed position, and frees the spool up to it.
+    fn publish(&self, follower: &Follower, reader: &SpoolReader<'_>) -> Result<()> {
+        let Some(position) = follower.position() else { return Ok(()) };
+        let point = StreamPoint { history: position.history.clone(), offset: position.offset };
+        *self.stream.applied.lock() = Some((reader.generation, point));
+        reader.trim(position.offset).map_err(self.on_disk())
+    }
+
+    fn on_disk(&self) -> impl Fn(io::Error) -> MigrateError {
+        MigrateError::file(&self.stream.spool.folder)
+    }
+}

@@ -1,0 +1,330 @@
+//! Follows a source that refuses PSYNC: passes compare all keys, and copy those that differ.
+//!
+//! Keyspace events name keys to copy between the passes. They can be lost, and a flush has none, so only a pass over a source
+//! that takes no writes makes the copy exact.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use bytes::{Buf, BytesMut};
+use meridian_engine::RdbItem;
+use meridian_replication::is_bookkeeping_key;
+use meridian_resp::{decode, reply_length};
+use meridian_topology::{LiveProgress, all_slots};
+use meridian_transfer::{
+    FollowTarget, Follower,
+    server::{ServerAddress, ValueReader, bytes_of},
+};
+use parking_lot::Mutex;
+
+use crate::{
+    TargetCluster,
+    compare::{DifferingKey, KeyPair, KeySet, KeyWalk, Sides, each_page_of, key_count},
+    difference::Difference,
+    error::{MigrateError, Result},
+    record::Record,
+    source::{PATIENCE, Source},
+    target::{DB_INDEX_COUNT, TargetKeys, restore_key},
+    worker::{Problem, StopSignal, Workers},
+};
+
+/// Events beyond this many waiting keys are dropped, and left to the next pass.
+const HINTS_MAX: usize = 100_000;
+/// How long hints are collected, so that a key which changes all the time is not read all the time.
+const HINT_INTERVAL: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The threads that follow a source by scanning.
+pub(crate) struct Scanner {
+    shared: Arc<Shared>,
+    pub(crate) workers: Workers,
+}
+
+struct Shared {
+    source: Source,
+    cluster: TargetCluster,
+    target: TargetKeys,
+    /// Held from the read of a key to its write, so that an older value never replaces a newer one.
+    copier: Mutex<Copier>,
+    hints: Mutex<KeySet>,
+    /// Set while a command makes its own pass.
+    is_held: AtomicBool,
+    /// When the last complete pass began.
+    passed: Mutex<Option<Instant>>,
+    read_keys: AtomicU64,
+    source_keys: AtomicU64,
+    problem: Problem,
+}
+
+struct Copier {
+    sides: Sides,
+    follower: Follower,
+}
+
+/// Keeps the scanner's own passes from competing with a command's.
+pub(crate) struct ScanHold<'s>(&'s AtomicBool);
+
+impl Drop for ScanHold<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Relaxed);
+    }
+}
+
+impl Scanner {
+    /// Begins the first pass. `interval` is the time between passes, if there are more.
+    pub(crate) fn start(record: &Record, source: &Source, interval: Option<Duration>) -> Result<Scanner> {
+        let (cluster, database) = (&record.cluster, record.database());
+        let target = FollowTarget { database, token: record.token(), source: 0, slots: vec![all_slots()] };
+        let mut follower = cluster.call(Follower::open(&cluster.router, target))?;
+        // A pass repairs any copy, so it needs no position.
+        follower.begin_without_copy();
+        let target = TargetKeys::new(cluster, database);
+        let shared = Arc::new(Shared {
+            copier: Mutex::new(Copier { sides: Sides::open(source, target.clone())?, follower }),
+            source: source.clone(),
+            cluster: cluster.clone(),
+            target,
+            hints: Mutex::default(),
+            is_held: AtomicBool::new(false),
+            passed: Mutex::new(None),
+            read_keys: AtomicU64::new(0),
+            source_keys: AtomicU64::new(0),
+            problem: Problem::default(),
+        });
+        let mut workers = Workers::default();
+        for server in source.servers()? {
+            let shared = Arc::clone(&shared);
+            workers.spawn(move |stop| shared.collect_hints(&server.address, stop));
+        }
+        let own = Arc::clone(&shared);
+        workers.spawn(move |stop| own.follow(interval, stop));
+        Ok(Scanner { shared, workers })
+    }
+
+    /// Whether a pass was completed.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.shared.passed.lock().is_some()
+    }
+
+    /// Returns the source of the progress. The lag is the age of the last pass, because any later write may be missing.
+    pub(crate) fn progress(&self) -> impl Fn() -> LiveProgress + Send + use<> {
+        let shared = Arc::clone(&self.shared);
+        move || LiveProgress {
+            copied_keys: shared.read_keys.load(Relaxed),
+            source_keys: shared.source_keys.load(Relaxed),
+            lag_ms: shared.passed.lock().map_or(0, |begun| begun.elapsed().as_millis() as u64),
+            error: shared.problem.get(),
+            ..LiveProgress::default()
+        }
+    }
+
+    pub(crate) fn hold(&self) -> ScanHold<'_> {
+        self.shared.is_held.store(true, Relaxed);
+        ScanHold(&self.shared.is_held)
+    }
+
+    /// Copies these keys if they differ, and the functions if there are no keys.
+    pub(crate) fn copy(&self, db: u64, pairs: &[&KeyPair], check: &dyn Fn() -> Result<()>) -> Result<()> {
+        if pairs.is_empty() {
+            return self.shared.copy_functions(check);
+        }
+        self.shared.copy(db, &pairs.iter().map(|pair| &pair.name[..]).collect::<Vec<_>>(), check).map(drop)
+    }
+
+    /// Makes a pass. Returns the number of keys that changed while they were read, and so were not copied.
+    pub(crate) fn pass(
+        &self,
+        progress: &dyn Fn(u64, u64) -> Result<()>,
+        check: &dyn Fn() -> Result<()>,
+    ) -> Result<u64> {
+        self.shared.pass(progress, check)
+    }
+
+    /// Returns once no key is written in part, and none will be written any more.
+    pub(crate) fn stop(&self) -> Result<()> {
+        self.workers.stop.raise();
+        self.shared.cluster.call(self.shared.copier.lock().follower.commit())
+    }
+}
+
+impl Shared {
+    fn follow(&self, interval: Option<Duration>, stop: &StopSignal) -> Result<()> {
+        let mut due = Some(Instant::now());
+        let check = || if self.is_held.load(Relaxed) { Err(MigrateError::Interrupted) } else { stop.check() };
+        loop {
+            let copied = if due.is_some_and(|due| due <= Instant::now()) {
+                let is_first = self.passed.lock().is_none();
+                let passed = self.pass(
+                    &|done, total| {
+                        if is_first {
+                            self.read_keys.store(done, Relaxed);
+                        }
+                        self.source_keys.store(total, Relaxed);
+                        self.copy_hinted(&check)
+                    },
+                    &check,
+                );
+                passed.map(|_| due = interval.map(|interval| Instant::now() + interval))
+            } else {
+                check().and_then(|()| self.copy_hinted(&check))
+            };
+            match copied {
+                Ok(()) => self.problem.clear(),
+                Err(MigrateError::Interrupted) => {}
+                Err(error) if error.is_transient() => {
+                    self.problem.set(&error);
+                    stop.sleep(RETRY_DELAY)?;
+                }
+                Err(error) => return Err(error),
+            }
+            stop.sleep(HINT_INTERVAL)?;
+        }
+    }
+
+    fn pass(&self, progress: &dyn Fn(u64, u64) -> Result<()>, check: &dyn Fn() -> Result<()>) -> Result<u64> {
+        check()?;
+        let (begun, walk) = (Instant::now(), KeyWalk::open(&self.source, self.target.clone())?);
+        // The servers of the source may have changed since the last pass.
+        self.copier.lock().sides = Sides::open(&self.source, self.target.clone())?;
+        let (total, mut done, mut torn) = (walk.total(), 0, 0);
+        walk.run(|db, names| {
+            done += names.len() as u64;
+            progress(done, total)?;
+            torn += self.copy(db, names, check)?;
+            Ok(())
+        })?;
+        self.copy_functions(check)?;
+        *self.passed.lock() = Some(begun);
+        Ok(torn)
+    }
+
+    fn copy_hinted(&self, check: &dyn Fn() -> Result<()>) -> Result<()> {
+        let hints = std::mem::take(&mut *self.hints.lock());
+        each_page_of(&hints, |db, names| self.copy(db, names, check).map(drop))
+    }
+
+    /// Returns the number of keys that changed while they were read.
+    fn copy(&self, db: u64, names: &[&[u8]], check: &dyn Fn() -> Result<()>) -> Result<u64> {
+        let (Copier { sides, follower }, mut torn) = (&mut *self.copier.lock(), 0);
+        check()?;
+        // After a failure, the buffer may hold keys, which must arrive before the database is read.
+        self.commit(follower, check)?;
+        for KeyPair { name, source, target } in sides.read(db, names)? {
+            // No time counts as soon, because a lease that is about to expire may be extended after the cutover.
+            match (sides.tolerance.difference(&source, &target, 0), source) {
+                (None, _) => {}
+                (_, Err(reason)) if reason == ValueReader::CHANGED => torn += 1,
+                (_, Err(reason)) => return Err(unreadable(db, &name, reason)),
+                (_, Ok(None)) => {
+                    follower.push(&[b"SELECT", db.to_string().as_bytes()], 0)?;
+                    follower.push(&[b"UNLINK", &name], 0)?;
+                }
+                (_, Ok(Some(key))) => {
+                    follower.restore(&RdbItem::Database(db))?;
+                    restore_key(key)?.iter().try_for_each(|item| follower.restore(item))?;
+                }
+            }
+        }
+        self.commit(follower, check)?;
+        Ok(torn)
+    }
+
+    fn copy_functions(&self, check: &dyn Fn() -> Result<()>) -> Result<()> {
+        let Copier { sides, follower } = &mut *self.copier.lock();
+        check()?;
+        let Some(libraries) = sides.differing_functions()? else { return Ok(()) };
+        follower.push(&[b"FUNCTION", b"FLUSH"], 0)?;
+        for code in libraries {
+            follower.restore(&RdbItem::Library(code.into()))?;
+        }
+        self.commit(follower, check)
+    }
+
+    /// Fails once the shards have taken no writes for [`PATIENCE`], because the source may be fenced meanwhile.
+    fn commit(&self, follower: &mut Follower, check: &dyn Fn() -> Result<()>) -> Result<()> {
+        let deadline = Instant::now() + PATIENCE;
+        self.cluster.commit(follower, &self.problem, &|| match Instant::now() < deadline {
+            true => check(),
+            false => Err(MigrateError::server(
+                "meridian",
+                self.problem.get().as_deref().unwrap_or("it does not answer"),
+            )),
+        })
+    }
+
+    /// Collects the keys that one server's events name. Ends if the server refuses the subscription.
+    fn collect_hints(&self, address: &ServerAddress, stop: &StopSignal) -> Result<()> {
+        loop {
+            match self.listen(address, stop) {
+                // The passes report a source that is unavailable.
+                Err(error) if error.is_transient() => stop.sleep(RETRY_DELAY)?,
+                ended => return ended,
+            }
+        }
+    }
+
+    fn listen(&self, address: &ServerAddress, stop: &StopSignal) -> Result<()> {
+        let mut node = self.source.node(address)?;
+        // A server sends one kind or both, as its settings say.
+        for pattern in ["__keyevent@*__:*", "__keyspace@*__:*"] {
+            if node.try_call(&["PSUBSCRIBE", pattern])?.is_err() {
+                return Ok(());
+            }
+        }
+        let mut unread = BytesMut::new();
+        loop {
+            stop.check()?;
+            let bytes = node.connection.read_raw(HINT_INTERVAL).map_err(|error| node.broken(&error))?;
+            unread.extend_from_slice(&bytes.unwrap_or_default());
+            let malformed = |_| MigrateError::server(address, "an event is malformed");
+            while let Some(length) = reply_length(&unread).map_err(malformed)? {
+                let message = decode(&unread.copy_to_bytes(length)).map_err(malformed)?;
+                let Some([_, _, channel, text]) = message.as_ref().and_then(|(value, _)| value.as_array())
+                else {
+                    continue;
+                };
+                let mut hints = self.hints.lock();
+                if let Some((db, key)) = bytes_of(channel).zip(bytes_of(text)).and_then(hinted_key)
+                    && key_count(&hints) < HINTS_MAX
+                    && !is_bookkeeping_key(key)
+                {
+                    hints.entry(db).or_default().insert(key.to_vec());
+                }
+            }
+        }
+    }
+}
+
+fn unreadable(db: u64, name: &[u8], reason: String) -> MigrateError {
+    MigrateError::failed(format!(
+        "the source's key {}",
+        DifferingKey::new(db, name, &Difference::Unreadable(reason))
+    ))
+}
+
+/// The numbered database and the key of an event.
+fn hinted_key<'e>((channel, text): (&'e [u8], &'e [u8])) -> Option<(u64, &'e [u8])> {
+    let (kind, rest) = channel.split_at_checked("__keyspace@".len())?;
+    let (digits, rest) = rest.split_at(rest.iter().position(|byte| !byte.is_ascii_digit())?);
+    let db = std::str::from_utf8(digits).ok()?.parse().ok().filter(|db| *db < DB_INDEX_COUNT)?;
+    Some((db, if kind == b"__keyspace@" { rest.strip_prefix(b"__:")? } else { text }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_kinds_of_events_name_their_key() {
+        let key =
+            |channel: &'static str, text: &'static str| hinted_key((channel.as_bytes(), text.as_bytes()));
+        assert_eq!(key("__keyspace@3__:a__:b", "set"), Some((3, &b"a__:b"[..])));
+        assert_eq!(key("__keyevent@12__:del", "a"), Some((12, &b"a"[..])));
+        assert_eq!([key("__keyevent@16__:del", "a"), key("__keyspace@", "a")], [None; 2]);
+    }
+}

@@ -1,0 +1,339 @@
+//! The source of a migration: its kind, its servers, and connections to them.
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use meridian_resp::Value;
+use meridian_topology::{LiveMethod, ServerVersion, Slot, SlotRange, all_slots};
+use meridian_transfer::{
+    ImportTls, RedisUrl, TransferEvent,
+    server::{
+        RoutedRequest, ServerAddress, ServerClient, ServerConnection, ServerLogin, ValueReader, bytes_of,
+        info_field,
+    },
+};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{MigrateError, Result};
+
+/// How long a server may be unavailable before a call fails.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+/// The longest chain of replicas that is followed to its master.
+const CHAIN_MAX: usize = 8;
+/// The numbered databases of a meridian database.
+const DB_COUNT: u8 = 16;
+/// The oldest version whose replication stream is followed.
+const PSYNC_VERSION_MIN: [u8; 2] = [6, 2];
+
+/// The URL and the TLS settings of a source. It has no `Debug`, because the URL may hold a password.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct SourceAccess {
+    /// A server, any node of a cluster, or a sentinel.
+    pub url: String,
+    /// The settings for `rediss://`.
+    pub tls: ImportTls,
+}
+
+/// One server that holds data of the source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SourceServer {
+    pub(crate) address: ServerAddress,
+    pub(crate) slots: Vec<SlotRange>,
+}
+
+/// A source that has answered. Clones share the addresses that were learned since.
+#[derive(Clone)]
+pub(crate) struct Source {
+    url: RedisUrl,
+    tls: ImportTls,
+    /// The addresses to try: those of the URL, then the servers that were found through them.
+    addresses: Arc<Mutex<Vec<ServerAddress>>>,
+    pub(crate) login: ServerLogin,
+    pub(crate) version: ServerVersion,
+    pub(crate) is_cluster: bool,
+    /// How many of a database's numbered databases it has.
+    pub(crate) db_count: u8,
+    pub(crate) reader: ValueReader,
+}
+
+impl Source {
+    /// Connects to the source. `known` are the addresses of its servers, in case those of the URL no longer answer.
+    pub(crate) fn open(access: &SourceAccess, known: Vec<ServerAddress>) -> Result<Source> {
+        let url = parse(&access.url)?;
+        let addresses = [url.addresses().to_vec(), known].concat();
+        let mut client = connect(url.clone().with_addresses(addresses.clone()), &access.tls)?;
+        if client.is_meridian() {
+            return Err(MigrateError::invalid(format!(
+                "{} is a meridian server: use `meridian import`, or a backup",
+                client.entry
+            )));
+        }
+        if let Err(refusal) = &client.info {
+            return Err(client.failed(format!("{refusal}; a migration needs INFO there")).into());
+        }
+        let has_json = !matches!(
+            client.call(0, RoutedRequest::keyed(&[b"JSON.TYPE", b"meridian-probe"]))?,
+            Value::Error(error) if error.starts_with("ERR")
+        );
+        let valkey = client.field("valkey_version");
+        let mut numbers = valkey.or(client.field("redis_version")).unwrap_or_default().split('.');
+        let version = [(); 2].map(|()| numbers.next().and_then(|number| number.parse().ok()).unwrap_or(0));
+        Ok(Source {
+            version: ServerVersion { is_valkey: valkey.is_some(), version, has_json },
+            is_cluster: !client.slots.is_empty(),
+            db_count: db_count(&client)?,
+            reader: ValueReader::of(&mut client)?,
+            login: client.login(),
+            addresses: Arc::new(Mutex::new(addresses)),
+            tls: access.tls.clone(),
+            url,
+        })
+    }
+
+    /// The URL without credentials.
+    pub(crate) fn name(&self) -> String {
+        self.url.without_login()
+    }
+
+    /// Whether it is older than Redis 7.0: it replicates durations instead of times, and lacks the counters of streams.
+    pub(crate) fn is_before_7(&self) -> bool {
+        self.version.version < [7, 0]
+    }
+
+    /// The same source, reached only through this server.
+    pub(crate) fn at(&self, address: &ServerAddress) -> Source {
+        Source { addresses: Arc::new(Mutex::new(vec![address.clone()])), ..self.clone() }
+    }
+
+    /// The same source, reached through its current master first. `others` are servers that may have been promoted.
+    pub(crate) fn at_master(&self, others: impl Iterator<Item = ServerAddress>) -> Result<Source> {
+        if self.is_cluster {
+            return Ok(self.clone());
+        }
+        let addresses = self.addresses().into_iter().chain(others).collect();
+        let source = Source { addresses: Arc::new(Mutex::new(addresses)), ..self.clone() };
+        let master = source.master_of(&source.client()?.entry)?.address;
+        source.addresses.lock().insert(0, master);
+        Ok(source)
+    }
+
+    /// The addresses that a new client tries.
+    pub(crate) fn addresses(&self) -> Vec<ServerAddress> {
+        self.addresses.lock().clone()
+    }
+
+    /// The same source for another user.
+    pub(crate) fn with_user(&self, user: &str, password: &str) -> Source {
+        let login = self.login.clone().with_user(user, password);
+        Source { url: self.url.clone().with_user(user, password), login, ..self.clone() }
+    }
+
+    /// A new client, which knows the current masters.
+    pub(crate) fn client(&self) -> Result<ServerClient> {
+        let client = connect(self.url.clone().with_addresses(self.addresses()), &self.tls)?;
+        let mut addresses = self.addresses.lock();
+        for master in client.masters() {
+            if !addresses.contains(&master) {
+                addresses.push(master);
+            }
+        }
+        Ok(client)
+    }
+
+    /// The current servers, in the order of their slots.
+    pub(crate) fn servers(&self) -> Result<Vec<SourceServer>> {
+        Ok(servers_of(&self.client()?))
+    }
+
+    /// A connection without retries.
+    pub(crate) fn node(&self, address: &ServerAddress) -> Result<SourceNode> {
+        let mut connection =
+            self.login.open(address).map_err(|error| MigrateError::server(address, error))?;
+        connection.set_idle_timeout(PATIENCE);
+        Ok(SourceNode { address: address.clone(), connection })
+    }
+
+    /// The server that takes the writes which reach `address`: that one, or the master above it.
+    pub(crate) fn master_of(&self, address: &ServerAddress) -> Result<SourceNode> {
+        let mut node = self.node(address)?;
+        for _ in 0..CHAIN_MAX {
+            match master_in(&node.info("replication")?) {
+                Some(master) => node = self.node(&master)?,
+                None => return Ok(node),
+            }
+        }
+        Err(MigrateError::server(address, "its chain of replicas has no master"))
+    }
+
+    /// The best method that the source allows. It starts no synchronization.
+    pub(crate) fn method(&self) -> Result<LiveMethod> {
+        let mut node = self.node(&self.client()?.entry)?;
+        let has_history = info_field(&node.info("replication")?, "master_replid").is_some();
+        let allows_psync = if !has_history || self.version.version < PSYNC_VERSION_MIN {
+            false
+        } else if self.is_before_7() {
+            // These versions answer a malformed PSYNC with a full sync, but check a queued one without executing it.
+            node.try_call(&["MULTI"])?.is_ok() && node.try_call(&["PSYNC", "?", "-1"])?.is_ok()
+        } else {
+            let refusal = node.try_call(&["PSYNC", "?", "probe"])?.err().unwrap_or_default();
+            refusal.contains("not an integer") || refusal.starts_with("NOMASTERLINK")
+        };
+        Ok(match (allows_psync, self.is_cluster) {
+            (false, _) => LiveMethod::Scan,
+            (true, false) => LiveMethod::Psync,
+            (true, true) => LiveMethod::Cluster,
+        })
+    }
+}
+
+fn parse(url: &str) -> Result<RedisUrl> {
+    let url: RedisUrl = url.parse().map_err(|error| MigrateError::invalid(format!("the source: {error}")))?;
+    match url.db() {
+        None | Some(0) => Ok(url),
+        Some(_) => Err(MigrateError::invalid(
+            "a migration takes all numbered databases of the source: remove the number from its URL",
+        )),
+    }
+}
+
+/// Tries SELECT, because a source may refuse CONFIG.
+fn db_count(client: &ServerClient) -> Result<u8> {
+    let failed = |error| MigrateError::server(&client.entry, error);
+    let mut connection = client.login().open(&client.entry).map_err(failed)?;
+    for number in (1..DB_COUNT).rev() {
+        let reply = connection.call(&[b"SELECT", number.to_string().as_bytes()]).map_err(failed)?;
+        match reply {
+            // Other errors are temporary, or concern only this user.
+            Value::Error(refusal) if refusal.starts_with("ERR") => {}
+            _ => return Ok(number + 1),
+        }
+    }
+    Ok(1)
+}
+
+fn connect(url: RedisUrl, tls: &ImportTls) -> Result<ServerClient> {
+    // The callers report a failure themselves, once the short patience has run out.
+    let mut client = ServerClient::connect(url, tls, Arc::new(|_: TransferEvent| ()))?;
+    client.set_patience(PATIENCE);
+    Ok(client)
+}
+
+/// The servers according to a client's slot map, in the order of their slots.
+pub(crate) fn servers_of(client: &ServerClient) -> Vec<SourceServer> {
+    if client.slots.is_empty() {
+        return vec![SourceServer { address: client.entry.clone(), slots: vec![all_slots()] }];
+    }
+    let slot =
+        |number: usize| u16::try_from(number).ok().and_then(Slot::new).expect("the slot map is checked");
+    let mut slots: BTreeMap<&ServerAddress, Vec<SlotRange>> = BTreeMap::new();
+    for ((first, last), address) in &client.slots {
+        slots.entry(address).or_default().push(SlotRange { first: slot(*first), last: slot(*last) });
+    }
+    let servers = slots.into_iter().map(|(address, slots)| SourceServer { address: address.clone(), slots });
+    let mut servers: Vec<SourceServer> = servers.collect();
+    servers.sort_by_key(|server| server.slots[0].first);
+    servers
+}
+
+/// Fails if the source is a replica that gets no writes from its master, so that a lag of zero would be untrue.
+pub(crate) fn check_link(client: &ServerClient) -> Result<()> {
+    if client.slots.is_empty() && client.field("master_link_status") == Some("down") {
+        return Err(MigrateError::server(
+            &client.entry,
+            "it is a replica, and the link to its master is down",
+        ));
+    }
+    Ok(())
+}
+
+/// The master in the text of a replica's INFO.
+pub(crate) fn master_in(info: &str) -> Option<ServerAddress> {
+    let port = info_field(info, "master_port")?.parse().ok()?;
+    Some(ServerAddress { host: info_field(info, "master_host")?.to_owned(), port })
+}
+
+/// The replicas in the text of INFO. The link of a migration has no port, and is left out.
+pub(crate) fn replicas_in(info: &str) -> Vec<ServerAddress> {
+    let replicas = info.lines().filter_map(|line| {
+        let (_, fields) = line.strip_prefix("slave")?.split_once(':')?;
+        let field = |name| fields.split(',').find_map(|field: &str| field.strip_prefix(name));
+        let port = field("port=")?.parse().ok().filter(|port| *port > 0)?;
+        Some(ServerAddress { host: field("ip=")?.to_owned(), port })
+    });
+    replicas.collect()
+}
+
+/// A number in the text of INFO.
+pub(crate) fn info_number(info: &str, name: &str) -> Option<u64> {
+    info_field(info, name)?.parse().ok()
+}
+
+/// A point in the replication stream of a server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StreamPoint {
+    /// The replication id.
+    pub(crate) history: String,
+    /// The offset of the last byte.
+    pub(crate) offset: u64,
+}
+
+/// A connection to one server, for commands that must not be retried or redirected.
+pub(crate) struct SourceNode {
+    pub(crate) address: ServerAddress,
+    pub(crate) connection: ServerConnection,
+}
+
+impl SourceNode {
+    /// The reply, or the text of an error reply.
+    pub(crate) fn try_call(&mut self, words: &[&str]) -> Result<std::result::Result<Value, String>> {
+        let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+        match self.connection.call(&words).map_err(|error| self.broken(&error))? {
+            Value::Error(refusal) => Ok(Err(refusal)),
+            reply => Ok(Ok(reply)),
+        }
+    }
+
+    /// The reply. An error reply is an error, which shows only the name of the command: arguments may be passwords.
+    pub(crate) fn call(&mut self, words: &[&str]) -> Result<Value> {
+        let reply = self.try_call(words)?;
+        reply.map_err(|refusal| MigrateError::server(&self.address, format!("{}: {refusal}", words[0])))
+    }
+
+    /// The text of a string reply.
+    pub(crate) fn text(&mut self, words: &[&str]) -> Result<String> {
+        Ok(String::from_utf8_lossy(bytes_of(&self.call(words)?).unwrap_or_default()).into_owned())
+    }
+
+    pub(crate) fn info(&mut self, section: &str) -> Result<String> {
+        self.text(&["INFO", section])
+    }
+
+    /// The value of a setting, unless the server refuses CONFIG or lacks the setting.
+    pub(crate) fn setting(&mut self, name: &str) -> Result<Option<String>> {
+        let pair = self.try_call(&["CONFIG", "GET", name])?.ok();
+        Ok(pair.and_then(|pair| Some(pair.as_array()?.get(1)?.as_str()?.to_owned())))
+    }
+
+    /// The end of the server's replication stream.
+    pub(crate) fn point(&mut self) -> Result<StreamPoint> {
+        let info = self.info("replication")?;
+        let point = info_field(&info, "master_replid").zip(info_number(&info, "master_repl_offset"));
+        let point = point.map(|(history, offset)| StreamPoint { history: history.to_owned(), offset });
+        point.ok_or_else(|| MigrateError::server(&self.address, "INFO has no replication offset"))
+    }
+
+    /// The id of the server's process.
+    pub(crate) fn run_id(&mut self) -> Result<String> {
+        Ok(info_field(&self.info("server")?, "run_id").unwrap_or_default().to_owned())
+    }
+
+    /// Whether a sentinel monitors the server. Each one subscribes to this channel.
+    pub(crate) fn has_sentinels(&mut self) -> Result<bool> {
+        let counts = self.try_call(&["PUBSUB", "NUMSUB", "__sentinel__:hello"])?.ok();
+        Ok(counts.and_then(|counts| counts.as_array()?.get(1)?.as_integer()).is_some_and(|count| count > 0))
+    }
+
+    pub(crate) fn broken(&self, error: &io::Error) -> MigrateError {
+        MigrateError::server(&self.address, error)
+    }
+}

@@ -1,0 +1,302 @@
+//! Turns spooled commands into calls of the script that applies each of them once at another server.
+//!
+//! The script stores the offset of the last command in a marker key, atomically with the commands. A Redis Cluster has a
+//! marker in each slot, since a script cannot span slots. So a call may be repeated, or arrive late from a killed process.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use meridian_engine::Plain;
+use meridian_resp::{Value, decode};
+use meridian_topology::{Slot, slot_of};
+use meridian_transfer::{building_commands, name_in_slot};
+
+use super::{ServerKind, WayBackError};
+
+pub(super) const SCRIPT: &str = include_str!("apply.lua");
+
+const PREFIX: &[u8] = b"meridian:way-back:";
+/// A call ends with the transaction that reaches this many commands or bytes.
+const CALL_COMMANDS: usize = 1000;
+const CALL_BYTES: usize = 256 << 10;
+/// Lua passes fewer than 8000 arguments. This number keeps pairs and triples together.
+const ELEMENTS_MAX: usize = 6000;
+
+/// Whether [`WayBack::write_as_client`](super::WayBack::write_as_client) keeps this key at the other server for itself.
+/// Comparisons must skip it.
+pub fn is_bookkeeping_key(key: &[u8]) -> bool {
+    key.starts_with(PREFIX)
+}
+
+/// The slot for whose marker a server that is no cluster keeps one.
+pub(super) fn only_slot() -> Slot {
+    slot_of(b"")
+}
+
+/// The key with the offset up to which a slot's commands are applied.
+pub(super) fn marker_key(slot: Slot) -> Vec<u8> {
+    name_in_slot(&[PREFIX, b"offset:"].concat(), slot)
+}
+
+/// The set of a slot's keys that the other server has expired before it learned of a later expiry.
+pub(super) fn stale_key(slot: Slot) -> Vec<u8> {
+    name_in_slot(&[PREFIX, b"stale:"].concat(), slot)
+}
+
+pub(super) type Words = Vec<Bytes>;
+
+/// One call of the script.
+#[derive(Debug, Default)]
+pub(super) struct Call {
+    /// The offset after its last command.
+    pub(super) end: u64,
+    pub(super) keys: Words,
+    /// The script's arguments after the first two.
+    pub(super) args: Words,
+    commands: usize,
+    bytes: usize,
+    /// The number of the transaction, or lone command, that was added last.
+    group: u64,
+}
+
+/// A part of the spool. The next may begin once all of it is applied.
+#[derive(Debug)]
+pub(super) enum Step {
+    /// Calls that are in order within each slot.
+    Calls(BTreeMap<Slot, Vec<Call>>),
+    /// Commands for every master, which may be repeated as long as nothing has followed them.
+    Everywhere(Vec<Words>),
+}
+
+/// Plans the commands of whole frames, which begin at the offset `start`. Returns the steps after `confirmed`, each with the
+/// offset at its end.
+pub(super) fn plan(
+    start: u64,
+    mut rest: Bytes,
+    confirmed: u64,
+    server: ServerKind,
+) -> Result<Vec<(Step, u64)>, WayBackError> {
+    let (mut planner, mut offset) = (Planner { server, ..Planner::default() }, start);
+    let (mut is_in_multi, mut deleted) = (false, None);
+    while !rest.is_empty() {
+        let (words, length) =
+            next_command(&rest).ok_or_else(|| WayBackError::Spool("a command is malformed".into()))?;
+        (rest, offset) = (rest.slice(length..), offset + length as u64);
+        match &words[0][..] {
+            b"MULTI" | b"EXEC" => is_in_multi = words[0] == "MULTI",
+            b"SELECT" => planner.db_index = words.get(1).cloned(),
+            b"PING" | b"REPLCONF" => {}
+            _ => {
+                // A feed deletes a key right before a command that creates it.
+                let created =
+                    std::mem::replace(&mut deleted, words.get(1).filter(|_| words[0] == "DEL").cloned());
+                if offset > confirmed {
+                    planner.add(words, offset, created.as_ref())?;
+                }
+            }
+        }
+        planner.group += u64::from(!is_in_multi);
+    }
+    match planner.steps.last_mut() {
+        Some((_, end)) => *end = offset,
+        None => planner.steps.push((Step::Calls(BTreeMap::new()), offset)),
+    }
+    Ok(planner.steps)
+}
+
+fn next_command(bytes: &Bytes) -> Option<(Words, usize)> {
+    let (Value::Array(values), length) = decode(bytes).ok()?? else { return None };
+    let words = values.into_iter().map(|value| if let Value::Bulk(word) = value { Some(word) } else { None });
+    Some((words.collect::<Option<Words>>().filter(|words| !words.is_empty())?, length))
+}
+
+#[derive(Default)]
+struct Planner {
+    server: ServerKind,
+    db_index: Option<Bytes>,
+    group: u64,
+    steps: Vec<(Step, u64)>,
+}
+
+impl Planner {
+    fn add(&mut self, words: Words, offset: u64, created: Option<&Bytes>) -> Result<(), WayBackError> {
+        let name = words[0].clone();
+        let place = match &name[..] {
+            b"FUNCTION" | b"FLUSHALL" | b"FLUSHDB" | b"SWAPDB" => 0,
+            b"XGROUP" => 2,
+            _ => 1,
+        };
+        let db_index = self.db_index.clone().unwrap_or(Bytes::from_static(b"0"));
+        if self.server.is_cluster && (name == "SWAPDB" || db_index != "0" && (place > 0 || name == "FLUSHDB"))
+        {
+            return Err(WayBackError::Gap(
+                "a Redis Cluster has only the numbered database 0, but another has changed".into(),
+            ));
+        }
+        if name == "FUNCTION" || place == 0 && self.server.is_cluster {
+            match self.steps.last_mut() {
+                Some((Step::Everywhere(commands), end)) => {
+                    commands.push(words);
+                    *end = offset;
+                }
+                _ => self.steps.push((Step::Everywhere(vec![words]), offset)),
+            }
+            return Ok(());
+        }
+        let key = words.get(place).filter(|_| place > 0).cloned();
+        let slot = key.as_ref().filter(|_| self.server.is_cluster).map_or_else(only_slot, |key| slot_of(key));
+        let is_whole = place == 0 || [&b"SET"[..], b"DEL", b"RESTORE"].contains(&&name[..]);
+        let renamed = words.get(2).filter(|_| name == "RENAME").cloned();
+        let commands = if name == "RESTORE" { rebuilt(&words)? } else { vec![words] };
+        let server = self.server;
+        let call = self.call(slot, offset);
+        call.keys.extend(key.iter().cloned().chain(renamed));
+        for (number, words) in
+            commands.into_iter().map(|words| adapted(words, server)).flat_map(split).enumerate()
+        {
+            let must_exist = !is_whole && (number > 0 || created != key.as_ref());
+            let numbers = [offset, if must_exist { place as u64 } else { 0 }, words.len() as u64];
+            let [offset, place, count] = numbers.map(|number| Bytes::from(number.to_string()));
+            call.commands += 1;
+            call.bytes += words.iter().map(Bytes::len).sum::<usize>();
+            call.args.extend([offset, db_index.clone(), place, count].into_iter().chain(words));
+        }
+        Ok(())
+    }
+
+    /// The call that takes a slot's command with this offset.
+    fn call(&mut self, slot: Slot, offset: u64) -> &mut Call {
+        if !matches!(self.steps.last(), Some((Step::Calls(_), _))) {
+            self.steps.push((Step::Calls(BTreeMap::new()), offset));
+        }
+        let Some((Step::Calls(slots), end)) = self.steps.last_mut() else {
+            unreachable!("it was just added")
+        };
+        let (calls, group) = (slots.entry(slot).or_default(), self.group);
+        let is_full =
+            |call: &Call| call.group != group && (call.commands >= CALL_COMMANDS || call.bytes >= CALL_BYTES);
+        if calls.last().is_none_or(is_full) {
+            calls.push(Call::default());
+        }
+        let call = calls.last_mut().expect("it was just added");
+        (*end, call.end, call.group) = (offset, offset, group);
+        call
+    }
+}
+
+/// Ordinary commands for `RESTORE key expiry payload …`, since services may forbid it or read other payloads.
+fn rebuilt(words: &Words) -> Result<Vec<Words>, WayBackError> {
+    let damaged = || WayBackError::Spool("a value is damaged".into());
+    let [_, key, expires_at, payload, ..] = &words[..] else { return Err(damaged()) };
+    Ok(replacing_commands(key, Some((Plain::of_payload(payload).ok_or_else(damaged)?, expires_at.clone()))))
+}
+
+/// The commands that give a key a value and an expiry in Unix milliseconds (`0` for none), or delete it.
+pub(super) fn replacing_commands(key: &Bytes, value: Option<(Plain, Bytes)>) -> Vec<Words> {
+    let mut commands = vec![vec![Bytes::from_static(b"DEL"), key.clone()]];
+    if let Some((value, expires_at)) = value {
+        let built = building_commands(key, &value, CALL_BYTES).into_iter();
+        commands.extend(built.map(|words| words.into_iter().map(Bytes::from).collect()));
+        commands.extend(
+            (expires_at != "0").then(|| vec![Bytes::from_static(b"PEXPIREAT"), key.clone(), expires_at]),
+        );
+    }
+    commands
+}
+
+/// Removes the options that the server lacks. They set only statistics, which it does not keep.
+pub(super) fn adapted(mut words: Words, server: ServerKind) -> Words {
+    if server.is_before_7 && words[0] == "XSETID" {
+        words.truncate(3);
+    } else if server.is_before_7 && words[0] == "XGROUP" {
+        // The options follow the subcommand, the key, the group and the id.
+        let counter = words.iter().skip(5).position(|word| word == "ENTRIESREAD");
+        words.truncate(counter.map_or(words.len(), |at| 5 + at));
+    }
+    words
+}
+
+/// Splits a command that has too many elements for Lua, if it has the same effect in parts.
+fn split(words: Words) -> Vec<Words> {
+    let is_option = |word: &&Bytes| {
+        ["NX", "XX", "GT", "LT", "CH"].iter().any(|one| word.eq_ignore_ascii_case(one.as_bytes()))
+    };
+    let head = match &words[0][..] {
+        _ if words.len() <= ELEMENTS_MAX => return vec![words],
+        b"RPUSH" | b"LPUSH" | b"RPUSHX" | b"LPUSHX" | b"SADD" | b"SREM" | b"HSET" | b"HMSET" | b"HDEL"
+        | b"ZREM" | b"PFADD" | b"XDEL" | b"ARMSET" => 2,
+        b"XACK" | b"JSON.ARRAPPEND" => 3,
+        b"ZADD" | b"GEOADD" => 2 + words[2..].iter().take_while(is_option).count(),
+        _ => return vec![words],
+    };
+    words[head..].chunks(ELEMENTS_MAX).map(|part| [&words[..head], part].concat()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_resp::write_command;
+
+    use super::*;
+
+    /// The steps for commands, each on one line, with `@` for an offset.
+    fn planned(commands: &[&str], confirmed: usize, is_cluster: bool) -> Result<Vec<String>, WayBackError> {
+        let (mut bytes, mut offsets) = (Vec::new(), vec![100]);
+        for command in commands {
+            write_command(&mut bytes, command.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
+            offsets.push(100 + bytes.len() as u64);
+        }
+        let show = |words: &Words| {
+            let is_offset = |word: &str| word.parse().is_ok_and(|number| offsets.contains(&number));
+            let words = words.iter().map(|word| std::str::from_utf8(word).unwrap());
+            words.map(|word| if is_offset(word) { "@" } else { word }).collect::<Vec<_>>().join(" ")
+        };
+        let steps =
+            plan(100, bytes.into(), offsets[confirmed], ServerKind { is_cluster, is_before_7: true })?;
+        assert_eq!(steps.last().map(|(_, end)| end), offsets.last());
+        let lines = steps.iter().map(|(step, _)| match step {
+            Step::Calls(slots) => {
+                slots.values().flatten().map(|call| show(&call.args)).collect::<Vec<_>>().join(" | ")
+            }
+            Step::Everywhere(commands) => commands.iter().map(show).collect::<Vec<_>>().join(", "),
+        });
+        Ok(lines.collect())
+    }
+
+    #[test]
+    fn a_cluster_gets_a_call_per_slot_and_a_flush_between_them() {
+        let commands =
+            ["SELECT 0", "SET a 1", "MULTI", "DEL b", "RPUSH b x", "EXEC", "FLUSHALL", "XGROUP DESTROY a g"];
+        let steps =
+            ["@ 0 0 2 DEL b @ 0 0 3 RPUSH b x | @ 0 0 3 SET a 1", "FLUSHALL", "@ 0 2 4 XGROUP DESTROY a g"];
+        assert_eq!(planned(&commands, 0, true).unwrap(), steps);
+        assert_eq!(planned(&commands, 7, true).unwrap(), steps[2..]);
+        assert_eq!(
+            planned(&commands, 4, false).unwrap(),
+            ["@ 0 0 3 RPUSH b x @ 0 0 1 FLUSHALL @ 0 2 4 XGROUP DESTROY a g"]
+        );
+        assert!(matches!(planned(&["SELECT 1", "DEL a"], 0, true), Err(WayBackError::Gap(_))));
+    }
+
+    #[test]
+    fn redis_6_gets_streams_without_their_counters() {
+        let commands = [
+            "XGROUP CREATE s ENTRIESREAD 1-0 MKSTREAM ENTRIESREAD 1",
+            "XGROUP SETID s g 2-0",
+            "XSETID s 2-0 ENTRIESADDED 2 MAXDELETEDID 0-0",
+        ];
+        let sent = "@ 0 2 6 XGROUP CREATE s ENTRIESREAD 1-0 MKSTREAM @ 0 2 5 XGROUP SETID s g 2-0 @ 0 1 3 XSETID s 2-0";
+        assert_eq!(planned(&commands, 0, false).unwrap(), [sent]);
+    }
+
+    #[test]
+    fn a_long_command_is_split_and_a_long_transaction_is_not() {
+        let long = format!("ZADD z GT{}", " 1 m".repeat(3001));
+        assert!(planned(&[&long], 0, false).unwrap()[0].ends_with("1 m @ 0 1 5 ZADD z GT 1 m"));
+        let commands = [vec!["MULTI"], vec!["DEL a"; 1500], vec!["EXEC", "DEL b"]].concat();
+        assert!(
+            planned(&commands, 0, false).unwrap()[0]
+                .split_once(" | ")
+                .is_some_and(|(_, last)| last == "@ 0 0 2 DEL b")
+        );
+    }
+}

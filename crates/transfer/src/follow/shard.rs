@@ -1,0 +1,221 @@
+//! Sends the groups of one follower to one shard.
+//!
+//! A shard skips the groups that it has applied and waits for those that it lacks, so every call can be repeated.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use meridian_command::{
+    EngineCommand, Protocol, ReplyError,
+    wire::{FollowGroup, FollowHead, FollowPosition, FollowState, Head},
+};
+use meridian_router::{Link, Router, RoutingTable, ShardCall, ShardReplies};
+use meridian_topology::DatabaseId;
+
+use super::{FollowError, FollowTarget, translate::DB_INDEX_COUNT};
+
+/// A FOLLOW ends with the group that reaches this many bytes. Between two of them, a shard can turn to other databases.
+const CHUNK_BYTES: usize = 32 << 10;
+/// A call holds at most this many bytes, or else a single FOLLOW.
+const CALL_BYTES: usize = 4 << 20;
+/// The follower of the first server runs as this client, so that shards can defer its commands.
+const FIRST_CLIENT_ID: u64 = 1 << 16;
+
+/// The arguments of one FOLLOW.
+#[derive(Debug)]
+struct Chunk {
+    from: u64,
+    history: String,
+    groups: Vec<u8>,
+    records: Vec<u8>,
+}
+
+impl Chunk {
+    fn bytes(&self) -> usize {
+        self.groups.len() + self.records.len()
+    }
+
+    /// The number of the session's groups up to the end of this chunk.
+    fn end(&self) -> u64 {
+        self.from + (self.groups.len() / FollowGroup::BYTES) as u64
+    }
+}
+
+/// The groups that one shard has not acknowledged.
+#[derive(Debug)]
+pub(super) struct ShardWriter {
+    link: Arc<Link>,
+    slot_version: u64,
+    database: DatabaseId,
+    token: u64,
+    source: u16,
+    session: u64,
+    chunks: VecDeque<Chunk>,
+    bytes: usize,
+    /// The number of groups that were added.
+    count: u64,
+    /// The shard's position, while it is beyond that of the follower. That is left by a commit that reached only some
+    /// shards.
+    pub(super) ahead: Option<FollowPosition>,
+}
+
+impl ShardWriter {
+    pub(super) fn new(table: &RoutingTable, link: usize, target: &FollowTarget, session: u64) -> ShardWriter {
+        let (link, &FollowTarget { database, token, source, .. }) = (Arc::clone(table.link(link)), target);
+        let slot_version = table.version_on(database, link.shard());
+        let chunks = VecDeque::new();
+        ShardWriter {
+            link,
+            slot_version,
+            database,
+            token,
+            source,
+            session,
+            chunks,
+            bytes: 0,
+            count: 0,
+            ahead: None,
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Begins the session, and returns the shard's state.
+    pub(super) async fn begin(&self, router: &Router) -> Result<FollowState, FollowError> {
+        let call =
+            ShardCall::of(self.database, EngineCommand::FollowBegin, [&self.head(0, "")[..]].into_iter());
+        state_in(&self.execute(router, call).await?)
+    }
+
+    /// Buffers a group, unless the shard has it already or it has no records for the shard.
+    pub(super) fn add(&mut self, history: &str, group: FollowGroup, records: &[u8]) {
+        if let Some(ahead) = &self.ahead {
+            let is_applied = group.offset <= ahead.offset;
+            if group.offset >= ahead.offset {
+                self.ahead = None;
+            }
+            if is_applied {
+                return;
+            }
+        }
+        if !records.is_empty() {
+            self.append(history, group, records);
+        }
+    }
+
+    /// Buffers a group that only moves the position.
+    pub(super) fn advance(&mut self, history: &str, group: FollowGroup) {
+        if self.ahead.is_none() {
+            self.append(history, group, &[]);
+        }
+    }
+
+    fn append(&mut self, history: &str, group: FollowGroup, records: &[u8]) {
+        if self.chunks.back().is_none_or(|last| last.bytes() >= CHUNK_BYTES || last.history != history) {
+            let (from, history) = (self.count, history.to_owned());
+            self.chunks.push_back(Chunk { from, history, groups: Vec::new(), records: Vec::new() });
+        }
+        let chunk = self.chunks.back_mut().expect("there is one");
+        let bytes = u32::try_from(records.len()).expect("the translator limits a group");
+        chunk.groups.extend(FollowGroup { bytes, ..group }.encode());
+        chunk.records.extend_from_slice(records);
+        self.bytes += FollowGroup::BYTES + records.len();
+        self.count += 1;
+    }
+
+    /// Sends the buffered groups until the shard has applied all of them.
+    pub(super) async fn send(&mut self, router: &Router) -> Result<(), FollowError> {
+        while !self.chunks.is_empty() {
+            let (mut call, mut bytes) = (ShardCall::new(self.database), 0);
+            for chunk in &self.chunks {
+                if bytes > 0 && bytes + chunk.bytes() > CALL_BYTES {
+                    break;
+                }
+                bytes += chunk.bytes();
+                let args = [&self.head(chunk.from, &chunk.history)[..], &chunk.groups, &chunk.records];
+                call.push(head(EngineCommand::Follow, 0), args.into_iter());
+            }
+            for reply in self.execute(router, call).await?.iter() {
+                let applied = integer(reply)?;
+                while let Some(done) = self.chunks.pop_front_if(|chunk| chunk.end() <= applied) {
+                    self.bytes -= done.bytes();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn head(&self, from: u64, history: &str) -> Vec<u8> {
+        FollowHead { source: self.source, session: self.session, from, history }.encode()
+    }
+
+    async fn execute(&self, router: &Router, call: ShardCall) -> Result<ShardReplies, FollowError> {
+        let table = router.table();
+        let owns = table.owners(self.database).any(|link| table.link(link).shard() == self.link.shard());
+        if !owns || table.version_on(self.database, self.link.shard()) != self.slot_version {
+            return Err(FollowError::Gone);
+        }
+        let call = call.for_client(FIRST_CLIENT_ID + u64::from(self.source)).planned_at(self.slot_version);
+        router.execute(&self.link, call.fenced(self.token)).await.map_err(unavailable)
+    }
+}
+
+/// Reads a shard's state for one source.
+pub(super) async fn state(
+    router: &Router,
+    link: &Link,
+    database: DatabaseId,
+    source: u16,
+) -> Result<FollowState, FollowError> {
+    let call = ShardCall::of(database, EngineCommand::FollowState, [&source.to_le_bytes()[..]].into_iter());
+    state_in(&router.execute(link, call).await.map_err(unavailable)?)
+}
+
+pub(super) async fn count_keys(
+    router: &Router,
+    link: &Link,
+    database: DatabaseId,
+) -> Result<u64, FollowError> {
+    let mut call = ShardCall::new(database);
+    for db_index in 0..DB_INDEX_COUNT {
+        call.push(head(EngineCommand::Dbsize, db_index), std::iter::empty());
+    }
+    router.execute(link, call).await.map_err(unavailable)?.iter().map(integer).sum()
+}
+
+pub(super) fn head(command: EngineCommand, db_index: u8) -> Head {
+    Head { command, protocol: Protocol::Resp2, db_index }
+}
+
+fn state_in(replies: &ShardReplies) -> Result<FollowState, FollowError> {
+    let reply = replies.first().map_err(unavailable)?;
+    let bulk = reply.strip_prefix(b"$").and_then(|rest| rest.splitn(2, |byte| *byte == b'\n').nth(1));
+    bulk.and_then(|bulk| FollowState::decode(bulk.strip_suffix(b"\r\n")?)).ok_or_else(|| refusal(reply))
+}
+
+fn integer(reply: &[u8]) -> Result<u64, FollowError> {
+    let number =
+        reply.strip_prefix(b":").and_then(|line| std::str::from_utf8(line).ok()?.trim().parse().ok());
+    number.ok_or_else(|| refusal(reply))
+}
+
+/// The error for a reply that is not the expected one.
+fn refusal(reply: &[u8]) -> FollowError {
+    let line = reply.strip_prefix(b"-").unwrap_or(reply).trim_ascii_end();
+    let text = String::from_utf8_lossy(line).into_owned();
+    if line == ReplyError::FENCED.line() {
+        FollowError::Superseded
+    } else if line == ReplyError::OUT_OF_MEMORY.line() {
+        FollowError::MemoryFull
+    } else if let Some(reason) = text.strip_prefix("ERR ") {
+        FollowError::Rejected(reason.to_owned())
+    } else {
+        FollowError::Unavailable(text)
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+fn unavailable(error: ReplyError) -> FollowError {
+    FollowError::Unavailable(error.text().into_owned())
+}
