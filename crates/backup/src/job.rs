@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use meridian_admin::AdminError;
 use meridian_router::ExportOptions;
-use meridian_rt::clock::{Instant, wall_ms};
+use meridian_rt::clock::wall_ms;
 use meridian_topology::{
     BackupJob, BackupOutcome, BackupResult, ClusterMap, DatabaseId, ListedDatabase, TestedBackup,
 };
@@ -210,11 +210,11 @@ impl JobRun<'_> {
                 return Some(BackupResult::CopyFailed(error.to_string()));
             }
         };
-        let begun = Instant::now();
+        let stopwatch = self.store.pace.stopwatch();
         let result = match interruptible(self.stop, test_restore(self.store, copier.backup, &saved)).await {
             Ok(_) => {
                 let test_ms =
-                    *saved.test_ms.insert(u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX));
+                    *saved.test_ms.insert(u64::try_from(stopwatch().as_millis()).unwrap_or(u64::MAX));
                 BackupResult::Tested(TestedBackup {
                     name: copier.backup.to_owned(),
                     taken_ms,

@@ -15,6 +15,7 @@ mod job;
 mod keys;
 mod manifest;
 mod name;
+mod pace;
 mod point;
 mod probe;
 mod progress;

@@ -8,9 +8,7 @@ use meridian_command::{EngineCommand, Protocol};
 use meridian_engine::{Engine, Plain, RdbItem};
 use meridian_transfer::{BareEngine, normalized};
 
-use crate::{
-    BackupError, BackupStore, ByteThrottle, SavedDatabase, point::replay::compute, read::FileReader,
-};
+use crate::{BackupError, BackupStore, ByteThrottle, SavedDatabase, read::FileReader};
 
 /// The scratch engine is replaced once its data exceeds this many bytes.
 const SCRATCH_BYTES_MAX: usize = 32 << 20;
@@ -40,8 +38,9 @@ pub(crate) async fn test_restore(
     let mut throttle = ByteThrottle::new(0);
     let read = reader.read(&mut throttle, async |items| {
         let mut taken = std::mem::take(&mut scratch);
-        let restored = compute(saved.bytes > IN_PLACE_BYTES_MAX, move || {
-            let restored = items.into_iter().try_for_each(|item| taken.restore(item));
+        let restored = store.pace.compute(saved.bytes > IN_PLACE_BYTES_MAX, move |burst| {
+            let restored =
+                items.into_iter().inspect(|_| burst.rest_if_due()).try_for_each(|item| taken.restore(item));
             restored.map_err(|reason| format!("after {} keys: {reason}", taken.keys)).map(|()| taken)
         });
         scratch = restored.await?.map_err(|reason| saved.damaged(backup, reason))?;

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     BackupError, BackupReporter, Manifest, error::interruptible, manifest::MANIFEST_FILE, name::BackupName,
+    pace::Pace,
 };
 pub use s3::RETRY_TIMEOUT_MAX;
 pub(crate) use upload::FileUpload;
@@ -52,6 +53,7 @@ pub struct BackupStore {
     folder: Option<PathBuf>,
     pub(crate) master_keys: Option<MasterKeys>,
     pub(crate) reporter: BackupReporter,
+    pub(crate) pace: Pace,
 }
 
 /// A backup with a readable manifest.
@@ -144,6 +146,7 @@ impl BackupStore {
             name: destination.trim_end_matches('/').to_owned(),
             objects: Arc::new(files.with_fsync(true)),
             prefix: ObjectPath::default(),
+            pace: Pace::default(),
             folder: Some(PathBuf::from(destination)),
             master_keys: None,
             reporter,
@@ -174,13 +177,27 @@ impl BackupStore {
         reporter: BackupReporter,
     ) -> BackupStore {
         let name = name.trim_end_matches('/').to_owned();
-        BackupStore { name, objects, prefix, folder: None, master_keys: None, reporter }
+        BackupStore {
+            name,
+            objects,
+            prefix,
+            folder: None,
+            master_keys: None,
+            reporter,
+            pace: Pace::default(),
+        }
     }
 
     /// Sets the master keys with which encrypted backups are written and read.
     #[must_use]
     pub fn with_keys(self, master_keys: Option<MasterKeys>) -> BackupStore {
         BackupStore { master_keys, ..self }
+    }
+
+    /// Lets the tests of backups and archives take only a part of one core, so that they do not delay clients.
+    #[must_use]
+    pub fn in_background(self) -> BackupStore {
+        BackupStore { pace: Pace::background(), ..self }
     }
 
     /// The error of a failed request. `path` is relative to the destination, and may be empty.

@@ -73,6 +73,8 @@ pub struct DatabaseBackups {
     pub lag_ms: Option<u64>,
     /// The first and the last time of the latest range without a gap to which it can be restored.
     pub restorable_ms: Option<[u64; 2]>,
+    /// Its archive has a gap after its last good backup.
+    pub archive_gap: bool,
     /// The recovery point objective.
     pub rpo_seconds: Option<u64>,
     /// The recovery time objective.
@@ -228,6 +230,7 @@ impl DatabaseBackups {
             test_ms,
             lag_ms,
             restorable_ms,
+            archive_gap: has_gap,
             rpo_seconds,
             rto_seconds,
             problems: problems

@@ -8,7 +8,7 @@ use meridian_cipher::DataKey;
 use meridian_engine::ChangeBatch;
 use meridian_rt::blocking::offload;
 use meridian_topology::ShardId;
-use object_store::{ObjectStoreExt, path::Path as ObjectPath};
+use object_store::{ObjectStoreExt, PutPayload, path::Path as ObjectPath};
 
 use super::segment::{Block, DatabaseBlocks, DescribedDatabase, SegmentError, SegmentIndex};
 use crate::{BackupError, BackupStore};
@@ -215,7 +215,7 @@ impl BackupStore {
         &self,
         cluster: &str,
         name: ArchiveObject,
-        contents: Vec<u8>,
+        contents: impl Into<PutPayload>,
     ) -> Result<(), BackupError> {
         self.put(&name.path(cluster).split('/').collect::<Vec<_>>(), contents).await
     }

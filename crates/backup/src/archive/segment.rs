@@ -19,6 +19,7 @@ use bytes::{Buf, Bytes};
 use meridian_cipher::DataKey;
 use meridian_engine::{ChangeBatch, ChangeRun, CorruptChanges, DataChange};
 use meridian_topology::{Database, DatabaseId, ShardId, SlotRange};
+use object_store::PutPayload;
 use serde::{Deserialize, Serialize};
 
 use super::ArchiveObject;
@@ -393,41 +394,55 @@ impl SegmentDraft {
     }
 
     /// Returns the object's name and contents.
-    pub(crate) fn finish(self) -> Result<(ArchiveObject, Vec<u8>), SegmentError> {
+    pub(crate) fn finish(self) -> Result<(ArchiveObject, PutPayload), SegmentError> {
         let SegmentDraft { mut index, parts } = self;
         let (segment, mut stored, mut end) = (index.name(), Vec::new(), 0);
         for (id, DraftPart { name, description, key, mut blocks, batches }) in parts {
             (blocks.id, blocks.name, blocks.key) = (id.0, name, key.as_ref().map(|key| key.name.clone()));
-            let mut store = |purpose: String, mut bytes: Vec<u8>| -> Result<Block, SegmentError> {
+            let mut store = |purpose: String, mut pieces: Vec<Bytes>| -> Result<Block, SegmentError> {
                 if let Some(key) = &key {
                     let mut encryptor = Encryptor::new(&key.key, &purpose)?;
-                    bytes = encryptor.write(&bytes)?;
-                    bytes.extend(encryptor.finish()?);
+                    for piece in &mut pieces {
+                        *piece = encryptor.write(piece)?.into();
+                    }
+                    pieces.push(encryptor.finish()?.into());
                 }
-                let block = Block { offset: end, bytes: bytes.len() as u64, crc: crc32fast::hash(&bytes) };
-                end += block.bytes;
-                stored.push(bytes);
-                Ok(block)
+                let (mut crc, offset) = (crc32fast::Hasher::new(), end);
+                for piece in pieces.into_iter().filter(|piece| !piece.is_empty()) {
+                    crc.update(&piece);
+                    end += piece.len() as u64;
+                    stored.push(piece);
+                }
+                Ok(Block { offset, bytes: end - offset, crc: crc.finalize() })
             };
             if !batches.is_empty() {
-                let mut plain = Vec::with_capacity(batches.iter().map(|batch| 4 + batch.len()).sum());
-                for batch in batches {
-                    plain.extend_from_slice(&(batch.len() as u32).to_le_bytes());
-                    plain.extend_from_slice(&batch);
-                }
-                blocks.changes = Some(store(blocks.purpose(segment, CHANGES), plain)?);
+                blocks.changes = Some(store(blocks.purpose(segment, CHANGES), with_lengths(batches))?);
             }
             if let Some(description) = description {
                 let json = serde_json::to_vec(&description).expect("all maps have strings as keys");
-                blocks.description = Some(store(blocks.purpose(segment, DESCRIPTION), json)?);
+                blocks.description = Some(store(blocks.purpose(segment, DESCRIPTION), vec![json.into()])?);
             }
             index.databases.push(blocks);
         }
         let json = serde_json::to_vec(&index).expect("an index has no maps");
         let header = [VERSION, json.len() as u32, crc32fast::hash(&json)].map(u32::to_le_bytes);
-        let mut out = [MAGIC, header.as_flattened(), &json[..]].concat();
-        out.reserve_exact(end as usize);
-        stored.iter().for_each(|block| out.extend_from_slice(block));
-        Ok((segment, out))
+        let start = Bytes::from([MAGIC, header.as_flattened(), &json[..]].concat());
+        Ok((segment, std::iter::once(start).chain(stored).collect()))
     }
+}
+
+/// Puts each batch behind its length. Only small batches are copied, because fresh memory for a whole segment is slow.
+fn with_lengths(batches: Vec<Bytes>) -> Vec<Bytes> {
+    const COPIED_BYTES_MAX: usize = 4 << 10;
+    let (mut pieces, mut copied) = (Vec::new(), Vec::new());
+    for batch in batches {
+        copied.extend_from_slice(&(batch.len() as u32).to_le_bytes());
+        if batch.len() <= COPIED_BYTES_MAX {
+            copied.extend_from_slice(&batch);
+        } else {
+            pieces.extend([std::mem::take(&mut copied).into(), batch]);
+        }
+    }
+    pieces.push(copied.into());
+    pieces
 }

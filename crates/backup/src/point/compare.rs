@@ -14,11 +14,12 @@ use super::{
     base::Base,
     catalog::Catalog,
     chain::{BreakKind, Chain, Cut},
-    replay::{self, Passes, compute},
+    replay::{self, Passes},
 };
 use crate::{
     BackupError, BackupStore, ByteThrottle,
     name::BackupName,
+    pace::Burst,
     read::{FileReader, IN_PLACE_BYTES_MAX},
 };
 
@@ -127,9 +128,9 @@ impl ArchiveTester<'_> {
                     Some(wanted) => wanted,
                     None => *wanted.insert(digest_of_file(store, new).await?),
                 };
-                let begun = Instant::now();
+                let stopwatch = store.pace.stopwatch();
                 match digest_of_replay(store, &chain, new).await {
-                    Ok(found) if found == wanted => return Ok(ArchiveTest::Passed(begun.elapsed())),
+                    Ok(found) if found == wanted => return Ok(ArchiveTest::Passed(stopwatch())),
                     Ok(_) | Err(BackupError::Replay(_)) if broken.is_some() => {}
                     Ok(found) => return Ok(ArchiveTest::Failed(found.difference(wanted, previous))),
                     Err(error) => return Err(error),
@@ -182,6 +183,10 @@ impl Digester {
         Digester { digest: DataDigest::default(), db_index: 0, time_ms: backup.latest_ms(), has_libraries }
     }
 
+    fn add_all(self, items: impl Iterator<Item = RdbItem>, burst: &mut Burst) -> Digester {
+        items.inspect(|_| burst.rest_if_due()).fold(self, Digester::add)
+    }
+
     fn add(mut self, item: RdbItem) -> Digester {
         let is_live = |expiry: Option<u64>| expiry.is_none_or(|at_ms| at_ms > self.time_ms);
         let hash = match item {
@@ -213,9 +218,8 @@ async fn digest_of_file(store: &BackupStore, backup: &Base) -> Result<DataDigest
     let reader = FileReader { store, backup: &backup.backup.name, saved, in_pieces: false, copy_to: None };
     let add = async |items: Vec<RdbItem>| {
         let before = digester;
-        digester =
-            compute(saved.bytes > IN_PLACE_BYTES_MAX, move || items.into_iter().fold(before, Digester::add))
-                .await?;
+        let add = move |burst: &mut Burst| before.add_all(items.into_iter(), burst);
+        digester = store.pace.compute(saved.bytes > IN_PLACE_BYTES_MAX, add).await?;
         Ok::<_, BackupError>(())
     };
     Box::pin(reader.read(&mut throttle, add)).await?;
@@ -230,8 +234,9 @@ async fn digest_of_replay(
     let (mut digester, mut throttle) = (Digester::new(backup), ByteThrottle::new(0));
     let mut passes = Passes::new(chain, MEMORY_BYTES.max(backup.saved().bytes / 4));
     while let Some((slots, replay)) = passes.next(store, chain, &mut throttle).await? {
-        let add = move || replay::items(slots, &replay, digester.time_ms).fold(digester, Digester::add);
-        digester = compute(chain.is_large(), add).await?;
+        let add =
+            move |burst: &mut Burst| digester.add_all(replay::items(slots, &replay, digester.time_ms), burst);
+        digester = store.pace.compute(chain.is_large(), add).await?;
     }
     Ok(digester.digest)
 }

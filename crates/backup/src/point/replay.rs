@@ -7,11 +7,11 @@ use meridian_cipher::DataKey;
 use meridian_engine::{ChangeBatch, DataChange, RdbItem, Replay, ReplayError, ReplayStep};
 use meridian_rt::random;
 use meridian_topology::{DatabaseId, SLOT_COUNT, ShardId, Slot, SlotRange};
-use tokio::task::spawn_blocking;
 
 use super::{catalog::INDEXES_IN_FLIGHT, chain::Chain};
 use crate::{
     BackupError, BackupEvent, BackupStore, ByteThrottle, ListedObject, SegmentIndex,
+    pace::Burst,
     read::{FileReader, IN_PLACE_BYTES_MAX},
 };
 
@@ -19,14 +19,6 @@ use crate::{
 const GROUP_BYTES: u64 = 16 << 20;
 /// The first guess of the memory that a byte of a backup's file takes.
 const MEMORY_PER_FILE_BYTE: u64 = 2;
-
-/// Runs `work` in place, or on a blocking thread. A job's blocking threads have a low priority.
-pub(crate) async fn compute<T: Send + 'static>(
-    is_large: bool,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, BackupError> {
-    if is_large { Ok(spawn_blocking(work).await?) } else { Ok(work()) }
-}
 
 /// Why a pass has ended early.
 enum Abort {
@@ -167,7 +159,10 @@ impl Pass<'_> {
             copy_to: None,
         };
         let load = async |items: Vec<_>| {
-            pass.step(move |replay| items.iter().try_for_each(|item| replay.load(item))).await
+            pass.step(move |replay, burst| {
+                items.iter().inspect(|_| burst.rest_if_due()).try_for_each(|item| replay.load(item))
+            })
+            .await
         };
         Box::pin(reader.read(throttle, load)).await?;
         let backlogs = chain.shards.iter().map(|(shard, needed)| Backlog {
@@ -193,11 +188,13 @@ impl Pass<'_> {
     /// Changes the replay, and checks its memory.
     async fn step<T: Send + 'static>(
         &mut self,
-        change: impl FnOnce(&mut Replay) -> Result<T, ReplayError> + Send + 'static,
+        change: impl FnOnce(&mut Replay, &mut Burst) -> Result<T, ReplayError> + Send + 'static,
     ) -> Result<T, Abort> {
         let mut replay = self.replay.take().expect("no step follows an error");
-        let work = move || change(&mut replay).map(|outcome| (outcome, replay.data_bytes(), replay));
-        let (outcome, bytes, replay) = compute(self.is_large, work).await??;
+        let work = move |burst: &mut Burst| {
+            change(&mut replay, burst).map(|outcome| (outcome, replay.data_bytes(), replay))
+        };
+        let (outcome, bytes, replay) = self.store.pace.compute(self.is_large, work).await??;
         self.replay = Some(replay);
         if bytes as u64 > self.memory_bytes_max { Err(Abort::Memory) } else { Ok(outcome) }
     }
@@ -208,11 +205,12 @@ impl Pass<'_> {
         loop {
             let mut batches = std::mem::take(&mut backlog.batches);
             let count = batches.len();
-            let apply = move |replay: &mut Replay| {
+            let apply = move |replay: &mut Replay, burst: &mut Burst| {
                 while let Some(batch) = batches.front()
                     && replay.apply(shard, batch)? == ReplayStep::Done
                 {
                     batches.pop_front();
+                    burst.rest_if_due();
                 }
                 Ok(batches)
             };

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use object_store::{
-    Error, ListResult, ObjectStoreExt,
+    Error, ListResult, ObjectStoreExt, PutPayload,
     path::{Path as ObjectPath, PathPart},
 };
 
@@ -17,7 +17,11 @@ impl BackupStore {
         parts.iter().fold(self.prefix.clone(), |path, part| path.join(PathPart::from(*part)))
     }
 
-    pub(crate) async fn put(&self, path: &[&str], contents: Vec<u8>) -> Result<(), BackupError> {
+    pub(crate) async fn put(
+        &self,
+        path: &[&str],
+        contents: impl Into<PutPayload>,
+    ) -> Result<(), BackupError> {
         let put = self.objects.put(&self.path(path), contents.into()).await;
         put.map(drop).map_err(|error| self.failed(&path.join("/"), &error))
     }

@@ -36,6 +36,8 @@ pub struct ExportHandle {
 /// One chunk of an export.
 #[derive(Debug)]
 pub struct ExportChunk {
+    /// Whether the export has a [limit](Engine::limit_copy), and has used only a small part of it.
+    pub has_headroom: bool,
     time_ms: u64,
     chunk: Vec<u8>,
     large: VecDeque<LargeRecord>,
@@ -182,6 +184,7 @@ impl Engine {
         let walk = self.store.shared.walks.get(copying.number).ok_or(ExportLost)?;
         let chunk = walk.chunk(&self.store.databases, budget);
         Ok(chunk.map(|chunk| ExportChunk {
+            has_headroom: walk.has_headroom(),
             time_ms: copying.expired_ms,
             chunk,
             large: walk.take_large(),

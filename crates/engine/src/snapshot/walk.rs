@@ -244,8 +244,17 @@ impl Walk {
 
     /// Whether the copies and locations of keys that were written ahead of the position exceed the walk's limit.
     pub(super) fn is_over_limit(&self) -> bool {
+        self.retained_bytes() > self.retained_bytes_max
+    }
+
+    /// Whether the walk has a limit, and is so far below it that its reader may take its time.
+    pub(crate) fn has_headroom(&self) -> bool {
+        self.retained_bytes_max < usize::MAX && self.retained_bytes() < self.retained_bytes_max / 16
+    }
+
+    fn retained_bytes(&self) -> usize {
         // The nodes of a B-tree are at least half full.
-        self.ready.len() + self.ahead.len() * 2 * size_of::<Spot>() > self.retained_bytes_max
+        self.ready.len() + self.ahead.len() * 2 * size_of::<Spot>()
     }
 
     fn note(&mut self, database: u32, written: Extent) {

@@ -139,10 +139,11 @@ fn a_copy_that_is_not_read_ends_at_its_limit() {
             [1, 2].map(|number| engine.begin_copy(DatabaseId(0), 0, &slots(0..16384), number).unwrap());
         engine.limit_copy(&limited, 2000);
         engine.limit_copy(&roomy, 20_000);
+        assert!(engine.copied(&roomy, 1).unwrap().unwrap().has_headroom);
         for number in 0..100 {
             run(&mut engine, 0, 0, &format!("SET {written}{number} x"));
         }
         assert_eq!(engine.copied(&limited, 100).err(), Some(ExportLost), "{written}");
-        assert!(engine.copied(&roomy, 100).is_ok(), "{written}");
+        assert!(!engine.copied(&roomy, 100).unwrap().unwrap().has_headroom, "{written}");
     }
 }

@@ -98,7 +98,8 @@ fn state(database: &DatabaseBackups) -> String {
         BackupProblem::RpoMissed => "RPO missed",
         BackupProblem::RtoMissed => "RTO missed",
     });
-    match words.collect::<Vec<_>>().as_slice() {
+    let has_gap = database.archive_gap && database.backup.is_some();
+    match words.chain(has_gap.then_some("gap")).collect::<Vec<_>>().as_slice() {
         [] if database.backup.is_none() => "waiting".to_owned(),
         [] => "ok".to_owned(),
         words => words.join(", "),

@@ -100,7 +100,8 @@ impl Worker {
             map.backups.schedule.as_ref().ok_or_else(|| Failure::running("no backups are scheduled"))?;
         let keys = if schedule.key.is_some() { load_keys(&self.key_file)? } else { None };
         // A missing folder is not created: its file system may not be mounted.
-        let store = BackupStore::open(&schedule.destination, JOB_RETRY_TIMEOUT, reporter())?.with_keys(keys);
+        let store = BackupStore::open(&schedule.destination, JOB_RETRY_TIMEOUT, reporter())?;
+        let store = store.with_keys(keys).in_background();
         let router = Router::new(RouterOptions {
             map: self.maps,
             local: None,

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use meridian_proto::copies::{
     ChangesRequest, ChangesResponse, CopyRequest, CopyResponse, LastChangeRequest, LastChangeResponse,
     copies_server::{Copies, CopiesServer},
 };
-use meridian_rt::blocking;
+use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::{DatabaseId, ShardId, Slot};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -29,6 +30,9 @@ use crate::{
 
 /// The maximum payload of one message.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
+/// After each chunk, an export in the background rests this many times as long as the chunk took, up to a limit.
+const REST_FACTOR: u32 = 4;
+const REST_MAX: Duration = Duration::from_millis(10);
 
 /// Creates the export service of a member.
 pub(crate) fn service(member: &Arc<Member>, audit: Audit) -> CopiesServer<impl Copies> {
@@ -145,7 +149,11 @@ async fn step(step: ExportPhase) -> Result<Option<(CopyResponse, ExportPhase)>, 
         }
         ExportPhase::Reads(mut copy, _) => {
             // Encoding the values would block this thread's other tasks for too long.
+            let begun = Instant::now();
             let (next, copy) = blocking::offload(move || (copy.next(), copy)).await;
+            if copy.may_rest() {
+                tokio::time::sleep(REST_MAX.min(begun.elapsed() * REST_FACTOR)).await;
+            }
             copy.check().map_err(status)?;
             let Some((items, keys)) = next.map_err(status)? else { return Ok(None) };
             let mut items = Bytes::from(items);

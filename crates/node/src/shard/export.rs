@@ -112,6 +112,12 @@ impl Export {
         if leads { Ok(()) } else { Err(ExportError::Lost) }
     }
 
+    /// Whether the reader should leave the CPU to clients for a while. Only scheduled backups have a limit, and they hurry
+    /// once writes use it up.
+    pub(crate) fn may_rest(&self) -> bool {
+        self.part.as_ref().is_some_and(|part| part.has_headroom)
+    }
+
     /// The next bytes in RDB format, and the number of keys that start in them. `None` at the end.
     ///
     /// # Errors
