@@ -5,7 +5,7 @@ mod sample;
 
 use std::time::{Duration, Instant};
 
-use meridian_topology::{DatabaseId, DatabaseMode, ListedDatabase, LiveMethod};
+use meridian_topology::{DatabaseId, DatabaseMode, Format, ListedDatabase, LiveMethod};
 use meridian_transfer::{
     count_keys,
     server::{check_slots_at_rest, contents, info_field},
@@ -151,6 +151,9 @@ pub(crate) fn blockers(
         found.push(format!("a restore has closed {name}"));
     } else if !is_empty(cluster, listed.id)? {
         found.push(format!("{name} has keys or functions, and a migration needs an empty database"));
+    }
+    if cluster.router.map().format < Format::MODES {
+        found.push("a migration needs all nodes to run this version: complete the upgrade".to_owned());
     }
     let shards = listed.database.slots.shards().len();
     if shards > 1 && !source.is_cluster {

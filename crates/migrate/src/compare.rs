@@ -18,7 +18,7 @@ use meridian_transfer::server::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    difference::{Difference, Tolerance},
+    difference::{Difference, Tolerance, has_expiry},
     error::{MigrateError, Result},
     source::Source,
     target::{DB_INDEX_COUNT, TargetKeys},
@@ -111,6 +111,8 @@ impl ComparisonReport {
 pub(crate) struct Comparison {
     pub(crate) report: ComparisonReport,
     pub(crate) differing: KeySet,
+    /// One of them has no expiry in the database.
+    differs_without_expiry: bool,
     /// Those of the changing keys that fit into a pause.
     pub(crate) changing: KeySet,
     changing_bytes: usize,
@@ -119,9 +121,11 @@ pub(crate) struct Comparison {
 }
 
 impl Comparison {
-    /// Whether copying the differing keys would remove all differences.
+    /// Whether an early expiry at the source can explain all differences, so that copying the keys to it loses no write.
     pub(crate) fn is_repairable(&self) -> bool {
-        self.report.differing < DIFFERENCES_MAX as u64 && !self.report.functions_differ
+        self.report.differing < DIFFERENCES_MAX as u64
+            && !self.report.functions_differ
+            && !self.differs_without_expiry
     }
 }
 
@@ -364,7 +368,8 @@ impl Comparer<'_> {
         }
         let (changes, stable) =
             if has_changed { (before.changes + 1, 0) } else { (before.changes, before.stable + 1) };
-        let Comparison { report, differing, changing, changing_bytes, .. } = &mut self.result;
+        let Comparison { report, differing, differs_without_expiry, changing, changing_bytes, .. } =
+            &mut self.result;
         if changes == CHANGES_MAX {
             report.changing += 1;
             if key_count(changing) < CHANGING_KEYS_MAX && *changing_bytes + now.bytes() <= CHANGING_BYTES_MAX
@@ -374,6 +379,7 @@ impl Comparer<'_> {
             }
         } else if stable == STABLE_ROUNDS.len() {
             report.differing += 1;
+            *differs_without_expiry |= !matches!(&now.target, Ok(Some(key)) if has_expiry(key));
             if report.differences.len() < NAMED_MAX {
                 report.differences.push(DifferingKey::new(self.db, &now.name, &difference));
             }

@@ -89,7 +89,10 @@ impl Tolerance {
         if is_same_value(source.clone(), target.clone(), soon_ms) {
             return None;
         }
-        [&mut source, &mut target].into_iter().for_each(clear_group_state);
+        for value in [&mut source, &mut target] {
+            // Before Redis 7.0, XCLAIM keeps a pending entry whose message is deleted.
+            clear_group_state(value, !self.has_stream_counters);
+        }
         Some(if is_same_value(source, target, soon_ms) { Difference::GroupState } else { Difference::Value })
     }
 
@@ -115,14 +118,23 @@ impl Tolerance {
     }
 }
 
+/// Whether a key or one of its fields has an expiry.
+pub(crate) fn has_expiry(key: &DumpedKey) -> bool {
+    key.expires_at.is_some()
+        || matches!(Plain::of_payload(&key.payload), Some(Plain::Hash(fields)) if fields.iter().any(|(.., at)| at.is_some()))
+}
+
 fn body(key: &DumpedKey) -> &[u8] {
     &key.payload[..key.payload.len().saturating_sub(FOOTER_BYTES)]
 }
 
-/// Removes the parts of a stream that [`Difference::GroupState`] names.
-fn clear_group_state(value: &mut Plain) {
+/// Removes the parts of a stream that [`Difference::GroupState`] names, and the pending entries of deleted messages if it
+/// `forgets_deleted`.
+fn clear_group_state(value: &mut Plain, forgets_deleted: bool) {
     let Plain::Stream(stream) = value else { return };
     for PlainGroup { entries_read, consumers, pending, .. } in &mut stream.groups {
+        let exists = |id| stream.entries.binary_search_by_key(&id, |(id, _)| *id).is_ok();
+        pending.retain(|entry| !forgets_deleted || exists(entry.id));
         let mut owners: Vec<usize> = pending.iter().map(|entry| entry.consumer).collect();
         owners.sort_unstable();
         owners.dedup();
@@ -136,7 +148,7 @@ fn clear_group_state(value: &mut Plain) {
 
 #[cfg(test)]
 mod tests {
-    use meridian_engine::{Dialect, PlainStream};
+    use meridian_engine::{Dialect, PlainConsumer, PlainPending, PlainStream};
 
     use super::*;
 
@@ -148,6 +160,20 @@ mod tests {
 
     fn set(members: [&str; 2]) -> Plain {
         Plain::Set(members.map(|member| member.as_bytes().to_vec()).into())
+    }
+
+    #[test]
+    fn only_redis_6_may_keep_the_pending_entry_of_a_deleted_message() {
+        let stream = |pending| {
+            let consumers = vec![PlainConsumer::default()];
+            let groups = vec![PlainGroup { last_id: (1, 1), pending, consumers, ..PlainGroup::default() }];
+            key(&Plain::Stream(PlainStream { last_id: (1, 1), groups, ..PlainStream::default() }), None)
+        };
+        let entry = PlainPending { id: (1, 1), delivered_ms: 1, deliveries: 1, consumer: 0 };
+        let (kept, dropped) = (stream(vec![entry]), stream(Vec::new()));
+        let old = Tolerance { has_stream_counters: false, ..EXACT };
+        assert_eq!(old.difference(&kept, &dropped, 0), Some(Difference::GroupState));
+        assert_eq!(EXACT.difference(&kept, &dropped, 0), Some(Difference::Value));
     }
 
     #[test]

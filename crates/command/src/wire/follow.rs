@@ -21,7 +21,7 @@ pub struct FollowPosition {
     pub db_index: u8,
 }
 
-/// What a shard knows about one source.
+/// A shard's progress in the stream of one source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FollowState {
     /// The id of the only writer that may send groups.

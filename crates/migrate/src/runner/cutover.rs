@@ -285,6 +285,8 @@ impl Runner {
             return Err(still_written());
         }
         if matches!(fence, SourceFence::Operator) {
+            // Two readings of a small source may both fall between two writes.
+            std::thread::sleep(QUIET_TIME);
             let report = compare(&switch.source, &self.target(), &mut |_, _, _| Ok(()), &progress)?.report;
             if let Some(difference) = report.first_difference() {
                 return Err(MigrateError::failed(format!("{}: {difference}", still_written())));

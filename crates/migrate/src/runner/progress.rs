@@ -37,7 +37,7 @@ impl ProgressBoard {
             let (record, gauge, problem) = (record.clone(), Arc::clone(&gauge), problem.clone());
             move || -> (LiveStep, LiveProgress) {
                 let progress = gauge.lock().as_mut().map(|gauge| gauge()).unwrap_or_default();
-                (record.step(), LiveProgress { error: progress.error.clone().or(problem.get()), ..progress })
+                (record.step(), LiveProgress { error: problem.get().or(progress.error.clone()), ..progress })
             }
         };
         let (mut workers, shown, reporter, own) =

@@ -170,6 +170,11 @@ fn replicas_are_fenced_with_their_master_and_the_way_back_follows_a_failover() -
         drop(first);
         ensure!(new.call(&["INCR", "count"]).is_err_and(|error| error.to_string().starts_with("NOPERM")));
         shop.call(&["INCR", "count"])?;
+        // A write that has passed the fence is not undone silently.
+        new.call(&["ACL", "SETUSER", "default", "+@all"])?;
+        new.call(&["SET", "stray", "x"])?;
+        migration.expect("rollback shop", 1, "only the source has it")?;
+        new.call(&["DEL", "stray"])?;
         migration.expect("rollback shop --max-pause 1m", 0, "may keep its fence")?;
         ensure!(new.call(&["INCR", "count"])? == Value::Integer(4));
         migration.finish("is read-only")
