@@ -133,7 +133,7 @@ impl Member {
         let (log, snapshots, spool) = open_storage(options, &saved, id).await?;
         let raft = start_raft(options, cluster, id, &current_map, &log, &snapshots);
         let leader_client = Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers)));
-        let shards = Arc::new(Shards::new(options.limits.backlog_bytes));
+        let shards = Arc::new(Shards::new(options.limits.backlog_bytes, options.limits.spool_bytes));
         let tasks = MemberTasks::new();
         let local_replicas = Arc::new(LocalReplicas {
             node: id,

@@ -412,12 +412,17 @@ pub struct Shards {
     served: Arc<ServedUsage>,
     hot_keys: Arc<HotKeys>,
     backlogs: Arc<backlog::NodeBacklogs>,
+    spool_memory: Arc<spooler::SpoolMemory>,
 }
 
 impl Shards {
     /// No replicas yet. Together they will keep at most `backlog_bytes` of changes for feeds.
-    pub(crate) fn new(backlog_bytes: u64) -> Shards {
-        Shards { backlogs: Arc::new(backlog::NodeBacklogs::new(backlog_bytes)), ..Shards::default() }
+    pub(crate) fn new(backlog_bytes: u64, spool_bytes: u64) -> Shards {
+        Shards {
+            backlogs: Arc::new(backlog::NodeBacklogs::new(backlog_bytes)),
+            spool_memory: Arc::new(spooler::SpoolMemory::new(spool_bytes)),
+            ..Shards::default()
+        }
     }
 
     /// The memory used by the data of all replicas.
@@ -438,6 +443,11 @@ impl Shards {
     /// The changes that the replicas keep for feeds.
     pub fn backlogs(&self) -> &Arc<backlog::NodeBacklogs> {
         &self.backlogs
+    }
+
+    /// The memory of the changes that wait for the archive.
+    pub(crate) fn spool_memory(&self) -> &Arc<spooler::SpoolMemory> {
+        &self.spool_memory
     }
 
     /// This node's hot key counters.

@@ -238,7 +238,7 @@ impl LocalReplicas {
         } else {
             let (memory, clock) = (Arc::clone(self.shards.memory()), Arc::clone(self.shards.clock()));
             let state = ShardState::new(shard, map.hash_seed, memory, clock);
-            state.spool_to(self.spool.clone());
+            state.spool_to(self.spool.clone(), Arc::clone(self.shards.spool_memory()));
             state.keep_changes_in(self.shards.backlogs());
             // Before the log is replayed, which then fills the backlogs again.
             state.follow_recordings(map);

@@ -1,9 +1,16 @@
 //! Collects the change records of a replica, and writes them to the node's spool.
 //!
-//! Applying an entry only moves its batches into a buffer, which a blocking thread writes out. The spool is synced before
-//! a snapshot gets its name, so after a crash the replay of the log produces exactly the records that the spool lacks.
+//! Applying an entry only moves its batches into a buffer. Most are archived from there, and never reach the disk: a
+//! blocking thread writes the buffer only when the node's buffers are full, and before a snapshot gets its name. After a
+//! crash, the replay of the log therefore produces exactly the records that the spool lacks.
 
-use std::{io, mem, sync::Arc};
+use std::{
+    io, mem,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
 
 use meridian_engine::{ArchiveState, ChangeBatch, ChangeRun, Engine};
 use meridian_rt::blocking;
@@ -11,10 +18,33 @@ use meridian_storage::Spool;
 use meridian_topology::ShardId;
 use parking_lot::Mutex;
 
-/// The buffer is written once it has this many bytes.
-const WRITE_BYTES: usize = 256 << 10;
+/// A run ends once it has this many bytes, and a smaller buffer is not worth a write.
+const RUN_BYTES: usize = 256 << 10;
+/// The buffers of a node may hold the changes of a segment, and those that arrive during its upload.
+const NODE_BYTES_MAX: u64 = 48 << 20;
 /// If the disk falls this far behind, the applying thread writes the buffer itself.
-const BUFFER_BYTES_MAX: usize = 32 << 20;
+const EXCESS_BYTES_MAX: usize = 32 << 20;
+
+/// The size of the buffers of all replicas of a node.
+#[derive(Debug, Default)]
+pub(crate) struct SpoolMemory {
+    bytes: AtomicUsize,
+    bytes_max: usize,
+}
+
+impl SpoolMemory {
+    /// The memory in front of a spool with this limit.
+    pub(crate) fn new(spool_bytes_max: u64) -> SpoolMemory {
+        SpoolMemory {
+            bytes: AtomicUsize::new(0),
+            bytes_max: NODE_BYTES_MAX.min(spool_bytes_max / 32) as usize,
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes.load(Relaxed) > self.bytes_max
+    }
+}
 
 /// A replica's end of the spool.
 #[derive(Debug)]
@@ -63,30 +93,52 @@ struct Buffer {
     runs: Vec<ChangeRun>,
     /// Whether the next entry continues the last run.
     is_open: bool,
+    /// The size of the open run, and of all.
+    open_bytes: usize,
     bytes: usize,
+    /// Includes `bytes`.
+    memory: Arc<SpoolMemory>,
     /// Whether the spool has files to trim.
     may_trim: bool,
     is_scheduled: bool,
 }
 
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        self.set_bytes(0);
+    }
+}
+
 impl Buffer {
+    fn set_bytes(&mut self, bytes: usize) {
+        let before = mem::replace(&mut self.bytes, bytes);
+        self.memory.bytes.fetch_add(bytes.wrapping_sub(before), Relaxed);
+    }
+
+    fn must_be_written(&self) -> bool {
+        self.bytes >= RUN_BYTES && self.memory.is_full()
+    }
+
     fn record(&mut self, first: u64, time_ms: u64, batches: Vec<ChangeBatch>) {
-        if !mem::replace(&mut self.is_open, true) {
+        if !mem::replace(&mut self.is_open, true) || self.open_bytes >= RUN_BYTES {
+            self.open_bytes = 0;
             let unrecorded = self.progress.state.scope.unrecorded.clone();
             self.runs.push(ChangeRun { first, unrecorded, ..ChangeRun::default() });
         }
-        let run = self.runs.last_mut().expect("a run is open");
+        let (run, mut added) = (self.runs.last_mut().expect("a run is open"), 0);
         (run.last, run.time_ms) = (self.progress.index, time_ms);
         for batch in batches {
             // Such a database is recorded only for a feed.
             if run.unrecorded.contains(&batch.database()) {
                 continue;
             }
-            self.bytes += batch.bytes().len();
-            self.progress.recorded_bytes += batch.bytes().len() as u64;
+            added += batch.bytes().len();
             self.progress.note_change(time_ms);
             run.batches.push((run.last, batch.bytes().clone()));
         }
+        self.progress.recorded_bytes += added as u64;
+        self.open_bytes += added;
+        self.set_bytes(self.bytes + added);
     }
 
     /// Adopts a new replicated state, and discards the runs that it no longer needs.
@@ -95,15 +147,17 @@ impl Buffer {
         self.runs.retain(|run| is_same_timeline && run.last > state.archived);
         self.runs.first_mut().into_iter().for_each(|run| run.skip_to(state.archived + 1));
         self.is_open &= !self.runs.is_empty();
-        self.bytes = self.runs.iter().map(ChangeRun::bytes).sum();
+        self.set_bytes(self.runs.iter().map(ChangeRun::bytes).sum());
         self.progress.oldest_ms = self.progress.oldest_ms.max(state.archived_ms);
         (self.progress.state, self.may_trim) = (Arc::new(state.clone()), true);
     }
 }
 
 impl Spooler {
-    pub(crate) fn new(shard: ShardId, spool: Spool) -> Spooler {
-        Spooler { shard, spool, buffer: Mutex::default(), writing: Mutex::new(false) }
+    pub(crate) fn new(shard: ShardId, spool: Spool, memory: Arc<SpoolMemory>) -> Spooler {
+        let mut buffer = Buffer::default();
+        buffer.memory = memory;
+        Spooler { shard, spool, buffer: Mutex::new(buffer), writing: Mutex::new(false) }
     }
 
     pub(crate) fn progress(&self) -> SpoolProgress {
@@ -143,24 +197,29 @@ impl Spooler {
     /// Starts a write if one is due. Call it after an entry, without the engine's lock.
     pub(super) fn write_if_due(self: &Arc<Self>) {
         let mut buffer = self.buffer.lock();
-        if buffer.bytes >= BUFFER_BYTES_MAX {
+        if buffer.bytes >= buffer.memory.bytes_max + EXCESS_BYTES_MAX {
             drop(buffer);
-            blocking::in_place(|| self.write());
-        } else if (buffer.bytes >= WRITE_BYTES || buffer.may_trim)
+            blocking::in_place(|| self.write(|_| true));
+        } else if (buffer.must_be_written() || buffer.may_trim)
             && !mem::replace(&mut buffer.is_scheduled, true)
         {
             let spooler = Arc::clone(self);
-            tokio::spawn(blocking::offload(move || spooler.write()));
+            tokio::spawn(blocking::offload(move || spooler.write(Buffer::must_be_written)));
         }
     }
 
-    /// Writes the buffer, and trims the spool. Blocks on the disk. Records that cannot be written are lost here.
-    fn write(&self) {
+    /// Trims the spool, and writes the buffer if it `is_wanted`. Blocks on the disk. Records that cannot be written are lost
+    /// here.
+    fn write(&self, is_wanted: impl FnOnce(&Buffer) -> bool) {
         let mut has_failed = self.writing.lock();
         let (runs, state, may_trim) = {
-            let buffer = &mut *self.buffer.lock();
-            (buffer.bytes, buffer.is_open, buffer.is_scheduled) = (0, false, false);
-            (mem::take(&mut buffer.runs), Arc::clone(&buffer.progress.state), mem::take(&mut buffer.may_trim))
+            let (buffer, mut runs) = (&mut *self.buffer.lock(), Vec::new());
+            if is_wanted(buffer) {
+                (runs, buffer.is_open) = (mem::take(&mut buffer.runs), false);
+                buffer.set_bytes(0);
+            }
+            buffer.is_scheduled = false;
+            (runs, Arc::clone(&buffer.progress.state), mem::take(&mut buffer.may_trim))
         };
         let mut outcome =
             if may_trim { self.spool.trim(self.shard.0, state.timeline, state.archived) } else { Ok(()) };
@@ -179,7 +238,7 @@ impl Spooler {
 
     /// Makes all records durable. Blocks on the disk. A failure must not hold up the snapshot, which frees the log's space.
     pub(super) fn sync(&self) {
-        self.write();
+        self.write(|_| true);
         if let Err(error) = self.spool.sync(self.shard.0) {
             tracing::warn!(shard = %self.shard, %error, "the archive's spool cannot be synced: a restart may lose changes");
         }
@@ -188,26 +247,56 @@ impl Spooler {
     /// Reads about `bytes` of records from the log index `first` on. The run begins later if this replica lacks that
     /// entry, and is `None` if it lacks all. Blocks on the disk.
     pub(crate) fn read(&self, timeline: u64, first: u64, bytes: usize) -> io::Result<Option<ChangeRun>> {
-        self.write();
-        let (mut whole, mut next, mut taken): (Option<ChangeRun>, _, _) = (None, first, 0);
+        let mut reading = Reading { whole: None, next: first, bytes_left: bytes };
+        if self.read_buffer(timeline, &mut reading) {
+            return Ok(reading.whole);
+        }
+        self.write(|_| true);
         loop {
-            let payloads = self.spool.read(self.shard.0, timeline, next)?;
+            let payloads = self.spool.read(self.shard.0, timeline, reading.next)?;
             if payloads.is_empty() {
-                return Ok(whole);
+                return Ok(reading.whole);
             }
             for payload in payloads {
-                let mut run = ChangeRun::decode(&payload).map_err(io::Error::other)?;
-                run.skip_to(next);
-                (next, taken) = (run.last + 1, taken + run.bytes());
-                let fits = match &mut whole {
-                    Some(whole) => whole.append(run),
-                    None => whole.replace(run).is_none(),
-                };
-                if !fits || taken >= bytes {
-                    return Ok(whole);
+                if !reading.add(ChangeRun::decode(&payload).map_err(io::Error::other)?) {
+                    return Ok(reading.whole);
                 }
             }
         }
+    }
+
+    /// Reads from the buffer. Returns false, and reads nothing, if that lacks the first entry or belongs on the disk.
+    fn read_buffer(&self, timeline: u64, reading: &mut Reading) -> bool {
+        let (buffer, first) = (self.buffer.lock(), reading.next);
+        let mut runs = buffer.runs.iter().skip_while(|run| run.last < first).peekable();
+        let has_first = buffer.progress.state.timeline == timeline
+            && !buffer.memory.is_full()
+            && runs.peek().is_some_and(|run| run.first <= first);
+        if has_first {
+            runs.all(|run| reading.add(run.clone()));
+        }
+        has_first
+    }
+}
+
+/// Consecutive runs that are being joined.
+struct Reading {
+    whole: Option<ChangeRun>,
+    /// The log index after the last run.
+    next: u64,
+    bytes_left: usize,
+}
+
+impl Reading {
+    /// Adds a run if it continues the others. Returns whether another is wanted.
+    fn add(&mut self, mut run: ChangeRun) -> bool {
+        run.skip_to(self.next);
+        (self.next, self.bytes_left) = (run.last + 1, self.bytes_left.saturating_sub(run.bytes()));
+        let fits = match &mut self.whole {
+            Some(whole) => whole.append(run),
+            None => self.whole.replace(run).is_none(),
+        };
+        fits && self.bytes_left > 0
     }
 }
 

@@ -35,7 +35,7 @@ use super::{
     lazy_free::LazyFreeCounters,
     memory::{NodeMemory, ReplicaMemory},
     scripts::ReadOnlyScripts,
-    spooler::Spooler,
+    spooler::{SpoolMemory, Spooler},
     tracking::Trackers,
 };
 use crate::health::clock::NodeClock;
@@ -181,8 +181,8 @@ impl ShardState {
     }
 
     /// Writes the changes that the shard archives to `spool`. Call it before the first entry or snapshot.
-    pub(crate) fn spool_to(&self, spool: Spool) {
-        self.spooler.get_or_init(|| Arc::new(Spooler::new(self.shard, spool)));
+    pub(crate) fn spool_to(&self, spool: Spool, memory: Arc<SpoolMemory>) {
+        self.spooler.get_or_init(|| Arc::new(Spooler::new(self.shard, spool, memory)));
     }
 
     pub(super) fn spooler(&self) -> Option<&Arc<Spooler>> {

@@ -29,9 +29,14 @@ fn configure(epoch: u64, dropped: &[DatabaseId]) -> Step {
 }
 
 fn start(disk: &SimDisk) -> Arc<ShardState> {
+    start_with(disk, Arc::new(SpoolMemory::new(1 << 20)))
+}
+
+fn start_with(disk: &SimDisk, memory: Arc<SpoolMemory>) -> Arc<ShardState> {
     let state = ShardState::new(ShardId(1), 7, Arc::default(), Arc::default());
     state.spool_to(
         Spool::open(disk.mount(), Path::new("/spool"), Keyring::default(), 1 << 20, |_| true).unwrap(),
+        memory,
     );
     state
 }
@@ -89,6 +94,24 @@ async fn a_snapshot_and_the_log_after_it_bring_back_all_records_after_a_power_fa
     restore(&follower, snapshot(&state));
     apply(&follower, 8, &[Step::Write]);
     assert_eq!(read(&follower, TIMELINE, 3), Some((6, 8, vec![8])), "it lacks the entries of the snapshot");
+}
+
+#[tokio::test]
+async fn records_reach_the_disk_only_if_they_exceed_the_memory() {
+    for (spool_bytes_max, is_written) in [(1 << 20, false), (0, true)] {
+        let memory = Arc::new(SpoolMemory::new(spool_bytes_max));
+        let state = start_with(&SimDisk::new(1), Arc::clone(&memory));
+        apply(&state, 1, &[configure(TIMELINE, &[]), Step::Write, Step::Write]);
+        assert_eq!(read(&state, TIMELINE, 3), Some((3, 3, vec![3])));
+        assert_eq!(state.spooler().unwrap().spool.bytes() > 0, is_written);
+        apply(&state, 4, &[Step::Write]);
+        assert_eq!(read(&state, TIMELINE, 2), Some((2, 4, vec![2, 3, 4])));
+        assert_eq!(memory.bytes.load(Relaxed) == 0, is_written);
+        drop(state);
+        // The task that trims the spool has the other reference.
+        tokio::task::yield_now().await;
+        assert_eq!(memory.bytes.load(Relaxed), 0);
+    }
 }
 
 #[tokio::test]

@@ -69,7 +69,7 @@ fn an_encrypted_archive_is_unbroken_through_a_failover_and_begins_anew_after_a_r
     let (vault, key) = (folder.path().join("vault"), folder.path().join("key"));
     fs::write(&key, "a".repeat(64))?;
     fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
-    let setup = Setup::new(3).shards(1).metrics();
+    let setup = Setup::new(3).shards(1).metrics().setting("archive_spool = \"8MB\"");
     let setup = setup.setting(&format!("key_file = {key:?}")).setting(&format!("backup_key_file = {key:?}"));
     setup.run(|cluster| {
         let schedule = ["--every", "24h", "--keep", "1d", "--archive", "1d", "--encrypt"];
