@@ -1,0 +1,69 @@
+// Who is signed in. The token is in sessionStorage and never in a cookie, so no other site can make use of it.
+import { revokeGrants } from "./api/grants";
+import { ApiError, messageOf, request, rejectedToken } from "./api/http";
+import type { Session } from "./api/types";
+import { Store } from "./store";
+
+export type Login =
+  | { state: "checking" }
+  | { state: "out"; reason?: string }
+  | { state: "unreachable"; reason: string }
+  | { state: "in"; token: string; session: Session };
+
+const STORAGE_KEY = "meridian.token";
+
+export const login = new Store<Login>({ state: "checking" });
+
+/** The token of the link that opened the page, until the server has judged it. */
+let offered: string | null = null;
+
+export async function signIn(token: string) {
+  const session = await request<Session>(token, "GET", "v1/session");
+  sessionStorage.setItem(STORAGE_KEY, token);
+  login.set({ state: "in", token, session });
+}
+
+export async function signOut() {
+  if (login.value.state === "in") await revokeGrants(login.value.token);
+  forget();
+}
+
+function forget(reason?: string) {
+  sessionStorage.clear();
+  login.set({ state: "out", reason });
+}
+
+/** The stored token goes first: a link must not replace a login that works. */
+export async function resumeLogin() {
+  const tokens = [sessionStorage.getItem(STORAGE_KEY), offered].filter((token) => token !== null);
+  for (const token of tokens) {
+    try {
+      await signIn(token);
+      offered = null;
+      return;
+    } catch (error) {
+      const isRejected = error instanceof ApiError && (error.status === 401 || error.status === 403);
+      if (!isRejected) return login.set({ state: "unreachable", reason: messageOf(error) });
+    }
+  }
+  offered = null;
+  forget(tokens.length > 0 ? "The token is no longer valid." : undefined);
+}
+
+function takeTokenFromUrl(): boolean {
+  if (!location.hash.startsWith("#token=")) return false;
+  offered = new URLSearchParams(location.hash.slice(1).replaceAll("+", "%2B")).get("token");
+  history.replaceState(null, "", location.pathname);
+  return true;
+}
+
+export function startLogin() {
+  rejectedToken.subscribe((token) => {
+    if (login.value.state === "in" && login.value.token === token) forget("The token is no longer valid.");
+  });
+  addEventListener("hashchange", () => {
+    if (takeTokenFromUrl()) void resumeLogin();
+  });
+  takeTokenFromUrl();
+  void resumeLogin();
+}

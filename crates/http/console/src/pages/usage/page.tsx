@@ -1,0 +1,87 @@
+import { useState } from "preact/hooks";
+import { useAccount, useResource } from "../../api/account";
+import { scoped, send } from "../../api/http";
+import type { Usage } from "../../api/types";
+import { SelectField } from "../../ui/fields";
+import { useAction } from "../../ui/hooks";
+import { Icon } from "../../ui/icon";
+import { Page, Tile } from "../../ui/layout";
+import { DatabasePicker } from "../../ui/scope";
+import { Empty, Failure, Loaded } from "../../ui/states";
+import { measures } from "./amounts";
+import { Daily } from "./daily";
+import { PriceList } from "./prices";
+import { UsageTable } from "./table";
+
+const MONTHS_KEPT = 13;
+
+/** The current month is the empty value, so that the cluster's clock decides which one that is. */
+function months(): [string, string][] {
+  const now = new Date();
+  return Array.from({ length: MONTHS_KEPT }, (_, back) => {
+    const first = new Date(Date.UTC(now.getUTCFullYear(), now.getUTCMonth() - back));
+    const title = first.toLocaleDateString("en", { month: "long", year: "numeric", timeZone: "UTC" });
+    return [back === 0 ? "" : first.toISOString().slice(0, 7), title];
+  });
+}
+
+function saveFile(name: string, content: Blob) {
+  const href = URL.createObjectURL(content);
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+}
+
+function Summary({ usage: { total, projected, currency } }: { usage: Usage }) {
+  const shown = measures(currency).filter(({ field }) => field !== "input_bytes" && field !== "output_bytes");
+  return (
+    <div class="tiles">
+      {shown.map(({ field, title, format }) => (
+        <Tile label={title} value={format(total[field])} note={projected ? `Projected: ${format(projected[field])}` : undefined} />
+      ))}
+    </div>
+  );
+}
+
+export function UsagePage({ database }: { database: string | null }) {
+  const { token, isTenant } = useAccount();
+  const [month, setMonth] = useState("");
+  const path = scoped(database, `usage?interval=day${month && `&month=${month}`}`);
+  const poll = useResource<Usage>(path, 15_000);
+  const download = useAction();
+
+  async function downloadCsv() {
+    const response = await send(token, "GET", `${path}&format=csv`);
+    saveFile(`${["usage", database, poll.data?.month].filter(Boolean).join("-")}.csv`, await response.blob());
+  }
+
+  const actions = (
+    <>
+      <DatabasePicker page="usage" database={database} />
+      <SelectField label="Month" value={month} options={months()} onChange={setMonth} />
+      <button type="button" aria-busy={download.isBusy} onClick={() => download.run(downloadCsv)}>
+        <Icon name="download" /> Download CSV
+      </button>
+    </>
+  );
+  return (
+    <Page title="Usage" note="Projections run to the end of the month, in UTC." actions={actions}>
+      <Failure error={download.error} />
+      <Loaded poll={poll}>
+        {(usage) =>
+          usage.databases.length === 0 ? (
+            <div class="card">
+              <Empty title="No usage is recorded for this month" />
+            </div>
+          ) : (
+            <>
+              <Summary usage={usage} />
+              <Daily usage={usage} />
+              <UsageTable usage={usage} />
+            </>
+          )
+        }
+      </Loaded>
+      {!isTenant && <PriceList onChange={poll.reload} />}
+    </Page>
+  );
+}

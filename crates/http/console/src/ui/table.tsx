@@ -1,0 +1,58 @@
+import type { ComponentChildren } from "preact";
+
+export interface Column<Row> {
+  title: string;
+  cell: (row: Row) => ComponentChildren;
+  /** `number` is right-aligned, `code` holds keys and values, and `buttons` hides the title. */
+  kind?: "number" | "code" | "buttons";
+}
+
+export interface Group<Row> {
+  heading?: ComponentChildren;
+  rows: Row[];
+}
+
+interface Props<Row> {
+  label: string;
+  /** `false` leaves a column out. */
+  columns: (Column<Row> | false)[];
+  rows?: Row[];
+  groups?: Group<Row>[];
+}
+
+export function Table<Row>({ label, columns, rows = [], groups = [{ rows }] }: Props<Row>) {
+  const shown = columns.filter((column) => column !== false);
+  return (
+    <div class="table">
+      <table aria-label={label}>
+        <thead>
+          <tr>
+            {shown.map(({ title, kind }) => (
+              <th scope="col" class={kind}>
+                {kind === "buttons" ? <span class="unseen">{title}</span> : title}
+              </th>
+            ))}
+          </tr>
+        </thead>
+        {groups.map((group) => (
+          <tbody>
+            {group.heading && (
+              <tr class="group">
+                <th scope="rowgroup" colSpan={shown.length}>
+                  {group.heading}
+                </th>
+              </tr>
+            )}
+            {group.rows.map((row) => (
+              <tr>
+                {shown.map(({ cell, kind }) => (
+                  <td class={kind}>{cell(row)}</td>
+                ))}
+              </tr>
+            ))}
+          </tbody>
+        ))}
+      </table>
+    </div>
+  );
+}
