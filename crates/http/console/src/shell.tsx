@@ -78,7 +78,11 @@ function Sidebar({ pages, current }: { pages: Entry[]; current: Entry }) {
 /** Keeps the navigation usable if a page fails to render. */
 function Guarded({ page, database }: { page: Entry; database: string | null }) {
   const [error] = useErrorBoundary(reportError) as [unknown, unknown];
-  return error ? <Failure error={`This page cannot be shown: ${messageOf(error)}`} /> : <page.View database={database} />;
+  return error ? (
+    <Failure error={`This page cannot be shown: ${messageOf(error)}`} />
+  ) : (
+    <page.View database={database} />
+  );
 }
 
 export function Shell() {

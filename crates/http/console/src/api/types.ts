@@ -123,7 +123,14 @@ export interface Activity {
   step_seconds: number;
   points: (Rates & { time_ms: number })[];
   shows_keys: boolean;
-  slow_log: { time_ms: number; duration_us: number; database: string; command: string[]; client: string; process: string }[];
+  slow_log: {
+    time_ms: number;
+    duration_us: number;
+    database: string;
+    command: string[];
+    client: string;
+    process: string;
+  }[];
   hot_keys: (KeyReference & { calls_per_second: number; share: number })[];
   big_keys: (KeyReference & { number: number; type: string; bytes: number; elements: number })[];
   missing: string[];

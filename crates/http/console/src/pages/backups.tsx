@@ -97,7 +97,9 @@ function OfCluster() {
         <>
           <Failure error={backups.error && `The last backup has failed: ${backups.error}`} />
           <Failure error={backups.archive_error && `Uploads to the archive fail: ${backups.archive_error}`} />
-          {backups.archive_gap && <Notice tone="warning">The archive has a gap, which the next good backup closes.</Notice>}
+          {backups.archive_gap && (
+            <Notice tone="warning">The archive has a gap, which the next good backup closes.</Notice>
+          )}
           <Schedule backups={backups} />
           {backups.databases.length > 0 && <Databases databases={backups.databases} />}
         </>

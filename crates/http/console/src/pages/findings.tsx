@@ -34,9 +34,13 @@ function List({ healthy, findings }: Findings) {
           </header>
           <dl>
             <dt>Evidence</dt>
-            <dd><Prose text={evidence} /></dd>
+            <dd>
+              <Prose text={evidence} />
+            </dd>
             <dt>Remedy</dt>
-            <dd><Prose text={remedy} /></dd>
+            <dd>
+              <Prose text={remedy} />
+            </dd>
           </dl>
         </article>
       ))}

@@ -12,7 +12,9 @@ const Brand = () => (
 );
 
 function explainRejection(error: unknown): never {
-  throw error instanceof ApiError && error.status === 401 ? new Error("This token is wrong, expired or revoked.") : error;
+  throw error instanceof ApiError && error.status === 401
+    ? new Error("This token is wrong, expired or revoked.")
+    : error;
 }
 
 export function LoginPage({ reason }: { reason?: string }) {

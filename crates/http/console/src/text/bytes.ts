@@ -65,7 +65,8 @@ export function unescape(text: string): Bytes {
   const parts = splitEscapes(text).map((part, at) => {
     if (at % 2 === 0) return encode(part);
     const byte = escapedByte(part);
-    if (byte === undefined) throw new Error(`${part} is not an escape. Write \\\\ for a backslash, or \\xNN for a byte.`);
+    if (byte === undefined)
+      throw new Error(`${part} is not an escape. Write \\\\ for a backslash, or \\xNN for a byte.`);
     return Uint8Array.of(byte);
   });
   return concat(parts);

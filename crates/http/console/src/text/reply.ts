@@ -33,7 +33,8 @@ export function printReply(reply: Reply): string {
   const shown = [];
   let characters = 0;
   for (const line of lines(reply)) {
-    if (shown.length === LINES_MAX || characters > CHARACTERS_MAX) return `${shown.join("\n")}\n(the rest is not shown)`;
+    if (shown.length === LINES_MAX || characters > CHARACTERS_MAX)
+      return `${shown.join("\n")}\n(the rest is not shown)`;
     shown.push(line);
     characters += line.length;
   }

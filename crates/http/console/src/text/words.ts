@@ -16,7 +16,7 @@ function doubleQuoted(text: string): Bytes[] {
 export function splitWords(line: string): Bytes[] {
   const text = line.trim();
   const words = [];
-  for (WORD.lastIndex = 0; WORD.lastIndex < text.length; ) {
+  for (WORD.lastIndex = 0; WORD.lastIndex < text.length;) {
     const match = WORD.exec(text);
     if (!match) throw new Error("A quote is not closed, or is not followed by a space.");
     const [, bare = "", double = "", single = ""] = match;

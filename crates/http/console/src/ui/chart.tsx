@@ -37,7 +37,8 @@ function options(element: HTMLElement, latest: () => Props, onCursor: (at: numbe
   const color = (name: string) => style.getPropertyValue(name).trim();
   const { series, format, daily, max } = latest();
   const axis = { stroke: color("--muted"), font: `11px ${style.fontFamily}`, ticks: { show: false } };
-  const tick = (seconds: number, step: number) => (daily ? day(seconds) : clock(seconds * 1000).slice(0, step < 60 ? 8 : 5));
+  const tick = (seconds: number, step: number) =>
+    daily ? day(seconds) : clock(seconds * 1000).slice(0, step < 60 ? 8 : 5);
   return {
     width: element.clientWidth,
     height: HEIGHT,
@@ -55,7 +56,9 @@ function options(element: HTMLElement, latest: () => Props, onCursor: (at: numbe
         size: 28,
         space: 70,
         grid: { show: false },
-        incrs: daily ? [1, 2, 4, 7, 14].map((days) => days * DAY_SECONDS) : [30, 60, 120, 300, 600, 900, 1800, 3600, 10_800, 21_600, 43_200],
+        incrs: daily
+          ? [1, 2, 4, 7, 14].map((days) => days * DAY_SECONDS)
+          : [30, 60, 120, 300, 600, 900, 1800, 3600, 10_800, 21_600, 43_200],
         values: (_plot, ticks, _axis, _space, step) => ticks.map((seconds) => tick(seconds, step)),
       },
       {
@@ -71,7 +74,8 @@ function options(element: HTMLElement, latest: () => Props, onCursor: (at: numbe
       {},
       ...series.map((_, at): uPlot.Series => {
         const stroke = color(`--series-${at}`);
-        if (daily) return { fill: stroke, width: 0, points: { show: false }, paths: uPlot.paths.bars!({ size: [0.7] }) };
+        if (daily)
+          return { fill: stroke, width: 0, points: { show: false }, paths: uPlot.paths.bars!({ size: [0.7] }) };
         return { stroke, width: 1.75, fill: at === 0 ? `${stroke}1a` : undefined, points: { size: 4, fill: stroke } };
       }),
     ],
@@ -89,7 +93,11 @@ export function Chart(props: Props) {
 
   useLayoutEffect(() => {
     const parent = element.current!;
-    const created = new uPlot(options(parent, () => latest.current, setCursor), data(), parent);
+    const created = new uPlot(
+      options(parent, () => latest.current, setCursor),
+      data(),
+      parent,
+    );
     const observer = new ResizeObserver(() => created.setSize({ width: parent.clientWidth, height: HEIGHT }));
     observer.observe(parent);
     plot.current = created;

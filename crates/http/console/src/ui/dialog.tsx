@@ -43,8 +43,8 @@ export function FormDialog({ action, danger, disabled, onSubmit, children, ...di
     <Dialog {...dialog}>
       <Form onSubmit={submit}>
         <div class="dialog-body">{children}</div>
-        <Failure error={error} />
         <footer>
+          <Failure error={error} />
           <button type="button" onClick={dialog.onClose}>
             Cancel
           </button>
@@ -57,18 +57,30 @@ export function FormDialog({ action, danger, disabled, onSubmit, children, ...di
   );
 }
 
-/** Asks for the name of the database before something is destroyed in it. */
-export function ConfirmDialog({ database, children, ...form }: FormProps & { database: string }) {
-  const [typed, setTyped] = useState("");
+export function NameField({
+  database,
+  ...field
+}: {
+  database: string;
+  value: string;
+  onChange: (value: string) => void;
+  autofocus?: boolean;
+}) {
   const hint = (
     <>
       Type <code>{database}</code> to confirm.
     </>
   );
+  return <TextField label="Name of the database" hint={hint} {...field} />;
+}
+
+/** Asks for the name of the database before something is destroyed in it. */
+export function ConfirmDialog({ database, children, ...form }: FormProps & { database: string }) {
+  const [typed, setTyped] = useState("");
   return (
     <FormDialog {...form} danger disabled={typed !== database}>
       <p>{children}</p>
-      <TextField label="Name of the database" hint={hint} value={typed} onChange={setTyped} autofocus />
+      <NameField database={database} value={typed} onChange={setTyped} autofocus />
     </FormDialog>
   );
 }

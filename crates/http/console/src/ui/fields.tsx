@@ -9,7 +9,12 @@ interface Control {
   onChange: (value: string) => void;
 }
 
-function Field({ id, label, hint, children }: Pick<Control, "label" | "hint"> & { id: string; children: ComponentChildren }) {
+function Field({
+  id,
+  label,
+  hint,
+  children,
+}: Pick<Control, "label" | "hint"> & { id: string; children: ComponentChildren }) {
   return (
     <div class="field">
       <label for={id}>{label}</label>
@@ -47,7 +52,13 @@ export function TextField({ label, hint, onChange, secret, code, rows, ...rest }
   };
   return (
     <Field id={id} label={label} hint={hint}>
-      {rows ? <textarea {...shared} rows={rows} /> : secret ? <input {...shared} type="password" /> : <input {...shared} />}
+      {rows ? (
+        <textarea {...shared} rows={rows} />
+      ) : secret ? (
+        <input {...shared} type="password" />
+      ) : (
+        <input {...shared} />
+      )}
     </Field>
   );
 }
@@ -77,13 +88,22 @@ export function SelectField({ label, hint, value, onChange, options }: Control &
 export function Checkbox(props: { label: string; checked: boolean; onChange: (checked: boolean) => void }) {
   return (
     <label class="checkbox">
-      <input type="checkbox" checked={props.checked} onChange={(event) => props.onChange(event.currentTarget.checked)} />
+      <input
+        type="checkbox"
+        checked={props.checked}
+        onChange={(event) => props.onChange(event.currentTarget.checked)}
+      />
       {props.label}
     </label>
   );
 }
 
-export function Segments({ label, value, onChange, options }: Control & { options: readonly (readonly [string, string])[] }) {
+export function Segments({
+  label,
+  value,
+  onChange,
+  options,
+}: Control & { options: readonly (readonly [string, string])[] }) {
   return (
     <div class="segments" role="group" aria-label={label}>
       {options.map(([option, title]) => (

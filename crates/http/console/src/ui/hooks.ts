@@ -9,8 +9,11 @@ export interface Poll<T> {
   reload: () => void;
 }
 
-/** Loads whenever `inputs` change, and again `intervalMs` after each attempt began, while the tab is visible. */
-export function usePoll<T>(load: () => Promise<T>, inputs: unknown[], intervalMs?: number): Poll<T> {
+/**
+ * Loads whenever `inputs` change, and again `intervalMs` after each attempt began, while the tab is visible.
+ * A new `version` also loads, but keeps the old data on screen meanwhile.
+ */
+export function usePoll<T>(load: () => Promise<T>, inputs: unknown[], intervalMs?: number, version?: number): Poll<T> {
   const subject = useMemo(() => ({}), inputs);
   const [state, setState] = useState<{ subject?: object; data?: T; error?: string }>({});
   const [reloads, setReloads] = useState(0);
@@ -38,7 +41,7 @@ export function usePoll<T>(load: () => Promise<T>, inputs: unknown[], intervalMs
       isCurrent = false;
       clearTimeout(timer);
     };
-  }, [subject, reloads, intervalMs]);
+  }, [subject, reloads, intervalMs, version]);
 
   const { data, error } = state.subject === subject ? state : {};
   return { data, error, reload: () => setReloads((old) => old + 1) };

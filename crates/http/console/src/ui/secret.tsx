@@ -2,10 +2,12 @@
 import { useRef, useState } from "preact/hooks";
 import { Dialog } from "./dialog";
 import { Icon } from "./icon";
+import { Notice } from "./states";
 
 export interface Secret {
   title: string;
   text: string;
+  warning?: string;
 }
 
 /** The Clipboard API exists only on https and localhost. Elsewhere the selection is copied. */
@@ -28,6 +30,7 @@ export function SecretDialog({ secret, onClose }: { secret: Secret; onClose: () 
     <Dialog title={secret.title} wide={rows > 2} onClose={onClose}>
       <div class="dialog-body">
         <p>Copy this now. The cluster stores only hashes of tokens, and cannot show them again.</p>
+        {secret.warning && <Notice tone="warning">{secret.warning}</Notice>}
         <textarea ref={area} class="code secret" aria-label="Credentials" readOnly rows={rows} value={secret.text} />
       </div>
       <footer>

@@ -25,7 +25,11 @@ const CHARTS: Definition[] = [
     format: compact,
     series: { Errors: "errors_per_second", Throttled: "throttled_per_second", Evictions: "evictions_per_second" },
   },
-  { title: "Traffic per second", format: bytes, series: { In: "input_bytes_per_second", Out: "output_bytes_per_second" } },
+  {
+    title: "Traffic per second",
+    format: bytes,
+    series: { In: "input_bytes_per_second", Out: "output_bytes_per_second" },
+  },
   { title: "Clients", format: compact, series: { Connected: "clients", "New per second": "connections_per_second" } },
   { title: "Keys", format: compact, series: { Keys: "keys" } },
 ];

@@ -35,7 +35,11 @@ export function SlowLog({ activity: { slow_log, shows_keys } }: { activity: Acti
             { title: "Time", cell: ({ time_ms }) => <span class="nowrap">{dateTime(time_ms)}</span> },
             { title: "Duration", kind: "number", cell: ({ duration_us }) => milliseconds(duration_us / 1000) },
             DATABASE,
-            { title: "Command", kind: "code", cell: ({ command }) => <div class="clamped">{visible(command.join(" "))}</div> },
+            {
+              title: "Command",
+              kind: "code",
+              cell: ({ command }) => <div class="clamped">{visible(command.join(" "))}</div>,
+            },
             { title: "Client", cell: ({ client }) => visible(client) },
             { title: "Process", cell: ({ process }) => <span class="nowrap">{visible(process)}</span> },
           ]}

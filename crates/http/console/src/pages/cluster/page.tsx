@@ -17,7 +17,8 @@ function health({ nodes, shards, blockers }: Cluster): { value: string; note: st
   const short = shards.filter(({ state }) => state !== "ok").length;
   const degraded = (note: string) => ({ value: "Degraded", note, tone: "warning" as const });
   if (down > 0) return { value: "Unavailable", note: `${plural(down, "shard")} without a leader`, tone: "bad" };
-  if (shards.some(({ state }) => state === "diverged")) return { value: "Diverged", note: "Replicas differ", tone: "bad" };
+  if (shards.some(({ state }) => state === "diverged"))
+    return { value: "Diverged", note: "Replicas differ", tone: "bad" };
   if (short > 0) return degraded(`${plural(short, "shard")} with reduced redundancy`);
   if (nodes.some(({ up }) => !up)) return degraded("A node does not answer");
   if (blockers?.length) return degraded(plural(blockers.length, "blocker"));
@@ -36,7 +37,11 @@ function Summary({ cluster, load }: { cluster: Cluster; load?: Load }) {
         value={`${nodes.filter(({ up }) => up).length} of ${nodes.length}`}
         note={`In ${plural(new Set(nodes.map(({ region }) => region)).size, "region")}`}
       />
-      <Tile label="Commands per second" value={compact(sum("commands_per_second"))} note={plural(Math.round(sum("clients") ?? 0), "client")} />
+      <Tile
+        label="Commands per second"
+        value={compact(sum("commands_per_second"))}
+        note={plural(Math.round(sum("clients") ?? 0), "client")}
+      />
       <Tile label="Data" value={bytes(sum("memory_bytes"))} note={plural(Math.round(sum("keys") ?? 0), "key")} />
     </div>
   );
@@ -61,7 +66,11 @@ function Notices({ cluster: { blockers, migrations } }: { cluster: Cluster }) {
           <span>
             <strong>Migration of {database}: </strong>
             {step}, {count(copied_keys)} of {plural(source_keys, "key")} from {visible(source)}
-            {problem && <small><Prose text={problem} /></small>}
+            {problem && (
+              <small>
+                <Prose text={problem} />
+              </small>
+            )}
           </span>
         </Notice>
       ))}

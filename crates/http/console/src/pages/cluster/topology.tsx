@@ -33,7 +33,9 @@ function NodeState({ node }: { node: ClusterNode }) {
 
 function NodeBox({ node, shards }: { node: ClusterNode; shards: Shard[] }) {
   const chips = shards.flatMap((shard) =>
-    shard.replicas.filter((replica) => replica.node === node.id).map((replica) => <ReplicaChip shard={shard} replica={replica} />),
+    shard.replicas
+      .filter((replica) => replica.node === node.id)
+      .map((replica) => <ReplicaChip shard={shard} replica={replica} />),
   );
   return (
     <div class={node.up ? "node" : "node down"} role="group" aria-label={`Node ${node.id}`}>
@@ -41,7 +43,9 @@ function NodeBox({ node, shards }: { node: ClusterNode; shards: Shard[] }) {
         <strong>Node {node.id}</strong>
         <NodeState node={node} />
       </header>
-      <small class="muted">{visible([node.zone && `zone ${node.zone}`, node.address, node.version].filter(Boolean).join(" · "))}</small>
+      <small class="muted">
+        {visible([node.zone && `zone ${node.zone}`, node.address, node.version].filter(Boolean).join(" · "))}
+      </small>
       {chips.length > 0 ? <ul class="chips">{chips}</ul> : <small class="muted">No replicas</small>}
     </div>
   );

@@ -27,7 +27,7 @@ export function Daily({ usage }: { usage: Usage }) {
     <Card title="By day" actions={<SelectField label="Show" value={field} options={options} onChange={setChosen} />}>
       <Chart
         key={usage.currency}
- label={`${title} by day`}
+        label={`${title} by day`}
         daily
         times={values.map((_, day) => start + day * DAY_SECONDS)}
         span={[start - DAY_SECONDS / 2, end - DAY_SECONDS / 2]}

@@ -36,7 +36,11 @@ function Summary({ usage: { total, projected, currency } }: { usage: Usage }) {
   return (
     <div class="tiles">
       {shown.map(({ field, title, format }) => (
-        <Tile label={title} value={format(total[field])} note={projected ? `Projected: ${format(projected[field])}` : undefined} />
+        <Tile
+          label={title}
+          value={format(total[field])}
+          note={projected ? `Projected: ${format(projected[field])}` : undefined}
+        />
       ))}
     </div>
   );

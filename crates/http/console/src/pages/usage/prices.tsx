@@ -19,7 +19,11 @@ const ITEMS = [
   ["storage_gb_hour", "GB-hour of storage"],
 ] as const;
 
-function PriceDialog(props: { prices?: Prices | null; onSave: (prices: object) => Promise<void>; onClose: () => void }) {
+function PriceDialog(props: {
+  prices?: Prices | null;
+  onSave: (prices: object) => Promise<void>;
+  onClose: () => void;
+}) {
   const [currency, setCurrency] = useState(props.prices?.currency ?? "USD");
   const [texts, setTexts] = useState(ITEMS.map(([field]) => String(props.prices?.[field] || "")));
   async function save() {
@@ -31,7 +35,12 @@ function PriceDialog(props: { prices?: Prices | null; onSave: (prices: object) =
       <TextField label="Currency" value={currency} onChange={setCurrency} required />
       <div class="field-grid">
         {ITEMS.map(([, title], at) => (
-          <TextField label={title} placeholder="0" value={texts[at]!} onChange={(text) => setTexts(texts.with(at, text))} />
+          <TextField
+            label={title}
+            placeholder="0"
+            value={texts[at]!}
+            onChange={(text) => setTexts(texts.with(at, text))}
+          />
         ))}
       </div>
     </FormDialog>
@@ -52,8 +61,14 @@ export function PriceList({ onChange }: { onChange: () => void }) {
 
   const actions = isAdmin && poll.data !== undefined && (
     <>
-      {poll.data && <button type="button" onClick={() => setDialog("remove")}>Remove</button>}
-      <button type="button" onClick={() => setDialog("edit")}>{poll.data ? "Edit prices" : "Set prices"}</button>
+      {poll.data && (
+        <button type="button" onClick={() => setDialog("remove")}>
+          Remove
+        </button>
+      )}
+      <button type="button" onClick={() => setDialog("edit")}>
+        {poll.data ? "Edit prices" : "Set prices"}
+      </button>
     </>
   );
   return (
@@ -61,15 +76,27 @@ export function PriceList({ onChange }: { onChange: () => void }) {
       <Loaded poll={poll}>
         {(prices) =>
           prices ? (
-            <Facts facts={Object.fromEntries(ITEMS.map(([field, title]) => [title, `${prices[field]} ${visible(prices.currency)}`]))} />
+            <Facts
+              facts={Object.fromEntries(
+                ITEMS.map(([field, title]) => [title, `${prices[field]} ${visible(prices.currency)}`]),
+              )}
+            />
           ) : (
             <Empty title="No price list">With prices, usage is shown as cost, and budgets take effect.</Empty>
           )
         }
       </Loaded>
-      {dialog === "edit" && <PriceDialog prices={poll.data} onSave={(prices) => change("PUT", prices)} onClose={close} />}
+      {dialog === "edit" && (
+        <PriceDialog prices={poll.data} onSave={(prices) => change("PUT", prices)} onClose={close} />
+      )}
       {dialog === "remove" && (
-        <FormDialog title="Remove the price list" action="Remove" danger onSubmit={() => change("DELETE")} onClose={close}>
+        <FormDialog
+          title="Remove the price list"
+          action="Remove"
+          danger
+          onSubmit={() => change("DELETE")}
+          onClose={close}
+        >
           <p>Usage is still recorded, but has no cost, and budgets have no effect.</p>
         </FormDialog>
       )}

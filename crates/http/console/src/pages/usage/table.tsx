@@ -52,7 +52,9 @@ export function UsageTable({ usage }: { usage: Usage }) {
     if (!project) return "";
     const { field, format } = all[0]!;
     const unit = field === "commands" ? " commands" : "";
-    return format(project.total[field]) + unit + (project.projected ? `, ${format(project.projected[field])} projected` : "");
+    return (
+      format(project.total[field]) + unit + (project.projected ? `, ${format(project.projected[field])} projected` : "")
+    );
   }
 
   return (

@@ -1,0 +1,173 @@
+// Creates or alters a database. The placement is explained while it is chosen.
+import { useState } from "preact/hooks";
+import { useAccount, useResource } from "../../api/account";
+import type { Database, Explanation, Region } from "../../api/types";
+import { FormDialog, NameField } from "../../ui/dialog";
+import { Checkbox, SelectField, TextField } from "../../ui/fields";
+import { usePoll, useSettled } from "../../ui/hooks";
+import { Loaded, Notice } from "../../ui/states";
+import { Explained } from "./explanation";
+import { type Draft, evicts, NUMERIC_LIMITS, placementChanges, toDraft, toRequest } from "./settings";
+
+const EVICTION = [
+  "noeviction",
+  ...["allkeys", "volatile"].flatMap((keys) => ["lru", "lfu", "random"].map((by) => `${keys}-${by}`)),
+  "volatile-ttl",
+];
+const READS = ["linearizable", "session", "bounded=500ms", "bounded=5s", "eventual"];
+const SURVIVE = [
+  ["zone", "A zone"],
+  ["region", "A region"],
+] as const;
+/** The name of an existing database would have a change to that one explained, whatever is typed so far. */
+const UNUSED_NAME = `new-${Date.now().toString(36)}`;
+
+interface Fields {
+  draft: Draft;
+  change: (part: Partial<Draft>) => void;
+}
+
+const bind = ({ draft, change }: Fields, field: Exclude<keyof Draft, "read_regions" | "archive">) => ({
+  value: draft[field],
+  onChange: (value: string) => change({ [field]: value }),
+});
+/** The command line can set values that the form does not offer. */
+const including = (options: string[], value: string) => [...new Set([...options, value])];
+
+function PlacementFields(fields: Fields) {
+  const { draft, change } = fields;
+  const regions = useResource<Region[]>("v1/regions").data?.map(({ name }) => name) ?? [];
+  const others = regions.filter((region) => region !== draft.home);
+  const without = (region: string) => draft.read_regions.filter((other) => other !== region);
+  return (
+    <>
+      <div class="field-grid">
+        <SelectField
+          label="Home region"
+          value={draft.home}
+          options={[["", "None: all regions"], ...including(regions, draft.home).filter(Boolean)]}
+          onChange={(home) => change({ home, read_regions: without(home) })}
+        />
+        <SelectField label="Survives the loss of" options={SURVIVE} {...bind(fields, "survive")} />
+      </div>
+      {others.length > 0 && (
+        <fieldset>
+          <legend>Read replicas</legend>
+          {others.map((region) => (
+            <Checkbox
+              key={region}
+              label={region}
+              checked={draft.read_regions.includes(region)}
+              onChange={(isOn) => change({ read_regions: isOn ? [...without(region), region] : without(region) })}
+            />
+          ))}
+        </fieldset>
+      )}
+      <details>
+        <summary>Consistency, voters and shards</summary>
+        <div class="field-grid">
+          <SelectField label="Read consistency" options={including(READS, draft.reads)} {...bind(fields, "reads")} />
+          <TextField label="Voters" placeholder="Automatic" {...bind(fields, "voters")} />
+          <TextField label="Own shards" placeholder="None: shares a shard" {...bind(fields, "spread")} />
+        </div>
+      </details>
+    </>
+  );
+}
+
+function LimitFields(fields: Fields) {
+  const { draft, change } = fields;
+  return (
+    <>
+      <div class="field-grid">
+        {NUMERIC_LIMITS.map(({ field, title, kind }) => (
+          <TextField
+            label={title}
+            placeholder={kind === "size" ? "None, or such as 512 MB" : "None"}
+            {...bind(fields, field)}
+          />
+        ))}
+        <SelectField label="Eviction" options={including(EVICTION, draft.eviction)} {...bind(fields, "eviction")} />
+        <TextField label="Allowed networks" placeholder="All, or such as 10.0.0.0/8" {...bind(fields, "allowed_ips")} />
+      </div>
+      <Checkbox
+        label="Include in the archive of changes"
+        checked={draft.archive}
+        onChange={(archive) => change({ archive })}
+      />
+    </>
+  );
+}
+
+function Preview({ before, draft }: { before: Draft; draft: Draft }) {
+  const { call } = useAccount();
+  const { home, survive, read_regions, voters, spread } = draft;
+  const placement = useSettled(JSON.stringify([home, survive, read_regions, voters, spread]), 200);
+  const poll = usePoll(
+    async () =>
+      call<Explanation>("POST", "v1/explain", {
+        name: before.name || UNUSED_NAME,
+        placement: placementChanges(before, draft),
+      }),
+    [placement],
+  );
+  return (
+    <section class="preview" aria-label="What to expect">
+      <h3>What to expect</h3>
+      <Loaded poll={poll}>{(explanation) => <Explained explanation={explanation} />}</Loaded>
+    </section>
+  );
+}
+
+export function DatabaseForm(props: {
+  database?: Database;
+  onSave: (body: object) => Promise<void>;
+  onClose: () => void;
+}) {
+  const { database, onSave, onClose } = props;
+  const [before] = useState(() => toDraft(database));
+  const [draft, setDraft] = useState(before);
+  const [typed, setTyped] = useState("");
+  const fields: Fields = { draft, change: (part) => setDraft((old) => ({ ...old, ...part })) };
+  const isDestructive = database !== undefined && evicts(database, draft) && !evicts(database, before);
+  return (
+    <FormDialog
+      title={database ? `Alter ${database.name}` : "Create a database"}
+      action={database ? "Save" : "Create"}
+      wide
+      danger={isDestructive}
+      disabled={isDestructive && typed !== database.name}
+      onSubmit={async () => onSave(toRequest(before, draft))}
+      onClose={onClose}
+    >
+      <div class="columns">
+        <div class="stack">
+          <div class="field-grid">
+            {!database && (
+              <TextField
+                label="Name"
+                hint="Lowercase letters, digits, - and _"
+                required
+                autofocus
+                {...bind(fields, "name")}
+              />
+            )}
+            <TextField label="Project" hint="Groups lists and usage" placeholder="None" {...bind(fields, "project")} />
+          </div>
+          <PlacementFields {...fields} />
+          <details open={database !== undefined}>
+            <summary>Limits and budget</summary>
+            <LimitFields {...fields} />
+          </details>
+          {isDestructive && (
+            <>
+              <Notice tone="warning">The database holds more than this memory limit, so keys will be evicted.</Notice>
+              <NameField database={database.name} value={typed} onChange={setTyped} />
+            </>
+          )}
+        </div>
+        <Preview before={before} draft={draft} />
+      </div>
+    </FormDialog>
+  );
+}

@@ -1,0 +1,115 @@
+// Converts between a database's settings and the texts of its form.
+import type { Database, Limits, Placement } from "../../api/types";
+import { exactBytes, parseBytes } from "../../text/format";
+import { readNumber } from "../../ui/fields";
+
+export const NUMERIC_LIMITS = [
+  { field: "memory_bytes", title: "Memory", kind: "size" },
+  { field: "request_bytes", title: "Size of a command", kind: "size" },
+  { field: "connections", title: "Connections", kind: "whole" },
+  { field: "commands_per_second", title: "Commands per second", kind: "whole" },
+  { field: "burst", title: "Burst", kind: "whole" },
+  { field: "commands_per_day", title: "Commands per day", kind: "whole" },
+  { field: "budget", title: "Monthly budget", kind: "decimal" },
+  { field: "budget_throttle", title: "Commands per second over budget", kind: "whole" },
+  { field: "rpo_seconds", title: "RPO in seconds", kind: "whole" },
+  { field: "rto_seconds", title: "RTO in seconds", kind: "whole" },
+] as const;
+
+type NumericLimit = (typeof NUMERIC_LIMITS)[number];
+
+export interface Draft extends Record<NumericLimit["field"], string> {
+  name: string;
+  project: string;
+  reads: string;
+  home: string;
+  survive: string;
+  read_regions: string[];
+  voters: string;
+  spread: string;
+  eviction: string;
+  allowed_ips: string;
+  archive: boolean;
+}
+
+export function toDraft(database?: Database): Draft {
+  const { limits = {}, placement } = database ?? {};
+  const text = ({ field, kind }: NumericLimit) => {
+    const value = limits[field];
+    return !value ? "" : kind === "size" ? exactBytes(value) : String(value);
+  };
+  const numbers = Object.fromEntries(NUMERIC_LIMITS.map((limit) => [limit.field, text(limit)]));
+  return {
+    ...(numbers as Record<NumericLimit["field"], string>),
+    name: database?.name ?? "",
+    project: database?.project ?? "",
+    reads: database?.reads ?? "linearizable",
+    home: placement?.home ?? "",
+    survive: placement?.survive ?? "zone",
+    read_regions: placement?.read_regions ?? [],
+    voters: String(placement?.voters || ""),
+    spread: String(placement?.spread || ""),
+    eviction: limits.eviction ?? "noeviction",
+    allowed_ips: limits.allowed_ips?.join(", ") ?? "",
+    archive: limits.archive ?? true,
+  };
+}
+
+function readLimit({ title, kind }: NumericLimit, text: string): number {
+  if (kind !== "size") return readNumber(title, text, kind);
+  const size = parseBytes(text.trim() || "0");
+  if (size === null) throw new Error(`${title} must be a size such as 512 MB.`);
+  return size;
+}
+
+function toLimits(draft: Draft): Limits {
+  return {
+    ...Object.fromEntries(NUMERIC_LIMITS.map((limit) => [limit.field, readLimit(limit, draft[limit.field])])),
+    eviction: draft.eviction,
+    allowed_ips: draft.allowed_ips.split(/[\s,]+/).filter(Boolean),
+    archive: draft.archive,
+  };
+}
+
+function toPlacement(draft: Draft) {
+  return {
+    home: draft.home || null,
+    survive: draft.survive,
+    read_regions: draft.read_regions,
+    voters: readNumber("Voters", draft.voters),
+    spread: readNumber("Own shards", draft.spread),
+  };
+}
+
+function changed<T extends object>(before: T, after: T): Partial<T> {
+  const differs = ([field, value]: [string, unknown]) =>
+    JSON.stringify(value) !== JSON.stringify(before[field as keyof T]);
+  return Object.fromEntries(Object.entries(after).filter(differs)) as Partial<T>;
+}
+
+export const placementChanges = (before: Draft, after: Draft) => changed(toPlacement(before), toPlacement(after));
+
+/** The body of a POST or PATCH. It has only what was edited, so it does not undo another administrator's change. */
+export function toRequest(before: Draft, after: Draft) {
+  const general = ({ name, project, reads }: Draft) => ({
+    name: name.trim(),
+    project: project.trim(),
+    reads: reads.trim(),
+  });
+  return {
+    ...changed(general(before), general(after)),
+    limits: changed(toLimits(before), toLimits(after)),
+    placement: placementChanges(before, after),
+  };
+}
+
+/** Whether saving the draft would evict keys at once. */
+export function evicts({ usage }: Database, { memory_bytes, eviction }: Draft): boolean {
+  const limit = parseBytes(memory_bytes);
+  return !!limit && limit < usage.memory_bytes && eviction !== "noeviction";
+}
+
+export function describePlacement({ home, survive, read_regions }: Placement): string {
+  const where = home === null ? "All regions" : `Home ${home}, survives a ${survive} failure`;
+  return where + (read_regions.length > 0 ? `, reads in ${read_regions.join(", ")}` : "");
+}
