@@ -2,6 +2,8 @@
 //!
 //! Every JavaScript, TypeScript, Python and shell file is linted unless [`EXEMPT_LIST`] names it, and type-checked unless it is
 //! a test. Errors in an exempt file do not count when a checked file imports it.
+//!
+//! The web console runs in a browser and has its own configuration. Its check also fails if the committed build is stale.
 
 use std::{
     fs::{self, File},
@@ -15,6 +17,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::process::{files, root, step, target_directory};
 
+const CONSOLE: &str = "crates/http/console";
 const EXEMPT_LIST: &str = ".config/lint/exempt.txt";
 const TSC_FLAGS: &str = "--noEmit --allowJs --checkJs --strict --skipLibCheck --allowImportingTsExtensions \
     --module nodenext --target es2023 --lib es2023 --types node";
@@ -40,7 +43,9 @@ struct SourceFile {
 pub(crate) fn run() -> Result<()> {
     let (root, target) = (root()?, target_directory()?);
     let (linters, clients) = (target.join("linters"), target.join("clients"));
-    ensure!(linters.join("node").exists(), "the linters are not installed: run scripts/setup");
+    let console = target.join("console/node");
+    let is_installed = linters.join("node").exists() && console.exists();
+    ensure!(is_installed, "the linters are not installed: run scripts/setup");
     let sources = sources(&root)?;
     let check = |name: &str, command: &mut Command, language: Language, with_tests: bool| {
         let chosen = sources.iter().filter(|file| file.language == language && !file.is_exempt);
@@ -72,7 +77,25 @@ pub(crate) fn run() -> Result<()> {
     eslint.args(["--max-warnings", "0", "--config", ".config/lint/eslint.config.mjs"]);
     check("eslint", &mut eslint, Language::JavaScript, true)?;
     let mut tsc = tool(&linters.join("node/node_modules/.bin/tsc"), &copy);
-    check("tsc", tsc.args(TSC_FLAGS.split_whitespace()), Language::JavaScript, false)
+    check("tsc", tsc.args(TSC_FLAGS.split_whitespace()), Language::JavaScript, false)?;
+
+    check_console(&root, &console)
+}
+
+/// Runs the console's own `check` script in a copy, beside the packages that `scripts/setup` has put into `installed`.
+fn check_console(root: &Path, installed: &Path) -> Result<()> {
+    let copy = installed.join("checkout");
+    if copy.exists() {
+        fs::remove_dir_all(&copy)?;
+    }
+    for path in files(root)?.into_iter().filter(|path| root.join(path).is_file()) {
+        let Ok(inside) = path.strip_prefix(CONSOLE) else { continue };
+        let to = copy.join(inside);
+        fs::create_dir_all(to.parent().unwrap_or(&copy))?;
+        fs::copy(root.join(&path), to)?;
+    }
+    symlink(installed.join("node_modules"), copy.join("node_modules"))?;
+    step("console", Command::new("npm").args(["run", "--silent", "check"]).current_dir(&copy))
 }
 
 fn sources(root: &Path) -> Result<Vec<SourceFile>> {
@@ -83,6 +106,9 @@ fn sources(root: &Path) -> Result<Vec<SourceFile>> {
     }
     let mut sources = Vec::new();
     for path in files(root)?.into_iter().filter(|path| root.join(path).is_file()) {
+        if path.starts_with(CONSOLE) {
+            continue;
+        }
         let mut start = Vec::new();
         if path.extension().is_none() {
             File::open(root.join(&path))?.take(100).read_to_end(&mut start)?;

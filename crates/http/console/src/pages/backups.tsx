@@ -68,7 +68,7 @@ function Schedule({ backups: { schedule, running, next_in_ms } }: { backups: Bac
     return (
       <div class="card">
         <Empty title="No backups are scheduled">
-          Schedule them with <code>meridian backup schedule DESTINATION --every 24h --archive 7d</code>
+          Schedule them with <code>meridian backup schedule DESTINATION --every 24h --keep 7d,4w --archive 7d</code>
         </Empty>
       </div>
     );

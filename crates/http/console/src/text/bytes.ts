@@ -3,7 +3,7 @@
 export type Bytes = Uint8Array;
 
 /** Characters that are invisible, or that change the direction of the text around them. U+FE0F only colours an emoji. */
-export const HIDDEN = /(?![ \uFE0F])[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/gu;
+export const HIDDEN = /(?! |\uFE0F)[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/gu;
 
 const NAMED: Record<string, string> = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
 const UNNAMED: Record<string, string> = { n: "\n", r: "\r", t: "\t", "\\": "\\" };

@@ -16,7 +16,7 @@ function scalar(reply: Exclude<Reply, Reply[]>): string {
   return `"${preview(reply, STRING_BYTES_MAX).replaceAll('"', '\\"')}"${rest}`;
 }
 
-function* lines(reply: Reply): Generator<string> {
+function* lines(reply: Reply): Generator<string, void, void> {
   if (!Array.isArray(reply)) return yield scalar(reply);
   if (reply.length === 0) return yield "(empty array)";
   const width = String(reply.length).length + 2;
