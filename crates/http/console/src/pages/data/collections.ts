@@ -102,7 +102,7 @@ const list: Collection = {
   }),
   remove(key, [index, old]) {
     // Lists delete by value only, so the element first gets a value that no other has.
-    const marker = crypto.getRandomValues(new Uint8Array(24));
+    const marker = `deleted:${crypto.getRandomValues(new Uint32Array(4)).join("-")}`;
     return {
       commands: [
         ["LSET", key, index, marker],

@@ -114,14 +114,17 @@ function Editor({
   const { matches } = selection;
   const isMany = selection.count > 1;
   const original = useMemo(() => indentJson(isMany ? matches : matches.slice(1, -1)), [matches]);
-  const [draft, setDraft] = useState<{ of: Selection; text: string }>();
-  const text = draft?.of === selection ? draft.text : original;
+  // A draft outlasts a reload, unless that brings another value or follows a save.
+  const [draft, setDraft] = useState<{ of: Selection; text: string; isSaved?: boolean }>();
+  const isCurrent = draft?.isSaved ? draft.of === selection : draft?.of.matches === matches;
+  const text = draft && isCurrent ? draft.text : original;
 
   async function save() {
     // Only for its error, which is clearer than that of a script. The text itself is what gets stored.
     JSON.parse(text);
     const guard = { check: ["JSON.GET", key, path], expected: matches };
     await write(commands, key, { commands: [["JSON.SET", key, path, text]], guard });
+    setDraft({ of: selection, text, isSaved: true });
     onChange();
   }
 

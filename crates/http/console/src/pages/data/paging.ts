@@ -5,7 +5,7 @@ import { asList, asText, type Reply } from "../../api/resp";
 export const PAGE_ROWS = 50;
 const SCAN_COUNT_MAX = 20_000;
 /** A search for rare names pauses after this time, until the user asks for more. */
-const SCAN_MS_MAX = 2000;
+const SCAN_MS_MAX = 5000;
 
 export interface Slice<Row> {
   rows: Row[];

@@ -1,7 +1,7 @@
 // A string. A short one is edited as a whole, a long one a range at a time.
 import { useMemo, useState } from "preact/hooks";
 import { asBytes, asNumber } from "../../api/resp";
-import type { Bytes } from "../../text/bytes";
+import { type Bytes, equal } from "../../text/bytes";
 import { count } from "../../text/format";
 import { Loaded } from "../../ui/states";
 import { BytesField, type Text, toBytes, toText } from "./bytes-field";
@@ -22,8 +22,9 @@ interface Range {
 function Editor({ name: key, range: { start, value, total }, onChange }: ValueProps & { range: Range }) {
   const { commands, mayWrite } = useConnection();
   const original = useMemo(() => toText(value), [value]);
+  // A draft outlasts a reload, unless that brings another value.
   const [draft, setDraft] = useState<{ of: Bytes; text: Text }>();
-  const text = draft?.of === value ? draft.text : original;
+  const text = draft && equal(draft.of, value) ? draft.text : original;
   const isWhole = value.length === total;
   const end = start + value.length - 1;
 

@@ -1,6 +1,6 @@
-// The types of keys, by the names that TYPE gives them.
+// The types of keys, by the names that TYPE gives them over HTTP.
 
-export const JSON_TYPE = "ReJSON-RL";
+export const JSON_TYPE = "json";
 
 /** `length` is the command that counts a value in constant time, in units of `one` and `many`. */
 export const TYPES: Record<
