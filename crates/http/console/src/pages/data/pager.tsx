@@ -26,7 +26,7 @@ export function Pager({ pages: { poll, number, back, forward } }: { pages: Retur
   // Unlike `disabled`, aria-disabled lets a button keep the focus while its page loads.
   return (
     <div class="pager">
-      <span class="muted">{searched ? `Paused after about ${compact(searched)}` : `Page ${number}`}</span>
+      <span class="muted">{searched ? `Searched ${compact(searched)}${back ? " more" : ""}` : `Page ${number}`}</span>
       <button type="button" class="small" aria-disabled={!back} onClick={back}>
         Previous
       </button>

@@ -4,8 +4,8 @@ import { asList, asText, type Reply } from "../../api/resp";
 
 export const PAGE_ROWS = 50;
 const SCAN_COUNT_MAX = 20_000;
-/** A search for rare names pauses after this time, until the user asks for more. */
-const SCAN_MS_MAX = 5000;
+/** A search for rare names pauses until the user asks for more, and sooner if it has something to show. */
+const PAUSE_AFTER_MS = { withMatches: 1000, without: 5000 };
 
 export interface Slice<Row> {
   rows: Row[];
@@ -23,7 +23,7 @@ export async function scan<Row>(
   from: string | null,
   wanted: number,
 ): Promise<Slice<Row>> {
-  const deadline = performance.now() + SCAN_MS_MAX;
+  const began = performance.now();
   const rows: Row[] = [];
   let [cursor, count, searched] = [from ?? "0", wanted, 0];
   for (;;) {
@@ -39,7 +39,8 @@ export async function scan<Row>(
     searched += count;
     if (cursor === "0") return { rows, next: null };
     if (rows.length >= 0.8 * wanted) return { rows, next: cursor };
-    if (performance.now() > deadline) return { rows, next: cursor, searched };
+    const patience = rows.length > 0 ? PAUSE_AFTER_MS.withMatches : PAUSE_AFTER_MS.without;
+    if (performance.now() - began > patience) return { rows, next: cursor, searched };
     if (found.length < wanted / 4) count = Math.min(SCAN_COUNT_MAX, count * 4);
   }
 }
