@@ -1,0 +1,104 @@
+/* global location */
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { button, consoleUrl, field, open, openUrl, pagesOf, row, sees } from "./browser.mjs";
+import { api, createDatabase, devUrl, roleToken, send } from "./cluster.mjs";
+
+const tenant = await createDatabase("tenant");
+await createDatabase("neighbour");
+await tenant.run("SET", "greeting", "hello");
+
+test("the URL of `meridian dev` opens the cluster, and its token leaves the address bar", async (t) => {
+  const page = await openUrl(t, devUrl.href);
+  await sees(page, "3 of 3");
+  assert.equal(await page.evaluate(() => location.href), consoleUrl());
+  assert.deepEqual(await page.context().cookies(), []);
+  assert.deepEqual((await page.getByRole("heading", { level: 3 }).allInnerTexts()).sort(), [
+    "eu-west",
+    "us-east",
+    "us-west",
+  ]);
+  await page.getByLabel("meta: leader").waitFor();
+  await sees(page.getByLabel("Round trips"), /\d ms/);
+
+  await page.route("**/v1/cluster", (route) => route.fulfill({ status: 503, json: { error: "ERR no leader" } }));
+  await sees(page, "This data is stale");
+  await sees(page, "3 of 3");
+  await page.unrouteAll();
+  await sees(page, /^Live$/);
+});
+
+test("the page comes with a strict Content-Security-Policy", async () => {
+  const policy = (await fetch(consoleUrl())).headers.get("content-security-policy");
+  for (const directive of ["default-src 'none'", "script-src 'self'", "frame-ancestors 'none'"])
+    assert.ok(policy.includes(directive), policy);
+  assert.doesNotMatch(policy, /unsafe/);
+});
+
+test("a tenant signs in by keyboard, and sees only its own database", async (t) => {
+  const page = await openUrl(t, consoleUrl());
+  await field(page, "Token").fill("wrong");
+  await page.keyboard.press("Enter");
+  await sees(page, "This token is wrong");
+  await field(page, "Token").fill(tenant.token);
+  await page.keyboard.press("Enter");
+  await page.getByRole("heading", { name: "tenant" }).waitFor();
+  assert.deepEqual(await pagesOf(page), ["Databases", "Data browser", "Activity", "Findings", "Backups", "Usage"]);
+
+  const refused = [];
+  page.on("response", (response) => response.status() === 403 && refused.push(response.url()));
+  for (const name of ["activity", "findings", "backups", "usage", "databases"]) {
+    const answered = page.waitForResponse(name === "databases" ? /databases\/tenant$/ : new RegExp(`tenant/${name}`));
+    await page.goto(consoleUrl(`#/${name}/neighbour`));
+    await answered;
+  }
+  await sees(page, "Read consistency");
+  assert.deepEqual(refused, []);
+  assert.equal(await page.getByRole("main").getByRole("button").count(), 0);
+
+  // A link with another token must not replace the login.
+  await page.goto("about:blank");
+  await page.goto(devUrl.href);
+  await page.getByRole("heading", { name: "tenant" }).waitFor();
+  await button(page, "Sign out").click();
+  await field(page, "Token").waitFor();
+  assert.equal(await page.evaluate(() => sessionStorage.length), 0);
+});
+
+test("a read-only token opens keys by name, and is signed out when it is revoked", async (t) => {
+  const { id, token } = await api("POST", "databases/tenant/tokens", { read_only: true });
+  const page = await open(t, token);
+  assert.deepEqual(await pagesOf(page), ["Data browser"]);
+  await field(page, "Key name").fill("greeting");
+  await page.keyboard.press("Enter");
+  await field(page, "Keys").getByRole("button").click();
+  assert.equal(await field(page, "Value").inputValue(), "hello");
+  assert.equal(await field(page, "Value").isEditable(), false);
+  assert.equal(await page.getByRole("button", { name: /Save|Delete|Create|Rename/ }).count(), 0);
+
+  await api("DELETE", `databases/tenant/tokens/${id}`);
+  await button(page, "Refresh").click();
+  await sees(page, "The token is no longer valid");
+});
+
+test("the role view can change nothing, and has no data browser", async (t) => {
+  const token = await roleToken("vera", "view");
+  const page = await open(t, token, "databases/tenant");
+  await row(page, "read-only").waitFor();
+  assert.ok(!(await pagesOf(page)).includes("Data browser"));
+  assert.equal(await page.getByRole("main").getByRole("button").count(), 0);
+  assert.equal((await send(token, "DELETE", "/v1/databases/tenant")).status, 403);
+});
+
+test("an administrator browses a tenant's keys with a token that ends with the login", async (t) => {
+  const page = await open(t, await roleToken("adam", "admin"), "data/tenant");
+  const granted = async () => (await api("GET", "databases/tenant/tokens")).filter(({ label }) => label === "console");
+  await button(page, "Create a token and browse").waitFor();
+  assert.deepEqual(await granted(), []);
+  await button(page, "Create a token and browse").click();
+  await sees(field(page, "Keys"), "greeting");
+  assert.ok((await granted())[0].expires);
+  await button(page, "Sign out").click();
+  await field(page, "Token").waitFor();
+  assert.deepEqual(await granted(), []);
+});

@@ -1,0 +1,57 @@
+// Opens the console in Chromium. Every test also fails on a script error, a violation of the
+// Content-Security-Policy, a script dialog or a request to another origin.
+/* global addEventListener, reportViolation */
+import assert from "node:assert/strict";
+import { chromium } from "playwright-core";
+import { devUrl } from "./cluster.mjs";
+
+export const browser = await chromium.launch({ executablePath: process.env.CHROMIUM });
+const context = await browser.newContext({
+  viewport: { width: 1360, height: 900 },
+  permissions: ["clipboard-read", "clipboard-write"],
+});
+context.setDefaultTimeout(20_000);
+
+/** A new tab has its own sessionStorage, and so no login. */
+export async function openUrl(test, url) {
+  const page = await context.newPage();
+  const faults = [];
+  page.on("pageerror", (error) => faults.push(error.message));
+  page.on("dialog", (dialog) => faults.push(`dialog: ${dialog.message()}`) && dialog.dismiss());
+  page.on("request", (request) => new URL(request.url()).origin === devUrl.origin || faults.push(request.url()));
+  await page.exposeFunction("reportViolation", (directive) => faults.push(`violates ${directive}`));
+  await page.addInitScript(() =>
+    addEventListener("securitypolicyviolation", (event) => reportViolation(event.violatedDirective)),
+  );
+  test.after(async () => {
+    await page.close();
+    assert.deepEqual(faults, []);
+  });
+  await page.goto(url);
+  return page;
+}
+
+export const consoleUrl = (fragment = "") => `${devUrl.origin}${devUrl.pathname}${fragment}`;
+
+export async function open(test, token, route) {
+  const page = await openUrl(test, consoleUrl(`#token=${encodeURIComponent(token)}`));
+  await page.getByRole("navigation").waitFor();
+  if (route) await page.goto(consoleUrl(`#/${route}`));
+  return page;
+}
+
+export const button = (scope, name) => scope.getByRole("button", { name, exact: true });
+export const field = (scope, label) => scope.getByLabel(label, { exact: true });
+export const row = (scope, text) => scope.getByRole("row").filter({ hasText: text });
+export const sees = (scope, text) => scope.getByText(text).first().waitFor();
+export const pagesOf = (page) => page.getByRole("navigation").getByRole("link").allInnerTexts();
+
+/** Fills in the open dialog, submits it, and waits until it has closed. */
+export async function submit(page, action, values = {}) {
+  const dialog = page.getByRole("dialog").filter({ has: button(page, action) });
+  for (const [label, value] of Object.entries(values)) await field(dialog, label).fill(value);
+  await button(dialog, action).press("Enter");
+  await dialog.waitFor({ state: "detached" });
+}
+
+export const confirm = (page, action, database) => submit(page, action, { "Name of the database": database });

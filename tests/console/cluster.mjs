@@ -1,0 +1,73 @@
+// The cluster under test, reached without the console: to prepare data, and to see what the console has really done.
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { setTimeout } from "node:timers/promises";
+import { promisify } from "node:util";
+
+const { CONSOLE_URL, NODE_ADDRESS, BINARY } = process.env;
+
+export const devUrl = new URL(CONSOLE_URL);
+export const devToken = decodeURIComponent(devUrl.hash.replace("#token=", ""));
+
+export function send(token, method, path, body, headers) {
+  const options = {
+    method,
+    body: body && JSON.stringify(body),
+    headers: { Authorization: `Bearer ${token}`, ...headers },
+  };
+  return fetch(new URL(path, devUrl.origin), options);
+}
+
+export async function api(method, path, body) {
+  const response = await send(devToken, method, `/v1/${path}`, body);
+  const text = await response.text();
+  assert.ok(response.ok, `${method} ${path}: ${text}`);
+  return text && JSON.parse(text);
+}
+
+/** `run` returns the reply of a command, and `bytes` that of one which replies with a binary string. */
+export function client(token) {
+  async function call(command, headers) {
+    const body = command.map((word) => (Buffer.isBuffer(word) ? { base64: word.toString("base64") } : word));
+    const { result, error } = await (await send(token, "POST", "/", body, headers)).json();
+    if (error) throw new Error(error);
+    return result;
+  }
+  return {
+    run: (...command) => call(command),
+    bytes: async (...command) => Buffer.from(await call(command, { "Upstash-Encoding": "base64" }), "base64"),
+  };
+}
+
+export async function createDatabase(name, settings) {
+  const { tokens } = await api("POST", "databases", { name, ...settings });
+  const [token, readOnlyToken] = ["full", "read-only"].map(
+    (kind) => tokens.find(({ access }) => access === kind).token,
+  );
+  return { name, token, readOnlyToken, ...client(token) };
+}
+
+let adminToken;
+
+export async function meridian(...words) {
+  const env = { PATH: process.env.PATH, ...(adminToken && { MERIDIAN_ADMIN_TOKEN: adminToken }) };
+  const { stdout } = await promisify(execFile)(BINARY, [...words, "--address", NODE_ADDRESS], { env });
+  return stdout.trim();
+}
+
+/** The first token closes the administration port, so it must be one that can create the others. */
+export async function roleToken(name, role) {
+  adminToken ??= await meridian("admin", "token", "create", "first", "--role", "admin");
+  return meridian("admin", "token", "create", name, "--role", role);
+}
+
+/** Repeats `check` until it no longer throws. */
+export async function eventually(check) {
+  for (const deadline = Date.now() + 20_000; ; await setTimeout(25)) {
+    try {
+      return await check();
+    } catch (error) {
+      if (Date.now() > deadline) throw error;
+    }
+  }
+}

@@ -1,0 +1,71 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { button, confirm, field, open, row, sees, submit } from "./browser.mjs";
+import { api, client, createDatabase, devToken, send } from "./cluster.mjs";
+
+test("a database is created, altered and dropped", async (t) => {
+  const project = "<b>web</b>";
+  const page = await open(t, devToken, "databases");
+  await button(page, "Create database").click();
+  await row(field(page, "Latency"), "eu-west").waitFor();
+  const explained = page.waitForRequest((request) => request.postData()?.includes('"home":"eu-west"'));
+  await field(page, "Home region").selectOption("eu-west");
+  await explained;
+  await field(page, "Home region").selectOption("");
+  await sees(row(field(page, "Failures"), "us-west"), "Survives");
+
+  await field(page, "Name").fill("Not a name");
+  await button(page, "Create").click();
+  await page.getByRole("dialog").locator("footer").getByRole("alert").waitFor();
+  await submit(page, "Create", { Name: "shop", Project: project });
+  const [, token] = /^full: (\S+)/m.exec(await field(page, "Credentials").inputValue());
+  assert.equal(await client(token).run("SET", "a", "1"), "OK");
+  await button(page, "Done").click();
+
+  await button(page, "Alter").click();
+  await api("PATCH", "databases/shop", { connections: 77 });
+  await field(page, "Eviction").selectOption("allkeys-lru");
+  const dialog = page.getByRole("dialog");
+  await field(dialog, "Memory").fill("much");
+  await button(page, "Save").click();
+  await sees(dialog, "Memory must be a size");
+  await submit(page, "Save", { Memory: "64 MB", "Monthly budget": "12.5" });
+  const { limits } = await api("GET", "databases/shop");
+  assert.deepEqual(
+    [limits.memory_bytes, limits.eviction, limits.budget, limits.connections],
+    [64 << 20, "allkeys-lru", 12.5, 77],
+  );
+
+  await page.getByRole("link", { name: "Databases" }).click();
+  await page.getByRole("rowgroup").filter({ hasText: project }).getByRole("link", { name: "shop" }).click();
+  await button(page, "Drop").click();
+  await field(page, "Name of the database").fill("sho");
+  assert.ok(await button(dialog, "Drop").isDisabled());
+  await confirm(page, "Drop", "shop");
+  await button(page, "Create database").waitFor();
+  assert.equal((await send(devToken, "GET", "/v1/databases/shop")).status, 404);
+});
+
+test("tokens are created and revoked, and the .env block is copied", async (t) => {
+  await createDatabase("blog");
+  const page = await open(t, devToken, "databases/blog");
+  await button(page, "Create token").click();
+  await field(page, "Read-only").check();
+  await submit(page, "Create", { Label: "reports" });
+  const reader = client(await field(page, "Credentials").inputValue());
+  await assert.rejects(reader.run("SET", "a", "1"), /NOPERM/);
+  await page.keyboard.press("Escape");
+
+  await button(page, "Create .env").click();
+  await button(page, "Copy").click();
+  await sees(page, "Copied");
+  const [, token] = /^KV_REST_API_TOKEN="(.+)"$/m.exec(await page.evaluate(() => navigator.clipboard.readText()));
+  await client(token).run("SET", "a", "1");
+  assert.equal(await reader.run("GET", "a"), "1");
+  await button(page, "Done").click();
+
+  await button(row(page, "reports"), "Revoke").click();
+  await confirm(page, "Revoke", "blog");
+  await row(page, "reports").waitFor({ state: "detached" });
+  await assert.rejects(reader.run("GET", "a"));
+});
