@@ -142,7 +142,10 @@ pub(crate) async fn locate(seeds: &[NodeClient]) -> Result<(NodeClient, ClusterM
 }
 
 /// Makes a query on one seed after the other, until one answers or refuses.
-async fn first_seed<T, F>(seeds: &[NodeClient], query: impl Fn(NodeClient) -> F) -> Result<T, AdminError>
+pub(crate) async fn first_seed<T, F>(
+    seeds: &[NodeClient],
+    query: impl Fn(NodeClient) -> F,
+) -> Result<T, AdminError>
 where
     F: Future<Output = Result<T, AdminError>>,
 {

@@ -22,7 +22,7 @@ use crate::{
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The error for a change that needs format 5, in a cluster with an older format.
-const NEEDS_ACCESS_FORMAT: &str = "labels, expiries, allow-lists, endpoints, backup schedules, recovery objectives and tokens of administrators need all nodes to run this version: `meridian status` names the others";
+const NEEDS_ACCESS_FORMAT: &str = "labels, expiries, allow-lists, endpoints, backup schedules, recovery objectives, projects, budgets, prices and tokens of administrators need all nodes to run this version: `meridian status` names the others";
 
 /// The error for a change of a database's mode, in a cluster with an older format.
 const NEEDS_MODES_FORMAT: &str = "a database can be closed, opened and migrated only when all nodes run this version: `meridian status` names the others";
@@ -84,7 +84,7 @@ impl ClusterClient {
     pub async fn database(&self, name: &str) -> Result<ListedDatabase, AdminError> {
         let listed = self.list_databases(Some(name)).await?;
         let found = listed.into_iter().find(|listed| listed.database.name == name);
-        found.ok_or_else(|| AdminError::NotFound(format!("there is no database \"{name}\"")))
+        found.ok_or_else(|| AdminError::no_database(name))
     }
 
     /// Makes a change, and waits until every reachable process knows of it. Returns the names of the other processes.

@@ -98,6 +98,11 @@ impl AdminError {
         })
     }
 
+    /// The error for a name that no database has.
+    pub fn no_database(name: &str) -> AdminError {
+        AdminError::NotFound(format!("there is no database \"{name}\""))
+    }
+
     pub(crate) fn invalid(reason: impl std::fmt::Display) -> AdminError {
         AdminError::Invalid(reason.to_string())
     }

@@ -4,13 +4,16 @@
 //! report failures as [`AdminError`]. The crate does not depend on `meta`, so a proxy builds without `raft`. Functions that
 //! need the planner take it as a [`Reviewer`].
 
+pub mod activity;
 mod client;
 pub mod consistency;
 pub mod convergence;
 pub mod credentials;
 mod databases;
+pub mod doctor;
 mod error;
 mod error_kind;
+pub mod explain;
 mod fence;
 mod json_fields;
 pub mod keys;
@@ -23,6 +26,7 @@ pub mod recovery;
 pub mod regions;
 pub mod spec;
 pub mod status;
+pub mod usage;
 mod users;
 
 pub use client::ClusterClient;

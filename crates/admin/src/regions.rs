@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
 use meridian_proto::admin::StatusResponse;
 use meridian_rt::net::Pool;
 use meridian_topology::{ClusterMap, Endpoint, NodeId, NodeInfo, Region, RegionEndpoints};
@@ -31,11 +30,16 @@ pub(crate) async fn node_status(pool: &Pool, node: &NodeInfo) -> Option<StatusRe
 impl RoundTrips {
     /// Asks all nodes. One that does not answer contributes no times.
     pub async fn measured(pool: &Pool, map: &ClusterMap) -> RoundTrips {
-        let asked = map.nodes.values().map(|node| async move {
-            let times = node_status(pool, node).await?.round_trips.into_iter();
-            Some(times.map(move |one| ((node.id, NodeId(one.node)), Duration::from_micros(one.micros))))
+        RoundTrips::of(&crate::status::StatusPoll::of(map.clone(), pool).await.statuses)
+    }
+
+    /// The times in the statuses of nodes.
+    pub fn of(statuses: &crate::status::NodeStatuses) -> RoundTrips {
+        let times = statuses.iter().flat_map(|(node, status)| {
+            let times = status.iter().flat_map(|status| &status.round_trips);
+            times.map(|one| ((*node, NodeId(one.node)), Duration::from_micros(one.micros)))
         });
-        RoundTrips(join_all(asked).await.into_iter().flatten().flatten().collect())
+        RoundTrips(times.collect())
     }
 
     /// The shortest measured round-trip time between nodes of two regions, or zero within one region.

@@ -12,10 +12,10 @@ pub use patch::{DatabasePatch, LimitsPatch, NewDatabase, PlacementPatch, request
 use meridian_command::settings::eviction;
 use meridian_topology::{
     AllowList, Database, DatabaseChange, DatabaseId, Limits, Placement, PlacementError, ReadLevel, Region,
-    UserChange,
+    UserChange, is_label,
 };
 
-use crate::AdminError;
+use crate::{AdminError, usage::Amount};
 
 /// The name of the policy that is stored as an empty string.
 const NO_EVICTION: &str = "noeviction";
@@ -49,9 +49,13 @@ impl DatabaseSpec {
     /// # Errors
     /// [`AdminError::Invalid`] if a value of the patch does not parse. That does not depend on `self`.
     pub fn apply(&self, patch: &DatabasePatch) -> Result<DatabaseSpec, AdminError> {
+        let mut limits = apply_limits(&self.limits, &patch.limits)?;
+        if let Some(project) = &patch.project {
+            limits.project = parse_project(project)?;
+        }
         Ok(DatabaseSpec {
             placement: apply_placement(&self.placement, &patch.placement)?,
-            limits: apply_limits(&self.limits, &patch.limits)?,
+            limits,
             spread: patch.placement.spread.unwrap_or(self.spread),
             reads: patch.reads.unwrap_or(self.reads),
         })
@@ -92,7 +96,15 @@ fn apply_limits(before: &Limits, patch: &LimitsPatch) -> Result<Limits, AdminErr
         rpo_seconds: patch.rpo_seconds.unwrap_or(before.rpo_seconds),
         rto_seconds: patch.rto_seconds.unwrap_or(before.rto_seconds),
         is_unarchived: patch.archive.map_or(before.is_unarchived, |archive| !archive),
+        project: before.project.clone(),
+        budget: patch.budget.map_or(before.budget, |Amount(budget)| budget),
+        budget_throttle: patch.budget_throttle.unwrap_or(before.budget_throttle),
     })
+}
+
+fn parse_project(project: &str) -> Result<String, AdminError> {
+    let invalid = || AdminError::invalid("a project has at most 63 characters, and no control characters");
+    is_label(project.trim()).then(|| project.trim().to_owned()).ok_or_else(invalid)
 }
 
 fn apply_placement(before: &Placement, patch: &PlacementPatch) -> Result<Placement, AdminError> {

@@ -20,7 +20,9 @@ use meridian_proto::{
 };
 use meridian_topology::{ClusterMap, NodeId, ShardId};
 
-use crate::{AdminError, NodeClient, Reviewer};
+use meridian_rt::net::Pool;
+
+use crate::{AdminError, ClusterClient, NodeClient, Reviewer, client::Discovery};
 
 /// How long a node may take to report its status.
 const NODE_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,14 +52,18 @@ impl StatusPoll {
             }
             map = fetch_map(&fallback).await.or(map);
         }
-        let map = map?;
+        Ok(StatusPoll::of(map?, seed.pool()).await)
+    }
+
+    /// Fetches the status of every node of `map`.
+    pub async fn of(map: ClusterMap, pool: &Pool) -> StatusPoll {
         let calls = map.nodes.values().map(|node| async move {
-            let status = async { seed.to(&node.address)?.status(NODE_STATUS_TIMEOUT).await };
+            let status = async { NodeClient::new(&node.address, pool)?.status(NODE_STATUS_TIMEOUT).await };
             // Another process may have taken over the address.
             (node.id, status.await.ok().filter(|status| status.node == node.id.0))
         });
         let statuses = join_all(calls).await.into_iter().collect();
-        Ok(StatusPoll { map, statuses })
+        StatusPoll { map, statuses }
     }
 
     /// The status model. Only [`gather`] adds the blocker of a meta group without a quorum, and the breakable nodes.
@@ -74,18 +80,64 @@ impl StatusPoll {
     }
 
     /// The nodes on which the setting `drills` allows faults. A request without a fault only queries that setting.
-    async fn breakable_nodes(&self, seed: &NodeClient) -> Vec<u64> {
+    async fn breakable_nodes(&self, pool: &Pool) -> Vec<u64> {
         let is_up = |node: NodeId| self.statuses.get(&node).is_some_and(Option::is_some);
         let calls = self.map.nodes.values().filter(|node| is_up(node.id)).map(|node| async move {
             let cluster = bytes_of_u128(self.map.cluster.0);
             let request = BreakRequest { cluster, node: node.id.0, ..BreakRequest::default() };
-            let client = seed.to(&node.address).ok()?;
+            let client = NodeClient::new(&node.address, pool).ok()?;
             // Earlier versions lack the call, and allow no faults.
             let answer =
                 client.call(NODE_STATUS_TIMEOUT, |mut stub| async move { stub.r#break(request).await }).await;
             answer.ok()?.by_setting.then_some(node.id.0)
         });
         join_all(calls).await.into_iter().flatten().collect()
+    }
+}
+
+impl ClusterClient {
+    /// The map of this process or of a seed. Unlike [`ClusterClient::map`], it needs no meta leader.
+    ///
+    /// # Errors
+    /// If no seed answers.
+    pub async fn any_map(&self) -> Result<std::sync::Arc<ClusterMap>, AdminError> {
+        match &self.discovery {
+            Discovery::Map(_) => self.map().await,
+            Discovery::Seeds(seeds) => {
+                crate::client::first_seed(seeds, |seed| async move { fetch_map(&seed).await.map(Into::into) })
+                    .await
+            }
+        }
+    }
+
+    /// Fetches the status of every node.
+    ///
+    /// # Errors
+    /// As [`ClusterClient::any_map`].
+    pub async fn poll(&self) -> Result<StatusPoll, AdminError> {
+        Ok(StatusPoll::of(ClusterMap::clone(&*self.any_map().await?), &self.pool).await)
+    }
+
+    /// The status model of a poll, with the nodes that allow drills.
+    pub async fn complete_status(&self, poll: &StatusPoll) -> ClusterStatus {
+        ClusterStatus { breakable: poll.breakable_nodes(&self.pool).await, ..poll.status() }
+    }
+
+    /// A client of one node: the first seed, or a node of the map, preferably `node`.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn node_client(&self, node: Option<NodeId>) -> Result<NodeClient, AdminError> {
+        let unknown = || AdminError::NotApplied("no node is known".to_owned());
+        match &self.discovery {
+            Discovery::Seeds(seeds) => seeds.first().cloned().ok_or_else(unknown),
+            Discovery::Map(maps) => {
+                let map = crate::client::current(maps);
+                let leader = map.shards.get(&ShardId::META).and_then(|meta| meta.leader_hint);
+                let info = node.or(leader).and_then(|node| map.nodes.get(&node)).ok_or_else(unknown)?;
+                NodeClient::new(&info.address, &self.pool)
+            }
+        }
     }
 }
 
@@ -103,7 +155,7 @@ pub async fn gather(
     if status.blockers.is_none() {
         status.blockers = poll.meta_blocker(reviewer).map(|blocker| vec![BlockerSummary::from(&blocker)]);
     }
-    status.breakable = poll.breakable_nodes(seed).await;
+    status.breakable = poll.breakable_nodes(seed.pool()).await;
     Ok(status)
 }
 

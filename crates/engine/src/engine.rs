@@ -3,6 +3,7 @@
 pub(crate) mod call;
 mod cost;
 mod export;
+mod key_sizes;
 mod migration;
 mod read;
 mod redirect;
@@ -11,6 +12,7 @@ mod serve;
 
 pub use cost::ExpectedCost;
 pub use export::{ExportChunk, ExportHandle, ExportLost};
+pub use key_sizes::{KeySize, SizeCursor};
 pub use migration::{ImportState, MigrationStep};
 pub use read::{Moment, ReadError, ReadMode, ReadOutcome};
 

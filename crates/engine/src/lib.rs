@@ -49,8 +49,8 @@ pub use changes::{
 pub use digest::{Digest, DigestPart, RUN_SLOTS};
 pub use effect::{Effect, EventClass, KeyAt};
 pub use engine::{
-    Applied, Engine, ExpectedCost, ExportChunk, ExportHandle, ExportLost, ImportState, LateReply,
-    MigrationStep, Moment, ReadError, ReadMode, ReadOutcome, SectionResult, Waiting,
+    Applied, Engine, ExpectedCost, ExportChunk, ExportHandle, ExportLost, ImportState, KeySize, LateReply,
+    MigrationStep, Moment, ReadError, ReadMode, ReadOutcome, SectionResult, SizeCursor, Waiting,
 };
 pub use entry::CorruptEntry;
 pub use eviction::{Evictor, MemoryLimit, Victim};

@@ -82,6 +82,11 @@ pub(crate) fn json(status: StatusCode, text: Vec<u8>) -> Response<Body> {
     response(status, const { HeaderValue::from_static("application/json") }, whole(text))
 }
 
+/// A successful response whose body is CSV.
+pub(crate) fn csv(text: String) -> Response<Body> {
+    response(StatusCode::OK, HeaderValue::from_static("text/csv; charset=utf-8"), whole(text.into_bytes()))
+}
+
 /// A response with a raw binary body.
 pub(crate) fn binary(status: StatusCode, bytes: Vec<u8>) -> Response<Body> {
     response(status, HeaderValue::from_static("application/octet-stream"), whole(bytes))

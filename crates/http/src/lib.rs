@@ -5,6 +5,7 @@
 //! `docs/reference/http-api.md`.
 
 mod answer;
+mod console;
 mod encoding;
 mod events;
 pub mod fuzzing;

@@ -1,18 +1,18 @@
-//! The management API for provisioning tools, `/v1/…`: authorizes a request, and records it in the audit log.
+//! The management API for provisioning tools and the console, `/v1/…`: authorizes a request, and records it in the audit log.
 
+mod access;
 mod openapi;
 mod operations;
+mod reports;
 mod routes;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use meridian_admin::spec::requested_name;
 use meridian_audit::Event;
-use meridian_proxy::ProcessState;
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -21,7 +21,8 @@ use crate::{
     encoding::decoded,
     peer::{HttpConnection, STALL_TIMEOUT},
 };
-use operations::ManageFailure;
+use access::{Principal, RouteAccess};
+use operations::{ManageFailure, ManageOutput, ManageRequest};
 use routes::RouteMatch;
 
 /// The prefix of all paths of this API.
@@ -38,25 +39,27 @@ pub(crate) fn is_for(path: &str) -> bool {
 pub(crate) async fn answer(peer: &Arc<HttpConnection>, request: Request<Incoming>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let query = head.uri.query().unwrap_or_default();
-    let caller = match peer.authenticate(&head.headers, query).await {
-        Ok(caller) => caller,
+    let (principal, event) = match Principal::of(peer, &head.headers, query).await {
+        Ok(authenticated) => authenticated,
         Err(refused) => return *refused,
     };
-    let (is_administrator, event) = (caller.is_administrator(), caller.audit_event());
-    peer.idle.lock().push(caller);
     let process = peer.db.process();
     let routes = routes::matching(head.uri.path());
     let is_known_path = !routes.is_empty();
     let matched = routes.into_iter().find(|matched| matched.route.method == head.method);
-    if !is_administrator {
+    if !principal.may_use(matched.as_ref()) {
         let command =
             format!("{} {}", head.method, matched.as_ref().map_or(PREFIX, |matched| matched.route.path));
         let names =
             matched.iter().flat_map(|matched| &matched.parameters).map(|name| shortened(name)).collect();
         process.audit().conclude(Event { command: shortened(&command), names, ..event }.denied());
-        let line =
-            b"NOPERM managing databases requires a user of the default database who may run ACL SETUSER";
-        return answer::error_as(StatusCode::FORBIDDEN, line);
+        let line = match principal.role {
+            Some(_) => "NOPERM this needs the role admin",
+            None => {
+                "NOPERM managing databases requires a user of the default database who may run ACL SETUSER"
+            }
+        };
+        return answer::error_as(StatusCode::FORBIDDEN, line.as_bytes());
     }
     let Some(matched) = matched else {
         let (status, line) = match is_known_path {
@@ -83,27 +86,25 @@ pub(crate) async fn answer(peer: &Arc<HttpConnection>, request: Request<Incoming
     };
     let success = matched.route.success;
     // A separate task completes the change and its audit record even if the client disconnects.
-    let outcome = tokio::spawn(execute_audited(Arc::clone(process), event, matched, body)).await;
+    let request =
+        ManageRequest { process: Arc::clone(process), principal, matched, query: query.to_owned(), body };
+    let outcome = tokio::spawn(execute_audited(request, event)).await;
     match outcome.unwrap_or_else(|error| Err(ManageFailure::new(StatusCode::INTERNAL_SERVER_ERROR, error))) {
-        Ok(Value::Null) => answer::json(success, Vec::new()),
-        Ok(value) => answer::json(success, value.to_string().into_bytes()),
+        Ok(ManageOutput::Json(Value::Null)) => answer::json(success, Vec::new()),
+        Ok(ManageOutput::Json(value)) => answer::json(success, value.to_string().into_bytes()),
+        Ok(ManageOutput::Csv(text)) => answer::csv(text),
         Err(ManageFailure { status, line }) => answer::error_as(status, line.as_bytes()),
     }
 }
 
 /// Executes a request. A change gets one audit record before it starts, and one with its outcome.
-async fn execute_audited(
-    process: Arc<ProcessState>,
-    event: Event,
-    matched: RouteMatch,
-    body: Bytes,
-) -> Result<Value, ManageFailure> {
-    let (admin, RouteMatch { route, parameters }) = (process.admin(), &matched);
-    let work = operations::execute(&admin, &matched, &body);
-    if route.method == Method::GET {
+async fn execute_audited(request: ManageRequest, event: Event) -> Result<ManageOutput, ManageFailure> {
+    let ManageRequest { process, matched: RouteMatch { route, parameters }, body, .. } = &request;
+    let work = Box::pin(operations::execute(&request));
+    if route.access != RouteAccess::Admin {
         return work.await;
     }
-    let database = parameters.first().cloned().or_else(|| requested_name(&body));
+    let database = parameters.first().cloned().or_else(|| requested_name(body));
     let event = Event {
         command: format!("{} {}", route.method, route.path),
         database: shortened(&database.unwrap_or_default()),
@@ -113,7 +114,7 @@ async fn execute_audited(
     let recorded = process.audit().record(vec![event.clone()]).await;
     recorded.map_err(|error| ManageFailure::new(StatusCode::SERVICE_UNAVAILABLE, error))?;
     let result = work.await;
-    let new_token = result.as_ref().ok().and_then(|created| created["id"].as_str());
+    let new_token = if let Ok(ManageOutput::Json(created)) = &result { created["id"].as_str() } else { None };
     let event = Event { names: new_token.map_or(event.names, |id| vec![id.to_owned()]), ..event };
     process.audit().conclude(event.ended(result.as_ref().err().map(|failure| shortened(&failure.line))));
     result

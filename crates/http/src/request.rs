@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap, fmt};
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use meridian_command::ReplyError;
 use meridian_proxy::Calls;
 use percent_encoding::percent_decode_str;
@@ -233,15 +234,27 @@ fn is_time_of_xclaim(read: &[Cow<'_, [u8]>]) -> bool {
     is(read.first(), b"XCLAIM") && is(read.last(), b"TIME")
 }
 
-/// Converts a JSON value to an argument; `None` for null, an array or an object. A number keeps its exact text, so
+/// Converts a JSON value to an argument; `None` for null, an array, or an object other than `{"base64":"…"}`. A number keeps its exact text, so
 /// nothing is rounded.
 fn word(json: &str) -> Option<Cow<'_, [u8]>> {
     match json.as_bytes().first()? {
         b'"' if !json.contains('\\') => Some(Cow::Borrowed(&json.as_bytes()[1..json.len() - 1])),
         b'"' => unescape(json).map(Cow::Owned),
-        b'n' | b'[' | b'{' => None,
+        b'{' => binary(json).map(Cow::Owned),
+        b'n' | b'[' => None,
         _ => Some(Cow::Borrowed(json.as_bytes())),
     }
+}
+
+/// Decodes `{"base64":"…"}`, the form of an argument that is not text.
+fn binary(json: &str) -> Option<Vec<u8>> {
+    #[derive(serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Binary {
+        base64: String,
+    }
+
+    STANDARD.decode(serde_json::from_str::<Binary>(json).ok()?.base64).ok()
 }
 
 /// Decodes a JSON string that contains escapes. A lone surrogate becomes U+FFFD.

@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use crate::{
     answer::{self, Body, CONSISTENCY, SYNC_TOKEN},
+    console,
     encoding::decoded,
     events::{self, EventFraming},
     health::HealthProbe,
@@ -120,7 +121,8 @@ impl HttpConnection {
         self.streams_events.store(false, Ordering::Relaxed);
         let is_command = matches!(*request.method(), Method::GET | Method::HEAD | Method::POST | Method::PUT)
             && HealthProbe::of(request.method(), request.uri().path()).is_none()
-            && !manage::is_for(request.uri().path());
+            && !manage::is_for(request.uri().path())
+            && !console::is_for(&request);
         if !is_command {
             return Box::pin(async move {
                 let response = self.answer_other(request).await;
@@ -149,6 +151,8 @@ impl HttpConnection {
             probe.answer(self.db.process().ready()).await.map(Either::Left)
         } else if request.method() == Method::OPTIONS {
             answer::preflight(request.headers())
+        } else if console::is_for(&request) {
+            console::answer(request.uri().path())
         } else if manage::is_for(request.uri().path()) {
             manage::answer(self, request).await
         } else {
@@ -207,6 +211,18 @@ impl HttpConnection {
         }
     }
 
+    /// The address of a request's client, which a trusted load balancer may state. The error is the response to send.
+    pub(crate) fn client_address(
+        &self,
+        headers: &HeaderMap,
+    ) -> Result<std::net::SocketAddr, Box<Response<Body>>> {
+        let Some(balancers) = &self.balancers else { return Ok(self.address) };
+        let stated = headers.get_all(FORWARDED_FOR).into_iter().map(HeaderValue::as_bytes);
+        balancers
+            .forwarded_client(self.address, self.local, stated)
+            .map_err(|error| refuse(error.to_string().as_bytes()))
+    }
+
     /// Authenticates a request, and returns a caller that is logged in as the token's user. The error is the response
     /// to send.
     pub(crate) async fn authenticate(
@@ -214,14 +230,7 @@ impl HttpConnection {
         headers: &HeaderMap,
         query: &str,
     ) -> Result<Box<Caller>, Box<Response<Body>>> {
-        let address = match &self.balancers {
-            Some(balancers) => {
-                let stated = headers.get_all(FORWARDED_FOR).into_iter().map(HeaderValue::as_bytes);
-                let client = balancers.forwarded_client(self.address, self.local, stated);
-                client.map_err(|error| refuse(error.to_string().as_bytes()))?
-            }
-            None => self.address,
-        };
+        let address = self.client_address(headers)?;
         let wrong = || {
             Box::new(match self.db.lacks_passwords(address.ip(), self.local.ip()) {
                 // Protected mode applies and no user has a password, so no token could succeed.
@@ -336,7 +345,7 @@ fn refuse(line: &[u8]) -> Box<Response<Body>> {
 }
 
 /// The token in `Bearer <token>`.
-fn bearer(value: &[u8]) -> Option<&[u8]> {
+pub(crate) fn bearer(value: &[u8]) -> Option<&[u8]> {
     let (scheme, token) = value.split_at_checked(7)?;
     scheme.eq_ignore_ascii_case(b"bearer ").then(|| token.trim_ascii())
 }

@@ -9,13 +9,14 @@ use crate::{
     cluster::{check, endpoint, init, node, recover, status},
     complaint,
     config::{self, Config, StartupSettings},
-    db, drill, export,
+    db, doctor, drill, export,
     failure::Failure,
     health, import,
     key::{self, source::KeySource},
-    migrate, output,
+    migrate, output, prices,
     security::{administrators, audit, cert, tls},
     server::{dev, run, start},
+    slow_log, top, usage,
 };
 
 /// A Redis-compatible key-value store, replicated across regions with Raft.
@@ -39,6 +40,16 @@ enum Verb {
     Init(init::InitArguments),
     /// Show nodes, shards, leaders and replication lag
     Status(status::StatusArguments),
+    /// Find problems in the cluster or on the way from an application, each with its evidence and remedy
+    Doctor(doctor::DoctorArguments),
+    /// Show the live load of databases and nodes, and where writes spend their time
+    Top(top::TopArguments),
+    /// Show the slow commands of all processes
+    Slowlog(slow_log::SlowLogArguments),
+    /// Show a month's usage and cost per database
+    Usage(usage::UsageArguments),
+    /// Set, show or remove the price list for usage and budgets
+    Prices(prices::PricesArguments),
     /// Check that one process is running or ready, as a container health check
     Health(health::HealthArguments),
     /// Check that each shard's replicas are identical, and repair diverged ones
@@ -127,6 +138,11 @@ pub(crate) fn run() -> Result<(), Failure> {
         }
         Verb::Init(arguments) => init::run(&arguments),
         Verb::Status(arguments) => status::run(&arguments),
+        Verb::Doctor(arguments) => doctor::run(&arguments),
+        Verb::Top(arguments) => top::run(&arguments),
+        Verb::Slowlog(arguments) => slow_log::run(&arguments),
+        Verb::Usage(arguments) => usage::run(&arguments),
+        Verb::Prices(arguments) => prices::run(&arguments),
         Verb::Health(arguments) => health::run(&arguments),
         Verb::Check(arguments) => check::run(&arguments),
         Verb::Db(arguments) => db::run(&arguments),

@@ -202,6 +202,19 @@ settings! {
     #[arg(value_name = "HOST:PORT", value_parser = metrics_address)]
     metrics_listen: String = String::new();
 
+    /// Push the metrics to this OpenTelemetry collector (OTLP over gRPC), such as http://localhost:4317
+    #[arg(value_name = "URL")]
+    metrics_push: String = String::new();
+
+    /// Interval between pushes of the metrics [default: 15s]
+    #[arg(value_name = "DURATION")]
+    metrics_push_interval: DurationSetting = DurationSetting(std::time::Duration::from_secs(15));
+
+    /// Send a POST to this URL when a finding of `meridian doctor` appears or resolves. Give it to all nodes; one of them
+    /// sends
+    #[arg(value_name = "URL")]
+    webhook: String = String::new();
+
     /// Send traces of writes to this OpenTelemetry collector (OTLP over gRPC), such as http://localhost:4317
     #[arg(value_name = "URL")]
     traces: String = String::new();
@@ -254,9 +267,10 @@ settings! {
     /// [default: false]
     #[arg(value_name = "TRUE|FALSE", num_args = 0..=1, default_missing_value = "true")]
     cluster_secret_optional: bool = false;
-    /// Region of this node. A shard's replicas are spread across regions first [default: local]
+    /// Region of this process. A shard's replicas are spread across regions first. For a proxy without a node, it tells
+    /// usage and placement advice where its clients are [default: local]
     #[arg(value_name = "NAME")]
-    region: String = "local".to_owned();
+    region: String = DEFAULT_REGION.to_owned();
 
     /// Availability zone within the region. Replicas are spread across zones after regions [default: a]
     #[arg(value_name = "NAME")]
@@ -410,7 +424,7 @@ const ROLE_SETTINGS: [(ProcessRole, &[&str]); 2] = [
             "advertise",
             "client_advertise",
             "cluster_advertise",
-            "region",
+            "webhook",
             "zone",
             "round_trip",
             "wan",
@@ -455,6 +469,8 @@ const ROLE_SETTINGS: [(ProcessRole, &[&str]); 2] = [
         ],
     ),
 ];
+/// The region of a process that was not given one.
+pub(crate) const DEFAULT_REGION: &str = "local";
 /// The maximum of `threads`. A larger value is assumed to be a mistake.
 const THREADS_MAX: usize = 1024;
 
@@ -569,6 +585,14 @@ impl Config {
         self.trusted_proxies()?;
         if self.shutdown_delay.0 > SHUTDOWN_DELAY_MAX {
             return refuse("shutdown_delay: must be at most 1h");
+        }
+        if self.metrics_push_interval.0 < std::time::Duration::from_secs(1) {
+            return refuse("metrics_push_interval: must be at least 1s");
+        }
+        if let Some(Err(reason)) =
+            (!self.webhook.is_empty()).then(|| crate::http_client::parse_url(&self.webhook))
+        {
+            return Err(Failure::usage(format!("webhook: {reason}")));
         }
         for (name, value) in [("region", &self.region), ("zone", &self.zone)] {
             if value.trim().is_empty() {

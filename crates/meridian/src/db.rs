@@ -42,7 +42,7 @@ enum DbVerb {
     Show(ShowArguments),
     /// Change a database's limits, placement or read consistency. Omitted options keep their values
     Alter(ChangeArguments),
-    /// Show a database's placement, its expected read and write latency, and the impact of each failure
+    /// Show a database's placement, its expected read and write latency, the impact of each failure, and its cost
     Explain(explain::ExplainArguments),
     /// Permanently delete a database and all of its data
     Drop(DropArguments),
@@ -64,6 +64,9 @@ enum DbVerb {
 struct ChangeArguments {
     /// Name of the database: lowercase letters, digits, - and _
     name: String,
+    /// Label by which lists and usage are grouped. An empty one removes it
+    #[arg(long, value_name = "LABEL")]
+    project: Option<String>,
     /// Default read consistency for the database's clients: linearizable (always the latest data), or follower reads
     /// near the client with session (never older than the client's own reads and writes), bounded=500ms (at most that
     /// stale) or eventual
@@ -84,6 +87,7 @@ impl ChangeArguments {
     fn patch(&self) -> Result<DatabasePatch, Failure> {
         Ok(DatabasePatch {
             name: None,
+            project: self.project.clone(),
             limits: self.limits.patch()?,
             placement: self.placement.patch(),
             reads: self.reads,
@@ -129,6 +133,12 @@ struct LimitFlags {
     /// Whether the database's changes are archived, if the backup schedule has an archive. `off` spares a cache the cost
     #[arg(long, value_name = "on|off", value_parser = ["on", "off"], hide_possible_values = true)]
     archive: Option<String>,
+    /// Cost per calendar month, in the currency of `meridian prices`, from which the database raises an alert
+    #[arg(long, value_name = "AMOUNT")]
+    budget: Option<meridian_topology::Money>,
+    /// Commands per second that are still allowed once the budget is spent. With 0, the budget only raises an alert
+    #[arg(long, value_name = "COUNT", value_parser = count::<u64>)]
+    budget_throttle: Option<u64>,
 }
 
 impl LimitFlags {
@@ -159,6 +169,8 @@ impl LimitFlags {
             rpo_seconds: self.rpo.map(seconds),
             rto_seconds: self.rto.map(seconds),
             archive: self.archive.as_ref().map(|switch| switch == "on"),
+            budget: self.budget.map(meridian_admin::usage::Amount),
+            budget_throttle: self.budget_throttle,
         })
     }
 }

@@ -15,19 +15,25 @@ mod cluster;
 mod complaint;
 mod config;
 mod db;
+mod doctor;
 mod drill;
 mod export;
 mod failure;
 mod health;
+mod http_client;
 mod import;
 mod key;
 mod migrate;
 mod output;
+mod prices;
 mod process;
 mod progress;
 mod security;
 mod server;
 mod signals;
+mod slow_log;
+mod top;
+mod usage;
 
 use std::process::ExitCode;
 

@@ -7,3 +7,4 @@ pub(crate) mod serve;
 pub(crate) mod start;
 pub(crate) mod telemetry;
 pub(crate) mod wan;
+mod webhook;

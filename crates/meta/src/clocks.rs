@@ -122,13 +122,17 @@ impl ClusterClock {
 
     /// Builds the clock part of the response to a report that arrived at `received`.
     pub(crate) fn answer(&self, verdict: ClockVerdict, received: ClockReadings, steady: u64) -> ClusterTime {
-        let time = self.time.map(|ahead| steady.saturating_add_signed(ahead));
         ClusterTime {
-            time_us: time.unwrap_or_default(),
+            time_us: self.time_us(steady).unwrap_or_default(),
             held_us: steady.saturating_sub(received.steady),
             offset_ms: verdict.offset_ms,
             wrong: verdict.wrong,
         }
+    }
+
+    /// The cluster time at a reading of the steady clock, in microseconds since 1970, once it is established.
+    pub(crate) fn time_us(&self, steady: u64) -> Option<u64> {
+        self.time.map(|ahead| steady.saturating_add_signed(ahead))
     }
 
     fn compare(&mut self, readings: NodeClocks, now: ClockReadings) -> WallClockOffset {

@@ -1,6 +1,8 @@
 //! A node's handle to the control plane: proposes meta commands, receives node reports, and runs the driver while this
 //! node is the meta leader.
 
+mod accounting;
+
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -8,8 +10,8 @@ use meridian_proto::{
     admin::{self, ClusterTime, NodeClocks, ReportRequest},
     convert,
     meta::{
-        self, BeginMove, Command, DatabaseLoad, ForgetDatabase, GiveUpMove, GroupRecord, RaiseFormat,
-        RecordGroups, RecordUsage, SetNodeState, TokenUse, command::Kind,
+        self, BeginMove, Command, GiveUpMove, GroupRecord, RaiseFormat, RecordGroups, SetNodeState,
+        command::Kind,
     },
 };
 use meridian_raft::{Group, ProposeError};
@@ -30,7 +32,7 @@ use crate::{
     loads::DatabaseLoads,
     machine::{ApplyResult, MetaStateMachine},
     plan::{self, Members, Stalls},
-    state::{AppliedMetaCommand, CommandRejection, UsageLedger, would_change},
+    state::{AppliedMetaCommand, CommandRejection, would_change},
 };
 
 /// The first format in which nodes can be drained and removed.
@@ -81,6 +83,7 @@ fn needed_format(kind: &Kind) -> Format {
     match kind {
         Kind::ChangeAdministrators(_) | Kind::SetEndpoints(_) => Format::ACCESS,
         Kind::RecordDatabase(_) => Format::FEEDS,
+        Kind::SetPrices(_) => Format::USAGE_HISTORY,
         Kind::ChangeBackups(_) => Format::BACKUPS,
         Kind::AlterDatabase(_) | Kind::AbandonShards(_) | Kind::AcceptLoss(_) => Format::CONVERGENCE,
         Kind::SetFence(_) | Kind::ChangeLiveMigration(_) => Format::MODES,
@@ -372,21 +375,6 @@ impl Control {
         Ok(map.database_named(name).ok_or_else(unknown)?.0.0)
     }
 
-    /// The last reported usage of each database; with `limited`, only of those that have limits. Live figures are
-    /// available only on the meta leader.
-    pub fn loads(&self, limited: bool) -> Vec<DatabaseLoad> {
-        let map = Arc::clone(&self.shared.machine.map().borrow());
-        let loads = self.shared.loads.lock();
-        self.shared.machine.with_usage(|usage| loads.of(&map, usage, clock::wall_ms(), limited))
-    }
-
-    /// When each user was last used. Only the meta leader also has the uses that are not yet replicated.
-    pub fn uses(&self) -> Vec<TokenUse> {
-        let mut uses = self.shared.machine.with_usage(|usage| usage.uses().clone());
-        uses.add(self.shared.loads.lock().uses.list());
-        uses.list()
-    }
-
     /// Sets the desired state of nodes, for example to drain or decommission them.
     ///
     /// # Errors
@@ -480,32 +468,6 @@ impl ControlContext {
             }
             Ok(Err(ProposeError::NotLeader { leader })) => Err(ControlError::NotLeader(leader)),
             Ok(Err(ProposeError::Unknown)) | Err(_) => Err(ControlError::Unknown),
-        }
-    }
-
-    /// Records the usage of databases and tokens when due, and removes dropped databases whose data is fully freed.
-    async fn account(&self) {
-        let map = Arc::clone(&self.machine.map().borrow());
-        if map.format < DATABASES {
-            return;
-        }
-        let (processes, uses, gone) = {
-            let mut loads = self.loads.lock();
-            let due = |usage: &UsageLedger| loads.due(usage, Instant::now(), clock::wall_ms());
-            let processes = self.machine.with_usage(due);
-            self.machine.with_usage(|usage| loads.uses.retain_newer_than(usage.uses()));
-            loads.uses.prune(&map);
-            let is_due = map.format >= Format::ACCESS && loads.are_uses_due(Instant::now());
-            (processes, if is_due { loads.uses.list() } else { Vec::new() }, loads.gone(&map))
-        };
-        let record = (!processes.is_empty() || !uses.is_empty())
-            .then_some(Kind::RecordUsage(RecordUsage { processes, uses }));
-        let forget = gone.into_iter().map(|id| Kind::ForgetDatabase(ForgetDatabase { database: id.0 }));
-        for kind in record.into_iter().chain(forget) {
-            // No retry is needed: the next reports carry the same data.
-            if let Err(error) = self.propose(kind).await {
-                tracing::debug!(%error, "database usage was not recorded");
-            }
         }
     }
 

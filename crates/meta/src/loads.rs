@@ -7,20 +7,26 @@ use std::{
 
 use meridian_proto::{
     admin::{HeldDatabase, ReportRequest},
-    meta::{DatabaseLoad, ProcessUsage, ServedDatabases},
+    meta::{
+        DatabaseHistory, DatabaseLoad, DatabaseSize, ProcessUsage, RecordUsage, ServedDatabases, UsagePeriod,
+    },
 };
 use meridian_rt::clock::Instant;
-use meridian_topology::{ClusterMap, DatabaseId, Limits, ShardId};
+use meridian_topology::{
+    ClusterMap, Consumption, Database, DatabaseId, Epoch, Format, Limits, Money, Month, ShardId,
+};
 
 use crate::{
     overload::{OverloadCause, OverloadTracker, ShardLoadReport, choose_database_to_migrate},
-    state::{UsageCounters, UsageLedger, UserLastUse},
+    state::{UsageByProcess, UsageLedger, UserLastUse, hour_of},
 };
 
 /// A process that has not reported for this long is assumed to have exited.
 const PROCESS_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often usage counters are written to the meta log. A crash can lose up to this much of them.
+/// How often usage counters are written to the meta log. A crash of all processes loses up to this much of them.
 const USAGE_RECORD_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the sizes of an idle cluster are charged.
+const IDLE_RECORD_INTERVAL_MS: u64 = 5 * 60_000;
 /// The shortest window over which rates are measured.
 const RATE_WINDOW_MIN: Duration = Duration::from_millis(500);
 
@@ -28,6 +34,12 @@ const RATE_WINDOW_MIN: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(crate) struct DatabaseLoads {
     processes: BTreeMap<u64, ReportedUsage>,
+    /// The highest counters that any node has relayed. Those of an exited process stay until they are recorded.
+    counters: UsageByProcess,
+    /// This month's cost of the databases that have a budget.
+    month_costs: BTreeMap<DatabaseId, Money>,
+    /// The map, the record and the month from which the costs were computed.
+    costs_from: Option<(Epoch, u64, Month)>,
     /// Key counts and sizes, by database and shard.
     held: BTreeMap<(u32, u32), HeldDatabase>,
     recorded_at: Option<Instant>,
@@ -56,6 +68,8 @@ impl DatabaseLoads {
     /// Records the usage in a node's report. Returns whether a shard has just become overloaded.
     pub(crate) fn note(&mut self, report: &ReportRequest, now: Instant) -> bool {
         self.processes.retain(|_, process| now < process.reported_at + PROCESS_REPORT_TIMEOUT);
+        let served = report.served.iter().filter_map(|served| served.usage.as_ref());
+        served.chain(&report.witnessed).for_each(|usage| self.count(usage));
         for served in &report.served {
             self.uses.add(served.uses.iter().cloned());
             let Some(number) = served.usage.as_ref().map(|usage| usage.process) else { continue };
@@ -118,17 +132,111 @@ impl DatabaseLoads {
         choose_database_to_migrate(&databases.map(|(id, _)| (*id, part(*id))).collect())
     }
 
-    /// The usage counters to write to the meta log now; empty until the next recording is due.
-    pub(crate) fn due(&mut self, usage: &UsageLedger, now: Instant, now_ms: u64) -> Vec<ProcessUsage> {
+    /// Merges the counters of a process. Several nodes may relay them, in any order.
+    pub(crate) fn count(&mut self, process: &ProcessUsage) {
+        let counters = self.counters.entry(process.process).or_default();
+        for usage in &process.databases {
+            let known = counters.entry(DatabaseId(usage.database)).or_default();
+            *known = known.latest(usage.into());
+        }
+    }
+
+    /// Makes the next record due at once.
+    pub(crate) fn record_now(&mut self) {
+        self.recorded_at = None;
+    }
+
+    /// The counters and sizes to write to the meta log now, if any. `at_ms` is the cluster time.
+    pub(crate) fn due(
+        &mut self,
+        usage: &UsageLedger,
+        map: &ClusterMap,
+        now: Instant,
+        at_ms: u64,
+    ) -> Option<RecordUsage> {
         if self.recorded_at.is_some_and(|at| now < at + USAGE_RECORD_INTERVAL) {
-            return Vec::new();
+            return None;
         }
-        let due: Vec<ProcessUsage> =
-            self.usages().into_iter().filter(|process| usage.is_due(process, now_ms)).collect();
-        if !due.is_empty() {
+        let mut processes = Vec::new();
+        self.counters.retain(|process, counters| {
+            counters.retain(|id, _| map.databases.contains_key(id) || usage.history().is_open(*id));
+            let due = usage.due(*process, counters, at_ms);
+            let stays = due.is_some() || self.processes.contains_key(process);
+            processes.extend(due);
+            stays
+        });
+        let has_history = map.format >= Format::USAGE_HISTORY;
+        let sizes = map.databases.iter().filter(|(_, database)| has_history && !database.dropped);
+        let sizes: Vec<DatabaseSize> = sizes
+            .filter_map(|(id, database)| self.size(map, *id, database))
+            .filter(|size| {
+                usage.history().size(DatabaseId(size.database))
+                    != Some((size.memory_bytes, size.storage_bytes))
+            })
+            .collect();
+        let is_old = has_history && usage.history().at_ms().abs_diff(at_ms) >= IDLE_RECORD_INTERVAL_MS;
+        (is_old || !processes.is_empty() || !sizes.is_empty()).then(|| {
             self.recorded_at = Some(now);
+            RecordUsage { processes, uses: Vec::new(), at_ms, sizes }
+        })
+    }
+
+    /// The size of a database with all its copies; `None` until the leaders of all its shards have reported.
+    fn size(&self, map: &ClusterMap, id: DatabaseId, database: &Database) -> Option<DatabaseSize> {
+        let mut size = DatabaseSize { database: id.0, ..DatabaseSize::default() };
+        for shard in database.slots.shards().into_iter().filter(|shard| !map.is_abandoned(*shard)) {
+            let (held, copies) =
+                (self.held.get(&(id.0, shard.0))?, map.shards.get(&shard)?.replicas.len() as u64);
+            size.memory_bytes += held.memory_bytes * copies;
+            size.storage_bytes += held.storage_bytes * copies;
         }
-        due
+        Some(size)
+    }
+
+    /// Recomputes this month's costs if the history, the prices or the budgets may have changed.
+    pub(crate) fn update_costs(&mut self, usage: &UsageLedger, map: &ClusterMap, month: Month) {
+        let from = Some((map.epoch, usage.history().at_ms(), month));
+        if std::mem::replace(&mut self.costs_from, from) != from {
+            let budgeted = map.databases.iter().filter(|(_, database)| database.limits.budget > Money(0));
+            let cost = |id: &DatabaseId| {
+                Some((*id, map.prices.as_ref()?.cost(&usage.history().of_month(*id, month))))
+            };
+            self.month_costs = budgeted.filter_map(|(id, _)| cost(id)).collect();
+        }
+    }
+
+    /// The usage history of a month up to `now_ms`, including the databases and counts that are not recorded yet.
+    pub(crate) fn history(
+        &self,
+        usage: &UsageLedger,
+        map: &ClusterMap,
+        (month, period_hours): (Month, u32),
+        name: Option<&str>,
+        now_ms: u64,
+    ) -> Vec<DatabaseHistory> {
+        let listed = usage.history().list(month, period_hours, name).into_iter();
+        let mut listed: BTreeMap<u32, DatabaseHistory> = listed.map(|one| (one.database, one)).collect();
+        let is_current = month == Month::at(now_ms);
+        for (id, database) in map.databases.iter().filter(|(_, one)| name.is_none_or(|name| name == one.name))
+        {
+            if is_current && !database.dropped {
+                let new =
+                    || DatabaseHistory { database: id.0, since_ms: now_ms, ..DatabaseHistory::default() };
+                listed.entry(id.0).or_insert_with(new);
+            }
+            listed.entry(id.0).and_modify(|one| {
+                (one.name, one.project) = (database.name.clone(), database.limits.project.clone());
+                one.dropped_ms = one.dropped_ms.or(database.dropped.then_some(now_ms));
+            });
+        }
+        let hour = hour_of(now_ms);
+        let hour = hour.checked_rem(period_hours).map_or(month.first_hour(), |within| hour - within);
+        for one in listed.values_mut().filter(|_| is_current) {
+            let mut used = Consumption::from(usage.unrecorded(DatabaseId(one.database), &self.counters));
+            used += one.periods.pop_if(|last| last.hour == hour).as_ref().map(Into::into).unwrap_or_default();
+            one.periods.extend((used != Consumption::default()).then(|| UsagePeriod::of(hour, used)));
+        }
+        listed.into_values().collect()
     }
 
     /// Whether it is time to record the last uses of tokens. If so, restarts the interval.
@@ -138,10 +246,6 @@ impl DatabaseLoads {
             self.uses_recorded_at = Some(now);
         }
         is_due
-    }
-
-    fn usages(&self) -> Vec<ProcessUsage> {
-        self.processes.values().filter_map(|process| process.served.usage.clone()).collect()
     }
 
     /// Dropped databases whose data all of their shards have freed.
@@ -158,17 +262,24 @@ impl DatabaseLoads {
         gone.map(|(id, _)| *id).collect()
     }
 
-    /// The usage of each database; with `limited`, only of those that have limits.
+    /// The usage of each database. With `served`, only of these databases and of those that have limits.
     pub(crate) fn of(
         &self,
         map: &ClusterMap,
         usage: &UsageLedger,
         now_ms: u64,
-        limited: bool,
+        served: Option<&BTreeSet<u32>>,
     ) -> Vec<DatabaseLoad> {
-        let usages = self.usages();
-        let databases =
-            map.databases.iter().filter(|(_, database)| !limited || database.limits != Limits::default());
+        let mut connections: BTreeMap<u32, u64> = BTreeMap::new();
+        for ServedDatabases { usage, connections: open, .. } in self.processes.values().map(|one| &one.served)
+        {
+            for (usage, open) in usage.iter().flat_map(|usage| &usage.databases).zip(open) {
+                *connections.entry(usage.database).or_default() += open;
+            }
+        }
+        let databases = map.databases.iter().filter(|(id, database)| {
+            served.is_none_or(|served| served.contains(&id.0) || database.limits != Limits::default())
+        });
         let load = |id: DatabaseId| {
             // Ignore stale figures from shards that the database has left.
             let shards = map.databases.get(&id).map(|database| database.slots.shards()).unwrap_or_default();
@@ -176,16 +287,12 @@ impl DatabaseLoads {
             let held = || {
                 held.clone().filter(|((_, shard), _)| shards.contains(&ShardId(*shard))).map(|(_, held)| held)
             };
-            let connections = self.processes.values().map(|process| {
-                let databases = process.served.usage.iter().flat_map(|usage| &usage.databases);
-                let mut served = databases.zip(&process.served.connections);
-                served.find(|(usage, _)| usage.database == id.0).map_or(0, |(_, connections)| *connections)
-            });
             DatabaseLoad {
                 database: id.0,
-                connections: connections.sum(),
-                total: Some(UsageCounters::of(usage.total(id, &usages), id)),
-                today: Some(UsageCounters::of(usage.today(id, &usages, now_ms), id)),
+                connections: connections.get(&id.0).copied().unwrap_or_default(),
+                total: Some(usage.total(id, &self.counters).of(id)),
+                today: Some(usage.today(id, &self.counters, now_ms).of(id)),
+                month_cost: self.month_costs.get(&id).map_or(0, |cost| cost.0),
                 rate: self.processes.values().filter_map(|process| process.rates.get(&id.0)).sum(),
                 memory_bytes: held().map(|held| held.memory_bytes).sum(),
                 keys: held().map(|held| held.keys).sum(),
@@ -216,11 +323,7 @@ mod tests {
         let map = ClusterMap {
             databases: [(
                 DatabaseId::DEFAULT,
-                meridian_topology::Database::new(
-                    "default",
-                    meridian_topology::SlotMap::spread(&[ShardId(1)]),
-                )
-                .into(),
+                Database::new("default", meridian_topology::SlotMap::spread(&[ShardId(1)])).into(),
             )]
             .into(),
             ..ClusterMap::default()
@@ -231,13 +334,19 @@ mod tests {
         loads.note(&report(1, 100), start);
         loads.note(&report(2, 50), start);
         loads.note(&report(1, 1100), start + Duration::from_secs(1));
-        let load = loads.of(&map, &usage, 0, false)[0];
+        let load = loads.of(&map, &usage, 0, None)[0];
         assert_eq!((load.connections, load.rate), (6, 1000));
         assert_eq!(load.total.map(|total| total.commands), Some(1150));
-        assert!(loads.of(&map, &usage, 0, true).is_empty(), "it has no limits");
-        assert_eq!(loads.due(&usage, start + Duration::from_secs(1), 0).len(), 2);
-        assert!(loads.due(&usage, start + Duration::from_secs(2), 0).is_empty(), "just written down");
+        assert!(loads.of(&map, &usage, 0, Some(&BTreeSet::new())).is_empty(), "it has no limits");
+        let due = |loads: &mut DatabaseLoads, seconds| {
+            loads
+                .due(&usage, &map, start + Duration::from_secs(seconds), 0)
+                .map(|record| record.processes.len())
+        };
+        assert_eq!(due(&mut loads, 1), Some(2));
+        assert_eq!(due(&mut loads, 2), None, "just written down");
         loads.note(&report(1, 1100), start + PROCESS_REPORT_TIMEOUT);
-        assert_eq!(loads.of(&map, &usage, 0, false)[0].connections, 3);
+        assert_eq!(loads.of(&map, &usage, 0, None)[0].connections, 3);
+        assert_eq!(due(&mut loads, 11), Some(2), "the counts of an exited process wait for their record");
     }
 }

@@ -19,6 +19,7 @@ mod balance;
 mod blockers;
 mod bootstrap;
 mod migration;
+mod predict;
 mod review;
 mod slots;
 mod spread;
@@ -29,6 +30,7 @@ use meridian_topology::{ClusterMap, NodeId, Placement, ReplicaRole, ShardId};
 
 pub use blockers::{Blocker, Cause, Problem, Subject, data_loss_remedy};
 pub use migration::next_migration_step;
+pub use predict::predict;
 pub use review::{Review, Stalls, review};
 pub use slots::{SlotStep, next_slots};
 

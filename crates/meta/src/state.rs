@@ -5,6 +5,7 @@
 
 mod access;
 mod databases;
+mod history;
 mod losses;
 mod nodes;
 mod reconcile;
@@ -26,9 +27,10 @@ use meridian_topology::{
 use prost::Message;
 
 pub(crate) use databases::shard_limit;
+pub(crate) use history::hour_of;
 pub use recovery::adoption;
 use requests::RecentRequests;
-pub(crate) use usage::UserLastUse;
+pub(crate) use usage::{UsageByProcess, UserLastUse};
 pub use usage::{UsageCounters, UsageLedger};
 
 /// The newest snapshot version that this build can read.
@@ -293,10 +295,8 @@ impl MetaState {
                 self.map.set_fence(DatabaseId(command.database), command.seen, fence)?;
             }
             Kind::AcceptLoss(command) => self.accept_loss(&command.name, time_ms)?,
-            Kind::RecordUsage(command) => {
-                self.usage.record(command.processes, time_ms);
-                self.usage.record_uses(command.uses, &self.map);
-            }
+            Kind::RecordUsage(command) => self.usage.record(command, &self.map, time_ms),
+            Kind::SetPrices(command) => self.map.prices = command.prices.map(Into::into),
             Kind::SetEndpoints(command) => {
                 let (region, endpoints) =
                     command.parsed().map_err(|_| CommandRejection::Invalid("an endpoint is invalid"))?;

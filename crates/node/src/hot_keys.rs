@@ -2,9 +2,10 @@
 //!
 //! Each node counts the commands that it executes: reads wherever they are served, writes on the shard's leader. So
 //! the reports of all nodes together include every command once. A restarted node counts nothing until the next
-//! `HOTKEYS START`.
+//! `HOTKEYS START`. While a database is not tracked, the [`sampler`] estimates its hot keys.
 
 mod call;
+mod sampler;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -42,6 +43,7 @@ pub(crate) struct HotKeys {
     /// Whether any database is being tracked. Checked without a lock for every batch of commands.
     counts: AtomicBool,
     databases: Mutex<BTreeMap<DatabaseId, HotKeyCounts>>,
+    pub(crate) sampler: sampler::KeySampler,
 }
 
 #[derive(Debug)]
@@ -236,11 +238,13 @@ impl std::fmt::Debug for HotKeysObserver {
 
 impl Observer for HotKeysObserver {
     fn begin(&self, database: DatabaseId, logged: bool) -> Option<Box<dyn Observed + '_>> {
-        let wanted = self.hot_keys.wanted(database)?;
-        if logged && self.leadership.borrow().leader != Some(self.node) {
+        let (hot_keys, wanted) = (&self.hot_keys, self.hot_keys.wanted(database));
+        if wanted.is_none() && !hot_keys.sampler.is_due()
+            || logged && self.leadership.borrow().leader != Some(self.node)
+        {
             return None;
         }
-        let hot_keys = &self.hot_keys;
+        let Some(wanted) = wanted else { return Some(Box::new(hot_keys.sampler.begin(database))) };
         Some(Box::new(ObservedBatch { hot_keys, database, wanted, last: Instant::now(), used: Vec::new() }))
     }
 }

@@ -4,6 +4,7 @@
 //! from an empty directory into a cluster, and shuts it down. A [`Member`] follows the cluster map, opens and closes
 //! replicas accordingly, announces its address and sends heartbeats. A [`MapWatcher`] only follows the map.
 
+mod activity;
 mod archiver;
 mod cluster_map;
 mod consistency;

@@ -14,10 +14,15 @@ use std::{
     time::Duration,
 };
 
+use meridian_admin::ClusterClient;
 use meridian_meta::{Control, control};
 use meridian_proto::admin::Review;
 use meridian_raft::{Applying, HostOptions, RaftHost};
-use meridian_rt::{blocking, clock, net::Dialer};
+use meridian_router::local::Replicas;
+use meridian_rt::{
+    blocking, clock,
+    net::{Dialer, Pool},
+};
 use meridian_storage::{
     Completions, DataDir, Keyring, LOG_FOLDER, Log, LogOptions, SNAPSHOTS_FOLDER, SPOOL_FOLDER, Snapshots,
     Spool,
@@ -134,6 +139,7 @@ impl Member {
         let raft = start_raft(options, cluster, id, &current_map, &log, &snapshots);
         let leader_client = Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers)));
         let shards = Arc::new(Shards::new(options.limits.backlog_bytes, options.limits.spool_bytes));
+        shards.served().set_region(options.region.clone());
         let tasks = MemberTasks::new();
         let local_replicas = Arc::new(LocalReplicas {
             node: id,
@@ -215,6 +221,10 @@ impl Member {
         self.tasks.spawn("map poller", async move {
             poll::follow(&current_map, &peers, MapPoller::Node(this)).await
         });
+        self.tasks.spawn("activity", crate::activity::run(Arc::clone(self)));
+        let served = Arc::downgrade(&self.shards.served());
+        self.tasks
+            .spawn("usage", meridian_router::push_usage(served, Some(self.id), self.map(), self.admin()));
         self.tasks.spawn("disk", disk::watch(Arc::clone(self)));
         if self.keys.has_master() {
             self.tasks.spawn("encryption", encryption::follow(Arc::clone(self)));
@@ -245,6 +255,16 @@ impl Member {
             );
             member.incompatibility.send_replace(Some(why));
         });
+    }
+
+    /// A client for administration with the credentials of this node, and with connections of its own.
+    pub fn admin(&self) -> ClusterClient {
+        ClusterClient::from_map(self.map(), Pool::new(self.dialer.clone()))
+    }
+
+    /// The usage of the databases that have limits or that this node serves, as the meta leader last reported it.
+    pub fn loads(&self) -> Vec<meridian_proto::meta::DatabaseLoad> {
+        self.shards.served().loads()
     }
 
     /// Subscribes to the map.

@@ -215,6 +215,8 @@ pub(crate) struct NodeProcess {
     pub(crate) faults: InjectedFaults,
     /// Held while the process becomes a member.
     becoming: tokio::sync::Mutex<()>,
+    /// Held while a query of the recent activity runs.
+    pub(crate) inspecting: tokio::sync::Mutex<()>,
     /// A random number, published in the status while this process is creating a cluster.
     pub(crate) bootstrap_guard: Mutex<Option<u128>>,
 }
@@ -254,6 +256,7 @@ impl Node {
                 door: MemberRoutesCell::default(),
                 faults: InjectedFaults::default(),
                 becoming: tokio::sync::Mutex::default(),
+                inspecting: tokio::sync::Mutex::default(),
                 bootstrap_guard: Mutex::default(),
             });
             let admin = Routes::new(AdminServiceServer::new(AdminHandler(Arc::clone(&process))));

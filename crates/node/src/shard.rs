@@ -22,6 +22,7 @@ mod lazy_free;
 pub(crate) mod load;
 mod long_read;
 mod memory;
+mod meter;
 pub(crate) mod migration;
 mod notifications;
 mod proposer;
@@ -57,7 +58,7 @@ use meridian_topology::{DatabaseId, NodeId, ShardId, WrittenFormat};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use crate::{grpc::exec, health::clock::NodeClock, hot_keys::HotKeys};
+use crate::{activity::NodeActivity, grpc::exec, health::clock::NodeClock, hot_keys::HotKeys};
 pub use load::WriteStage;
 pub use memory::NodeMemory;
 use proposer::Proposer;
@@ -89,6 +90,7 @@ pub struct Shard {
     format: WrittenFormat,
     /// Why this replica's last upload to the archive has failed.
     archive_error: Mutex<Option<String>>,
+    pub(crate) meter: meter::ReplicationMeter,
 }
 
 impl std::fmt::Debug for Shard {
@@ -136,6 +138,7 @@ impl Shard {
             needs_tick: Arc::default(),
             format,
             archive_error: Mutex::default(),
+            meter: meter::ReplicationMeter::default(),
         });
         // Apply any fence before the replica serves its first read.
         shard.obey_verdict();
@@ -159,6 +162,19 @@ impl Shard {
     /// Statistics of the applied state.
     pub fn stats(&self) -> Stats {
         self.state.stats()
+    }
+
+    /// Runs `look` on the applied state; `None` if a long command holds it.
+    pub(crate) fn try_with_engine<R>(&self, look: impl FnOnce(&meridian_engine::Engine) -> R) -> Option<R> {
+        self.state.try_with_engine(look)
+    }
+
+    /// The long executions since the last call. Those of the log are discarded unless `with_logged`.
+    pub(crate) fn take_long_commands(
+        &self,
+        with_logged: bool,
+    ) -> Vec<(DatabaseId, meridian_proto::activity::Timing)> {
+        self.state.fairness().long_commands.take(with_logged)
     }
 
     /// Size of its newest snapshot on disk; 0 if there is none.
@@ -330,7 +346,10 @@ impl Replica for Shard {
         if batch.session != 0 {
             self.check_room(&batch.commands)?;
         }
-        self.proposer.push(batch).map_err(|_| BatchOutcome::Busy)
+        let (database, bytes) = (batch.database, batch.commands.len());
+        self.proposer.push(batch).map_err(|_| BatchOutcome::Busy)?;
+        self.meter.proposed(database, bytes);
+        Ok(())
     }
 
     fn await_reply(&self, session: u64, sequence: u64, ticket: BatchTicket) -> Result<(), BatchOutcome> {
@@ -411,6 +430,7 @@ pub struct Shards {
     cross_slot: Arc<CrossSlotWarnings>,
     served: Arc<ServedUsage>,
     hot_keys: Arc<HotKeys>,
+    activity: NodeActivity,
     backlogs: Arc<backlog::NodeBacklogs>,
     spool_memory: Arc<spooler::SpoolMemory>,
 }
@@ -448,6 +468,11 @@ impl Shards {
     /// The memory of the changes that wait for the archive.
     pub(crate) fn spool_memory(&self) -> &Arc<spooler::SpoolMemory> {
         &self.spool_memory
+    }
+
+    /// The recent activity of this node and of the proxies that report to it.
+    pub(crate) fn activity(&self) -> &NodeActivity {
+        &self.activity
     }
 
     /// This node's hot key counters.

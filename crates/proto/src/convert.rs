@@ -5,6 +5,7 @@
 
 mod access;
 mod backups;
+mod billing;
 mod cluster_map;
 mod database;
 mod endpoint;

@@ -12,6 +12,7 @@
 )]
 
 pub mod convert;
+pub mod samples;
 
 /// The header that every call of the exec service carries: the id of the intended cluster, as 32 hexadecimal digits.
 /// It guards against an address that has been reassigned to a node of another cluster.
@@ -32,6 +33,15 @@ pub mod meta {
 
     pub mod v1 {
         tonic::include_proto!("meridian.meta.v1");
+    }
+}
+
+/// Samples of recent activity.
+pub mod activity {
+    pub use v1::*;
+
+    pub mod v1 {
+        tonic::include_proto!("meridian.activity.v1");
     }
 }
 

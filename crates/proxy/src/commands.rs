@@ -188,7 +188,7 @@ fn answer(
         C::LatencyHistory => latency::history(context, args, reply)?,
         C::LatencyReset => latency::reset(context, args, reply)?,
         C::LatencyGraph => latency::graph(context, args, reply)?,
-        C::LatencyDoctor => latency::doctor(context, reply)?,
+        C::LatencyDoctor => return Ok(latency::doctor(context, reply)),
         C::LatencyHistogram => latency::histogram(context, args, reply)?,
         C::Monitor => return administration::monitor(context),
         C::MemoryStats => return Ok(memory::stats(context, reply)),

@@ -180,6 +180,13 @@ impl Connection {
         if to.read_level() != ReadLevel::Linearizable {
             self.session.reads_mut().begin();
         }
+        if self.db.is_first() {
+            let lower = |arrivals: u64| arrivals.checked_sub(1);
+            if self.db.stats.totals.arrivals.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lower).is_ok()
+            {
+                to.stats.totals.arrivals.fetch_add(1, Ordering::Relaxed);
+            }
+        }
         self.output.counts_for(&to.stats);
         self.version = to.process.router.version();
         self.builder = BatchBuilder::new(to.process.router.table());

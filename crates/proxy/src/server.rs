@@ -26,6 +26,7 @@ use crate::{
     connection, prepare,
     pubsub::leaders::leader_changes,
     state::databases::DatabaseMeter,
+    stats::activity::ActivitySampler,
 };
 use meridian_router::Router;
 use meridian_topology::DatabaseId;
@@ -137,6 +138,7 @@ impl RespServer {
                     name => tracing::info!(%address, tls, name, ?kind, "listening for clients"),
                 }
             }
+            let mut sampler = ActivitySampler::new();
             let trusted = db.process.config.load().trusted_proxies.clone();
             let mut acceptor = ClientAcceptor::new(listeners, trusted, connection::error_line);
             loop {
@@ -145,6 +147,7 @@ impl RespServer {
                     () = &mut stop => break,
                     _ = tick.tick() => {
                         run_maintenance(&db, Instant::now());
+                        sampler.sample(&db.process, Instant::now());
                         db.warn_if_open(is_reachable);
                     }
                     client = acceptor.next() => {
@@ -243,7 +246,7 @@ fn accept(
         connections.spawn(deny(accepted));
         return;
     }
-    db.stats.totals.connections.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+    db.stats.totals.connected();
     let account = Arc::clone(db.users.load().default_account());
     let registration = db.clients.register(peer, local, descriptor(socket), account);
     registration.client().set(ClientFlags::TLS, accepted.is_tls());

@@ -513,6 +513,12 @@ impl Session {
         self.client().set(ClientFlags::MONITOR, false);
         self.client().set_name(&[]);
     }
+
+    /// Whether the client is logged in, and the rules of its user allow a command, given with its arguments.
+    pub(crate) fn may_call(&self, call: &[&[u8]]) -> bool {
+        let is_allowed = |(command, name)| self.account().rules.check(command, call, name).is_ok();
+        self.authenticated() && meridian_command::resolve(call).is_ok_and(is_allowed)
+    }
 }
 
 /// Mirrors the login in the `ConnectedClient`, where other connections can see it.

@@ -1,5 +1,6 @@
 //! Counters, metrics and diagnostics: `INFO`, `SLOWLOG`, `LATENCY` and `MONITOR`.
 
+pub(crate) mod activity;
 pub(crate) mod counters;
 pub(crate) mod diagnostics;
 pub(crate) mod held_keys;

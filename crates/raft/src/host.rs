@@ -350,6 +350,11 @@ impl RaftHost {
         self.groups.all().into_iter().map(Group).collect()
     }
 
+    /// The stalls and drops of the links to other nodes since the last call.
+    pub fn take_link_trouble(&self) -> Vec<meridian_proto::activity::LinkSample> {
+        self.links.take_trouble()
+    }
+
     /// The round-trip times to the nodes to which a link is up.
     pub fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
         self.links.round_trips()

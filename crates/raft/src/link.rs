@@ -16,7 +16,10 @@ use std::{
     time::Duration,
 };
 
-use meridian_proto::raft::{self as pb, raft_service_client::RaftServiceClient};
+use meridian_proto::{
+    activity::{LinkSample, Timing as EventTimes},
+    raft::{self as pb, raft_service_client::RaftServiceClient},
+};
 use meridian_rt::{
     Backoff,
     clock::Instant,
@@ -96,6 +99,15 @@ impl PeerLinks {
         peers.iter().filter_map(time).collect()
     }
 
+    /// The stalls and drops of the streams since the last call.
+    pub(crate) fn take_trouble(&self) -> Vec<LinkSample> {
+        let peers = self.peers.lock();
+        let all = peers.values().map(|peer| (peer.node, std::mem::take(&mut *peer.trouble.lock())));
+        all.filter(|(_, trouble)| *trouble != LinkSample::default())
+            .map(|(node, trouble)| LinkSample { node, ..trouble })
+            .collect()
+    }
+
     /// Measures the links that carry no traffic, such as those between followers: a new leader needs their round trips.
     pub(crate) fn probe_idle(&self) {
         let links: Vec<_> = self.peers.lock().values().filter_map(|peer| peer.link.lock().clone()).collect();
@@ -162,6 +174,7 @@ pub(crate) struct RaftPeer {
     sessions: AtomicU64,
     /// The last reason for which the peer rejected this node.
     refusal: Mutex<String>,
+    trouble: Mutex<LinkSample>,
 }
 
 impl RaftPeer {
@@ -174,6 +187,7 @@ impl RaftPeer {
             wanted_at: Mutex::new(Instant::now()),
             sessions: AtomicU64::new(0),
             refusal: Mutex::default(),
+            trouble: Mutex::default(),
         }
     }
 
@@ -304,7 +318,7 @@ impl PeerLink {
         self.queue.send(message).is_ok()
     }
 
-    fn deliver(&self, answers: pb::AppendAnswers) {
+    fn deliver(&self, peer: &RaftPeer, answers: pb::AppendAnswers) {
         self.received.fetch_max(answers.received, Ordering::Relaxed);
         if let Some(reads) = answers.reads {
             *self.reads.lock() = reads.shards.into_iter().collect();
@@ -314,7 +328,12 @@ impl PeerLink {
         {
             self.question.notify_one();
         }
-        self.round_trip.lock().received(answers.received, Instant::now());
+        let stall = self.round_trip.lock().received(answers.received, Instant::now());
+        // A large message is slow even without packet loss.
+        if let Some(delay) = stall.filter(|_| self.timeout_extensions() == 1) {
+            let stall = EventTimes { count: 1, micros: delay.as_micros() as u64 };
+            EventTimes::add_to(&mut peer.trouble.lock().stalls, Some(stall));
+        }
         if let Some(routes) = self.routes.lock().as_ref() {
             for answer in answers.answers {
                 if let Some(route) = routes.get(&answer.session) {
@@ -400,6 +419,7 @@ async fn live(
     links.groups.link_is_up(peer.node);
     let why = carry(links, peer, &link, &mut answers, changed).await;
     tracing::info!(peer = peer.node, why, "link down");
+    peer.trouble.lock().drops += 1;
     *peer.link.lock() = None;
     link.break_off();
     true
@@ -424,7 +444,7 @@ async fn carry(
                 Ok(Some(answer)) if !answer.mark.as_ref().is_none_or(|mark| links.rollback_detector.observe(mark)) => {
                     return "the peer has lost acknowledged data";
                 }
-                Ok(Some(answer)) => link.deliver(answer),
+                Ok(Some(answer)) => link.deliver(peer, answer),
                 Ok(None) => return "the peer has closed the stream",
                 Err(status) => {
                     peer.refused(&status);

@@ -81,6 +81,7 @@ impl Router {
             return answer;
         }
         let (node, round_trip) = self.nearest(link)?;
+        let sent = commands.len();
         let request = ExecRequest {
             shard: shard.0,
             database: database.0,
@@ -93,7 +94,14 @@ impl Router {
         };
         let within = round_trip * 3 + READ_TIMEOUT_MARGIN;
         match tokio::time::timeout(within, self.call_replica(node, request)).await {
-            Ok(Ok(answer)) => answer,
+            Ok(Ok(answer)) => {
+                self.meter_exchange(
+                    node,
+                    database,
+                    sent + answer.as_ref().map_or(0, |(replies, _)| replies.len()),
+                );
+                answer
+            }
             Ok(Err(status)) => {
                 tracing::debug!(%shard, %node, %status, "a replica did not answer a read");
                 self.distances.rest(node, shard, REPLICA_COOLDOWN);

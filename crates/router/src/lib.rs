@@ -44,6 +44,8 @@ pub use meridian_proto::{
 pub use rate_shares::{LimitShare, RateLimited, RateShares};
 pub use rdb_stream::RdbStream;
 pub use router::{Router, RouterOptions};
+pub use stats::activity::ActivityOutbox;
 pub use stats::usage::{ServedUsage, UsageMeter};
 pub use stats::warnings::CrossSlotWarnings;
+pub use stats::witness::{WitnessedUsage, push_usage};
 pub use table::RoutingTable;

@@ -583,6 +583,10 @@ impl Link {
         let client = state.items[index].client;
         match outcome {
             BatchOutcome::Done(replies) => {
+                if let Some((node, LinkTarget::Remote(_))) = &state.target {
+                    let item = &state.items[index];
+                    self.finder.exchanged(*node, item.database, item.commands.len() + replies.len());
+                }
                 if state.items[index].waiter.as_ref().is_none_or(|waiter| !waiter.target.is_wanted()) {
                     state.waiting.came_too_late(&replies);
                 }

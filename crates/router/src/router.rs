@@ -16,7 +16,9 @@ use meridian_rt::{
     clock::Instant,
     net::{Channel, Dialer, Pool},
 };
-use meridian_topology::{ClusterId, ClusterMap, Epoch, Format, NodeId, ShardId, ShardInfo, SlotOwner};
+use meridian_topology::{
+    ClusterId, ClusterMap, DatabaseId, Epoch, Format, NodeId, ShardId, ShardInfo, SlotOwner,
+};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
@@ -96,11 +98,20 @@ pub(crate) trait LeaderFinder: Send + Sync {
     /// Forwards a part to the new owner of its slots. Called in the client's order, with the lock of the link `from`
     /// held.
     fn redirect(&self, part: BatchPart, from: Arc<Link>, owner: SlotOwner);
+
+    /// Meters the commands and replies of a database that were exchanged with another node.
+    fn exchanged(&self, _node: NodeId, _database: DatabaseId, _bytes: usize) {}
 }
 
 struct RouterFinder(Weak<Router>);
 
 impl LeaderFinder for RouterFinder {
+    fn exchanged(&self, node: NodeId, database: DatabaseId, bytes: usize) {
+        if let Some(router) = self.0.upgrade() {
+            router.meter_exchange(node, database, bytes);
+        }
+    }
+
     fn find(&self, link: Arc<Link>, hint: Option<NodeId>) {
         tokio::spawn(find_leader(Weak::clone(&self.0), link, hint));
     }
@@ -154,6 +165,15 @@ impl Router {
         tokio::spawn(crate::rate_shares::follow(Arc::downgrade(&router)));
         tokio::spawn(crate::auth_lease::keep_renewed(Arc::downgrade(&router)));
         tokio::spawn(poll_shard_stats(Arc::downgrade(&router)));
+        // A node does this for its whole process.
+        if router.local.is_none() {
+            tokio::spawn(crate::push_usage(
+                Arc::downgrade(&router.served),
+                None,
+                router.map.clone(),
+                router.admin(),
+            ));
+        }
         router
     }
 
@@ -319,6 +339,16 @@ impl Router {
     /// A client for administration that shares this router's cluster map and connections.
     pub fn admin(&self) -> meridian_admin::ClusterClient {
         meridian_admin::ClusterClient::from_map(self.map.clone(), self.pool.clone())
+    }
+
+    /// Counts bytes that were exchanged with `node`, if it is in another region.
+    pub(crate) fn meter_exchange(&self, node: NodeId, database: DatabaseId, bytes: usize) {
+        let is_elsewhere = |own: &meridian_topology::Region| {
+            self.map.borrow().nodes.get(&node).is_some_and(|info| info.region != *own)
+        };
+        if self.served.region().is_some_and(is_elsewhere) {
+            self.served.add_region_bytes(database, bytes as u64);
+        }
     }
 
     /// A gRPC channel to a node, for calls other than Redis commands.

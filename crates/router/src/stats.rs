@@ -1,7 +1,9 @@
 //! Statistics that a process collects from the cluster or reports to it. No command depends on them for its result.
 
+pub(crate) mod activity;
 mod process_reports;
 pub(crate) mod queries;
 pub(crate) mod shards;
 pub(crate) mod usage;
 pub(crate) mod warnings;
+pub(crate) mod witness;

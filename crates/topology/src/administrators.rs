@@ -100,6 +100,19 @@ pub enum AdministratorError {
 }
 
 impl Administrators {
+    /// The name and the role of a valid token, which is written `NAME.SECRET`. `hash` is SHA-256 in hexadecimal.
+    pub fn authenticate<'t>(
+        &self,
+        token: &'t str,
+        hash: impl FnOnce(&[u8]) -> String,
+        now_ms: u64,
+    ) -> Option<(&'t str, AdminRole)> {
+        let (name, secret) = token.rsplit_once('.')?;
+        let known = self.tokens.get(name)?;
+        (known.hash == hash(secret.as_bytes()) && !known.token.has_expired(now_ms))
+            .then_some((name, known.role))
+    }
+
     /// Applies a change.
     ///
     /// # Errors

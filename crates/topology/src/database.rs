@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AllowList, ClusterMap, DatabaseId, Fence, Format, LiveMigration, LiveMigrationError, Placement,
+    AllowList, ClusterMap, DatabaseId, Fence, Format, LiveMigration, LiveMigrationError, Money, Placement,
     PlacementError, ReadLevel, ShardId, SlotMap, SlotMigration, User,
 };
 
@@ -114,6 +114,12 @@ pub struct Limits {
     pub rto_seconds: u64,
     /// The database's changes are left out of the archive. Since format 5.
     pub is_unarchived: bool,
+    /// The label by which lists and usage are grouped; empty for none. Since format 5, like the following fields.
+    pub project: String,
+    /// The cost per calendar month from which the database raises an alert.
+    pub budget: Money,
+    /// The rate limit once the budget is spent, in commands per second.
+    pub budget_throttle: u64,
 }
 
 impl Limits {
@@ -123,6 +129,14 @@ impl Limits {
             || self.rpo_seconds > 0
             || self.rto_seconds > 0
             || self.is_unarchived
+            || !self.project.is_empty()
+            || self.budget > Money(0)
+            || self.budget_throttle > 0
+    }
+
+    /// Whether there is a budget, and this month's cost has reached it.
+    pub fn is_over_budget(&self, month_cost: Money) -> bool {
+        self.budget > Money(0) && month_cost >= self.budget
     }
 }
 

@@ -20,7 +20,7 @@ use std::{
 /// | 2 | sections of log entries carry their slot map version and their lane; expired sessions leave a tombstone; nodes can be drained, decommissioned and declared lost; two nodes share a shard; large requests are sent in chunks |
 /// | 3 | databases other than the default one, with their own settings in their shards; shards store the replies to writes with an idempotency key |
 /// | 4 | placements of shards and databases; read-only replicas; migration of databases between shards; arrays; nodes announce their named listeners; HTTP clients may call some commands in ways that Redis rejects |
-/// | 5 | commands have a budget, and shards defer those beyond the budget of an entry; large values are stored and restored in chunks; tokens have labels and expiries; databases have allow-lists; administrators have tokens; shards reject slots that they have handed over; migrations and ranges by name do not depend on memory layout; shards keep a rolling hash and the verdict of their consistency checks; idempotency records of split commands and the order of blocked clients survive migrations; scripts may not call commands that would see only their own shard; shards are bootstrapped with all their voters and can be abandoned; databases have revisions and are altered atomically; doubles have their shortest form; the commands and options of Redis 8.8; regions have public endpoints; backups have a schedule, and databases recovery objectives; databases have a mode, and can follow a Redis; SENTINEL |
+/// | 5 | commands have a budget, and shards defer those beyond the budget of an entry; large values are stored and restored in chunks; tokens have labels and expiries; databases have allow-lists; administrators have tokens; shards reject slots that they have handed over; migrations and ranges by name do not depend on memory layout; shards keep a rolling hash and the verdict of their consistency checks; idempotency records of split commands and the order of blocked clients survive migrations; scripts may not call commands that would see only their own shard; shards are bootstrapped with all their voters and can be abandoned; databases have revisions and are altered atomically; doubles have their shortest form; the commands and options of Redis 8.8; regions have public endpoints; backups have a schedule, and databases recovery objectives; databases have a mode, and can follow a Redis; SENTINEL; the usage history, the price list, and the projects and monthly budgets of databases |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Format(pub u32);
 
@@ -42,6 +42,8 @@ impl Format {
     pub const BUDGETS: Format = Format(5);
     /// Introduces token labels and times, allow-lists, public endpoints, and the access rules of administrators.
     pub const ACCESS: Format = Format(5);
+    /// Introduces the usage history and the price list.
+    pub const USAGE_HISTORY: Format = Format(5);
     /// Introduces the backup schedule.
     pub const BACKUPS: Format = Format(5);
     /// The first format in which replicas keep a database's changes for feeds.

@@ -6,6 +6,7 @@
 mod administrators;
 mod allow_list;
 mod backups;
+mod billing;
 mod copy_on_write;
 mod database;
 mod endpoint;
@@ -16,6 +17,7 @@ mod live_migration;
 mod manage;
 mod map;
 mod migration;
+mod month;
 mod placement;
 mod reads;
 mod recording;
@@ -30,6 +32,7 @@ pub use backups::{
     BackupChange, BackupChangeError, BackupJob, BackupOutcome, BackupRecord, BackupResult, BackupSchedule,
     Backups, RestorableRange, Retention, TestedBackup,
 };
+pub use billing::{Consumption, GB, InvalidMoney, Money, Prices, is_label};
 pub use copy_on_write::CopyOnWrite;
 pub use database::{ChangeDatabaseError, DATABASES, Database, Limits};
 pub use endpoint::{Endpoint, EndpointError, EndpointProtocol, RegionEndpoints, UrlHost};
@@ -42,6 +45,7 @@ pub use live_migration::{
 pub use manage::{DatabaseChange, ListedDatabase, Traffic};
 pub use map::{ClusterMap, NodeInfo, NodeState, ReplicaRole, ShardInfo};
 pub use migration::{MigrationError, SlotMigration, SlotOwner, all_slots};
+pub use month::{HOUR_MS, InvalidMonth, Month};
 pub use placement::{Placement, PlacementError, Survive};
 pub use reads::{ParseReadLevelError, READ_LEVELS, ReadLevel};
 pub use recording::Recording;

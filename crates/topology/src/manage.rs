@@ -107,6 +107,8 @@ pub enum DatabaseChange {
     Administrators(AdministratorChange),
     /// Changes the backup schedule, or ends one of its jobs.
     Backups(BackupChange),
+    /// Replaces or removes the price list.
+    Prices(Option<crate::Prices>),
     /// Replaces the public endpoints of a region.
     Endpoints {
         /// The region.
@@ -135,6 +137,7 @@ impl DatabaseChange {
             DatabaseChange::Users { changes, .. } => changes.iter().any(is_new),
             DatabaseChange::Administrators(_)
             | DatabaseChange::Backups(_)
+            | DatabaseChange::Prices(_)
             | DatabaseChange::Endpoints { .. } => true,
             DatabaseChange::SetPlacement { .. }
             | DatabaseChange::SetReads { .. }

@@ -14,6 +14,8 @@ use crate::{AdminError, status::MigrationSummary};
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct DatabaseDescription {
     name: String,
+    /// The label by which lists and usage are grouped; empty if it has none.
+    project: String,
     /// `open`; `loading` while a restore has closed the database to its clients; `following` while it is a copy of a
     /// Redis that is being migrated; or `read-only`.
     mode: String,
@@ -70,6 +72,7 @@ impl DatabaseDescription {
         let (limits, placement) = (&database.limits, &database.placement);
         DatabaseDescription {
             name: database.name.clone(),
+            project: limits.project.clone(),
             mode: database.fence.mode.to_string(),
             migration: MigrationSummary::of(database, meridian_rt::clock::wall_ms()),
             limits: LimitsPatch {
@@ -84,6 +87,8 @@ impl DatabaseDescription {
                 rpo_seconds: Some(limits.rpo_seconds).filter(|seconds| *seconds > 0),
                 rto_seconds: Some(limits.rto_seconds).filter(|seconds| *seconds > 0),
                 archive: limits.is_unarchived.then_some(false),
+                budget: (limits.budget.0 > 0).then_some(crate::usage::Amount(limits.budget)),
+                budget_throttle: Some(limits.budget_throttle).filter(|rate| *rate > 0),
             },
             reads: database.reads.to_string(),
             placement: PlacementPatch {
@@ -123,7 +128,8 @@ pub fn creation_from_description(name: &str, description: &Value) -> Result<Data
     if !description.is_object() {
         return Err(AdminError::invalid("the description of the database is not a JSON object"));
     }
-    let settings = ["limits", "placement", "reads"].map(|field| (field, description[field].clone()));
+    let settings =
+        ["project", "limits", "placement", "reads"].map(|field| (field, description[field].clone()));
     let patch = DatabasePatch::parse(Value::from_iter(settings).to_string().as_bytes())?;
     Ok(DatabaseSpec::default().apply(&patch)?.creation(name, Vec::new()))
 }

@@ -13,10 +13,11 @@ use super::DatabaseSpec;
 use crate::{
     AdminError,
     json_fields::{JsonFields, invalid},
+    usage::Amount,
 };
 
 /// The fields of `limits`, which may stand at the top level too.
-const LIMIT_FIELDS: [&str; 11] = [
+const LIMIT_FIELDS: [&str; 13] = [
     "memory_bytes",
     "eviction",
     "connections",
@@ -28,6 +29,8 @@ const LIMIT_FIELDS: [&str; 11] = [
     "rpo_seconds",
     "rto_seconds",
     "archive",
+    "budget",
+    "budget_throttle",
 ];
 
 /// The limits of a database. 0 is no limit.
@@ -71,6 +74,14 @@ pub struct LimitsPatch {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "bool")]
     pub archive: Option<bool>,
+    /// The cost per calendar month, in the currency of the price list, from which the database raises an alert.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "f64")]
+    pub budget: Option<Amount>,
+    /// The rate limit once the budget is spent, in commands per second. 0: the budget only raises an alert.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub budget_throttle: Option<u64>,
 }
 
 impl LimitsPatch {
@@ -87,6 +98,8 @@ impl LimitsPatch {
             rpo_seconds: fields.count("rpo_seconds")?,
             rto_seconds: fields.count("rto_seconds")?,
             archive: fields.take("archive")?,
+            budget: fields.take("budget")?,
+            budget_throttle: fields.count("budget_throttle")?,
         };
         fields.finish().map(|()| patch)
     }
@@ -136,6 +149,9 @@ pub struct DatabasePatch {
     /// The name of the database. It cannot change.
     #[schemars(with = "String")]
     pub name: Option<String>,
+    /// The label by which lists and usage are grouped. An empty one removes it.
+    #[schemars(with = "String")]
+    pub project: Option<String>,
     /// The limits to set.
     pub limits: LimitsPatch,
     /// The parts of the placement to set.
@@ -162,13 +178,14 @@ impl DatabasePatch {
     pub fn parse(body: &[u8]) -> Result<DatabasePatch, AdminError> {
         let mut fields = JsonFields::parse(body)?;
         let name = fields.take("name")?;
+        let project = fields.take("project")?;
         let mut limits = fields.object("limits")?;
         let placement = PlacementPatch::read(fields.object("placement")?)?;
         let reads = fields.take::<String>("reads")?.map(|level| level.parse::<ReadLevel>());
         let reads = reads.transpose().map_err(AdminError::invalid)?;
         fields.nest(&LIMIT_FIELDS, &mut limits)?;
         fields.finish()?;
-        let patch = DatabasePatch { name, limits: LimitsPatch::read(limits)?, placement, reads };
+        let patch = DatabasePatch { name, project, limits: LimitsPatch::read(limits)?, placement, reads };
         DatabaseSpec::default().apply(&patch).map(|_| patch)
     }
 

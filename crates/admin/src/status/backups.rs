@@ -3,6 +3,7 @@
 
 use meridian_proto::admin::Review;
 use meridian_topology::{BackupRecord, ClusterMap, Database, RestorableRange, ShardId};
+use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
 /// The least time by which a backup may exceed the schedule's interval, for its copy and its test.
@@ -11,7 +12,7 @@ const GRACE_MS_MIN: u64 = 10 * 60_000;
 const LAG_MS_MAX: u64 = 60_000;
 
 /// The state of the scheduled backups. Fields that end in `_ms` are durations or Unix times, in milliseconds.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, JsonSchema)]
 pub struct BackupStatus {
     /// `None` if no backups are scheduled.
     pub schedule: Option<ScheduleSummary>,
@@ -30,7 +31,7 @@ pub struct BackupStatus {
 }
 
 /// The backup schedule.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct ScheduleSummary {
     /// A folder or `s3://BUCKET/PREFIX`.
     pub destination: String,
@@ -47,7 +48,7 @@ pub struct ScheduleSummary {
 }
 
 /// A job in progress.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct RunningBackup {
     /// Its number.
     pub job: u64,
@@ -58,7 +59,7 @@ pub struct RunningBackup {
 }
 
 /// The backups of one database.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct DatabaseBackups {
     /// The name of the database.
     pub name: String,
@@ -80,6 +81,7 @@ pub struct DatabaseBackups {
     /// The recovery time objective.
     pub rto_seconds: Option<u64>,
     /// Empty if all is well.
+    #[schemars(with = "Vec<String>")]
     pub problems: Vec<BackupProblem>,
     /// Why its last copy or test has failed.
     pub error: Option<String>,

@@ -10,12 +10,13 @@ use meridian_rt::clock;
 use meridian_topology::{
     ClusterMap, DatabaseMode, Format, NodeId, NodeState, ReplicaRole, ShardId, ShardInfo,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{BackupStatus, NodeStatuses};
 
 /// The status of a cluster.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct ClusterStatus {
     /// The id of the cluster.
     pub cluster: String,
@@ -46,17 +47,17 @@ pub struct ClusterStatus {
 }
 
 /// A difference from the desired state that needs an operator.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct BlockerSummary {
-    why: String,
-    shard: Option<u32>,
-    database: Option<String>,
+    pub(crate) why: String,
+    pub(crate) shard: Option<u32>,
+    pub(crate) database: Option<String>,
     /// The problem, as a sentence.
     pub text: String,
     /// The advice to the operator.
     pub remedy: String,
     /// The desired state is reached, except for its redundancy.
-    only_redundancy: bool,
+    pub(crate) only_redundancy: bool,
 }
 
 impl From<&Blocker> for BlockerSummary {
@@ -72,7 +73,7 @@ impl From<&Blocker> for BlockerSummary {
 }
 
 /// How often a command was rejected because its keys are on several shards.
-#[derive(Debug, PartialEq, Eq, Serialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct CrossSlotCount {
     /// The name of the command.
     pub command: String,
@@ -81,7 +82,7 @@ pub struct CrossSlotCount {
 }
 
 /// The status of a node.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct NodeSummary {
     /// The id of the node.
     pub id: u64,
@@ -124,7 +125,7 @@ pub struct NodeSummary {
 }
 
 /// A certificate that expires soon.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct CertificateExpiry {
     /// `own`, `chain`, `authority` or `client`.
     pub role: String,
@@ -155,7 +156,7 @@ fn days_until(seconds: i64) -> i64 {
 }
 
 /// The status of a shard, or of the meta group.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct ShardSummary {
     /// The id of the shard.
     pub id: u32,
@@ -193,7 +194,7 @@ pub struct ShardSummary {
 }
 
 /// The health of a shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ShardHealth {
     /// Available, and as redundant as its placement asks.
@@ -209,7 +210,7 @@ pub enum ShardHealth {
 }
 
 /// The result of the consistency checks of a shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ShardConsistency {
     /// All replicas were equal in the last full check, and no rolling hash has differed since.
@@ -221,7 +222,7 @@ pub enum ShardConsistency {
 }
 
 /// The health of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplicaHealth {
     /// The replica runs, as leader or follower.
@@ -235,7 +236,7 @@ pub enum ReplicaHealth {
 }
 
 /// The status of a replica.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct ReplicaSummary {
     /// The node that hosts the replica.
     pub node: u64,
@@ -401,7 +402,7 @@ fn cross_slot_counts(statuses: &NodeStatuses) -> Vec<CrossSlotCount> {
 }
 
 impl ShardSummary {
-    fn shortfall(&self) -> Option<String> {
+    pub(crate) fn shortfall(&self) -> Option<String> {
         let name = &self.name;
         Some(match self.state {
             ShardHealth::Ok => return None,

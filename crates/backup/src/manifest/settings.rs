@@ -24,6 +24,8 @@ pub struct SavedSettings {
     limits: SavedLimits,
     name: String,
     placement: SavedPlacement,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    project: String,
     reads: Option<String>,
     slots: SavedSlots,
 }
@@ -36,6 +38,10 @@ struct SavedLimits {
     allowed_ips: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     archive: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    budget_billionths: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    budget_throttle: Option<u64>,
     burst: u64,
     commands_per_day: u64,
     commands_per_second: u64,
@@ -107,6 +113,8 @@ impl SavedSettings {
                 rpo_seconds: Some(limits.rpo_seconds).filter(|seconds| *seconds > 0),
                 rto_seconds: Some(limits.rto_seconds).filter(|seconds| *seconds > 0),
                 archive: limits.is_unarchived.then_some(false),
+                budget_billionths: Some(limits.budget.0).filter(|budget| *budget > 0),
+                budget_throttle: Some(limits.budget_throttle).filter(|rate| *rate > 0),
                 unknown: BTreeMap::new(),
             },
             name: database.name.clone(),
@@ -118,6 +126,7 @@ impl SavedSettings {
                 voters: placement.voters,
                 unknown: BTreeMap::new(),
             },
+            project: limits.project.clone(),
             reads: Some(database.reads.to_string()),
             slots: SavedSlots {
                 moving: database.moving.as_ref().map_or(0, |migration| slot_count(&migration.runs).into()),
@@ -163,6 +172,9 @@ impl SavedSettings {
                 rpo_seconds: limits.rpo_seconds.unwrap_or(0),
                 rto_seconds: limits.rto_seconds.unwrap_or(0),
                 is_unarchived: limits.archive == Some(false),
+                project: self.project.clone(),
+                budget: meridian_topology::Money(limits.budget_billionths.unwrap_or(0)),
+                budget_throttle: limits.budget_throttle.unwrap_or(0),
             },
             placement: Placement {
                 home: placement.home.as_ref().filter(|home| !home.is_empty()).map(region),
@@ -226,6 +238,9 @@ mod tests {
             rpo_seconds: 7,
             rto_seconds: 8,
             is_unarchived: true,
+            project: "web".to_owned(),
+            budget: meridian_topology::Money(5),
+            budget_throttle: 6,
         };
         database.placement = Placement {
             home: Some(Region("fra".into())),

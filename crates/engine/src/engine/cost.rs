@@ -47,6 +47,15 @@ impl Engine {
         effort
     }
 
+    /// The database whose clients have sent the most expensive command of an entry, as far as that can be predicted.
+    pub fn costliest_database(&self, entry: &[u8]) -> Option<DatabaseId> {
+        let mut sections = Entry::parse(entry).ok()?.sections();
+        let of_clients = std::iter::from_fn(|| sections.next().ok()?).filter(|(head, _)| head.session != 0);
+        of_clients
+            .max_by_key(|(head, commands)| self.effort(head.database, commands))
+            .map(|(head, _)| head.database)
+    }
+
     /// The expected cost of the most expensive command in `commands`.
     pub fn effort(&self, database: DatabaseId, commands: &[u8]) -> ExpectedCost {
         if !wire::commands(commands).any(grows) {

@@ -58,11 +58,15 @@ fn operation(route: &ManageRoute, generator: &mut SchemaGenerator) -> Value {
             "default": { "description": "The request failed", "content": failure },
         },
     });
+    let options = route.query.iter().map(|(name, description)| {
+        json!({ "name": name, "in": "query", "description": description, "schema": { "type": "string" } })
+    });
     let parameters: Vec<Value> = route
         .path
         .split('/')
         .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
         .map(|name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }))
+        .chain(options)
         .collect();
     if !parameters.is_empty() {
         operation["parameters"] = parameters.into();

@@ -2,22 +2,46 @@
 //!
 //! The doc comments of the response types become descriptions in the OpenAPI document.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use http::StatusCode;
 use meridian_admin::{
     AdminError, ClusterClient,
-    credentials::{CreatedToken, Credential, NewToken, TokenAccess, TokenDescription},
+    credentials::{
+        ClientAddresses, ClientEnvironment, CreatedToken, Credential, NewToken, TokenAccess, TokenDescription,
+    },
     regions::{EndpointsDescription, RegionDescription},
     spec::{DatabaseDescription, DatabasePatch, NewDatabase},
+    usage::PriceList,
 };
+use meridian_proxy::ProcessState;
 use meridian_topology::{ClusterMap, DatabaseChange, ListedDatabase, UserChange};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{
-    openapi,
+    access::Principal,
+    openapi, reports,
     routes::{ManageOperation, RouteMatch},
 };
+
+/// An authorized request.
+pub(super) struct ManageRequest {
+    pub(super) process: Arc<ProcessState>,
+    pub(super) principal: Principal,
+    pub(super) matched: RouteMatch,
+    pub(super) query: String,
+    pub(super) body: Bytes,
+}
+
+/// The body of a successful response.
+pub(super) enum ManageOutput {
+    /// `null` stands for no body.
+    Json(Value),
+    Csv(String),
+}
 
 /// The status and the error line of a failed request.
 #[derive(Debug)]
@@ -93,15 +117,47 @@ pub(super) struct CreatedDatabase {
     tokens: Vec<CreatedToken>,
 }
 
-/// Returns the body of the response, or `null` if it has none.
-pub(super) async fn execute(
-    admin: &ClusterClient,
-    matched: &RouteMatch,
-    body: &[u8],
-) -> Result<Value, ManageFailure> {
+/// The connection settings for an application.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Environment {
+    /// The lines of a `.env` file.
+    dotenv: String,
+}
+
+/// Returns the body of the response.
+pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, ManageFailure> {
+    let (admin, matched, body) = (&request.process.admin(), &request.matched, &request.body[..]);
     let parameter = |at: usize| matched.parameters.get(at).map_or("", String::as_str);
     let (name, token_id) = (parameter(0), parameter(1));
-    Ok(match matched.route.operation {
+    Ok(ManageOutput::Json(match matched.route.operation {
+        ManageOperation::Session => json!(request.principal),
+        ManageOperation::Cluster => json!(reports::cluster(admin).await?),
+        ManageOperation::Load => json!(admin.load().await?),
+        ManageOperation::Findings | ManageOperation::DatabaseFindings => {
+            json!(reports::findings(request).await?)
+        }
+        ManageOperation::Activity | ManageOperation::DatabaseActivity => {
+            json!(reports::activity(request).await?)
+        }
+        ManageOperation::Backups => json!(admin.poll().await?.status().backups),
+        ManageOperation::DatabaseBackups => json!(reports::backups(request, name).await?),
+        ManageOperation::Usage | ManageOperation::DatabaseUsage => return reports::usage(request).await,
+        ManageOperation::Explain => json!(admin.explain(name, None).await?),
+        ManageOperation::ExplainChange => json!(reports::explain_change(admin, body).await?),
+        ManageOperation::CreateEnvironment => json!(create_environment(request, name).await?),
+        ManageOperation::ShowPrices => {
+            let none = || AdminError::NotFound("there is no price list".to_owned());
+            json!(admin.map().await?.prices.as_ref().map(PriceList::from).ok_or_else(none)?)
+        }
+        ManageOperation::SetPrices => {
+            let prices = PriceList::parse(body)?;
+            admin.change_database(DatabaseChange::Prices(Some(prices.clone()))).await?;
+            json!(PriceList::from(&prices))
+        }
+        ManageOperation::RemovePrices => {
+            admin.change_database(DatabaseChange::Prices(None)).await?;
+            Value::Null
+        }
         ManageOperation::List => {
             let (listed, map) = (admin.list_databases(None).await?, admin.map().await?);
             json!(DatabaseList(listed.iter().map(|listed| ReachableDatabase::of(&map, listed)).collect()))
@@ -140,7 +196,37 @@ pub(super) async fn execute(
         }
         ManageOperation::ListRegions => json!(RegionList(admin.regions().await?)),
         ManageOperation::Document => openapi::document(),
-    })
+    }))
+}
+
+/// Creates a full and a read-only credential, as `meridian db env` does.
+async fn create_environment(request: &ManageRequest, name: &str) -> Result<Environment, ManageFailure> {
+    let admin = request.process.admin();
+    let (listed, map) = (admin.database(name).await?, admin.map().await?);
+    let seed = admin.node_client(request.process.node())?;
+    let mut endpoints =
+        ClientAddresses::of(&seed, &map, map.client_region(&listed.database)).await?.endpoints;
+    if endpoints.iter().next().is_none() {
+        // The nodes of the home region may serve no clients.
+        endpoints = ClientAddresses::of(&seed, &map, None).await?.endpoints;
+    }
+    if endpoints.iter().next().is_none() {
+        let reason = "no address for clients is known: name one with `meridian endpoint set`";
+        return Err(ManageFailure::new(StatusCode::CONFLICT, reason));
+    }
+    let [full, read_only] =
+        [TokenAccess::Full, TokenAccess::ReadOnly].map(|access| Credential::generate(name, access));
+    let changes = vec![new_user(&full)?, new_user(&read_only)?];
+    admin.change_database(DatabaseChange::Users { database: listed.id, changes }).await?;
+    let redis_url = endpoints.redis.map(|redis| redis.url(&full.userinfo()));
+    let (rest_url, tokens) = (endpoints.http.map(|http| http.to_string()), [full.token(), read_only.token()]);
+    let environment = ClientEnvironment {
+        redis_url: redis_url.as_deref(),
+        rest_url: rest_url.as_deref(),
+        token: Some(&tokens[0]),
+        read_only_token: Some(&tokens[1]),
+    };
+    Ok(Environment { dotenv: environment.to_dotenv() })
 }
 
 async fn create_database(admin: &ClusterClient, new: NewDatabase) -> Result<CreatedDatabase, ManageFailure> {

@@ -2,14 +2,21 @@
 
 use http::{Method, StatusCode};
 use meridian_admin::{
+    activity::{Activity, Load},
     credentials::{CreatedToken, NewToken},
+    doctor::FindingReport,
+    explain::Explanation,
     spec::{DatabasePatch, NewDatabase},
+    status::{BackupStatus, DatabaseBackups},
+    usage::{PriceList, UsageReport},
 };
 use schemars::{Schema, SchemaGenerator};
 
 use super::{
+    access::{Principal, RouteAccess},
     openapi::OpenApiDocument,
-    operations::{CreatedDatabase, DatabaseList, ReachableDatabase, RegionList, TokenList},
+    operations::{CreatedDatabase, DatabaseList, Environment, ReachableDatabase, RegionList, TokenList},
+    reports::ClusterReport,
 };
 
 /// The operation of a route. The name of a variant is its `operationId`.
@@ -23,6 +30,23 @@ pub(super) enum ManageOperation {
     ListTokens,
     CreateToken,
     RevokeToken,
+    CreateEnvironment,
+    Explain,
+    ExplainChange,
+    Session,
+    Cluster,
+    Load,
+    Findings,
+    DatabaseFindings,
+    Activity,
+    DatabaseActivity,
+    Backups,
+    DatabaseBackups,
+    Usage,
+    DatabaseUsage,
+    ShowPrices,
+    SetPrices,
+    RemovePrices,
     ListRegions,
     Document,
 }
@@ -44,100 +68,219 @@ pub(super) struct ManageRoute {
     pub(super) request: Option<SchemaFn>,
     /// The schema of the response body, if there is one.
     pub(super) response: Option<SchemaFn>,
+    pub(super) access: RouteAccess,
+    /// The names and descriptions of its query parameters.
+    pub(super) query: &'static [(&'static str, &'static str)],
 }
 
-pub(super) const ROUTES: &[ManageRoute] = &[
-    ManageRoute {
-        method: Method::GET,
-        path: "/v1/databases",
-        operation: ManageOperation::List,
-        summary: "List all databases",
-        success: StatusCode::OK,
-        request: None,
-        response: Some(SchemaGenerator::subschema_for::<DatabaseList>),
-    },
-    ManageRoute {
-        method: Method::POST,
-        path: "/v1/databases",
-        operation: ManageOperation::Create,
-        summary: "Create a database and its credentials, which are shown only once",
-        success: StatusCode::CREATED,
-        request: Some(SchemaGenerator::subschema_for::<NewDatabase>),
-        response: Some(SchemaGenerator::subschema_for::<CreatedDatabase>),
-    },
-    ManageRoute {
-        method: Method::GET,
-        path: "/v1/databases/{name}",
-        operation: ManageOperation::Show,
-        summary: "Show a database with its limits and usage",
-        success: StatusCode::OK,
-        request: None,
-        response: Some(SchemaGenerator::subschema_for::<ReachableDatabase>),
-    },
-    ManageRoute {
-        method: Method::PATCH,
-        path: "/v1/databases/{name}",
-        operation: ManageOperation::Alter,
-        summary: "Change a database's limits, placement or read level. Omitted fields keep their values",
-        success: StatusCode::OK,
-        request: Some(SchemaGenerator::subschema_for::<DatabasePatch>),
-        response: Some(SchemaGenerator::subschema_for::<ReachableDatabase>),
-    },
-    ManageRoute {
-        method: Method::DELETE,
-        path: "/v1/databases/{name}",
-        operation: ManageOperation::Drop,
-        summary: "Permanently delete a database and all its data",
-        success: StatusCode::NO_CONTENT,
-        request: None,
-        response: None,
-    },
-    ManageRoute {
-        method: Method::GET,
-        path: "/v1/databases/{name}/tokens",
-        operation: ManageOperation::ListTokens,
-        summary: "List the credentials of a database, without their secrets",
-        success: StatusCode::OK,
-        request: None,
-        response: Some(SchemaGenerator::subschema_for::<TokenList>),
-    },
-    ManageRoute {
-        method: Method::POST,
-        path: "/v1/databases/{name}/tokens",
-        operation: ManageOperation::CreateToken,
-        summary: "Create a credential, which is shown only once",
-        success: StatusCode::CREATED,
-        request: Some(SchemaGenerator::subschema_for::<NewToken>),
-        response: Some(SchemaGenerator::subschema_for::<CreatedToken>),
-    },
-    ManageRoute {
-        method: Method::DELETE,
-        path: "/v1/databases/{name}/tokens/{id}",
-        operation: ManageOperation::RevokeToken,
-        summary: "Revoke a credential. Its connections are closed before the response is sent",
-        success: StatusCode::NO_CONTENT,
-        request: None,
-        response: None,
-    },
-    ManageRoute {
-        method: Method::GET,
-        path: "/v1/regions",
-        operation: ManageOperation::ListRegions,
-        summary: "List the regions with their public endpoints and round-trip times",
-        success: StatusCode::OK,
-        request: None,
-        response: Some(SchemaGenerator::subschema_for::<RegionList>),
-    },
-    ManageRoute {
-        method: Method::GET,
-        path: "/v1/openapi.json",
-        operation: ManageOperation::Document,
-        summary: "This document",
-        success: StatusCode::OK,
-        request: None,
-        response: Some(SchemaGenerator::subschema_for::<OpenApiDocument>),
-    },
+impl ManageRoute {
+    /// A `GET` that returns a `T`.
+    const fn read<T: schemars::JsonSchema>(
+        path: &'static str,
+        operation: ManageOperation,
+        access: RouteAccess,
+        summary: &'static str,
+    ) -> ManageRoute {
+        let response = Some(SchemaGenerator::subschema_for::<T> as SchemaFn);
+        let (method, success) = (Method::GET, StatusCode::OK);
+        ManageRoute { method, path, operation, summary, success, request: None, response, access, query: &[] }
+    }
+
+    /// A change, without bodies so far.
+    const fn change(
+        method: Method,
+        path: &'static str,
+        operation: ManageOperation,
+        summary: &'static str,
+    ) -> ManageRoute {
+        let (success, access) = (StatusCode::NO_CONTENT, RouteAccess::Admin);
+        ManageRoute {
+            method,
+            path,
+            operation,
+            summary,
+            success,
+            request: None,
+            response: None,
+            access,
+            query: &[],
+        }
+    }
+
+    const fn takes<T: schemars::JsonSchema>(mut self) -> ManageRoute {
+        self.request = Some(SchemaGenerator::subschema_for::<T>);
+        self
+    }
+
+    const fn returns<T: schemars::JsonSchema>(mut self, success: StatusCode) -> ManageRoute {
+        self.success = success;
+        self.response = Some(SchemaGenerator::subschema_for::<T>);
+        self
+    }
+
+    const fn open_to(mut self, access: RouteAccess) -> ManageRoute {
+        self.access = access;
+        self
+    }
+
+    const fn with_query(mut self, query: &'static [(&'static str, &'static str)]) -> ManageRoute {
+        self.query = query;
+        self
+    }
+}
+
+const ACTIVITY_QUERY: &[(&str, &str)] = &[("range", "5m (the default), 1h or 24h")];
+const USAGE_QUERY: &[(&str, &str)] = &[
+    ("month", "A month such as 2026-12. The default is the current one"),
+    ("interval", "month (the default), day or hour"),
+    ("format", "json (the default) or csv"),
 ];
+
+pub(super) const ROUTES: &[ManageRoute] = {
+    use ManageOperation as Op;
+    use ManageRoute as Route;
+    use RouteAccess::{Anyone, Tenant, View};
+    &[
+        Route::read::<DatabaseList>("/v1/databases", Op::List, View, "List all databases"),
+        Route::change(
+            Method::POST,
+            "/v1/databases",
+            Op::Create,
+            "Create a database and its credentials, which are shown only once",
+        )
+        .takes::<NewDatabase>()
+        .returns::<CreatedDatabase>(StatusCode::CREATED),
+        Route::read::<ReachableDatabase>(
+            "/v1/databases/{name}",
+            Op::Show,
+            Tenant,
+            "Show a database with its limits and usage",
+        ),
+        Route::change(
+            Method::PATCH,
+            "/v1/databases/{name}",
+            Op::Alter,
+            "Change a database's limits, placement or read level. Omitted fields keep their values",
+        )
+        .takes::<DatabasePatch>()
+        .returns::<ReachableDatabase>(StatusCode::OK),
+        Route::change(
+            Method::DELETE,
+            "/v1/databases/{name}",
+            Op::Drop,
+            "Permanently delete a database and all its data",
+        ),
+        Route::read::<TokenList>(
+            "/v1/databases/{name}/tokens",
+            Op::ListTokens,
+            View,
+            "List the credentials of a database, without their secrets",
+        ),
+        Route::change(
+            Method::POST,
+            "/v1/databases/{name}/tokens",
+            Op::CreateToken,
+            "Create a credential, which is shown only once",
+        )
+        .takes::<NewToken>()
+        .returns::<CreatedToken>(StatusCode::CREATED),
+        Route::change(
+            Method::DELETE,
+            "/v1/databases/{name}/tokens/{id}",
+            Op::RevokeToken,
+            "Revoke a credential. Its connections are closed before the response is sent",
+        ),
+        Route::change(
+            Method::POST,
+            "/v1/databases/{name}/env",
+            Op::CreateEnvironment,
+            "Create two credentials, and return them as an application's environment variables",
+        )
+        .returns::<Environment>(StatusCode::CREATED),
+        Route::read::<Explanation>(
+            "/v1/databases/{name}/explain",
+            Op::Explain,
+            View,
+            "Explain the latency, fault tolerance and cost of a database's placement",
+        ),
+        Route::change(
+            Method::POST,
+            "/v1/explain",
+            Op::ExplainChange,
+            "Explain the placement that a new or changed database would get. Changes nothing",
+        )
+        .takes::<NewDatabase>()
+        .returns::<Explanation>(StatusCode::OK)
+        .open_to(View),
+        Route::read::<FindingReport>(
+            "/v1/databases/{name}/findings",
+            Op::DatabaseFindings,
+            Tenant,
+            "List the findings about a database",
+        ),
+        Route::read::<Activity>(
+            "/v1/databases/{name}/activity",
+            Op::DatabaseActivity,
+            Tenant,
+            "Show the recent activity of a database",
+        )
+        .with_query(ACTIVITY_QUERY),
+        Route::read::<DatabaseBackups>(
+            "/v1/databases/{name}/backups",
+            Op::DatabaseBackups,
+            Tenant,
+            "Show the state of a database's backups",
+        ),
+        Route::read::<UsageReport>(
+            "/v1/databases/{name}/usage",
+            Op::DatabaseUsage,
+            Tenant,
+            "Show a month's usage of a database",
+        )
+        .with_query(USAGE_QUERY),
+        Route::read::<Principal>(
+            "/v1/session",
+            Op::Session,
+            Anyone,
+            "Show the owner of the token, and its rights",
+        ),
+        Route::read::<ClusterReport>("/v1/cluster", Op::Cluster, View, "Show the nodes and shards"),
+        Route::read::<Load>("/v1/load", Op::Load, View, "Show the current load of the databases and nodes"),
+        Route::read::<FindingReport>(
+            "/v1/findings",
+            Op::Findings,
+            View,
+            "List the findings of `meridian doctor`",
+        ),
+        Route::read::<Activity>(
+            "/v1/activity",
+            Op::Activity,
+            View,
+            "Show the recent activity of all databases together",
+        )
+        .with_query(ACTIVITY_QUERY),
+        Route::read::<BackupStatus>(
+            "/v1/backups",
+            Op::Backups,
+            View,
+            "Show the state of the scheduled backups",
+        ),
+        Route::read::<UsageReport>("/v1/usage", Op::Usage, View, "Show a month's usage of all databases")
+            .with_query(USAGE_QUERY),
+        Route::read::<PriceList>("/v1/prices", Op::ShowPrices, View, "Show the price list"),
+        Route::change(Method::PUT, "/v1/prices", Op::SetPrices, "Replace the price list")
+            .takes::<PriceList>()
+            .returns::<PriceList>(StatusCode::OK),
+        Route::change(Method::DELETE, "/v1/prices", Op::RemovePrices, "Remove the price list"),
+        Route::read::<RegionList>(
+            "/v1/regions",
+            Op::ListRegions,
+            View,
+            "List the regions with their public endpoints and round-trip times",
+        ),
+        Route::read::<OpenApiDocument>("/v1/openapi.json", Op::Document, View, "This document"),
+    ]
+};
 
 /// A route whose path matches a request.
 #[derive(Debug)]

@@ -3,10 +3,7 @@
 mod certificates;
 mod table;
 
-use std::{
-    io::IsTerminal,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use meridian_admin::{
     NodeClient,
@@ -28,8 +25,6 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The polling interval while waiting for a failover.
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Clears a terminal's screen and moves the cursor to the top.
-const CLEAR: &str = "\x1b[H\x1b[2J";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArguments {
@@ -103,11 +98,9 @@ fn judge(status: &ClusterStatus) -> Result<(), Failure> {
 }
 
 fn show(arguments: &StatusArguments, status: &ClusterStatus) -> Result<(), Failure> {
-    let text = if arguments.json {
-        serde_json::to_string(status).map_err(Failure::running)? + "\n"
-    } else {
-        table::render(status)
-    };
-    let clear = arguments.watch && !arguments.json && std::io::stdout().is_terminal();
-    output::print(&format!("{}{text}", if clear { CLEAR } else { "" }))
+    match (arguments.json, arguments.watch) {
+        (true, _) => output::print_json(status),
+        (false, true) => output::print_screen(&table::render(status)),
+        (false, false) => output::print(&table::render(status)),
+    }
 }

@@ -112,9 +112,12 @@ pub(super) fn hide(config: &Config) -> Config {
         shown.cluster_secret =
             if shown.cluster_secret_file.is_empty() { HIDDEN.to_owned() } else { String::new() };
     }
-    // A key command often contains a token.
+    // A key command or a webhook often contains a token.
     if !shown.key_command.is_empty() {
         HIDDEN.clone_into(&mut shown.key_command);
+    }
+    if !shown.webhook.is_empty() {
+        HIDDEN.clone_into(&mut shown.webhook);
     }
     shown
 }

@@ -27,9 +27,13 @@ pub(super) fn all(listed: &[ListedDatabase], json: bool) -> Result<String, Failu
         return Ok(serde_json::to_string(&shown).map_err(Failure::running)? + "\n");
     }
     let mut table = Builder::default();
-    table.push_record(["DATABASE", "KEYS", "MEMORY", "LIMIT", "CONNECTIONS", "COMMANDS/S", "TODAY"]);
-    for one in listed {
-        table.push_record([
+    let has_projects = listed.iter().any(|one| !one.database.limits.project.is_empty());
+    let head = ["DATABASE", "KEYS", "MEMORY", "LIMIT", "CONNECTIONS", "COMMANDS/S", "TODAY"];
+    table.push_record(head.into_iter().chain(has_projects.then_some("PROJECT")));
+    let mut grouped: Vec<&ListedDatabase> = listed.iter().collect();
+    grouped.sort_by_key(|one| &one.database.limits.project);
+    for one in grouped {
+        let cells = [
             one.database.name.clone(),
             one.keys.to_string(),
             size(one.memory_bytes),
@@ -37,7 +41,8 @@ pub(super) fn all(listed: &[ListedDatabase], json: bool) -> Result<String, Failu
             one.connections.to_string(),
             one.rate.to_string(),
             one.today.commands.to_string(),
-        ]);
+        ];
+        table.push_record(cells.into_iter().chain(has_projects.then(|| one.database.limits.project.clone())));
     }
     Ok(columns(table) + &notes(listed))
 }
@@ -151,6 +156,13 @@ pub(super) fn one(listed: &ListedDatabase, leader_view: &LeaderView, json: bool)
     }
     if limits.is_unarchived {
         table.push_record(["archive", "", "off"]);
+    }
+    if limits.budget.0 > 0 {
+        table.push_record(["cost per month", "", &limits.budget.to_string()]);
+        table.push_record(["commands per second beyond it", "", &limit(limits.budget_throttle, number)]);
+    }
+    if !limits.project.is_empty() {
+        table.push_record(["project", &limits.project, ""]);
     }
     let database = &listed.database;
     let blockers: String =

@@ -357,6 +357,9 @@ impl DevCluster {
         if let Some(address) = self.machines.first().and_then(DevMachine::cluster_address) {
             text += &format!("  cluster   {address}  for Redis Cluster clients\n");
         }
+        let (first, (redis, http)) = served().next().ok_or_else(|| Failure::running("there is no proxy"))?;
+        let tokens = first.clients.as_ref().map(|clients| clients.tokens.clone()).unwrap_or_default();
+        text += &format!("  console   {}\n", rest::console_url(tokens[0].as_deref(), http));
         if let Some(address) = metrics {
             text += &format!("  metrics   http://{address}/metrics\n");
         }
@@ -365,14 +368,12 @@ impl DevCluster {
         }
         let kept = if data.temporary.is_some() { "  (deleted on exit; --data DIR keeps it)" } else { "" };
         text += &format!("  data      {}{kept}\n\n", data.path.display());
-        let (first, (redis, http)) = served().next().ok_or_else(|| Failure::running("there is no proxy"))?;
         text += &format!("  try       redis-cli -p {} set greeting hello\n", redis[0].port());
         let address = match first.place.address.as_str() {
             process::DEFAULT_ADDRESS => String::new(),
             other => format!(" --address {other}"),
         };
         text += &format!("            {} status{address}\n", process::program());
-        let tokens = first.clients.as_ref().map(|clients| clients.tokens.clone()).unwrap_or_default();
         Ok(text + "\n" + &rest::environment(&tokens, redis[0], http))
     }
 

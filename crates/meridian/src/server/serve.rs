@@ -64,6 +64,8 @@ pub(crate) struct ProxyOptions {
     pub(crate) settings: ProcessSettings,
     pub(crate) map: watch::Receiver<Arc<ClusterMap>>,
     pub(crate) local: Option<LocalNode>,
+    /// The region of a proxy without a node, if it was given one.
+    pub(crate) region: Option<meridian_topology::Region>,
     pub(crate) dialer: Dialer,
     pub(crate) command_timeout: Duration,
     pub(crate) config_file: String,
@@ -103,6 +105,7 @@ impl Proxy {
             audit: options.audit,
         };
         let served = Arc::clone(server.router.served());
+        options.region.into_iter().for_each(|region| served.set_region(region));
         let ListenAddresses { redis, redis_tls, http, https, named: with_names } = &options.listen;
         let mut listeners = listen(redis, None).await?;
         listeners.extend(listen(redis_tls, options.tls.as_ref()).await?);
@@ -149,7 +152,9 @@ impl Proxy {
     /// Lets clients finish their commands in flight, then stops.
     pub(crate) async fn drain(self) {
         self.drain.cancel();
+        let process = Arc::clone(self.db.process());
         self.end().await;
+        process.record_final_usage().await;
     }
 
     /// Must precede the leadership transfers of a graceful shutdown, and [`Proxy::leave`] must follow them.

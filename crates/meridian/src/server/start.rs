@@ -27,8 +27,9 @@ use crate::{
         logging,
         run::{ServerExit, restart_process, run_server},
         serve::{ListenAddresses, Proxy, ProxyOptions},
-        telemetry::{Telemetry, traces},
+        telemetry::{Telemetry, push, traces},
         wan::{NodeRegions, Wan},
+        webhook::Webhook,
     },
     signals,
 };
@@ -43,6 +44,7 @@ struct StartContext<'a> {
     keys: Keyring,
     /// The audit log, whose file is not open yet.
     audit: Audit,
+    webhook: Option<Webhook>,
     /// Cancelled by a shutdown signal.
     stop: CancellationToken,
 }
@@ -72,9 +74,19 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
             telemetry.serve(process::listen(address).await?)?;
         }
         let traces = traces::export(config, &telemetry)?;
+        push::start(config, &telemetry)?;
+        let webhook = Webhook::of(config)?;
         let audit = audit::of(config, keys.clone());
-        let context =
-            StartContext { config, config_file: file, tls: &tls, telemetry: &telemetry, keys, audit, stop };
+        let context = StartContext {
+            config,
+            config_file: file,
+            tls: &tls,
+            telemetry: &telemetry,
+            keys,
+            audit,
+            webhook,
+            stop,
+        };
         let end = match config.has_role(ProcessRole::Node) {
             true => run_node(&context, places, key_hangups).await,
             false => run_proxy(&context, key_hangups).await,
@@ -202,6 +214,9 @@ async fn serve(
     };
     telemetry.node.get_or_init(|| member.id);
     backup::worker::attach(&member, context.tls.dialer.clone(), config.backup_key_file.clone());
+    if let Some(webhook) = &context.webhook {
+        webhook.attach(&member, stop.clone());
+    }
     if let Some(places) = places {
         places.follow(member.map());
     }
@@ -318,6 +333,8 @@ fn proxy_options(
         },
         map,
         local,
+        region: (config.region != crate::config::DEFAULT_REGION)
+            .then(|| Region(config.region.as_str().into())),
         dialer: tls.dialer.clone(),
         command_timeout: config.command_timeout.0,
         config_file: config_file.clone(),

@@ -4,8 +4,10 @@
 
 mod collect;
 mod metrics;
+mod otlp;
 #[cfg(test)]
 mod page;
+pub(crate) mod push;
 pub(crate) mod span_layer;
 pub(crate) mod traces;
 
@@ -97,8 +99,9 @@ impl Telemetry {
     }
 }
 
-impl MonitoredProcess for Telemetry {
-    fn metrics(&self) -> (&'static str, String) {
+impl Telemetry {
+    /// The current values of all metrics. May block for milliseconds.
+    fn samples(&self) -> Samples {
         let mut samples = Samples::default();
         collect::process(&mut samples, self.started);
         collect::certificates(&mut samples, &tls::expiries(self.credentials.read().iter()));
@@ -112,7 +115,13 @@ impl MonitoredProcess for Telemetry {
             collect::clients(&mut samples, &db);
         }
         self.nodes().iter().for_each(|node| collect::node(&mut samples, node));
-        samples.text()
+        samples
+    }
+}
+
+impl MonitoredProcess for Telemetry {
+    fn metrics(&self) -> (&'static str, String) {
+        self.samples().text()
     }
 
     fn ready(&self) -> BoxFuture<'_, Result<(), String>> {

@@ -1,5 +1,5 @@
-//! Handles the fields that format 5 adds to existing commands: token descriptions, allow-lists, recovery objectives and
-//! node secrets.
+//! Handles the fields that format 5 adds to existing commands: token descriptions, allow-lists, recovery objectives,
+//! budgets, the usage history and node secrets.
 
 use meridian_proto::meta::{self, change_administrators::Change, command::Kind};
 use meridian_topology::{Format, Limits};
@@ -34,27 +34,37 @@ impl MetaState {
             {
                 return node.secret = 0;
             }
-            Kind::RecordUsage(command) if !is_known => return command.uses.clear(),
+            Kind::RecordUsage(command) if !is_known => {
+                let usages = command.processes.iter_mut().flat_map(|process| &mut process.databases);
+                usages.for_each(|usage| usage.region_bytes = 0);
+                command.at_ms = 0;
+                return command.uses.clear();
+            }
             _ => return,
         };
         if let Some(limits) = limits.as_mut().filter(|_| !is_known) {
             (limits.allowed, limits.rpo_seconds, limits.rto_seconds) = (None, 0, 0);
             limits.is_unarchived = false;
+            (limits.project, limits.budget, limits.budget_throttle) = (String::new(), 0, 0);
         }
     }
 
-    /// Sets a database's limits. A command without an allow-list keeps the current one, the recovery objectives and
-    /// the archive's switch, because earlier versions send none of them.
+    /// Sets a database's limits. A command without an allow-list keeps the current one and the other fields of
+    /// format 5, because earlier versions send none of them.
     pub(super) fn set_limits(&mut self, command: meta::SetDatabaseLimits) -> Result<(), CommandRejection> {
         let keeps = command.limits.as_ref().is_none_or(|limits| limits.allowed.is_none());
         let mut limits = limits_of(command.limits)?;
         if let Some((_, before)) = self.map.database_named(&command.name).filter(|_| keeps) {
-            let Limits { rpo_seconds, rto_seconds, is_unarchived, .. } = before.limits;
+            let Limits { rpo_seconds, rto_seconds, is_unarchived, budget, budget_throttle, .. } =
+                before.limits;
             limits = Limits {
                 allowed: before.limits.allowed.clone(),
                 rpo_seconds,
                 rto_seconds,
                 is_unarchived,
+                project: before.limits.project.clone(),
+                budget,
+                budget_throttle,
                 ..limits
             };
         }

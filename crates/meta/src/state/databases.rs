@@ -329,7 +329,7 @@ impl MetaState {
         if self.map.databases.get(&id).is_some_and(|database| database.dropped)
             && let Some(gone) = self.map.databases.remove(&id)
         {
-            self.usage.forget(id);
+            self.usage.forget(id, &gone);
             self.remove_shards(gone.uses().collect());
         }
     }

@@ -1,17 +1,19 @@
 //! Replicated usage counters of each database: commands and bytes, in total and for today.
 //!
-//! Processes report cumulative counts since their start, so recording a report twice is idempotent. Counts that a
-//! process had not reported when it died are lost.
+//! Processes report cumulative counts since their start, so recording a report twice is idempotent. Since format 5, so
+//! is recording an older one, and every increase also enters the [history](super::history).
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use meridian_proto::meta::{self, DatabaseUsage, ProcessUsage, SeenUsage, TokenUse};
-use meridian_topology::{ClusterMap, DatabaseId};
+use meridian_proto::meta::{self, DatabaseUsage, ProcessUsage, RecordUsage, SeenUsage, TokenUse};
+use meridian_topology::{ClusterMap, Consumption, Database, DatabaseId};
+
+use super::history::UsageHistory;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// A process that was not recorded for this long is assumed to have exited. Live ones are recorded more often, see
-/// [`UsageLedger::is_due`].
+/// [`UsageLedger::due`].
 const FORGET_AFTER_MS: u64 = 2 * DAY_MS;
 
 /// The usage counters of one database.
@@ -23,6 +25,8 @@ pub struct UsageCounters {
     pub input_bytes: u64,
     /// Bytes of replies.
     pub output_bytes: u64,
+    /// Bytes that went from one region to another.
+    pub region_bytes: u64,
 }
 
 impl UsageCounters {
@@ -32,6 +36,7 @@ impl UsageCounters {
             commands: self.commands.saturating_sub(earlier.commands),
             input_bytes: self.input_bytes.saturating_sub(earlier.input_bytes),
             output_bytes: self.output_bytes.saturating_sub(earlier.output_bytes),
+            region_bytes: self.region_bytes.saturating_sub(earlier.region_bytes),
         }
     }
 
@@ -41,13 +46,27 @@ impl UsageCounters {
             commands: self.commands.saturating_add(more.commands),
             input_bytes: self.input_bytes.saturating_add(more.input_bytes),
             output_bytes: self.output_bytes.saturating_add(more.output_bytes),
+            region_bytes: self.region_bytes.saturating_add(more.region_bytes),
         }
+    }
+
+    /// The later of two readings of the same counters.
+    pub fn latest(self, other: UsageCounters) -> UsageCounters {
+        self.plus(other.since(self))
     }
 
     /// The counters as a protobuf message for `database`.
     pub fn of(self, database: DatabaseId) -> DatabaseUsage {
-        let UsageCounters { commands, input_bytes, output_bytes } = self;
-        DatabaseUsage { database: database.0, commands, input_bytes, output_bytes }
+        let UsageCounters { commands, input_bytes, output_bytes, region_bytes } = self;
+        DatabaseUsage { database: database.0, commands, input_bytes, output_bytes, region_bytes }
+    }
+}
+
+impl From<UsageCounters> for Consumption {
+    fn from(
+        UsageCounters { commands, input_bytes, output_bytes, region_bytes }: UsageCounters,
+    ) -> Consumption {
+        Consumption { commands, input_bytes, output_bytes, region_bytes, ..Consumption::default() }
     }
 }
 
@@ -57,6 +76,7 @@ impl From<&DatabaseUsage> for UsageCounters {
             commands: usage.commands,
             input_bytes: usage.input_bytes,
             output_bytes: usage.output_bytes,
+            region_bytes: usage.region_bytes,
         }
     }
 }
@@ -97,7 +117,9 @@ impl UserLastUse {
     }
 }
 
-type UsageByDatabase = BTreeMap<DatabaseId, UsageCounters>;
+pub(crate) type UsageByDatabase = BTreeMap<DatabaseId, UsageCounters>;
+/// The latest counters of processes, by their ids.
+pub(crate) type UsageByProcess = BTreeMap<u64, UsageByDatabase>;
 
 /// The recorded usage of all databases, with the last counts of each process so that only increases are added.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -108,38 +130,61 @@ pub struct UsageLedger {
     /// By process: its last recorded counts, and when they were recorded.
     seen: BTreeMap<u64, (UsageByDatabase, u64)>,
     uses: UserLastUse,
+    history: UsageHistory,
 }
 
 impl UsageLedger {
-    pub(super) fn record(&mut self, processes: Vec<ProcessUsage>, now_ms: u64) {
+    /// Applies a record. One without a time is of an earlier format, whose rules all replicas must still follow.
+    pub(super) fn record(&mut self, record: RecordUsage, map: &ClusterMap, now_ms: u64) {
+        let has_history = record.at_ms > 0;
+        if has_history {
+            self.history.advance(record.at_ms, &record.sizes, map);
+        }
         let day = now_ms / DAY_MS;
         if day > self.day {
             self.day = day;
             self.at_midnight.clone_from(&self.totals);
         }
-        for process in processes {
+        for process in record.processes {
             let (seen, at_ms) = self.seen.entry(process.process).or_default();
             *at_ms = now_ms;
             for usage in &process.databases {
                 let (id, now) = (DatabaseId(usage.database), UsageCounters::from(usage));
-                let before = seen.insert(id, now).unwrap_or_default();
+                if has_history && !self.history.is_open(id) {
+                    continue;
+                }
+                let before = seen.entry(id).or_default();
+                let increase = now.since(*before);
+                *before = if has_history { before.latest(now) } else { now };
+                self.history.add(id, increase.into());
                 let total = self.totals.entry(id).or_default();
-                *total = total.plus(now.since(before));
+                *total = total.plus(increase);
             }
         }
         self.seen.retain(|_, (_, at_ms)| *at_ms + FORGET_AFTER_MS > now_ms);
+        if has_history {
+            let seen = self.seen.values_mut().map(|(seen, _)| seen);
+            for used in [&mut self.totals, &mut self.at_midnight].into_iter().chain(seen) {
+                used.retain(|id, _| self.history.is_open(*id));
+            }
+        }
+        self.uses.add(record.uses);
+        self.uses.prune(map);
     }
 
-    pub(super) fn record_uses(&mut self, uses: Vec<TokenUse>, map: &ClusterMap) {
-        self.uses.add(uses);
-        self.uses.prune(map);
+    pub(crate) fn history(&self) -> &UsageHistory {
+        &self.history
     }
 
     pub(crate) fn uses(&self) -> &UserLastUse {
         &self.uses
     }
 
-    pub(super) fn forget(&mut self, id: DatabaseId) {
+    /// Handles the removal of a dropped database from the map. With a history, its last reports still count.
+    pub(super) fn forget(&mut self, id: DatabaseId, database: &Database) {
+        if self.history.at_ms() > 0 {
+            return self.history.describe(id, database);
+        }
         for used in [&mut self.totals, &mut self.at_midnight]
             .into_iter()
             .chain(self.seen.values_mut().map(|(seen, _)| seen))
@@ -148,33 +193,37 @@ impl UsageLedger {
         }
     }
 
-    /// Whether a process's report should be recorded: its counts have changed, or its last record must be refreshed so
-    /// that it does not expire.
-    pub fn is_due(&self, process: &ProcessUsage, now_ms: u64) -> bool {
-        let Some((seen, at_ms)) = self.seen.get(&process.process) else {
-            return !process.databases.is_empty();
-        };
-        let is_new = |usage: &DatabaseUsage| {
-            seen.get(&DatabaseId(usage.database)) != Some(&UsageCounters::from(usage))
-        };
-        *at_ms + FORGET_AFTER_MS / 4 < now_ms || process.databases.iter().any(is_new)
+    /// The counters of a process that should be recorded: those that have grown. `None` if there are none, unless the
+    /// process's last record must be refreshed so that it does not expire.
+    pub(crate) fn due(&self, process: u64, counters: &UsageByDatabase, now_ms: u64) -> Option<ProcessUsage> {
+        let grown = counters
+            .iter()
+            .filter(|(id, now)| self.increase(process, **id, **now) != UsageCounters::default());
+        let databases: Vec<DatabaseUsage> = grown.map(|(id, now)| now.of(*id)).collect();
+        let expires = self.seen.get(&process).is_some_and(|(_, at_ms)| *at_ms + FORGET_AFTER_MS / 4 < now_ms);
+        (expires || !databases.is_empty()).then_some(ProcessUsage { process, databases })
+    }
+
+    fn increase(&self, process: u64, id: DatabaseId, now: UsageCounters) -> UsageCounters {
+        now.since(self.seen.get(&process).and_then(|(seen, _)| seen.get(&id)).copied().unwrap_or_default())
+    }
+
+    /// A database's counts in `processes` that are not recorded yet.
+    pub(crate) fn unrecorded(&self, id: DatabaseId, processes: &UsageByProcess) -> UsageCounters {
+        let counted =
+            processes.iter().filter_map(|(process, counters)| Some((*process, *counters.get(&id)?)));
+        counted
+            .map(|(process, now)| self.increase(process, id, now))
+            .fold(UsageCounters::default(), UsageCounters::plus)
     }
 
     /// A database's total usage, including the counts of `processes` that are not recorded yet.
-    pub fn total(&self, id: DatabaseId, processes: &[ProcessUsage]) -> UsageCounters {
-        let mut total = self.totals.get(&id).copied().unwrap_or_default();
-        for process in processes {
-            let seen = self.seen.get(&process.process).and_then(|(seen, _)| seen.get(&id));
-            let now = process.databases.iter().find(|usage| usage.database == id.0);
-            total = total.plus(
-                now.map(UsageCounters::from).unwrap_or_default().since(seen.copied().unwrap_or_default()),
-            );
-        }
-        total
+    pub(crate) fn total(&self, id: DatabaseId, processes: &UsageByProcess) -> UsageCounters {
+        self.totals.get(&id).copied().unwrap_or_default().plus(self.unrecorded(id, processes))
     }
 
     /// A database's usage since midnight UTC, including the counts that are not recorded yet.
-    pub fn today(&self, id: DatabaseId, processes: &[ProcessUsage], now_ms: u64) -> UsageCounters {
+    pub(crate) fn today(&self, id: DatabaseId, processes: &UsageByProcess, now_ms: u64) -> UsageCounters {
         // If nothing was recorded today, the last recorded totals are those of midnight.
         let at_midnight = if now_ms / DAY_MS > self.day { &self.totals } else { &self.at_midnight };
         self.total(id, processes).since(at_midnight.get(&id).copied().unwrap_or_default())
@@ -201,6 +250,7 @@ impl From<&UsageLedger> for meta::Usage {
             day: usage.day,
             seen: seen.collect(),
             uses: usage.uses.list(),
+            history: (&usage.history).into(),
         }
     }
 }
@@ -215,6 +265,7 @@ impl From<meta::Usage> for UsageLedger {
         uses.add(usage.uses);
         UsageLedger {
             uses,
+            history: usage.history.map(Into::into).unwrap_or_default(),
             totals: by_database(&usage.totals),
             at_midnight: by_database(&usage.at_midnight),
             day: usage.day,
@@ -225,51 +276,83 @@ impl From<meta::Usage> for UsageLedger {
 
 #[cfg(test)]
 mod tests {
+    use meridian_topology::{HOUR_MS, Month, ShardId, SlotMap};
+
     use super::*;
 
     const SHOP: DatabaseId = DatabaseId(1);
+    const NONE: &UsageByProcess = &BTreeMap::new();
 
-    fn process(number: u64, commands: u64) -> ProcessUsage {
-        let used = UsageCounters { commands, input_bytes: 10 * commands, output_bytes: 1 };
-        ProcessUsage { process: number, databases: vec![used.of(SHOP)] }
+    fn shop() -> Database {
+        Database::new("shop", SlotMap::spread(&[ShardId(1)]))
+    }
+
+    fn counters(processes: &[(u64, u64)]) -> UsageByProcess {
+        let used = |commands| UsageCounters {
+            commands,
+            input_bytes: 10 * commands,
+            output_bytes: 1,
+            region_bytes: 0,
+        };
+        processes.iter().map(|(process, commands)| (*process, [(SHOP, used(*commands))].into())).collect()
+    }
+
+    fn command(processes: &[(u64, u64)], at_ms: u64) -> RecordUsage {
+        let processes = counters(processes).into_iter();
+        let processes = processes.map(|(process, used)| ProcessUsage { process, databases: listed(&used) });
+        RecordUsage { processes: processes.collect(), at_ms, ..RecordUsage::default() }
+    }
+
+    fn record(usage: &mut UsageLedger, processes: &[(u64, u64)], at_ms: u64) {
+        let map = ClusterMap { databases: [(SHOP, shop().into())].into(), ..ClusterMap::default() };
+        usage.record(command(processes, at_ms), &map, at_ms);
     }
 
     #[test]
-    fn usage_recorded_twice_counts_once() {
+    fn usage_recorded_twice_or_out_of_order_counts_once() {
         let mut usage = UsageLedger::default();
-        usage.record(vec![process(1, 5), process(2, 7)], DAY_MS);
-        usage.record(vec![process(1, 5)], DAY_MS + 1);
-        usage.record(vec![process(1, 6)], DAY_MS + 2);
-        assert_eq!(usage.total(SHOP, &[]), UsageCounters { commands: 13, input_bytes: 130, output_bytes: 2 });
-        assert_eq!(
-            usage.total(SHOP, &[process(2, 10), process(3, 1)]).commands,
-            17,
-            "what is not recorded yet"
-        );
-        assert!(!usage.is_due(&process(2, 7), DAY_MS + 3) && usage.is_due(&process(2, 8), DAY_MS + 3));
-        assert!(usage.is_due(&process(2, 7), 2 * DAY_MS), "or it would be taken for gone");
+        record(&mut usage, &[(1, 5), (2, 7)], DAY_MS);
+        record(&mut usage, &[(1, 5), (2, 3)], DAY_MS + 1);
+        record(&mut usage, &[(1, 6), (2, 7)], DAY_MS + 2);
+        let expected = UsageCounters { commands: 13, input_bytes: 130, output_bytes: 2, region_bytes: 0 };
+        assert_eq!(usage.total(SHOP, NONE), expected);
+        assert_eq!(usage.history.of_month(SHOP, Month(0)), expected.into());
+        assert_eq!(usage.total(SHOP, &counters(&[(2, 10), (3, 1)])).commands, 17, "with unrecorded counts");
+        let is_due = |commands, now_ms| usage.due(2, &counters(&[(2, commands)])[&2], now_ms).is_some();
+        assert!(!is_due(7, DAY_MS + 3) && is_due(8, DAY_MS + 3));
+        assert!(is_due(7, 2 * DAY_MS), "or it would be taken for gone");
         assert_eq!(UsageLedger::from(meta::Usage::from(&usage)), usage);
     }
 
     #[test]
     fn a_day_begins_at_midnight() {
         let mut usage = UsageLedger::default();
-        usage.record(vec![process(1, 5)], 2 * DAY_MS - 1);
-        assert_eq!(usage.today(SHOP, &[], 2 * DAY_MS - 1).commands, 5);
-        assert_eq!(usage.today(SHOP, &[process(1, 6)], 2 * DAY_MS).commands, 1);
-        usage.record(vec![process(1, 9)], 2 * DAY_MS + 5);
-        assert_eq!(usage.today(SHOP, &[], 2 * DAY_MS + 5).commands, 4);
-        assert_eq!(usage.total(SHOP, &[]).commands, 9);
+        record(&mut usage, &[(1, 5)], 2 * DAY_MS - 1);
+        assert_eq!(usage.today(SHOP, NONE, 2 * DAY_MS - 1).commands, 5);
+        assert_eq!(usage.today(SHOP, &counters(&[(1, 6)]), 2 * DAY_MS).commands, 1);
+        record(&mut usage, &[(1, 9)], 2 * DAY_MS + 5);
+        assert_eq!(usage.today(SHOP, NONE, 2 * DAY_MS + 5).commands, 4);
+        assert_eq!(usage.total(SHOP, NONE).commands, 9);
     }
 
     #[test]
     fn processes_that_are_gone_are_forgotten() {
         let mut usage = UsageLedger::default();
-        usage.record(vec![process(1, 5), process(2, 5)], 0);
-        usage.record(vec![process(2, 5)], FORGET_AFTER_MS / 2);
-        usage.record(Vec::new(), FORGET_AFTER_MS);
+        record(&mut usage, &[(1, 5), (2, 5)], 0);
+        record(&mut usage, &[(2, 5)], FORGET_AFTER_MS / 2);
+        record(&mut usage, &[], FORGET_AFTER_MS);
         assert_eq!(usage.seen.keys().collect::<Vec<_>>(), [&2]);
-        usage.forget(SHOP);
-        assert_eq!(usage.total(SHOP, &[]), UsageCounters::default());
+    }
+
+    #[test]
+    fn late_reports_of_a_dropped_database_count_once() {
+        let mut usage = UsageLedger::default();
+        record(&mut usage, &[(1, 5)], DAY_MS);
+        usage.forget(SHOP, &Database { dropped: true, ..shop() });
+        for at_ms in [DAY_MS + 1, DAY_MS + HOUR_MS, DAY_MS + 2 * HOUR_MS] {
+            usage.record(command(&[(1, 6)], at_ms), &ClusterMap::default(), at_ms);
+            assert_eq!(usage.history.of_month(SHOP, Month(0)).commands, 6);
+        }
+        assert!(usage.totals.is_empty() && usage.seen[&1].0.is_empty());
     }
 }

@@ -79,7 +79,7 @@ fn needed(path: &str) -> CallerRank {
         // fault.
         | ("AdminService", "Break")
         | ("AdminService", "KeyStatus")
-        | ("AdminService", "ShardFence")
+        | ("AdminService", "ShardFence" | "Inspect" | "ListUsage" | "PredictPlacement")
         | ("ExecService", "Statistics") => AdminRole::View,
         // A backup uses `Exec` to find leaders; the handler refuses it everything else.
         ("Copies", "Copy") | ("ExecService", "Exec") => AdminRole::Backup,
@@ -90,8 +90,8 @@ fn needed(path: &str) -> CallerRank {
         | ("AdminService", "TransferLeader" | "Heal" | "RecordRestore" | "ProbeBackups")
         | ("Copies", "Changes" | "LastChange")
         | ("Consistency", "Check")
-        | ("AdminService", "RotateKey")
- | ("ExecService" | "PubSubService", _) => AdminRole::Admin,
+        | ("AdminService", "RotateKey" | "ReportUsage")
+        | ("ExecService" | "PubSubService", _) => AdminRole::Admin,
         _ => return CallerRank::Node,
     })
 }
@@ -140,16 +140,13 @@ impl CallCredentials {
             }
         }
         if let Some(token) = self.authorization.strip_prefix(Bearer::TOKEN_SCHEME) {
-            let (name, secret) = token.rsplit_once('.').unwrap_or_default();
-            let known =
-                map.administrators.tokens.get(name).filter(|known| known.hash == sha256(secret.as_bytes()));
-            let Some(known) = known.filter(|known| !known.token.has_expired(now_ms)) else {
+            let Some((name, role)) = map.administrators.authenticate(token, sha256, now_ms) else {
                 return Err((
                     caller,
                     "the token of the administrator is wrong, revoked or expired".to_owned(),
                 ));
             };
-            (caller.rank, caller.name) = (CallerRank::Administrator(known.role), name.into());
+            (caller.rank, caller.name) = (CallerRank::Administrator(role), name.into());
         } else if self.remote.certificate.is_none() {
             if secrets.accepted.contains(&sha256(self.authorization.as_bytes())) {
                 caller.name = "cluster secret".into();
@@ -185,6 +182,11 @@ impl GrpcCaller {
         self.rank >= CallerRank::Administrator(AdminRole::Admin)
     }
 
+    /// Whether the caller may see keys and values.
+    pub(crate) fn may_read_data(&self) -> bool {
+        self.rank >= CallerRank::Administrator(AdminRole::Backup)
+    }
+
     pub(crate) fn remote(&self) -> &Remote {
         &self.remote
     }
@@ -199,7 +201,7 @@ impl GrpcCaller {
             if let Some(runner) = database.live.as_mut().and_then(|live| live.runner.as_mut()) {
                 runner.secret.clear();
             }
-            if self.rank < CallerRank::Administrator(AdminRole::Backup) {
+            if !self.may_read_data() {
                 database.users.iter_mut().for_each(|user| user.rules.retain(|rule| !rule.starts_with(b"#")));
             }
         }

@@ -4,6 +4,7 @@ mod databases;
 mod keys;
 mod nodes;
 mod recovery;
+mod usage;
 
 use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
 
@@ -16,14 +17,15 @@ use meridian_proto::{
         AnnounceRequest, AnnounceResponse, AwaitEpochRequest, AwaitEpochResponse, BreakRequest,
         BreakResponse, ChangeDatabaseRequest, ChangeDatabaseResponse, ChangeReplicasRequest,
         ChangeReplicasResponse, ChangeUsersRequest, ChangeUsersResponse, GoOnAloneRequest, GoOnAloneResponse,
-        HealRequest, HealResponse, InitRequest, InitResponse, JoinRequest, JoinResponse, KeyStatusRequest,
-        KeyStatusResponse, ListDatabasesRequest, ListDatabasesResponse, ListNodesRequest, ListNodesResponse,
-        ListReplicasRequest, ListReplicasResponse, MoveDatabaseRequest, MoveDatabaseResponse,
-        ProbeBackupsRequest, ProbeBackupsResponse, RecordRestoreRequest, RecordRestoreResponse,
-        ReportRequest, ReportResponse, RotateKeyRequest, RotateKeyResponse, SetNodeStateRequest,
-        SetNodeStateResponse, ShardFenceRequest, ShardFenceResponse, StatusRequest, StatusResponse,
-        TransferLeaderRequest, TransferLeaderResponse, WatchMapRequest, WatchMapResponse,
-        admin_service_server::AdminService,
+        HealRequest, HealResponse, InitRequest, InitResponse, InspectRequest, InspectResponse, JoinRequest,
+        JoinResponse, KeyStatusRequest, KeyStatusResponse, ListDatabasesRequest, ListDatabasesResponse,
+        ListNodesRequest, ListNodesResponse, ListReplicasRequest, ListReplicasResponse, ListUsageRequest,
+        ListUsageResponse, MoveDatabaseRequest, MoveDatabaseResponse, PredictPlacementRequest,
+        PredictPlacementResponse, ProbeBackupsRequest, ProbeBackupsResponse, RecordRestoreRequest,
+        RecordRestoreResponse, ReportRequest, ReportResponse, ReportUsageRequest, ReportUsageResponse,
+        RotateKeyRequest, RotateKeyResponse, SetNodeStateRequest, SetNodeStateResponse, ShardFenceRequest,
+        ShardFenceResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
+        WatchMapRequest, WatchMapResponse, admin_service_server::AdminService,
     },
     convert::bytes_of_u128,
     meta::{self, command::Kind},
@@ -355,6 +357,40 @@ impl AdminService for AdminHandler {
         let mut listed = databases::list(&*self.member()?, request.into_inner()).await?;
         caller.redact(&mut listed.databases);
         Ok(Response::new(listed))
+    }
+
+    async fn inspect(&self, request: Request<InspectRequest>) -> Result<Response<InspectResponse>, Status> {
+        let member = self.member()?;
+        known_cluster(&member, &request.get_ref().cluster)?;
+        let shows_keys = GrpcCaller::of(&request).may_read_data();
+        // One at a time: tenants can cause these calls, and each may decode the samples of a day.
+        let _turn = self.0.inspecting.lock().await;
+        Ok(Response::new(
+            blocking::offload(move || member.shards.inspect(member.id, request.get_ref(), shows_keys)).await,
+        ))
+    }
+
+    async fn list_usage(
+        &self,
+        request: Request<ListUsageRequest>,
+    ) -> Result<Response<ListUsageResponse>, Status> {
+        usage::list(&*self.member()?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn report_usage(
+        &self,
+        request: Request<ReportUsageRequest>,
+    ) -> Result<Response<ReportUsageResponse>, Status> {
+        usage::report(&*self.member()?, request.into_inner())
+            .await
+            .map(|()| Response::new(ReportUsageResponse {}))
+    }
+
+    async fn predict_placement(
+        &self,
+        request: Request<PredictPlacementRequest>,
+    ) -> Result<Response<PredictPlacementResponse>, Status> {
+        usage::predict(&*self.member()?, request.into_inner()).map(Response::new)
     }
 
     async fn shard_fence(

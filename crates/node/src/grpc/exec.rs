@@ -92,7 +92,15 @@ impl ExecService for ExecHandler {
         &self,
         request: Request<StatisticsRequest>,
     ) -> Result<Response<StatisticsResponse>, Status> {
-        let request = request.into_inner();
+        let is_process = GrpcCaller::of(&request).may_change();
+        let mut request = request.into_inner();
+        // A viewer must not add to a database's bill.
+        if !is_process {
+            request = StatisticsRequest { databases: request.databases, ..StatisticsRequest::default() };
+        }
+        if let Some(activity) = request.activity {
+            self.shards.add_activity(activity);
+        }
         if let Some(refused) = request.refused {
             self.shards.cross_slot().record_report(refused);
         }

@@ -110,6 +110,12 @@ impl NodeClock {
         self.standing.subscribe()
     }
 
+    /// The cluster time in milliseconds since 1970, or the wall clock until that is known.
+    pub(crate) fn now_ms(&self) -> u64 {
+        let (now, wall_us) = clock::both_micros();
+        self.ahead().map_or(wall_us, |ahead| now.saturating_add_signed(ahead)) / 1000
+    }
+
     /// The clock readings for a heartbeat. `time_us` is 0 unless the time came from the cluster.
     pub(crate) fn read(&self) -> NodeClocks {
         let reported = matches!(*self.source.lock(), TimeSource::Cluster { .. });

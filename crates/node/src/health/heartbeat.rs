@@ -227,6 +227,7 @@ impl HeartbeatSender {
             disk_full: self.local_replicas.conditions.is_disk_full_here(),
             clocks: None,
             served: self.local_replicas.shards.served().all(),
+            witnessed: self.local_replicas.shards.served().witnessed().live(),
             held: Vec::new(),
             sync_micros: 0,
             loads: Vec::new(),
@@ -288,11 +289,13 @@ pub(crate) async fn answer(
     if leadership.ready {
         conditions.note(leadership.term, &report, Instant::now());
     }
+    let served = report.served.iter().flat_map(|served| &served.usage).flat_map(|usage| &usage.databases);
+    let served = served.map(|usage| usage.database).collect();
     match control.report(clock.read(), report).await {
         Ok(time) => {
             let map = control.map().borrow().clone();
             let conditions = Some(conditions.to_wire(&map, Instant::now()));
-            let loads = control.loads(true);
+            let loads = control.loads(Some(&served));
             let map = (map.epoch.0 > epoch).then(|| ClusterMap::from(&*map));
             let time = Some(time);
             Ok(Response::new(ReportResponse {

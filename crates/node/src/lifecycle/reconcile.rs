@@ -247,6 +247,7 @@ impl LocalReplicas {
             state.observe(Arc::new(HotKeysObserver { hot_keys, node: self.node, leadership }));
             let (hub, format) = (self.shards.hub(), self.shards.format().clone());
             let started = Shard::start(shard, self.node, state, group.clone(), hub, format);
+            started.meter.attach(self.shards.served());
             tokio::spawn(databases::follow(Arc::downgrade(&started), self.current_map.watch()));
             self.shards.insert(started);
             self.watch(shard, group);

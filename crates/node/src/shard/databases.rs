@@ -37,6 +37,7 @@ pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<Clu
         // Before a dropped database is flushed, which must not reach its feeds.
         held.state.follow_recordings(&map);
         held.describe(&map, &mut described);
+        held.meter.follow(&map, held.id, held.node);
         let is_done = held.carry_out(&map).await;
         drop(held);
         tokio::select! {

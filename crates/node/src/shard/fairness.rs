@@ -42,6 +42,7 @@ pub(super) struct Fairness {
     claims: Mutex<ReadClaims>,
     /// The number of entries with client commands that were applied or have failed.
     completed: AtomicU64,
+    pub(super) long_commands: super::meter::LongCommands,
 }
 
 #[derive(Debug, Default)]
@@ -149,20 +150,25 @@ impl Fairness {
         may_defer: bool,
         mut read: impl FnMut(ReadMode) -> Result<R, ReadError>,
     ) -> Result<R, ReadError> {
-        let mode = |allowance| ReadMode { allowance, may_defer };
+        let mut read = |allowance| {
+            let begun = Instant::now();
+            let result = read(ReadMode { allowance, may_defer });
+            self.long_commands.note(database, false, begun.elapsed());
+            result
+        };
         if !may_defer {
-            return read(mode(Allowance::Full));
+            return read(Allowance::Full);
         }
         let mut granted = self.granted(database);
         if granted.is_none() {
-            match read(mode(Allowance::Trial)) {
+            match read(Allowance::Trial) {
                 Err(ReadError::Long) => self.claim(database),
                 result => return result,
             }
             granted = self.granted(database);
         }
         let _granted = granted.ok_or(ReadError::Long)?;
-        read(mode(Allowance::Full))
+        read(Allowance::Full)
     }
 
     fn claim(&self, database: DatabaseId) {

@@ -483,9 +483,12 @@ impl StateMachine for ShardState {
             // A tracker added after this point needs no invalidations for this entry: its reads already see the
             // effects.
             engine.collect_effects(self.trackers.any());
-            let applied = match engine.effort_of_entry(payload) {
+            let (effort, mut long) = (engine.effort_of_entry(payload), None);
+            let applied = match effort {
                 ExpectedCost::Short => engine.apply(index, payload),
                 ExpectedCost::Script | ExpectedCost::Long => {
+                    // Timed from here: the wait for the lock is the cost of another command.
+                    long = engine.costliest_database(payload).map(|database| (database, Instant::now()));
                     self.engine.take_long(|| engine.apply(index, payload))
                 }
             };
@@ -495,6 +498,12 @@ impl StateMachine for ShardState {
                 // diverge.
                 Err(error) => panic!("shard {}: entry {index} cannot be applied: {error}", self.shard),
             };
+            if applied.overrun && long.is_none() {
+                long = engine.costliest_database(payload).map(|database| (database, begun));
+            }
+            if let Some((database, since)) = long {
+                self.fairness.long_commands.note(database, true, since.elapsed());
+            }
             self.consistency.applied(index, engine);
             if let Some(id) = applied.check {
                 self.consistency.begin_check(id, engine);

@@ -31,6 +31,7 @@ impl From<&ClusterMap> for meta::ClusterMap {
             format: map.format.0,
             removed: map.removed.iter().map(|node| node.0).collect(),
             protected: map.protected,
+            prices: map.prices.clone().map(Into::into),
             backups: (*map.backups != Backups::default()).then(|| Backups::clone(&map.backups).into()),
             expected_nodes: map.expected_nodes,
             endpoints: map
@@ -69,6 +70,7 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
                 .into_iter()
                 .map(meta::RegionEndpoints::parsed)
                 .collect::<Result<_, _>>()?,
+            prices: map.prices.map(Into::into),
             backups: Backups::try_from(map.backups.unwrap_or_default())?.into(),
             ..ClusterMap::default()
         };
@@ -155,6 +157,9 @@ mod tests {
             rpo_seconds: 7,
             rto_seconds: 8,
             is_unarchived: true,
+            project: "web".to_owned(),
+            budget: meridian_topology::Money(5),
+            budget_throttle: 6,
         };
         let (from, to, runs) = (ShardId(1), ShardId(2), vec![all_slots()]);
         let moving = Some(SlotMigration { version: 4, from, to, runs, given_up: true });
@@ -207,6 +212,11 @@ mod tests {
             }
             .into(),
             protected: true,
+            prices: Some(meridian_topology::Prices {
+                currency: "EUR".to_owned(),
+                region_gb: meridian_topology::Money(7),
+                ..Default::default()
+            }),
             backups: Backups { last_job: 4, ..Backups::default() }.into(),
         }
     }

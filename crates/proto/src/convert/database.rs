@@ -156,6 +156,9 @@ impl From<Limits> for meta::DatabaseLimits {
             rpo_seconds: limits.rpo_seconds,
             rto_seconds: limits.rto_seconds,
             is_unarchived: limits.is_unarchived,
+            project: limits.project,
+            budget: limits.budget.0,
+            budget_throttle: limits.budget_throttle,
             allowed: Some(meta::AllowList { networks: limits.allowed.networks() }),
         }
     }
@@ -178,6 +181,9 @@ impl TryFrom<meta::DatabaseLimits> for Limits {
             rpo_seconds: limits.rpo_seconds,
             rto_seconds: limits.rto_seconds,
             is_unarchived: limits.is_unarchived,
+            project: limits.project,
+            budget: meridian_topology::Money(limits.budget),
+            budget_throttle: limits.budget_throttle,
         })
     }
 }

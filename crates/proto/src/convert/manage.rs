@@ -53,6 +53,9 @@ impl From<DatabaseChange> for Change {
                 Change::Administrators(meta::ChangeAdministrators { change: Some(change.into()) })
             }
             DatabaseChange::Backups(change) => Change::Backups(change.into()),
+            DatabaseChange::Prices(prices) => {
+                Change::Prices(meta::SetPrices { prices: prices.map(Into::into) })
+            }
             DatabaseChange::Endpoints { region, endpoints } => {
                 Change::Endpoints(meta::RegionEndpoints::of(&region, &endpoints))
             }

@@ -12,7 +12,7 @@ use std::{
 use meridian_command::{Command, ProxyCommand, ReplyError};
 use meridian_router::{DatabaseLoad, LimitShare, RateLimited};
 use meridian_rt::clock::{Instant, wall_ms};
-use meridian_topology::Limits;
+use meridian_topology::{Limits, Money};
 use parking_lot::Mutex;
 
 use crate::Rejection;
@@ -127,6 +127,7 @@ pub(crate) struct QuotaLimiter {
     request_bytes: AtomicU64,
     connections: AtomicU64,
     connections_elsewhere: AtomicU64,
+    rejections: AtomicU64,
 }
 
 impl Default for QuotaLimiter {
@@ -142,6 +143,7 @@ impl Default for QuotaLimiter {
             request_bytes: zero(),
             connections: zero(),
             connections_elsewhere: zero(),
+            rejections: zero(),
         }
     }
 }
@@ -151,8 +153,12 @@ impl QuotaLimiter {
     /// process.
     pub(crate) fn set(&self, limits: &Limits, load: Option<&DatabaseLoad>, connections: u64) {
         let set = |what: &AtomicU64, value| what.store(value, Ordering::Relaxed);
-        let limit = limits.commands_per_second;
-        let burst = if limits.burst == 0 { limit } else { limits.burst };
+        let (mut limit, mut burst) = (limits.commands_per_second, limits.burst);
+        let is_spent = limits.is_over_budget(Money(load.map_or(0, |load| load.month_cost)));
+        if is_spent && limits.budget_throttle > 0 && (limit == 0 || limits.budget_throttle < limit) {
+            (limit, burst) = (limits.budget_throttle, 0);
+        }
+        let burst = if burst == 0 { limit } else { burst };
         let mut bucket = self.bucket.lock();
         if (bucket.limit, bucket.limit_burst) != (limit, burst) {
             bucket.pay_off(self.began.elapsed());
@@ -188,6 +194,16 @@ impl QuotaLimiter {
         self.is_on.load(Ordering::Relaxed)
     }
 
+    /// The number of commands and connections that the rate, daily and connection limits have rejected.
+    pub(crate) fn rejections(&self) -> u64 {
+        self.rejections.load(Ordering::Relaxed)
+    }
+
+    fn reject(&self, error: ReplyError) -> Result<(), ReplyError> {
+        self.rejections.fetch_add(1, Ordering::Relaxed);
+        Err(error)
+    }
+
     /// Checks whether another connection is allowed, given `here` open connections in this process.
     ///
     /// # Errors
@@ -196,7 +212,7 @@ impl QuotaLimiter {
         let limit = self.connections.load(Ordering::Relaxed);
         let all = here as u64 + self.connections_elsewhere.load(Ordering::Relaxed);
         if limit > 0 && all >= limit {
-            return Err(ReplyError::new(Rejection::ConnectionLimit.prefix()));
+            return self.reject(ReplyError::new(Rejection::ConnectionLimit.prefix()));
         }
         Ok(())
     }
@@ -218,7 +234,7 @@ impl QuotaLimiter {
             && self.left_today.fetch_sub(1, Ordering::Relaxed) <= 0
             && matches!(role, QuotaRole::Alone | QuotaRole::Queued)
         {
-            return Err(Rejection::DailyLimit.reply(format_args!("Limit: {limit}, Usage: {limit}.")));
+            return self.reject(Rejection::DailyLimit.reply(format_args!("Limit: {limit}, Usage: {limit}.")));
         }
         Ok(())
     }
@@ -237,7 +253,7 @@ impl QuotaLimiter {
         // The margin is for rounding.
         if bucket.debt + f64::from(cost) > most + 1e-6 {
             let limit = bucket.limit;
-            return Err(Rejection::RateLimit.reply(format_args!("Limit: {limit}")));
+            return self.reject(Rejection::RateLimit.reply(format_args!("Limit: {limit}")));
         }
         bucket.debt += f64::from(cost);
         Ok(())

@@ -33,7 +33,7 @@ impl Rejection {
     ];
 
     /// The fixed start of the error line.
-    pub(crate) const fn prefix(self) -> &'static str {
+    pub const fn prefix(self) -> &'static str {
         match self {
             Rejection::DailyLimit => "ERR max daily request limit exceeded",
             Rejection::RateLimit => "ERR max requests per second exceeded",

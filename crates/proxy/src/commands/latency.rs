@@ -1,11 +1,11 @@
 //! The LATENCY subcommands.
 
-use std::fmt::Write;
+use std::{fmt::Write, sync::Arc};
 
 use meridian_command::{Args, Command, ReplyError, ReplyWriter, lookup};
 use meridian_rt::clock::wall_micros;
 
-use super::{HandlerContext, HandlerResult};
+use super::{HandlerContext, HandlerOutcome, HandlerResult};
 use crate::stats::{histogram::Histogram, latency::LatencySeries};
 
 pub(super) fn latest(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
@@ -101,7 +101,24 @@ fn age(seconds: u64) -> String {
     }
 }
 
-pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
+/// Replies with the findings of `meridian doctor`, followed by the latency spikes of this process. A client that does
+/// not administer the cluster gets only the findings about its database.
+pub(super) fn doctor(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
+    let (db, protocol, spikes) = (Arc::clone(context.db), reply.protocol(), spikes(context));
+    let only = (!db.is_administrator(context.session)).then(|| db.name.clone());
+    let shows_keys = context.session.may_call(&[b"SLOWLOG", b"GET"]);
+    HandlerOutcome::Async(Box::pin(async move {
+        let findings = match db.process.diagnosis().await {
+            Ok(diagnosis) => diagnosis.report(only.as_deref(), shows_keys).to_string(),
+            Err(error) => format!("The cluster cannot be checked: {error}\n"),
+        };
+        let mut bytes = Vec::new();
+        ReplyWriter::new(&mut bytes, protocol).verbatim("txt", format!("{findings}\n{spikes}").as_bytes());
+        bytes
+    }))
+}
+
+fn spikes(context: &HandlerContext<'_>) -> String {
     let events = context.db.diagnostics.latency.all();
     let threshold = context.db.process.config.load().latency_threshold_ms;
     let mut text = String::new();
@@ -129,8 +146,7 @@ pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) 
             "SLOWLOG GET shows which commands they were. The time includes replication to a quorum.\n",
         );
     }
-    reply.verbatim("txt", text.as_bytes());
-    Ok(())
+    text
 }
 
 pub(super) fn histogram(

@@ -1,13 +1,10 @@
 //! An in-process client that submits whole commands and receives whole replies. Listeners for protocols other than
 //! RESP are built on it.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{net::SocketAddr, sync::Arc};
 
 use meridian_audit::Event;
-use meridian_command::{ReplyError, resolve, token};
+use meridian_command::{ReplyError, token};
 use meridian_resp::RequestLimits;
 use meridian_topology::ReadLevel;
 use thiserror::Error;
@@ -150,7 +147,7 @@ impl Caller {
         if db.exceeds_maxclients(0) {
             return Err(ReplyError::MAX_CLIENTS);
         }
-        db.stats.totals.connections.fetch_add(1, Ordering::Relaxed);
+        db.stats.totals.connected();
         let settings = db.process.config.load();
         let limit = Some(settings.output_limits.normal.hard).filter(|hard| *hard > 0).unwrap_or(REPLIES_MAX);
         let account = Arc::clone(db.users.load().default_account());
@@ -174,11 +171,17 @@ impl Caller {
 
     /// Whether the client may administer the cluster: its user belongs to the first database and may change users.
     pub fn is_administrator(&self) -> bool {
-        let call: [&[u8]; 3] = [b"ACL", b"SETUSER", b"user"];
-        let account = self.connection.session.account();
-        let may =
-            || resolve(&call).is_ok_and(|(command, name)| account.rules.check(command, &call, name).is_ok());
-        self.connection.db.is_first() && self.connection.session.authenticated() && may()
+        self.connection.db.is_administrator(&self.connection.session)
+    }
+
+    /// Whether the rules of the client's user allow a command, given with its arguments.
+    pub fn may_call(&self, call: &[&[u8]]) -> bool {
+        self.connection.session.may_call(call)
+    }
+
+    /// The id and the name of the client's database.
+    pub fn database(&self) -> (meridian_topology::DatabaseId, &str) {
+        (self.connection.db.id, &self.connection.db.name)
     }
 
     /// Adopts a session token, so that later reads are at least as recent as those of the token's issuer. An invalid

@@ -155,6 +155,12 @@ impl DatabaseState {
         self.id == DatabaseId::DEFAULT
     }
 
+    /// Whether a client of this database may administer the cluster: it is the default one, and the client may change
+    /// users.
+    pub(crate) fn is_administrator(&self, session: &crate::session::Session) -> bool {
+        self.is_first() && session.may_call(&[b"ACL", b"SETUSER", b"user"])
+    }
+
     /// The read level that applies unless the user or the connection sets another.
     pub(crate) fn read_level(&self) -> ReadLevel {
         *self.reads.read()

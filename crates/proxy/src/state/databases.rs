@@ -85,7 +85,6 @@ impl Databases {
         let gone: Vec<_> = self.others.write().extract_if(.., |id, _| !is_there(id)).collect();
         for (id, db) in gone {
             tracing::info!(database = %id, "database dropped: closing its client connections");
-            db.process.router.served().remove(id);
             db.clients.list().iter().for_each(|client| client.kill());
         }
     }
@@ -109,7 +108,7 @@ impl DatabaseMeter {
 impl UsageMeter for DatabaseMeter {
     fn usage(&self) -> DatabaseUsage {
         let UsageTotals { commands, input_bytes, output_bytes } = self.stats.load();
-        DatabaseUsage { database: self.database.0, commands, input_bytes, output_bytes }
+        DatabaseUsage { database: self.database.0, commands, input_bytes, output_bytes, region_bytes: 0 }
     }
 
     fn connections(&self) -> u64 {

@@ -8,8 +8,10 @@ use std::{
     },
 };
 
+use meridian_admin::{AdminError, doctor::Diagnosis};
 use meridian_audit::Audit;
 use meridian_router::Router;
+use meridian_rt::clock::Instant;
 use meridian_topology::Epoch;
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +23,9 @@ use crate::{
     ProcessSettings, auth::throttle::LoginThrottle, cluster::departure::Departure, config::Config,
     replicas::Replicas, saving::SnapshotSaver,
 };
+
+/// How long a diagnosis is reused. It calls every node, and any tenant may ask for it.
+const DIAGNOSIS_TTL: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The identity of this process, for `INFO` and `HELLO`.
 #[derive(Clone, Debug)]
@@ -66,6 +71,7 @@ pub struct ProcessState {
     /// Writes snapshot files of the default database.
     pub(crate) saving: Arc<SnapshotSaver>,
     pub(crate) replicas: Arc<Replicas>,
+    diagnosis: tokio::sync::Mutex<Option<(Instant, Arc<Diagnosis>)>>,
 }
 
 impl ProcessState {
@@ -91,6 +97,7 @@ impl ProcessState {
             readiness: Readiness::default(),
             saving: Arc::default(),
             replicas: Arc::default(),
+            diagnosis: tokio::sync::Mutex::default(),
         })
     }
 
@@ -123,6 +130,37 @@ impl ProcessState {
     /// A client for administration, with the credentials of this process.
     pub fn admin(&self) -> meridian_admin::ClusterClient {
         self.router.admin()
+    }
+
+    /// The node in this process, if there is one.
+    pub fn node(&self) -> Option<meridian_topology::NodeId> {
+        self.router.node()
+    }
+
+    /// The name and the role of an administrator's token, if it is valid.
+    pub fn administrator<'t>(&self, token: &'t str) -> Option<(&'t str, meridian_topology::AdminRole)> {
+        self.router.map().administrators.authenticate(token, meridian_rt::net::sha256, self.router.wall_ms())
+    }
+
+    /// The findings of all checks of the cluster, at most a second old.
+    ///
+    /// # Errors
+    /// As [`meridian_admin::ClusterClient::diagnose`].
+    pub async fn diagnosis(&self) -> Result<Arc<Diagnosis>, AdminError> {
+        let mut last = self.diagnosis.lock().await;
+        if let Some((_, diagnosis)) = last.as_ref().filter(|(at, _)| at.elapsed() < DIAGNOSIS_TTL) {
+            return Ok(Arc::clone(diagnosis));
+        }
+        let diagnosis = Arc::new(Box::pin(self.admin().diagnose()).await?);
+        *last = Some((Instant::now(), Arc::clone(&diagnosis)));
+        Ok(diagnosis)
+    }
+
+    /// Has the usage of this process recorded at once. Called when its clients are gone.
+    pub async fn record_final_usage(&self) {
+        if let Err(error) = self.admin().record_final_usage(self.router.served().counters()).await {
+            tracing::info!(%error, "the last usage counters may not have been recorded");
+        }
     }
 
     /// The settings in force.

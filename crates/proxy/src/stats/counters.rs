@@ -80,6 +80,8 @@ pub(crate) struct CommandCount {
 #[derive(Debug, Default)]
 pub(crate) struct Totals {
     pub(crate) connections: AtomicU64,
+    /// Connections that have logged in to this database, or that were accepted and have not left for another.
+    pub(crate) arrivals: AtomicU64,
     pub(crate) rejected_connections: AtomicU64,
     pub(crate) commands: AtomicU64,
     pub(crate) input_bytes: AtomicU64,
@@ -96,6 +98,14 @@ pub(crate) struct Totals {
     /// Redis replicas that have continued their stream, and those that asked in vain.
     pub(crate) partial_syncs: AtomicU64,
     pub(crate) refused_partial_syncs: AtomicU64,
+}
+
+impl Totals {
+    /// Counts an accepted connection.
+    pub(crate) fn connected(&self) {
+        self.connections.fetch_add(1, Ordering::Relaxed);
+        self.arrivals.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 /// The usage of a database that is reported to the cluster. Never decreases.

@@ -11,15 +11,9 @@ use std::{
 use meridian_topology::ClusterMap;
 
 use crate::{
-    DatabaseState, FollowerReadStats, ProcessState, clients::ClientFlags, commands::ProcessStats,
-    stats::counters::ALERTED_CODES,
+    DatabaseState, FollowerReadStats, LATENCY_LIMITS, ProcessState, clients::ClientFlags,
+    commands::ProcessStats, stats::counters::ALERTED_CODES,
 };
-
-/// Upper bounds of the latency histogram buckets, in microseconds.
-pub const LATENCY_LIMITS: [u64; 17] = [
-    50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
-    2_500_000, 5_000_000, 10_000_000,
-];
 
 /// The metrics of one database in this process, since the process started or since the last `CONFIG RESETSTAT`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -65,6 +65,12 @@ impl SlowLog {
         self.entries.lock().entries.iter().take(count).cloned().collect()
     }
 
+    /// The entries from the id `first` on, and the id of the next entry.
+    pub(crate) fn since(&self, first: u64) -> (Vec<SlowLogEntry>, u64) {
+        let log = self.entries.lock();
+        (log.entries.iter().take_while(|entry| entry.id >= first).cloned().collect(), log.next)
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.entries.lock().entries.len()
     }

@@ -13,6 +13,10 @@ const ROUND_TRIP_SAMPLES: usize = 16;
 /// An idle link is probed when its last sample is this old.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// A message that is confirmed this much later than usual has stalled. A peer confirms within 100 ms even if its disk
+/// is slow, and TCP retransmits after 200 ms at the earliest.
+const STALL_DELAY: Duration = Duration::from_millis(190);
+
 /// The recent round-trip samples of one link.
 #[derive(Debug, Default)]
 pub(super) struct RoundTripEstimator {
@@ -28,15 +32,17 @@ impl RoundTripEstimator {
         self.waits.get_or_insert((sequence, now));
     }
 
-    /// Notes that the peer has confirmed all messages up to `sequence`.
-    pub(super) fn received(&mut self, sequence: u64, now: Instant) {
-        if let Some((_, at)) = self.waits.take_if(|(waits, _)| *waits <= sequence) {
-            // An idle link has few samples, so all but the last are too old to keep.
-            let was_idle = self.sampled_at.is_some_and(|sampled_at| at >= sampled_at + PROBE_INTERVAL);
-            self.samples.truncate(if was_idle { 1 } else { ROUND_TRIP_SAMPLES - 1 });
-            self.samples.push_front(now.saturating_duration_since(at));
-            self.sampled_at = Some(now);
-        }
+    /// Notes that the peer has confirmed all messages up to `sequence`. Returns the delay of the timed message, if it
+    /// has stalled.
+    pub(super) fn received(&mut self, sequence: u64, now: Instant) -> Option<Duration> {
+        let (_, at) = self.waits.take_if(|(waits, _)| *waits <= sequence)?;
+        let delay = self.get().and_then(|usual| now.saturating_duration_since(at).checked_sub(usual));
+        // An idle link has few samples, so all but the last are too old to keep.
+        let was_idle = self.sampled_at.is_some_and(|sampled_at| at >= sampled_at + PROBE_INTERVAL);
+        self.samples.truncate(if was_idle { 1 } else { ROUND_TRIP_SAMPLES - 1 });
+        self.samples.push_front(now.saturating_duration_since(at));
+        self.sampled_at = Some(now);
+        delay.filter(|delay| *delay >= STALL_DELAY)
     }
 
     /// Whether the samples are old, and no message is being timed.

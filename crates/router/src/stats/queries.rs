@@ -99,12 +99,18 @@ impl Router {
         let refused = is_alone.then(|| self.cross_slot().own());
         let served = is_alone.then(|| self.served().own());
         let databases = self.served().databases().into_iter().map(|database| database.0).collect();
-        let request = self.for_this_cluster(StatisticsRequest { refused, served, databases });
+        let activity = self.served().activity().pending(node).filter(|_| is_alone);
+        let last_sample =
+            activity.as_ref().and_then(|activity| activity.samples.last()).map(|last| last.sequence);
+        let request = self.for_this_cluster(StatisticsRequest { refused, served, databases, activity });
         match tokio::time::timeout(STATISTICS_TIMEOUT, client.statistics(request)).await {
             Ok(Ok(response)) => {
                 let response = response.into_inner();
                 if is_alone {
                     self.served().take_loads(response.loads);
+                }
+                if let Some(sequence) = last_sample {
+                    self.served().activity().delivered(node, sequence);
                 }
                 Some(response.shards)
             }

@@ -2,19 +2,29 @@
 //!
 //! Every process counts its own usage. Nodes report to the leader of the meta group, both for themselves and for the
 //! processes without a node that report to them. In return they get the cluster-wide load of the databases that have
-//! quotas.
+//! quotas or that they serve.
 
-use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt::Debug,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use meridian_proto::{
     admin::ClientPorts,
     meta::{DatabaseLoad, DatabaseUsage, ProcessUsage, ServedDatabases, TokenUse},
 };
 use meridian_rt::{clock::Instant, random};
-use meridian_topology::DatabaseId;
+use meridian_topology::{ClusterMap, DatabaseId, Region};
 use parking_lot::Mutex;
 
-use crate::{rate_shares::RateShares, stats::process_reports::ProcessReports};
+use crate::{
+    ActivityOutbox, WitnessedUsage, rate_shares::RateShares, stats::process_reports::ProcessReports,
+};
+
+/// How long the final counters of a dropped database are repeated in reports.
+const DROPPED_RETENTION: Duration = Duration::from_secs(30);
 
 /// How long the use of a token is repeated in reports, because some reports get lost.
 const TOKEN_USE_RETENTION: Duration = Duration::from_secs(15);
@@ -28,12 +38,31 @@ pub trait UsageMeter: Send + Sync + Debug {
     fn connections(&self) -> u64;
 }
 
+/// The counters of one database.
+#[derive(Debug, Default)]
+struct MeteredDatabase {
+    /// `None` if no client of the database has logged in to this process.
+    meter: Option<Arc<dyn UsageMeter>>,
+    region_bytes: u64,
+    dropped_at: Option<Instant>,
+}
+
+impl MeteredDatabase {
+    fn usage(&self, database: DatabaseId) -> DatabaseUsage {
+        let of_clients = self.meter.as_ref().map(|meter| meter.usage()).unwrap_or_default();
+        DatabaseUsage { database: database.0, region_bytes: self.region_bytes, ..of_clients }
+    }
+}
+
 /// The usage of the databases that this process serves, the reports that it relays, and the last known cluster-wide
 /// loads.
 #[derive(Debug)]
 pub struct ServedUsage {
     process: u64,
-    meters: Mutex<BTreeMap<DatabaseId, Arc<dyn UsageMeter>>>,
+    region: OnceLock<Region>,
+    meters: Mutex<BTreeMap<DatabaseId, MeteredDatabase>>,
+    witnessed: WitnessedUsage,
+    activity: ActivityOutbox,
     /// The reports of processes without a node, by process id.
     others: ProcessReports<ServedDatabases>,
     loads: Mutex<BTreeMap<DatabaseId, DatabaseLoad>>,
@@ -47,7 +76,10 @@ impl Default for ServedUsage {
     fn default() -> ServedUsage {
         ServedUsage {
             process: random::next_u64(),
+            region: OnceLock::new(),
             meters: Mutex::default(),
+            witnessed: WitnessedUsage::default(),
+            activity: ActivityOutbox::default(),
             others: ProcessReports::default(),
             loads: Mutex::default(),
             ports: Mutex::default(),
@@ -58,6 +90,36 @@ impl Default for ServedUsage {
 }
 
 impl ServedUsage {
+    /// The id of this process, drawn at random when it started.
+    pub fn process(&self) -> u64 {
+        self.process
+    }
+
+    /// Records the region of this process. Only the first call counts.
+    pub fn set_region(&self, region: Region) {
+        self.region.get_or_init(|| region);
+    }
+
+    /// The region of this process, if it is known.
+    pub fn region(&self) -> Option<&Region> {
+        self.region.get()
+    }
+
+    /// The counters that other processes have handed to this node.
+    pub fn witnessed(&self) -> &WitnessedUsage {
+        &self.witnessed
+    }
+
+    /// The activity samples of this process's proxy.
+    pub fn activity(&self) -> &ActivityOutbox {
+        &self.activity
+    }
+
+    /// Counts bytes of a database that have gone from one region to another.
+    pub fn add_region_bytes(&self, database: DatabaseId, bytes: u64) {
+        self.meters.lock().entry(database).or_default().region_bytes += bytes;
+    }
+
     /// The shares of rate limits.
     pub fn rates(&self) -> &RateShares {
         &self.rates
@@ -85,18 +147,32 @@ impl ServedUsage {
 
     /// Registers the meter of a database that this process starts to serve.
     pub fn add(&self, database: DatabaseId, meter: Arc<dyn UsageMeter>) {
-        self.meters.lock().insert(database, meter);
+        self.meters.lock().entry(database).or_default().meter = Some(meter);
     }
 
-    /// Removes the meter of a database that this process no longer serves.
-    pub fn remove(&self, database: DatabaseId) {
-        self.meters.lock().remove(&database);
+    /// Removes the counters of dropped databases, once their final values have been reported for a while.
+    pub(crate) fn retire_dropped(&self, map: &ClusterMap) {
+        self.meters.lock().retain(|id, metered| {
+            if map.databases.get(id).is_some_and(|database| !database.dropped) || *id == DatabaseId::DEFAULT {
+                metered.dropped_at = None;
+                return true;
+            }
+            metered.dropped_at.get_or_insert_with(Instant::now).elapsed() < DROPPED_RETENTION
+        });
     }
 
     /// The databases that this process serves, except the default one.
     pub(crate) fn databases(&self) -> Vec<DatabaseId> {
         let meters = self.meters.lock();
-        meters.keys().copied().filter(|database| *database != DatabaseId::DEFAULT).collect()
+        let served =
+            meters.iter().filter(|(_, metered)| metered.meter.is_some() && metered.dropped_at.is_none());
+        served.map(|(id, _)| *id).filter(|database| *database != DatabaseId::DEFAULT).collect()
+    }
+
+    /// The counters of this process since it started.
+    pub fn counters(&self) -> ProcessUsage {
+        let databases = self.meters.lock().iter().map(|(id, metered)| metered.usage(*id)).collect();
+        ProcessUsage { process: self.process, databases }
     }
 
     /// Builds the usage report of this process.
@@ -106,9 +182,9 @@ impl ServedUsage {
         let (uses, now) = (self.uses.lock(), Instant::now());
         served.uses = uses.iter().filter(|(_, until)| now < *until).map(|(used, _)| used.clone()).collect();
         let usage = served.usage.insert(ProcessUsage { process: self.process, databases: Vec::new() });
-        for meter in meters.values() {
-            usage.databases.push(meter.usage());
-            served.connections.push(meter.connections());
+        for (id, metered) in meters.iter() {
+            usage.databases.push(metered.usage(*id));
+            served.connections.push(metered.meter.as_ref().map_or(0, |meter| meter.connections()));
         }
         served
     }
@@ -124,7 +200,7 @@ impl ServedUsage {
         std::iter::once(self.own()).chain(self.others.live()).collect()
     }
 
-    /// Stores the cluster-wide loads of the databases that have quotas.
+    /// Stores the cluster-wide loads of databases.
     pub fn take_loads(&self, loads: Vec<DatabaseLoad>) {
         *self.loads.lock() = loads.into_iter().map(|load| (DatabaseId(load.database), load)).collect();
     }
@@ -134,7 +210,7 @@ impl ServedUsage {
         self.loads.lock().values().copied().collect()
     }
 
-    /// The last known cluster-wide load of a database that has quotas.
+    /// The last known cluster-wide load of a database that has quotas or that this process serves.
     pub fn load(&self, database: DatabaseId) -> Option<DatabaseLoad> {
         self.loads.lock().get(&database).copied()
     }
@@ -171,7 +247,10 @@ mod tests {
         assert_eq!(commands(served.all()), [7, 9]);
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(commands(served.all()), [7]);
-        served.remove(DatabaseId(3));
+        served.retire_dropped(&ClusterMap::default());
+        assert_eq!(commands(served.all()), [7], "the last counts of a dropped database are still reported");
+        tokio::time::advance(DROPPED_RETENTION).await;
+        served.retire_dropped(&ClusterMap::default());
         assert!(commands(served.all()).is_empty());
     }
 }

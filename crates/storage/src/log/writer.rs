@@ -173,6 +173,8 @@ pub(super) struct Flight {
     /// The bytes of the operations' records, excluding moved records.
     bytes: u64,
     written: bool,
+    /// When the write ended. The sync is timed from there, so that it includes a delay injected by a drill.
+    written_at: Instant,
     failure: Option<LogFailure>,
 }
 
@@ -185,6 +187,7 @@ impl Flight {
             moved: Vec::new(),
             bytes: 0,
             written: false,
+            written_at: Instant::now(),
             failure: None,
         }
     }
@@ -201,7 +204,8 @@ impl Work for LogWriter {
             let begun = Instant::now();
             match self.write(bytes) {
                 Ok(()) => {
-                    self.counters.writes.add(begun.elapsed());
+                    self.flight.written_at = Instant::now();
+                    self.counters.writes.add(self.flight.written_at - begun);
                     self.flight.written = true;
                 }
                 Err(error) => self.fail("write", &error),
@@ -215,10 +219,9 @@ impl Work for LogWriter {
 
     fn finish(&mut self) {
         if self.flight.written {
-            let begun = Instant::now();
             match self.active.segment.file.sync() {
                 Ok(()) => {
-                    self.counters.syncs.add(begun.elapsed());
+                    self.counters.syncs.add(self.flight.written_at.elapsed());
                     self.counters.durable.store(self.active.mark().0, Release);
                     self.tell_appends();
                     self.account();

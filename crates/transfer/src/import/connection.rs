@@ -112,7 +112,7 @@ async fn connect(address: &ServerAddress, tls: Option<&Arc<ClientConfig>>) -> io
     Ok(RespClient::connect((address.host.as_str(), address.port), tls.transpose()?, CONNECT_TIMEOUT).await?)
 }
 
-async fn log_in(client: &mut RespClient, login: &UrlLogin) -> io::Result<Option<String>> {
+pub(super) async fn log_in(client: &mut RespClient, login: &UrlLogin) -> io::Result<Option<String>> {
     let reply = match login {
         // The reply shows that TLS works; an error in it does not matter.
         UrlLogin::None => client.call(&[b"PING"]).await.map(|_| Value::Null)?,

@@ -43,7 +43,7 @@ impl ImportTls {
     ///
     /// # Errors
     /// If a file cannot be used.
-    pub(super) fn config(&self, host: &str) -> Result<Arc<ClientConfig>, TransferError> {
+    pub fn config(&self, host: &str) -> Result<Arc<ClientConfig>, TransferError> {
         #[expect(deprecated, reason = "the same library as in the rest of the program")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let pinned =

@@ -84,6 +84,19 @@ impl RedisUrl {
         format!("{}://{}", if self.tls { "rediss" } else { "redis" }, addresses.join(","))
     }
 
+    /// Whether the URL asks for TLS.
+    pub fn has_tls(&self) -> bool {
+        self.tls
+    }
+
+    /// Logs in with the URL's credentials on an open connection. Returns the server's refusal, if any.
+    ///
+    /// # Errors
+    /// If the connection fails.
+    pub async fn log_in(&self, client: &mut meridian_client::RespClient) -> std::io::Result<Option<String>> {
+        super::connection::log_in(client, &self.login).await
+    }
+
     /// The URL with another user.
     #[must_use]
     pub fn with_user(self, user: &str, password: &str) -> RedisUrl {

@@ -13,6 +13,7 @@ mod certificates;
 mod clients;
 mod clocks;
 mod consistency;
+mod console;
 mod contents;
 mod convergence;
 mod damage;

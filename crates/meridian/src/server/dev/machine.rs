@@ -156,6 +156,7 @@ impl DevMachine {
             settings: ClientSettings { protected_mode: Some(false), ..ClientSettings::default() },
             map: member.map(),
             local: Some(LocalNode { id: member.id, replicas: shards }),
+            region: None,
             dialer: self.dialer.clone(),
             command_timeout: COMMAND_TIMEOUT,
             config_file: String::new(),

@@ -46,6 +46,13 @@ pub(super) fn environment(tokens: &[Option<String>; 2], clients: SocketAddr, htt
     .to_dotenv()
 }
 
+/// The URL that opens the console and logs in. The token is in the fragment, which a browser does not send.
+pub(super) fn console_url(token: Option<&str>, http: SocketAddr) -> String {
+    let encoded = |token| percent_encoding::utf8_percent_encode(token, percent_encoding::NON_ALPHANUMERIC);
+    let login = token.map(|token| format!("#token={}", encoded(token))).unwrap_or_default();
+    format!("http://{}/console/{login}", reachable(http))
+}
+
 /// Replaces a wildcard address with loopback, so that a local client can connect to it.
 fn reachable(mut listened: SocketAddr) -> SocketAddr {
     if listened.ip().is_unspecified() {

@@ -12,7 +12,7 @@ use meridian_router::{
     local::{Replica, Replicas},
 };
 use meridian_rt::{clock::wall_ms, net::tls::Expiry};
-use meridian_topology::{ClusterMap, DatabaseId, ShardId, slot_count};
+use meridian_topology::{ClusterMap, DatabaseId, Money, ShardId, slot_count};
 
 use super::metrics::{Metric, Samples, SeriesValue};
 
@@ -157,6 +157,7 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     let map = map(&member);
     // The map of another node may be stale, and would raise false alerts.
     if let Some(review) = &status.review {
+        budgets(samples, &map, &member);
         backups(samples, &BackupStatus::new(&map, Some(review), wall_ms()));
         MigrationSummary::all(&map, wall_ms()).iter().for_each(|summary| live_migration(samples, summary));
     }
@@ -198,6 +199,16 @@ fn backups(samples: &mut Samples, status: &BackupStatus) {
         }
         for problem in &database.problems {
             samples.add(Metric::BackupProblem, &[&database.name, &problem.as_str()], true);
+        }
+    }
+}
+
+fn budgets(samples: &mut Samples, map: &ClusterMap, member: &Member) {
+    for load in member.loads() {
+        let database = map.databases.get(&DatabaseId(load.database));
+        if let Some(database) = database.filter(|one| !one.dropped && one.limits.budget > Money(0)) {
+            samples.add(Metric::Budget, &[&database.name], database.limits.budget.units());
+            samples.add(Metric::MonthCost, &[&database.name], Money(load.month_cost).units());
         }
     }
 }

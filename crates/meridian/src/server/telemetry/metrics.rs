@@ -129,6 +129,10 @@ metrics! {
     /// 1 for each problem of scheduled backups: `too_old`, `failed`, `test_failed`, `archive_lags`, `rpo_missed` or
     /// `rto_missed`. `failed` without a `database` means that the last job failed as a whole, or that its pruning did.
     BackupProblem: Gauge "meridian_backup_problem" ["database", "problem"];
+    /// Monthly budget of the database, in the currency of the price list. Like the next one, only from the meta leader.
+    Budget: Gauge "meridian_budget" ["database"];
+    /// Cost since the start of the month of a database that has a budget.
+    MonthCost: Gauge "meridian_month_cost" ["database"];
     /// Age of the database's oldest change that is not archived yet; 0 if there is none.
     ArchiveLag: Gauge "meridian_archive_lag_seconds" ["database"];
     /// Size of the changes that wait on the node's disk for the archive. Like the next two, only while there is an archive.
@@ -245,14 +249,14 @@ impl From<bool> for SeriesValue {
 }
 
 #[derive(Debug)]
-struct Series {
-    labels: Vec<(&'static str, String)>,
-    value: SeriesValue,
+pub(super) struct Series {
+    pub(super) labels: Vec<(&'static str, String)>,
+    pub(super) value: SeriesValue,
 }
 
 /// The values of all metrics at one moment.
 #[derive(Debug, Default)]
-pub(super) struct Samples(BTreeMap<Metric, Vec<Series>>);
+pub(super) struct Samples(pub(super) BTreeMap<Metric, Vec<Series>>);
 
 impl Samples {
     /// Adds a series. `labels` are the values of the metric's labels, in their order.

@@ -1,19 +1,20 @@
 //! Exports the spans of sampled writes to an OpenTelemetry collector.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use opentelemetry_proto::tonic::{
     collector::trace::v1::{ExportTraceServiceRequest, trace_service_client::TraceServiceClient},
-    common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value},
+    common::v1::any_value::Value,
     resource::v1::Resource,
     trace::v1::{ResourceSpans, ScopeSpans, Span as WireSpan, span::SpanKind},
 };
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::{
     Telemetry,
+    otlp::{self, attribute},
     span_layer::{self, SpanData},
 };
 use crate::{config::Config, failure::Failure};
@@ -24,8 +25,6 @@ const EXPORT_QUEUE_SPANS: usize = 4096;
 const BATCH_SPANS: usize = 512;
 /// How long spans are batched before they are sent.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
-/// The timeout of an export request.
-const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a stopping process waits for its last spans to be exported.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -55,39 +54,12 @@ pub(crate) fn export(config: &Config, telemetry: &Arc<Telemetry>) -> Result<Opti
     if collector.is_empty() {
         return Ok(None);
     }
-    let wrong = || Failure::usage(format!("traces: {collector:?} is not a URL like http://localhost:4317"));
-    let endpoint = Endpoint::from_shared(collector.to_owned()).map_err(|_| wrong())?;
-    if endpoint.uri().scheme_str() != Some("http") || endpoint.uri().port_u16().is_none() {
-        return Err(wrong());
-    }
+    let channel = otlp::channel("traces", collector)?;
     let (sender, spans) = mpsc::channel(EXPORT_QUEUE_SPANS);
     span_layer::enable(config.trace_one_in, sender);
-    let (process, telemetry) = (resource_attributes(config), Arc::clone(telemetry));
-    let resource = move || {
-        let node = telemetry.node.get().and_then(|node| i64::try_from(node.0).ok());
-        let node = node.map(|node| attribute("meridian.node", Value::IntValue(node)));
-        Resource { attributes: process.iter().cloned().chain(node).collect(), ..Resource::default() }
-    };
     let closing = CancellationToken::new();
-    let task =
-        tokio::spawn(run(endpoint.timeout(EXPORT_TIMEOUT).connect_lazy(), spans, resource, closing.clone()));
+    let task = tokio::spawn(run(channel, spans, otlp::resource(config, telemetry), closing.clone()));
     Ok(Some(Exporter { task, closing }))
-}
-
-/// The resource attributes that identify this process, following OpenTelemetry's semantic conventions.
-fn resource_attributes(config: &Config) -> Vec<KeyValue> {
-    // If the host name is unavailable, the attribute is omitted.
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let attributes = [
-        ("service.name", "meridian"),
-        ("service.version", env!("CARGO_PKG_VERSION")),
-        ("service.instance.id", &format!("{:032x}", meridian_rt::random::next_u128())),
-        ("host.name", host.trim()),
-        ("cloud.region", &config.region),
-        ("cloud.availability_zone", &config.zone),
-    ];
-    let known = attributes.into_iter().filter(|(_, value)| !value.is_empty());
-    known.map(|(key, value)| attribute(key, Value::StringValue(value.to_owned()))).collect()
 }
 
 async fn run(
@@ -123,18 +95,9 @@ async fn run(
     }
 }
 
-fn attribute(key: &str, value: Value) -> KeyValue {
-    KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }), ..KeyValue::default() }
-}
-
 fn request(resource: Resource, spans: Vec<SpanData>) -> ExportTraceServiceRequest {
-    let scope = InstrumentationScope {
-        name: "meridian".to_owned(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        ..InstrumentationScope::default()
-    };
     let spans = spans.into_iter().map(on_the_wire).collect();
-    let scope_spans = vec![ScopeSpans { scope: Some(scope), spans, ..ScopeSpans::default() }];
+    let scope_spans = vec![ScopeSpans { scope: Some(otlp::scope()), spans, ..ScopeSpans::default() }];
     ExportTraceServiceRequest {
         resource_spans: vec![ResourceSpans {
             resource: Some(resource),

@@ -94,6 +94,9 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
             };
             caller.event(command, "", names)
         }
+        Some(Change::Prices(change)) => {
+            caller.event(if change.prices.is_some() { "prices set" } else { "prices remove" }, "", Vec::new())
+        }
         Some(Change::Administrators(_) | Change::Backups(_)) | None => caller.event("db", "", Vec::new()),
     }
 }
@@ -120,6 +123,7 @@ pub(super) async fn change(
         Some(Change::Administrators(change)) => Kind::ChangeAdministrators(change),
         Some(Change::Endpoints(endpoints)) => Kind::SetEndpoints(endpoints),
         Some(Change::Backups(change)) => Kind::ChangeBackups(change),
+        Some(Change::Prices(change)) => Kind::SetPrices(change),
         None => return Err(Status::invalid_argument("the request changes nothing")),
     };
     let result = match member.control() {
@@ -193,7 +197,7 @@ pub(super) async fn list(
         let is_wanted = |database: &Database| request.name.is_empty() || request.name == database.name;
         let databases = map.databases.iter().filter(|(_, database)| !database.dropped && is_wanted(database));
         let databases: Vec<_> = databases.map(|(id, database)| meta::Database::of(*id, database)).collect();
-        let mut loads = control.loads(false);
+        let mut loads = control.loads(None);
         if !request.name.is_empty() {
             loads.retain(|load| databases.iter().any(|database| database.id == load.database));
         }

@@ -106,6 +106,7 @@ fn clients(report: &InfoReport, out: &mut String) {
     let largest = |part: fn((usize, usize)) -> usize| {
         clients.iter().map(|client| part(client.memory())).max().unwrap_or(0)
     };
+    let load = report.db.process.router.served().load(report.db.id);
     fields!(out,
         "connected_clients" => clients.len(),
         "cluster_connections" => 0,
@@ -120,6 +121,9 @@ fn clients(report: &InfoReport, out: &mut String) {
         "total_watched_keys" => report.db.watched_keys.len(),
         "total_blocking_keys" => report.db.blocking_keys.len(),
         "total_blocking_keys_on_nokey" => report.db.blocking_keys_on_none.len(),
+        "database_connected_clients" => load.map_or(clients.len() as u64, |load| load.connections),
+        "database_commands_processed" => load.and_then(|load| load.total).map_or(0, |total| total.commands),
+        "database_ops_per_sec" => load.map_or(0, |load| load.rate),
     );
 }
 

@@ -1,0 +1,158 @@
+//! Merges the slow logs, hot keys and big keys of all nodes.
+//!
+//! The doc comments of the types and their fields become descriptions in the OpenAPI document.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use meridian_command::quotes::printable;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::Inspection;
+
+/// The most hot keys and big keys in a listing.
+pub(super) const LISTED_MAX: usize = 50;
+const SLOW_COMMANDS_MAX: usize = 1000;
+
+/// An entry of the slow log.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "SlowCommand")]
+pub struct SlowCommandSummary {
+    /// When it ended, to a second, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// Its duration, including the wait for replication.
+    pub duration_us: u64,
+    /// The name of its database.
+    pub database: String,
+    /// Its words, shortened as in SLOWLOG. Control characters and invalid UTF-8 are escaped.
+    pub command: Vec<String>,
+    /// The address of its client.
+    pub client: String,
+    /// The process that served the client.
+    pub process: String,
+}
+
+/// A key, unless the caller may not see keys.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ShownKey {
+    /// The key as text. Control characters and invalid UTF-8 are escaped.
+    pub key: Option<String>,
+    /// Its exact bytes.
+    pub key_base64: Option<String>,
+}
+
+impl ShownKey {
+    fn new(key: &[u8], is_shown: bool) -> ShownKey {
+        ShownKey { key: is_shown.then(|| printable(key)), key_base64: is_shown.then(|| STANDARD.encode(key)) }
+    }
+}
+
+/// A key with many calls, estimated from sampled commands.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "HotKey")]
+pub struct HotKeySummary {
+    /// The name of its database.
+    pub database: String,
+    /// The key.
+    #[serde(flatten)]
+    pub key: ShownKey,
+    /// Its calls.
+    pub calls_per_second: f64,
+    /// Its share of the database's commands with keys, from 0 to 1.
+    pub share: f64,
+}
+
+/// A large key.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "BigKey")]
+pub struct BigKeySummary {
+    /// The name of its database.
+    pub database: String,
+    /// The key.
+    #[serde(flatten)]
+    pub key: ShownKey,
+    /// Its numbered database.
+    pub number: u32,
+    /// The type of its value.
+    #[serde(rename = "type")]
+    pub type_name: String,
+    /// Its memory in one copy.
+    pub bytes: u64,
+    /// The number of its elements.
+    pub elements: u64,
+}
+
+impl Inspection {
+    /// Newest first.
+    pub(crate) fn slow_log(&self, shows_keys: bool) -> Vec<SlowCommandSummary> {
+        // A proxy without a node reports to all nodes.
+        let entries = self.answers.values().flat_map(|answer| &answer.slow_log);
+        let distinct: BTreeMap<_, _> = entries
+            .filter_map(|entry| Some(((entry.source.as_ref()?.id, entry.database, Reverse(entry.id)), entry)))
+            .collect();
+        let mut entries: Vec<_> = distinct.into_values().collect();
+        entries.sort_by_key(|entry| Reverse(entry.time_ms));
+        let words = if shows_keys { usize::MAX } else { 1 };
+        let summaries = entries.into_iter().filter_map(|entry| {
+            Some(SlowCommandSummary {
+                time_ms: entry.time_ms,
+                duration_us: entry.micros,
+                database: self.name(entry.database)?.to_owned(),
+                command: entry.words.iter().take(words).map(|word| printable(word)).collect(),
+                client: entry.client.clone(),
+                process: entry.source.as_ref()?.name.clone(),
+            })
+        });
+        summaries.take(SLOW_COMMANDS_MAX).collect()
+    }
+
+    /// The most called first.
+    pub(crate) fn hot_keys(&self, shows_keys: bool) -> Vec<HotKeySummary> {
+        let mut totals: BTreeMap<u32, f64> = BTreeMap::new();
+        let mut keys = BTreeMap::new();
+        for answer in self.answers.values() {
+            answer
+                .all_keys
+                .iter()
+                .for_each(|all| *totals.entry(all.database).or_default() += all.calls_per_second);
+            for (place, hot) in answer.hot_keys.iter().enumerate() {
+                // Keys without their names cannot be matched between nodes.
+                let apart = answer.is_redacted.then_some((answer.node, place));
+                *keys.entry((hot.database, &hot.key, apart)).or_insert(0.0) += hot.calls_per_second;
+            }
+        }
+        let summaries = keys.into_iter().filter_map(|((database, key, apart), calls_per_second)| {
+            Some(HotKeySummary {
+                database: self.name(database)?.to_owned(),
+                key: ShownKey::new(key, shows_keys && apart.is_none()),
+                calls_per_second,
+                share: (calls_per_second / totals.get(&database)?).min(1.0),
+            })
+        });
+        let mut summaries: Vec<HotKeySummary> = summaries.collect();
+        summaries.sort_by(|one, other| other.calls_per_second.total_cmp(&one.calls_per_second));
+        summaries
+    }
+
+    /// The largest first.
+    pub(crate) fn big_keys(&self, shows_keys: bool) -> Vec<BigKeySummary> {
+        let keys = self
+            .answers
+            .values()
+            .flat_map(|answer| answer.big_keys.iter().map(|big| (big, answer.is_redacted)));
+        let summaries = keys.filter_map(|(big, is_redacted)| {
+            Some(BigKeySummary {
+                database: self.name(big.database)?.to_owned(),
+                key: ShownKey::new(&big.key, shows_keys && !is_redacted),
+                number: big.db_index,
+                type_name: big.r#type.clone(),
+                bytes: big.bytes,
+                elements: big.elements,
+            })
+        });
+        let mut summaries: Vec<BigKeySummary> = summaries.collect();
+        summaries.sort_by_key(|big| Reverse(big.bytes));
+        summaries
+    }
+}

@@ -1,0 +1,105 @@
+//! Asks all nodes for their samples, and merges the answers.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use meridian_proto::{
+    activity::{DatabaseSample, Sample, Series, Source, Step},
+    admin::{InspectRequest, InspectResponse},
+    convert::bytes_of_u128,
+};
+use meridian_topology::{ClusterMap, DatabaseId, NodeId};
+
+use crate::{AdminError, AdminStub, ClusterClient, NodeClient};
+
+/// How long a node may take to answer. A dead node delays the result by this much.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The answers of all nodes to one request.
+#[derive(Debug)]
+pub(crate) struct Inspection {
+    pub(crate) map: Arc<ClusterMap>,
+    /// The cluster time, in milliseconds since 1970.
+    pub(crate) now_ms: u64,
+    /// Without their series.
+    pub(crate) answers: BTreeMap<NodeId, InspectResponse>,
+    pub(crate) missing: BTreeMap<NodeId, AdminError>,
+    /// The samples of each source by the start of their step.
+    pub(crate) sources: BTreeMap<u64, (Source, BTreeMap<u64, Sample>)>,
+}
+
+impl ClusterClient {
+    pub(crate) async fn inspect(&self, map: Arc<ClusterMap>, request: InspectRequest) -> Inspection {
+        let request = InspectRequest { cluster: bytes_of_u128(map.cluster.0), ..request };
+        let calls = map.nodes.values().map(|node| {
+            let request = request.clone();
+            let inspect = |mut stub: AdminStub| async move { stub.inspect(request).await };
+            let answer =
+                async { NodeClient::new(&node.address, &self.pool)?.call(INSPECT_TIMEOUT, inspect).await };
+            async { (node.id, answer.await) }
+        });
+        let answers = join_all(calls).await;
+        let mut inspection = Inspection {
+            map,
+            now_ms: 0,
+            answers: BTreeMap::new(),
+            missing: BTreeMap::new(),
+            sources: BTreeMap::new(),
+        };
+        for (node, answer) in answers {
+            match answer {
+                Ok(answer) => inspection.add(answer),
+                Err(error) => drop(inspection.missing.insert(node, error)),
+            }
+        }
+        inspection
+    }
+}
+
+impl Inspection {
+    fn add(&mut self, mut answer: InspectResponse) {
+        self.now_ms = self.now_ms.max(answer.now_ms);
+        for Series { source, steps } in std::mem::take(&mut answer.series) {
+            let source = source.unwrap_or_default();
+            let (_, known) = self.sources.entry(source.id).or_insert((source, BTreeMap::new()));
+            for Step { start_ms, sample } in steps {
+                // A proxy without a node reports to all nodes. The most complete copy counts.
+                let (sample, known) = (sample.unwrap_or_default(), known.entry(start_ms).or_default());
+                if sample.span_ms > known.span_ms {
+                    *known = sample;
+                }
+            }
+        }
+        self.answers.insert(NodeId(answer.node), answer);
+    }
+
+    /// Fails if no node has answered.
+    pub(crate) fn answered(mut self) -> Result<Inspection, AdminError> {
+        match self.missing.first_entry().filter(|_| self.answers.is_empty()) {
+            Some(first) => Err(first.remove()),
+            None => Ok(self),
+        }
+    }
+
+    /// The sum of all steps of each source.
+    pub(crate) fn totals(&self) -> Vec<(&Source, Sample)> {
+        let totals = self.sources.values().map(|(source, steps)| {
+            let mut total = Sample::default();
+            steps.values().for_each(|step| total.add(step));
+            (source, total)
+        });
+        totals.collect()
+    }
+
+    /// The sum of all steps and sources for each database.
+    pub(crate) fn by_database(&self) -> Vec<DatabaseSample> {
+        let mut total = Sample::default();
+        self.totals().iter().for_each(|(_, sample)| total.add(sample));
+        total.databases
+    }
+
+    /// The name of a database, unless it was dropped.
+    pub(crate) fn name(&self, database: u32) -> Option<&str> {
+        self.map.databases.get(&DatabaseId(database)).filter(|known| !known.dropped).map(|known| &*known.name)
+    }
+}

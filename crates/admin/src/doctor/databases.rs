@@ -1,0 +1,221 @@
+//! The checks of each database: memory, quotas, connections, slow commands, hot and big keys, and its budget.
+
+use std::collections::BTreeSet;
+
+use meridian_proto::activity::DatabaseSample;
+use meridian_topology::{Database, DatabaseId, Limits};
+
+use super::{
+    Evidence, Finding, STEP_MS, STEPS,
+    Severity::{Advice, Critical, Warning},
+    size,
+};
+use crate::{
+    AdminError,
+    activity::SlowCommandSummary,
+    usage::{DatabaseUsage, UsageReport},
+};
+
+/// Connections churn from this many new ones in a minute, if each sends few commands and few stay open.
+const CHURN_CONNECTIONS_MIN: u64 = 300;
+const CHURN_COMMANDS_MAX: u64 = 10;
+/// Long commands are reported from this total duration in a minute.
+const LONG_COMMANDS_MICROS_MIN: u64 = 300_000;
+const HOT_CALLS_PER_SECOND: f64 = 1000.0;
+const HOT_SHARE: f64 = 0.25;
+const BIG_BYTES: u64 = 8 << 20;
+const BIG_ELEMENTS: u64 = 100_000;
+
+/// `usage` is `None` if no database has a budget.
+pub(super) fn check(evidence: &Evidence, usage: Option<Result<UsageReport, AdminError>>) -> Vec<Finding> {
+    let (mut findings, slow_log) = (Vec::new(), evidence.recent.slow_log(false));
+    for sample in evidence.recent.by_database() {
+        let known =
+            evidence.map.databases.get(&DatabaseId(sample.database)).filter(|database| !database.dropped);
+        let Some(database) = known else { continue };
+        let now = Latest::of(evidence, sample.database);
+        findings.extend(memory(database, &sample, now.memory_bytes));
+        findings.extend(clients(database, &sample, now.clients));
+        let since_ms = evidence.recent.now_ms.saturating_sub(STEP_MS * u64::from(STEPS));
+        let recent =
+            slow_log.iter().filter(|entry| entry.database == database.name && entry.time_ms >= since_ms);
+        findings.extend(long_commands(database, &sample, recent.max_by_key(|entry| entry.duration_us)));
+    }
+    findings.extend(keys(evidence));
+    match usage {
+        Some(Ok(report)) => {
+            findings.extend(report.databases.iter().filter_map(|used| budget(evidence, used)))
+        }
+        Some(Err(error)) => {
+            let text = format!("the budgets were not checked: {error}");
+            findings.push(Finding::new("unchecked", Warning, "budgets", text, "run the check again"));
+        }
+        None => {}
+    }
+    findings
+}
+
+/// The gauges of a database in the last step of each source that is still running.
+#[derive(Default)]
+struct Latest {
+    memory_bytes: u64,
+    clients: u64,
+}
+
+impl Latest {
+    fn of(evidence: &Evidence, database: u32) -> Latest {
+        let last = evidence.recent.sources.values().filter_map(|(_, steps)| steps.last_key_value());
+        let mut latest = Latest::default();
+        for (_, step) in last.filter(|(start_ms, _)| **start_ms + 2 * STEP_MS > evidence.recent.now_ms) {
+            if let Ok(at) = step.databases.binary_search_by_key(&database, |one| one.database) {
+                latest.memory_bytes += step.databases[at].memory_byte_ms / step.span_ms.max(1);
+                latest.clients += step.databases[at].client_ms / step.span_ms.max(1);
+            }
+        }
+        latest
+    }
+}
+
+fn memory(Database { name, limits, .. }: &Database, sample: &DatabaseSample, used: u64) -> Option<Finding> {
+    let (limit, remedy) = match limits.memory_bytes {
+        0 => ("the node's maxmemory".to_owned(), "raise maxmemory, add nodes, or delete data".to_owned()),
+        bytes => (
+            format!("its limit of {}", size(bytes)),
+            format!("raise the limit with `meridian db alter {name} --memory SIZE`, or delete data"),
+        ),
+    };
+    let is_nearly_full =
+        limits.memory_bytes > 0 && limits.eviction.is_empty() && used >= limits.memory_bytes / 10 * 9;
+    let (check, severity, text) = match (sample.out_of_memory, sample.evictions) {
+        (0, 0) if is_nearly_full => {
+            ("memory_pressure", Warning, format!("it takes {} of {limit}", size(used)))
+        }
+        (0, 0) => return None,
+        (0, keys) => (
+            "evictions",
+            Warning,
+            format!("{keys} keys were evicted in the last minute to stay within {limit}"),
+        ),
+        (writes, _) => (
+            "memory_pressure",
+            Critical,
+            format!("{writes} writes got OOM in the last minute because of {limit}"),
+        ),
+    };
+    Some(Finding::of_database(check, severity, name, text, remedy))
+}
+
+fn clients(Database { name, limits, .. }: &Database, sample: &DatabaseSample, open: u64) -> Vec<Finding> {
+    let DatabaseSample { throttled, connections, commands, .. } = *sample;
+    let mut findings = Vec::new();
+    if throttled > 0 {
+        let text = format!(
+            "its quotas ({}) rejected {throttled} commands or connections in the last minute",
+            quotas(limits)
+        );
+        let remedy = format!("raise the quota with `meridian db alter {name}`, or make the clients back off");
+        findings.push(Finding::of_database("throttled", Warning, name, text, remedy));
+    }
+    if connections >= CHURN_CONNECTIONS_MIN.max(3 * open) && commands < connections * CHURN_COMMANDS_MAX {
+        let text =
+            format!("clients opened {connections} connections in the last minute, for {commands} commands");
+        let remedy = "reuse connections: create the client once, and use a pool or HTTP keep-alive";
+        findings.push(Finding::of_database("connection_churn", Warning, name, text, remedy));
+    }
+    findings
+}
+
+fn quotas(limits: &Limits) -> String {
+    let quotas = [
+        (limits.commands_per_second, "commands per second"),
+        (limits.commands_per_day, "commands per day"),
+        (limits.connections, "connections"),
+        (limits.budget_throttle, "commands per second beyond the budget"),
+    ];
+    let set: Vec<String> = quotas
+        .iter()
+        .filter(|(limit, _)| *limit > 0)
+        .map(|(limit, unit)| format!("{limit} {unit}"))
+        .collect();
+    if set.is_empty() { "since removed".to_owned() } else { set.join(", ") }
+}
+
+fn long_commands(
+    database: &Database,
+    sample: &DatabaseSample,
+    slowest: Option<&SlowCommandSummary>,
+) -> Option<Finding> {
+    let long = sample.long_commands.filter(|long| long.micros >= LONG_COMMANDS_MICROS_MIN)?;
+    let mut text = format!(
+        "{} executions occupied a shard for {} ms in all in the last minute",
+        long.count,
+        long.micros / 1000
+    );
+    if let Some(entry) = slowest {
+        text += &format!(
+            "; the slowest was {} with {} ms",
+            entry.command.concat().to_uppercase(),
+            entry.duration_us / 1000
+        );
+    }
+    let remedy = format!(
+        "`meridian slowlog --db {}` lists them: use SCAN and ranges instead of whole collections, and shorten scripts",
+        database.name
+    );
+    Some(Finding::of_database("slow_commands", Warning, &database.name, text, remedy))
+}
+
+/// The hottest and the largest key of each database, if they stand out.
+fn keys(evidence: &Evidence) -> Vec<Finding> {
+    let hot = evidence.recent.hot_keys(true).into_iter();
+    let hot = hot.filter(|hot| hot.calls_per_second >= HOT_CALLS_PER_SECOND && hot.share >= HOT_SHARE).map(|hot| {
+        let text = format!("one key gets {:.0} calls per second, {:.0} % of all", hot.calls_per_second, hot.share * 100.0);
+        let remedy = "one leader serves a key: cache it in the clients, use follower reads, or split it into several keys";
+        Finding::of_database("hot_key", Advice, &hot.database, text, remedy).with_key(hot.key.key)
+    });
+    let big = evidence.recent.big_keys(true).into_iter();
+    let big = big.filter(|big| big.bytes >= BIG_BYTES || big.elements >= BIG_ELEMENTS).map(|big| {
+        let elements = if big.elements > 1 { format!(" with {} elements", big.elements) } else { String::new() };
+        let text = format!("a {} takes {}{elements}", big.type_name, size(big.bytes));
+        let remedy = "commands on the whole value delay other clients: read it in ranges, or split it into several keys";
+        Finding::of_database("big_key", Advice, &big.database, text, remedy).with_key(big.key.key)
+    });
+    let mut seen = BTreeSet::new();
+    hot.chain(big).filter(|finding| seen.insert((finding.check, finding.subject.clone()))).collect()
+}
+
+fn budget(evidence: &Evidence, used: &DatabaseUsage) -> Option<Finding> {
+    let (name, budget) = (&used.name, used.budget.filter(|_| !used.dropped)?.0);
+    let Some(currency) = evidence.map.prices.as_ref().map(|prices| &prices.currency) else {
+        let text = "it has a budget, which has no effect without a price list";
+        return Some(Finding::of_database(
+            "budget",
+            Advice,
+            name,
+            text,
+            "set prices with `meridian prices set`",
+        ));
+    };
+    let (cost, projected) = (used.total.cost?.0, used.projected?.cost?.0);
+    let (check, severity, text) = match (cost >= budget, projected > budget) {
+        (true, _) => {
+            ("over_budget", Warning, format!("it has cost {:.2} {currency} this month", cost.units()))
+        }
+        (false, true) => (
+            "budget",
+            Advice,
+            format!("it is projected to cost {:.2} {currency} this month", projected.units()),
+        ),
+        (false, false) => return None,
+    };
+    let remedy = format!(
+        "`meridian usage --db {name}` shows the cause; raise the budget with `meridian db alter {name} --budget AMOUNT`"
+    );
+    Some(Finding::of_database(
+        check,
+        severity,
+        name,
+        format!("{text}, and its budget is {budget} {currency}"),
+        remedy,
+    ))
+}

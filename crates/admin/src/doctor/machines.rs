@@ -1,0 +1,162 @@
+//! The checks of the nodes' machines: disks, links, clocks and memory.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use meridian_proto::activity::{NodeSample, Timing};
+use meridian_topology::NodeId;
+
+use super::{
+    Evidence, Finding,
+    Severity::{Critical, Warning},
+    size,
+};
+
+/// A disk is slow from this mean duration of a sync, in milliseconds.
+const SLOW_SYNC_MS: f64 = 50.0;
+const SLOW_SYNCS_MIN: u64 = 3;
+/// A link is slow from these round-trip times.
+const SLOW_IN_REGION: Duration = Duration::from_millis(20);
+const SLOW_BETWEEN_REGIONS: Duration = Duration::from_millis(500);
+/// A link is lossy from this many stalls or drops in a minute.
+const STALLS_MIN: u64 = 8;
+const DROPS_MIN: u64 = 4;
+const CLOCK_OFFSET_MS_MAX: u64 = 500;
+
+pub(super) fn check(evidence: &Evidence) -> Vec<Finding> {
+    // The steps of each node, oldest first.
+    let mut nodes: BTreeMap<NodeId, Vec<&NodeSample>> = BTreeMap::new();
+    for (source, steps) in evidence.recent.sources.values() {
+        nodes
+            .entry(NodeId(source.node))
+            .or_default()
+            .extend(steps.values().filter_map(|step| step.node.as_ref()));
+    }
+    let slow_disks: BTreeMap<NodeId, Timing> =
+        nodes.iter().filter_map(|(node, steps)| Some((*node, slow_syncs(steps)?))).collect();
+    let mut findings: Vec<Finding> = slow_disks
+        .iter()
+        .map(|(node, syncs)| {
+            let mean = syncs.mean_ms().unwrap_or_default();
+            let text = format!("{} syncs of its log took {mean:.0} ms on average; a write waits for the syncs of a quorum", syncs.count);
+            let remedy = "put the data directory on a faster disk that nothing else uses, or run `meridian node drain`";
+            Finding::new("slow_disk", Warning, format!("node {node}"), text, remedy)
+        })
+        .collect();
+    findings.extend(slow_links(evidence, &slow_disks.keys().copied().collect()));
+    findings.extend(lossy_links(evidence, &nodes));
+    findings.extend(clocks(evidence));
+    findings.extend(memory(evidence));
+    findings
+}
+
+/// The slow syncs among the last three steps that had any. A single slow step counts only while it is the last.
+fn slow_syncs(steps: &[&NodeSample]) -> Option<Timing> {
+    let last: Vec<Timing> = steps.iter().rev().filter_map(|step| step.sync).take(3).collect();
+    let is_slow = |syncs: &&Timing| syncs.mean_ms() >= Some(SLOW_SYNC_MS);
+    let mut sum = None;
+    last.iter().filter(is_slow).for_each(|syncs| Timing::add_to(&mut sum, Some(*syncs)));
+    let lasts = last.first().is_some_and(|syncs| is_slow(&syncs)) || last.iter().filter(is_slow).count() > 1;
+    sum.filter(|sum| lasts && sum.count >= SLOW_SYNCS_MIN)
+}
+
+fn link_subject((one, other): (NodeId, NodeId)) -> String {
+    format!("link between nodes {one} and {other}")
+}
+
+fn slow_links(evidence: &Evidence, slow_disks: &BTreeSet<NodeId>) -> Vec<Finding> {
+    let mut links: BTreeMap<(NodeId, NodeId), Duration> = BTreeMap::new();
+    // A node with a slow disk confirms messages late.
+    for ((from, to), time) in evidence.distances.0.iter().filter(|((_, to), _)| !slow_disks.contains(to)) {
+        let shortest = links.entry((*from.min(to), *from.max(to))).or_insert(*time);
+        *shortest = *time.min(shortest);
+    }
+    let findings = links.into_iter().filter_map(|(link, time)| {
+        let (one, other) =
+            (&evidence.map.nodes.get(&link.0)?.region, &evidence.map.nodes.get(&link.1)?.region);
+        let (limit, place, remedy) = match one == other {
+            true => (
+                SLOW_IN_REGION,
+                format!("within {one}"),
+                "check the network between them, and that their setting region is right",
+            ),
+            false => (
+                SLOW_BETWEEN_REGIONS,
+                format!("between {one} and {other}"),
+                "check the route and the bandwidth between the regions",
+            ),
+        };
+        let text = format!("a round trip {place} takes {} ms", time.as_millis());
+        (time >= limit).then(|| Finding::new("slow_link", Warning, link_subject(link), text, remedy))
+    });
+    findings.collect()
+}
+
+fn lossy_links(evidence: &Evidence, nodes: &BTreeMap<NodeId, Vec<&NodeSample>>) -> Vec<Finding> {
+    let mut links: BTreeMap<(NodeId, NodeId), (Option<Timing>, u64)> = BTreeMap::new();
+    for (from, steps) in nodes {
+        let mut total = NodeSample::default();
+        steps.iter().for_each(|step| total.add(step));
+        for link in total.links.iter().filter(|link| evidence.recent.answers.contains_key(&NodeId(link.node)))
+        {
+            let to = NodeId(link.node);
+            let (stalls, drops) = links.entry((to.min(*from), to.max(*from))).or_default();
+            Timing::add_to(stalls, link.stalls);
+            *drops = link.drops.max(*drops);
+        }
+    }
+    let findings = links.into_iter().filter_map(|(link, (stalls, drops))| {
+        let Timing { count, micros } = stalls.unwrap_or_default();
+        let text = format!(
+            "in the last minute, {count} messages stalled for {} ms in all, and the connection broke {drops} times",
+            micros / 1000
+        );
+        let remedy = "look for packet loss between them (`ss -ti` shows retransmissions), and for a machine that is out of CPU";
+        (count >= STALLS_MIN || drops >= DROPS_MIN).then(|| Finding::new("lossy_link", Warning, link_subject(link), text, remedy))
+    });
+    findings.collect()
+}
+
+fn clocks(evidence: &Evidence) -> impl Iterator<Item = Finding> {
+    evidence.status.nodes.iter().filter_map(|node| {
+        let offset_ms = node.clock_offset_ms.filter(|offset| offset.unsigned_abs() > CLOCK_OFFSET_MS_MAX)?;
+        let side = if offset_ms > 0 { "ahead of" } else { "behind" };
+        let text =
+            format!("its clock is {:.1} s {side} those of most nodes", offset_ms.unsigned_abs() as f64 / 1e3);
+        let remedy = "synchronize the machine's clock, for example with chrony";
+        Some(Finding::new("wrong_clock", Warning, format!("node {}", node.id), text, remedy))
+    })
+}
+
+fn memory(evidence: &Evidence) -> impl Iterator<Item = Finding> {
+    evidence.recent.answers.iter().filter_map(|(node, answer)| {
+        let (used, limit) = (answer.data_bytes, answer.memory_limit_bytes);
+        let percent = (used * 100).checked_div(limit).filter(|percent| *percent >= 90)?;
+        let text = format!("its replicas take {} of {} ({percent} %)", size(used), size(limit));
+        let remedy = "add nodes or memory, raise maxmemory, or delete data";
+        let severity = if used > limit { Critical } else { Warning };
+        Some(Finding::new("memory_pressure", severity, format!("node {node}"), text, remedy))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_slow_until_it_has_recovered() {
+        let is_slow = |steps: &[(u64, u64)]| {
+            let step = |(count, millis): &(u64, u64)| NodeSample {
+                sync: (*count > 0).then_some(Timing { count: *count, micros: count * millis * 1000 }),
+                ..NodeSample::default()
+            };
+            slow_syncs(&steps.iter().map(step).collect::<Vec<_>>().iter().collect::<Vec<_>>()).is_some()
+        };
+        assert!(is_slow(&[(5000, 1), (4, 250), (0, 0)]), "an idle step says nothing");
+        assert!(is_slow(&[(20, 250), (20, 250), (1, 1)]));
+        assert!(!is_slow(&[(20, 250), (20, 250), (900, 1), (900, 1)]));
+        assert!(!is_slow(&[(900, 1), (1, 400)]), "one hiccup");
+    }
+}

@@ -1,0 +1,89 @@
+//! Finds large keys for diagnostics. Sizes differ between replicas, so no command may depend on them.
+
+use bytes::Bytes;
+use meridian_topology::{DatabaseId, Slot, have_slot, slot_of};
+
+use super::Engine;
+use crate::{keyspace::Record, local::Local};
+
+/// Longer keys are not reported.
+const KEY_BYTES_MAX: usize = 4 << 10;
+
+/// The position of a walk over all keys of a shard. The default is the start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SizeCursor {
+    keyspace: (u32, u8),
+    slot: u16,
+    hash: u32,
+}
+
+/// The size of a key on this replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeySize {
+    /// The database of the key.
+    pub database: DatabaseId,
+    /// Its numbered database.
+    pub db_index: u8,
+    /// The key.
+    pub key: Bytes,
+    /// The type of its value, as `TYPE` names it.
+    pub type_name: &'static str,
+    /// The memory of the key and its value.
+    pub bytes: u64,
+    /// The number of elements of the value.
+    pub elements: u64,
+}
+
+impl Engine {
+    /// Examines up to `count` keys from `from` on. Returns those of at least `bytes_min`, and the next position; `None`
+    /// after the last key.
+    pub fn large_keys(
+        &self,
+        from: SizeCursor,
+        count: usize,
+        bytes_min: usize,
+    ) -> (Vec<KeySize>, Option<SizeCursor>) {
+        let (mut found, mut left) = (Vec::new(), count);
+        for (id, db_index, keyspace) in
+            self.store.keyspaces().filter(|(id, index, _)| (*id, *index) >= from.keyspace)
+        {
+            let from = if (id, db_index) == from.keyspace { from } else { SizeCursor::default() };
+            for (slot, table) in
+                Slot::new(from.slot).into_iter().flat_map(|first| keyspace.tables_from(first))
+            {
+                let slot = slot.number();
+                for (hash, record) in table.iter_from(if slot == from.slot { from.hash } else { 0 }) {
+                    if left == 0 {
+                        return (found, Some(SizeCursor { keyspace: (id, db_index), slot, hash }));
+                    }
+                    left -= 1;
+                    found.extend(self.size_of(id, db_index, record, bytes_min));
+                }
+            }
+        }
+        (found, None)
+    }
+
+    /// The current size of a key that was found earlier; `None` if it is gone or smaller than `bytes_min`.
+    pub fn resized(&self, known: &KeySize, bytes_min: usize) -> Option<KeySize> {
+        let (id, place) = (known.database.0, self.store.shared.placing.of(&known.key));
+        let record = self.store.databases.get(&id)?.stored(known.db_index, place, &known.key)?;
+        self.size_of(id, known.db_index, record, bytes_min)
+    }
+
+    fn size_of(&self, id: u32, db_index: u8, record: &Record, bytes_min: usize) -> Option<KeySize> {
+        let bytes = record.heap_size().bytes(Local::of(&self.store));
+        if bytes < bytes_min || record.key().len() > KEY_BYTES_MAX {
+            return None;
+        }
+        let home = &self.store.databases.get(&id)?.home;
+        (home.is_served() && !have_slot(home.hidden(), slot_of(record.key()))).then(|| KeySize {
+            database: DatabaseId(id),
+            db_index,
+            key: Bytes::copy_from_slice(record.key()),
+            type_name: record.value().type_name(),
+            bytes: bytes as u64,
+            elements: record.value().amount().elements as u64,
+        })
+    }
+}

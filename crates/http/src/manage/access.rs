@@ -1,0 +1,138 @@
+//! Identifies the caller of the management API, and decides which routes it may use.
+
+use http::{HeaderMap, Response, StatusCode, header::AUTHORIZATION};
+use meridian_audit::Event;
+use meridian_proxy::Rejection;
+use meridian_topology::{AdminRole, DatabaseId};
+use schemars::JsonSchema;
+use serde::{Serialize, Serializer};
+
+use super::routes::RouteMatch;
+use crate::{
+    answer::{self, Body},
+    peer::HttpConnection,
+    service::bearer,
+};
+
+/// The callers that a route admits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RouteAccess {
+    /// Every valid token.
+    Anyone,
+    /// Every administrator, and a tenant of the database in the path that may call INFO.
+    Tenant,
+    /// Every administrator.
+    View,
+    /// The role `admin`.
+    Admin,
+}
+
+/// The owner of a token, and its rights.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Session")]
+pub(super) struct Principal {
+    /// The name of the user or administrator.
+    name: String,
+    /// `view`, `backup` or `admin`; null for a tenant.
+    #[serde(serialize_with = "role_name")]
+    #[schemars(with = "Option<String>")]
+    pub(super) role: Option<AdminRole>,
+    /// The database in which the token runs commands; null for the token of an administrator.
+    database: Option<String>,
+    /// The token may read the settings, activity, findings, usage and backups of its database.
+    may_inspect: bool,
+    /// The token may write any key.
+    may_write: bool,
+    /// The token may list keys.
+    may_scan: bool,
+    #[serde(skip)]
+    pub(super) database_id: Option<DatabaseId>,
+    /// The slow log, hot keys and big keys may name keys.
+    #[serde(skip)]
+    pub(super) sees_keys: bool,
+}
+
+fn role_name<S: Serializer>(role: &Option<AdminRole>, serializer: S) -> Result<S::Ok, S::Error> {
+    role.map(|role| role.to_string()).serialize(serializer)
+}
+
+impl Principal {
+    /// Authenticates a request. Also returns the start of its audit record. The error is the response to send.
+    pub(super) async fn of(
+        peer: &HttpConnection,
+        headers: &HeaderMap,
+        query: &str,
+    ) -> Result<(Principal, Event), Box<Response<Body>>> {
+        let token =
+            headers.get(AUTHORIZATION).and_then(|value| str::from_utf8(bearer(value.as_bytes())?).ok());
+        if let Some((name, role)) = token.and_then(|token| peer.db.process().administrator(token)) {
+            return Principal::of_administrator(peer, headers, name, role);
+        }
+        let caller = peer.authenticate(headers, query).await?;
+        let (event, (id, database)) = (caller.audit_event(), caller.database());
+        let role = caller.is_administrator().then_some(AdminRole::Admin);
+        let principal = Principal {
+            name: event.user.clone(),
+            role,
+            database: Some(database.to_owned()),
+            may_inspect: role.is_some() || caller.may_call(&[b"INFO"]),
+            may_write: caller.may_call(&[b"SET", b"key", b"value"]),
+            may_scan: caller.may_call(&[b"SCAN", b"0"]),
+            database_id: Some(id),
+            sees_keys: role.is_some() || caller.may_call(&[b"SLOWLOG", b"GET"]),
+        };
+        peer.idle.lock().push(caller);
+        Ok((principal, event))
+    }
+
+    fn of_administrator(
+        peer: &HttpConnection,
+        headers: &HeaderMap,
+        name: &str,
+        role: AdminRole,
+    ) -> Result<(Principal, Event), Box<Response<Body>>> {
+        let (address, map) = (peer.client_address(headers)?, peer.db.process().map());
+        // This port may be public, so the allow-list that guards its other administrators applies.
+        if map
+            .databases
+            .get(&DatabaseId::DEFAULT)
+            .is_some_and(|first| !first.limits.allowed.allows(address.ip()))
+        {
+            return Err(Box::new(answer::error_as(
+                StatusCode::FORBIDDEN,
+                Rejection::Address.prefix().as_bytes(),
+            )));
+        }
+        let principal = Principal {
+            name: name.to_owned(),
+            role: Some(role),
+            database: None,
+            may_inspect: true,
+            may_write: false,
+            may_scan: false,
+            database_id: None,
+            sees_keys: role >= AdminRole::Backup,
+        };
+        let event = Event {
+            user: name.to_owned(),
+            from: address.to_string(),
+            via: "http",
+            allowed: true,
+            ..Event::default()
+        };
+        Ok((principal, event))
+    }
+
+    /// Whether it may use a route. Only administrators learn that a route does not exist.
+    pub(super) fn may_use(&self, matched: Option<&RouteMatch>) -> bool {
+        let Some(RouteMatch { route, parameters }) = matched else { return self.role.is_some() };
+        match route.access {
+            RouteAccess::Anyone => true,
+            RouteAccess::Tenant if self.role.is_none() => {
+                self.may_inspect && parameters.first() == self.database.as_ref()
+            }
+            RouteAccess::Tenant | RouteAccess::View => self.role.is_some(),
+            RouteAccess::Admin => self.role == Some(AdminRole::Admin),
+        }
+    }
+}

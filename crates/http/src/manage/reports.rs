@@ -1,0 +1,112 @@
+//! The operations of the management API that only report: status, findings, activity, backups, usage and placement.
+//!
+//! The doc comments of the response types become descriptions in the OpenAPI document.
+
+use std::{fmt::Display, str::FromStr};
+
+use meridian_admin::{
+    AdminError, ClusterClient,
+    activity::Activity,
+    doctor::FindingReport,
+    explain::Explanation,
+    regions::RoundTrips,
+    spec::{DatabaseSpec, NewDatabase},
+    status::{ClusterStatus, DatabaseBackups},
+    usage::UsageQuery,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::json;
+
+use super::operations::{ManageFailure, ManageOutput, ManageRequest};
+use crate::request::parameters;
+
+/// The status of the cluster, as in `meridian status --json`.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Cluster")]
+pub(super) struct ClusterReport {
+    #[serde(flatten)]
+    status: ClusterStatus,
+    /// The round trips that the nodes have measured to each other.
+    round_trips: Vec<RoundTrip>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RoundTrip {
+    from: u64,
+    to: u64,
+    ms: f64,
+}
+
+impl ManageRequest {
+    /// The database in the path, if the route has one.
+    fn database(&self) -> Option<&str> {
+        self.matched.parameters.first().map(String::as_str)
+    }
+
+    /// Parses a query parameter.
+    fn option<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, AdminError> {
+        let value =
+            parameters(&self.query).find(|(given, _)| given == name.as_bytes()).and_then(|(_, value)| value);
+        let parsed = value.map(|value| String::from_utf8_lossy(&value).parse()).transpose();
+        parsed.map_err(|error| AdminError::Invalid(format!("invalid request: `{name}`: {error}")))
+    }
+}
+
+pub(super) async fn cluster(admin: &ClusterClient) -> Result<ClusterReport, AdminError> {
+    let poll = admin.poll().await?;
+    let times = RoundTrips::of(&poll.statuses).0.into_iter();
+    let round_trips = times.map(|((from, to), time)| RoundTrip {
+        from: from.0,
+        to: to.0,
+        ms: time.as_micros() as f64 / 1e3,
+    });
+    Ok(ClusterReport { status: admin.complete_status(&poll).await, round_trips: round_trips.collect() })
+}
+
+pub(super) async fn findings(request: &ManageRequest) -> Result<FindingReport, AdminError> {
+    if let Some(name) = request.database().filter(|name| request.process.map().database_named(name).is_none())
+    {
+        return Err(AdminError::no_database(name));
+    }
+    Ok(request.process.diagnosis().await?.report(request.database(), request.principal.sees_keys))
+}
+
+pub(super) async fn activity(request: &ManageRequest) -> Result<Activity, AdminError> {
+    let range = request.option("range")?.unwrap_or_default();
+    request.process.admin().activity(request.database(), range, request.principal.sees_keys).await
+}
+
+pub(super) async fn backups(request: &ManageRequest, name: &str) -> Result<DatabaseBackups, AdminError> {
+    let poll = request.process.admin().poll().await?;
+    poll.map.database_named(name).ok_or_else(|| AdminError::no_database(name))?;
+    let found = poll.status().backups.databases.into_iter().find(|database| database.name == name);
+    let found = found.ok_or_else(|| AdminError::NotFound("no backups are scheduled".to_owned()))?;
+    // An error may name the destination.
+    Ok(DatabaseBackups { error: found.error.filter(|_| request.principal.role.is_some()), ..found })
+}
+
+pub(super) async fn usage(request: &ManageRequest) -> Result<ManageOutput, ManageFailure> {
+    let is_csv = match request.option::<String>("format")?.as_deref() {
+        None | Some("json") => false,
+        Some("csv") => true,
+        Some(_) => {
+            return Err(AdminError::Invalid("invalid request: `format`: write json or csv".to_owned()).into());
+        }
+    };
+    let query = UsageQuery {
+        month: request.option("month")?,
+        interval: request.option("interval")?.unwrap_or_default(),
+        name: request.database().map(str::to_owned),
+        id: request.principal.database_id.filter(|_| request.principal.role.is_none()),
+    };
+    let report = request.process.admin().usage(&query).await?;
+    Ok(if is_csv { ManageOutput::Csv(report.to_csv()) } else { ManageOutput::Json(json!(report)) })
+}
+
+/// Explains the creation of a database, or the change of the database that has the name already.
+pub(super) async fn explain_change(admin: &ClusterClient, body: &[u8]) -> Result<Explanation, AdminError> {
+    let NewDatabase { name, patch } = NewDatabase::parse(body)?;
+    let before = admin.map().await?.database_named(&name).map(|(_, database)| DatabaseSpec::of(database));
+    admin.explain(&name, Some(&before.unwrap_or_default().apply(&patch)?)).await
+}

@@ -1,0 +1,97 @@
+//! `meridian usage`: shows a month's usage and cost per database.
+
+use meridian_admin::{
+    ClusterClient,
+    usage::{UsageAmounts, UsageInterval, UsageQuery, UsageReport},
+};
+use meridian_topology::Month;
+use tabled::builder::Builder;
+
+use crate::{
+    cluster::target::ClusterTarget,
+    failure::Failure,
+    output::{self, columns, size},
+    process,
+};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct UsageArguments {
+    /// Show only this database, even if it was dropped
+    #[arg(long, value_name = "NAME")]
+    db: Option<String>,
+    /// Month in UTC, such as 2026-12. Defaults to the current one
+    #[arg(long, value_name = "YYYY-MM")]
+    month: Option<Month>,
+    /// List each day or each hour
+    #[arg(long, value_name = "month|day|hour", default_value = "month")]
+    interval: UsageInterval,
+    /// Print CSV
+    #[arg(long, conflicts_with = "json")]
+    csv: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: ClusterTarget,
+}
+
+pub(crate) fn run(arguments: &UsageArguments) -> Result<(), Failure> {
+    process::run_client(arguments.target.run(async |seed| {
+        let query = UsageQuery {
+            month: arguments.month,
+            interval: arguments.interval,
+            name: arguments.db.clone(),
+            id: None,
+        };
+        let report = ClusterClient::from(seed.clone()).usage(&query).await?;
+        match (arguments.json, arguments.csv) {
+            (true, _) => output::print_json(&report),
+            (false, true) => output::print(&report.to_csv()),
+            (false, false) => output::print(&text(&report)),
+        }
+    }))
+}
+
+fn text(report: &UsageReport) -> String {
+    let mut table = Builder::default();
+    let head = ["DATABASE", "COMMANDS", "IN", "OUT", "BETWEEN REGIONS", "MEMORY GB-H", "STORAGE GB-H"];
+    table.push_record(head.into_iter().chain(report.currency.iter().flat_map(|_| ["COST", "BUDGET"])));
+    let mut add = |name: String, used: &UsageAmounts, budget: Option<String>| {
+        let cells = [
+            name,
+            used.commands.to_string(),
+            size(used.input_bytes),
+            size(used.output_bytes),
+            size(used.region_bytes),
+            format!("{:.3}", used.memory_gb_hours),
+            format!("{:.3}", used.storage_gb_hours),
+        ];
+        let cost = used.cost.map(|cost| [format!("{:.2}", cost.0.units()), budget.unwrap_or_default()]);
+        table.push_record(cells.into_iter().chain(cost.into_iter().flatten()));
+    };
+    let has_projects = report.projects.iter().any(|one| !one.project.is_empty());
+    let indent = if has_projects { "  " } else { "" };
+    for project in &report.projects {
+        match &*project.project {
+            "" if !has_projects => {}
+            "" => add("no project".to_owned(), &project.total, None),
+            name => add(format!("project {name}"), &project.total, None),
+        }
+        for database in report.databases.iter().filter(|database| database.project == project.project) {
+            let name =
+                format!("{indent}{}{}", database.name, if database.dropped { " (dropped)" } else { "" });
+            add(name, &database.total, database.budget.map(|budget| budget.0.to_string()));
+            database
+                .periods
+                .iter()
+                .for_each(|period| add(format!("{indent}  {}", period.start), &period.amounts, None));
+        }
+    }
+    add("total".to_owned(), &report.total, None);
+    report.projected.iter().for_each(|projected| add("projected for the month".to_owned(), projected, None));
+    let cost = report
+        .currency
+        .as_ref()
+        .map_or_else(|| "`meridian prices set` adds the cost".to_owned(), |name| format!("cost in {name}"));
+    format!("usage in {} (UTC); {cost}\n\n{}", report.month, columns(table))
+}

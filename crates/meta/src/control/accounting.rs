@@ -1,0 +1,99 @@
+//! Records the usage of databases in the meta log, and answers queries about it.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use meridian_proto::{
+    admin::{ListUsageRequest, ListUsageResponse},
+    meta::{DatabaseLoad, ForgetDatabase, ProcessUsage, RecordUsage, TokenUse, command::Kind},
+};
+use meridian_rt::clock::{self, Instant};
+use meridian_topology::{DATABASES, Format, Month};
+
+use super::{Control, ControlContext, ControlError};
+
+impl Control {
+    /// The last reported usage of each database. With `served`, only of these databases and of those that have limits.
+    /// Live figures are available only on the meta leader.
+    pub fn loads(&self, served: Option<&BTreeSet<u32>>) -> Vec<DatabaseLoad> {
+        let map = Arc::clone(&self.shared.machine.map().borrow());
+        let loads = self.shared.loads.lock();
+        self.shared.machine.with_usage(|usage| loads.of(&map, usage, clock::wall_ms(), served))
+    }
+
+    /// When each user was last used. Only the meta leader also has the uses that are not yet replicated.
+    pub fn uses(&self) -> Vec<TokenUse> {
+        let mut uses = self.shared.machine.with_usage(|usage| usage.uses().clone());
+        uses.add(self.shared.loads.lock().uses.list());
+        uses.list()
+    }
+
+    /// The usage history of a month.
+    ///
+    /// # Errors
+    /// If this node is not the meta leader, or a node runs a version that keeps no history.
+    pub fn usage(&self, request: &ListUsageRequest) -> Result<ListUsageResponse, ControlError> {
+        self.check_leads()?;
+        let map = Arc::clone(&self.shared.machine.map().borrow());
+        if map.format < Format::USAGE_HISTORY {
+            return Err(ControlError::OlderNodes(
+                self.shared.liveness.lock().older(&map, Format::USAGE_HISTORY),
+            ));
+        }
+        let now_ms = self.shared.time_ms().unwrap_or_else(clock::wall_ms);
+        let month = request.month.map_or(Month::at(now_ms), Month).min(Month::LAST);
+        let (name, loads) = (Some(&*request.name).filter(|name| !name.is_empty()), self.shared.loads.lock());
+        let periods = (month, request.period_hours);
+        let databases =
+            self.shared.machine.with_usage(|usage| loads.history(usage, &map, periods, name, now_ms));
+        Ok(ListUsageResponse { month: month.0, now_ms, databases })
+    }
+
+    /// Records the last counters of a stopping process at once, because the whole cluster may be stopping.
+    ///
+    /// # Errors
+    /// If this node is not the meta leader.
+    pub async fn record_final_usage(&self, usage: &ProcessUsage) -> Result<(), ControlError> {
+        self.check_leads()?;
+        {
+            let mut loads = self.shared.loads.lock();
+            loads.count(usage);
+            loads.record_now();
+        }
+        self.shared.account().await;
+        Ok(())
+    }
+}
+
+impl ControlContext {
+    /// The cluster time in milliseconds since 1970, once it is established.
+    fn time_ms(&self) -> Option<u64> {
+        self.clocks.lock().time_us(clock::steady_micros()).map(|micros| micros / 1000)
+    }
+
+    /// Records the usage of databases and tokens when due, and removes dropped databases whose data is fully freed.
+    pub(super) async fn account(&self) {
+        let map = Arc::clone(&self.machine.map().borrow());
+        // A wrong clock of this node must not decide the hour. The next reports establish the cluster time.
+        let Some(at_ms) = self.time_ms().filter(|_| map.format >= DATABASES) else { return };
+        let (record, uses, gone) = {
+            let mut loads = self.loads.lock();
+            let record = self.machine.with_usage(|usage| {
+                loads.uses.retain_newer_than(usage.uses());
+                loads.update_costs(usage, &map, Month::at(at_ms));
+                loads.due(usage, &map, Instant::now(), at_ms)
+            });
+            loads.uses.prune(&map);
+            let is_due = map.format >= Format::ACCESS && loads.are_uses_due(Instant::now());
+            (record, if is_due { loads.uses.list() } else { Vec::new() }, loads.gone(&map))
+        };
+        let record = (record.is_some() || !uses.is_empty())
+            .then(|| Kind::RecordUsage(RecordUsage { uses, at_ms, ..record.unwrap_or_default() }));
+        let forget = gone.into_iter().map(|id| Kind::ForgetDatabase(ForgetDatabase { database: id.0 }));
+        for kind in record.into_iter().chain(forget) {
+            // No retry is needed: the next reports carry the same data.
+            if let Err(error) = self.propose(kind).await {
+                tracing::debug!(%error, "database usage was not recorded");
+            }
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The recent activity of this node and of the proxies that report to it, for charts and diagnosis.
+//!
+//! All of it is in memory and bounded. A restarted node begins with an empty history.
+
+mod big_keys;
+mod history;
+mod sampler;
+mod slow_log;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use meridian_proto::{
+    activity::ProxyActivity,
+    admin::{InspectRequest, InspectResponse},
+};
+use meridian_router::local::Replicas;
+use meridian_topology::NodeId;
+use parking_lot::Mutex;
+
+use crate::Shards;
+use big_keys::BigKeys;
+use history::ActivityHistory;
+pub(crate) use sampler::run;
+use slow_log::ClusterSlowLog;
+
+/// The activity that a node keeps.
+#[derive(Debug, Default)]
+pub(crate) struct NodeActivity {
+    history: Mutex<ActivityHistory>,
+    slow_log: Mutex<ClusterSlowLog>,
+    big_keys: Mutex<BigKeys>,
+    has_webhook: AtomicBool,
+}
+
+impl Shards {
+    /// Stores the samples of a proxy, except those that have arrived before.
+    pub(crate) fn add_activity(&self, ProxyActivity { source, samples }: ProxyActivity) {
+        let (Some(source), now_ms) = (source, self.clock().now_ms()) else { return };
+        for one in samples {
+            let (at_ms, sample) = (now_ms.saturating_sub(one.age_ms), one.sample.unwrap_or_default());
+            if self.activity().history.lock().add(&source, one.sequence, at_ms, &sample) {
+                self.activity().slow_log.lock().add(&source, at_ms, one.slow);
+            }
+        }
+    }
+
+    /// Stores the new samples of the proxy in this process.
+    fn collect_own_activity(&self, node: NodeId) {
+        let served = self.served();
+        let Some(activity) = served.activity().pending(node) else { return };
+        let last = activity.samples.last().map_or(0, |last| last.sequence);
+        self.add_activity(activity);
+        served.activity().delivered(node, last);
+    }
+
+    /// Tells the callers of `Inspect` that this node sends findings to a webhook.
+    pub fn announce_webhook(&self) {
+        self.activity().has_webhook.store(true, Ordering::Relaxed);
+    }
+
+    /// Answers a query. Without `shows_keys`, keys and arguments are left out. Blocks for up to some 100 ms.
+    pub(crate) fn inspect(
+        &self,
+        node: NodeId,
+        request: &InspectRequest,
+        shows_keys: bool,
+    ) -> InspectResponse {
+        self.collect_own_activity(node);
+        let (activity, now_ms) = (self.activity(), self.clock().now_ms());
+        let stored = activity.history.lock().select(request, now_ms);
+        let mut response = InspectResponse {
+            node: node.0,
+            now_ms,
+            series: stored.series(request),
+            is_redacted: !shows_keys,
+            data_bytes: self.data_bytes(),
+            memory_limit_bytes: self.memory_limit(),
+            has_webhook: activity.has_webhook.load(Ordering::Relaxed),
+            ..InspectResponse::default()
+        };
+        if request.with_details {
+            let is_wanted = |database: u32| request.database.is_none_or(|wanted| wanted == database);
+            response.slow_log = activity.slow_log.lock().list(is_wanted);
+            response.big_keys = activity.big_keys.lock().list(is_wanted);
+            (response.hot_keys, response.all_keys) = self.hot_keys().sampler.hottest(is_wanted);
+        }
+        if !shows_keys {
+            response.slow_log.iter_mut().for_each(|entry| entry.words.truncate(1));
+            response.big_keys.iter_mut().for_each(|big| big.key.clear());
+            response.hot_keys.iter_mut().for_each(|hot| hot.key.clear());
+        }
+        response
+    }
+}

@@ -1,0 +1,73 @@
+//! Finds the largest keys of the shards that this node leads, by walking a few keys every second.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use meridian_engine::{KeySize, SizeCursor};
+use meridian_proto::activity::BigKey;
+use meridian_topology::ShardId;
+
+use crate::Shard;
+
+const BYTES_MIN: usize = 64 << 10;
+/// The keys examined per second on the node, and per acquisition of an engine's lock.
+const KEYS_PER_SECOND: usize = 20_000;
+const KEYS_PER_SLICE: usize = 500;
+/// The largest keys that are kept per shard: of one database, and of all.
+const KEPT_PER_DATABASE: usize = 20;
+const KEPT_MAX: usize = 500;
+
+/// The state of the walk of each shard.
+#[derive(Clone, Debug, Default)]
+pub(super) struct BigKeys(BTreeMap<ShardId, (SizeCursor, Vec<KeySize>)>);
+
+impl BigKeys {
+    /// Does one second's share of the walks. A shard that is busy with a long command is skipped.
+    pub(super) async fn advance(&mut self, led: &[Arc<Shard>]) {
+        self.0.retain(|id, _| led.iter().any(|shard| shard.id() == *id));
+        for shard in led {
+            let (cursor, kept) = self.0.entry(shard.id()).or_default();
+            let resized = shard.try_with_engine(|engine| {
+                kept.iter().filter_map(|one| engine.resized(one, BYTES_MIN)).collect()
+            });
+            let Some(mut found): Option<Vec<KeySize>> = resized else { continue };
+            for _ in 0..(KEYS_PER_SECOND / led.len()).div_ceil(KEYS_PER_SLICE) {
+                let slice =
+                    shard.try_with_engine(|engine| engine.large_keys(*cursor, KEYS_PER_SLICE, BYTES_MIN));
+                let Some((more, next)) = slice else { break };
+                found.extend(more);
+                *cursor = next.unwrap_or_default();
+                if next.is_none() {
+                    break;
+                }
+                tokio::task::yield_now().await;
+            }
+            *kept = largest(found);
+        }
+    }
+
+    pub(super) fn list(&self, is_wanted: impl Fn(u32) -> bool) -> Vec<BigKey> {
+        let wanted = self.0.values().flat_map(|(_, kept)| kept).filter(|one| is_wanted(one.database.0));
+        let to_wire = |one: &KeySize| BigKey {
+            database: one.database.0,
+            key: one.key.clone(),
+            db_index: one.db_index.into(),
+            r#type: one.type_name.to_owned(),
+            bytes: one.bytes,
+            elements: one.elements,
+        };
+        wanted.map(to_wire).collect()
+    }
+}
+
+fn largest(found: Vec<KeySize>) -> Vec<KeySize> {
+    let distinct: BTreeMap<_, _> =
+        found.into_iter().map(|one| ((one.database, one.db_index, one.key.clone()), one)).collect();
+    let mut kept: Vec<KeySize> = distinct.into_values().collect();
+    kept.sort_by_key(|one| std::cmp::Reverse(one.bytes));
+    let mut counts = BTreeMap::new();
+    kept.retain(|one| {
+        *counts.entry(one.database).and_modify(|count| *count += 1).or_insert(1) <= KEPT_PER_DATABASE
+    });
+    kept.truncate(KEPT_MAX);
+    kept
+}

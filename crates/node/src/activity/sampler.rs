@@ -1,0 +1,119 @@
+//! Samples the node's own counters once a second.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use meridian_engine::Stats;
+use meridian_proto::activity::{NodeSample, Sample, Source, Timing};
+use meridian_router::local::Replica;
+use meridian_rt::{clock::Instant, random};
+use meridian_topology::{DatabaseId, ShardId};
+
+use crate::{Member, Shard};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// If a sample is this late, the process itself has stalled, and its links are not to blame.
+const STALL_DELAY: Duration = Duration::from_millis(150);
+
+/// Hits, misses and evictions.
+type Lookups = [u64; 3];
+
+/// The cumulative counters at the time of the last sample.
+#[derive(Default)]
+struct NodeSampler {
+    lookups: BTreeMap<ShardId, BTreeMap<DatabaseId, Lookups>>,
+    stages: BTreeMap<&'static str, Timing>,
+}
+
+/// Samples for as long as the member runs.
+pub(crate) async fn run(member: Arc<Member>) {
+    let region = member.current_map.map().nodes.get(&member.id).map(|node| node.region.to_string());
+    let name = format!("node {}", member.id);
+    let source =
+        Source { id: random::next_u64(), node: member.id.0, region: region.unwrap_or_default(), name };
+    let (mut sampler, mut last) = (NodeSampler::default(), Instant::now());
+    let (shards, activity) = (&member.shards, member.shards.activity());
+    for sequence in 1.. {
+        tokio::time::sleep_until(last + SAMPLE_INTERVAL).await;
+        let span = std::mem::replace(&mut last, Instant::now()).elapsed();
+        let led: Vec<Arc<Shard>> = shards.all().into_iter().filter(|shard| shard.leads().is_ok()).collect();
+        let (sample, now_ms) = (sampler.sample(&member, &led, span), shards.clock().now_ms());
+        shards.collect_own_activity(member.id);
+        {
+            let mut history = activity.history.lock();
+            history.add(&source, sequence, now_ms, &sample);
+            history.expire(now_ms);
+        }
+        let map = member.current_map.map();
+        activity
+            .slow_log
+            .lock()
+            .retain(|id| map.databases.get(&DatabaseId(id)).is_some_and(|one| !one.dropped));
+        shards.hot_keys().sampler.adapt();
+        let mut big_keys = activity.big_keys.lock().clone();
+        big_keys.advance(&led).await;
+        *activity.big_keys.lock() = big_keys;
+    }
+}
+
+impl NodeSampler {
+    fn sample(&mut self, member: &Member, led: &[Arc<Shard>], span: Duration) -> Sample {
+        let span_ms = span.as_millis() as u64;
+        let mut sample = Sample { span_ms, databases: Vec::new(), node: Some(self.of_node(member, span)) };
+        for held in member.shards.held(&member.current_map.map()).into_iter().filter(|held| held.keys > 0) {
+            let database = sample.database(held.database);
+            database.memory_byte_ms += held.memory_bytes * span_ms;
+            database.key_ms += held.keys * span_ms;
+        }
+        for shard in member.shards.all() {
+            // Followers apply the same writes, so only the leader counts them.
+            let leads = led.iter().any(|led| led.id() == shard.id());
+            for (database, timing) in shard.take_long_commands(leads) {
+                Timing::add_to(&mut sample.database(database.0).long_commands, Some(timing));
+            }
+        }
+        self.lookups.retain(|id, _| led.iter().any(|shard| shard.id() == *id));
+        for shard in led {
+            let Some(now) = shard.try_with_engine(|engine| lookups(&engine.stats())) else { continue };
+            let Some(before) = self.lookups.insert(shard.id(), now.clone()) else { continue };
+            for (id, now) in now {
+                let before = before.get(&id).copied().unwrap_or_default();
+                let [hits, misses, evictions] = [0, 1, 2].map(|at| now[at].saturating_sub(before[at]));
+                if hits + misses + evictions > 0 {
+                    let database = sample.database(id.0);
+                    database.hits += hits;
+                    database.misses += misses;
+                    database.evictions += evictions;
+                }
+            }
+        }
+        sample
+    }
+
+    fn of_node(&mut self, member: &Member, span: Duration) -> NodeSample {
+        let stages = member.write_parts().into_iter().map(|(name, latency, took)| {
+            (name, Timing { count: latency.0.iter().sum(), micros: took.as_micros() as u64 })
+        });
+        let before = std::mem::replace(&mut self.stages, stages.collect());
+        let stage = |name| {
+            let timing = self.stages.get(name)?.since(before.get(name).copied().unwrap_or_default());
+            (timing.count > 0).then_some(timing)
+        };
+        let write_micros = stage("log").map_or(0, |log| log.micros);
+        let mut links = member.raft.take_link_trouble();
+        if span > SAMPLE_INTERVAL + STALL_DELAY {
+            links.clear();
+        }
+        NodeSample {
+            queue: stage("queue"),
+            quorum: stage("majority"),
+            apply: stage("apply"),
+            sync: stage("sync").map(|sync| Timing { micros: sync.micros + write_micros, ..sync }),
+            links,
+        }
+    }
+}
+
+fn lookups(stats: &Stats) -> BTreeMap<DatabaseId, Lookups> {
+    let others = stats.others.iter().map(|one| (one.database, [one.hits, one.misses, one.evicted_keys]));
+    others.chain([(DatabaseId::DEFAULT, [stats.hits, stats.misses, stats.evicted_keys])]).collect()
+}

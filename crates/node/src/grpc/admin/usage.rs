@@ -1,0 +1,58 @@
+//! Handles admin calls about usage, and about the placement that a database would get.
+
+use meridian_admin::ErrorKind;
+use meridian_meta::{control::ControlError, plan};
+use meridian_proto::admin::{
+    ListUsageRequest, ListUsageResponse, PredictPlacementRequest, PredictPlacementResponse,
+    ReportUsageRequest,
+};
+use meridian_router::local::Replicas;
+use tonic::Status;
+
+use super::{known_cluster, nodes::check_cluster, refused};
+use crate::member::Member;
+
+/// The usage history of a month, from the meta leader.
+pub(super) async fn list(member: &Member, request: ListUsageRequest) -> Result<ListUsageResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    match member.control().map_or(Err(ControlError::NotLeader(None)), |control| control.usage(&request)) {
+        Err(ControlError::NotLeader(_)) => {
+            Ok(member.remote_meta_leader()?.list_usage(request).await?.into_inner())
+        }
+        listed => listed.map_err(refused),
+    }
+}
+
+/// Takes the counters of another process.
+pub(super) async fn report(member: &Member, request: ReportUsageRequest) -> Result<(), Status> {
+    known_cluster(member, &request.cluster)?;
+    let usage =
+        request.usage.as_ref().ok_or_else(|| Status::invalid_argument("the request has no counters"))?;
+    member.shards.served().witnessed().insert(usage);
+    if !request.is_final {
+        return Ok(());
+    }
+    let recorded = match member.control() {
+        Some(control) => control.record_final_usage(usage).await,
+        None => Err(ControlError::NotLeader(None)),
+    };
+    match recorded {
+        Err(ControlError::NotLeader(_)) => member.remote_meta_leader()?.report_usage(request).await.map(drop),
+        recorded => recorded.map_err(refused),
+    }
+}
+
+/// Predicts a layout from this node's map and the nodes that it knows to be alive.
+pub(super) fn predict(
+    member: &Member,
+    request: PredictPlacementRequest,
+) -> Result<PredictPlacementResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    let (map, silent) =
+        (member.current_map.map(), member.local_replicas.conditions.watch().borrow().silent.clone());
+    let present = map.nodes.keys().copied().filter(|node| !silent.contains(node)).collect();
+    let placement = request.placement.map(Into::into).unwrap_or_default();
+    let shards = plan::predict(&map, &present, &request.name, &placement, request.spread)
+        .map_err(|error| ErrorKind::Invalid.attach(Status::failed_precondition(error.to_string())))?;
+    Ok(PredictPlacementResponse { shards })
+}

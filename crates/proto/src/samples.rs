@@ -1,0 +1,126 @@
+//! Adds up samples of activity.
+
+use crate::activity::{DatabaseSample, LinkSample, NodeSample, Sample, Timing};
+
+/// Upper bounds of the latency buckets, in microseconds. One more bucket counts longer commands.
+pub const LATENCY_LIMITS: [u64; 17] = [
+    50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
+    2_500_000, 5_000_000, 10_000_000,
+];
+
+impl Timing {
+    /// The mean duration in milliseconds; `None` without events.
+    pub fn mean_ms(self) -> Option<f64> {
+        (self.count > 0).then(|| self.micros as f64 / self.count as f64 / 1e3)
+    }
+
+    /// The increase since `earlier`.
+    pub fn since(self, earlier: Timing) -> Timing {
+        Timing {
+            count: self.count.saturating_sub(earlier.count),
+            micros: self.micros.saturating_sub(earlier.micros),
+        }
+    }
+
+    /// Adds `more` to an optional field.
+    pub fn add_to(sum: &mut Option<Timing>, more: Option<Timing>) {
+        let Some(more) = more else { return };
+        let sum = sum.get_or_insert_default();
+        sum.count = sum.count.saturating_add(more.count);
+        sum.micros = sum.micros.saturating_add(more.micros);
+    }
+}
+
+impl DatabaseSample {
+    /// Adds the counts of `more`, whatever its database.
+    pub fn add(&mut self, more: &DatabaseSample) {
+        macro_rules! add {
+            ($($field:ident)+) => { $(self.$field = self.$field.saturating_add(more.$field);)+ };
+        }
+        add!(commands reads writes errors out_of_memory throttled connections client_ms input_bytes output_bytes);
+        add!(hits misses evictions memory_byte_ms key_ms);
+        self.latency.resize(self.latency.len().max(more.latency.len()), 0);
+        self.latency.iter_mut().zip(&more.latency).for_each(|(sum, count)| *sum = sum.saturating_add(*count));
+        Timing::add_to(&mut self.long_commands, more.long_commands);
+    }
+
+    /// The latency in milliseconds that `share` (0 to 1) of the commands did not exceed, interpolated within its bucket.
+    pub fn latency_ms(&self, share: f64) -> Option<f64> {
+        let mut rank = self.latency.iter().map(|count| *count as f64).sum::<f64>() * share;
+        let mut lower = 0;
+        for (bucket, count) in self.latency.iter().enumerate() {
+            let (upper, count) = (LATENCY_LIMITS.get(bucket).copied().unwrap_or(lower), *count as f64);
+            if count > 0.0 && rank <= count {
+                return Some((lower as f64 + (upper - lower) as f64 * rank / count) / 1e3);
+            }
+            (rank, lower) = (rank - count, upper);
+        }
+        None
+    }
+}
+
+impl NodeSample {
+    /// Adds the counts of `more`.
+    pub fn add(&mut self, more: &NodeSample) {
+        Timing::add_to(&mut self.queue, more.queue);
+        Timing::add_to(&mut self.quorum, more.quorum);
+        Timing::add_to(&mut self.apply, more.apply);
+        Timing::add_to(&mut self.sync, more.sync);
+        for more in &more.links {
+            let at = self.links.iter().position(|link| link.node == more.node).unwrap_or_else(|| {
+                self.links.push(LinkSample { node: more.node, ..LinkSample::default() });
+                self.links.len() - 1
+            });
+            let link = &mut self.links[at];
+            link.drops = link.drops.saturating_add(more.drops);
+            Timing::add_to(&mut link.stalls, more.stalls);
+        }
+    }
+}
+
+impl Sample {
+    /// Extends this sample by a later one of the same source.
+    pub fn add(&mut self, more: &Sample) {
+        self.span_ms = self.span_ms.saturating_add(more.span_ms);
+        more.databases.iter().for_each(|more| self.database(more.database).add(more));
+        if let Some(more) = &more.node {
+            self.node.get_or_insert_default().add(more);
+        }
+    }
+
+    /// The entry of a database, which is inserted if it is missing.
+    pub fn database(&mut self, database: u32) -> &mut DatabaseSample {
+        let at = self.databases.binary_search_by_key(&database, |one| one.database).unwrap_or_else(|at| {
+            self.databases.insert(at, DatabaseSample { database, ..DatabaseSample::default() });
+            at
+        });
+        &mut self.databases[at]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_add_up_per_database() {
+        let of = |database, latency: &[u64]| Sample {
+            span_ms: 1000,
+            databases: vec![DatabaseSample {
+                database,
+                commands: 2,
+                latency: latency.to_vec(),
+                ..Default::default()
+            }],
+            node: None,
+        };
+        let mut sum = of(7, &[1]);
+        sum.add(&of(3, &[]));
+        sum.add(&of(7, &[1, 2]));
+        let seen: Vec<_> =
+            sum.databases.iter().map(|one| (one.database, one.commands, &one.latency[..])).collect();
+        assert_eq!((sum.span_ms, seen), (3000, vec![(3, 2, &[][..]), (7, 4, &[2, 2][..])]));
+        assert_eq!(sum.database(7).latency_ms(0.75), Some(0.075));
+        assert_eq!(sum.database(3).latency_ms(0.5), None);
+    }
+}

@@ -1,0 +1,132 @@
+//! Turns the counters of this process into one activity sample per second, for the cluster's charts and diagnosis.
+
+use std::{collections::BTreeMap, sync::atomic::Ordering};
+
+use bytes::Bytes;
+use meridian_command::Command;
+use meridian_proto::activity::{DatabaseSample, Sample, SlowCommand, Source};
+use meridian_rt::clock::Instant;
+use meridian_topology::DatabaseId;
+
+use crate::{DatabaseState, LATENCY_LIMITS, ProcessState};
+
+/// The most slow commands that a sample takes from one database, and from all.
+const SLOW_PER_DATABASE: usize = 16;
+const SLOW_MAX: usize = 128;
+
+/// The counters at the time of the last sample.
+#[derive(Debug)]
+pub(crate) struct ActivitySampler {
+    at: Instant,
+    databases: BTreeMap<DatabaseId, SampledCounters>,
+}
+
+#[derive(Debug, Default)]
+struct SampledCounters {
+    totals: DatabaseSample,
+    /// The id of the next entry of the slow log.
+    next_slow: u64,
+}
+
+impl ActivitySampler {
+    pub(crate) fn new() -> ActivitySampler {
+        ActivitySampler { at: Instant::now(), databases: BTreeMap::new() }
+    }
+
+    /// Hands the activity since the last call to the router, which delivers it.
+    pub(crate) fn sample(&mut self, process: &ProcessState, now: Instant) {
+        let span_ms = now.saturating_duration_since(std::mem::replace(&mut self.at, now)).as_millis() as u64;
+        let (mut sample, mut slow) = (Sample { span_ms, ..Sample::default() }, Vec::new());
+        let mut earlier = std::mem::take(&mut self.databases);
+        for db in process.databases.all() {
+            let SampledCounters { totals: before, next_slow } = earlier.remove(&db.id).unwrap_or_default();
+            let totals = totals(&db, &before);
+            let client_ms = db.clients.count() as u64 * span_ms;
+            let active = DatabaseSample { client_ms, ..increase(&totals, &before) };
+            if active != DatabaseSample::default() {
+                sample.database(db.id.0).add(&active);
+            }
+            let (mut entries, next_slow) = db.diagnostics.slow_log.since(next_slow);
+            entries.sort_by_key(|entry| std::cmp::Reverse(entry.micros));
+            slow.extend(entries.into_iter().take(SLOW_PER_DATABASE).map(|entry| SlowCommand {
+                database: db.id.0,
+                id: entry.id,
+                micros: entry.micros.unsigned_abs(),
+                words: entry.words.into_iter().map(Bytes::from).collect(),
+                client: entry.address,
+                ..SlowCommand::default()
+            }));
+            self.databases.insert(db.id, SampledCounters { totals, next_slow });
+        }
+        slow.sort_by_key(|entry| std::cmp::Reverse(entry.micros));
+        slow.truncate(SLOW_MAX);
+        let (served, node) = (process.router.served(), process.router.node());
+        let source = Source {
+            id: served.process(),
+            node: node.map_or(0, |node| node.0),
+            region: served.region().map(ToString::to_string).unwrap_or_default(),
+            name: node
+                .map_or_else(|| format!("proxy {}", process.identity.address), |node| format!("node {node}")),
+        };
+        served.activity().push(source, sample, slow);
+    }
+}
+
+/// The current counters of a database. Those per command are read only if there were commands since `before`.
+fn totals(db: &DatabaseState, before: &DatabaseSample) -> DatabaseSample {
+    let (usage, counters) = (db.stats.load(), &db.stats.totals);
+    let mut totals = DatabaseSample {
+        commands: usage.commands,
+        input_bytes: usage.input_bytes,
+        output_bytes: usage.output_bytes,
+        errors: counters.error_replies.load(Ordering::Relaxed),
+        out_of_memory: db.stats.errors().get("OOM").copied().unwrap_or(0),
+        throttled: db.limiter.rejections(),
+        connections: counters.arrivals.load(Ordering::Relaxed),
+        ..DatabaseSample::default()
+    };
+    if totals.commands == before.commands {
+        return DatabaseSample {
+            reads: before.reads,
+            writes: before.writes,
+            latency: before.latency.clone(),
+            ..totals
+        };
+    }
+    for (command, count) in db.stats.commands() {
+        match command {
+            Command::Engine(_) if command.spec().is_write() => totals.writes += count.calls,
+            Command::Engine(_) => totals.reads += count.calls,
+            Command::Proxy(_) => {}
+        }
+    }
+    for (_, histogram) in db.stats.histograms() {
+        totals.add(&DatabaseSample {
+            latency: histogram.between(&LATENCY_LIMITS),
+            ..DatabaseSample::default()
+        });
+    }
+    totals
+}
+
+/// A counter that `CONFIG RESETSTAT` has lowered counts as unchanged.
+fn increase(now: &DatabaseSample, before: &DatabaseSample) -> DatabaseSample {
+    let since = |field: fn(&DatabaseSample) -> u64| field(now).saturating_sub(field(before));
+    let earlier = before.latency.iter().chain(std::iter::repeat(&0));
+    let mut latency: Vec<u64> =
+        now.latency.iter().zip(earlier).map(|(now, before)| now.saturating_sub(*before)).collect();
+    while latency.pop_if(|count| *count == 0).is_some() {}
+    DatabaseSample {
+        commands: since(|sample| sample.commands),
+        reads: since(|sample| sample.reads),
+        writes: since(|sample| sample.writes),
+        errors: since(|sample| sample.errors),
+        out_of_memory: since(|sample| sample.out_of_memory),
+        throttled: since(|sample| sample.throttled),
+        connections: since(|sample| sample.connections),
+        input_bytes: since(|sample| sample.input_bytes),
+        output_bytes: since(|sample| sample.output_bytes),
+        latency,
+        ..DatabaseSample::default()
+    }
+}

@@ -1,0 +1,90 @@
+//! Hands the usage counters of this process to a node elsewhere, so that they are billed even if the process dies.
+//!
+//! That node, the witness, repeats them in its heartbeats. Counters are cumulative, so the meta leader may get them by
+//! any number of ways.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use meridian_admin::ClusterClient;
+use meridian_proto::meta::{DatabaseUsage, ProcessUsage};
+use meridian_rt::clock::Instant;
+use meridian_topology::{ClusterMap, Format, NodeId};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::ServedUsage;
+
+/// A process that is killed loses the usage of at most this time, and of one trip to its witness.
+const PUSH_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a witness repeats counters: beyond a failover of the meta group and the next record.
+const WITNESS_TTL: Duration = Duration::from_secs(60);
+/// Further counters are not witnessed.
+const COUNTERS_MAX: usize = 50_000;
+
+/// The counters that other processes have handed to this node, by process and database.
+#[derive(Debug, Default)]
+pub struct WitnessedUsage(Mutex<BTreeMap<(u64, u32), (DatabaseUsage, Instant)>>);
+
+impl WitnessedUsage {
+    /// Replaces the counters of the databases that `process` names.
+    pub fn insert(&self, process: &ProcessUsage) {
+        let mut counters = self.0.lock();
+        for usage in &process.databases {
+            let key = (process.process, usage.database);
+            if counters.len() < COUNTERS_MAX || counters.contains_key(&key) {
+                counters.insert(key, (*usage, Instant::now() + WITNESS_TTL));
+            }
+        }
+    }
+
+    /// Drops the expired counters and returns the others.
+    pub fn live(&self) -> Vec<ProcessUsage> {
+        let (mut counters, now) = (self.0.lock(), Instant::now());
+        counters.retain(|_, (_, until)| now < *until);
+        let mut processes: BTreeMap<u64, Vec<DatabaseUsage>> = BTreeMap::new();
+        counters
+            .iter()
+            .for_each(|((process, _), (usage, _))| processes.entry(*process).or_default().push(*usage));
+        processes.into_iter().map(|(process, databases)| ProcessUsage { process, databases }).collect()
+    }
+}
+
+/// Sends the counters that have changed to a witness, for as long as `served` lives. `own` is this process's node.
+pub async fn push_usage(
+    served: Weak<ServedUsage>,
+    own: Option<NodeId>,
+    maps: watch::Receiver<Arc<ClusterMap>>,
+    cluster: ClusterClient,
+) {
+    let (mut sent, mut failures) = (BTreeMap::new(), 0_usize);
+    loop {
+        tokio::time::sleep(PUSH_INTERVAL).await;
+        let Some(served) = served.upgrade() else { return };
+        let map = Arc::clone(&maps.borrow());
+        served.retire_dropped(&map);
+        let all = served.counters();
+        let is_new = |usage: &&DatabaseUsage| sent.get(&usage.database) != Some(*usage);
+        let databases: Vec<DatabaseUsage> = all.databases.iter().filter(is_new).copied().collect();
+        if databases.is_empty() || map.format < Format::USAGE_HISTORY {
+            continue;
+        }
+        // Nodes of other regions come first, so that the counters survive the loss of this one.
+        let mut others: Vec<_> = map.nodes.values().filter(|node| Some(node.id) != own).collect();
+        others.sort_by_key(|node| Some(&node.region) == served.region());
+        drop(served);
+        let Some(witness) = failures.checked_rem(others.len()).map(|at| others[at].id) else { continue };
+        match cluster.hand_over_usage(witness, ProcessUsage { process: all.process, databases }).await {
+            Ok(()) => sent = all.databases.into_iter().map(|usage| (usage.database, usage)).collect(),
+            Err(error) => {
+                tracing::debug!(%witness, %error, "usage counters were not handed over");
+                // The witness may have died with the counters that it had.
+                sent.clear();
+                failures = failures.wrapping_add(1);
+            }
+        }
+    }
+}

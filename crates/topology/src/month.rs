@@ -1,0 +1,86 @@
+//! Defines calendar months in UTC, the periods of usage reports and budgets.
+
+use std::{fmt, str::FromStr};
+
+/// Milliseconds in an hour.
+pub const HOUR_MS: u64 = 3_600_000;
+
+/// A month, counted from January 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Month(pub u32);
+
+/// The text is not a month.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("write a month like 2026-12")]
+pub struct InvalidMonth;
+
+impl Month {
+    /// December 9999. Later times count towards it.
+    pub const LAST: Month = Month((10_000 - 1970) * 12 - 1);
+
+    /// The month of a Unix time in milliseconds.
+    pub fn at(time_ms: u64) -> Month {
+        // No month has more than 31 days, so this is never too late.
+        let mut month = Month((time_ms / (31 * 24 * HOUR_MS)).min(Month::LAST.0.into()) as u32);
+        while month < Month::LAST && month.next().start_ms() <= time_ms {
+            month = month.next();
+        }
+        month
+    }
+
+    /// The following month.
+    #[must_use]
+    pub fn next(self) -> Month {
+        Month(self.0 + 1)
+    }
+
+    /// Its first hour, counted from 1970.
+    pub fn first_hour(self) -> u32 {
+        // Years count from March, so that the leap day comes last.
+        let from_march = self.0 + 1970 * 12 - 2;
+        let (year, month) = (from_march / 12, from_march % 12);
+        (365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 - 719_468) * 24
+    }
+
+    /// Its start as a Unix time in milliseconds.
+    pub fn start_ms(self) -> u64 {
+        u64::from(self.first_hour()) * HOUR_MS
+    }
+}
+
+impl FromStr for Month {
+    type Err = InvalidMonth;
+
+    fn from_str(text: &str) -> Result<Month, InvalidMonth> {
+        let (year, month) = text.trim().split_once('-').ok_or(InvalidMonth)?;
+        match (year.parse::<u32>(), month.parse::<u32>()) {
+            (Ok(year @ 1970..=9999), Ok(month @ 1..=12)) => Ok(Month((year - 1970) * 12 + month - 1)),
+            _ => Err(InvalidMonth),
+        }
+    }
+}
+
+impl fmt::Display for Month {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{:02}", 1970 + self.0 / 12, self.0 % 12 + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn months_follow_the_calendar() {
+        for (text, seconds) in [("1970-01", 0), ("2026-12", 1_796_083_200), ("2028-03", 1_835_481_600)] {
+            let month: Month = text.parse().unwrap();
+            assert_eq!((month.start_ms(), month.to_string()), (seconds * 1000, text.to_owned()));
+            assert_eq!(Month::at(month.start_ms()), month);
+            assert_eq!(Month::at(month.next().start_ms() - 1), month);
+        }
+        assert_eq!(Month::at(u64::MAX), Month::LAST);
+        for wrong in ["2026", "2026-13", "2026-0", "1969-12", "12-2026", "2026-12-01"] {
+            assert_eq!(wrong.parse::<Month>(), Err(InvalidMonth), "{wrong}");
+        }
+    }
+}
