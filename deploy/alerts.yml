@@ -157,6 +157,13 @@ groups:
         annotations:
           summary: "the database {{ $labels.database }} misses a recovery objective: {{ $labels.problem }}"
 
+      - alert: MeridianOverBudget
+        expr: max by (job, database) (meridian_month_cost >= meridian_budget)
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "the database {{ $labels.database }} has spent its monthly budget"
+
       - alert: MeridianArchiveLags
         expr: max by (job, database, problem) (meridian_backup_problem{problem="archive_lags"}) == 1
         for: 5m

@@ -298,6 +298,19 @@ tests:
           - { value: 1, labels: 'ALERTS{alertname="MeridianBackupObjectiveMissed", alertstate="firing", job="meridian", severity="warning", database="shop", problem="rto_missed"}' }
       - { eval_time: 7m, expr: 'ALERTS{alertname="MeridianBackupObjectiveMissed", alertstate="firing"}' }
 
+  - name: a database spends its budget
+    interval: 1m
+    input_series:
+      - { series: 'meridian_budget{job="meridian", instance="a", database="shop"}', values: 50x3 80 }
+      - { series: 'meridian_month_cost{job="meridian", instance="a", database="shop"}', values: 49 50 51 52 53 }
+    promql_expr_test:
+      - { eval_time: 1m, expr: 'ALERTS{alertname="MeridianOverBudget", alertstate="firing"}' }
+      - eval_time: 2m
+        expr: 'ALERTS{alertname="MeridianOverBudget", alertstate="firing"}'
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="MeridianOverBudget", alertstate="firing", job="meridian", severity="warning", database="shop"}' }
+      - { eval_time: 4m, expr: 'ALERTS{alertname="MeridianOverBudget", alertstate="firing"}' }
+
   - name: an archive lags
     interval: 1m
     input_series:
