@@ -3,6 +3,7 @@
 
 mod backups;
 mod live;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,6 +51,7 @@ enum ClusterEvent {
     /// Records a database for some seconds.
     Record(usize, u32),
     Backup(backups::BackupEvent),
+    Usage(usage::UsageEvent),
     /// Closes or opens a database. The change is based on its current fence, or on the one before.
     Fence {
         name: usize,
@@ -96,6 +98,7 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
         1 => (0_usize..9).prop_map(ClusterEvent::Mend),
         1 => (0_usize..9).prop_map(ClusterEvent::Recover),
         1 => any::<bool>().prop_map(ClusterEvent::Refuse),
+        4 => usage::event().prop_map(ClusterEvent::Usage),
         1 => (0_usize..3, any::<Option<u16>>()).prop_map(|(region, port)| ClusterEvent::Endpoint(region, port)),
         2 => (0_usize..3, any::<bool>(), any::<bool>()).prop_map(|(name, closes, is_stale)| ClusterEvent::Fence { name, closes, is_stale }),
         2 => (0_usize..3, 1_u32..1000).prop_map(|(name, seconds)| ClusterEvent::Record(name, seconds)),
@@ -348,6 +351,7 @@ impl ClusterModel {
         let node = |index: usize| nodes[index % nodes.len()];
         match event {
             ClusterEvent::Backup(event) => self.happen_to_backups(event),
+            ClusterEvent::Usage(event) => self.happen_to_usage(event),
             ClusterEvent::Endpoint(region, port) => {
                 let http =
                     port.map(|port| meta::Endpoint { tls: true, host: "kv".to_owned(), port: port.into() });

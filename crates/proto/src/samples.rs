@@ -66,6 +66,7 @@ impl NodeSample {
         Timing::add_to(&mut self.quorum, more.quorum);
         Timing::add_to(&mut self.apply, more.apply);
         Timing::add_to(&mut self.sync, more.sync);
+        self.pauses = self.pauses.saturating_add(more.pauses);
         for more in &more.links {
             let at = self.links.iter().position(|link| link.node == more.node).unwrap_or_else(|| {
                 self.links.push(LinkSample { node: more.node, ..LinkSample::default() });

@@ -1,6 +1,6 @@
 //! A disk whose syncs take long, for one process.
 //!
-//! A small library stands between the process and the two system calls that make writes durable. How long they take can
+//! A small library stands between the process and the system calls that make writes durable. How long they take can
 //! change while the process runs.
 
 use std::{

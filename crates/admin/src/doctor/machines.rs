@@ -22,7 +22,7 @@ const SLOW_IN_REGION: Duration = Duration::from_millis(20);
 const SLOW_BETWEEN_REGIONS: Duration = Duration::from_millis(500);
 /// A link is lossy from this many stalls or drops in a minute.
 const STALLS_MIN: u64 = 8;
-const DROPS_MIN: u64 = 4;
+const DROPS_MIN: u64 = 6;
 const CLOCK_OFFSET_MS_MAX: u64 = 500;
 
 pub(super) fn check(evidence: &Evidence) -> Vec<Finding> {
@@ -46,7 +46,7 @@ pub(super) fn check(evidence: &Evidence) -> Vec<Finding> {
         })
         .collect();
     findings.extend(slow_links(evidence, &slow_disks.keys().copied().collect()));
-    findings.extend(lossy_links(evidence, &nodes));
+    findings.extend(lossy_links(evidence));
     findings.extend(clocks(evidence));
     findings.extend(memory(evidence));
     findings
@@ -94,17 +94,25 @@ fn slow_links(evidence: &Evidence, slow_disks: &BTreeSet<NodeId>) -> Vec<Finding
     findings.collect()
 }
 
-fn lossy_links(evidence: &Evidence, nodes: &BTreeMap<NodeId, Vec<&NodeSample>>) -> Vec<Finding> {
+fn lossy_links(evidence: &Evidence) -> Vec<Finding> {
+    let mut steps: BTreeMap<(NodeId, u64), &NodeSample> = BTreeMap::new();
+    for (source, samples) in evidence.recent.sources.values() {
+        steps.extend(
+            samples
+                .iter()
+                .filter_map(|(start_ms, step)| Some(((NodeId(source.node), *start_ms), step.node.as_ref()?))),
+        );
+    }
     let mut links: BTreeMap<(NodeId, NodeId), (Option<Timing>, u64)> = BTreeMap::new();
-    for (from, steps) in nodes {
-        let mut total = NodeSample::default();
-        steps.iter().for_each(|step| total.add(step));
-        for link in total.links.iter().filter(|link| evidence.recent.answers.contains_key(&NodeId(link.node)))
-        {
+    for ((from, start_ms), step) in steps.iter().filter(|(_, step)| step.pauses == 0) {
+        for link in &step.links {
             let to = NodeId(link.node);
-            let (stalls, drops) = links.entry((to.min(*from), to.max(*from))).or_default();
-            Timing::add_to(stalls, link.stalls);
-            *drops = link.drops.max(*drops);
+            // The network is to blame only while both processes ran without a pause.
+            if steps.get(&(to, *start_ms)).is_some_and(|peer| peer.pauses == 0) {
+                let (stalls, drops) = links.entry((to.min(*from), to.max(*from))).or_default();
+                Timing::add_to(stalls, link.stalls);
+                *drops += link.drops;
+            }
         }
     }
     let findings = links.into_iter().filter_map(|(link, (stalls, drops))| {
@@ -113,7 +121,7 @@ fn lossy_links(evidence: &Evidence, nodes: &BTreeMap<NodeId, Vec<&NodeSample>>) 
             "in the last minute, {count} messages stalled for {} ms in all, and the connection broke {drops} times",
             micros / 1000
         );
-        let remedy = "look for packet loss between them (`ss -ti` shows retransmissions), and for a machine that is out of CPU";
+        let remedy = "look for packet loss between them (`ss -ti` shows retransmissions), and for a saturated network";
         (count >= STALLS_MIN || drops >= DROPS_MIN).then(|| Finding::new("lossy_link", Warning, link_subject(link), text, remedy))
     });
     findings.collect()

@@ -153,8 +153,8 @@ fn projected(history: &DatabaseHistory, total: Consumption, now_ms: u64) -> Cons
     let month = Month::at(now_ms);
     let left_ms =
         if history.dropped_ms.is_some() { 0 } else { month.next().start_ms().saturating_sub(now_ms) };
-    // The first minutes of a database, such as its import, say little about its month.
-    let elapsed_ms = now_ms.saturating_sub(history.since_ms.max(month.start_ms())).max(HOUR_MS);
+    // The start of a database is recorded up to some seconds late.
+    let elapsed_ms = now_ms.saturating_sub(history.since_ms.max(month.start_ms())).max(60_000);
     let more = |count: u64| (count as f64 * left_ms as f64 / elapsed_ms as f64) as u64;
     let rest = Consumption {
         commands: more(total.commands),

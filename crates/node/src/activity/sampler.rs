@@ -10,9 +10,11 @@ use meridian_topology::{DatabaseId, ShardId};
 
 use crate::{Member, Shard};
 
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// If a sample is this late, the process itself has stalled, and its links are not to blame.
-const STALL_DELAY: Duration = Duration::from_millis(150);
+/// A sample is taken after this many ticks.
+const TICKS_PER_SAMPLE: u32 = 10;
+const TICK: Duration = Duration::from_millis(100);
+/// A tick that is this late shows a pause of the process, which also delays its messages.
+const PAUSE: Duration = Duration::from_millis(60);
 
 /// Hits, misses and evictions.
 type Lookups = [u64; 3];
@@ -22,6 +24,9 @@ type Lookups = [u64; 3];
 struct NodeSampler {
     lookups: BTreeMap<ShardId, BTreeMap<DatabaseId, Lookups>>,
     stages: BTreeMap<&'static str, Timing>,
+    held: Vec<meridian_proto::admin::HeldDatabase>,
+    /// The late ticks since the last sample.
+    pauses: u64,
 }
 
 /// Samples for as long as the member runs.
@@ -33,7 +38,10 @@ pub(crate) async fn run(member: Arc<Member>) {
     let (mut sampler, mut last) = (NodeSampler::default(), Instant::now());
     let (shards, activity) = (&member.shards, member.shards.activity());
     for sequence in 1.. {
-        tokio::time::sleep_until(last + SAMPLE_INTERVAL).await;
+        for tick in 1..=TICKS_PER_SAMPLE {
+            tokio::time::sleep_until(last + TICK * tick).await;
+            sampler.pauses += u64::from(last.elapsed() > TICK * tick + PAUSE);
+        }
         let span = std::mem::replace(&mut last, Instant::now()).elapsed();
         let led: Vec<Arc<Shard>> = shards.all().into_iter().filter(|shard| shard.leads().is_ok()).collect();
         let (sample, now_ms) = (sampler.sample(&member, &led, span), shards.clock().now_ms());
@@ -58,8 +66,15 @@ pub(crate) async fn run(member: Arc<Member>) {
 impl NodeSampler {
     fn sample(&mut self, member: &Member, led: &[Arc<Shard>], span: Duration) -> Sample {
         let span_ms = span.as_millis() as u64;
-        let mut sample = Sample { span_ms, databases: Vec::new(), node: Some(self.of_node(member, span)) };
-        for held in member.shards.held(&member.current_map.map()).into_iter().filter(|held| held.keys > 0) {
+        let mut sample = Sample { span_ms, databases: Vec::new(), node: Some(self.of_node(member)) };
+        let held = member.shards.held(&member.current_map.map());
+        // A shard that is busy with a long command has not answered, and keeps its last sizes.
+        let answered: std::collections::BTreeSet<u32> = held.iter().map(|held| held.shard).collect();
+        self.held.retain(|old| {
+            !answered.contains(&old.shard) && led.iter().any(|shard| shard.id().0 == old.shard)
+        });
+        self.held.extend(held);
+        for held in self.held.iter().filter(|held| held.keys > 0) {
             let database = sample.database(held.database);
             database.memory_byte_ms += held.memory_bytes * span_ms;
             database.key_ms += held.keys * span_ms;
@@ -89,7 +104,7 @@ impl NodeSampler {
         sample
     }
 
-    fn of_node(&mut self, member: &Member, span: Duration) -> NodeSample {
+    fn of_node(&mut self, member: &Member) -> NodeSample {
         let stages = member.write_parts().into_iter().map(|(name, latency, took)| {
             (name, Timing { count: latency.0.iter().sum(), micros: took.as_micros() as u64 })
         });
@@ -99,16 +114,13 @@ impl NodeSampler {
             (timing.count > 0).then_some(timing)
         };
         let write_micros = stage("log").map_or(0, |log| log.micros);
-        let mut links = member.raft.take_link_trouble();
-        if span > SAMPLE_INTERVAL + STALL_DELAY {
-            links.clear();
-        }
         NodeSample {
             queue: stage("queue"),
             quorum: stage("majority"),
             apply: stage("apply"),
             sync: stage("sync").map(|sync| Timing { micros: sync.micros + write_micros, ..sync }),
-            links,
+            links: member.raft.take_link_trouble(),
+            pauses: std::mem::take(&mut self.pauses),
         }
     }
 }

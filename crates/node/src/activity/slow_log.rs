@@ -19,7 +19,10 @@ impl ClusterSlowLog {
             let log = self.0.entry(entry.database).or_default();
             log.push_back(SlowCommand { time_ms, source: Some(source.clone()), ..entry });
             if log.len() > ENTRIES_PER_DATABASE {
-                log.pop_front();
+                // Between regions every write is slow, and would soon push out the commands that matter.
+                let older = log.iter().take(ENTRIES_PER_DATABASE / 2 + 1).enumerate();
+                let fastest = older.min_by_key(|(_, entry)| entry.micros).map_or(0, |(at, _)| at);
+                log.remove(fastest);
             }
         }
         for _ in ENTRIES_MAX..self.0.values().map(VecDeque::len).sum() {

@@ -17,6 +17,15 @@ static void wait_first(void)
     close(file);
 }
 
+/* A write to a file that was opened with O_DSYNC includes the sync. */
+ssize_t pwrite64(int file, const void *bytes, size_t length, off64_t offset)
+{
+    int flags = fcntl(file, F_GETFL);
+    if (flags >= 0 && (flags & O_DSYNC))
+        wait_first();
+    return syscall(SYS_pwrite64, file, bytes, length, offset);
+}
+
 int fsync(int file)
 {
     wait_first();

@@ -18,8 +18,13 @@ type Answered = Result<(u16, Json)>;
 
 /// What `meridian db …` prints.
 pub(crate) fn db(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
-    let address = cluster.nodes()[0].listen().to_string();
-    let arguments = [&["db"], arguments, &["--address", &address]].concat();
+    meridian(cluster, 0, &[&["db"], arguments].concat())
+}
+
+/// The output of a command that is sent to a node, and must succeed.
+pub(crate) fn meridian(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<String> {
+    let address = cluster.nodes()[node].listen().to_string();
+    let arguments = [arguments, &["--address", &address]].concat();
     let output = cluster.command(&arguments)?;
     let said = String::from_utf8(output.stderr)?;
     ensure!(output.status.success(), "{arguments:?}: {said}");
@@ -341,7 +346,7 @@ fn credentials_end_when_they_are_revoked_and_a_dropped_database_is_gone() {
 }
 
 /// A request with a JSON body; the status and the answer.
-fn http(url: &str, token: &str, method: &str, path: &str, body: &str) -> Result<(u16, Json)> {
+pub(crate) fn http(url: &str, token: &str, method: &str, path: &str, body: &str) -> Result<(u16, Json)> {
     let host = url.strip_prefix("http://").context("no URL")?;
     let mut stream = TcpStream::connect(host)?;
     stream.set_read_timeout(Some(Duration::from_secs(20)))?;

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::{WITHIN, tracking::keys_of};
 
 /// Starts a process that is only a proxy, and waits until it serves.
-fn start_proxy(cluster: &Cluster, address: SocketAddr, data: &TempDir) -> Result<External> {
+pub(crate) fn start_proxy(cluster: &Cluster, address: SocketAddr, data: &TempDir) -> Result<External> {
     let mut command = Command::new(binary()?);
     let (data, listen) = (data.path().display().to_string(), address.to_string());
     let join = cluster.nodes()[0].listen().to_string();

@@ -1,14 +1,19 @@
-//! Traces of writes, as an OpenTelemetry collector gets them.
+//! Traces of writes and pushed metrics, as an OpenTelemetry collector gets them.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Setup, until};
 use opentelemetry_proto::tonic::{
+    collector::metrics::v1::{
+        ExportMetricsServiceRequest, ExportMetricsServiceResponse,
+        metrics_service_server::{MetricsService, MetricsServiceServer},
+    },
     collector::trace::v1::{
         ExportTraceServiceRequest, ExportTraceServiceResponse,
         trace_service_server::{TraceService, TraceServiceServer},
     },
+    metrics::v1::{Metric, metric::Data, number_data_point},
     trace::v1::Span,
 };
 use parking_lot::Mutex;
@@ -86,4 +91,52 @@ fn a_write_is_traced_from_the_proxy_to_the_majority() {
         ensure!(collector.0.lock().iter().any(|span| span.name == "INCR"), "the last span was not flushed");
         Ok(())
     });
+}
+
+/// Keeps the last value of each metric.
+#[derive(Clone, Default)]
+struct MetricsCollector(Arc<Mutex<BTreeMap<String, Metric>>>);
+
+#[tonic::async_trait]
+impl MetricsService for MetricsCollector {
+    async fn export(
+        &self,
+        request: Request<ExportMetricsServiceRequest>,
+    ) -> Result<Response<ExportMetricsServiceResponse>, Status> {
+        let scopes = request.into_inner().resource_metrics.into_iter().flat_map(|one| one.scope_metrics);
+        self.0.lock().extend(scopes.flat_map(|one| one.metrics).map(|metric| (metric.name.clone(), metric)));
+        Ok(Response::new(ExportMetricsServiceResponse::default()))
+    }
+}
+
+#[test]
+fn metrics_are_pushed() -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let (collector, free) = (MetricsCollector::default(), meridian_testkit::Addresses::new()?.take());
+    runtime.spawn(Server::builder().add_service(MetricsServiceServer::new(collector.clone())).serve(free));
+    let setup = Setup::new(1).setting(&format!("metrics_push = \"http://{free}\""));
+    setup.setting("metrics_push_interval = \"1s\"").run(|cluster| {
+        cluster.client(0)?.pipeline(&vec![vec!["INCR", "key"]; 77])?;
+        let data = |name: &str| collector.0.lock().get(name).and_then(|metric| metric.data.clone());
+        until(WITHIN, "the commands", || {
+            let Some(Data::Sum(sum)) = data("meridian_commands_total") else { return false };
+            sum.is_monotonic
+                && sum
+                    .data_points
+                    .iter()
+                    .any(|point| point.value == Some(number_data_point::Value::AsInt(77)))
+        })?;
+        let Some(Data::Histogram(latency)) = data("meridian_write_duration_seconds") else {
+            anyhow::bail!("no histogram")
+        };
+        ensure!(
+            latency
+                .data_points
+                .iter()
+                .all(|point| point.bucket_counts.len() == point.explicit_bounds.len() + 1)
+        );
+        ensure!(matches!(data("meridian_clients"), Some(Data::Gauge(_))));
+        Ok(())
+    });
+    Ok(())
 }

@@ -1,0 +1,105 @@
+//! The checks of databases, each provoked in a database of its own.
+
+use anyhow::{Result, ensure};
+use meridian_testkit::{Client, Cluster, Setup};
+use serde_json::Value as Json;
+
+use super::{evidence, findings, finds, report};
+use crate::databases::{Application, db, meridian};
+
+fn tenant(cluster: &Cluster, name: &str, flags: &[&str]) -> Result<Client> {
+    db(cluster, &[&["create", name], flags].concat())?;
+    Application::new(cluster, name)?.client(cluster, 0)
+}
+
+/// Writes 2 MB. Some of the writes may be rejected.
+fn fill(client: &mut Client) -> Result<()> {
+    let value = "x".repeat(20_000);
+    let writes: Vec<Vec<String>> =
+        (0..100).map(|key| vec!["SET".into(), key.to_string(), value.clone()]).collect();
+    for write in writes.chunks(10) {
+        client.pipeline(write)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn memory_quotas_and_churn_are_found() {
+    Setup::new(1).run(|cluster| {
+        let mut full = tenant(cluster, "full", &["--memory", "1mb"])?;
+        let mut cache = tenant(cluster, "cache", &["--memory", "1mb", "--eviction", "allkeys-lru"])?;
+        let mut eager = tenant(cluster, "eager", &["--commands-per-second", "5"])?;
+        db(cluster, &["create", "churn"])?;
+        let churn = Application::new(cluster, "churn")?;
+        for _ in 0..320 {
+            churn.client(cluster, 0)?.call(&["GET", "key"])?;
+        }
+        finds(cluster, "evictions", "database cache", || fill(&mut cache))?;
+        finds(cluster, "memory_pressure", "database full", || fill(&mut full))?;
+        let burst = vec![vec!["GET", "key"]; 20];
+        let throttled =
+            finds(cluster, "throttled", "database eager", || Ok(eager.pipeline(&burst).map(drop)?))?;
+        ensure!(evidence(&throttled).contains("5 commands per second"), "{throttled}");
+        finds(cluster, "connection_churn", "database churn", || Ok(()))?;
+        cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory", "1mb"])?;
+        finds(cluster, "memory_pressure", "node 1", || Ok(()))?;
+
+        let all = report(cluster, &[])?;
+        ensure!(findings(&all)[0]["severity"] == "critical", "the worst comes first: {all}");
+        let is_misplaced = |one: &Json| one["check"] == "connection_churn" && one["database"] != "churn";
+        ensure!(!findings(&all).iter().any(is_misplaced), "{all}");
+        let own = format!("{:?}", churn.client(cluster, 0)?.call(&["LATENCY", "DOCTOR"])?);
+        ensure!(
+            own.contains("connection_churn") && !own.contains("eager") && !own.contains("node 1"),
+            "{own}"
+        );
+        Ok(())
+    });
+}
+
+#[test]
+fn hot_keys_big_keys_and_slow_commands_are_found() {
+    Setup::new(1).run(|cluster| {
+        let mut client = tenant(cluster, "shop", &[])?;
+        client.call(&["SETRANGE", "blob\n", "9000000", "x"])?;
+        let big = finds(cluster, "big_key", "database shop", || Ok(()))?;
+        ensure!(big["severity"] == "advice" && evidence(&big).ends_with(r#""blob\n""#), "{big}");
+        client.call(&["DEL", "blob\n"])?;
+
+        let reads: Vec<Vec<String>> = (0..100)
+            .map(|at| vec!["GET".into(), if at % 2 == 0 { "hot".into() } else { at.to_string() }])
+            .collect();
+        let hammer = || (0..100).try_for_each(|_| Ok(client.pipeline(&reads).map(drop)?));
+        let hot = finds(cluster, "hot_key", "database shop", hammer)?;
+        ensure!(evidence(&hot).ends_with(r#"50 % of all: "hot""#), "{hot}");
+
+        let script = "redis.call('SET', KEYS[1], 1) local n = 0 for i = 1, 2e7 do n = n + i end return 1";
+        let slow = finds(cluster, "slow_commands", "database shop", || {
+            // A script that exhausts its budget has occupied the shard as well.
+            Ok(client.pipeline(&[vec!["EVAL", script, "1", "key"]]).map(drop)?)
+        })?;
+        let log: Json = serde_json::from_str(&meridian(cluster, 0, &["slowlog", "--db", "shop", "--json"])?)?;
+        ensure!(log[0]["command"][0] == "EVAL" && log[0]["process"] == "node 1", "{log} {slow}");
+        let all = report(cluster, &[])?;
+        ensure!(findings(&all).iter().all(|one| one["check"] != "big_key"), "the key is gone: {all}");
+        Ok(())
+    });
+}
+
+#[test]
+fn an_old_backup_is_found() {
+    Setup::new(1).run(|cluster| {
+        let folder = tempfile::tempdir()?;
+        db(cluster, &["create", "shop", "--rpo", "1s"])?;
+        meridian(
+            cluster,
+            0,
+            &["backup", "schedule", &folder.path().display().to_string(), "--every", "1h", "--keep", "2d"],
+        )?;
+        let mut old = Json::Null;
+        meridian_testkit::until(crate::WITHIN, "a backup that is older than the objective", || {
+            old = finds(cluster, "old_backup", "database shop", || Ok(())).unwrap_or_default();
+            evidence(&old).contains("its last good backup is")
+        })
+    });
+}

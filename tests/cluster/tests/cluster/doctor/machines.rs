@@ -1,0 +1,90 @@
+//! The checks of nodes and of the links between them.
+
+use std::{path::Path, process::Command, sync::Arc, time::Duration};
+
+use anyhow::{Result, ensure};
+use meridian_testkit::{Load, LoadOptions, Network, Setup, SlowSync, WallClock};
+use serde_json::Value as Json;
+
+use super::{evidence, finds};
+use crate::{databases::meridian, write};
+
+#[test]
+fn a_slow_disk_a_wrong_clock_and_a_lost_node_are_found() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (slow, clock) = (SlowSync::new(folder.path())?, WallClock::new(folder.path(), 0)?);
+    Setup::new(3).run_unformed(|cluster| {
+        for (node, environment) in
+            [(0, slow.environment()), (1, slow.environment()), (2, clock.environment())]
+        {
+            cluster.node(node).kill();
+            cluster.node(node).set_environment(environment);
+            cluster.start_node(node)?;
+        }
+        cluster.init()?;
+        cluster.wait_ready()?;
+        slow.set(Duration::from_millis(250))?;
+        let mut client = cluster.client(0)?;
+        finds(cluster, "slow_disk", "node 1", || write(&mut client, "key", 1))?;
+        (0..8).try_for_each(|_| write(&mut client, "key", 1))?;
+        let top: Json = serde_json::from_str(&meridian(cluster, 0, &["top", "--json"])?)?;
+        let stages = &top["nodes"][cluster.leaders()?[1]]["write_ms"];
+        let waited =
+            stages["sync"].as_f64().zip(stages["replication"].as_f64()).map(|(own, others)| own + others);
+        ensure!(waited > Some(100.0) && stages["apply"].as_f64() < Some(50.0), "{top}");
+        let doctor = format!("{:?}", client.call(&["LATENCY", "DOCTOR"])?);
+        ensure!(doctor.contains("warning: slow_disk, node 1"), "{doctor}");
+        slow.set(Duration::ZERO)?;
+
+        clock.set(3600)?;
+        let wrong = finds(cluster, "wrong_clock", "node", || Ok(()))?;
+        ensure!(evidence(&wrong).contains("ahead of"), "{wrong}");
+
+        cluster.node(2).kill();
+        finds(cluster, "node_down", "node", || Ok(()))?;
+        finds(cluster, "reduced_redundancy", "shard 1", || Ok(()))?;
+        cluster.node(1).kill();
+        let down = finds(cluster, "shard_down", "shard meta", || Ok(()))?;
+        ensure!(down["severity"] == "critical", "{down}");
+        Ok(())
+    });
+    Ok(())
+}
+
+#[test]
+fn a_slow_link_is_found() {
+    Setup::new(2)
+        .regions(&["near", "far"])
+        .setting("wan = \"near:far=520ms\"")
+        .setting("round_trip = \"520ms\"")
+        .run(|cluster| {
+            let link = finds(cluster, "slow_link", "nodes 1 and 2", || Ok(()))?;
+            ensure!(evidence(&link).contains("between near and far"), "{link}");
+            Ok(())
+        });
+}
+
+#[test]
+fn a_lossy_link_and_an_open_administration_port_are_found() -> Result<()> {
+    let Some(network) = Network::new(3)?.map(Arc::new) else { return Ok(()) };
+    if Command::new("nft").arg("--version").output().is_err() {
+        return crate::clients::missing("nft");
+    }
+    Setup::new(3).network(&network).run(|cluster| {
+        let open = finds(cluster, "open_admin_port", "node 2", || Ok(()))?;
+        ensure!(open["severity"] == "critical", "{open}");
+        let leader = cluster.leaders()?[1];
+        let follower = (leader + 1) % 3;
+        let rules = format!(
+            "add table ip loss; add chain ip loss in {{ type filter hook input priority 0; }}; \
+             add rule ip loss in ip saddr {} numgen random mod 100 < 25 drop",
+            network.address(leader)
+        );
+        let added = network.command(follower, Path::new("nft")).arg(rules).output()?;
+        ensure!(added.status.success(), "{added:?}");
+        let load = Load::start(LoadOptions::new(vec![cluster.client_addresses()[leader]]));
+        finds(cluster, "lossy_link", "link between", || Ok(()))?;
+        load.stop().map(drop)
+    });
+    Ok(())
+}

@@ -1,0 +1,187 @@
+//! Usage: a known load is metered through failures, and the history outlives processes, moves and databases.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use meridian_testkit::{Addresses, Client, Cluster, Setup, until, within};
+use serde_json::Value as Json;
+
+use crate::{
+    WITHIN,
+    databases::{Application, db, meridian},
+    elsewhere::start_proxy,
+};
+
+const VALUE_BYTES: usize = 1000;
+/// `SET key VALUE` in RESP, and its reply.
+const REQUEST_BYTES: u64 = 1031;
+const REPLY_BYTES: u64 = 5;
+
+fn usage(cluster: &Cluster, node: usize, flags: &[&str]) -> Result<Json> {
+    Ok(serde_json::from_str(&meridian(cluster, node, &[&["usage", "--json"], flags].concat())?)?)
+}
+
+fn total(cluster: &Cluster, node: usize, name: &str) -> Result<Json> {
+    Ok(usage(cluster, node, &["--db", name])?["total"].take())
+}
+
+/// Sends `count` writes, and returns how many were acknowledged.
+fn send(client: &mut Client, count: usize) -> Result<u64> {
+    let value = "x".repeat(VALUE_BYTES);
+    let replies = client.pipeline(&vec![vec!["SET", "key", &value]; count])?;
+    Ok(replies.iter().filter(|reply| reply.as_str() == Some("OK")).count() as u64)
+}
+
+fn ensure_near(what: &str, metered: &Json, known: u64, share: f64) -> Result<()> {
+    let error = metered.as_f64().context("a number")? / known as f64 - 1.0;
+    eprintln!("{what}: metered {metered}, known {known}, error {:.3} %", error * 100.0);
+    ensure!(error.abs() <= share, "{what}: {metered} instead of {known}");
+    Ok(())
+}
+
+#[test]
+fn a_known_load_over_three_regions_is_metered_through_a_failover() {
+    Setup::new(3).regions(&["a", "b", "c"]).run(|cluster| {
+        let (names, mut clients) = (["shop", "blog"], Vec::new());
+        for (database, name) in names.into_iter().enumerate() {
+            db(cluster, &["create", name])?;
+            let application = Application::new(cluster, name)?;
+            for node in 0..3 {
+                clients.push((database, node, application.client(cluster, node)?));
+            }
+        }
+        // The acknowledged writes, and how often they have crossed a border on the way to the leader.
+        let (mut known, mut forwarded) = ([0, 0], [0, 0]);
+        let mut run = |cluster: &Cluster, leader: usize, time: Duration| -> Result<()> {
+            let begun = Instant::now();
+            while begun.elapsed() < time {
+                for (database, node, client) in
+                    clients.iter_mut().filter(|(_, node, _)| cluster.nodes()[*node].is_running())
+                {
+                    let acknowledged = send(client, 10 + 20 * *database)?;
+                    known[*database] += acknowledged;
+                    forwarded[*database] += if *node == leader { 0 } else { acknowledged };
+                }
+            }
+            Ok(())
+        };
+        // The meta leader holds the counts that are not recorded yet, and dies with its clients in mid-load.
+        let [victim, leader] = cluster.leaders()?[..] else { anyhow::bail!("one shard and the meta group") };
+        run(cluster, leader, Duration::from_secs(8))?;
+        cluster.node(victim).kill();
+        let other = (victim + 1) % 3;
+        let leader = within(WITHIN, "a new leader", || {
+            cluster.leaders().ok().map(|all| all[1]).filter(|node| *node != victim)
+        })?;
+        run(cluster, leader, Duration::from_secs(8))?;
+
+        let has_all = || {
+            total(cluster, other, "blog")
+                .is_ok_and(|used| used["commands"].as_u64() > Some(known[1] * 995 / 1000))
+        };
+        until(WITHIN, "the last counts", has_all)?;
+        // A stopping process has its counters recorded.
+        cluster.start_node(victim)?;
+        for node in [other, (victim + 2) % 3] {
+            cluster.wait_ready()?;
+            cluster.node(node).stop(WITHIN)?;
+            cluster.start_node(node)?;
+            cluster.wait_ready()?;
+        }
+        for (database, name) in names.into_iter().enumerate() {
+            let used = total(cluster, other, name)?;
+            ensure_near("commands", &used["commands"], known[database], 0.01)?;
+            ensure_near("bytes in", &used["input_bytes"], known[database] * REQUEST_BYTES, 0.01)?;
+            ensure_near("bytes out", &used["output_bytes"], known[database] * REPLY_BYTES, 0.01)?;
+            // Between nodes, a command has a shorter encoding than RESP.
+            let crossings = 2 * known[database] + forwarded[database];
+            ensure_near(
+                "bytes between regions",
+                &used["region_bytes"],
+                crossings * (VALUE_BYTES as u64 + 12),
+                0.01,
+            )?;
+            ensure!(
+                used["memory_gb_hours"].as_f64() > Some(0.0) && used["storage_gb_hours"].as_f64() > Some(0.0),
+                "{used}"
+            );
+        }
+        let all = usage(cluster, other, &["--interval", "hour"])?;
+        let databases = all["databases"].as_array().context("databases")?;
+        for field in ["commands", "input_bytes", "output_bytes", "region_bytes"] {
+            let hours = databases.iter().flat_map(|database| database["periods"].as_array()).flatten();
+            let sum: u64 = hours.filter_map(|hour| hour[field].as_u64()).sum();
+            ensure!(all["total"][field] == sum, "{field}: {all}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn the_history_outlives_a_move_a_restart_and_the_drop() {
+    Setup::new(1).run(|cluster| {
+        db(cluster, &["create", "shop", "--project", "=cmd|' /c calc'!A1"])?;
+        let application = Application::new(cluster, "shop")?;
+        let (address, data) = (Addresses::new()?.take(), tempfile::tempdir()?);
+        let proxy = start_proxy(cluster, address, &data)?;
+        let mut far = Client::connect(address, WITHIN)?;
+        far.call(&["AUTH", &application.name, &application.password])?;
+        let mut near = application.client(cluster, 0)?;
+        let mut known = send(&mut far, 300)? + send(&mut near, 200)?;
+        until(WITHIN, "the clients and commands of both processes in INFO", || {
+            let info = format!("{:?}", far.call(&["INFO", "clients"]));
+            known += 1;
+            info.contains(r"database_connected_clients:2\r")
+                && !info.contains(r"database_commands_processed:0\r")
+        })?;
+        db(cluster, &["alter", "shop", "--spread", "2"])?;
+        known += send(&mut far, 300)?;
+        // The logins may count too.
+        let is_known = |used: Json| {
+            used["commands"].as_u64().is_some_and(|commands| (known..=known + 2).contains(&commands))
+        };
+        until(WITHIN, "all commands", || total(cluster, 0, "shop").is_ok_and(is_known))?;
+        drop((proxy, near));
+
+        db(cluster, &["drop", "shop", "--yes"])?;
+        cluster.node(0).stop(WITHIN)?;
+        cluster.start_node(0)?;
+        cluster.wait_ready()?;
+        db(cluster, &["create", "shop"])?;
+        let mut report = usage(cluster, 0, &["--db", "shop"])?;
+        let [new, old] = [0, 1].map(|at| report["databases"][at].take());
+        ensure!(old["dropped"] == true && is_known(old["total"].clone()), "{old} instead of {known}");
+        ensure!(new["dropped"] == false && new["total"]["commands"] == 0, "{new}");
+        let csv = meridian(cluster, 0, &["usage", "--csv"])?;
+        ensure!(csv.contains(",'=cmd|' /c calc'!A1,shop,true,"), "{csv}");
+        ensure!(usage(cluster, 0, &["--month", "2020-01"])?["databases"] == Json::Array(Vec::new()));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_spent_budget_alerts_and_throttles_until_it_is_raised() {
+    Setup::new(1).metrics().run(|cluster| {
+        meridian(cluster, 0, &["prices", "set", "--million-commands", "10000"])?;
+        db(cluster, &["create", "shop", "--budget", "1", "--budget-throttle", "5"])?;
+        let mut client = Application::new(cluster, "shop")?.client(cluster, 0)?;
+        ensure!(send(&mut client, 150)? == 150);
+        until(WITHIN, "the cost", || {
+            total(cluster, 0, "shop").is_ok_and(|used| used["cost"].as_f64() >= Some(1.5))
+        })?;
+        until(WITHIN, "the throttle", || send(&mut client, 20).is_ok_and(|acknowledged| acknowledged <= 6))?;
+        let doctor = format!("{:?}", cluster.client(0)?.call(&["LATENCY", "DOCTOR"])?);
+        ensure!(doctor.contains("warning: over_budget, database shop"), "{doctor}");
+        let mut metrics =
+            meridian_testkit::HttpClient::connect(cluster.nodes()[0].metrics_listen(), "", WITHIN)?;
+        let metrics = metrics.get("/metrics")?.body;
+        ensure!(
+            metrics.contains("meridian_budget{database=\"shop\"} 1")
+                && metrics.contains("meridian_month_cost{")
+        );
+        db(cluster, &["alter", "shop", "--budget", "1000000"])?;
+        until(WITHIN, "the end of the throttle", || {
+            send(&mut client, 50).is_ok_and(|acknowledged| acknowledged == 50)
+        })
+    });
+}
