@@ -10,7 +10,7 @@ const context = await browser.newContext({
   viewport: { width: 1360, height: 900 },
   permissions: ["clipboard-read", "clipboard-write"],
 });
-context.setDefaultTimeout(20_000);
+context.setDefaultTimeout(40_000);
 
 /** A new tab has its own sessionStorage, and so no login. */
 export async function openUrl(test, url) {

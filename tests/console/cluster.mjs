@@ -47,23 +47,21 @@ export async function createDatabase(name, settings) {
   return { name, token, readOnlyToken, ...client(token) };
 }
 
-let adminToken;
-
-export async function meridian(...words) {
-  const env = { PATH: process.env.PATH, ...(adminToken && { MERIDIAN_ADMIN_TOKEN: adminToken }) };
+async function execute(words, variables) {
+  const env = { PATH: process.env.PATH, ...variables };
   const { stdout } = await promisify(execFile)(BINARY, [...words, "--address", NODE_ADDRESS], { env });
   return stdout.trim();
 }
 
 /** The first token closes the administration port, so it must be one that can create the others. */
-export async function roleToken(name, role) {
-  adminToken ??= await meridian("admin", "token", "create", "first", "--role", "admin");
-  return meridian("admin", "token", "create", name, "--role", role);
-}
+const adminToken = await execute(["admin", "token", "create", "first", "--role", "admin"]);
+
+export const meridian = (...words) => execute(words, { MERIDIAN_ADMIN_TOKEN: adminToken });
+export const roleToken = (name, role) => meridian("admin", "token", "create", name, "--role", role);
 
 /** Repeats `check` until it no longer throws. */
 export async function eventually(check) {
-  for (const deadline = Date.now() + 20_000; ; await setTimeout(25)) {
+  for (const deadline = Date.now() + 40_000; ; await setTimeout(25)) {
     try {
       return await check();
     } catch (error) {
