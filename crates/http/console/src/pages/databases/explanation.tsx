@@ -6,6 +6,9 @@ import { Badge } from "../../ui/layout";
 import { Prose } from "../../ui/prose";
 import { Table } from "../../ui/table";
 
+/** The estimate counts only round trips between regions, so it is 0 inside one. */
+const estimate = (ms: number | null) => (ms !== null && ms < 1 ? "<1 ms" : milliseconds(ms));
+
 function describeCost({ copies, remote_copies, currency, per_gb_stored, per_gb_written }: Explanation["cost"]): string {
   const kept = `${plural(copies, "copy", "copies")} of the data, ${remote_copies || "none"} outside the leader's region.`;
   if (per_gb_stored === null) return kept;
@@ -20,9 +23,9 @@ export function Explained({ explanation: { latency, failures, cost } }: { explan
         rows={latency}
         columns={[
           { title: "From", cell: ({ region }) => <span class="nowrap">{visible(region)}</span> },
-          { title: "Write", kind: "number", cell: (row) => milliseconds(row.write_ms) },
-          { title: "Read", kind: "number", cell: (row) => milliseconds(row.read_ms) },
-          { title: "Follower read", kind: "number", cell: (row) => milliseconds(row.follower_read_ms) },
+          { title: "Write", kind: "number", cell: (row) => estimate(row.write_ms) },
+          { title: "Read", kind: "number", cell: (row) => estimate(row.read_ms) },
+          { title: "Follower read", kind: "number", cell: (row) => estimate(row.follower_read_ms) },
         ]}
       />
       <Table
