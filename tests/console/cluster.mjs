@@ -47,16 +47,12 @@ export async function createDatabase(name, settings) {
   return { name, token, readOnlyToken, ...client(token) };
 }
 
-async function execute(words, variables) {
-  const env = { PATH: process.env.PATH, ...variables };
-  const { stdout } = await promisify(execFile)(BINARY, [...words, "--address", NODE_ADDRESS], { env });
+export async function meridian(...words) {
+  // The caller's MERIDIAN_ variables must not reach the command.
+  const { stdout } = await promisify(execFile)(BINARY, [...words, "--address", NODE_ADDRESS], { env: {} });
   return stdout.trim();
 }
 
-/** The first token closes the administration port, so it must be one that can create the others. */
-const adminToken = await execute(["admin", "token", "create", "first", "--role", "admin"]);
-
-export const meridian = (...words) => execute(words, { MERIDIAN_ADMIN_TOKEN: adminToken });
 export const roleToken = (name, role) => meridian("admin", "token", "create", name, "--role", role);
 
 /** Repeats `check` until it no longer throws. */
