@@ -84,7 +84,7 @@ test("a read-only token opens keys by name, and is signed out when it is revoked
 test("the role view can change nothing, and has no data browser", async (t) => {
   const token = await roleToken("vera", "view");
   const page = await open(t, token, "databases/tenant");
-  await row(page, "read-only").waitFor();
+  await row(page, "read-only").first().waitFor();
   assert.ok(!(await pagesOf(page)).includes("Data browser"));
   assert.equal(await page.getByRole("main").getByRole("button").count(), 0);
   assert.equal((await send(token, "DELETE", "/v1/databases/tenant")).status, 403);

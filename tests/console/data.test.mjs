@@ -74,6 +74,7 @@ test("every type of collection is created and edited", async (t) => {
     await row(page, "one").waitFor();
     await page.getByRole("button", { name: /^Add / }).press("Enter");
     await submit(page, "Save", second);
+    await row(page, "two").waitFor();
     if (edit) {
       await button(row(page, "two"), "Edit").press("Enter");
       await submit(page, "Save", edit);

@@ -18,9 +18,11 @@ interface Props<Row> {
   columns: (Column<Row> | false)[];
   rows?: Row[];
   groups?: Group<Row>[];
+  /** Identifies a row with buttons, so that the focus stays with it when other rows come or go. */
+  rowKey?: (row: Row) => string;
 }
 
-export function Table<Row>({ label, columns, rows = [], groups = [{ rows }] }: Props<Row>) {
+export function Table<Row>({ label, columns, rows = [], groups = [{ rows }], rowKey }: Props<Row>) {
   const shown = columns.filter((column) => column !== false);
   return (
     <div class="table">
@@ -44,7 +46,7 @@ export function Table<Row>({ label, columns, rows = [], groups = [{ rows }] }: P
               </tr>
             )}
             {group.rows.map((row) => (
-              <tr>
+              <tr key={rowKey?.(row)}>
                 {shown.map(({ cell, kind }) => (
                   <td class={kind}>{cell(row)}</td>
                 ))}

@@ -140,6 +140,7 @@ export function CollectionValue({ collection, name: key, version, onChange }: Va
           ) : (
             <Table
               label="Elements"
+              rowKey={([id]) => preview(id)}
               rows={rows}
               columns={[...valueColumns(collection), { title: "Actions", kind: "buttons", cell: buttons }]}
             />

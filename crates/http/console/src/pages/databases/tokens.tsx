@@ -94,6 +94,7 @@ export function Tokens({ database }: { database: string }) {
           ) : (
             <Table
               label="Tokens"
+              rowKey={({ id }) => id}
               rows={tokens}
               columns={[
                 { title: "ID", kind: "code", cell: ({ id }) => visible(id) },
