@@ -196,6 +196,9 @@ impl Connection {
 
     fn received(&mut self, length: usize) {
         let totals = &self.db.stats.totals;
+        if !self.session.authenticated() {
+            self.db.stats.logins.input_bytes.fetch_add(length as u64, Ordering::Relaxed);
+        }
         totals.reads.fetch_add(1, Ordering::Relaxed);
         totals.input_bytes.fetch_add(length as u64, Ordering::Relaxed);
         self.session.client().touch(Instant::now());

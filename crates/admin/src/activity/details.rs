@@ -27,7 +27,7 @@ pub struct SlowCommandSummary {
     pub database: String,
     /// Its words, shortened as in SLOWLOG. Control characters and invalid UTF-8 are escaped.
     pub command: Vec<String>,
-    /// The address of its client.
+    /// The address of its client; empty if the caller may not see keys.
     pub client: String,
     /// The process that served the client.
     pub process: String,
@@ -100,7 +100,8 @@ impl Inspection {
                 duration_us: entry.micros,
                 database: self.name(entry.database)?.to_owned(),
                 command: entry.words.iter().take(words).map(|word| printable(word)).collect(),
-                client: entry.client.clone(),
+                // The logins of all tenants are in the slow log of the default database.
+                client: if shows_keys { entry.client.clone() } else { String::new() },
                 process: entry.source.as_ref()?.name.clone(),
             })
         });

@@ -113,7 +113,9 @@ fn clients(Database { name, limits, .. }: &Database, sample: &DatabaseSample, op
             "its quotas ({}) rejected {throttled} commands or connections in the last minute",
             quotas(limits)
         );
-        let remedy = format!("raise the quota with `meridian db alter {name}`, or make the clients back off");
+        let remedy = format!(
+            "raise the quota or the budget with `meridian db alter {name}`, or make the clients back off"
+        );
         findings.push(Finding::of_database("throttled", Warning, name, text, remedy));
     }
     if connections >= CHURN_CONNECTIONS_MIN.max(3 * open) && commands < connections * CHURN_COMMANDS_MAX {

@@ -19,7 +19,7 @@ const SLOW_SYNC_MS: f64 = 50.0;
 const SLOW_SYNCS_MIN: u64 = 3;
 /// A link is slow from these round-trip times.
 const SLOW_IN_REGION: Duration = Duration::from_millis(20);
-const SLOW_BETWEEN_REGIONS: Duration = Duration::from_millis(500);
+const SLOW_BETWEEN_REGIONS: Duration = Duration::from_millis(400);
 /// A link is lossy from this many stalls or drops in a minute.
 const STALLS_MIN: u64 = 8;
 const DROPS_MIN: u64 = 6;

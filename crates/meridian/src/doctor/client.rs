@@ -91,6 +91,12 @@ impl ApplicationUrl {
                     return Err(CallFailure::Refused(refusal));
                 }
                 client.set_idle_timeout(STEP_TIMEOUT);
+                if let Some(number) = url.db().filter(|number| *number > 0).map(|number| number.to_string())
+                    && let Value::Error(refusal) =
+                        client.call(&[b"SELECT", number.as_bytes()]).await.map_err(broken)?
+                {
+                    return Err(CallFailure::Refused(refusal));
+                }
                 // Reads then go to the leader. If the user may not choose that, the database's level applies.
                 client.call(&[b"CLIENT", b"CONSISTENCY", b"linearizable"]).await.map_err(broken)?;
                 Ok(ApplicationClient::Resp(client))

@@ -157,6 +157,9 @@ impl WayCheck<'_> {
             None if line.contains("max number of clients") => {
                 ("limits", "raise max_clients, or close idle connections")
             }
+            None if line.contains("DB index") => {
+                ("connection", "correct the number at the end of the URL, or leave it out")
+            }
             None if is_login => {
                 ("credentials", "`meridian db env NAME` creates new ones; an HTTP URL needs --token")
             }

@@ -159,7 +159,8 @@ impl Proxy {
 
     /// Must precede the leadership transfers of a graceful shutdown, and [`Proxy::leave`] must follow them.
     pub(crate) async fn begin_departure(&self) {
-        self.db.begin_departure().await;
+        // If the whole cluster is stopping, it has no quorum by the time that the clients are gone.
+        tokio::join!(self.db.begin_departure(), self.db.process().record_final_usage());
     }
 
     /// Drains the proxy of a node that has transferred its leaderships, at `drain_at`. Clients of cluster listeners are first

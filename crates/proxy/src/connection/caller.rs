@@ -285,6 +285,9 @@ impl Caller {
         }
         let mut login = Calls::default();
         login.add(&[b"AUTH", &user, &password]);
+        if self.connection.session.authenticated() {
+            self.connection.db.stats.logins.input_bytes.fetch_add(login.text.len() as u64, Ordering::Relaxed);
+        }
         let reply = self.call(&mut login).await?;
         if reply.is_empty() {
             return Err(CallError::Closed);

@@ -156,7 +156,7 @@ impl ProcessState {
         Ok(diagnosis)
     }
 
-    /// Has the usage of this process recorded at once. Called when its clients are gone.
+    /// Has the usage of this process recorded at once. Called while it stops.
     pub async fn record_final_usage(&self) {
         if let Err(error) = self.admin().record_final_usage(self.router.served().counters()).await {
             tracing::info!(%error, "the last usage counters may not have been recorded");

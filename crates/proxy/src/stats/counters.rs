@@ -116,6 +116,13 @@ pub(crate) struct UsageTotals {
     pub(crate) output_bytes: u64,
 }
 
+/// Logins, and the bytes of clients that have not logged in. Counted before they enter the totals, and never reset.
+#[derive(Debug, Default)]
+pub(crate) struct LoginTraffic {
+    commands: AtomicU64,
+    pub(crate) input_bytes: AtomicU64,
+}
+
 /// Rates over the last second.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rates {
@@ -150,6 +157,8 @@ pub(crate) struct DatabaseCounters {
     counted: Mutex<LeaderCounters>,
     /// The usage accumulated before the last reset.
     before_reset: Mutex<UsageTotals>,
+    /// The part of the totals that is no usage: logins, which may be those of other databases or of strangers.
+    pub(crate) logins: LoginTraffic,
 }
 
 impl DatabaseCounters {
@@ -169,6 +178,7 @@ impl DatabaseCounters {
             tracks_latency: AtomicBool::new(true),
             counted: Mutex::default(),
             before_reset: Mutex::default(),
+            logins: LoginTraffic::default(),
         }
     }
 
@@ -188,6 +198,9 @@ impl DatabaseCounters {
 
     /// Counts executed calls, of which `failed` returned an error. `took` is their total duration.
     pub(crate) fn executed(&self, command: Command, calls: u64, took: Duration, failed: u64) {
+        if matches!(command, Command::Proxy(ProxyCommand::Auth | ProxyCommand::Hello)) {
+            self.logins.commands.fetch_add(calls, Ordering::Relaxed);
+        }
         self.totals.commands.fetch_add(calls, Ordering::Relaxed);
         let Some(counter) = self.counter(command) else { return };
         counter.calls.fetch_add(calls, Ordering::Relaxed);
@@ -290,13 +303,15 @@ impl DatabaseCounters {
         }
     }
 
-    /// The usage since the process started, unaffected by CONFIG RESETSTAT.
+    /// The usage since the process started, without logins, and unaffected by CONFIG RESETSTAT.
     pub(crate) fn load(&self) -> UsageTotals {
         let before = self.before_reset.lock();
         let count = |counter: &AtomicU64, before: u64| counter.load(Ordering::Relaxed) + before;
         UsageTotals {
-            commands: count(&self.totals.commands, before.commands),
-            input_bytes: count(&self.totals.input_bytes, before.input_bytes),
+            commands: count(&self.totals.commands, before.commands)
+                .saturating_sub(count(&self.logins.commands, 0)),
+            input_bytes: count(&self.totals.input_bytes, before.input_bytes)
+                .saturating_sub(count(&self.logins.input_bytes, 0)),
             output_bytes: count(&self.totals.output_bytes, before.output_bytes),
         }
     }

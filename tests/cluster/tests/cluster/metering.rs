@@ -93,14 +93,9 @@ fn a_known_load_over_three_regions_is_metered_through_a_failover() {
             ensure_near("commands", &used["commands"], known[database], 0.01)?;
             ensure_near("bytes in", &used["input_bytes"], known[database] * REQUEST_BYTES, 0.01)?;
             ensure_near("bytes out", &used["output_bytes"], known[database] * REPLY_BYTES, 0.01)?;
-            // Between nodes, a command has a shorter encoding than RESP.
+            // Between nodes, a command is a few bytes shorter than in RESP.
             let crossings = 2 * known[database] + forwarded[database];
-            ensure_near(
-                "bytes between regions",
-                &used["region_bytes"],
-                crossings * (VALUE_BYTES as u64 + 12),
-                0.01,
-            )?;
+            ensure_near("bytes between regions", &used["region_bytes"], crossings * REQUEST_BYTES, 0.01)?;
             ensure!(
                 used["memory_gb_hours"].as_f64() > Some(0.0) && used["storage_gb_hours"].as_f64() > Some(0.0),
                 "{used}"
@@ -156,6 +151,31 @@ fn the_history_outlives_a_move_a_restart_and_the_drop() {
         ensure!(csv.contains(",'=cmd|' /c calc'!A1,shop,true,"), "{csv}");
         ensure!(usage(cluster, 0, &["--month", "2020-01"])?["databases"] == Json::Array(Vec::new()));
         Ok(())
+    });
+}
+
+#[test]
+fn a_graceful_stop_of_all_nodes_loses_nothing_and_logins_are_free() {
+    Setup::new(3).run(|cluster| {
+        db(cluster, &["create", "shop"])?;
+        let (application, mut known) = (Application::new(cluster, "shop")?, 0);
+        let commands_of_default = total(cluster, 0, "default")?["commands"].take();
+        for node in (0..3).cycle().take(30) {
+            known += send(&mut application.client(cluster, node)?, 10)?;
+        }
+        let ids = cluster.process_ids().into_iter().map(|id| id.to_string());
+        ensure!(std::process::Command::new("kill").args(ids).status()?.success());
+        (0..3).try_for_each(|node| cluster.node(node).wait_exit(WITHIN).map(drop))?;
+        (0..3).try_for_each(|node| cluster.start_node(node))?;
+        within(WITHIN, "the meta group", || total(cluster, 0, "shop").ok())?;
+        let (used, first) = (total(cluster, 0, "shop")?, total(cluster, 0, "default")?);
+        ensure!(used["commands"] == known, "{used} instead of {known}");
+        // The probes of the test's start may have been on their way.
+        ensure!(
+            first["commands"].as_u64() < commands_of_default.as_u64().map(|before| before + 30),
+            "{first}"
+        );
+        cluster.wait_ready()
     });
 }
 

@@ -53,15 +53,13 @@ fn a_slow_disk_a_wrong_clock_and_a_lost_node_are_found() -> Result<()> {
 
 #[test]
 fn a_slow_link_is_found() {
-    Setup::new(2)
-        .regions(&["near", "far"])
-        .setting("wan = \"near:far=520ms\"")
-        .setting("round_trip = \"520ms\"")
-        .run(|cluster| {
-            let link = finds(cluster, "slow_link", "nodes 1 and 2", || Ok(()))?;
-            ensure!(evidence(&link).contains("between near and far"), "{link}");
-            Ok(())
-        });
+    let setup = Setup::new(2).regions(&["near", "far"]).setting("wan = \"near:far=410ms\"");
+    setup.setting("round_trip = \"410ms\"").run_unformed(|cluster| {
+        cluster.init()?;
+        let link = finds(cluster, "slow_link", "nodes 1 and 2", || Ok(()))?;
+        ensure!(evidence(&link).contains("between near and far"), "{link}");
+        Ok(())
+    });
 }
 
 #[test]

@@ -22,9 +22,11 @@ fn ends_at(cluster: &Cluster, url: &str, flags: &[&str], failing: Option<&str>) 
 
 #[test]
 fn each_step_to_a_url_is_checked() -> Result<()> {
-    let (folder, mut addresses) = (tempfile::tempdir()?, Addresses::new()?);
-    let (certs, secure, unused) = (folder.path().display().to_string(), addresses.take(), addresses.take());
+    let folder = tempfile::tempdir()?;
     Setup::new(1).http().run(|cluster| {
+        let mut addresses = Addresses::new()?;
+        let (certs, secure, unused) =
+            (folder.path().display().to_string(), addresses.take(), addresses.take());
         db(cluster, &["create", "shop"])?;
         let environment = db(cluster, &["env", "shop"])?;
         let [redis, http, token] = ["REDIS_URL", "KV_REST_API_URL", "KV_REST_API_READ_ONLY_TOKEN"]
@@ -36,6 +38,7 @@ fn each_step_to_a_url_is_checked() -> Result<()> {
         ends_at(cluster, &format!("redis://{}.invalid", "a".repeat(70)), &[], Some("name_resolution"))?;
         ends_at(cluster, &format!("redis://{unused}"), &[], Some("connection"))?;
         ends_at(cluster, &format!("redis://shop:wrong@{plain}"), &[], Some("credentials"))?;
+        ends_at(cluster, &format!("{redis}/99"), &[], Some("connection"))?;
         ends_at(cluster, http, &["--token", "wrong"], Some("credentials"))?;
         db(cluster, &["alter", "shop", "--allow-ip", "192.0.2.1"])?;
         ends_at(cluster, redis, &[], Some("limits"))?;
