@@ -139,7 +139,6 @@ impl Member {
         let raft = start_raft(options, cluster, id, &current_map, &log, &snapshots);
         let leader_client = Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers)));
         let shards = Arc::new(Shards::new(options.limits.backlog_bytes, options.limits.spool_bytes));
-        shards.served().set_region(options.region.clone());
         let tasks = MemberTasks::new();
         let local_replicas = Arc::new(LocalReplicas {
             node: id,
@@ -204,6 +203,7 @@ impl Member {
     /// Starts the background tasks. The reconciler compares `on_disk`, the shards with replica data here, with `saved`,
     /// the map as loaded from disk, and with every later map.
     fn spawn_tasks(self: &Arc<Member>, options: &NodeOptions, on_disk: Vec<ShardId>, saved: ClusterMap) {
+        self.shards.served().set_region(options.region.clone());
         let heartbeats = HeartbeatSender {
             cluster: self.cluster,
             local_replicas: Arc::clone(&self.local_replicas),

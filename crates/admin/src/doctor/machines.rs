@@ -9,7 +9,7 @@ use meridian_proto::activity::{NodeSample, Timing};
 use meridian_topology::NodeId;
 
 use super::{
-    Evidence, Finding,
+    Evidence, Finding, STEP_MS, STEPS,
     Severity::{Critical, Warning},
     size,
 };
@@ -95,6 +95,13 @@ fn slow_links(evidence: &Evidence, slow_disks: &BTreeSet<NodeId>) -> Vec<Finding
 }
 
 fn lossy_links(evidence: &Evidence) -> Vec<Finding> {
+    let has_restarted = |id: NodeId| {
+        evidence
+            .status
+            .nodes
+            .iter()
+            .any(|node| node.id == id.0 && node.uptime_ms < Some(STEP_MS * u64::from(STEPS)))
+    };
     let mut steps: BTreeMap<(NodeId, u64), &NodeSample> = BTreeMap::new();
     for (source, samples) in evidence.recent.sources.values() {
         steps.extend(
@@ -111,7 +118,7 @@ fn lossy_links(evidence: &Evidence) -> Vec<Finding> {
             if steps.get(&(to, *start_ms)).is_some_and(|peer| peer.pauses == 0) {
                 let (stalls, drops) = links.entry((to.min(*from), to.max(*from))).or_default();
                 Timing::add_to(stalls, link.stalls);
-                *drops += link.drops;
+                *drops += if has_restarted(*from) || has_restarted(to) { 0 } else { link.drops };
             }
         }
     }

@@ -145,10 +145,7 @@ pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, Man
         ManageOperation::Explain => json!(admin.explain(name, None).await?),
         ManageOperation::ExplainChange => json!(reports::explain_change(admin, body).await?),
         ManageOperation::CreateEnvironment => json!(create_environment(request, name).await?),
-        ManageOperation::ShowPrices => {
-            let none = || AdminError::NotFound("there is no price list".to_owned());
-            json!(admin.map().await?.prices.as_ref().map(PriceList::from).ok_or_else(none)?)
-        }
+        ManageOperation::ShowPrices => json!(reports::prices(admin).await?),
         ManageOperation::SetPrices => {
             let prices = PriceList::parse(body)?;
             admin.change_database(DatabaseChange::Prices(Some(prices.clone()))).await?;

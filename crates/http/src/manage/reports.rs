@@ -12,7 +12,7 @@ use meridian_admin::{
     regions::RoundTrips,
     spec::{DatabaseSpec, NewDatabase},
     status::{ClusterStatus, DatabaseBackups},
-    usage::UsageQuery,
+    usage::{PriceList, UsageQuery},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -84,6 +84,11 @@ pub(super) async fn backups(request: &ManageRequest, name: &str) -> Result<Datab
     let found = found.ok_or_else(|| AdminError::NotFound("no backups are scheduled".to_owned()))?;
     // An error may name the destination.
     Ok(DatabaseBackups { error: found.error.filter(|_| request.principal.role.is_some()), ..found })
+}
+
+pub(super) async fn prices(admin: &ClusterClient) -> Result<PriceList, AdminError> {
+    let prices = admin.map().await?.prices.as_ref().map(PriceList::from);
+    prices.ok_or_else(|| AdminError::NotFound("there is no price list".to_owned()))
 }
 
 pub(super) async fn usage(request: &ManageRequest) -> Result<ManageOutput, ManageFailure> {

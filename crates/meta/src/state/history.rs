@@ -13,7 +13,7 @@ const MONTHS_KEPT: u32 = 13;
 const PERIODS_MAX: usize = 1 << 20;
 /// Sizes count for at most this long between two records: a cluster that is down holds nothing in memory, and a clock
 /// may jump.
-const GAP_MS_MAX: u64 = 15 * 60_000;
+pub(super) const GAP_MS_MAX: u64 = 15 * 60_000;
 /// The start of the history advances by at most this many hours per hour, so that a wrong clock cannot erase it.
 const EXPIRY_HOURS_MAX: u32 = 24;
 

@@ -9,12 +9,15 @@ use bytes::Bytes;
 use meridian_proto::meta::{self, DatabaseUsage, ProcessUsage, RecordUsage, SeenUsage, TokenUse};
 use meridian_topology::{ClusterMap, Consumption, Database, DatabaseId};
 
-use super::history::UsageHistory;
+use super::history::{GAP_MS_MAX, UsageHistory};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// A process that was not recorded for this long is assumed to have exited. Live ones are recorded more often, see
 /// [`UsageLedger::due`].
 const FORGET_AFTER_MS: u64 = 2 * DAY_MS;
+
+/// How long the id of such a process is kept, so that its counts are not added again if it was only cut off.
+const TOMBSTONE_MS: u64 = 400 * DAY_MS;
 
 /// The usage counters of one database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -137,15 +140,19 @@ impl UsageLedger {
     /// Applies a record. One without a time is of an earlier format, whose rules all replicas must still follow.
     pub(super) fn record(&mut self, record: RecordUsage, map: &ClusterMap, now_ms: u64) {
         let has_history = record.at_ms > 0;
+        // `now_ms` never recovers from one leader whose clock was ahead.
+        let now_ms = if has_history { record.at_ms } else { now_ms };
         if has_history {
-            self.history.advance(record.at_ms, &record.sizes, map);
+            self.skip_gap(now_ms);
+            self.history.advance(now_ms, &record.sizes, map);
         }
         let day = now_ms / DAY_MS;
-        if day > self.day {
+        if day > self.day || has_history && day < self.day {
             self.day = day;
             self.at_midnight.clone_from(&self.totals);
         }
         for process in record.processes {
+            let is_billed = !self.has_expired(process.process);
             let (seen, at_ms) = self.seen.entry(process.process).or_default();
             *at_ms = now_ms;
             for usage in &process.databases {
@@ -154,14 +161,20 @@ impl UsageLedger {
                     continue;
                 }
                 let before = seen.entry(id).or_default();
-                let increase = now.since(*before);
+                let increase = if is_billed { now.since(*before) } else { UsageCounters::default() };
                 *before = if has_history { before.latest(now) } else { now };
                 self.history.add(id, increase.into());
                 let total = self.totals.entry(id).or_default();
                 *total = total.plus(increase);
             }
         }
-        self.seen.retain(|_, (_, at_ms)| *at_ms + FORGET_AFTER_MS > now_ms);
+        self.seen.retain(|_, (seen, at_ms)| {
+            let age_ms = now_ms.saturating_sub(*at_ms);
+            if age_ms >= FORGET_AFTER_MS {
+                seen.clear();
+            }
+            age_ms < if has_history { TOMBSTONE_MS } else { FORGET_AFTER_MS }
+        });
         if has_history {
             let seen = self.seen.values_mut().map(|(seen, _)| seen);
             for used in [&mut self.totals, &mut self.at_midnight].into_iter().chain(seen) {
@@ -170,6 +183,22 @@ impl UsageLedger {
         }
         self.uses.add(record.uses);
         self.uses.prune(map);
+    }
+
+    /// Keeps the processes from ageing by an outage of the cluster or a jump of its time.
+    fn skip_gap(&mut self, now_ms: u64) {
+        let last_ms = self.history.at_ms();
+        if last_ms == 0 || last_ms.abs_diff(now_ms) > GAP_MS_MAX {
+            self.seen
+                .values_mut()
+                .for_each(|(_, at_ms)| *at_ms = now_ms.saturating_sub(last_ms.saturating_sub(*at_ms)));
+        }
+    }
+
+    /// Whether the counts of a process were forgotten. If it returns, its next counts are only a new baseline.
+    fn has_expired(&self, process: u64) -> bool {
+        let is_old = |at_ms: u64| self.history.at_ms().saturating_sub(at_ms) >= FORGET_AFTER_MS;
+        self.seen.get(&process).is_some_and(|(seen, at_ms)| seen.is_empty() && is_old(*at_ms))
     }
 
     pub(crate) fn history(&self) -> &UsageHistory {
@@ -210,9 +239,9 @@ impl UsageLedger {
 
     /// A database's counts in `processes` that are not recorded yet.
     pub(crate) fn unrecorded(&self, id: DatabaseId, processes: &UsageByProcess) -> UsageCounters {
-        let counted =
-            processes.iter().filter_map(|(process, counters)| Some((*process, *counters.get(&id)?)));
-        counted
+        let billed = processes.iter().filter(|(process, _)| !self.has_expired(**process));
+        billed
+            .filter_map(|(process, counters)| Some((*process, *counters.get(&id)?)))
             .map(|(process, now)| self.increase(process, id, now))
             .fold(UsageCounters::default(), UsageCounters::plus)
     }
@@ -336,12 +365,32 @@ mod tests {
     }
 
     #[test]
-    fn processes_that_are_gone_are_forgotten() {
+    fn a_process_that_returns_after_days_is_not_counted_again() {
         let mut usage = UsageLedger::default();
-        record(&mut usage, &[(1, 5), (2, 5)], 0);
-        record(&mut usage, &[(2, 5)], FORGET_AFTER_MS / 2);
-        record(&mut usage, &[], FORGET_AFTER_MS);
-        assert_eq!(usage.seen.keys().collect::<Vec<_>>(), [&2]);
+        record(&mut usage, &[(1, 5), (2, 5)], DAY_MS);
+        for at_ms in (DAY_MS..=DAY_MS + FORGET_AFTER_MS).step_by(GAP_MS_MAX as usize) {
+            record(&mut usage, &[(2, 5)], at_ms);
+        }
+        assert!(usage.seen[&1].0.is_empty());
+        assert_eq!(usage.total(SHOP, &counters(&[(1, 6)])).commands, 10);
+        record(&mut usage, &[(1, 6)], DAY_MS + FORGET_AFTER_MS);
+        record(&mut usage, &[(1, 8)], DAY_MS + FORGET_AFTER_MS);
+        assert_eq!(usage.total(SHOP, NONE).commands, 12);
+    }
+
+    #[test]
+    fn a_wrong_clock_counts_nothing_twice() {
+        let (mut usage, map) = (
+            UsageLedger::default(),
+            ClusterMap { databases: [(SHOP, shop().into())].into(), ..ClusterMap::default() },
+        );
+        record(&mut usage, &[(1, 5)], DAY_MS);
+        // The leader's own clock, and then the cluster time.
+        usage.record(command(&[], DAY_MS + 1), &map, 500 * DAY_MS);
+        record(&mut usage, &[], 500 * DAY_MS);
+        record(&mut usage, &[(1, 7)], DAY_MS + 2);
+        assert_eq!(usage.total(SHOP, NONE).commands, 7);
+        assert_eq!(usage.today(SHOP, NONE, 2 * DAY_MS).commands, 0, "the next day still begins");
     }
 
     #[test]

@@ -346,7 +346,7 @@ impl AdminService for AdminHandler {
         }
         let event =
             databases::describe(&member.current_map.map(), &GrpcCaller::of(&request), request.get_ref());
-        self.audited(event, databases::change(&member, request.into_inner())).await
+        self.audited(event, Box::pin(databases::change(&member, request.into_inner()))).await
     }
 
     async fn list_databases(

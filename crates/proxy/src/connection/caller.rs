@@ -1,7 +1,10 @@
 //! An in-process client that submits whole commands and receives whole replies. Listeners for protocols other than
 //! RESP are built on it.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+};
 
 use meridian_audit::Event;
 use meridian_command::{ReplyError, token};

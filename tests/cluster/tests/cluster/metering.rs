@@ -131,10 +131,7 @@ fn the_history_outlives_a_move_a_restart_and_the_drop() {
         })?;
         db(cluster, &["alter", "shop", "--spread", "2"])?;
         known += send(&mut far, 300)?;
-        // The logins may count too.
-        let is_known = |used: Json| {
-            used["commands"].as_u64().is_some_and(|commands| (known..=known + 2).contains(&commands))
-        };
+        let is_known = |used: Json| used["commands"] == known;
         until(WITHIN, "all commands", || total(cluster, 0, "shop").is_ok_and(is_known))?;
         drop((proxy, near));
 

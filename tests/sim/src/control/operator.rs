@@ -13,7 +13,9 @@ use meridian_proto::{
 };
 use meridian_router::{Router, RouterOptions};
 use meridian_rt::net::{Channel, Dialer};
-use meridian_topology::{ClusterMap, DatabaseChange, Limits, Money, Prices, NodeId, NodeState, Placement, RegionEndpoints};
+use meridian_topology::{
+    ClusterMap, DatabaseChange, Limits, Money, NodeId, NodeState, Placement, Prices, RegionEndpoints,
+};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -148,7 +150,8 @@ impl Operator {
                 } else {
                     // It also compares their prices, and the usage history that the nodes' heartbeats build.
                     let prices = Prices { region_gb: Money(number as u64), ..Prices::default() };
-                    let outcome = self.router.admin().change_database(DatabaseChange::Prices(Some(prices))).await;
+                    let outcome =
+                        self.router.admin().change_database(DatabaseChange::Prices(Some(prices))).await;
                     self.world.note(format!("the price is to be {number}: {outcome:?}"));
                 }
             }

@@ -29,6 +29,7 @@ pub(super) fn is_report(request: &ChangeDatabaseRequest) -> bool {
 /// The audit record of a request.
 pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDatabaseRequest) -> Event {
     let about = |command: &str, name: &String| caller.event(command, name, vec![name.clone()]);
+    let name_of = |id| map.databases.get(&DatabaseId(id)).map(|one| one.name.clone()).unwrap_or_default();
     match &request.change {
         Some(Change::Create(create)) => about("db create", &create.name),
         Some(Change::Limits(limits)) => about("db alter", &limits.name),
@@ -39,12 +40,10 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
         Some(Change::AcceptLoss(loss)) => about("db accept-loss", &loss.name),
         Some(Change::Fence(change)) => {
             let opens = change.fence.unwrap_or_default().mode() == meta::DatabaseMode::Unspecified;
-            let name = map.databases.get(&DatabaseId(change.database)).map(|database| database.name.clone());
-            about(if opens { "db open" } else { "db close" }, &name.unwrap_or_default())
+            about(if opens { "db open" } else { "db close" }, &name_of(change.database))
         }
         Some(Change::Live(change)) => {
-            let name = map.databases.get(&DatabaseId(change.database)).map(|database| database.name.clone());
-            let name = name.unwrap_or_default();
+            let name = name_of(change.database);
             match change.change.clone().map(LiveChange::try_from) {
                 Some(Ok(LiveChange::Set(live))) => {
                     caller.event("migrate", &name, vec![name.clone(), live.step.to_string()])
@@ -52,10 +51,7 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
                 _ => about("migrate finish", &name),
             }
         }
-        Some(Change::Record(record)) => {
-            let name = map.databases.get(&DatabaseId(record.database)).map(|database| database.name.clone());
-            about("record changes", &name.unwrap_or_default())
-        }
+        Some(Change::Record(record)) => about("record changes", &name_of(record.database)),
         Some(Change::Abandon(abandon)) => caller.event(
             "recover",
             "",
@@ -94,9 +90,10 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
             };
             caller.event(command, "", names)
         }
-        Some(Change::Prices(change)) => {
-            caller.event(if change.prices.is_some() { "prices set" } else { "prices remove" }, "", Vec::new())
+        Some(Change::Prices(meta::SetPrices { prices: Some(_) })) => {
+            caller.event("prices set", "", Vec::new())
         }
+        Some(Change::Prices(_)) => caller.event("prices remove", "", Vec::new()),
         Some(Change::Administrators(_) | Change::Backups(_)) | None => caller.event("db", "", Vec::new()),
     }
 }
