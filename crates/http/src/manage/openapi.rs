@@ -104,13 +104,12 @@ mod tests {
     #[test]
     fn the_schemas_keep_their_published_names_and_types() {
         let schemas = &document()["components"]["schemas"];
-        let mut names: Vec<&str> = schemas.as_object().unwrap().keys().map(String::as_str).collect();
-        names.sort_unstable();
-        assert_eq!(
-            names.join(" "),
-            "Alteration CreatedDatabase CreatedToken Database Databases Document Endpoint Endpoints Error Limits \
-             NewDatabase NewToken Placement Region Regions Token Tokens"
-        );
+        let published = "Alteration CreatedDatabase CreatedToken Database Databases Document Endpoint Endpoints Error \
+                         Limits NewDatabase NewToken Placement Region Regions Token Tokens";
+        for name in published.split(' ') {
+            // The generator appends a number to the second type of one name.
+            assert!(schemas.get(name).is_some() && schemas.get(format!("{name}2")).is_none(), "{name}");
+        }
         for (pointer, expected) in [
             ("/Alteration/additionalProperties", Some(json!(false))),
             ("/Alteration/required", None),

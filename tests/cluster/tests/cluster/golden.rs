@@ -9,7 +9,7 @@ mod encrypted;
 use std::{env, fmt::Write as _, fs, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::Dev;
+use meridian_testkit::{Dev, within};
 
 use crate::{
     WITHIN,
@@ -63,6 +63,26 @@ fn fill_other(dev: &Dev) -> Result<()> {
     Ok(())
 }
 
+/// Leaves a price list, a budget, and the usage history of a dropped database. A key names the month.
+fn fill_usage(dev: &Dev) -> Result<()> {
+    dev.ask(&["prices", "set", "--currency", "EUR", "--million-commands", "2"])?;
+    dev.ask(&["db", "create", "gone", "--project", "web"])?;
+    dev.ask(&["db", "alter", "other", "--budget", "50", "--budget-throttle", "9"])?;
+    let ((name, password), mut client) = (login(&dev.ask(&["db", "env", "gone"])?)?, dev.client()?);
+    client.call(&["AUTH", &name, &password])?;
+    client.pipeline(&vec![vec!["INCR", "key"]; 7])?;
+    let usage = within(WITHIN, "the commands", || {
+        let usage: serde_json::Value =
+            serde_json::from_str(&dev.ask(&["usage", "--db", "gone", "--json"]).ok()?).ok()?;
+        (usage["total"]["commands"] == 7).then_some(usage)
+    })?;
+    dev.ask(&["db", "drop", "gone", "--yes"])?;
+    client = dev.client()?;
+    client.call(&["AUTH", OTHER_USER, "secret"])?;
+    client.call(&["SET", "metered", usage["month"].as_str().context("a month")?])?;
+    Ok(())
+}
+
 /// All that there is, with the second database if there is one.
 fn everything(dev: &Dev) -> Result<String> {
     let mut text = contents(&mut dev.client()?, None)?;
@@ -78,6 +98,17 @@ fn everything(dev: &Dev) -> Result<String> {
     writeln!(text, "{:?} {:?}", client.call(&["DBSIZE"])?, client.call(&["LRANGE", "list", "0", "-1"])?)?;
     writeln!(text, "{:?}", client.call(&["CONFIG", "GET", "maxmemory"])?)?;
     // Since format 5.
+    client.call(&["SELECT", "0"])?;
+    if let Some(month) = client.call(&["GET", "metered"])?.as_str() {
+        let json =
+            |words: &[&str]| Ok::<serde_json::Value, anyhow::Error>(serde_json::from_str(&dev.ask(words)?)?);
+        let gone = json(&["usage", "--db", "gone", "--month", month, "--json"])?["databases"][0].take();
+        let limits = json(&["db", "show", "other", "--json"])?["limits"].take();
+        let prices = json(&["prices", "show", "--json"])?;
+        let (commands, budget, throttle) =
+            (&gone["total"]["commands"], &limits["budget"], &limits["budget_throttle"]);
+        writeln!(text, "{} {commands} {budget} {throttle} {}", gone["project"], prices["million_commands"])?;
+    }
     client.call(&["SELECT", "5"])?;
     if client.call(&["EXISTS", "produced"])?.as_integer() == Some(1) {
         writeln!(text, "{:?}", client.call(&["XADD", "produced", "IDMP", "p", "m", "*", "f", "v"])?)?;
@@ -145,6 +176,7 @@ fn a_directory_of_this_version_opens_whole() -> Result<()> {
     let mut dev = open()?;
     fill(&mut dev.client()?)?;
     fill_other(&dev)?;
+    fill_usage(&dev)?;
     let wanted = everything(&dev)?;
     dev.interrupt(WITHIN)?;
     if let Some(kept) = env::var_os("MERIDIAN_GOLDEN") {
