@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use crate::ServedUsage;
 
 /// A process that is killed loses the usage of at most this time, and of one trip to its witness.
-const PUSH_INTERVAL: Duration = Duration::from_millis(200);
+const PUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a witness repeats counters: beyond a failover of the meta group and the next record.
 const WITNESS_TTL: Duration = Duration::from_secs(60);
 /// Further counters are not witnessed.

@@ -34,6 +34,8 @@ const LOCAL_WALK: &[&str] = &[
     "docs/operate/memory.md",
     "docs/operate/export.md",
     "docs/operate/consistency-checks.md",
+    "docs/operate/doctor.md",
+    "docs/operate/usage.md",
     // Leaves a backup schedule behind.
     "docs/troubleshoot/deleted-data.md",
     // Restarts `meridian dev` with other options.

@@ -16,6 +16,8 @@ const VALUE_BYTES: usize = 1000;
 /// `SET key VALUE` in RESP, and its reply.
 const REQUEST_BYTES: u64 = 1031;
 const REPLY_BYTES: u64 = 5;
+/// The same command between nodes, where it has a binary encoding.
+const ENCODED_BYTES: u64 = 1022;
 
 fn usage(cluster: &Cluster, node: usize, flags: &[&str]) -> Result<Json> {
     Ok(serde_json::from_str(&meridian(cluster, node, &[&["usage", "--json"], flags].concat())?)?)
@@ -93,9 +95,9 @@ fn a_known_load_over_three_regions_is_metered_through_a_failover() {
             ensure_near("commands", &used["commands"], known[database], 0.01)?;
             ensure_near("bytes in", &used["input_bytes"], known[database] * REQUEST_BYTES, 0.01)?;
             ensure_near("bytes out", &used["output_bytes"], known[database] * REPLY_BYTES, 0.01)?;
-            // Between nodes, a command is a few bytes shorter than in RESP.
-            let crossings = 2 * known[database] + forwarded[database];
-            ensure_near("bytes between regions", &used["region_bytes"], crossings * REQUEST_BYTES, 0.01)?;
+            let crossed =
+                2 * known[database] * ENCODED_BYTES + forwarded[database] * (ENCODED_BYTES + REPLY_BYTES);
+            ensure_near("bytes between regions", &used["region_bytes"], crossed, 0.01)?;
             ensure!(
                 used["memory_gb_hours"].as_f64() > Some(0.0) && used["storage_gb_hours"].as_f64() > Some(0.0),
                 "{used}"

@@ -184,6 +184,8 @@ fn boards_and_alerts_ask_for_series_that_a_cluster_has() {
                     "shop",
                     "--memory",
                     "1mb",
+                    "--budget",
+                    "5",
                     "--address",
                     &cluster.nodes()[0].listen().to_string()
                 ])?
