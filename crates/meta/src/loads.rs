@@ -219,7 +219,7 @@ impl DatabaseLoads {
         let is_current = month == Month::at(now_ms);
         for (id, database) in map.databases.iter().filter(|(_, one)| name.is_none_or(|name| name == one.name))
         {
-            if is_current && !database.dropped {
+            if is_current {
                 let new =
                     || DatabaseHistory { database: id.0, since_ms: now_ms, ..DatabaseHistory::default() };
                 listed.entry(id.0).or_insert_with(new);
@@ -236,7 +236,7 @@ impl DatabaseLoads {
             used += one.periods.pop_if(|last| last.hour == hour).as_ref().map(Into::into).unwrap_or_default();
             one.periods.extend((used != Consumption::default()).then(|| UsagePeriod::of(hour, used)));
         }
-        listed.into_values().collect()
+        listed.into_values().filter(|one| one.dropped_ms.is_none() || !one.periods.is_empty()).collect()
     }
 
     /// Whether it is time to record the last uses of tokens. If so, restarts the interval.

@@ -271,5 +271,6 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
         backups: Backups::default().into(),
         removed: BTreeSet::new(),
         administrators: Administrators::default().into(),
+        prices: None,
     }
 }

@@ -102,21 +102,22 @@ impl UsageHistory {
             self.first_hour = oldest;
         }
         self.at_ms = at_ms;
-        for size in sizes {
-            let history = self.databases.entry(DatabaseId(size.database));
-            let history =
-                history.or_insert_with(|| DatabaseHistory { since_ms: at_ms, ..Default::default() });
-            history.size = (size.memory_bytes, size.storage_bytes);
+        if is_new_hour {
+            self.first_hour = oldest.min(self.first_hour + EXPIRY_HOURS_MAX);
+            self.expire();
+            self.shrink_to(PERIODS_MAX);
         }
         map.databases.iter().for_each(|(id, database)| self.describe(*id, database));
         for (_, history) in self.databases.iter_mut().filter(|(id, _)| !map.databases.contains_key(id)) {
             history.size = (0, 0);
             history.dropped_ms.get_or_insert(at_ms);
         }
-        if is_new_hour {
-            self.first_hour = oldest.min(self.first_hour + EXPIRY_HOURS_MAX);
-            self.expire();
-            self.shrink_to(PERIODS_MAX);
+        // Only the map adds databases: a late size must not reopen the history of a dropped one.
+        for size in sizes {
+            let history = self.databases.get_mut(&DatabaseId(size.database));
+            if let Some(history) = history.filter(|history| history.dropped_ms.is_none()) {
+                history.size = (size.memory_bytes, size.storage_bytes);
+            }
         }
     }
 
@@ -193,7 +194,7 @@ impl UsageHistory {
         let named = self.databases.iter().filter(|(_, history)| name.is_none_or(|name| name == history.name));
         let listed = named.filter_map(|(id, history)| {
             let periods = merged(&history.periods, month, period_hours);
-            let is_current = history.dropped_ms.is_none() && month == Month::at(self.at_ms);
+            let is_current = self.is_open(*id) && month == Month::at(self.at_ms);
             (is_current || !periods.is_empty()).then(|| history.to_wire(*id, &periods))
         });
         listed.collect()

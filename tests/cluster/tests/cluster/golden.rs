@@ -68,7 +68,8 @@ fn fill_usage(dev: &Dev) -> Result<()> {
     dev.ask(&["prices", "set", "--currency", "EUR", "--million-commands", "2"])?;
     dev.ask(&["db", "create", "gone", "--project", "web"])?;
     dev.ask(&["db", "alter", "other", "--budget", "50", "--budget-throttle", "9"])?;
-    let ((name, password), mut client) = (login(&dev.ask(&["db", "env", "gone"])?)?, dev.client()?);
+    let ((name, password), mut client) =
+        (login(&dev.ask(&["db", "env", "gone", "--host", "redis://localhost:6379"])?)?, dev.client()?);
     client.call(&["AUTH", &name, &password])?;
     client.pipeline(&vec![vec!["INCR", "key"]; 7])?;
     let usage = within(WITHIN, "the commands", || {

@@ -84,9 +84,9 @@ fn hot_keys_big_keys_and_slow_commands_are_found() {
                 log.lines().any(|line| line.contains("node 1") && line.contains("EVAL redis.call"))
             })
         })?;
-        let all = report(cluster, &[])?;
-        ensure!(findings(&all).iter().all(|one| one["check"] != "big_key"), "the key is gone: {all}");
-        Ok(())
+        meridian_testkit::until(crate::WITHIN, "the end of the deleted key's finding", || {
+            report(cluster, &[]).is_ok_and(|all| findings(&all).iter().all(|one| one["check"] != "big_key"))
+        })
     });
 }
 
