@@ -25,6 +25,9 @@ use crate::{failure::Failure, process};
 
 /// How long a killed proxy waits for its connections to end.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+/// A stopping node keeps its votes and leaderships for this long, so that nodes which are stopped together with it still
+/// have a quorum to record their usage.
+const DEPARTURE_GRACE: Duration = Duration::from_millis(200);
 
 /// The listen addresses for clients, by protocol.
 ///
@@ -160,7 +163,11 @@ impl Proxy {
     /// Must precede the leadership transfers of a graceful shutdown, and [`Proxy::leave`] must follow them.
     pub(crate) async fn begin_departure(&self) {
         // If the whole cluster is stopping, it has no quorum by the time that the clients are gone.
-        tokio::join!(self.db.begin_departure(), self.db.process().record_final_usage());
+        tokio::join!(
+            self.db.begin_departure(),
+            self.db.process().record_final_usage(),
+            tokio::time::sleep(DEPARTURE_GRACE)
+        );
     }
 
     /// Drains the proxy of a node that has transferred its leaderships, at `drain_at`. Clients of cluster listeners are first

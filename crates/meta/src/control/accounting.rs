@@ -51,7 +51,7 @@ impl Control {
     /// Records the last counters of a stopping process at once, because the whole cluster may be stopping.
     ///
     /// # Errors
-    /// If this node is not the meta leader.
+    /// If this node is not the meta leader, or the record was not committed.
     pub async fn record_final_usage(&self, usage: &ProcessUsage) -> Result<(), ControlError> {
         self.check_leads()?;
         {
@@ -59,8 +59,7 @@ impl Control {
             loads.count(usage);
             loads.record_now();
         }
-        self.shared.account().await;
-        Ok(())
+        self.shared.try_account().await
     }
 }
 
@@ -72,9 +71,16 @@ impl ControlContext {
 
     /// Records the usage of databases and tokens when due, and removes dropped databases whose data is fully freed.
     pub(super) async fn account(&self) {
+        // No retry is needed: the next reports carry the same data.
+        if let Err(error) = self.try_account().await {
+            tracing::debug!(%error, "database usage was not recorded");
+        }
+    }
+
+    async fn try_account(&self) -> Result<(), ControlError> {
         let map = Arc::clone(&self.machine.map().borrow());
         // A wrong clock of this node must not decide the hour. The next reports establish the cluster time.
-        let Some(at_ms) = self.time_ms().filter(|_| map.format >= DATABASES) else { return };
+        let Some(at_ms) = self.time_ms().filter(|_| map.format >= DATABASES) else { return Ok(()) };
         let (record, uses, gone) = {
             let mut loads = self.loads.lock();
             let record = self.machine.with_usage(|usage| {
@@ -90,10 +96,8 @@ impl ControlContext {
             .then(|| Kind::RecordUsage(RecordUsage { uses, at_ms, ..record.unwrap_or_default() }));
         let forget = gone.into_iter().map(|id| Kind::ForgetDatabase(ForgetDatabase { database: id.0 }));
         for kind in record.into_iter().chain(forget) {
-            // No retry is needed: the next reports carry the same data.
-            if let Err(error) = self.propose(kind).await {
-                tracing::debug!(%error, "database usage was not recorded");
-            }
+            self.propose(kind).await?;
         }
+        Ok(())
     }
 }
