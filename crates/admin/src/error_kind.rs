@@ -99,6 +99,11 @@ impl ErrorKind {
     }
 }
 
+/// Whether the connection broke during the call, for example because the node stalled beyond the keepalive timeout.
+pub fn is_connection_broken(status: &Status) -> bool {
+    matches!(TransportFault::of(status), Some(TransportFault::Broken))
+}
+
 /// Whether the caller, or the node that forwarded the call, could not connect.
 fn never_connected(status: &Status) -> bool {
     let mut causes = std::iter::successors(status.source(), |&cause| cause.source());

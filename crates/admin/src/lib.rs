@@ -32,7 +32,7 @@ mod users;
 pub use client::ClusterClient;
 pub use databases::AlterOutcome;
 pub use error::AdminError;
-pub use error_kind::ErrorKind;
+pub use error_kind::{ErrorKind, is_connection_broken};
 pub use fence::ClosedDatabase;
 pub use leader_view::{LeaderView, NodeLiveness, Reviewer};
 pub use live_migration::MigratedDatabase;

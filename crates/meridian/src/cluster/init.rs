@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meridian_admin::{AdminError, ClusterClient, NodeClient, convergence::ChangeScope};
+use meridian_admin::{AdminError, ClusterClient, NodeClient, convergence::ChangeScope, is_connection_broken};
 use meridian_proto::{
     admin::{InitRequest, InitResponse},
     convert::u128_of_bytes,
@@ -58,25 +58,36 @@ fn replication(text: &str) -> Result<u32, String> {
 pub(crate) fn run(arguments: &InitArguments) -> Result<(), Failure> {
     process::run_client(async {
         let seed = target::connect(&arguments.address, &arguments.access)?;
-        let answer = send_init(&seed, arguments).await?;
+        let (answer, may_be_new) = send_init(&seed, arguments).await?;
         output::print(&report(&answer))?;
-        if answer.existed { Ok(()) } else { wait_until_usable(&seed, arguments, answer.nodes_up).await }
+        if may_be_new { wait_until_usable(&seed, arguments, answer.nodes_up).await } else { Ok(()) }
     })
 }
 
-/// Sends the request, and retries it for up to `--wait` while the node or its peers are unavailable.
-async fn send_init(seed: &NodeClient, arguments: &InitArguments) -> Result<InitResponse, AdminError> {
+/// Sends the request, and retries it for up to `--wait` while the node or its peers are unavailable. A node
+/// resumes an interrupted request, so a retry is safe.
+///
+/// Also returns whether the cluster may be new: the answer says so, or an attempt has ended without an answer.
+async fn send_init(seed: &NodeClient, arguments: &InitArguments) -> Result<(InitResponse, bool), AdminError> {
     let deadline = Instant::now() + arguments.wait.0;
-    let (mut backoff, mut reported) = (RETRY_BACKOFF, None);
+    let (mut backoff, mut reported, mut was_interrupted) = (RETRY_BACKOFF, None, false);
     loop {
         let request = InitRequest { shards: arguments.shards, replication: arguments.replication };
         let answer = tokio::time::timeout(INIT_TIMEOUT, seed.stub().init(request)).await;
-        let status = match answer.unwrap_or_else(|_| Err(Status::unavailable(""))) {
-            Ok(answer) => return Ok(answer.into_inner()),
-            Err(status) => status,
+        let (status, is_interrupted) = match answer {
+            Ok(Ok(answer)) => {
+                let may_be_new = !answer.get_ref().existed || was_interrupted;
+                return Ok((answer.into_inner(), may_be_new));
+            }
+            Ok(Err(status)) => {
+                let is_broken = is_connection_broken(&status);
+                (status, is_broken)
+            }
+            Err(_) => (Status::unavailable(""), true),
         };
+        was_interrupted |= is_interrupted;
         let error = AdminError::from_node(seed.address(), &status);
-        if status.code() != Code::Unavailable || Instant::now() >= deadline {
+        if !(is_interrupted || status.code() == Code::Unavailable) || Instant::now() >= deadline {
             return Err(error);
         }
         if reported.as_ref() != Some(&error) {

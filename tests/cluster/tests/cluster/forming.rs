@@ -2,11 +2,13 @@
 
 use std::{
     fs,
+    io::{BufRead, BufReader},
+    net::TcpStream,
     os::unix::fs::PermissionsExt,
     process::{Command, Stdio},
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Load, LoadOptions, Node, Setup, binary, until};
 
 use crate::{WITHIN, read_back, write};
@@ -119,6 +121,24 @@ fn a_cluster_is_made_only_once() {
         let said = String::from_utf8(again.stdout)?;
         let expected = format!("cluster {}: already exists, with --shards 1", cluster.status(0)?.cluster());
         ensure!(again.status.success() && said.starts_with(&expected), "{said}");
+        write(&mut cluster.client(0)?, "a", 1)
+    });
+}
+
+#[test]
+fn init_outlasts_a_node_that_stalls() {
+    Setup::new(1).run_unformed(|cluster| {
+        let address = cluster.node(0).listen();
+        until(WITHIN, "a listener", || TcpStream::connect(address).is_ok())?;
+        cluster.node(0).pause()?;
+        let mut init = Command::new(binary()?);
+        init.args(["init", "--address", &address.to_string()]).stdin(Stdio::null());
+        let mut init = init.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+        let mut notes = BufReader::new(init.stderr.take().context("it is piped")?).lines();
+        let first = notes.next().context("init ended without a word")??;
+        cluster.node(0).resume()?;
+        let later = notes.collect::<Result<Vec<_>, _>>()?;
+        ensure!(init.wait()?.success() && first.contains("waiting up to"), "{first} {later:?}");
         write(&mut cluster.client(0)?, "a", 1)
     });
 }
