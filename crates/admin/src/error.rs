@@ -71,7 +71,9 @@ impl AdminError {
                     text.to_owned()
                 }
                 _ if status.code() == Code::Unimplemented && text.is_empty() => {
-                    format!("{address}: a node is too old for this command: upgrade all nodes first")
+                    format!(
+                        "{address}: this command needs all nodes to run this version: `meridian status` names the others"
+                    )
                 }
                 _ => format!("{address}: {text}"),
             },

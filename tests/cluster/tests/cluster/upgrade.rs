@@ -2,7 +2,7 @@
 
 use std::{path::Path, process::Command};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use meridian_testkit::{Cluster, LoadRecord, Release, Setup, Value, binary, until};
 
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     contents::{contents, fill},
     faults::around,
     scripts::see_what_stands_before_them,
-    waiting::leader_of_data,
+    waiting::{DATA, META, leader_of},
 };
 
 #[test]
@@ -54,14 +54,10 @@ fn upgrade(cluster: &mut Cluster, old: &Path, old_format: u64, new: &Path) -> Re
     ensure!(is_refused == (old_format == 1), "{refused:?}");
     let refused = cluster.client(0)?.call(&["CONFIG", "SET", "command-max-work", "200000000"]);
     ensure!(refused.is_err(), "{refused:?}");
-    let vault = cluster.nodes()[0].folder().join("vault").display().to_string();
-    for change in [
-        &["backup", "schedule", &vault, "--every", "1h", "--keep", "7d"][..],
-        &["db", "alter", "default", "--rpo", "1h"],
-    ] {
-        let refused = Command::new(new).args(change).args(["--address", &address]).output()?;
-        let said = String::from_utf8_lossy(&refused.stderr);
-        ensure!(!refused.status.success() && said.contains("all nodes to run this version"), "{refused:?}");
+    // The refusal comes from this version's checks, or from a meta leader that does not know the call.
+    for meta_leader in [0, 2] {
+        let_lead(cluster, META, meta_leader)?;
+        new_settings_are_refused(cluster, new).with_context(|| format!("node {meta_leader} leads"))?;
     }
     written.is_on_every_replica(cluster)?;
     // One goes back before all go on.
@@ -80,6 +76,21 @@ fn upgrade(cluster: &mut Cluster, old: &Path, old_format: u64, new: &Path) -> Re
     ensure!(accepted == Some(Value::Integer(0)), "{accepted:?}");
     written.is_on_every_replica(cluster)?;
     there_is_no_way_back(cluster, old)
+}
+
+fn new_settings_are_refused(cluster: &Cluster, new: &Path) -> Result<()> {
+    let node = &cluster.nodes()[0];
+    let (address, vault) = (node.listen().to_string(), node.folder().join("vault").display().to_string());
+    for change in [
+        &["backup", "schedule", &vault, "--every", "1h", "--keep", "7d"][..],
+        &["db", "alter", "default", "--rpo", "1h"],
+        &["db", "alter", "default", "--project", "shop"],
+    ] {
+        let refused = Command::new(new).args(change).args(["--address", &address]).output()?;
+        let said = String::from_utf8_lossy(&refused.stderr);
+        ensure!(!refused.status.success() && said.contains("all nodes to run this version"), "{refused:?}");
+    }
+    Ok(())
 }
 
 /// What the cluster has to hold.
@@ -106,7 +117,7 @@ impl Written {
     /// Clients see the state of the replica that leads: each does in turn.
     fn is_on_every_replica(&self, cluster: &mut Cluster) -> Result<()> {
         for node in 0..3 {
-            let_lead(cluster, node)?;
+            let_lead(cluster, DATA, node)?;
             let mut client = cluster.client(node)?;
             // Whichever version leads, and whichever the command comes through.
             for proxy in 0..3 {
@@ -124,13 +135,20 @@ impl Written {
     }
 }
 
-/// A leader that stops hands over to whoever follows: the third node stands still meanwhile.
-fn let_lead(cluster: &mut Cluster, node: usize) -> Result<()> {
-    let leader = leader_of_data(cluster)?;
-    if leader == node {
-        return Ok(());
+/// Makes `node` the leader of a shard. Placement or an election may choose another, so it takes several attempts.
+fn let_lead(cluster: &mut Cluster, shard: usize, node: usize) -> Result<()> {
+    for _ in 0..5 {
+        match leader_of(cluster, shard)? {
+            leader if leader == node => return Ok(()),
+            leader => hand_over(cluster, leader, node)?,
+        }
     }
-    let third = 3 - leader - node;
+    bail!("node {node} does not come to lead shard {shard}")
+}
+
+/// A leader that stops hands over to a live follower, so the third node is paused meanwhile.
+fn hand_over(cluster: &mut Cluster, leader: usize, successor: usize) -> Result<()> {
+    let third = 3 - leader - successor;
     cluster.node(third).pause()?;
     let mut client = cluster.client(leader)?;
     until(WITHIN, "one that follows", || {
@@ -140,10 +158,7 @@ fn let_lead(cluster: &mut Cluster, node: usize) -> Result<()> {
     cluster.node(leader).stop(WITHIN)?;
     cluster.node(third).resume()?;
     cluster.start_node(leader)?;
-    cluster.wait_ready()?;
-    let leads = leader_of_data(cluster)?;
-    ensure!(leads == node, "node {leads} leads, and not {node}");
-    Ok(())
+    cluster.wait_ready()
 }
 
 fn there_is_no_way_back(cluster: &mut Cluster, old: &Path) -> Result<()> {

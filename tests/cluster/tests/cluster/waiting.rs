@@ -13,10 +13,17 @@ use crate::WITHIN;
 
 /// The node that leads the first shard, usually the only one.
 pub(crate) fn leader_of_data(cluster: &Cluster) -> Result<usize> {
+    leader_of(cluster, DATA)
+}
+
+/// The places of the meta group and of the first data shard in [`Cluster::leaders`].
+pub(crate) const META: usize = 0;
+pub(crate) const DATA: usize = 1;
+
+pub(crate) fn leader_of(cluster: &Cluster, shard: usize) -> Result<usize> {
     let mut leader = None;
     until(WITHIN, "a leader", || {
-        // The first is that of the meta group.
-        leader = cluster.leaders().ok().and_then(|leaders| leaders.get(1).copied());
+        leader = cluster.leaders().ok().and_then(|leaders| leaders.get(shard).copied());
         leader.is_some()
     })?;
     leader.context("no shard")
