@@ -17,6 +17,8 @@ enum FailureKind {
     Blocked,
     /// A node answered, but could not reach a meta leader.
     NoLeader,
+    /// A request got no answer, so a change may still take effect.
+    Unanswered,
 }
 
 impl Failure {
@@ -40,6 +42,11 @@ impl Failure {
         self.kind == FailureKind::NoLeader
     }
 
+    /// Whether the failure is an [`meridian_admin::AdminError::Unknown`].
+    pub(crate) fn is_unanswered(&self) -> bool {
+        self.kind == FailureKind::Unanswered
+    }
+
     /// Appends a suggested remedy to the message.
     pub(crate) fn with_advice(mut self, advice: &str) -> Failure {
         self.line += "; ";
@@ -51,17 +58,17 @@ impl Failure {
         match self.kind {
             FailureKind::Usage => ExitCode::from(2),
             FailureKind::Blocked => ExitCode::from(3),
-            FailureKind::Running | FailureKind::NoLeader => ExitCode::from(1),
+            FailureKind::Running | FailureKind::NoLeader | FailureKind::Unanswered => ExitCode::from(1),
         }
     }
 }
 
 impl From<meridian_admin::AdminError> for Failure {
     fn from(error: meridian_admin::AdminError) -> Failure {
-        let kind = if matches!(error, meridian_admin::AdminError::NoLeader(_)) {
-            FailureKind::NoLeader
-        } else {
-            FailureKind::Running
+        let kind = match error {
+            meridian_admin::AdminError::NoLeader(_) => FailureKind::NoLeader,
+            meridian_admin::AdminError::Unknown(_) => FailureKind::Unanswered,
+            _ => FailureKind::Running,
         };
         Failure { line: one_line(&error), kind }
     }

@@ -37,7 +37,7 @@ impl ClusterTarget {
     /// Runs `command` with a client for the node at `--address`.
     ///
     /// # Errors
-    /// Returns the error of `command`. If no meta leader was reachable because the meta group has lost its quorum,
+    /// Returns the error of `command`. If no meta leader has answered because the meta group has lost its quorum,
     /// returns that blocker instead.
     pub(crate) async fn run<T>(
         &self,
@@ -45,9 +45,17 @@ impl ClusterTarget {
     ) -> Result<T, Failure> {
         let seed = self.connect()?;
         match command(&seed).await {
-            Err(failure) if failure.is_no_leader() => {
-                let blocker = status::meta_quorum_blocker(&seed, local_review).await;
-                Err(blocker.map_or(failure, |blocker| Failure::blocked(describe_blocker(&blocker))))
+            // A leader that has just lost its quorum still logs a change, and then cannot answer.
+            Err(failure) if failure.is_no_leader() || failure.is_unanswered() => {
+                let Some(blocker) = status::meta_quorum_blocker(&seed, local_review).await else {
+                    return Err(failure);
+                };
+                let blocked = Failure::blocked(describe_blocker(&blocker));
+                Err(match failure.is_unanswered() {
+                    true => blocked
+                        .with_advice("a requested change may still take effect when the quorum is back"),
+                    false => blocked,
+                })
             }
             outcome => outcome,
         }

@@ -120,10 +120,8 @@ fn a_backup_without_a_quorum_does_not_call_the_surviving_node_lost() {
             cluster.node(node).kill();
         }
         lost.sort();
-        until(WITHIN, "the loss of the quorum", || {
-            run(cluster, left, &["db", "create", "late"])
-                .is_ok_and(|(_, said)| said.contains("has no quorum"))
-        })?;
+        // Usually within the leader's lease, so that it logs the change and cannot commit it.
+        expect(cluster, left, &["db", "create", "late"], 3, "the meta group has no quorum")?;
         let store = tempfile::tempdir()?;
         let backup = ["backup", "create", &store.path().to_string_lossy()];
         expect(cluster, left, &backup, 3, &format!("--lost {}`", lost.join(",")))?;
