@@ -86,8 +86,11 @@ impl Histogram {
     /// bound. Durations are rounded up to the end of their bucket.
     pub(crate) fn between(&self, limits: &[u64]) -> Vec<u64> {
         let mut found = vec![0; limits.len() + 1];
-        for (class, count) in self.counts().into_iter().enumerate() {
-            found[limits.partition_point(|limit| *limit < end_of(class))] += count;
+        for (class, count) in self.classes.iter().enumerate() {
+            // Most buckets are empty, and this runs every second for each command of each active database.
+            if let count @ 1.. = count.load(Ordering::Relaxed) {
+                found[limits.partition_point(|limit| *limit < end_of(class))] += count;
+            }
         }
         found
     }
