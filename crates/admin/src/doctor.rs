@@ -8,7 +8,7 @@ mod finding;
 mod machines;
 mod placement;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use meridian_proto::admin::InspectRequest;
 use meridian_topology::{ClusterMap, Format, Money, NodeId};
@@ -17,7 +17,7 @@ use crate::{
     AdminError, ClusterClient,
     activity::Inspection,
     regions::RoundTrips,
-    status::{ClusterStatus, StatusPoll},
+    status::{ClusterStatus, ShardHealth, StatusPoll},
     usage::{UsageQuery, UsageReport},
 };
 pub use finding::{Finding, FindingReport, Severity};
@@ -27,11 +27,16 @@ const STEP_MS: u64 = 5000;
 const STEPS: u32 = 12;
 /// How long the checks that need the meta leader or the planner may take.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// While all nodes answer, a shard without a leader may only be changing it. The status is then polled again.
+const LEADER_RETRIES: u32 = 5;
+const LEADER_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The result of all checks.
 #[derive(Debug)]
 pub struct Diagnosis {
     findings: Vec<Finding>,
+    /// The names of the databases that have slots on a shard without a leader.
+    unavailable: BTreeSet<String>,
     /// The node that should call the webhook: of those that have one, the one that has been up for longest.
     pub notifier: Option<NodeId>,
 }
@@ -41,7 +46,25 @@ impl Diagnosis {
     pub fn report(&self, database: Option<&str>, shows_keys: bool) -> FindingReport {
         let wanted =
             self.findings.iter().filter(|one| database.is_none() || one.database.as_deref() == database);
-        FindingReport::new(wanted.map(|finding| finding.shown(shows_keys)).collect())
+        let wanted = wanted.map(|finding| finding.shown(shows_keys));
+        FindingReport::new(
+            wanted.chain(database.into_iter().flat_map(|name| self.effects_on(name))).collect(),
+        )
+    }
+
+    /// The findings about the cluster that affect a database, without the details that its tenants may not see.
+    fn effects_on(&self, name: &str) -> Vec<Finding> {
+        const REMEDY: &str = "an administrator of the cluster finds the cause with `meridian doctor`";
+        let mut effects = Vec::new();
+        if self.unavailable.contains(name) {
+            let text = "its keys, or some of them, are unavailable: their shard has no leader";
+            effects.push(Finding::of_database("shard_down", Severity::Critical, name, text, REMEDY));
+        }
+        if self.findings.iter().any(|finding| finding.check == "unchecked" && finding.database.is_none()) {
+            let text = "some checks could not run";
+            effects.push(Finding::of_database("unchecked", Severity::Warning, name, text, REMEDY));
+        }
+        effects
     }
 }
 
@@ -70,7 +93,7 @@ impl ClusterClient {
         let hour = InspectRequest { step_ms: 600_000, steps: 6, ..InspectRequest::default() };
         let has_regions = map.regions().len() > 1;
         let (poll, recent, hour, usage) = tokio::join!(
-            StatusPoll::of(ClusterMap::clone(&map), &self.pool),
+            self.poll_past_leader_changes(&map),
             self.inspect(Arc::clone(&map), recent),
             async { if has_regions { Some(self.inspect(Arc::clone(&map), hour).await) } else { None } },
             self.budgeted_usage(&map),
@@ -91,7 +114,24 @@ impl ClusterClient {
         });
         // Uptimes are read at slightly different moments, so the nodes compare their announced start times.
         let start = |node: &NodeId| (evidence.map.nodes.get(node).map(|info| info.generation), *node);
-        Ok(Diagnosis { findings, notifier: with_webhook.map(|node| NodeId(node.id)).min_by_key(start) })
+        let notifier = with_webhook.map(|node| NodeId(node.id)).min_by_key(start);
+        let down = evidence.status.shards.iter().filter(|shard| shard.state == ShardHealth::Down);
+        let unavailable = down.flat_map(|shard| shard.databases.iter().cloned()).collect();
+        Ok(Diagnosis { findings, unavailable, notifier })
+    }
+
+    async fn poll_past_leader_changes(&self, map: &ClusterMap) -> StatusPoll {
+        let mut retries = 0;
+        loop {
+            let poll = StatusPoll::of(map.clone(), &self.pool).await;
+            let status = poll.status();
+            let lacks_leader = cluster::in_use(&status, map).any(|shard| shard.state == ShardHealth::Down);
+            if !lacks_leader || retries == LEADER_RETRIES || status.nodes.iter().any(|node| !node.up) {
+                return poll;
+            }
+            retries += 1;
+            tokio::time::sleep(LEADER_BACKOFF).await;
+        }
     }
 
     /// This month's usage, if a database has a budget.

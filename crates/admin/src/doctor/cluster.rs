@@ -1,19 +1,21 @@
 //! The checks of the cluster's state: availability, redundancy, backups, certificates and access.
 
-use meridian_topology::NodeId;
+use meridian_topology::{ClusterMap, NodeId, ShardId};
 
 use super::{
     Evidence, Finding,
     Severity::{Critical, Warning},
 };
-use crate::status::{BackupProblem, BackupStatus, ClusterStatus, DatabaseBackups, NodeSummary, ShardHealth};
+use crate::status::{
+    BackupProblem, BackupStatus, ClusterStatus, DatabaseBackups, NodeSummary, ShardHealth, ShardSummary,
+};
 
 /// A certificate that expires within this many days is critical.
 const URGENT_DAYS: i64 = 3;
 
 pub(super) fn check(evidence: &Evidence) -> Vec<Finding> {
     let status = &evidence.status;
-    let mut findings = shards(status);
+    let mut findings = shards(status, &evidence.map);
     for node in &status.nodes {
         findings.extend(of_node(node));
         if let Some(error) = evidence.recent.missing.get(&NodeId(node.id)).filter(|_| node.up) {
@@ -34,10 +36,27 @@ pub(super) fn check(evidence: &Evidence) -> Vec<Finding> {
     findings
 }
 
-fn shards(status: &ClusterStatus) -> Vec<Finding> {
+/// The shards that hold data. A reshard also has empty ones, which are being set up or removed: if that is stuck, a
+/// blocker says so.
+pub(super) fn in_use<'s>(
+    status: &'s ClusterStatus,
+    map: &'s ClusterMap,
+) -> impl Iterator<Item = &'s ShardSummary> {
+    let is_target = |shard: ShardId| {
+        map.databases
+            .values()
+            .any(|database| database.moving.as_ref().is_some_and(|moving| moving.to == shard))
+    };
+    let shards = status.shards.iter();
+    shards.filter(move |shard| {
+        shard.id == ShardId::META.0 || !shard.slots.is_empty() || is_target(ShardId(shard.id))
+    })
+}
+
+fn shards(status: &ClusterStatus, map: &ClusterMap) -> Vec<Finding> {
     let blockers = || status.blockers.iter().flatten();
     let mut findings = Vec::new();
-    for shard in &status.shards {
+    for shard in in_use(status, map) {
         let (check, severity, remedy) = match shard.state {
             ShardHealth::Ok => continue,
             ShardHealth::Down => (
@@ -65,7 +84,7 @@ fn shards(status: &ClusterStatus) -> Vec<Finding> {
         ));
     }
     let is_reported =
-        |id: u32| status.shards.iter().any(|shard| shard.id == id && shard.state != ShardHealth::Ok);
+        |id: u32| in_use(status, map).any(|shard| shard.id == id && shard.state != ShardHealth::Ok);
     for blocker in blockers().filter(|blocker| !blocker.shard.is_some_and(is_reported)) {
         let check = if blocker.only_redundancy { "reduced_redundancy" } else { "blocked" };
         let shard = status.shards.iter().find(|shard| Some(shard.id) == blocker.shard);

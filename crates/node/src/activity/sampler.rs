@@ -67,11 +67,15 @@ impl NodeSampler {
     fn sample(&mut self, member: &Member, led: &[Arc<Shard>], span: Duration) -> Sample {
         let span_ms = span.as_millis() as u64;
         let mut sample = Sample { span_ms, databases: Vec::new(), node: Some(self.of_node(member)) };
-        let held = member.shards.held(&member.current_map.map());
-        // A shard that is busy with a long command has not answered, and keeps its last sizes.
+        let map = member.current_map.map();
+        let held = member.shards.held(&map);
+        // A shard that is busy with a long command has not answered, and keeps the last sizes of the databases that it still has.
         let answered: std::collections::BTreeSet<u32> = held.iter().map(|held| held.shard).collect();
         self.held.retain(|old| {
-            !answered.contains(&old.shard) && led.iter().any(|shard| shard.id().0 == old.shard)
+            let (shard, database) = (ShardId(old.shard), map.databases.get(&DatabaseId(old.database)));
+            !answered.contains(&old.shard)
+                && led.iter().any(|led| led.id() == shard)
+                && database.is_some_and(|database| database.slots.shards().contains(&shard))
         });
         self.held.extend(held);
         for held in self.held.iter().filter(|held| held.keys > 0) {

@@ -6,11 +6,17 @@ mod placement;
 mod way;
 mod webhook;
 
+use std::process::{Command, Stdio};
+
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, Load, LoadOptions, Setup, within};
+use meridian_testkit::{Cluster, Load, LoadOptions, Setup, binary, within};
 use serde_json::Value as Json;
 
-use crate::{WITHIN, databases::meridian};
+use crate::{
+    WITHIN,
+    databases::{Application, db, meridian},
+    write,
+};
 
 /// The report of `doctor --json`, whose exit code must agree with it.
 fn report(cluster: &Cluster, arguments: &[&str]) -> Result<Json> {
@@ -53,6 +59,35 @@ fn finds(
 
 fn evidence(finding: &Json) -> &str {
     finding["evidence"].as_str().unwrap_or_default()
+}
+
+#[test]
+fn a_reshard_is_no_outage_and_its_keys_count_once() {
+    Setup::new(3).run(|cluster| {
+        db(cluster, &["create", "shop"])?;
+        write(&mut Application::new(cluster, "shop")?.client(cluster, 0)?, "key", 200)?;
+        let address = cluster.nodes()[0].listen().to_string();
+        for spread in ["3", "1"] {
+            let mut alter = Command::new(binary()?);
+            alter.args(["db", "alter", "shop", "--spread", spread, "--address", &address]);
+            let mut alter = alter.stdout(Stdio::null()).spawn()?;
+            while alter.try_wait()?.is_none() {
+                let report = report(cluster, &[])?;
+                let is_false =
+                    |one: &Json| one["check"] == "shard_down" || one["check"] == "reduced_redundancy";
+                ensure!(!findings(&report).iter().any(is_false), "{report}");
+            }
+            ensure!(alter.wait()?.success());
+            let mut top = Json::Null;
+            let counted = within(WITHIN / 3, "200 keys", || {
+                top = serde_json::from_str(&meridian(cluster, 0, &["top", "--json"]).ok()?).ok()?;
+                let shop = top["databases"].as_array()?.iter().find(|one| one["name"] == "shop")?;
+                (shop["keys"].as_f64()?.round() == 200.0).then_some(())
+            });
+            counted.with_context(|| top.to_string())?;
+        }
+        Ok(())
+    });
 }
 
 /// By itself, because a machine that other tests keep busy has slow disks.

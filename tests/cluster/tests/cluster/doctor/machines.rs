@@ -3,11 +3,15 @@
 use std::{path::Path, process::Command, sync::Arc, time::Duration};
 
 use anyhow::{Result, ensure};
-use meridian_testkit::{Load, LoadOptions, Network, Setup, SlowSync, WallClock};
+use meridian_testkit::{Load, LoadOptions, Network, Setup, SlowSync, WallClock, within};
 use serde_json::Value as Json;
 
 use super::{evidence, finds};
-use crate::{databases::meridian, write};
+use crate::{
+    WITHIN,
+    databases::{Application, db, meridian},
+    write,
+};
 
 #[test]
 fn a_slow_disk_a_wrong_clock_and_a_lost_node_are_found() -> Result<()> {
@@ -40,12 +44,18 @@ fn a_slow_disk_a_wrong_clock_and_a_lost_node_are_found() -> Result<()> {
         let wrong = finds(cluster, "wrong_clock", "node", || Ok(()))?;
         ensure!(evidence(&wrong).contains("ahead of"), "{wrong}");
 
+        db(cluster, &["create", "shop"])?;
+        let mut tenant = Application::new(cluster, "shop")?.client(cluster, 0)?;
         cluster.node(2).kill();
         finds(cluster, "node_down", "node", || Ok(()))?;
         finds(cluster, "reduced_redundancy", "shard 1", || Ok(()))?;
         cluster.node(1).kill();
         let down = finds(cluster, "shard_down", "shard meta", || Ok(()))?;
         ensure!(down["severity"] == "critical", "{down}");
+        within(WITHIN, "the tenant's finding", || {
+            let said = format!("{:?}", tenant.call(&["LATENCY", "DOCTOR"]));
+            (said.contains("critical: shard_down, database shop") && !said.contains("node ")).then_some(())
+        })?;
         Ok(())
     });
     Ok(())
