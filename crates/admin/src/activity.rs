@@ -105,7 +105,7 @@ pub struct NodeLoad {
     pub node: u64,
     /// Its region.
     pub region: String,
-    /// The node has answered.
+    /// The node has answered. Otherwise it is down or runs an earlier version, and the databases' figures lack its share.
     pub up: bool,
     /// The commands of the clients of its process.
     pub commands_per_second: f64,

@@ -30,7 +30,9 @@ pub(crate) fn run(arguments: &SlowLogArguments) -> Result<(), Failure> {
         let mut activity = cluster.activity(arguments.db.as_deref(), ActivityRange::Minutes, true).await?;
         activity.slow_log.truncate(arguments.count);
         for node in &activity.missing {
-            output::note(&format!("{node} does not answer: the commands of its clients are missing"));
+            output::note(&format!(
+                "{node} does not answer, or runs an earlier version: the commands of its clients are missing"
+            ));
         }
         if arguments.json {
             return output::print_json(&activity.slow_log);

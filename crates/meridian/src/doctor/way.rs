@@ -175,7 +175,7 @@ impl WayCheck<'_> {
         let number = |name| field(name).and_then(|value| value.parse::<u64>().ok());
         let Some((used, limit)) = number("used_memory").zip(number("maxmemory").filter(|limit| *limit > 0))
         else {
-            return self.pass("limits", "no quota has rejected a command".to_owned());
+            return self.pass("limits", "the commands of this check were within all quotas".to_owned());
         };
         let text = format!("the data takes {} of {}", size(used), size(limit));
         if used >= limit / 10 * 9 && field("maxmemory_policy") == Some("noeviction") {
