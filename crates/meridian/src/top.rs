@@ -63,9 +63,15 @@ pub(crate) fn run(arguments: &TopArguments) -> Result<(), Failure> {
     })
 }
 
-fn text(load: &Load, databases_max: usize) -> String {
-    let whole = |value: f64| format!("{value:.0}");
-    let millis = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.2} ms"));
+fn whole(value: f64) -> String {
+    format!("{value:.0}")
+}
+
+fn millis(value: Option<f64>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| format!("{value:.2} ms"))
+}
+
+fn database_table(load: &Load, databases_max: usize) -> String {
     let mut databases = Builder::default();
     databases.push_record([
         "DATABASE",
@@ -96,6 +102,10 @@ fn text(load: &Load, databases_max: usize) -> String {
             size(rates.memory_bytes as u64),
         ]);
     }
+    columns(databases)
+}
+
+fn node_table(load: &Load) -> String {
     let mut nodes = Builder::default();
     nodes.push_record([
         "NODE",
@@ -122,6 +132,10 @@ fn text(load: &Load, databases_max: usize) -> String {
         }
         nodes.push_record(row);
     }
+    columns(nodes)
+}
+
+fn text(load: &Load, databases_max: usize) -> String {
     let more = match load.databases.len().saturating_sub(databases_max) {
         0 => String::new(),
         more => format!("and {more} more: --once lists all\n"),
@@ -134,8 +148,8 @@ fn text(load: &Load, databases_max: usize) -> String {
     };
     format!(
         "{}{more}\n{}\n{incomplete}averages of {} s; QUEUE to APPLY are the stages of the writes that a node leads\n",
-        columns(databases),
-        columns(nodes),
+        database_table(load, databases_max),
+        node_table(load),
         load.seconds
     )
 }
