@@ -197,12 +197,17 @@ async fn a_slow_line_carries_many_large_entries() {
     cluster.converged(1, ENTRIES).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_huge_entry_does_not_cost_the_other_shards_their_leader() {
-    let cluster = Cluster::of_three([1, 2]).await;
-    cluster.write(1, entry(1, &vec![1; 24 << 20])).await;
-    cluster.write(2, entry(1, b"small")).await;
-    let terms = [1, 2].map(|shard| cluster.group(1, shard).status().term);
-    assert_eq!(terms, [1, 1]);
-    cluster.converged(1, 1).await;
+/// By itself: on a disk that other tests keep busy, the sync of a huge entry outlasts the election timeout.
+mod timed {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_huge_entry_does_not_cost_the_other_shards_their_leader() {
+        let cluster = Cluster::of_three([1, 2]).await;
+        cluster.write(1, entry(1, &vec![1; 24 << 20])).await;
+        cluster.write(2, entry(1, b"small")).await;
+        let terms = [1, 2].map(|shard| cluster.group(1, shard).status().term);
+        assert_eq!(terms, [1, 1]);
+        cluster.converged(1, 1).await;
+    }
 }
