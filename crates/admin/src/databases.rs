@@ -92,7 +92,7 @@ impl ClusterClient {
     /// An attempt with an unknown outcome is retried only where the cluster's format honours request ids.
     ///
     /// # Errors
-    /// A [refusal](Error::is_refusal), or the cluster is unavailable. Only after [`AdminError::Unknown`] may the change still take
+    /// A [refusal](AdminError::is_refusal), or the cluster is unavailable. Only after [`AdminError::Unknown`] may the change still take
     /// effect. Before format 5 a change may be several commands, and those before a refused one stay applied.
     pub async fn change_database(&self, change: DatabaseChange) -> Result<Vec<String>, AdminError> {
         self.commit_change(change, true).await

@@ -26,7 +26,7 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
 /// Writes a value to standard output as one line of JSON.
 ///
 /// # Errors
-/// As [`print`].
+/// As [`print()`].
 pub(crate) fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
     print(&(serde_json::to_string(value).map_err(Failure::running)? + "\n"))
 }
@@ -34,7 +34,7 @@ pub(crate) fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
 /// Writes text that replaces the screen's content, if standard output is a terminal.
 ///
 /// # Errors
-/// As [`print`].
+/// As [`print()`].
 pub(crate) fn print_screen(text: &str) -> Result<(), Failure> {
     const CLEAR: &str = "\x1b[H\x1b[2J";
     print(&format!("{}{text}", if io::IsTerminal::is_terminal(&io::stdout()) { CLEAR } else { "" }))

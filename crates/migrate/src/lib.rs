@@ -1,6 +1,6 @@
 //! Moves a live Redis into a database, and keeps the way back.
 //!
-//! [`assess`] only reads. [`run`] is the *runner*: it copies and follows the source, and later feeds the way back. It is
+//! [`assess()`] only reads. [`run`] is the *runner*: it copies and follows the source, and later feeds the way back. It is
 //! the only process that changes the source, so [`request`] hands a comparison, a cutover or a rollback to it. Every step
 //! is in the cluster map before it is taken, and the next process settles a step that was interrupted.
 //!

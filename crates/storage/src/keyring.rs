@@ -230,7 +230,7 @@ impl Keyring {
     }
 
     /// Creates a data key, and makes it the current one. Returns its number. Existing files keep their keys until
-    /// [`reencrypt`](crate::reencrypt) rewrites them.
+    /// [`reencrypt`](crate::reencrypt()) rewrites them.
     ///
     /// # Errors
     /// If the process has no master key, or the disk fails. The current key then stays.
