@@ -306,12 +306,7 @@ async fn finish(db: &DatabaseState, connections: &TaskTracker) {
     }
 }
 
-#[cfg(not(feature = "sim"))]
+/// The file descriptor for `CLIENT LIST`; -1 in a simulation.
 fn descriptor(stream: &TcpStream) -> i32 {
-    std::os::fd::AsRawFd::as_raw_fd(stream)
-}
-
-#[cfg(feature = "sim")]
-fn descriptor(_stream: &TcpStream) -> i32 {
-    -1
+    meridian_rt::net::os_socket(stream).map_or(-1, std::os::fd::AsRawFd::as_raw_fd)
 }

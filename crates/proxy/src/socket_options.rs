@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use meridian_rt::net::TcpStream;
+use meridian_rt::net::{TcpStream, os_socket};
 
 use crate::ProcessState;
 
@@ -46,8 +46,8 @@ impl KeepaliveSchedule {
         }
     }
 
-    #[cfg(not(feature = "sim"))]
     fn apply(self, stream: &TcpStream) -> io::Result<()> {
+        let Some(stream) = os_socket(stream) else { return Ok(()) };
         let keepalive = socket2::TcpKeepalive::new().with_time(self.idle).with_interval(self.interval);
         let socket = socket2::SockRef::from(stream);
         if self.unacknowledged_max.is_some() {
@@ -55,12 +55,6 @@ impl KeepaliveSchedule {
             socket.set_tcp_user_timeout(self.unacknowledged_max)?;
         }
         socket.set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES))
-    }
-
-    /// Simulated sockets have no keepalive.
-    #[cfg(feature = "sim")]
-    fn apply(self, _stream: &TcpStream) -> io::Result<()> {
-        Ok(())
     }
 }
 
@@ -80,7 +74,7 @@ pub fn prepare(stream: &TcpStream, process: &ProcessState) -> io::Result<()> {
     schedule.map_or(Ok(()), |schedule| schedule.apply(stream))
 }
 
-#[cfg(all(test, not(feature = "sim")))]
+#[cfg(test)]
 mod tests {
     use meridian_rt::net::TcpListener;
 
@@ -99,7 +93,7 @@ mod tests {
         ] {
             let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
             schedule.unwrap().apply(&stream).unwrap();
-            let socket = socket2::SockRef::from(&stream);
+            let socket = socket2::SockRef::from(os_socket(&stream).unwrap());
             let times = [socket.tcp_keepalive_time(), socket.tcp_keepalive_interval()];
             assert!(socket.keepalive().unwrap());
             #[cfg(target_os = "linux")]

@@ -46,15 +46,18 @@ impl std::ops::Add<Duration> for Moment {
     }
 }
 
-#[cfg(all(target_os = "linux", not(feature = "sim")))]
+#[cfg(target_os = "linux")]
 fn since_boot() -> Duration {
+    if crate::simulation::is_active() {
+        return Duration::ZERO;
+    }
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
     Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or_default())
 }
 
 /// Without a boot clock, only the wall clock reveals a suspension.
-#[cfg(not(all(target_os = "linux", not(feature = "sim"))))]
+#[cfg(not(target_os = "linux"))]
 fn since_boot() -> Duration {
     Duration::ZERO
 }
@@ -66,8 +69,11 @@ pub fn wall_ms() -> u64 {
 }
 
 /// Unix time in microseconds, by this node's wall clock.
-#[cfg(not(feature = "sim"))]
 pub fn wall_micros() -> u64 {
+    #[cfg(feature = "sim")]
+    if crate::simulation::is_active() {
+        return simulated::wall_micros();
+    }
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since.map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
 }
@@ -93,7 +99,7 @@ pub fn rfc3339(micros: u64) -> String {
 mod steady;
 
 #[cfg(feature = "sim")]
-pub use simulated::{Skew, wall_micros};
+pub use simulated::Skew;
 pub use steady::{both_micros, steady_micros};
 
 #[cfg(feature = "sim")]
@@ -143,7 +149,7 @@ mod simulated {
     }
 
     /// Unix time in microseconds on the simulated host, including its skew.
-    pub fn wall_micros() -> u64 {
+    pub(super) fn wall_micros() -> u64 {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default().as_micros() as i64;
         let skew = Handle::try_current().map_or(0, |here| skew_of(here.id()));
         ((START_MS + skew) * 1000 + elapsed).max(0) as u64
@@ -157,7 +163,7 @@ mod simulated {
     }
 }
 
-#[cfg(all(test, not(feature = "sim")))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -1,6 +1,6 @@
 //! The workspace's single interface to clocks, sockets, disks and randomness.
 //!
-//! Production and simulation run the same code. With the feature `sim`, the sockets are turmoil's, the wall clock is
+//! Production and simulation run the same code. In a [`simulation`], the sockets are turmoil's, the wall clock is
 //! simulated and randomness is seeded. All other crates reach these resources through this one.
 
 mod backoff;
@@ -10,6 +10,7 @@ pub mod disk;
 pub mod machine;
 pub mod net;
 pub mod random;
+pub mod simulation;
 pub mod spans;
 pub mod worker;
 

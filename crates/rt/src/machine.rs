@@ -2,11 +2,13 @@
 
 use std::{sync::OnceLock, time::Duration};
 
+use crate::simulation;
+
 /// The memory available to this process, in bytes: the machine's, or the container's limit if that is lower. Constant
 /// in a simulation.
 pub fn memory_bytes() -> u64 {
     static BYTES: OnceLock<u64> = OnceLock::new();
-    *BYTES.get_or_init(|| if cfg!(feature = "sim") { SIMULATED } else { read() })
+    if simulation::is_active() { SIMULATED } else { *BYTES.get_or_init(read) }
 }
 
 const SIMULATED: u64 = 16 << 30;
@@ -16,7 +18,7 @@ pub const TICKS: u64 = 100;
 
 /// The user and system CPU time of this process. Zero in a simulation, and on systems without `/proc`.
 pub fn processor_time() -> [Duration; 2] {
-    if cfg!(feature = "sim") {
+    if simulation::is_active() {
         return [Duration::ZERO; 2];
     }
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();

@@ -10,6 +10,8 @@ mod keepalive;
 mod partition;
 mod pool;
 pub mod proxy_header;
+#[cfg(feature = "sim")]
+mod switched;
 pub mod tls;
 mod unconfirmed;
 
@@ -20,16 +22,20 @@ pub use partition::Partitions;
 pub use pool::Pool;
 use tls::{MaybeTls, PeerTls};
 
+#[cfg(feature = "sim")]
+pub use switched::{ReadHalf, TcpListener, TcpStream, WriteHalf, os_socket};
 #[cfg(not(feature = "sim"))]
 pub use tokio::net::{
     TcpListener, TcpStream,
     tcp::{OwnedReadHalf as ReadHalf, OwnedWriteHalf as WriteHalf},
 };
-#[cfg(feature = "sim")]
-pub use turmoil::net::{
-    TcpListener, TcpStream,
-    tcp::{OwnedReadHalf as ReadHalf, OwnedWriteHalf as WriteHalf},
-};
+
+/// The operating system's socket of a connection, for its options. Only a simulated connection has none.
+#[cfg(not(feature = "sim"))]
+#[inline]
+pub fn os_socket(stream: &TcpStream) -> Option<&tokio::net::TcpStream> {
+    Some(stream)
+}
 
 /// A gRPC channel whose calls carry the credential of this process.
 pub type Channel = InterceptedService<tonic::transport::Channel, Bearer>;

@@ -238,7 +238,7 @@ pub fn spawn<W: Work>(name: &str, work: W) -> io::Result<Sender<W::Item>> {
     });
     let receiver = Receiver(queue.clone());
     #[cfg(feature = "sim")]
-    if turmoil::in_simulation() {
+    if crate::simulation::is_active() {
         tokio::spawn(run_task(receiver, work));
         return Ok(Sender(queue));
     }
@@ -392,6 +392,7 @@ mod simulated_tests {
     #[test]
     fn in_a_simulation_patience_ends_by_its_clock() {
         let begun = Arc::new(AtomicU32::new(0));
+        crate::simulation::enter(0);
         let mut sim = turmoil::Builder::new().build();
         let count = begun.clone();
         sim.host("node", move || {
@@ -411,6 +412,7 @@ mod simulated_tests {
     #[test]
     fn in_a_simulation_it_takes_simulated_time_and_dies_with_its_host() {
         let (begun, finished) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
+        crate::simulation::enter(0);
         let mut sim = turmoil::Builder::new().build();
         let counts = (begun.clone(), finished.clone());
         sim.host("node", move || {

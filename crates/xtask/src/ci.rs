@@ -1,185 +1,109 @@
-//! The steps of the CI, and their writing twin.
+//! The two tiers of `scripts/test`, and `cargo xtask fix`.
+//!
+//! The first tier has a short form of every kind of check, and none that depends on the machine's speed. The full tier has
+//! every check. `.config/nextest.toml` says which tests belong to the first.
 
-use std::{
-    path::PathBuf,
-    process::{Command, Stdio},
-    thread,
-};
+use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result};
+use anyhow::{Result, bail};
 use clap::Args;
 
 use crate::{
-    lint,
+    instructions, inventory, lint,
     process::{cargo, root, step},
-    skipped, tidy,
+    runner, skipped, test_build, tidy, timings,
 };
 
-/// Private items are documented too, so links to them lead somewhere. Examples are, because dependencies then have the
-/// features that they have for tests, with which clippy has checked them already.
-const DOC: [&str; 9] = [
-    "doc",
-    "--locked",
-    "--workspace",
-    "--no-deps",
-    "--document-private-items",
-    "--quiet",
-    "--lib",
-    "--bins",
-    "--examples",
-];
+/// Private items are documented too, so links to them lead somewhere.
+const DOC: [&str; 8] =
+    ["doc", "--locked", "--workspace", "--no-deps", "--document-private-items", "--quiet", "--lib", "--bins"];
 const DOC_FLAGS: &str = "--deny warnings --allow rustdoc::private_intra_doc_links";
+/// Releases lack the features of the tests, such as the simulation's sockets.
+const LINT_AS_RELEASED: [&str; 8] =
+    ["clippy", "--locked", "--quiet", "--package", "meridian", "--", "--deny", "warnings"];
 
-/// How code is linted, in both workspaces.
-const LINT: [&str; 7] = ["clippy", "--locked", "--workspace", "--all-targets", "--", "--deny", "warnings"];
+/// Seeds of the simulation in the first tier, besides those that once failed.
+const FIRST_TIER_SEEDS: u32 = 4;
+/// The test runner's profile that selects the first tier.
+const FIRST_TIER_PROFILE: &str = "first-tier";
 
-/// Seeds of the simulation that the CI runs: in them every kind of fault occurs. `cargo xtask soak` runs more.
-const CI_SEEDS: u32 = 25;
-/// From this many seeds on, the longer build of the profile `soak` pays off.
-const SOAK_SEEDS: u32 = 300;
-
-/// What `cargo xtask ci` takes.
+/// The arguments of `cargo xtask ci`.
 #[derive(Args)]
 pub(crate) struct CiOptions {
-    /// Only the checks, no tests.
+    /// Runs the full tier: all tests, also those that measure time, and rustdoc.
+    #[arg(long)]
+    full: bool,
+    /// Only the static checks, with rustdoc.
     #[arg(long)]
     no_tests: bool,
-    /// Clippy has compiled all targets already, as in `scripts/test`. Leaves out its own pass, and rustdoc, which would check
-    /// every dependency again.
+    /// Seeds of the simulation [default: 4, or 25 with --full]
     #[arg(long)]
-    linted: bool,
-    /// Seeds of the simulation.
-    #[arg(long, default_value_t = CI_SEEDS)]
-    seeds: u32,
-    /// A program to run while the simulation builds and runs. That step only computes, so a test that mostly waits is free.
-    #[arg(long, value_name = "PROGRAM")]
-    beside_simulation: Option<PathBuf>,
+    seeds: Option<u32>,
 }
 
-/// What `cargo xtask sim` takes.
-#[derive(Args)]
-pub(crate) struct SimOptions {
-    /// How many seeds to run.
-    #[arg(long, default_value_t = CI_SEEDS)]
-    pub(crate) seeds: u32,
-    /// The first of them: with `--seeds 1` it repeats one run.
-    #[arg(long, default_value_t = 0)]
-    pub(crate) first: u64,
-    /// Further arguments for the test runner.
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    pub(crate) args: Vec<String>,
-}
-
-/// Everything the CI checks, in the order of what fails fastest.
+/// Runs a tier, and prints its slowest steps. Changes no source file.
 ///
 /// # Errors
 /// If a step fails.
 pub(crate) fn run(options: &CiOptions) -> Result<()> {
-    step("format", &mut cargo(&["fmt", "--all", "--check"])?)?;
-    step("format of the simulation", &mut in_sim(&["fmt", "--check"])?)?;
-    tidy::run(true)?;
-    lint::run()?;
-    if options.no_tests || !options.linted {
-        // `cargo clippy` sets the wrapper itself, and rustdoc needs none.
-        step("clippy", cargo(&LINT)?.env_remove("RUSTC_WORKSPACE_WRAPPER"))?;
-        step("doc", cargo(&DOC)?.env_remove("RUSTC_WORKSPACE_WRAPPER").env("RUSTDOCFLAGS", DOC_FLAGS))?;
-    }
-    if options.no_tests {
-        return step("clippy of the simulation", &mut in_sim(&LINT)?);
-    }
-    let mut sim = simulate(&SimOptions { seeds: options.seeds, first: 0, args: Vec::new() })?;
-    // Clippy compiles it, with its lints: to check all that it depends on once more would take minutes.
-    sim.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
-    thread::scope(|scope| {
-        let beside = options.beside_simulation.as_ref().map(|program| {
-            scope.spawn(move || step(&program.to_string_lossy(), Command::new(program).stdin(Stdio::null())))
-        });
-        step("clippy and seeds of the simulation", &mut sim)?;
-        beside.map_or(Ok(()), |thread| thread.join().expect("a step does not panic"))
-    })?;
-    let outcome = test(&[]);
-    if options.beside_simulation.is_none() {
-        eprintln!(
-            "=== not run here, as they need root: the Helm chart and the Docker files (.ci/deployment)"
-        );
-    }
-    if options.linted {
-        eprintln!("=== not run here, as it compiles everything again: rustdoc (cargo xtask ci --no-tests)");
-    }
+    let outcome =
+        static_checks(options).and_then(|()| if options.no_tests { Ok(()) } else { tests(options) });
+    timings::print_slowest();
     outcome
 }
 
-/// Formats and lets clippy mend what it can.
+/// In the order of the fastest failure.
+fn static_checks(options: &CiOptions) -> Result<()> {
+    step("format", &mut cargo(&["fmt", "--all", "--check"])?)?;
+    timings::record("tidy", || tidy::run(true))?;
+    lint::run()?;
+    test_build::everything()?;
+    if options.full || options.no_tests {
+        step("clippy of the released features", &mut cargo(&LINT_AS_RELEASED)?)?;
+        step("rustdoc", cargo(&DOC)?.env("RUSTDOCFLAGS", DOC_FLAGS))?;
+    }
+    Ok(())
+}
+
+/// Runs every suite, also after another has failed.
+fn tests(options: &CiOptions) -> Result<()> {
+    let outcomes = [
+        timings::record("inventory of the tests", inventory::check),
+        rust_tests(options),
+        script("Helm chart", "scripts/helm-test", options),
+        script("Docker files", "scripts/lab-test", options),
+        timings::record("instruction counts", || instructions::check_test_build(options.full)),
+    ];
+    let failures: Vec<String> =
+        outcomes.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
+    if !failures.is_empty() {
+        bail!("{}", failures.join("; "));
+    }
+    Ok(())
+}
+
+fn rust_tests(options: &CiOptions) -> Result<()> {
+    let mut tests = runner::command(&[])?;
+    let seeds = options.seeds.unwrap_or(if options.full { runner::FULL_SEEDS } else { FIRST_TIER_SEEDS });
+    tests.env("MERIDIAN_SIM_SEEDS", seeds.to_string());
+    if !options.full {
+        tests.env("NEXTEST_PROFILE", FIRST_TIER_PROFILE);
+    }
+    skipped::step_with_report("tests", &mut tests)
+}
+
+/// Runs a script that tests the built binary from outside.
+fn script(name: &str, path: &str, options: &CiOptions) -> Result<()> {
+    let mut script = Command::new(root()?.join(path));
+    step(name, script.args((!options.full).then_some("--short")).stdin(Stdio::null()))
+}
+
+/// Formats, and applies clippy's automatic fixes.
 ///
 /// # Errors
 /// If a step fails.
 pub(crate) fn fix() -> Result<()> {
     let clippy = ["clippy", "--fix", "--allow-dirty", "--allow-staged", "--workspace", "--all-targets"];
     step("clippy --fix", &mut cargo(&clippy)?)?;
-    step("clippy --fix of the simulation", &mut in_sim(&clippy)?)?;
-    step("format", &mut cargo(&["fmt", "--all"])?)?;
-    step("format of the simulation", &mut in_sim(&["fmt"])?)
-}
-
-/// Builds the binaries that the process tests start, then runs all tests of the workspace.
-///
-/// Built together, binaries and tests share all features, so nothing is compiled twice.
-///
-/// # Errors
-/// If something does not build or a test fails.
-pub(crate) fn test(args: &[String]) -> Result<()> {
-    skipped::step_with_report("tests", &mut runner(args)?)
-}
-
-/// Builds all tests and what they start; the test runner, ready to run those that the arguments choose.
-///
-/// # Errors
-/// If something does not build.
-pub(crate) fn runner(args: &[String]) -> Result<Command> {
-    step(
-        "build",
-        &mut cargo(&["build", "--locked", "--workspace", "--bins", "--tests", "--profile", "test"])?,
-    )?;
-    // Examples are not built: clippy has looked at them.
-    let targets = ["--locked", "--workspace", "--lib", "--bins", "--tests"];
-    let mut runner = cargo(if nextest()? { &["nextest", "run"] } else { &["test"] })?;
-    runner.args(targets).args(args);
-    Ok(runner)
-}
-
-/// Runs the simulation's own workspace, which is built with other flags in its own target directory.
-///
-/// # Errors
-/// If it does not build or a seed fails.
-pub(crate) fn sim(options: &SimOptions) -> Result<()> {
-    step("sim", &mut simulate(options)?)
-}
-
-fn simulate(options: &SimOptions) -> Result<Command> {
-    let profile = if options.seeds >= SOAK_SEEDS { "soak" } else { "test" };
-    let mut runner = if nextest()? {
-        in_sim(&["nextest", "run", "--locked", "--no-fail-fast", "--cargo-profile", profile])?
-    } else {
-        in_sim(&["test", "--locked", "--no-fail-fast", "--profile", profile])?
-    };
-    runner.env("MERIDIAN_SIM_SEEDS", options.seeds.to_string());
-    runner.env("MERIDIAN_SIM_FIRST", options.first.to_string());
-    runner.args(&options.args);
-    Ok(runner)
-}
-
-/// Cargo in the simulation's workspace.
-///
-/// Cargo reads the simulation's flags from the folder it is started in; a variable would override them, and its own
-/// target directory keeps the two builds from evicting each other.
-fn in_sim(args: &[&str]) -> Result<Command> {
-    let mut command = cargo(args)?;
-    command.current_dir(root()?.join("tests/sim")).env_remove("RUSTFLAGS").env_remove("CARGO_TARGET_DIR");
-    Ok(command)
-}
-
-/// Whether the test runner of choice is installed.
-fn nextest() -> Result<bool> {
-    let status = cargo(&["nextest", "--version"])?.stdout(Stdio::null()).stderr(Stdio::null()).status();
-    Ok(status.context("cannot run cargo")?.success())
+    step("format", &mut cargo(&["fmt", "--all"])?)
 }

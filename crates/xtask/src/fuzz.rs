@@ -9,7 +9,10 @@ use std::{
 use anyhow::{Result, ensure};
 use clap::Args;
 
-use crate::process::{cargo, root, step, target_directory};
+use crate::{
+    process::{root, step, target_directory},
+    test_build::cargo,
+};
 
 /// An input that takes more memory, in megabytes, or more time, in seconds, is a finding.
 const LIMITS: [&str; 2] = ["-rss_limit_mb=1024", "-timeout=30"];

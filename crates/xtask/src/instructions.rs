@@ -19,13 +19,14 @@ use meridian_testkit::{Client, Cluster, Setup, Value};
 use crate::{
     bench::http,
     process::{output, root, target_directory},
+    test_build,
 };
 
 /// The recorded counts, relative to the workspace's root.
 const RECORDED: &str = "tests/instructions.txt";
 const HEADER: &str = "\
-# Instructions per command in the test build of the CI, on x86-64 with the workspace's rust-version.
-# After an intended change, record them again: `.ci/run instructions --write`.
+# Instructions per command in the test build, on x86-64 with the workspace's rust-version.
+# After an intended change, record them again: `cargo xtask instructions --write`.
 ";
 /// A count may exceed the recorded one by this share.
 const GROWTH_MAX: f64 = 0.05;
@@ -56,22 +57,31 @@ type Counts = BTreeMap<String, u64>;
 /// # Errors
 /// If valgrind is missing, a reply is wrong, or a count has grown by more than [`GROWTH_MAX`].
 pub(crate) fn run(options: &InstructionOptions) -> Result<()> {
-    output(Command::new("valgrind").arg("--version"))
-        .context("valgrind is needed: scripts/setup installs it")?;
-    let binary = match &options.binary {
-        Some(path) => path.clone(),
-        None => target_directory()?.join("debug/meridian"),
-    };
-    let counts = count(&binary.canonicalize().with_context(|| binary.display().to_string())?)?;
-    let file = root()?.join(RECORDED);
-    if options.write {
-        let mut text = HEADER.to_owned();
-        counts.iter().try_for_each(|(name, count)| writeln!(text, "{name}: {count}"))?;
-        fs::write(file, text).context(RECORDED)?;
-    } else if options.binary.is_none() {
-        check(&counts, &parse(&fs::read_to_string(file).context(RECORDED)?)?)?;
+    if let Some(binary) = &options.binary {
+        return count(binary, true).map(drop);
     }
-    Ok(())
+    test_build::binary()?;
+    if !options.write {
+        return check_test_build(true);
+    }
+    let mut text = HEADER.to_owned();
+    count(&test_binary()?, true)?.iter().try_for_each(|(name, count)| writeln!(text, "{name}: {count}"))?;
+    fs::write(root()?.join(RECORDED), text).context(RECORDED)
+}
+
+/// Checks the counts of the test build, which must exist.
+///
+/// Without `with_writes`, it counts only reads. The number of wake-ups and timers for a write depends on the disk's speed.
+///
+/// # Errors
+/// As [`run`].
+pub(crate) fn check_test_build(with_writes: bool) -> Result<()> {
+    let recorded = parse(&fs::read_to_string(root()?.join(RECORDED)).context(RECORDED)?)?;
+    check(&count(&test_binary()?, with_writes)?, &recorded)
+}
+
+fn test_binary() -> Result<PathBuf> {
+    Ok(target_directory()?.join("debug/meridian"))
 }
 
 fn parse(text: &str) -> Result<Counts> {
@@ -98,15 +108,17 @@ fn check(counts: &Counts, recorded: &Counts) -> Result<()> {
     Ok(())
 }
 
-fn count(binary: &Path) -> Result<Counts> {
+fn count(binary: &Path, with_writes: bool) -> Result<Counts> {
+    output(Command::new("valgrind").arg("--version"))
+        .context("valgrind is needed: scripts/setup installs it")?;
+    let binary = binary.canonicalize().with_context(|| binary.display().to_string())?;
     let folder = tempfile::tempdir()?;
     let dumps = folder.path().join("callgrind");
     let file = format!("--callgrind-out-file={}", dumps.display());
     let valgrind =
         ["valgrind", "--quiet", "--tool=callgrind", "--dump-line=no", "--trace-children=yes", &file];
     // The number of threads would otherwise depend on the machine.
-    let setup =
-        Setup::new(1).binary(binary.to_owned()).http().setting("threads = 1").setting("log = \"warn\"");
+    let setup = Setup::new(1).binary(binary).http().setting("threads = 1").setting("log = \"warn\"");
     let cluster = setup.wrapper(&valgrind).start()?;
     let mut counter = Counter::new(&cluster, dumps)?;
     let mut client = cluster.client(0)?;
@@ -119,7 +131,11 @@ fn count(binary: &Path) -> Result<Counts> {
         ("GET ×16", &["GET", "key"], 16, &value),
         ("EVAL", &["EVAL", SCRIPT, "1", "key", VALUE], 1, &value),
     ];
+    request(&mut client, &[vec!["SET", "key", VALUE]], &ok)?;
     for (name, command, depth, expected) in workloads {
+        if !with_writes && command[0] != "GET" {
+            continue;
+        }
         let pipeline = vec![command.to_vec(); depth];
         let count = counter.per_request(|| request(&mut client, &pipeline, expected)).context(name)?;
         counts.insert(name.to_owned(), count / depth as u64);

@@ -1,18 +1,22 @@
 //! The project's own tasks: `cargo xtask ci|fix|tidy|lint|test|sim|fuzz|soak|bench|instructions|release`.
 //!
-//! `ci` is what the CI runs, and it never writes to a source file; `fix` is its writing twin. Everything here works
+//! `scripts/test` runs `ci`, which never writes to a source file; `fix` is its writing twin. Everything here works
 //! without network once the dependencies are there.
 
 mod bench;
 mod ci;
 mod fuzz;
 mod instructions;
+mod inventory;
 mod lint;
 mod process;
 mod release;
+mod runner;
 mod skipped;
 mod soak;
+mod test_build;
 mod tidy;
+mod timings;
 
 use std::process::ExitCode;
 
@@ -27,7 +31,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Everything the CI checks: format, style, lints, tests, simulation. Changes no source file.
+    /// The first or the full tier: format, style, lints, tests, simulation. Changes no source file.
     Ci(ci::CiOptions),
     /// Formats, and applies what clippy can mend by itself.
     Fix,
@@ -39,13 +43,13 @@ enum Task {
     },
     /// Lints and type-checks JavaScript, TypeScript, Python and shell files.
     Lint,
-    /// Builds the binary and runs the tests; further arguments go to the test runner.
+    /// Builds and runs all tests, or those of `-p PACKAGE`; further arguments go to the test runner.
     Test {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
     /// Whole clusters in simulated time, one run per seed.
-    Sim(ci::SimOptions),
+    Sim(runner::SimOptions),
     /// Runs the fuzz targets of tests/fuzz.
     Fuzz(fuzz::FuzzOptions),
     /// Many seeds and long runs of the tests, for hours: before a release.
@@ -64,8 +68,8 @@ fn main() -> ExitCode {
         Task::Fix => ci::fix(),
         Task::Tidy { verbose } => tidy::run(verbose),
         Task::Lint => lint::run(),
-        Task::Test { args } => ci::test(&args),
-        Task::Sim(options) => ci::sim(&options),
+        Task::Test { args } => runner::test(&args),
+        Task::Sim(options) => runner::sim(&options),
         Task::Fuzz(options) => fuzz::run(&options),
         Task::Soak(options) => soak::run(&options),
         Task::Bench(options) => bench::run(&options),

@@ -4,10 +4,11 @@ use std::{
     env,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    time::Instant,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+
+use crate::timings;
 
 /// The root of the workspace.
 ///
@@ -66,18 +67,11 @@ pub(crate) fn target_directory() -> Result<PathBuf> {
 /// # Errors
 /// If it cannot be started or fails.
 pub(crate) fn step(name: &str, command: &mut Command) -> Result<()> {
-    eprintln!("=== {name}");
-    let began = Instant::now();
-    let status = command.status().with_context(|| format!("{name}: cannot run {command:?}"))?;
-    eprintln!(
-        "=== {name}: {} after {:.0} s",
-        if status.success() { "ok" } else { "FAILED" },
-        began.elapsed().as_secs_f64()
-    );
-    if !status.success() {
-        bail!("{name} failed ({status})");
-    }
-    Ok(())
+    timings::record(name, || {
+        let status = command.status().with_context(|| format!("{name}: cannot run {command:?}"))?;
+        ensure!(status.success(), "{name} failed ({status})");
+        Ok(())
+    })
 }
 
 /// What a program prints.

@@ -6,8 +6,9 @@ use anyhow::Result;
 use clap::Args;
 
 use crate::{
-    ci::{SimOptions, runner, sim},
     process::{cargo, step, target_directory},
+    runner::{self, SimOptions, sim},
+    test_build::{self, FEATURES_PACKAGE},
 };
 
 /// Tests that draw from seeds, and the last seed that each of them takes for every hour that it may last.
@@ -40,7 +41,7 @@ pub(crate) fn run(options: &SoakOptions) -> Result<()> {
     step("commands on large collections", growth.env("MERIDIAN_GROWTH", "1000000"))?;
     sim(&SimOptions { seeds: SIMULATED * options.hours, first: 0, args: Vec::new() })?;
     for (test, seeds) in SEEDED {
-        let mut runner = runner(&[(*test).to_owned()])?;
+        let mut runner = runner::command(&[(*test).to_owned()])?;
         // A profile of the test runner that ends no test for taking long.
         runner.env("NEXTEST_PROFILE", "soak");
         step(test, runner.env("MERIDIAN_SEEDS", format!("0..{}", seeds * options.hours)))?;
@@ -55,7 +56,8 @@ fn builds_agree() -> Result<()> {
         std::fs::remove_file(&digests)?;
     }
     let test = ["--package", "meridian-tests-compat", "--test", "oracle", "determinism"];
-    let debug = cargo(&[&["test", "--locked"], &test[..]].concat())?;
+    let debug =
+        test_build::cargo(&[&["test", "--locked", "--package", FEATURES_PACKAGE], &test[..]].concat())?;
     for (name, mut command) in
         [("digests of a debug build", debug), ("of a release build", release_test(&test)?)]
     {

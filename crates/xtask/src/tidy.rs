@@ -3,10 +3,12 @@
 //! Each rule yields findings, `path:line: what`; one finding fails the run. Long files short of the limit are only
 //! listed. Nothing is written.
 
+mod features;
 mod layers;
 mod paths;
 mod source;
 mod text;
+mod tuples;
 
 use std::{
     fmt,
@@ -15,6 +17,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
+pub(crate) use self::source::blank_out;
 use crate::process::{cargo, files, output, root};
 
 /// Longer files are refused.
@@ -95,14 +98,16 @@ pub(crate) fn run(verbose: bool) -> Result<()> {
         }
     }
     let metadata = output(&mut cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline"])?)?;
-    layers::check(&serde_json::from_str(&metadata).context("cargo metadata")?, &mut findings)?;
+    let metadata = serde_json::from_str(&metadata).context("cargo metadata")?;
+    layers::check(&metadata, &mut findings)?;
+    features::check(&metadata, &mut findings)?;
     for finding in &findings {
         eprintln!("tidy: {finding}");
     }
     if !findings.is_empty() {
         bail!("tidy: {} findings", findings.len());
     }
-    eprintln!("=== tidy: ok, {} files", paths.len());
+    eprintln!("tidy: no findings in {} files", paths.len());
     Ok(())
 }
 

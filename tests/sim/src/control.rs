@@ -17,7 +17,7 @@ mod writer;
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use meridian_raft::Leadership;
-use meridian_rt::{disk::SimDisk, random};
+use meridian_rt::{disk::SimDisk, simulation};
 use meridian_topology::{NodeId, ShardId};
 
 use crate::{
@@ -71,7 +71,7 @@ impl fmt::Display for Outcome {
 
 /// Runs the scenario of a seed.
 pub fn run(seed: u64) -> Outcome {
-    random::reseed(Draw::new(seed, 3).next_u64());
+    simulation::enter(Draw::new(seed, 3).next_u64());
     let world =
         World::new(if seed >= FIRST_RESTORE_SEED { restores::scenario(seed) } else { Scenario::new(seed) });
     let mut driver = Driver::new(Arc::clone(&world));

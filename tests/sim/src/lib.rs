@@ -7,15 +7,6 @@
 //!
 //! Everything runs on one thread, and everything random comes from the seed: the same seed gives the same [`Trace`].
 
-// The CI compiles this package with clippy.
-#![cfg_attr(clippy, deny(warnings))]
-
-#[cfg(not(tokio_unstable))]
-compile_error!(
-    "tests/sim must be built with --cfg tokio_unstable, or runs do not repeat; cargo finds the flag in \
-     tests/sim/.cargo/config.toml when it is started in this folder and RUSTFLAGS is not set"
-);
-
 mod blows;
 mod client;
 pub mod control;

@@ -3,13 +3,14 @@
 //! One process per run, because tokio numbers all tasks of a process and lets the numbers decide in which order the
 //! tasks of a crashing host are dropped. `RUST_LOG` shows what the cluster logs.
 
-#![cfg_attr(clippy, deny(warnings))]
-
 use std::{io::Write, process::ExitCode};
 
 use meridian_tests_sim::{Scenario, control, run};
 
 fn main() -> ExitCode {
+    if !cfg!(tokio_unstable) {
+        return refuse("runs repeat only in a build with --cfg tokio_unstable: use `cargo xtask sim`");
+    }
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [seed, path] = &arguments[..] else { return refuse("usage: meridian-sim SEED TRACE-FILE") };
     let Ok(seed) = seed.parse() else { return refuse("the seed is a number") };

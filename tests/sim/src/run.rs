@@ -10,7 +10,7 @@ use std::{
 use meridian_raft::{Leadership, Role};
 use meridian_rt::{
     disk::{Disk, SimDisk},
-    random,
+    simulation,
 };
 use meridian_topology::{NodeId, ShardId};
 
@@ -85,7 +85,7 @@ impl fmt::Display for Failure {
 /// # Errors
 /// What did not hold, and all that happened before.
 pub fn run(scenario: Scenario) -> Result<Report, Box<Failure>> {
-    random::reseed(Draw::new(scenario.seed, 3).next_u64());
+    simulation::enter(Draw::new(scenario.seed, 3).next_u64());
     let world = World::new(scenario);
     let mut driver = Driver::new(Arc::clone(&world));
     let result = driver.drive();

@@ -3,8 +3,6 @@
 //! `MERIDIAN_SIM_SEEDS` is how many, `MERIDIAN_SIM_FIRST` the first of them. Several seeds bring as many scenarios of the
 //! control plane along, and fewer of point-in-time restore.
 
-#![cfg_attr(clippy, deny(warnings))]
-
 use std::{
     fs, io,
     path::{Path, PathBuf},

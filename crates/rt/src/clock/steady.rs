@@ -2,26 +2,28 @@
 
 use super::wall_micros;
 
-/// Microseconds since boot. Unaffected by adjustments of the wall clock, and advances while the machine is suspended.
-#[cfg(all(target_os = "linux", not(feature = "sim")))]
+/// Microseconds since an arbitrary start: on Linux the boot, and in a simulation its beginning, on all hosts alike.
+/// Unaffected by adjustments of the wall clock. On Linux it advances while the machine is suspended.
 pub fn steady_micros() -> u64 {
+    #[cfg(feature = "sim")]
+    if crate::simulation::is_active() {
+        return turmoil::sim_elapsed().unwrap_or_default().as_micros() as u64;
+    }
+    machine_micros()
+}
+
+#[cfg(target_os = "linux")]
+fn machine_micros() -> u64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     // Neither field is negative.
     time.tv_sec.cast_unsigned() * 1_000_000 + time.tv_nsec.cast_unsigned() / 1000
 }
 
-/// Microseconds since the first call. Unaffected by adjustments of the wall clock.
-#[cfg(all(not(target_os = "linux"), not(feature = "sim")))]
-pub fn steady_micros() -> u64 {
+#[cfg(not(target_os = "linux"))]
+fn machine_micros() -> u64 {
     static BEGAN: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
     let passed = BEGAN.get_or_init(std::time::Instant::now).elapsed();
     u64::try_from(passed.as_micros()).unwrap_or(u64::MAX)
-}
-
-/// Microseconds since the simulation began, the same on all hosts.
-#[cfg(feature = "sim")]
-pub fn steady_micros() -> u64 {
-    turmoil::sim_elapsed().unwrap_or_default().as_micros() as u64
 }
 
 /// How far apart two clock readings may be to count as simultaneous, in microseconds. Longer than a reading takes, and

@@ -3,18 +3,14 @@
 use std::{fmt, io, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-#[cfg(not(feature = "sim"))]
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioIo;
+use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream},
     sync::mpsc,
     time::Instant,
 };
 use tonic::transport::{Channel, Endpoint};
-use tower::BoxError;
-#[cfg(not(feature = "sim"))]
-use tower::ServiceExt;
+use tower::{BoxError, ServiceExt};
 
 use super::{
     Bearer, CONNECT_TIMEOUT, CONNECTION_WINDOW, HTTP2_KEEPALIVE_INTERVAL, KEEPALIVE_INTERVAL,
@@ -22,6 +18,7 @@ use super::{
     partition::{PartitionGuard, Partitions},
     tls::{MaybeTls, PeerTls},
 };
+use crate::simulation;
 
 /// The maximum number of chunks in flight in one direction of an emulated link.
 const CHUNKS_UNDER_WAY: usize = 16 << 10;
@@ -128,10 +125,7 @@ impl Dialer {
             (None, None) => {
                 let endpoint =
                     endpoint.keep_alive_timeout(HTTP2_KEEPALIVE_INTERVAL).connect_timeout(CONNECT_TIMEOUT);
-                match cuts {
-                    None => connect(endpoint, address),
-                    Some(cuts) => connect_breakably(&endpoint, address, cuts),
-                }
+                connect(&endpoint, address, cuts)
             }
             (None, Some(tls)) => {
                 let endpoint = endpoint.keep_alive_timeout(HTTP2_KEEPALIVE_INTERVAL);
@@ -149,35 +143,6 @@ impl Dialer {
     }
 }
 
-#[cfg(not(feature = "sim"))]
-fn connector() -> HttpConnector {
-    let mut connector = HttpConnector::new();
-    connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    connector
-}
-
-#[cfg(not(feature = "sim"))]
-fn connect(endpoint: Endpoint, _address: &str) -> Channel {
-    endpoint.connect_with_connector_lazy(
-        connector().map_response(|stream| {
-            TokioIo::new(KeepaliveStream::new(stream.into_inner(), KEEPALIVE_TIMEOUT))
-        }),
-    )
-}
-
-#[cfg(feature = "sim")]
-fn connect(endpoint: Endpoint, address: &str) -> Channel {
-    let address = address.to_owned();
-    endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
-        let address = address.clone();
-        async move {
-            let stream = TcpStream::connect(address).await?;
-            Ok::<_, io::Error>(TokioIo::new(KeepaliveStream::new(stream, KEEPALIVE_TIMEOUT)))
-        }
-    }))
-}
-
 /// The partition guard for a new connection to an address, if partitions can be injected.
 ///
 /// # Errors
@@ -186,12 +151,12 @@ fn hold(cuts: Option<&Partitions>, address: &str) -> io::Result<Option<Partition
     cuts.map(|cuts| cuts.hold(Some(address))).transpose()
 }
 
-fn connect_breakably(endpoint: &Endpoint, address: &str, cuts: Partitions) -> Channel {
+fn connect(endpoint: &Endpoint, address: &str, cuts: Option<Partitions>) -> Channel {
     let address: Arc<str> = address.into();
     endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: http::Uri| {
         let (address, cuts) = (Arc::clone(&address), cuts.clone());
         async move {
-            let hold = hold(Some(&cuts), &address)?;
+            let hold = hold(cuts.as_ref(), &address)?;
             let stream = KeepaliveStream::new(dial(&address, uri).await?, KEEPALIVE_TIMEOUT);
             Ok::<_, BoxError>(TokioIo::new(stream.held_by(hold)))
         }
@@ -216,14 +181,15 @@ fn connect_with_tls(endpoint: &Endpoint, address: &str, tls: &PeerTls, cuts: Opt
     }))
 }
 
-#[cfg(not(feature = "sim"))]
-async fn dial(_address: &str, uri: http::Uri) -> Result<TcpStream, BoxError> {
-    Ok(connector().oneshot(uri).await?.into_inner())
-}
-
-#[cfg(feature = "sim")]
-async fn dial(address: &str, _uri: http::Uri) -> Result<TcpStream, BoxError> {
-    Ok(TcpStream::connect(address).await?)
+#[cfg_attr(not(feature = "sim"), expect(clippy::useless_conversion, reason = "only `sim` wraps the socket"))]
+async fn dial(address: &str, uri: http::Uri) -> Result<TcpStream, BoxError> {
+    if simulation::is_active() {
+        return Ok(TcpStream::connect(address).await?);
+    }
+    let mut connector = HttpConnector::new();
+    connector.set_nodelay(true);
+    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
+    Ok(connector.oneshot(uri).await?.into_inner().into())
 }
 
 fn connect_far(

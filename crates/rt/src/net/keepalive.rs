@@ -202,7 +202,7 @@ impl AsyncWrite for KeepaliveStream {
 }
 
 #[cfg(test)]
-#[cfg(all(target_os = "linux", not(feature = "sim")))]
+#[cfg(target_os = "linux")]
 mod tests {
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
@@ -214,7 +214,7 @@ mod tests {
     const TEST_TIMEOUT: Duration = Duration::from_millis(400);
 
     /// A keepalive stream, and its peer with a small receive buffer.
-    async fn pair() -> (KeepaliveStream, TcpStream) {
+    async fn pair() -> (KeepaliveStream, tokio::net::TcpStream) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(16 << 10).unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();

@@ -6,7 +6,6 @@
 mod accept;
 mod certificate;
 mod expiry;
-#[cfg(feature = "p521")]
 mod p521;
 mod peers;
 pub mod pem;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::Finding;
+use super::{Finding, tuples};
 
 /// What must not be left in code. Macro names are looked for outside of comments and strings only.
 const LEFTOVERS: &[(&str, &str)] = &[
@@ -21,7 +21,9 @@ pub(super) fn check(path: &Path, content: &str, findings: &mut Vec<Finding>) {
         findings.push(Finding::new(path, 1, "a module opens with `//!`: what it owns, its invariants"));
     }
     let is_test = path.starts_with("tests") && !path.starts_with("tests/sim");
-    for (index, line) in blank_out(content).lines().enumerate() {
+    let code = blank_out(content);
+    tuples::check(path, &code, findings);
+    for (index, line) in code.lines().enumerate() {
         for (leftover, why) in LEFTOVERS {
             if line.contains(leftover) {
                 findings.push(Finding::new(path, index + 1, format!("{leftover}: {why}")));
@@ -59,7 +61,7 @@ enum Inside {
 }
 
 /// The code with comments and strings turned into blanks; lines stay where they are.
-fn blank_out(content: &str) -> String {
+pub(crate) fn blank_out(content: &str) -> String {
     let mut result = String::with_capacity(content.len());
     let mut inside = Inside::Code;
     let mut rest = content;
