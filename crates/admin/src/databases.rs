@@ -7,7 +7,9 @@ use meridian_proto::{
     convert::bytes_of_u128,
 };
 use meridian_rt::{clock::Instant, random};
-use meridian_topology::{ClusterMap, Database, DatabaseChange, Format, ListedDatabase, ShardId, UserChange};
+use meridian_topology::{
+    ClusterMap, Database, DatabaseChange, Feature, Format, ListedDatabase, ShardId, UserChange,
+};
 use tokio::sync::watch;
 
 use crate::{
@@ -204,11 +206,11 @@ impl ClusterClient {
 
 /// The change as commands that a cluster of this format knows.
 fn commands(change: DatabaseChange, format: Format) -> Result<Vec<DatabaseChange>, AdminError> {
-    if change.needs_access_format() && format < Format::ACCESS {
+    if change.needs_access_format() && !format.has(Feature::AccessRules) {
         return Err(AdminError::invalid(NEEDS_ACCESS_FORMAT));
     }
     if matches!(change, DatabaseChange::SetFence { .. } | DatabaseChange::Live { .. })
-        && format < Format::MODES
+        && !format.has(Feature::Modes)
     {
         return Err(AdminError::invalid(NEEDS_MODES_FORMAT));
     }

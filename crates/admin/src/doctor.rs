@@ -11,7 +11,7 @@ mod placement;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use meridian_proto::admin::InspectRequest;
-use meridian_topology::{ClusterMap, Format, Money, NodeId};
+use meridian_topology::{ClusterMap, Feature, Money, NodeId};
 
 use crate::{
     AdminError, ClusterClient,
@@ -137,7 +137,7 @@ impl ClusterClient {
     /// This month's usage, if a database has a budget.
     async fn budgeted_usage(&self, map: &ClusterMap) -> Option<Result<UsageReport, AdminError>> {
         let has_budget = map.databases.values().any(|database| database.limits.budget > Money(0));
-        if !has_budget || map.format < Format::USAGE_HISTORY {
+        if !has_budget || !map.format.has(Feature::UsageHistory) {
             return None;
         }
         let usage = tokio::time::timeout(QUERY_TIMEOUT, self.usage(&UsageQuery::default())).await;

@@ -14,7 +14,7 @@ use meridian_rt::{
     net::{Bearer, Channel, Pool},
     random,
 };
-use meridian_topology::{AdminRole, Format};
+use meridian_topology::{AdminRole, Feature, Format};
 use tonic::{Code, Response, Status};
 
 use crate::{
@@ -183,10 +183,10 @@ impl NodeClient {
     }
 }
 
-/// The policy of a change with a request id. Formats before [`Format::CONVERGENCE`] ignore the id, and would take a retry
-/// for a new request.
+/// The policy of a change with a request id. Formats without [`Feature::RequestIds`] ignore the id, and would take a
+/// retry for a new request.
 pub(crate) fn change_policy(format: Format, retry_for: Duration) -> RetryPolicy {
-    if format < Format::CONVERGENCE {
+    if !format.has(Feature::RequestIds) {
         return RetryPolicy::new(Resend::IfNotApplied);
     }
     let retry = Retry::every(ELECTION_BACKOFF, Instant::now() + retry_for);
@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn a_change_is_resent_only_where_its_request_id_counts() {
         let policy = |format| change_policy(format, CHANGE_RETRY_DEADLINE);
-        assert_eq!(policy(Format::REGIONS).resend, Resend::IfNotApplied);
-        assert_eq!(policy(Format::CONVERGENCE).resend, Resend::Always);
+        assert_eq!(policy(Format::from(4)).resend, Resend::IfNotApplied);
+        assert_eq!(policy(Feature::RequestIds.format()).resend, Resend::Always);
     }
 }

@@ -11,7 +11,7 @@ use meridian_proto::{
     meta::ProcessUsage,
 };
 use meridian_rt::clock::Instant;
-use meridian_topology::{DatabaseId, Format, Month, NodeId};
+use meridian_topology::{DatabaseId, Feature, Month, NodeId};
 
 use crate::{
     AdminError, AdminStub, ClusterClient, client::ADMIN_CALL_TIMEOUT, leader::Retry,
@@ -71,7 +71,7 @@ impl ClusterClient {
     /// node runs a version without a usage history, or the meta leader is unavailable.
     pub async fn usage(&self, query: &UsageQuery) -> Result<UsageReport, AdminError> {
         let map = self.map().await?;
-        if map.format < Format::USAGE_HISTORY {
+        if !map.format.has(Feature::UsageHistory) {
             return Err(AdminError::invalid(
                 "the usage history begins when all nodes run this version: `meridian status` names the others",
             ));
@@ -120,7 +120,7 @@ impl ClusterClient {
     /// If the meta leader does not confirm that in time.
     pub async fn record_final_usage(&self, usage: ProcessUsage) -> Result<(), AdminError> {
         let is_unused = usage.databases.iter().all(|one| one.commands == 0 && one.region_bytes == 0);
-        if is_unused || self.map().await?.format < Format::USAGE_HISTORY {
+        if is_unused || !self.map().await?.format.has(Feature::UsageHistory) {
             return Ok(());
         }
         let request = ReportUsageRequest { cluster: self.cluster_id(), usage: Some(usage), is_final: true };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use meridian_admin::{AdminStub, NodeClient};
 use meridian_proto::admin::{RecordRestoreRequest, RecordRestoreResponse};
-use meridian_topology::{DatabaseChange, Format, Limits, Placement, ReadLevel};
+use meridian_topology::{DatabaseChange, Feature, Limits, Placement, ReadLevel};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Response};
 
@@ -127,7 +127,7 @@ impl Restore<'_> {
             pattern: task.pattern.as_deref(),
             throttle: &mut self.throttle,
         };
-        let read = source.read(map.format >= Format::BUDGETS, async |items| {
+        let read = source.read(map.format.has(Feature::ChunkedValues), async |items| {
             // Batches in flight would time out during the pause.
             if items.is_empty() {
                 writer.finish().await?;

@@ -18,6 +18,8 @@ pub(crate) use help::syntax;
 pub use info::{all, info};
 pub use keys::{keys, keys_and_flags};
 
+use meridian_topology::{Feature, Format};
+
 use crate::{
     Args, Categories, CommandSpec, ReplyError, ReplyWriter, glob_match,
     table::{find, rows},
@@ -30,16 +32,18 @@ pub fn count(_: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError>
 }
 
 /// Whether the command existed in the release of `format`.
-fn is_in(format: u8, spec: &CommandSpec) -> bool {
-    /// Proxy commands that were added with format 4. Their rows name no format, because they never appear in a log.
-    const SINCE_4: [&str; 5] =
+fn is_in(format: Format, spec: &CommandSpec) -> bool {
+    /// The commands of [`Feature::ProxyCommands`]. Their rows name no format, because they never appear in a log.
+    const PROXY_COMMANDS: [&str; 5] =
         ["ACL|GENTOKEN", "ACL|RESTTOKEN", "CLIENT|CONSISTENCY", "CLIENT|IDEMPOTENCY", "HOTKEYS"];
-    spec.format <= format && (format >= 4 || !SINCE_4.iter().any(|name| spec.name.starts_with(name)))
+    format.includes(spec.format)
+        && (format.has(Feature::ProxyCommands)
+            || !PROXY_COMMANDS.iter().any(|name| spec.name.starts_with(name)))
 }
 
 /// Whether the release of `format` had the options that Redis added in version `since`.
-fn has_options(format: u8, since: &str) -> bool {
-    format >= 5 || history::numbers(since) < [8, 6, 0]
+fn has_options(format: Format, since: &str) -> bool {
+    format.has(Feature::Redis88) || history::numbers(since) < [8, 6, 0]
 }
 
 /// `COMMAND LIST`, with an optional filter.
@@ -94,18 +98,18 @@ impl<'a> Filter<'a> {
 }
 
 /// The rows that are not subcommands.
-fn top_level(format: u8) -> impl Iterator<Item = &'static CommandSpec> + Clone {
+fn top_level(format: Format) -> impl Iterator<Item = &'static CommandSpec> + Clone {
     rows().filter(move |spec| spec.parent().is_none() && is_in(format, spec))
 }
 
 /// The subcommands of a row; empty unless it is a container.
-fn subcommands(format: u8, spec: &CommandSpec) -> impl Iterator<Item = &'static CommandSpec> + Clone {
+fn subcommands(format: Format, spec: &CommandSpec) -> impl Iterator<Item = &'static CommandSpec> + Clone {
     let name = spec.name;
     rows().filter(move |sub| sub.parent() == Some(name) && is_in(format, sub))
 }
 
 /// Looks up a command or container by its case-insensitive name.
-fn row(format: u8, name: &[u8]) -> Option<&'static CommandSpec> {
+fn row(format: Format, name: &[u8]) -> Option<&'static CommandSpec> {
     find(name).map(|entry| entry.spec()).filter(|spec| is_in(format, spec))
 }
 

@@ -3,6 +3,8 @@
 //! A handler builds no intermediate tree: it writes RESP2 or RESP3, depending on the connection, into one buffer.
 //! Types that RESP2 lacks fall back as in Redis: maps to flat arrays, doubles to bulk strings, booleans to 0 and 1.
 
+use meridian_topology::{Feature, Format};
+
 use crate::ReplyError;
 
 /// The version of RESP that a connection speaks.
@@ -29,8 +31,8 @@ pub struct ReplyWriter<'a> {
     long: usize,
     on_long: fn(),
     lenient: bool,
-    /// The format of the command's log entry; `u8::MAX` outside the log.
-    format: u8,
+    /// The format of the command's log entry; the newest outside the log.
+    format: Format,
 }
 
 impl<'a> ReplyWriter<'a> {
@@ -43,7 +45,15 @@ impl<'a> ReplyWriter<'a> {
     /// is then true: the written bytes are not a valid reply.
     pub fn bounded(buffer: &'a mut Vec<u8>, protocol: Protocol, bytes: usize) -> ReplyWriter<'a> {
         let end = buffer.len().saturating_add(bytes);
-        ReplyWriter { buffer, protocol, end, long: end, on_long: || {}, lenient: false, format: u8::MAX }
+        ReplyWriter {
+            buffer,
+            protocol,
+            end,
+            long: end,
+            on_long: || {},
+            lenient: false,
+            format: Format::NEWEST,
+        }
     }
 
     /// Arranges for `on_long` to be called once, before the reply grows by `bytes` or more.
@@ -116,19 +126,19 @@ impl<'a> ReplyWriter<'a> {
         self.lenient = lenient;
     }
 
-    /// Whether the command is in a log entry before format 5. It must then behave as on replicas of older versions:
-    /// doubles have 17 digits, and the options and replies that Redis 8.6 and 8.8 added do not exist.
+    /// Whether the command is in a log entry without [`Feature::Redis88`]. It must then behave as on replicas of older
+    /// versions: the options and replies that Redis 8.6 and 8.8 added do not exist.
     pub fn is_legacy(&self) -> bool {
-        self.format < 5
+        !self.format.has(Feature::Redis88)
     }
 
-    /// The format of the command's log entry; `u8::MAX` outside the log.
-    pub fn format(&self) -> u8 {
+    /// The format of the command's log entry; the newest outside the log.
+    pub fn format(&self) -> Format {
         self.format
     }
 
     /// Sets [`ReplyWriter::format`].
-    pub fn set_format(&mut self, format: u8) {
+    pub fn set_format(&mut self, format: Format) {
         self.format = format;
     }
 

@@ -7,11 +7,10 @@
 pub mod events;
 pub mod eviction;
 
+use meridian_topology::{Feature, Format};
+
 use self::eviction::Policy;
-use crate::{
-    EngineCommand,
-    number::{parse_i64, parse_memory},
-};
+use crate::number::{parse_i64, parse_memory};
 
 /// The largest `stream-idmp-duration`, in seconds.
 pub const IDMP_DURATION_MAX: i64 = 86_400;
@@ -385,24 +384,22 @@ impl Setting {
     }
 
     /// The first format whose replicas know this setting.
-    pub fn format(&self) -> u8 {
-        let is_new = matches!(
-            self.name,
-            "batch-max-work"
-                | "command-max-memory"
-                | "command-max-work"
-                | "stream-idmp-duration"
-                | "stream-idmp-maxsize"
-        );
-        if is_new { 5 } else { 1 }
+    pub fn format(&self) -> Format {
+        match self.name {
+            "batch-max-work" | "command-max-memory" | "command-max-work" => Feature::Budgets.format(),
+            "stream-idmp-duration" | "stream-idmp-maxsize" => Feature::Redis88.format(),
+            _ => Format::FIRST,
+        }
     }
 
     /// The first format whose replicas accept the value `text`.
-    pub fn format_of(&self, text: &[u8]) -> u8 {
+    pub fn format_of(&self, text: &[u8]) -> Format {
         match self.kind {
-            SettingKind::Events if events::REPLACED.iter().any(|letter| text.contains(letter)) => 5,
-            SettingKind::Events if text.contains(&events::ARRAYS) => EngineCommand::Arset.spec().format,
-            _ => 1,
+            SettingKind::Events if events::REPLACED.iter().any(|letter| text.contains(letter)) => {
+                Feature::Redis88.format()
+            }
+            SettingKind::Events if text.contains(&events::ARRAYS) => Feature::Arrays.format(),
+            _ => Format::FIRST,
         }
     }
 

@@ -4,6 +4,7 @@
 //! categories, Redis' legacy key positions, the flags of `COMMAND`) are computed instead of being listed in it.
 
 use bitflags::bitflags;
+use meridian_topology::{Feature, Format};
 
 use crate::{
     Categories, KeyFlags, KeySpec,
@@ -240,7 +241,7 @@ pub struct CommandSpec {
     /// Hints for clients, as in `COMMAND INFO`.
     pub tips: &'static [&'static str],
     /// The first cluster format whose replicas know the command.
-    pub format: u8,
+    pub format: Format,
     /// The data for `COMMAND DOCS`.
     pub docs: Docs,
 }
@@ -265,7 +266,7 @@ impl CommandSpec {
             merge: Merge::Single,
             family: None,
             tips: &[],
-            format: 1,
+            format: Format::FIRST,
             docs: Docs::EMPTY,
         }
     }
@@ -360,10 +361,9 @@ impl CommandSpec {
         self
     }
 
-    /// Sets the first cluster format whose replicas know the command. It is rejected until the cluster has that
-    /// format.
-    pub const fn since_format(mut self, format: u8) -> CommandSpec {
-        self.format = format;
+    /// Names the feature that introduces the command. The command is rejected until the cluster's format has it.
+    pub const fn since(mut self, feature: Feature) -> CommandSpec {
+        self.format = feature.format();
         self
     }
 

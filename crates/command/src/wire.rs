@@ -17,6 +17,7 @@ use bytes::Bytes;
 pub use call::Call;
 pub use fenced::{HELD_WHILE_CLOSED, fenced, needs_token, unfenced};
 pub use follow::{FollowGroup, FollowHead, FollowPosition, FollowState, HISTORY_BYTES_MAX};
+use meridian_topology::Format;
 pub use once::{Once, fingerprint};
 pub use replies::Replies;
 use smallvec::SmallVec;
@@ -165,18 +166,19 @@ pub fn bytes_of_first(batch: &[u8], count: u32) -> usize {
 }
 
 /// The first cluster format whose replicas know all commands of a batch, including nested ones.
-pub fn format(batch: &[u8]) -> u8 {
+pub fn format(batch: &[u8]) -> Format {
     let inner = |record: &Record<'_>| {
         let place = match record.head.command {
             EngineCommand::ExecuteAll => 1,
             EngineCommand::ExecuteOnce => 2,
-            _ => return 1,
+            _ => return Format::FIRST,
         };
-        record.parts.get(place).map_or(1, |batch| format(batch))
+        record.parts.get(place).map_or(Format::FIRST, |batch| format(batch))
     };
-    let formats =
-        Records::new(batch).flatten().map(|record| record.head.command.spec().format.max(inner(&record)));
-    formats.max().unwrap_or(1)
+    let formats = Records::new(batch)
+        .flatten()
+        .map(|record| record.head.command.spec().format.raised_to(inner(&record)));
+    formats.fold(Format::FIRST, Format::raised_to)
 }
 
 /// The number of arguments before the keys in a script's record: the slots, the script and `numkeys`.
@@ -303,9 +305,12 @@ mod tests {
         };
         let (old, new) = (batch(EngineCommand::Get, &[b"k"]), batch(EngineCommand::Arget, &[b"k", b"0"]));
         let newest = EngineCommand::Arget.spec().format;
-        assert_eq!([format(b""), format(&old), format(&[&old[..], &new].concat())], [1, 1, newest]);
+        assert_eq!(
+            [format(b""), format(&old), format(&[&old[..], &new].concat())],
+            [Format::FIRST, Format::FIRST, newest]
+        );
         assert_eq!(format(&batch(EngineCommand::ExecuteAll, &[b"", &new])), newest);
-        assert_eq!(format(&batch(EngineCommand::ExecuteOnce, &[b"key", b"", &old])), 3);
+        assert_eq!(format(&batch(EngineCommand::ExecuteOnce, &[b"key", b"", &old])), Format::from(3));
         assert_eq!(format(&batch(EngineCommand::ExecuteOnce, &[b"key", b"", &new])), newest);
     }
 

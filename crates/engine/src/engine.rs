@@ -20,7 +20,7 @@ use std::sync::{Arc, atomic::AtomicU64};
 
 use bytes::Bytes;
 use meridian_command::wire::first_keys;
-use meridian_topology::{DatabaseId, SlotOwner};
+use meridian_topology::{DatabaseId, Feature, SlotOwner};
 
 use crate::{
     archive::ArchiveState,
@@ -29,7 +29,7 @@ use crate::{
     changes::ChangeBatch,
     digest::digest,
     effect::Effect,
-    entry::{CorruptEntry, Entry, FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY},
+    entry::{CorruptEntry, Entry},
     eviction::{Evictor, MemoryLimit, Victim},
     family::scripting::place::any_text,
     key_watch::Origin,
@@ -184,7 +184,7 @@ impl Engine {
         }
         applied.check = self.store.shared.check.take();
         let shared = &mut self.store.shared;
-        if had_hash || entry.format >= FORMAT_OF_CONSISTENCY {
+        if had_hash || entry.format.has(Feature::ConsistencyChecks) {
             shared.verdict.inherited |= !had_hash && last_ms != 0;
             if applied.check.is_some() {
                 shared.chain = Chain::default();
@@ -434,7 +434,7 @@ impl Engine {
         self.store.begin_snapshot();
         let walk =
             Walk::begin(self.time_ms, self.index, &self.store.databases, &self.store.shared, &self.sessions);
-        let walk = walk.in_pieces(self.store.shared.format >= FORMAT_OF_BUDGETS);
+        let walk = walk.in_pieces(self.store.shared.format.has(Feature::ChunkedValues));
         self.store.shared.walks.begin_whole(walk);
     }
 

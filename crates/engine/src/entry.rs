@@ -10,39 +10,20 @@
 //! they have changed, so a replica that replays an old entry reaches the same state as the others.
 
 use bytes::Bytes;
-use meridian_command::{EngineCommand, wire::Records};
-use meridian_topology::{DatabaseId, Format};
-
-/// From this format on, scripts are charged for all their work, and may call `MEMORY USAGE`.
-pub(crate) const FORMAT_OF_WORK: u8 = 2;
-
-/// The newest format, which this version writes once all nodes can read it.
-pub(crate) const NEWEST: u8 = Format::NEWEST.0 as u8;
-
-/// From this format on, arrays exist, and DUMP payloads of the Redis versions that have them are accepted.
-pub(crate) const FORMAT_OF_ARRAYS: u8 = EngineCommand::Arset.spec().format;
-
-/// From this format on, commands have a budget.
-pub(crate) const FORMAT_OF_BUDGETS: u8 = Format::BUDGETS.0 as u8;
-
-/// From this format on, a shard executes no command for a slot that has migrated away.
-pub(crate) const FORMAT_OF_OWNERSHIP: u8 = FORMAT_OF_BUDGETS;
-
-/// From this format on, migrations and lexicographic ranges do not depend on a replica's memory layout.
-pub(crate) const FORMAT_OF_CONTENTS: u8 = FORMAT_OF_BUDGETS;
-
-/// From this format on, commands and replies are those of Redis 8.8. For older formats, see `ReplyWriter::is_legacy`.
-pub(crate) const FORMAT_OF_REDIS_8: u8 = Format::REDIS_8.0 as u8;
-
-/// From this format on, the engine keeps a rolling hash, and every command has its own random numbers.
-pub(crate) const FORMAT_OF_CONSISTENCY: u8 = Format::CONSISTENCY.0 as u8;
+use meridian_command::wire::Records;
+use meridian_topology::{DatabaseId, Feature, Format};
 
 /// Bytes of format, time and seed: the same in every format.
 const HEADER_BYTES: usize = 17;
 
+/// The first byte of an entry in `format`.
+pub(crate) fn format_byte(format: Format) -> u8 {
+    u8::try_from(format.number()).expect("formats are counted by releases")
+}
+
 /// Size of the header in bytes, up to the first section.
-fn header_bytes(format: u8) -> usize {
-    if format >= FORMAT_OF_BUDGETS { HEADER_BYTES + 8 } else { HEADER_BYTES }
+fn header_bytes(format: Format) -> usize {
+    if format.has(Feature::Budgets) { HEADER_BYTES + 8 } else { HEADER_BYTES }
 }
 
 /// Why this build cannot apply an entry.
@@ -102,7 +83,7 @@ pub struct SectionHead {
 #[derive(Debug)]
 pub struct Builder {
     bytes: Vec<u8>,
-    format: u8,
+    format: Format,
 }
 
 impl Builder {
@@ -113,9 +94,8 @@ impl Builder {
 
     /// Starts an empty entry in `format`, the format that the cluster writes.
     pub fn with_format(format: Format, header: Header) -> Builder {
-        let format = u8::try_from(format.0).expect("formats are counted by releases");
         let mut bytes = Vec::with_capacity(header_bytes(format));
-        bytes.push(format);
+        bytes.push(format_byte(format));
         bytes.extend_from_slice(&header.time_ms.to_le_bytes());
         bytes.extend_from_slice(&header.seed.to_le_bytes());
         bytes.resize(header_bytes(format), 0xff);
@@ -124,13 +104,13 @@ impl Builder {
 
     /// The format of the entry.
     pub fn format(&self) -> Format {
-        Format(self.format.into())
+        self.format
     }
 
     /// Readmits the expensive commands of databases that overran their budget in entries up to `index`. Without this
     /// call, the entry readmits all databases.
     pub fn admit(&mut self, index: u64) {
-        if self.format >= FORMAT_OF_BUDGETS {
+        if self.format.has(Feature::Budgets) {
             self.bytes[HEADER_BYTES..HEADER_BYTES + 8].copy_from_slice(&index.to_le_bytes());
         }
     }
@@ -151,7 +131,7 @@ impl Builder {
         self.bytes.extend_from_slice(&head.first_sequence.to_le_bytes());
         self.bytes.extend_from_slice(&head.watermark.to_le_bytes());
         self.bytes.extend_from_slice(&head.count.to_le_bytes());
-        if self.format >= WITH_LANES {
+        if self.format.has(Feature::Lanes) {
             self.bytes.extend_from_slice(&head.slot_version.to_le_bytes());
             self.bytes.extend_from_slice(&head.lane.to_le_bytes());
         }
@@ -177,7 +157,7 @@ impl Builder {
 
 /// Whether an entry is a tick: it has no sections, so no client waits for its reply.
 pub fn is_tick(entry: &[u8]) -> bool {
-    entry.first().is_some_and(|format| entry.len() == header_bytes(*format))
+    entry.first().is_some_and(|format| entry.len() == header_bytes(u32::from(*format).into()))
 }
 
 /// The seed in the header of an entry.
@@ -215,13 +195,10 @@ pub fn check_commands(commands: &[u8], count: u32) -> bool {
     }) && seen == u64::from(count)
 }
 
-/// The first format whose sections have a slot version and a lane.
-const WITH_LANES: u8 = 2;
-
 impl SectionHead {
     /// Encoded size of a section's header in bytes, including the field for the commands' length.
-    fn bytes(format: u8) -> usize {
-        if format >= WITH_LANES { 48 } else { 36 }
+    fn bytes(format: Format) -> usize {
+        if format.has(Feature::Lanes) { 48 } else { 36 }
     }
 }
 
@@ -229,7 +206,7 @@ impl SectionHead {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry<'a> {
     /// The entry's format. Where behaviour has changed between formats, the entry is applied by the rules of this one.
-    pub(crate) format: u8,
+    pub(crate) format: Format,
     pub(crate) header: Header,
     /// The log index up to which overruns are cleared; set by [`Builder::admit`].
     pub(crate) admitted: u64,
@@ -240,16 +217,14 @@ impl<'a> Entry<'a> {
     /// Parses the header and validates the framing of all sections, so that a damaged entry changes nothing.
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Entry<'a>, CorruptEntry> {
         let mut rest = bytes;
-        let format = u8::from_le_bytes(take(&mut rest)?);
-        if !(Format::FIRST..=Format::NEWEST).contains(&Format(u32::from(format))) {
-            return Err(CorruptEntry::Format(format));
-        }
+        let number = u8::from_le_bytes(take(&mut rest)?);
+        let format = Format::known(number.into()).ok_or(CorruptEntry::Format(number))?;
         let header = Header {
             time_ms: u64::from_le_bytes(take(&mut rest)?),
             seed: u64::from_le_bytes(take(&mut rest)?),
         };
         let admitted =
-            if format >= FORMAT_OF_BUDGETS { u64::from_le_bytes(take(&mut rest)?) } else { u64::MAX };
+            if format.has(Feature::Budgets) { u64::from_le_bytes(take(&mut rest)?) } else { u64::MAX };
         let entry = Entry { format, header, admitted, sections: rest };
         let mut sections = entry.sections();
         while sections.next()?.is_some() {}
@@ -265,7 +240,7 @@ impl<'a> Entry<'a> {
 /// Iterates over the sections of an entry.
 #[derive(Debug)]
 pub(crate) struct Sections<'a> {
-    format: u8,
+    format: Format,
     rest: &'a [u8],
 }
 
@@ -284,7 +259,7 @@ impl<'a> Sections<'a> {
             count: u32::from_le_bytes(take(rest)?),
             ..SectionHead::default()
         };
-        if self.format >= WITH_LANES {
+        if self.format.has(Feature::Lanes) {
             head.slot_version = u64::from_le_bytes(take(rest)?);
             head.lane = u32::from_le_bytes(take(rest)?);
         }
@@ -318,18 +293,19 @@ mod tests {
             lane: 8,
         };
         let without_lane = SectionHead { slot_version: 0, lane: 0, ..whole };
-        for (format, head) in [(Format(1), without_lane), (Format(2), whole), (Format(5), whole)] {
+        for (format, head) in [(1, without_lane), (2, whole), (5, whole)] {
+            let format = Format::from(format);
             let mut builder = Builder::with_format(format, header);
             assert!(builder.is_empty());
             builder.section(whole, b"abc");
             let bytes = builder.finish();
-            assert_eq!(bytes.len(), header_bytes(bytes[0]) + SectionHead::bytes(bytes[0]) + 3);
+            assert_eq!(bytes.len(), header_bytes(format) + SectionHead::bytes(format) + 3);
             let entry = Entry::parse(&bytes).unwrap();
-            assert_eq!((u32::from(entry.format), entry.header), (format.0, header));
+            assert_eq!((entry.format, entry.header), (format, header));
             let mut sections = entry.sections();
             assert_eq!(sections.next(), Ok(Some((head, &b"abc"[..]))));
             assert_eq!(sections.next(), Ok(None));
-            for cut in (0..bytes.len()).filter(|cut| *cut != header_bytes(bytes[0])) {
+            for cut in (0..bytes.len()).filter(|cut| *cut != header_bytes(format)) {
                 assert_eq!(Entry::parse(&bytes[..cut]).err(), Some(CorruptEntry::Malformed), "cut at {cut}");
             }
         }

@@ -13,6 +13,8 @@ pub(crate) use rank::Rank;
 pub(crate) use waiters::{Awaits, Block, Empty, Origin, Waiter, Waiters, parked_reply};
 pub(crate) use watched::Watched;
 
+use meridian_topology::Format;
+
 use crate::snapshot::{CorruptSnapshot, Input};
 
 /// The watched keys and blocked clients of a shard.
@@ -56,7 +58,7 @@ impl KeyWatch {
     }
 
     /// Removes the watches and blocked clients for the matching keys of a database.
-    pub(crate) fn end_some(&mut self, format: u8, database: u32, are_concerned: impl Fn(&[u8]) -> bool) {
+    pub(crate) fn end_some(&mut self, format: Format, database: u32, are_concerned: impl Fn(&[u8]) -> bool) {
         self.watched.forget_some(database, &are_concerned);
         self.waiters.end_some(format, database, &are_concerned);
     }

@@ -30,7 +30,7 @@ use std::{
 
 use meridian_command::wire::FollowState;
 use meridian_script::LogLimit;
-use meridian_topology::{Fence, SLOT_COUNT, Slot, SlotRange, have_slot};
+use meridian_topology::{Fence, Format, SLOT_COUNT, Slot, SlotRange, have_slot};
 
 pub(crate) use access::Access;
 use expiry::dues;
@@ -120,7 +120,7 @@ pub(crate) struct StoreContext {
     /// The databases whose own memory limit is declared reached for the rest of the entry.
     pub(crate) full_databases: Vec<u32>,
     /// The format of the current entry.
-    pub(crate) format: u8,
+    pub(crate) format: Format,
     /// Whether the current command has changed anything.
     pub(crate) changed: bool,
     /// A lower bound on the shard's time, from the command that set it on, so that keys that had expired on another
@@ -200,7 +200,7 @@ impl Store {
             check: None,
             full: false,
             full_databases: Vec::new(),
-            format: 0,
+            format: Format::FIRST,
             changed: false,
             time_min_ms: 0,
             written: Vec::new(),

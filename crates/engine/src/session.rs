@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use meridian_command::ReplyError;
+use meridian_topology::{Feature, Format};
 
 use crate::entry::SectionHead;
 
@@ -22,9 +23,6 @@ const TRACES: usize = 1000;
 
 /// The last sequence number of an expired session's tombstone. No real session reaches it.
 const FORGOTTEN: u64 = u64::MAX;
-
-/// The first entry format in which expired sessions leave tombstones.
-const WITH_TRACES: u8 = 2;
 
 /// Idle sessions are swept whenever log time crosses a multiple of this.
 const SWEEP_MS: u64 = 60 * 1000;
@@ -101,12 +99,12 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     /// Expires idle sessions whenever log time crosses a sweep boundary. `format` is that of the current entry.
-    pub(crate) fn sweep(&mut self, last_ms: u64, now_ms: u64, format: u8) {
+    pub(crate) fn sweep(&mut self, last_ms: u64, now_ms: u64, format: Format) {
         if last_ms / SWEEP_MS == now_ms / SWEEP_MS {
             return;
         }
         let is_idle = |session: &ShardSession| now_ms.saturating_sub(session.used_ms) > IDLE_MS_MAX;
-        if format < WITH_TRACES {
+        if !format.has(Feature::SessionTombstones) {
             return self.known.retain(|_, session| !is_idle(session));
         }
         for session in self.known.values_mut().filter(|session| !session.is_forgotten() && is_idle(session)) {
@@ -269,9 +267,9 @@ mod tests {
     fn an_idle_session_is_forgotten() {
         let mut sessions = Sessions::default();
         sessions.admit(&head(1, 1, 0), 1000);
-        sessions.sweep(1000, IDLE_MS_MAX, WITH_TRACES);
+        sessions.sweep(1000, IDLE_MS_MAX, Feature::SessionTombstones.format());
         assert_eq!(sessions.len(), 1);
-        sessions.sweep(IDLE_MS_MAX, IDLE_MS_MAX + SWEEP_MS, WITH_TRACES);
+        sessions.sweep(IDLE_MS_MAX, IDLE_MS_MAX + SWEEP_MS, Feature::SessionTombstones.format());
         assert_eq!((sessions.last(7), sessions.len()), (None, 0));
         // A retry of the first command must not start the session again.
         assert_eq!(sessions.admit(&head(1, 1, 0), IDLE_MS_MAX), SectionAdmission::Expired);
@@ -286,10 +284,10 @@ mod tests {
         let count = TRACES as u64 + 5;
         for id in 1..=count {
             sessions.admit(&begin(id), id * SWEEP_MS);
-            sessions.sweep(id * SWEEP_MS, (id + 1) * SWEEP_MS, WITH_TRACES);
+            sessions.sweep(id * SWEEP_MS, (id + 1) * SWEEP_MS, Feature::SessionTombstones.format());
         }
         let later = (count + 100) * SWEEP_MS;
-        sessions.sweep(0, later, WITH_TRACES);
+        sessions.sweep(0, later, Feature::SessionTombstones.format());
         assert_eq!((sessions.known.len(), sessions.len()), (TRACES, 0));
         assert_eq!(sessions.admit(&begin(count), later), SectionAdmission::Expired);
         assert_eq!(sessions.admit(&begin(1), later), SectionAdmission::Execute { remembered: 0 });

@@ -17,7 +17,7 @@ use meridian_proto::{
 use meridian_raft::{Group, ProposeError};
 use meridian_rt::clock::{self, Instant};
 use meridian_topology::{
-    ChangeDatabaseError, ClusterMap, DATABASES, DatabaseId, Epoch, Format, NodeId, NodeState, Placement,
+    ChangeDatabaseError, ClusterMap, DatabaseId, Epoch, Feature, Format, NodeId, NodeState, Placement,
     ShardId, SlotRange, UserChange,
 };
 use parking_lot::Mutex;
@@ -35,8 +35,6 @@ use crate::{
     state::{AppliedMetaCommand, CommandRejection, would_change},
 };
 
-/// The first format in which nodes can be drained and removed.
-const FORMAT_OF_NODE_STATES: Format = Format(2);
 /// The interval between a node's reports while nothing changes.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -78,18 +76,24 @@ pub enum ControlError {
     Refused(#[from] CommandRejection),
 }
 
-/// The oldest format in which all nodes can read this database command.
-fn needed_format(kind: &Kind) -> Format {
+/// The feature without which some nodes cannot read this database command.
+fn needed_feature(kind: &Kind) -> Feature {
     match kind {
-        Kind::ChangeAdministrators(_) | Kind::SetEndpoints(_) => Format::ACCESS,
-        Kind::RecordDatabase(_) => Format::FEEDS,
-        Kind::SetPrices(_) => Format::USAGE_HISTORY,
-        Kind::ChangeBackups(_) => Format::BACKUPS,
-        Kind::AlterDatabase(_) | Kind::AbandonShards(_) | Kind::AcceptLoss(_) => Format::CONVERGENCE,
-        Kind::SetFence(_) | Kind::ChangeLiveMigration(_) => Format::MODES,
-        Kind::SetPlacement(_) | Kind::SetDatabaseReads(_) => Format::REGIONS,
-        Kind::CreateDatabase(create) if create.placement.is_some() || create.spread > 0 => Format::REGIONS,
-        _ => DATABASES,
+        Kind::ChangeAdministrators(_) => Feature::Administrators,
+        Kind::SetEndpoints(_) => Feature::Endpoints,
+        Kind::RecordDatabase(_) => Feature::Feeds,
+        Kind::SetPrices(_) => Feature::UsageHistory,
+        Kind::ChangeBackups(_) => Feature::BackupSchedule,
+        Kind::AlterDatabase(_) => Feature::AtomicAlter,
+        Kind::AbandonShards(_) | Kind::AcceptLoss(_) => Feature::LossRecovery,
+        Kind::SetFence(_) => Feature::Modes,
+        Kind::ChangeLiveMigration(_) => Feature::LiveMigrations,
+        Kind::SetPlacement(_) => Feature::Placements,
+        Kind::SetDatabaseReads(_) => Feature::ReadLevels,
+        Kind::CreateDatabase(create) if create.placement.is_some() || create.spread > 0 => {
+            Feature::Placements
+        }
+        _ => Feature::Databases,
     }
 }
 
@@ -245,8 +249,8 @@ impl Control {
             return Ok(answer);
         }
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        let needed = needed_format(&kind);
-        if map.format < needed && map.epoch > Epoch(0) {
+        let needed = needed_feature(&kind);
+        if !map.format.has(needed) && map.epoch > Epoch(0) {
             return Err(ControlError::OlderNodes(self.shared.liveness.lock().older(&map, needed)));
         }
         if let Kind::ChangeUsers(change) = &kind {
@@ -288,9 +292,9 @@ impl Control {
         if silent > 0 && 2 * silent >= voters.len() { Err(ControlError::NoQuorum(shard)) } else { Ok(()) }
     }
 
-    /// In format 4, adds to the command the nodes that bootstrap any new shards of the database.
+    /// Adds to the command the nodes that bootstrap any new shards of the database, in formats that need founders.
     fn with_founders(&self, kind: Kind, map: &ClusterMap) -> Kind {
-        if map.format != Format::REGIONS {
+        if !map.format.has(Feature::Placements) || map.format.has(Feature::BootstrapWithAllVoters) {
             return kind;
         }
         let present = self.shared.liveness.lock().present(map, Instant::now());
@@ -344,9 +348,9 @@ impl Control {
     ) -> Result<AppliedMetaCommand, ControlError> {
         let database = self.movable(name)?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        if map.format < Format::CONSISTENCY {
+        if !map.format.has(Feature::SafeMigrations) {
             return Err(ControlError::OlderNodes(
-                self.shared.liveness.lock().older(&map, Format::CONSISTENCY),
+                self.shared.liveness.lock().older(&map, Feature::SafeMigrations),
             ));
         }
         self.check_quorum(&map, to)?;
@@ -368,8 +372,10 @@ impl Control {
     fn movable(&self, name: &str) -> Result<u32, ControlError> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        if map.format < Format::REGIONS {
-            return Err(ControlError::OlderNodes(self.shared.liveness.lock().older(&map, Format::REGIONS)));
+        if !map.format.has(Feature::Migrations) {
+            return Err(ControlError::OlderNodes(
+                self.shared.liveness.lock().older(&map, Feature::Migrations),
+            ));
         }
         let unknown = || CommandRejection::Databases(ChangeDatabaseError::Unknown(name.to_owned()));
         Ok(map.database_named(name).ok_or_else(unknown)?.0.0)
@@ -386,7 +392,7 @@ impl Control {
     ) -> Result<AppliedMetaCommand, ControlError> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        if map.format < FORMAT_OF_NODE_STATES && map.epoch > Epoch(0) {
+        if !map.format.has(Feature::NodeStates) && map.epoch > Epoch(0) {
             self.raise_format_without(nodes, &map).await?;
         }
         let nodes = nodes.iter().map(|node| node.0).collect();
@@ -402,12 +408,12 @@ impl Control {
             let mut rest = map.clone();
             rest.nodes
                 .retain(|node, _| !nodes.contains(node) || liveness.is_reporting(*node, Instant::now()));
-            (liveness.common_format(&rest), liveness.older(&rest, FORMAT_OF_NODE_STATES))
+            (liveness.common_format(&rest), liveness.older(&rest, Feature::NodeStates))
         };
         if !older.is_empty() {
             return Err(ControlError::OlderNodes(older));
         }
-        let raise = RaiseFormat { format: common.0, epoch: map.epoch.0 };
+        let raise = RaiseFormat { format: common.number(), epoch: map.epoch.0 };
         self.propose(Kind::RaiseFormat(raise)).await.map(|_| ())
     }
 
@@ -452,7 +458,7 @@ impl ControlContext {
 
     /// Proposes a command. A non-empty `request` id makes retries idempotent.
     async fn propose_once(&self, kind: Kind, request: Bytes) -> Result<AppliedMetaCommand, ControlError> {
-        let format = self.machine.map().borrow().format.0;
+        let format = self.machine.map().borrow().format.number();
         let command = Command { time_ms: clock::wall_ms(), kind: Some(kind), format, request };
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result: Result<meridian_raft::ProposalReply, ProposeError>| {

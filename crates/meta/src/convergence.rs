@@ -140,7 +140,7 @@ impl ClusterModel {
             replication: 3,
             node: Some(node(REGIONS[regions[0]], 1)),
             token: bytes_of_u128(1),
-            format: Format::NEWEST.0,
+            format: Format::NEWEST.number(),
             nodes: regions.len() as u32,
             protected: true,
         })));
@@ -544,7 +544,7 @@ fn asked(placement: &Placement) -> usize {
 
 fn node(region: &str, number: u128) -> meta::Node {
     let (address, zone) = (format!("h{number}:1"), number.to_string());
-    meta::Node { address, zone, region: region.into(), format: Format::NEWEST.0, ..Default::default() }
+    meta::Node { address, zone, region: region.into(), format: Format::NEWEST.number(), ..Default::default() }
 }
 
 fn numbers(nodes: impl IntoIterator<Item = NodeId>) -> Vec<u64> {

@@ -25,7 +25,7 @@ use meridian_rt::{
     Backoff,
     clock::{Instant, wall_ms},
 };
-use meridian_topology::{ClusterMap, Database, Epoch, Format, NodeId, NodeInfo, NodeState, ShardId};
+use meridian_topology::{ClusterMap, Database, Epoch, Feature, NodeId, NodeInfo, NodeState, ShardId};
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
@@ -261,7 +261,7 @@ impl PlanDriver<'_> {
         let is_moving = |database: &Database| {
             database.moving.is_some() || database.next.is_some() && database.refusal.is_none()
         };
-        if view.map.format < Format::CONSISTENCY
+        if !view.map.format.has(Feature::SafeMigrations)
             || view.map.databases.values().any(|database| is_moving(database))
         {
             // No timer is needed: the end of the migration changes the map.
@@ -321,7 +321,7 @@ impl PlanDriver<'_> {
         map: &ClusterMap,
         now: Instant,
     ) -> Result<Option<Instant>, ControlError> {
-        if map.format < Format::REGIONS {
+        if !map.format.has(Feature::Migrations) {
             return Ok(None);
         }
         let used: BTreeSet<ShardId> = map.databases.values().flat_map(|database| database.uses()).collect();
@@ -404,11 +404,11 @@ impl PlanDriver<'_> {
         };
         let mut moves = map.databases.values().filter_map(|database| database.moving.as_ref());
         let is_moving = moves.any(|moving| !is_gone(moving.from) && !is_gone(moving.to));
-        if common <= map.format || map.epoch == Epoch(0) || is_moving {
+        if map.format.includes(common) || map.epoch == Epoch(0) || is_moving {
             return Ok(());
         }
         tracing::info!(from = %map.format, to = %common, "all nodes read a newer format");
-        let raise = RaiseFormat { format: common.0, epoch: map.epoch.0 };
+        let raise = RaiseFormat { format: common.number(), epoch: map.epoch.0 };
         match self.shared.propose(Kind::RaiseFormat(raise)).await {
             // The map change wakes the driver, which decides again.
             Ok(_) | Err(ControlError::Refused(CommandRejection::MapChanged)) => Ok(()),

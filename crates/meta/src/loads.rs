@@ -13,7 +13,7 @@ use meridian_proto::{
 };
 use meridian_rt::clock::Instant;
 use meridian_topology::{
-    ClusterMap, Consumption, Database, DatabaseId, Epoch, Format, Limits, Money, Month, ShardId,
+    ClusterMap, Consumption, Database, DatabaseId, Epoch, Feature, Limits, Money, Month, ShardId,
 };
 
 use crate::{
@@ -165,7 +165,7 @@ impl DatabaseLoads {
             processes.extend(due);
             stays
         });
-        let has_history = map.format >= Format::USAGE_HISTORY;
+        let has_history = map.format.has(Feature::UsageHistory);
         let sizes = map.databases.iter().filter(|(_, database)| has_history && !database.dropped);
         let sizes: Vec<DatabaseSize> = sizes
             .filter_map(|(id, database)| self.size(map, *id, database))

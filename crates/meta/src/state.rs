@@ -21,8 +21,8 @@ use meridian_proto::{
 };
 use meridian_topology::{
     AdministratorError, BackupChangeError, ChangeDatabaseError, ChangeUsersError, ClusterId, ClusterMap,
-    DATABASES, Database, DatabaseId, EndpointError, Epoch, Format, MigrationError, NodeId, NodeInfo,
-    NodeState, ReplicaRole, SLOT_COUNT, ShardId, ShardInfo, SlotMap, SlotRange,
+    Database, DatabaseId, EndpointError, Epoch, Feature, Format, MigrationError, NodeId, NodeInfo, NodeState,
+    ReplicaRole, SLOT_COUNT, ShardId, ShardInfo, SlotMap, SlotRange,
 };
 use prost::Message;
 
@@ -185,9 +185,9 @@ impl MetaState {
         Some(AppliedMetaCommand { epoch, changed: false, node: None })
     }
 
-    /// Whether the rules of [`Format::CONVERGENCE`] hold.
+    /// Whether the rules of [`Feature::Convergence`] hold.
     fn converges(&self) -> bool {
-        self.map.format >= Format::CONVERGENCE
+        self.map.format.has(Feature::Convergence)
     }
 
     /// Applies a command.
@@ -239,7 +239,9 @@ impl MetaState {
             self.map.update_backup_records(command.time_ms);
             self.note_new_replicas(&before);
         }
-        if let Some(request) = u128_of_bytes(&command.request).filter(|_| self.converges()) {
+        if let Some(request) =
+            u128_of_bytes(&command.request).filter(|_| self.map.format.has(Feature::RequestIds))
+        {
             self.requests.add(request, self.map.epoch);
         }
         Ok(AppliedMetaCommand { epoch: self.map.epoch, changed, node })
@@ -406,7 +408,7 @@ impl MetaState {
     }
 
     fn check_format(&self, node: &NodeInfo) -> Result<(), CommandRejection> {
-        if node.format >= self.map.format {
+        if node.format.includes(self.map.format) {
             return Ok(());
         }
         let version = node.version.clone();
@@ -417,10 +419,10 @@ impl MetaState {
         if Epoch(command.epoch) != self.map.epoch {
             return Err(CommandRejection::MapChanged);
         }
-        self.map.format = self.map.format.max(Format(command.format));
+        self.map.format = self.map.format.raised_to(Format::from(command.format));
         for node in self.map.nodes.values_mut() {
             // The map lacks a node's format if an earlier version led the meta group when the node announced itself.
-            node.format = node.format.max(self.map.format);
+            node.format = node.format.raised_to(self.map.format);
         }
         Ok(())
     }
@@ -486,11 +488,11 @@ impl MetaState {
             |(token, node): (&u128, &NodeId)| meta::NodeToken { token: bytes_of_u128(*token), node: node.0 };
         let has_users = self.map.databases.values().any(|database| !database.users.is_empty());
         let version = match (self.map.format, has_users) {
-            (Format::FIRST, false) => SNAPSHOT_WITHOUT_USERS,
-            (Format::FIRST, true) => SNAPSHOT_OF_FIRST_FORMAT,
-            (format, _) if format < DATABASES => SNAPSHOT_OF_ONE_DATABASE,
-            (format, _) if format < Format::REGIONS => SNAPSHOT_WITHOUT_PLACEMENTS,
-            (format, _) if format < Format::ACCESS => SNAPSHOT_WITHOUT_ACCESS,
+            (format, false) if !format.has(Feature::NodeStates) => SNAPSHOT_WITHOUT_USERS,
+            (format, true) if !format.has(Feature::NodeStates) => SNAPSHOT_OF_FIRST_FORMAT,
+            (format, _) if !format.has(Feature::Databases) => SNAPSHOT_OF_ONE_DATABASE,
+            (format, _) if !format.has(Feature::Placements) => SNAPSHOT_WITHOUT_PLACEMENTS,
+            (format, _) if !format.has(Feature::AccessRules) => SNAPSHOT_WITHOUT_ACCESS,
             _ => SNAPSHOT_VERSION,
         };
         let snapshot = meta::Snapshot {

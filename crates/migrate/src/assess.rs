@@ -5,7 +5,7 @@ mod sample;
 
 use std::time::{Duration, Instant};
 
-use meridian_topology::{DatabaseId, DatabaseMode, Format, ListedDatabase, LiveMethod};
+use meridian_topology::{DatabaseId, DatabaseMode, Feature, ListedDatabase, LiveMethod};
 use meridian_transfer::{
     count_keys,
     server::{check_slots_at_rest, contents, info_field},
@@ -152,7 +152,7 @@ pub(crate) fn blockers(
     } else if !is_empty(cluster, listed.id)? {
         found.push(format!("{name} has keys or functions, and a migration needs an empty database"));
     }
-    if cluster.router.map().format < Format::MODES {
+    if !cluster.router.map().format.has(Feature::LiveMigrations) {
         found.push("a migration needs all nodes to run this version: complete the upgrade".to_owned());
     }
     let shards = listed.database.slots.shards().len();

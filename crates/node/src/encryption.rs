@@ -12,7 +12,7 @@ use meridian_cipher::KeyId;
 use meridian_proto::admin::{KeyStatusResponse, KeyedFile};
 use meridian_rt::{Backoff, blocking, disk::Disk};
 use meridian_storage::{DataDir, Envelope, PLAIN, ReencryptError, reencrypt};
-use meridian_topology::{Format, ShardId};
+use meridian_topology::{Feature, ShardId};
 
 use crate::{
     cluster_map::file::MapFile,
@@ -39,7 +39,7 @@ pub(crate) fn unlock(options: &NodeOptions, directory: &mut DataDir) -> Result<(
         // The map may have another master key than the data keys, if a rotation was interrupted.
         MapFile::of(options).load().map_err(StartError::Disk)?;
     }
-    directory.raise_format(Format::ENCRYPTION.0).map_err(StartError::Storage)?;
+    directory.raise_format(Feature::Encryption.format()).map_err(StartError::Storage)?;
     options.keys.activate().map_err(|error| {
         let text = format!("{}: the data keys cannot be written: {error}", options.data.display());
         StartError::Disk(io::Error::new(error.kind(), text))

@@ -28,7 +28,7 @@ use meridian_storage::{
     Spool,
 };
 use meridian_topology::{
-    ClusterId, ClusterMap, Epoch, Format, NodeId, NodeInfo, ShardId, SlotRange, WrittenFormat,
+    ClusterId, ClusterMap, Epoch, Feature, Format, NodeId, NodeInfo, ShardId, SlotRange, WrittenFormat,
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
@@ -422,7 +422,7 @@ async fn open_storage(
     let (disk, data, keys) = (Arc::clone(&options.disk), options.data.clone(), options.keys.clone());
     // Before format 5 a node may be downgraded to a version that does not record which segments exist.
     let is_only_copy =
-        map.format >= Format::CONSISTENCY && map.shards.values().any(|info| info.voters().eq([id]));
+        map.format.has(Feature::RecordedSegments) && map.shards.values().any(|info| info.voters().eq([id]));
     let log_options = LogOptions { is_only_copy, keys: keys.clone(), ..log_options(options.limits) };
     let saved = map.clone();
     let opened = blocking::offload(move || {

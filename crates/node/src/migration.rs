@@ -20,7 +20,7 @@ use meridian_engine::{ImportState, MigrationOrder};
 use meridian_proto::slots::{CloseRequest, EndRequest, LendRequest, Moving, ReadRequest, ReopenRequest};
 use meridian_router::local::Replica;
 use meridian_rt::{Backoff, clock::Instant};
-use meridian_topology::{ClusterMap, DatabaseId, Format, ShardId, SlotMigration, slot_count};
+use meridian_topology::{ClusterMap, DatabaseId, Feature, ShardId, SlotMigration, slot_count};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -216,7 +216,8 @@ impl MigrationTarget {
                 // adopt during a migration, so cancel it.
                 let is_refused =
                     expected.as_ref().is_err_and(|status| status.code() == Code::FailedPrecondition);
-                self.in_flight.given_up |= is_refused && self.member.format.get() < Format::CONSISTENCY;
+                self.in_flight.given_up |=
+                    is_refused && !self.member.format.get().has(Feature::SafeMigrations);
                 expected.map(drop)
             }
             ImportState::Importing { position, have, is_whole } if !given_up => {

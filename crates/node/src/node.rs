@@ -240,7 +240,7 @@ impl Node {
     ) -> BoxFuture<'static, Result<Node, StartError>> {
         async move {
             let opened = blocking::offload(move || {
-                let opened = DataDir::open(Arc::clone(&options.disk), &options.data, Format::NEWEST.0);
+                let opened = DataDir::open(Arc::clone(&options.disk), &options.data, Format::NEWEST);
                 let mut directory = opened.map_err(StartError::Storage)?;
                 encryption::unlock(&options, &mut directory).map(|()| (options, directory))
             });
@@ -402,7 +402,7 @@ impl NodeProcess {
             replication,
             node: Some(node),
             token: bytes_of_u128(random::next_u128()),
-            format: Format::NEWEST.0,
+            format: Format::NEWEST.number(),
             protected: true,
         };
         match control.propose(Kind::Initialise(command)).await {

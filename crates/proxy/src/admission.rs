@@ -194,7 +194,7 @@ fn check<'a>(
     let refuse = |error| GateRefusal::of(error, Some(call.command));
     let spec = call.command.spec();
     // Most commands exist in format 1, so the cluster map is rarely consulted.
-    if spec.format > 1 && db.process.router.map().format < Format(spec.format.into()) {
+    if spec.format != Format::FIRST && !db.process.router.map().format.includes(spec.format) {
         return Err(refuse(ReplyError::command_too_early(spec)));
     }
     if stage == AdmissionStage::New && db.limiter.is_on() && session.authenticated() {

@@ -9,14 +9,12 @@
 use std::ops::RangeInclusive;
 
 use meridian_command::{EngineCommand, ReplyError, wire};
-use meridian_topology::Format;
+use meridian_topology::Feature;
 
 use crate::{DatabaseState, session::Session};
 
 /// Allowed length of a key, in bytes.
 const LENGTH: RangeInclusive<usize> = 1..=255;
-/// The first cluster format in which all replicas support idempotency keys.
-const KNOWN: Format = Format(EngineCommand::ExecuteOnce.spec().format as u32);
 
 /// A key as the shards store it: prefixed with the command's index in the request, so that each command of a pipeline
 /// has its own key.
@@ -51,7 +49,7 @@ impl IdempotencyEnvelope {
         key: ScopedIdempotencyKey,
         db: &DatabaseState,
     ) -> Result<IdempotencyEnvelope, ReplyError> {
-        if db.process.router.map().format < KNOWN {
+        if !db.process.router.map().format.has(Feature::IdempotencyKeys) {
             return Err(ReplyError::KEY_TOO_EARLY);
         }
         Ok(IdempotencyEnvelope {

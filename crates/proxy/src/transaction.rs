@@ -15,7 +15,7 @@ use meridian_router::{
     BatchPart, Link, PartWaiter, RoutingTable, ShardCall, WaitFor,
     plan::{Plan, plan},
 };
-use meridian_topology::{DatabaseId, Format, ShardId, Slot};
+use meridian_topology::{DatabaseId, Feature, ShardId, Slot};
 
 use crate::{
     DatabaseState,
@@ -211,7 +211,7 @@ impl Transaction {
         let reads = |command: EngineCommand| !command.spec().is_write();
         prepared.only_reads = prepared.conditions.is_empty()
             && wire::commands(&prepared.records).all(reads)
-            && db.process.router.map().format >= Format::BUDGETS;
+            && db.process.router.map().format.has(Feature::UnloggedReadTransactions);
         Ok(prepared)
     }
 

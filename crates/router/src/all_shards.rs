@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_command::{EngineCommand, ReplyError, wire};
 use meridian_rt::{Backoff, clock::Instant, random};
-use meridian_topology::{DatabaseId, Format};
+use meridian_topology::{DatabaseId, Feature};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -149,7 +149,7 @@ impl Router {
         time: Duration,
     ) -> PendingShardReply {
         let is_owner = held.owners.iter().any(|owner| owner.shard() == link.shard());
-        let record = if is_owner && PeerEvents::format(self) >= Format::REGIONS {
+        let record = if is_owner && PeerEvents::format(self).has(Feature::SlotHolds) {
             let version = held.table.version_on(database, link.shard());
             let numbers = [version, held.token, time.as_millis() as u64].map(u64::to_le_bytes);
             wire::record(EngineCommand::HoldSlots, &numbers.each_ref().map(|number| &number[..]))

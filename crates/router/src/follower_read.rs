@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use meridian_proto::exec::{ExecRequest, ExecStatus, exec_service_client::ExecServiceClient};
 use meridian_rt::clock::Instant;
-use meridian_topology::{DatabaseId, NodeId, READ_LEVELS, ShardId};
+use meridian_topology::{DatabaseId, Feature, NodeId, ShardId};
 use tonic::Status;
 
 use crate::{
@@ -31,7 +31,7 @@ const REPLICA_COOLDOWN: Duration = Duration::from_secs(1);
 impl Router {
     /// Whether follower reads are available, that is, whether the cluster's format supports them.
     pub fn allows_follower_reads(&self) -> bool {
-        PeerEvents::format(self) >= READ_LEVELS
+        PeerEvents::format(self).has(Feature::ReadLevels)
     }
 
     /// The highest slot version of a database that this process knows of. It includes the version of a migration in

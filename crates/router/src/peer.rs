@@ -29,7 +29,7 @@ use meridian_rt::{
     Backoff,
     net::{Channel, Dialer},
 };
-use meridian_topology::{ClusterId, DatabaseId, Format, NodeId, ShardId, SlotOwner};
+use meridian_topology::{ClusterId, DatabaseId, Feature, Format, NodeId, ShardId, SlotOwner};
 use outgoing::OutgoingRequests;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, mpsc, oneshot, watch};
@@ -41,8 +41,6 @@ use crate::{
     local::{BatchOutcome, TouchedKeys},
 };
 
-/// The first format in which nodes reassemble requests that are sent in pieces.
-const REQUESTS_IN_PIECES: Format = Format(2);
 /// How long a stream may take to open.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff before the stream is reopened.
@@ -324,7 +322,7 @@ fn requests(
         {
             outgoing.push(request);
         }
-        let cuts = events.upgrade().is_some_and(|events| events.format() >= REQUESTS_IN_PIECES);
+        let cuts = events.upgrade().is_some_and(|events| events.format().has(Feature::ChunkedRequests));
         let requests = outgoing.message(cuts);
         let last = requests.len();
         Some((ExecRequests { requests }, (queue, stop, outgoing, events, last)))

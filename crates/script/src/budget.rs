@@ -15,6 +15,7 @@ use std::{
     },
 };
 
+use meridian_topology::{Feature, Format};
 use mlua::{HookTriggers, Lua, VmState, ffi};
 
 use crate::{RunOptions, raise::table, work};
@@ -56,7 +57,7 @@ pub(crate) fn text_max() -> usize {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Budget {
     /// The format of the run's log entry: [`RunOptions::format`](crate::RunOptions::format).
-    format: Rc<Cell<u8>>,
+    format: Rc<Cell<Format>>,
     /// The instructions used, by the counting rules of format 1. Later formats use the counter in [`work`].
     used: Rc<Cell<u64>>,
     limit: Rc<Cell<u64>>,
@@ -107,10 +108,15 @@ impl Budget {
         work::stop_at(if is_mortal { end.min(work::done() + KILL_CHECK_WORK) } else { end });
     }
 
+    /// Whether the limit applies to the counter in [`work`] rather than to `used`.
+    fn counts_work(&self) -> bool {
+        self.format.get().has(Feature::ScriptWork)
+    }
+
     /// The run's limit on the counter in [`work`].
     fn most(&self) -> u64 {
         let limit = self.limit.get();
-        if self.format.get() > 1 { limit } else { limit.max(USUAL_LIMIT).saturating_mul(FIRST_FORMAT_TIMES) }
+        if self.counts_work() { limit } else { limit.max(USUAL_LIMIT).saturating_mul(FIRST_FORMAT_TIMES) }
     }
 
     /// Charges `instructions` for work that Lua does not count. Fails if that exceeds the budget.
@@ -118,7 +124,7 @@ impl Budget {
         self.used.set(self.used.get().saturating_add(instructions));
         work::add(usize::try_from(instructions).unwrap_or(usize::MAX));
         let limit = self.limit.get();
-        let ends = self.format.get() == 1 && self.used.get() > limit;
+        let ends = !self.counts_work() && self.used.get() > limit;
         if ends || work::done() > self.most() {
             self.over.set(true);
             return Err(table(format!("ERR script exceeded its limit of {limit} instructions")));
@@ -130,7 +136,7 @@ impl Budget {
     pub(crate) fn left(&self) -> u64 {
         let left = self.most().saturating_sub(work::done());
         let first = self.limit.get().saturating_sub(self.used.get());
-        if self.format.get() > 1 { left } else { left.min(first) }
+        if self.counts_work() { left } else { left.min(first) }
     }
 
     /// Whether the script must stop, because it exceeded its limit or was killed.
@@ -140,7 +146,7 @@ impl Budget {
 
     /// The value of `os.clock`: the work done, in seconds of a processor with a fixed speed.
     pub(crate) fn clock(&self) -> f64 {
-        let used = if self.format.get() > 1 { work::done() } else { self.used.get() };
+        let used = if self.counts_work() { work::done() } else { self.used.get() };
         used as f64 / PER_SECOND
     }
 }
@@ -153,12 +159,12 @@ mod tests {
     fn an_entry_of_the_first_format_ends_at_a_multiple_of_the_usual_limit() {
         let budget = Budget::default();
         let terms = |format| RunOptions { format, instructions: 1000, ..crate::tests::terms() };
-        budget.begin(&terms(1));
+        budget.begin(&terms(Format::FIRST));
         budget.start();
         work::add((USUAL_LIMIT * FIRST_FORMAT_TIMES - 10) as usize);
         assert!(budget.charge(10).is_ok());
         assert!(budget.charge(1).is_err() && budget.is_over());
-        budget.begin(&terms(2));
+        budget.begin(&terms(Feature::ScriptWork.format()));
         budget.start();
         work::add(900);
         assert_eq!(budget.left(), 100);

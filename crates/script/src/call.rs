@@ -15,6 +15,7 @@ use std::{
 };
 
 use meridian_command::{Command, Flags, Protocol, lookup, resolve};
+use meridian_topology::Format;
 use mlua::{Function, Lua, MultiValue, Value, ffi};
 use scoped_tls_hkt::scoped_thread_local;
 use smallvec::SmallVec;
@@ -319,7 +320,7 @@ impl Gate {
 
     fn knows(&self, command: Command) -> bool {
         // Most commands exist since format 1, so the host need not be asked.
-        command.spec().format == 1 || self.ask(|host| host.knows(command))
+        command.spec().format == Format::FIRST || self.ask(|host| host.knows(command))
     }
 }
 

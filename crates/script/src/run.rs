@@ -6,6 +6,7 @@ use std::{
 };
 
 use meridian_command::{Protocol, ReplyError, ReplyWriter};
+use meridian_topology::Format;
 
 use crate::{
     Program, ScriptHost, ScriptLog,
@@ -26,7 +27,7 @@ const STACK_NEW: usize = 8 << 20;
 pub struct RunOptions {
     /// The format of the log entry that contains the run, which selects how instructions are counted. Runs outside the
     /// log use the newest format.
-    pub format: u8,
+    pub format: Format,
     /// Seeds `math.random`.
     pub seed: u64,
     /// The script fails after this many Lua instructions.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use meridian_command::{Command, EngineCommand, Protocol, ReplyWriter};
+use meridian_topology::Format;
 
 use crate::{Call, Program, Refused, RunOptions, ScriptHost, call_function, eval, load_library, sha1_hex};
 
@@ -52,7 +53,7 @@ impl ScriptHost for Keys {
 
 pub(crate) fn terms() -> RunOptions {
     RunOptions {
-        format: 2,
+        format: Format::from(2),
         seed: 1,
         instructions: 100_000_000,
         memory_bytes: 32 << 20,
@@ -469,7 +470,7 @@ fn texts_are_searched_as_ever() {
 fn an_old_entry_keeps_its_count() {
     let text = "local s = ('x'):rep(1e6) for i = 1, 200 do s:upper() end return 1";
     let new = RunOptions { instructions: 5_000_000, ..terms() };
-    let old = RunOptions { format: 1, ..new.clone() };
+    let old = RunOptions { format: Format::FIRST, ..new.clone() };
     assert_eq!(run_with(&old, text, false), ":1\r\n");
     assert!(
         run_with(&new, text, false).starts_with("-ERR script exceeded its limit of 5000000 instructions")
@@ -486,7 +487,12 @@ fn an_old_entry_ends_where_it_ended() {
         (18255, "coroutine.wrap(function() for i=1,3000 do end end)()"),
         (16833, "t[#t+1]={cjson.encode({#t,'a'}),('x'):rep(300):upper()}"),
     ] {
-        let terms = RunOptions { format: 1, instructions: 3_000_000, memory_bytes: 20_000_000, ..terms() };
+        let terms = RunOptions {
+            format: Format::FIRST,
+            instructions: 3_000_000,
+            memory_bytes: 20_000_000,
+            ..terms()
+        };
         let before = if repeated.is_empty() { "" } else { "local t = {} " };
         let text = format!("{before}while true do redis.call('incr',KEYS[1]) {repeated} end");
         let mut keys = Keys::default();
@@ -504,6 +510,6 @@ fn an_old_entry_ends_where_it_ended() {
 fn struct_pack_cannot_exceed_the_text_limit_by_repeating_a_string() {
     let script = "local s = ('x'):rep(1000) return #struct.pack('ssss', s, s, s, s)";
     let options = |format| RunOptions { format, text_bytes: 2000, ..terms() };
-    assert!(run_with(&options(5), script, false).contains("too large to be packed"));
-    assert_eq!(run_with(&options(4), script, false), ":4004\r\n");
+    assert!(run_with(&options(Format::from(5)), script, false).contains("too large to be packed"));
+    assert_eq!(run_with(&options(Format::from(4)), script, false), ":4004\r\n");
 }

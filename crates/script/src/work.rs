@@ -14,6 +14,7 @@ use std::{
     ptr,
 };
 
+use meridian_topology::{Feature, Format};
 use mlua::ffi::lua_State;
 
 use crate::raise;
@@ -37,9 +38,6 @@ unsafe extern "C" {
 /// The cost of passing one value to or from a function of this crate.
 pub(crate) const VALUE: usize = 12;
 
-/// The first format with full prices. Earlier formats charge less for conversions between numbers and strings, for
-/// comparing and searching strings, and for replies and results.
-const FORMAT_OF_FULL_PRICES: u8 = 5;
 /// The cost of formatting a number.
 pub(crate) const NUMBER: usize = 40;
 
@@ -93,10 +91,10 @@ pub(crate) fn add_if_full_prices(count: usize) {
 }
 
 /// Selects the prices of a log entry format for all following work.
-pub(crate) fn price_for(format: u8) {
-    FULL_PRICES.set(format >= FORMAT_OF_FULL_PRICES);
+pub(crate) fn price_for(format: Format) {
+    FULL_PRICES.set(format.has(Feature::ScriptFullPrices));
     // SAFETY: see `begin`.
-    unsafe { luai_setfullprices(c_int::from(format >= FORMAT_OF_FULL_PRICES)) };
+    unsafe { luai_setfullprices(c_int::from(format.has(Feature::ScriptFullPrices))) };
 }
 
 /// Removes the limit at the end of a run, so that further work stops nothing.

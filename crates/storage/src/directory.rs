@@ -7,11 +7,13 @@
 
 use std::{
     io,
+    num::NonZeroU32,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use meridian_rt::disk::{Disk, Lock};
+use meridian_topology::Format;
 
 use crate::OpenError;
 
@@ -22,8 +24,6 @@ pub const SNAPSHOTS_FOLDER: &str = "snapshots";
 /// The folder of the archive's spool, inside the data directory.
 pub const SPOOL_FOLDER: &str = "spool";
 
-/// Format of a new data directory.
-const FIRST_FORMAT: u32 = 1;
 const TITLE: &str = "meridian data directory, format ";
 /// The maximum size of an identity file, in bytes.
 const IDENTITY_BYTES: usize = 512;
@@ -79,7 +79,7 @@ pub struct DataDir {
     path: PathBuf,
     identity: Option<Identity>,
     /// The directory's format. Versions that do not support it must refuse to open the directory.
-    format: u32,
+    format: Format,
     _lock: Box<dyn Lock>,
 }
 
@@ -90,7 +90,7 @@ impl DataDir {
     /// # Errors
     /// If another process holds the lock, the directory has a newer format, its identity file is corrupt, or the disk
     /// fails.
-    pub fn open(disk: Arc<dyn Disk>, path: &Path, newest: u32) -> Result<DataDir, OpenError> {
+    pub fn open(disk: Arc<dyn Disk>, path: &Path, newest: Format) -> Result<DataDir, OpenError> {
         disk.create_dir_all(path).map_err(OpenError::io(path))?;
         let lock_path = path.join("lock");
         let lock = disk.lock(&lock_path).map_err(|error| match error.kind() {
@@ -100,7 +100,7 @@ impl DataDir {
         make_private(&*disk, path);
         let (identity, format) = match read_identity(&*disk, &path.join("identity"), newest)? {
             Some((identity, format)) => (Some(identity), format),
-            None => (None, FIRST_FORMAT),
+            None => (None, Format::FIRST),
         };
         Ok(DataDir { disk, path: path.to_owned(), identity, format, _lock: lock })
     }
@@ -132,8 +132,8 @@ impl DataDir {
     ///
     /// # Errors
     /// If the disk fails. The directory then keeps its earlier format.
-    pub fn raise_format(&mut self, format: u32) -> Result<bool, OpenError> {
-        if format <= self.format {
+    pub fn raise_format(&mut self, format: Format) -> Result<bool, OpenError> {
+        if self.format.includes(format) {
             return Ok(false);
         }
         if let Some(identity) = self.identity {
@@ -158,7 +158,7 @@ impl DataDir {
         self.path.join(SNAPSHOTS_FOLDER)
     }
 
-    fn write_identity(&self, identity: Identity, format: u32) -> Result<(), OpenError> {
+    fn write_identity(&self, identity: Identity, format: Format) -> Result<(), OpenError> {
         let path = self.path.join("identity");
         let write = || {
             let temporary = self.path.join("identity.tmp");
@@ -173,13 +173,17 @@ impl DataDir {
     }
 }
 
-fn encode(identity: Identity, format: u32) -> String {
+fn encode(identity: Identity, format: Format) -> String {
     let text = format!("{TITLE}{format}\ncluster {:032x}\nnode {}\n", identity.cluster, identity.node);
     let crc = crc32fast::hash(text.as_bytes());
     format!("{text}checksum {crc:08x}\n")
 }
 
-fn read_identity(disk: &dyn Disk, path: &Path, newest: u32) -> Result<Option<(Identity, u32)>, OpenError> {
+fn read_identity(
+    disk: &dyn Disk,
+    path: &Path,
+    newest: Format,
+) -> Result<Option<(Identity, Format)>, OpenError> {
     let file = match disk.open(path, false) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -189,12 +193,12 @@ fn read_identity(disk: &dyn Disk, path: &Path, newest: u32) -> Result<Option<(Id
     let length = file.read_at(&mut bytes, 0).map_err(OpenError::io(path))?;
     let text = std::str::from_utf8(&bytes[..length]).unwrap_or_default();
     let title = text.lines().next().and_then(|line| line.strip_prefix(TITLE));
-    let format = match title.and_then(|format| format.parse().ok()) {
-        Some(found) if (FIRST_FORMAT..=newest).contains(&found) => found,
-        Some(found) if found > newest => {
-            return Err(OpenError::NewerFormat { path: path.to_owned(), found, known: newest });
+    let format = match title.and_then(|format| format.parse::<NonZeroU32>().ok()).map(NonZeroU32::get) {
+        Some(found) if newest.includes(found.into()) => Format::from(found),
+        Some(found) => {
+            return Err(OpenError::NewerFormat { path: path.to_owned(), found, known: newest.number() });
         }
-        _ => return Err(OpenError::corrupt(path, 0, "not a valid identity file of a data directory")),
+        None => return Err(OpenError::corrupt(path, 0, "not a valid identity file of a data directory")),
     };
     match decode(text) {
         Some(identity) if encode(identity, format) == text => Ok(Some((identity, format))),
@@ -218,7 +222,7 @@ mod tests {
     const MINE: Identity = Identity { cluster: 0xabc, node: 3 };
 
     fn open(disk: &SimDisk, newest: u32) -> Result<DataDir, OpenError> {
-        DataDir::open(disk.mount(), Path::new("/data"), newest)
+        DataDir::open(disk.mount(), Path::new("/data"), newest.into())
     }
 
     #[test]
@@ -238,7 +242,7 @@ mod tests {
     #[test]
     fn two_processes_never_share_a_directory() {
         let directory = tempfile::tempdir().unwrap();
-        let open = || DataDir::open(Arc::new(RealDisk), &directory.path().join("x"), 1);
+        let open = || DataDir::open(Arc::new(RealDisk), &directory.path().join("x"), Format::FIRST);
         let held = open().unwrap();
         assert!(matches!(open(), Err(OpenError::InUse { .. })));
         drop(held);
@@ -250,7 +254,7 @@ mod tests {
         let disk = SimDisk::new(5);
         open(&disk, 1).unwrap().claim(MINE).unwrap();
         let path = Path::new("/data/identity");
-        let good = encode(MINE, 1);
+        let good = encode(MINE, Format::FIRST);
         for at in 0..good.len() {
             let mut bytes = good.clone().into_bytes();
             bytes[at] ^= 1;
@@ -268,14 +272,14 @@ mod tests {
         directory.claim(MINE).unwrap();
         drop(directory);
         let mut directory = open(&disk, 1).unwrap();
-        assert!(directory.raise_format(2).unwrap());
+        assert!(directory.raise_format(Format::from(2)).unwrap());
         drop(directory);
         disk.crash();
         assert!(matches!(open(&disk, 1), Err(OpenError::NewerFormat { found: 2, known: 1, .. })));
         let mut directory = open(&disk, 2).unwrap();
         assert_eq!(directory.identity(), Some(MINE));
         // The format is never lowered.
-        assert!(!directory.raise_format(1).unwrap());
+        assert!(!directory.raise_format(Format::FIRST).unwrap());
         drop(directory);
         assert!(open(&disk, 1).is_err());
     }

@@ -3,12 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AllowList, ClusterMap, DatabaseId, Fence, Format, LiveMigration, LiveMigrationError, Money, Placement,
+    AllowList, ClusterMap, DatabaseId, Fence, LiveMigration, LiveMigrationError, Money, Placement,
     PlacementError, ReadLevel, ShardId, SlotMap, SlotMigration, User,
 };
-
-/// The first format that supports databases other than the default one.
-pub const DATABASES: Format = Format(3);
 
 /// A named keyspace, isolated from all other databases.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,5 +1,7 @@
 //! Defines the format version, which limits all nodes to writing data that every node of the cluster can read.
 
+mod feature;
+
 use std::{
     fmt,
     sync::{
@@ -8,55 +10,61 @@ use std::{
     },
 };
 
+pub use feature::Feature;
+
 /// The version of everything that nodes write to disk or send to each other.
 ///
 /// Every node announces the newest format that its build can read. The cluster's format rises once all nodes have
 /// announced a newer one, and never falls. Until then all nodes write the format that the oldest build reads, so that
 /// a node can be rolled back to that build.
 ///
-/// | format | introduces |
-/// |---|---|
-/// | 1 | the first release |
-/// | 2 | sections of log entries carry their slot map version and their lane; expired sessions leave a tombstone; nodes can be drained, decommissioned and declared lost; two nodes share a shard; large requests are sent in chunks |
-/// | 3 | databases other than the default one, with their own settings in their shards; shards store the replies to writes with an idempotency key |
-/// | 4 | placements of shards and databases; read-only replicas; migration of databases between shards; arrays; nodes announce their named listeners; HTTP clients may call some commands in ways that Redis rejects |
-/// | 5 | commands have a budget, and shards defer those beyond the budget of an entry; large values are stored and restored in chunks; tokens have labels and expiries; databases have allow-lists; administrators have tokens; shards reject slots that they have handed over; migrations and ranges by name do not depend on memory layout; shards keep a rolling hash and the verdict of their consistency checks; idempotency records of split commands and the order of blocked clients survive migrations; scripts may not call commands that would see only their own shard; shards are bootstrapped with all their voters and can be abandoned; databases have revisions and are altered atomically; doubles have their shortest form; the commands and options of Redis 8.8; regions have public endpoints; backups have a schedule, and databases recovery objectives; databases have a mode, and can follow a Redis; SENTINEL; the usage history, the price list, and the projects and monthly budgets of databases |
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Format(pub u32);
+/// Formats have no ordering operators: code that depends on the format asks for a [`Feature`] with [`Format::has`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Format(u32);
 
 impl Format {
     /// The format assumed for clusters and nodes that do not state one.
     pub const FIRST: Format = Format(1);
     /// The newest format that this build reads and writes. New clusters start with it.
     pub const NEWEST: Format = Format(5);
-    /// Introduces placements and migrations.
-    pub const REGIONS: Format = Format(4);
-    /// Introduces log records of calls that are accepted although Redis rejects them.
-    pub const LENIENCE: Format = Format(4);
-    /// Introduces the announcement of named listeners.
-    pub const LISTENERS: Format = Format(4);
-    /// Introduces encrypted data directories. A node with a key marks its directory with this format at once, whatever
-    /// the cluster's format: encryption changes nothing that is sent to other nodes.
-    pub const ENCRYPTION: Format = Format(5);
-    /// Introduces command budgets.
-    pub const BUDGETS: Format = Format(5);
-    /// Introduces token labels and times, allow-lists, public endpoints, and the access rules of administrators.
-    pub const ACCESS: Format = Format(5);
-    /// Introduces the usage history and the price list.
-    pub const USAGE_HISTORY: Format = Format(5);
-    /// Introduces the backup schedule.
-    pub const BACKUPS: Format = Format(5);
-    /// The first format in which replicas keep a database's changes for feeds.
-    pub const FEEDS: Format = Format(5);
-    /// Introduces the modes of databases.
-    pub const MODES: Format = Format(5);
-    /// Introduces consistency checks between replicas, and makes migrations safe to start.
-    pub const CONSISTENCY: Format = Format(5);
-    /// Introduces bootstrapping shards with all their voters, and makes the desired state of a database survive
-    /// failures.
-    pub const CONVERGENCE: Format = Format(5);
-    /// Introduces the commands and replies of Redis 8.8 in the log.
-    pub const REDIS_8: Format = Format(5);
+
+    /// The format with this number, or `None` if this build cannot read it. No format has the number 0.
+    #[inline]
+    pub const fn known(number: u32) -> Option<Format> {
+        if Format::FIRST.0 <= number && number <= Format::NEWEST.0 { Some(Format(number)) } else { None }
+    }
+
+    /// The number that stands for this format on disk, on the wire and in reports.
+    #[inline]
+    pub const fn number(self) -> u32 {
+        self.0
+    }
+
+    /// Whether this format has `feature`.
+    #[inline]
+    pub const fn has(self, feature: Feature) -> bool {
+        self.includes(feature.format())
+    }
+
+    /// Whether a node that reads this format can read `other` too. For a format that is known only at run time, such
+    /// as that of a peer or of a command; a fixed threshold is a [`Feature`].
+    #[inline]
+    pub const fn includes(self, other: Format) -> bool {
+        self.0 >= other.0
+    }
+
+    /// The newer of the two formats.
+    #[inline]
+    #[must_use]
+    pub const fn raised_to(self, other: Format) -> Format {
+        if self.includes(other) { self } else { other }
+    }
+
+    /// The older of the two formats: the newest that nodes of both can read.
+    #[must_use]
+    pub const fn common_with(self, other: Format) -> Format {
+        if self.includes(other) { other } else { self }
+    }
 }
 
 impl Default for Format {
@@ -67,8 +75,9 @@ impl Default for Format {
 
 impl From<u32> for Format {
     /// Converts from the wire representation, in which 0 means unset.
+    #[inline]
     fn from(number: u32) -> Format {
-        Format(number).max(Format::FIRST)
+        Format(number).raised_to(Format::FIRST)
     }
 }
 
@@ -107,6 +116,22 @@ mod tests {
     #[test]
     fn an_unset_format_defaults_to_the_first() {
         assert_eq!((Format::from(0), Format::from(7)), (Format::FIRST, Format(7)));
+    }
+
+    #[test]
+    fn only_the_formats_of_this_build_are_known() {
+        assert_eq!(Format::known(0), None);
+        assert_eq!(Format::known(1), Some(Format::FIRST));
+        assert_eq!(Format::known(Format::NEWEST.0), Some(Format::NEWEST));
+        assert_eq!(Format::known(Format::NEWEST.0 + 1), None);
+    }
+
+    #[test]
+    fn two_formats_combine_in_either_order() {
+        for (one, other) in [(Format(2), Format(4)), (Format(4), Format(2))] {
+            assert_eq!(one.raised_to(other), Format(4));
+            assert_eq!(one.common_with(other), Format(2));
+        }
     }
 
     #[test]

@@ -34,10 +34,10 @@ pub use backups::{
 };
 pub use billing::{Consumption, GB, InvalidMoney, Money, Prices, is_label};
 pub use copy_on_write::CopyOnWrite;
-pub use database::{ChangeDatabaseError, DATABASES, Database, Limits};
+pub use database::{ChangeDatabaseError, Database, Limits};
 pub use endpoint::{Endpoint, EndpointError, EndpointProtocol, RegionEndpoints, UrlHost};
 pub use fence::{DatabaseMode, Fence, ServerVersion};
-pub use format::{Format, WrittenFormat};
+pub use format::{Feature, Format, WrittenFormat};
 pub use id::{ClusterId, DatabaseId, Epoch, NodeId, ParseClusterIdError, Region, ShardId, Zone};
 pub use live_migration::{
     LiveChange, LiveMethod, LiveMigration, LiveMigrationError, LiveProgress, LiveRunner, LiveStep, LiveStream,
@@ -47,7 +47,7 @@ pub use map::{ClusterMap, NodeInfo, NodeState, ReplicaRole, ShardInfo};
 pub use migration::{MigrationError, SlotMigration, SlotOwner, all_slots};
 pub use month::{HOUR_MS, InvalidMonth, Month};
 pub use placement::{Placement, PlacementError, Survive};
-pub use reads::{ParseReadLevelError, READ_LEVELS, ReadLevel};
+pub use reads::{ParseReadLevelError, ReadLevel};
 pub use recording::Recording;
 pub use runs::{SlotRuns, are_all_slots, are_valid_ranges, have_slot, other_slots, slot_count};
 pub use slot::{SLOT_COUNT, Slot, hash_tag, slot_of};

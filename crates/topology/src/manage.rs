@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AdministratorChange, BackupChange, Database, DatabaseId, Fence, Format, Limits, LiveChange, Placement,
-    ReadLevel, Region, RegionEndpoints, UserChange,
+    AdministratorChange, BackupChange, Database, DatabaseId, Feature, Fence, Format, Limits, LiveChange,
+    Placement, ReadLevel, Region, RegionEndpoints, UserChange,
 };
 
 /// A change that the meta group applies or rejects atomically.
@@ -123,8 +123,8 @@ impl DatabaseChange {
     /// succeeds.
     pub const ATTEMPTS: usize = 32;
 
-    /// Whether the change contains a restriction or a label that a node older than
-    /// [`Format::ACCESS`](crate::Format::ACCESS) would silently drop.
+    /// Whether the change contains a restriction or a label that a node without
+    /// [`Feature::AccessRules`] would silently drop.
     pub fn needs_access_format(&self) -> bool {
         let is_new = |user: &UserChange| !user.token.label.is_empty() || user.token.expires_ms.is_some();
         match self {
@@ -153,7 +153,7 @@ impl DatabaseChange {
     /// Translates the change into changes that a cluster of this format supports. Before format 5 there may be
     /// several; the one most likely to be rejected comes first.
     pub fn for_format(self, format: Format) -> Vec<DatabaseChange> {
-        if format >= Format::CONVERGENCE {
+        if format.has(Feature::AtomicAlter) {
             return vec![self];
         }
         let set_reads = |name: &str, reads| DatabaseChange::SetReads { name: name.to_owned(), reads };

@@ -6,7 +6,7 @@ use std::{
     str::FromStr,
 };
 
-use crate::{ClusterMap, Format, NodeId, NodeState, Region, ShardId, ShardInfo};
+use crate::{ClusterMap, Feature, NodeId, NodeState, Region, ShardId, ShardInfo};
 
 /// The number of voters needed to survive the loss of a zone, and of a region (two in each of two regions, one in a
 /// third).
@@ -153,10 +153,8 @@ impl ClusterMap {
     /// The number of voters for `nodes` available nodes: an odd number, or two. An even group tolerates no more failures
     /// than one with a voter fewer, and its writes wait for more voters.
     pub fn group_size_for(&self, nodes: usize) -> usize {
-        /// The first format with two voters on two nodes. Earlier versions keep one, and would undo the second.
-        const FORMAT_OF_PAIRS: Format = Format(2);
         match nodes.max(1) {
-            2 if self.format >= FORMAT_OF_PAIRS => 2,
+            2 if self.format.has(Feature::TwoVoters) => 2,
             nodes => nodes - (1 - nodes % 2),
         }
     }

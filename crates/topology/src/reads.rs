@@ -2,10 +2,7 @@
 
 use std::{fmt, str::FromStr, time::Duration};
 
-use crate::{ChangeDatabaseError, ClusterMap, DatabaseId, Format};
-
-/// The first format with follower reads and a default read level per database.
-pub const READ_LEVELS: Format = Format::REGIONS;
+use crate::{ChangeDatabaseError, ClusterMap, DatabaseId};
 
 /// The consistency that a read requires. All levels but `Linearizable` allow a nearby replica to answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 //! must reach the same state. A change names the revision that it is based on, so that one of two concurrent changes
 //! is rejected and retried.
 
-use crate::{ClusterMap, Database, DatabaseId, Format};
+use crate::{ClusterMap, Database, DatabaseId, Feature};
 
 /// The user of a new connection. It exists only in the default database.
 pub const DEFAULT_USER: &[u8] = b"default";
@@ -136,7 +136,7 @@ impl ClusterMap {
         database: DatabaseId,
         changes: Vec<UserChange>,
     ) -> Result<(), ChangeUsersError> {
-        if self.format >= Format::ACCESS {
+        if self.format.has(Feature::AccessRules) {
             self.check_users(database, &changes)?;
         }
         let epoch = self.epoch.0 + 1;

@@ -269,7 +269,7 @@ impl ClusterStatus {
                 address: node.address.clone(),
                 client_address: node.client_address.clone(),
                 version: node.version.clone(),
-                format: status.map_or(node.format, |status| Format::from(status.format)).0,
+                format: status.map_or(node.format, |status| Format::from(status.format)).number(),
                 up: status.is_some(),
                 draining: status.is_some_and(|status| status.draining),
                 drained: matches!(node.state, NodeState::Drained | NodeState::Leaving),
@@ -284,7 +284,7 @@ impl ClusterStatus {
                 replicas: data(node.id).count() as u64,
             }
         });
-        let (cluster, epoch, format) = (map.cluster.to_string(), map.epoch.0, map.format.0);
+        let (cluster, epoch, format) = (map.cluster.to_string(), map.epoch.0, map.format.number());
         let nodes = nodes.collect();
         let (crossslot, open_processes) = (cross_slot_counts(statuses), count_open_processes(statuses));
         let leader = shards.iter().find(|shard| shard.id == ShardId::META.0).and_then(|meta| meta.leader);

@@ -1,6 +1,6 @@
 //! The checks before a restore. They cover all databases, and write nothing.
 
-use meridian_topology::{DEFAULT_USER, DatabaseId, DatabaseMode, Format};
+use meridian_topology::{DEFAULT_USER, DatabaseId, DatabaseMode, Feature};
 use meridian_transfer::count_keys;
 
 use super::Restore;
@@ -79,7 +79,8 @@ impl Restore<'_> {
         if options.existing == ExistingKeys::Rewind && (options.pattern.is_some() || options.unchecked) {
             return Err(BackupError::Invalid("a rewind restores all keys, and checks them first".to_owned()));
         }
-        if options.existing == ExistingKeys::Rewind && self.cluster.router.map().format < Format::BACKUPS {
+        if options.existing == ExistingKeys::Rewind && !self.cluster.router.map().format.has(Feature::Archive)
+        {
             return Err(BackupError::Invalid("a rewind needs all nodes to run this version".to_owned()));
         }
         let (mut tasks, mut replayed_bytes) = (Vec::new(), None);

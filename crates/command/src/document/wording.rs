@@ -1,7 +1,8 @@
 //! Texts that the command reference prints instead of those in the command table.
 //!
-//! Scripts in log entries before format 5 may call `COMMAND DOCS` and `HELP`. The table's summary and complexity of a
-//! command from those formats are therefore replicated state, and can be reworded only here.
+//! Scripts in log entries without `Feature::NoIntrospectionInLog` may call `COMMAND DOCS` and `HELP`. The table's
+//! summary and complexity of a command from those formats are therefore replicated state, and can be reworded only
+//! here.
 
 use crate::CommandSpec;
 
@@ -126,13 +127,18 @@ fn find(texts: &[(&'static str, &'static str)], spec: &CommandSpec) -> Option<&'
 
 #[cfg(test)]
 mod tests {
+    use meridian_topology::Feature;
+
     use super::{COMPLEXITIES, SUMMARIES};
     use crate::table::rows;
 
     #[test]
     fn only_commands_before_format_5_are_reworded() {
         for (name, _) in SUMMARIES.iter().chain(COMPLEXITIES) {
-            assert!(rows().any(|spec| spec.name == *name && spec.format < 5), "{name}");
+            assert!(
+                rows().any(|spec| spec.name == *name && !spec.format.has(Feature::NoIntrospectionInLog)),
+                "{name}"
+            );
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Answers `COMMAND GETKEYS` and `COMMAND GETKEYSANDFLAGS`, whose arguments are a complete call.
 
+use meridian_topology::Format;
+
 use super::{is_in, simple_set};
 use crate::{Args, Flags, KeyPositions, KeySpec, ReplyError, ReplyWriter, table::named};
 
@@ -31,7 +33,7 @@ pub fn keys_and_flags(call: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(),
     Ok(())
 }
 
-fn keys_of(format: u8, call: &[&[u8]]) -> Result<Vec<(usize, &'static KeySpec)>, ReplyError> {
+fn keys_of(format: Format, call: &[&[u8]]) -> Result<Vec<(usize, &'static KeySpec)>, ReplyError> {
     let (entry, _) = named(call).map_err(|_| ReplyError::INVALID_COMMAND)?;
     let spec = entry.spec();
     if !is_in(format, spec) {

@@ -1,14 +1,13 @@
 //! Rows of the array commands.
 
+use meridian_topology::Feature;
+
 use crate::{
     Arity::{AtLeast, Exactly},
     CommandSpec as Row, KeyFlags, KeySpec,
     doc::Arg,
     spec::Group::Array,
 };
-
-/// The first cluster format whose replicas know arrays.
-const FORMAT: u8 = 4;
 
 const KEY: Arg = Arg::key("key", 0);
 const INDEX: Arg = Arg::integer("index");
@@ -24,11 +23,11 @@ const UPDATED_KEY: &[KeySpec] = &[KeySpec::at(1, KeyFlags::UPDATES)];
 const DELETED_FROM: &[KeySpec] = &[KeySpec::at(1, KeyFlags::RW.union(KeyFlags::DELETE))];
 
 const fn read(name: &'static str, arity: crate::Arity) -> Row {
-    Row::read(name, Array, arity).since_format(FORMAT).keys(READ_KEY)
+    Row::read(name, Array, arity).since(Feature::Arrays).keys(READ_KEY)
 }
 
 const fn write(name: &'static str, arity: crate::Arity) -> Row {
-    Row::write(name, Array, arity).since_format(FORMAT).keys(UPDATED_KEY)
+    Row::write(name, Array, arity).since(Feature::Arrays).keys(UPDATED_KEY)
 }
 
 const fn delete(name: &'static str, arity: crate::Arity) -> Row {

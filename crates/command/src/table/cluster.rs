@@ -1,5 +1,7 @@
 //! Rows of the Redis Cluster commands.
 
+use meridian_topology::Feature;
+
 use crate::{
     Arity::{AtLeast, Exactly},
     Categories, CommandSpec as Row, Flags, Merge, Route,
@@ -119,7 +121,7 @@ pub(super) const CLUSTER_GETKEYSINSLOT: Row =
 
 pub(super) const CLUSTER_SLOT_STATS: Row = Row::local("CLUSTER|SLOT-STATS", Cluster, AtLeast(4))
     .flags(SHOWS)
-    .since_format(5)
+    .since(Feature::ValkeyCommands)
     .tips(&["nondeterministic_output", "request_policy:all_shards"])
     .args(&[Arg::one_of(
         "filter",

@@ -1,5 +1,7 @@
 //! Rows of the connection commands.
 
+use meridian_topology::Feature;
+
 use crate::{
     Arity::{AtLeast, Exactly},
     CommandSpec as Row, Flags,
@@ -245,7 +247,7 @@ pub(super) const CLIENT_CONSISTENCY: Row = Row::local("CLIENT|CONSISTENCY", Conn
 pub(super) const CLIENT_MAINT_NOTIFICATIONS: Row =
     Row::local("CLIENT|MAINT_NOTIFICATIONS", Connection, AtLeast(3))
         .flags(OWN)
-        .since_format(5)
+        .since(Feature::MaintenanceNotifications)
         .args(&[
             Arg::one_of("status", &[Arg::word("on", "ON"), Arg::word("off", "OFF")]),
             Arg::string("type").token("MOVING-ENDPOINT-TYPE").optional(),

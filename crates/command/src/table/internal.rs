@@ -1,5 +1,7 @@
 //! Rows of the cluster's internal commands, which clients can neither call nor see.
 
+use meridian_topology::Feature;
+
 use crate::{
     Arity::{AtLeast, Exactly},
     CommandSpec as Row, Flags, KeyFlags, KeySpec, Merge, Route,
@@ -27,17 +29,17 @@ pub(super) const MEMORY_FULL: Row = Row::internal("MEMORY-FULL", AtLeast(1));
 
 /// Defers the database's expensive commands for the rest of the log entry, because one of its long reads occupies the
 /// leader. Added by the leader.
-pub(super) const THROTTLE: Row = Row::internal("THROTTLE", Exactly(1)).since_format(5);
+pub(super) const THROTTLE: Row = Row::internal("THROTTLE", Exactly(1)).since(Feature::Budgets);
 
 /// Marks the log entry at which replicas compute a digest, and resets their rolling hash: `id`, a u64 (little endian).
 /// Proposed by the leader.
-pub(super) const CHECK: Row = Row::internal("CHECK", Exactly(2)).since_format(5);
+pub(super) const CHECK: Row = Row::internal("CHECK", Exactly(2)).since(Feature::ConsistencyChecks);
 
 /// Records the result of consistency checks: `verdict`, the engine's `Verdict`. Proposed by the leader.
-pub(super) const VERDICT: Row = Row::internal("VERDICT", Exactly(2)).since_format(5);
+pub(super) const VERDICT: Row = Row::internal("VERDICT", Exactly(2)).since(Feature::ConsistencyChecks);
 
 /// Changes the state of the shard's archive: `order`, the engine's `ArchiveOrder`. Proposed by the leader.
-pub(super) const ARCHIVE: Row = Row::internal("ARCHIVE", Exactly(2)).since_format(5);
+pub(super) const ARCHIVE: Row = Row::internal("ARCHIVE", Exactly(2)).since(Feature::Archive);
 
 /// Performs one step of a slot migration: `order`, the engine's `MigrationOrder`. Proposed by the leader.
 pub(super) const MOVE_SLOTS: Row = Row::internal("MOVE-SLOTS", Exactly(2));
@@ -57,11 +59,11 @@ pub(super) const HOLD_SLOTS: Row = Row::internal("HOLD-SLOTS", Exactly(4));
 
 /// Sets the database's fence, unless it has one with a higher token: `fence`, in the engine's encoding. Proposed by the
 /// leader.
-pub(super) const SET_FENCE: Row = Row::internal("SET-FENCE", Exactly(2)).since_format(5);
+pub(super) const SET_FENCE: Row = Row::internal("SET-FENCE", Exactly(2)).since(Feature::Modes);
 
 /// Executes a record in a database that is closed to clients, if its fence has this token: `token record`. The token
 /// is a u64 (little endian).
-pub(super) const EXECUTE_FENCED: Row = Row::internal("EXECUTE-FENCED", Exactly(3)).since_format(5);
+pub(super) const EXECUTE_FENCED: Row = Row::internal("EXECUTE-FENCED", Exactly(3)).since(Feature::Modes);
 
 /// Adds a piece of a large value to a staging key, which expires unless it is renamed: `key payload length`. `length`
 /// is the reply to the previous piece, or 0. Replies with the number of elements that the key holds. Sent by `meridian
@@ -69,23 +71,23 @@ pub(super) const EXECUTE_FENCED: Row = Row::internal("EXECUTE-FENCED", Exactly(3
 pub(super) const RESTORE_PIECE: Row = Row::internal("RESTORE-PIECE", Exactly(4))
     .keys(&[KeySpec::at(1, KeyFlags::REPLACE)])
     .denyoom()
-    .since_format(5);
+    .since(Feature::ChunkedValues);
 
 /// Applies commands of a live migration's source, exactly once: `head groups records`. `head` is a `FollowHead`, and
 /// `groups` has a `FollowGroup` for each run of `records`. Replies with the number of the session's groups that are
 /// applied, which may be fewer than were sent.
-pub(super) const FOLLOW: Row = Row::internal("FOLLOW", Exactly(4)).since_format(5);
+pub(super) const FOLLOW: Row = Row::internal("FOLLOW", Exactly(4)).since(Feature::LiveMigrations);
 
 /// Makes a session the only one that may send FOLLOW for a source: `head`. Replies like FOLLOW-STATE.
-pub(super) const FOLLOW_BEGIN: Row = Row::internal("FOLLOW-BEGIN", Exactly(2)).since_format(5);
+pub(super) const FOLLOW_BEGIN: Row = Row::internal("FOLLOW-BEGIN", Exactly(2)).since(Feature::LiveMigrations);
 
 /// Returns the shard's `FollowState` for a source: `source`, a u16 (little endian).
 pub(super) const FOLLOW_STATE: Row = Row::read("FOLLOW-STATE", Server, Exactly(2))
     .flags(Flags::INTERNAL)
     .route(Route::FirstShard, Merge::Single)
-    .since_format(5)
+    .since(Feature::LiveMigrations)
     .doc("7.0.0", "Returns the position of a live migration.", "O(1)");
 
 /// Removes the keys of some slots: `ALL|SELECTED ranges`, for all numbered databases or the selected one. A range is its
 /// first and its last slot, each a u16 (little endian). Valid only within FOLLOW.
-pub(super) const FLUSH_SLOTS: Row = Row::internal("FLUSH-SLOTS", Exactly(3)).since_format(5);
+pub(super) const FLUSH_SLOTS: Row = Row::internal("FLUSH-SLOTS", Exactly(3)).since(Feature::LiveMigrations);

@@ -1,15 +1,17 @@
 //! Rows of the Redis Sentinel commands with which clients discover a server.
 
+use meridian_topology::Feature;
+
 use crate::{Arity::Exactly, CommandSpec as Row, Flags, doc::Arg, spec::Group::Server};
 
 const NAME: &[Arg] = &[Arg::string("master-name")];
 
 /// A subcommand that only reports. Unlike in Redis it is not administrative, because it shows a client its own database.
 const fn report(name: &'static str, arity: crate::Arity) -> Row {
-    Row::local(name, Server, arity).flags(Flags::ANYTIME.union(Flags::NOSCRIPT)).since_format(5)
+    Row::local(name, Server, arity).flags(Flags::ANYTIME.union(Flags::NOSCRIPT)).since(Feature::Sentinel)
 }
 
-pub(super) const SENTINEL: Row = Row::container("SENTINEL", Server).since_format(5).doc(
+pub(super) const SENTINEL: Row = Row::container("SENTINEL", Server).since(Feature::Sentinel).doc(
     "2.8.4",
     "A container for Redis Sentinel commands.",
     "Depends on subcommand.",

@@ -1,5 +1,7 @@
 //! Rows of the stream commands.
 
+use meridian_topology::Feature;
+
 use crate::{
     Arity::{AtLeast, Exactly},
     CommandSpec as Row, Flags, KeyFlags, KeyPositions, KeySpec,
@@ -198,7 +200,7 @@ pub(super) const XACKDEL: Row = Row::write("XACKDEL", Stream, AtLeast(6))
 pub(super) const XNACK: Row = Row::write("XNACK", Stream, AtLeast(7))
     .keys(UPDATED_KEY)
     .fast()
-    .since_format(5)
+    .since(Feature::Redis88)
     .args(&[
         KEY,
         GROUP,
@@ -219,7 +221,7 @@ pub(super) const XNACK: Row = Row::write("XNACK", Stream, AtLeast(7))
 pub(super) const XCFGSET: Row = Row::write("XCFGSET", Stream, AtLeast(2))
     .keys(UPDATED_KEY)
     .fast()
-    .since_format(5)
+    .since(Feature::Redis88)
     .args(&[
         KEY,
         Arg::integer("duration").token("IDMP-DURATION").optional(),
@@ -231,7 +233,7 @@ pub(super) const XIDMPRECORD: Row = Row::write("XIDMPRECORD", Stream, Exactly(5)
     .keys(UPDATED_KEY)
     .denyoom()
     .fast()
-    .since_format(5)
+    .since(Feature::Redis88)
     .args(&[KEY, Arg::string("producer"), Arg::string("message"), Arg::string("id")])
     .doc(
         "8.6.2",

@@ -1,5 +1,7 @@
 //! Rows of the string commands.
 
+use meridian_topology::Feature;
+
 use crate::{
     Arity::{AtLeast, Exactly},
     CommandSpec as Row, Flags, KeyFlags, KeySpec, Merge, Route,
@@ -277,7 +279,7 @@ pub(super) const INCREX: Row = Row::write("INCREX", String, AtLeast(2))
     .keys(COUNTER_KEY)
     .denyoom()
     .fast()
-    .since_format(5)
+    .since(Feature::Redis88)
     .args(&[
         KEY,
         Arg::one_of(
@@ -306,7 +308,7 @@ pub(super) const INCREX: Row = Row::write("INCREX", String, AtLeast(2))
 pub(super) const DELIFEQ: Row = Row::write("DELIFEQ", String, Exactly(3))
     .keys(&[KeySpec::at(1, COMPARED_AND_DELETED)])
     .fast()
-    .since_format(5)
+    .since(Feature::ValkeyCommands)
     .args(&[KEY, VALUE])
     .doc("9.0.0", "Deletes a key if its value is the one given, as in Valkey.", "O(1)");
 

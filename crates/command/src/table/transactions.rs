@@ -1,5 +1,7 @@
 //! Rows of the transaction commands, and of the internal commands that implement transactions and blocking on shards.
 
+use meridian_topology::Feature;
+
 use crate::{
     Arity::{AtLeast, Exactly},
     Categories, CommandSpec as Row, Flags, KeyFlags, KeySpec, Merge, Route,
@@ -62,7 +64,8 @@ pub(super) const EXECUTE_ALL: Row = Row::internal("EXECUTE-ALL", Exactly(3));
 
 /// Executes a record unless it was already executed under the same idempotency key: `key time record`. `time` is how
 /// long the reply is kept, in milliseconds (u64, little endian).
-pub(super) const EXECUTE_ONCE: Row = Row::internal("EXECUTE-ONCE", Exactly(4)).since_format(3);
+pub(super) const EXECUTE_ONCE: Row =
+    Row::internal("EXECUTE-ONCE", Exactly(4)).since(Feature::IdempotencyKeys);
 
 /// Starts tracking changes to keys for WATCH: `key...`. Returns the version from which changes are tracked.
 pub(super) const WATCH_KEYS: Row = Row::internal("WATCH-KEYS", AtLeast(2));

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use meridian_command::{Args, Protocol, ReplyError, ReplyWriter};
-use meridian_topology::{DatabaseId, ShardId, SlotRange, are_valid_ranges, slot_of};
+use meridian_topology::{DatabaseId, Format, ShardId, SlotRange, are_valid_ranges, slot_of};
 use smallvec::SmallVec;
 
 use super::{
@@ -16,7 +16,6 @@ use super::{
 use crate::{
     budget::Meter,
     dispatch::{Handler, handler},
-    entry::NEWEST,
     keyspace::{DB_COUNT, Database, Key, Record, Store, Writer},
     random::Random,
     rdb::{self, Plain, RdbItem},
@@ -135,7 +134,7 @@ impl Replay {
         let shards =
             bases.iter().map(|base| (base.shard, Progress { base_index: base.index, ..Progress::default() }));
         let mut store = Store::new(hash_seed);
-        store.shared.format = NEWEST;
+        store.shared.format = Format::NEWEST;
         Ok(Replay {
             database,
             until_ms,

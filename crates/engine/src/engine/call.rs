@@ -3,7 +3,7 @@
 use meridian_command::{
     EngineCommand, Flags, Protocol, ReplyError, ReplyWriter, acl::ScriptReport, wire::Record as Call,
 };
-use meridian_topology::Format;
+use meridian_topology::Feature;
 
 use super::serve;
 use crate::{
@@ -84,7 +84,7 @@ fn handle(
     writer.select(call.head.db_index);
     writer.leave_untouched(untouched(call));
     // Older versions have no lenient mode, and must get the same results from entries of older formats.
-    reply.set_lenient(call.manner.lenient && u32::from(writer.format()) >= Format::LENIENCE.0);
+    reply.set_lenient(call.manner.lenient && writer.format().has(Feature::Lenience));
     reply.set_format(writer.format());
     // Blocking commands that add data are exempt here, so that a blocked client is always served.
     if !command.spec().flags.contains(Flags::BLOCKING | Flags::DENYOOM)

@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use meridian_topology::{DatabaseId, DatabaseMode, Slot, slot_of};
+use meridian_topology::{DatabaseId, DatabaseMode, Feature, Slot, slot_of};
 
 use super::Engine;
 use crate::{
     digest::Digest,
-    entry::FORMAT_OF_OWNERSHIP,
     keyspace::{DB_COUNT, Keyspace},
     rdb,
     snapshot::{CorruptSnapshot, LargeRecord, Walk},
@@ -100,7 +99,7 @@ impl Engine {
     ) -> Option<ExportHandle> {
         let home = self.store.databases.get(&database.0).map(|database| &database.home);
         let is_refused = home.is_some_and(|home| {
-            home.refusal(FORMAT_OF_OWNERSHIP, slot_version, &[]).is_some()
+            home.refusal(Feature::SlotOwnership.format(), slot_version, &[]).is_some()
                 || slots.iter().any(|slot| home.lacks(*slot))
         });
         if is_refused || self.fence(database).is_closed() {

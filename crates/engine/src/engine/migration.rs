@@ -1,10 +1,9 @@
 //! Answers leaders' queries about slot migrations, and about the fences that migrate with slots.
 
-use meridian_topology::{DatabaseId, Fence, Slot, SlotOwner, SlotRange};
+use meridian_topology::{DatabaseId, Feature, Fence, Slot, SlotOwner, SlotRange};
 
 use super::{Engine, redirect};
 use crate::{
-    entry::FORMAT_OF_OWNERSHIP,
     keyspace::DB_COUNT,
     migration::{HostingState, MigrationChunk, NoSuchMigration},
 };
@@ -127,8 +126,8 @@ impl Engine {
         commands: &[u8],
     ) -> Option<SlotOwner> {
         let home = &self.store.databases.get(&database.0)?.home;
-        home.refusal(FORMAT_OF_OWNERSHIP, slot_version, commands)
-            .filter(|_| redirect::is_bound(FORMAT_OF_OWNERSHIP, database.0, home, commands))
+        home.refusal(Feature::SlotOwnership.format(), slot_version, commands)
+            .filter(|_| redirect::is_bound(Feature::SlotOwnership.format(), database.0, home, commands))
     }
 
     /// Whether this shard serves a database at this slot version or a later one. A lagging replica may not know yet

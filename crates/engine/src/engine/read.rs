@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use meridian_command::wire::{self, Records, deferred};
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, Feature};
 
 use super::{
     Engine,
@@ -13,7 +13,6 @@ use super::{
 use crate::{
     budget::{Allowance, Meter, Spent},
     effect::Effect,
-    entry::FORMAT_OF_OWNERSHIP,
     fence,
     keyspace::{Reader, prefetch_keys},
     migration::Home,
@@ -119,8 +118,9 @@ impl Engine {
         let random = Random::new(self.reads.fetch_add(1, Ordering::Relaxed));
         let id = database.0;
         let database = self.store.databases.get(&id);
-        let is_away =
-            |home: &Home| !home.is_served() && redirect::is_bound(FORMAT_OF_OWNERSHIP, id, home, commands);
+        let is_away = |home: &Home| {
+            !home.is_served() && redirect::is_bound(Feature::SlotOwnership.format(), id, home, commands)
+        };
         if database.is_some_and(|database| is_away(&database.home)) {
             return Err(ReadError::Moved);
         }

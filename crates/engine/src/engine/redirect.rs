@@ -2,12 +2,9 @@
 //! reaches a client.
 
 use meridian_command::{EngineCommand, wire};
-use meridian_topology::{DatabaseId, ShardId, SlotOwner};
+use meridian_topology::{DatabaseId, Feature, Format, ShardId, SlotOwner};
 
-use crate::{
-    entry::{FORMAT_OF_OWNERSHIP, SectionHead},
-    migration::Home,
-};
+use crate::{entry::SectionHead, migration::Home};
 
 /// First byte of a redirect. No reply to a client begins with it.
 const MARK: u8 = 3;
@@ -15,7 +12,7 @@ const MARK: u8 = 3;
 /// Whether commands must run on the shard that serves their database's slots, and so can be redirected. Other commands
 /// address this shard itself: its blocked clients, migrations, fences and settings. The shard's settings belong to the default
 /// database while that has slots here, and stay with the shard after it has migrated away.
-pub(super) fn is_bound(format: u8, database: u32, home: &Home, commands: &[u8]) -> bool {
+pub(super) fn is_bound(format: Format, database: u32, home: &Home, commands: &[u8]) -> bool {
     use EngineCommand as C;
     let has_settings = database == DatabaseId::DEFAULT.0 && home.is_gone();
     let of_shard = |command: EngineCommand| match command {
@@ -29,12 +26,13 @@ pub(super) fn is_bound(format: u8, database: u32, home: &Home, commands: &[u8]) 
     };
     let mut commands = wire::commands(commands);
     // Older formats decide by the first command alone.
-    !(commands.next().is_some_and(of_shard) && (format < FORMAT_OF_OWNERSHIP || commands.all(of_shard)))
+    !(commands.next().is_some_and(of_shard)
+        && (!format.has(Feature::SlotOwnership) || commands.all(of_shard)))
 }
 
 /// Where to redirect the commands of a section; `None` if they run here.
 #[inline]
-pub(super) fn target(format: u8, head: &SectionHead, home: &Home, commands: &[u8]) -> Option<SlotOwner> {
+pub(super) fn target(format: Format, head: &SectionHead, home: &Home, commands: &[u8]) -> Option<SlotOwner> {
     home.refusal(format, head.slot_version, commands)
         .filter(|_| is_bound(format, head.database.0, home, commands))
 }

@@ -5,6 +5,7 @@ use meridian_command::{
     ReplyError,
     wire::{self, Record as Call, Records, Unreadable, deferred},
 };
+use meridian_topology::{Feature, Format};
 use smallvec::SmallVec;
 
 use super::{
@@ -14,7 +15,7 @@ use super::{
 };
 use crate::{
     budget::{CommandLimits, Meter, Spent, throttle::passes},
-    entry::{CorruptEntry, FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY, SectionHead},
+    entry::{CorruptEntry, SectionHead, format_byte},
     family::transactions::exec,
     fence,
     key_watch::Origin,
@@ -28,7 +29,7 @@ const REPLY_BYTES_GUESS: usize = 16;
 
 /// The state of one entry while it is applied.
 pub(super) struct EntryRun {
-    format: u8,
+    format: Format,
     seed: u64,
     /// Number of commands executed so far.
     position: u64,
@@ -47,7 +48,7 @@ struct Account {
 }
 
 impl EntryRun {
-    pub(super) fn new(format: u8, seed: u64, meter: Meter) -> EntryRun {
+    pub(super) fn new(format: Format, seed: u64, meter: Meter) -> EntryRun {
         EntryRun {
             format,
             seed,
@@ -61,7 +62,7 @@ impl EntryRun {
 
     /// Sets the meter to a database's limits, and returns them.
     pub(super) fn enter(&self, database: &Database, shared: &StoreContext) -> CommandLimits {
-        let limits = if self.format >= FORMAT_OF_BUDGETS {
+        let limits = if self.format.has(Feature::Budgets) {
             shared.limits(Some(database))
         } else {
             CommandLimits::NONE
@@ -132,7 +133,7 @@ impl Engine {
         let database = self.store.databases.entry(id).or_insert_with(|| Database::new(id));
         database.storage.log(commands.len());
         let (limits, account) = (run.enter(database, shared), run.account(id));
-        let may_defer = format >= FORMAT_OF_BUDGETS && head.lane != 0;
+        let may_defer = format.has(Feature::Budgets) && head.lane != 0;
         let mut defers = shared.throttle.holds_back(head) && may_defer;
         let is_throttled = shared.throttle.is_throttled(id);
         let (account, mut reply_bytes) = (&mut run.databases[account], 0);
@@ -165,7 +166,7 @@ impl Engine {
                 framed(&run.meter, call, replies, |_| Err(error));
             } else {
                 let start = replies.len() + 4;
-                if format >= FORMAT_OF_CONSISTENCY {
+                if format.has(Feature::RandomPerCommand) {
                     run.random.begin(run.seed, run.position);
                     run.position += 1;
                 }
@@ -191,7 +192,7 @@ impl Engine {
         if let Some(observed) = observed {
             observed.end();
         }
-        if format >= FORMAT_OF_BUDGETS && count > remembered {
+        if format.has(Feature::Budgets) && count > remembered {
             account.has_overrun |= account.spent.overruns(&limits);
             self.store.shared.throttle.note_section(head, defers, reply_bytes);
         }
@@ -227,9 +228,9 @@ fn execute_and_enforce(
     }
 }
 
-fn corrupt(format: u8, error: Unreadable) -> CorruptEntry {
+fn corrupt(format: Format, error: Unreadable) -> CorruptEntry {
     match error {
         Unreadable::Malformed => CorruptEntry::Malformed,
-        Unreadable::Command(command) => CorruptEntry::Command { format, command },
+        Unreadable::Command(command) => CorruptEntry::Command { format: format_byte(format), command },
     }
 }

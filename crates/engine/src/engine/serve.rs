@@ -9,11 +9,10 @@ use meridian_command::{
     ReplyError, ReplyWriter,
     wire::{self, Record as Call, Records, Replies},
 };
-use meridian_topology::slot_of;
+use meridian_topology::{Feature, slot_of};
 
 use super::{LateReply, call::execute, section::EntryRun};
 use crate::{
-    entry::{FORMAT_OF_CONSISTENCY, FORMAT_OF_OWNERSHIP},
     key_watch::{Waiter, parked_reply},
     keyspace::{Database, Store, Writer},
 };
@@ -36,7 +35,7 @@ pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWr
         }
         None => Bytes::copy_from_slice(call.bytes),
     };
-    let record = match format >= FORMAT_OF_CONSISTENCY {
+    let record = match format.has(Feature::WaiterRanks) {
         true => Bytes::from(waiters.next_rank(now_ms).wrap(call.head, &record)),
         false => record,
     };
@@ -114,7 +113,9 @@ fn serve(writer: &mut Writer<'_>, number: u64, waiter: &Waiter) -> Option<LateRe
     let call = Records::new(&waiter.record).next()?.ok()?;
     // Under an older format, a BLMOVE could stay blocked after its destination had migrated to another shard.
     let (format, home) = (writer.format(), writer.home());
-    if format >= FORMAT_OF_OWNERSHIP && home.lacks_some() && waiter.names_any(|key| home.lacks(slot_of(key)))
+    if format.has(Feature::SlotOwnership)
+        && home.lacks_some()
+        && waiter.names_any(|key| home.lacks(slot_of(key)))
     {
         return None;
     }

@@ -17,6 +17,7 @@ use meridian_command::{
     ReplyError, ReplyWriter,
     number::{parse_f64, shortest},
 };
+use meridian_topology::Feature;
 
 use grid::{Coordinates, LATITUDE_MAX, LONGITUDE_MAX};
 
@@ -46,7 +47,7 @@ fn write_distance(reply: &mut ReplyWriter<'_>, metres: f64, unit: f64) {
 fn write_place(reply: &mut ReplyWriter<'_>, place: Coordinates) {
     reply.array(2);
     for degrees in [place.longitude, place.latitude] {
-        if !reply.is_legacy() {
+        if reply.format().has(Feature::ShortestDoubles) {
             reply.double_text(&shortest(degrees));
             continue;
         }

@@ -16,9 +16,9 @@ use crate::{
 
 pub(crate) fn setting(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let name = &args[0];
-    let is_known = |setting: &&Setting| writer.format() >= setting.format();
+    let is_known = |setting: &&Setting| writer.format().includes(setting.format());
     let setting = find(name).filter(is_known).ok_or_else(|| ReplyError::unknown_setting(name))?;
-    if writer.format() < setting.format_of(&args[1]) {
+    if !writer.format().includes(setting.format_of(&args[1])) {
         return Err(ReplyError::setting_refused(name, UNKNOWN_CLASS));
     }
     if let Some(mut own) = writer.own_settings() {

@@ -25,6 +25,7 @@ use meridian_command::{
     Protocol, ReplyWriter,
     number::{shortest, write_f64},
 };
+use meridian_topology::Feature;
 
 use crate::{
     effect::EventClass,
@@ -34,7 +35,7 @@ use crate::{
 
 /// Formats a score for a reply: in the shortest form, or with 17 digits in log entries before format 5.
 fn score_text(reply: &ReplyWriter<'_>, score: f64) -> String {
-    if !reply.is_legacy() {
+    if reply.format().has(Feature::ShortestDoubles) {
         return shortest(score);
     }
     let mut text = Vec::new();

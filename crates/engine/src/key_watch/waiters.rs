@@ -9,12 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use meridian_command::{Protocol, ReplyWriter, wire::Records};
+use meridian_topology::{Feature, Format};
 
 use super::{Rank, names::Names};
-use crate::{
-    entry::FORMAT_OF_OWNERSHIP,
-    snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
-};
+use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
 /// An unacknowledged late reply is discarded after this time.
 const LATE_MS_MAX: u64 = 15 * 60 * 1000;
@@ -307,11 +305,11 @@ impl Waiters {
 
     /// Removes the blocked clients that wait for a matching key. From format 5 on, the destination of a `BLMOVE`
     /// counts too.
-    pub(crate) fn end_some(&mut self, format: u8, database: u32, are_concerned: impl Fn(&[u8]) -> bool) {
+    pub(crate) fn end_some(&mut self, format: Format, database: u32, are_concerned: impl Fn(&[u8]) -> bool) {
         let concerned = self.known.iter().filter(|(_, waiter)| {
             waiter.database == database
                 && (waiter.keys.iter().any(|key| are_concerned(key))
-                    || format >= FORMAT_OF_OWNERSHIP && waiter.names_any(&are_concerned))
+                    || format.has(Feature::SlotOwnership) && waiter.names_any(&are_concerned))
         });
         for number in concerned.map(|(number, _)| *number).collect::<Vec<_>>() {
             self.remove(number);

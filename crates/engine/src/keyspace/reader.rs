@@ -12,7 +12,7 @@ use std::{
 
 use meridian_command::{CommandSpec, ReplyError, acl::ScriptReport, wire::FollowState};
 use meridian_script::ScriptLog;
-use meridian_topology::{DatabaseId, Slot, have_slot};
+use meridian_topology::{DatabaseId, Format, Slot, have_slot};
 
 use super::{
     Access, Database, KeyLocation, Keyspace, OwnSettings, Position, Record, StoreContext, Table,
@@ -376,7 +376,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The format of the entry that is being applied, or was applied last.
-    pub(crate) fn format(&self) -> u8 {
+    pub(crate) fn format(&self) -> Format {
         self.shared.format
     }
 

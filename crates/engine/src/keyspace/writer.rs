@@ -13,7 +13,7 @@ mod replacing;
 use std::sync::Arc;
 
 use meridian_command::{EngineCommand, ReplyError, acl::ScriptReport};
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, Feature, Format};
 
 use super::{
     Access, Database, Due, Dues, Fill, KEYS, KeyLocation, Keyspace, OwnSettings, PARTS, Position, Reader,
@@ -24,7 +24,6 @@ use crate::{
     budget::Meter,
     chain::Chain,
     effect::{Effect, EventClass, KeyAt},
-    entry::{FORMAT_OF_BUDGETS, FORMAT_OF_CONTENTS},
     idempotency::IdempotencyRecords,
     local::Footprint,
     migration::Change,
@@ -552,7 +551,7 @@ impl<'a> Writer<'a> {
     }
 
     /// The format of the current entry.
-    pub(crate) fn format(&self) -> u8 {
+    pub(crate) fn format(&self) -> Format {
         self.shared.format
     }
 
@@ -563,7 +562,7 @@ impl<'a> Writer<'a> {
 
     /// Whether the database has reached its own memory limit. From format 5 on, scripts count against that limit.
     pub(crate) fn is_over_quota(&self) -> bool {
-        self.database.fill >= Fill::Full && self.shared.format >= FORMAT_OF_BUDGETS
+        self.database.fill >= Fill::Full && self.shared.format.has(Feature::ScriptQuota)
     }
 
     /// Whether the database holds at least twice its own memory limit.
@@ -638,7 +637,7 @@ impl<'a> Writer<'a> {
         let Some(keyspace) = place.take() else { return };
         // A replica restored from a snapshot has no keyspace where others have an empty one, so both must behave
         // alike.
-        if keyspace.keys() > 0 || self.shared.format < FORMAT_OF_CONTENTS {
+        if keyspace.keys() > 0 || !self.shared.format.has(Feature::LayoutIndependence) {
             self.shared.changed = true;
             self.database.home.note(|| Change::Space { db_index });
             self.shared.chain.add_number(keyspace.keys() as u64);

@@ -7,8 +7,8 @@ use meridian_command::{
     wire::{Record, Records},
 };
 use meridian_topology::{
-    SLOT_COUNT, ShardId, Slot, SlotOwner, SlotRange, SlotRuns, all_slots, are_all_slots, have_slot,
-    other_slots, slot_of,
+    Feature, Format, SLOT_COUNT, ShardId, Slot, SlotOwner, SlotRange, SlotRuns, all_slots, are_all_slots,
+    have_slot, other_slots, slot_of,
 };
 
 use super::{
@@ -16,7 +16,6 @@ use super::{
     order::{put_runs, runs, shard},
 };
 use crate::{
-    entry::FORMAT_OF_OWNERSHIP,
     keyspace::{Database, Store},
     snapshot::{CorruptSnapshot, Input, put_varint},
 };
@@ -152,7 +151,7 @@ impl Home {
 
     /// Where to redirect commands that were planned with this slot version (0 if unknown); `None` if they may run
     /// here. `format` is that of their log entry.
-    pub(crate) fn refusal(&self, format: u8, version: u64, commands: &[u8]) -> Option<SlotOwner> {
+    pub(crate) fn refusal(&self, format: Format, version: u64, commands: &[u8]) -> Option<SlotOwner> {
         match &self.standing {
             HostingState::Closed(change_log) if change_log.is_all() => return Some(change_log.to),
             HostingState::Importing(importing) if !importing.joins => return Some(importing.here()),
@@ -167,14 +166,14 @@ impl Home {
                 return Some(SlotOwner { shard: ShardId::META, version: self.changed });
             }
         }
-        let checks_away = format >= FORMAT_OF_OWNERSHIP && !self.away.is_empty();
+        let checks_away = format.has(Feature::SlotOwnership) && !self.away.is_empty();
         if self.hidden().is_empty() && !checks_away {
             return None;
         }
         // A proxy may be wrong about the slots although it has the right version.
         let owner = |key: &[u8]| self.owner_of(slot_of(key), checks_away);
         let refusal = |call: Record<'_>| match call.head.command {
-            EngineCommand::Scan if format >= FORMAT_OF_OWNERSHIP => {
+            EngineCommand::Scan if format.has(Feature::SlotOwnership) => {
                 let scanned = scanned(&call)?;
                 self.absent().iter().find(|(run, _)| run.overlaps(&scanned)).map(|(_, to)| *to)
             }

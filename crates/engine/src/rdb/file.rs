@@ -421,10 +421,11 @@ fn put_count(buffer: &mut Vec<u8>, count: u64) {
 
 #[cfg(test)]
 mod tests {
+    use meridian_topology::Feature;
+
     use super::*;
     use crate::{
         budget::Meter,
-        entry::FORMAT_OF_ARRAYS,
         rdb::{Dialect, FOOTER, Plain, PlainArray, read, write::write},
     };
 
@@ -453,7 +454,10 @@ mod tests {
             panic!("{items:?}");
         };
         assert_eq!((&key[..], *expires_at), (&b"k"[..], Some(5000)));
-        assert_eq!(read(payload, FORMAT_OF_ARRAYS, &Meter::unlimited()), Ok(Plain::Text(b"7".to_vec())));
+        assert_eq!(
+            read(payload, Feature::Arrays.format(), &Meter::unlimited()),
+            Ok(Plain::Text(b"7".to_vec()))
+        );
         assert!(matches!(second, RdbItem::Key { key, expires_at: None, .. } if key == b"-1"));
         assert_eq!(*library, RdbItem::Library(b"fnc".to_vec()));
     }
@@ -503,7 +507,7 @@ mod tests {
         let parts: [&[u8]; 3] = [&[kind::ARRAY, 1, b'k'], value, &[kind::STRING, 1, b'l', 1, b'x']];
         let items = items(&file(b"REDIS0014", &parts));
         let [RdbItem::Key { payload, .. }, RdbItem::Key { .. }] = &items[..] else { panic!("{items:?}") };
-        assert_eq!(read(payload, FORMAT_OF_ARRAYS, &Meter::unlimited()), Ok(array));
+        assert_eq!(read(payload, Feature::Arrays.format(), &Meter::unlimited()), Ok(array));
     }
 
     #[test]

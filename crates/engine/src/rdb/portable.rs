@@ -1,6 +1,7 @@
 //! The public API for converting plain values to and from RDB, for tools that transfer data between servers.
 
 use meridian_command::rdb::{opcode, put_length, put_text, sealed};
+use meridian_topology::Format;
 
 use super::{
     FOOTER, Plain, PlainProducers, VERSION, VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_VALKEY, kind, read,
@@ -8,7 +9,6 @@ use super::{
 };
 use crate::{
     budget::Meter,
-    entry::NEWEST,
     value::json::{self, Json},
 };
 
@@ -52,7 +52,7 @@ pub enum Dialect {
 impl Plain {
     /// Decodes a DUMP payload. Returns `None` if it is damaged or has an unknown type.
     pub fn of_payload(payload: &[u8]) -> Option<Plain> {
-        read(payload, NEWEST, &Meter::unlimited()).ok()
+        read(payload, Format::NEWEST, &Meter::unlimited()).ok()
     }
 
     /// Encodes the value as a payload for RESTORE, with the oldest RDB version that can hold it.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use meridian_command::rdb::crc64;
+use meridian_topology::{Feature, Format};
 
 use super::{
     Corrupt, FOOTER, Plain, PlainField, PlainJson, VERSION_MAX, VERSION_MAX_BEFORE_ARRAYS, VERSION_VALKEY,
@@ -10,7 +11,6 @@ use super::{
 };
 use crate::{
     budget::Meter,
-    entry::{FORMAT_OF_ARRAYS, FORMAT_OF_REDIS_8},
     value::{FIELD_EXPIRY_MAX_MS, json},
 };
 
@@ -19,13 +19,13 @@ const PLAIN_NODE: u64 = 1;
 const PACKED_NODE: u64 = 2;
 
 /// Decodes a payload, accepting only the RDB versions and types that replicas accept in the cluster format `format`.
-pub(crate) fn read(payload: &[u8], format: u8, meter: &Meter) -> Result<Plain, Corrupt> {
-    let newest = if format < FORMAT_OF_ARRAYS { VERSION_MAX_BEFORE_ARRAYS } else { VERSION_MAX };
+pub(crate) fn read(payload: &[u8], format: Format, meter: &Meter) -> Result<Plain, Corrupt> {
+    let newest = if format.has(Feature::Arrays) { VERSION_MAX } else { VERSION_MAX_BEFORE_ARRAYS };
     let length = payload.len().checked_sub(FOOTER).ok_or(Corrupt::Footer)?;
     let (signed, crc) = payload.split_at(length + 2);
     let (value, version) = signed.split_at(length);
     let version = version.try_into().map(u16::from_le_bytes).map_err(|_| Corrupt::Footer)?;
-    let is_valkey = version == VERSION_VALKEY && format >= FORMAT_OF_REDIS_8;
+    let is_valkey = version == VERSION_VALKEY && format.has(Feature::MoreDumpTypes);
     if version > newest && !is_valkey || crc != crc64(signed).to_le_bytes() {
         return Err(Corrupt::Footer);
     }
@@ -34,14 +34,14 @@ pub(crate) fn read(payload: &[u8], format: u8, meter: &Meter) -> Result<Plain, C
     let value = match kind {
         kind::ARRAY if newest == VERSION_MAX => Plain::Array(array::read(&mut input)?),
         kind::HASH_VALKEY if is_valkey => valkey_table(&mut input)?,
-        kind::HASH_METADATA_EARLY if format >= FORMAT_OF_REDIS_8 => expiring_table(&mut input, 1)?,
-        kind::HASH_LISTPACK_EX_EARLY if format >= FORMAT_OF_REDIS_8 => expiring_listpack(&mut input)?,
+        kind::HASH_METADATA_EARLY if format.has(Feature::MoreDumpTypes) => expiring_table(&mut input, 1)?,
+        kind::HASH_LISTPACK_EX_EARLY if format.has(Feature::MoreDumpTypes) => expiring_listpack(&mut input)?,
         kind::STREAM_LISTPACKS
         | kind::STREAM_LISTPACKS_2
         | kind::STREAM_LISTPACKS_3
         | kind::STREAM_LISTPACKS_4
         | kind::STREAM_LISTPACKS_5
-            if format >= FORMAT_OF_REDIS_8 =>
+            if format.has(Feature::MoreDumpTypes) =>
         {
             Plain::Stream(stream::read(kind, &mut input, true)?)
         }

@@ -1,12 +1,13 @@
 //! Tests that written payloads decode to the same value, and that damaged ones are handled without a panic.
 
+use meridian_topology::{Feature, Format};
 use proptest::prelude::*;
 
 use super::*;
-use crate::{budget::Meter, entry::FORMAT_OF_ARRAYS, value::FIELD_EXPIRY_MAX_MS};
+use crate::{budget::Meter, value::FIELD_EXPIRY_MAX_MS};
 
 fn read(payload: &[u8]) -> Result<Plain, Corrupt> {
-    super::read(payload, FORMAT_OF_ARRAYS, &Meter::unlimited())
+    super::read(payload, Feature::Arrays.format(), &Meter::unlimited())
 }
 
 fn text() -> impl Strategy<Value = Vec<u8>> {
@@ -151,7 +152,7 @@ fn arrays_are_those_of_redis() {
     assert_eq!(write(&array), payload);
     assert_eq!(read(&payload), Ok(array));
     // In formats without arrays, replicas reject the payload's version.
-    assert_eq!(super::read(&payload, FORMAT_OF_ARRAYS - 1, &Meter::unlimited()), Err(Corrupt::Footer));
+    assert_eq!(super::read(&payload, Format::from(3), &Meter::unlimited()), Err(Corrupt::Footer));
     assert_eq!(read(&sealed(vec![28, 0, 0])), Err(Corrupt::Value));
 }
 

@@ -73,7 +73,7 @@ fn earlier_formats_know_no_arrays() {
         };
         unframed(replies).into_iter().map(text).collect::<Vec<String>>()
     };
-    let early = answers(Format(3));
+    let early = answers(Format::from(3));
     assert_eq!(early[0], "-ERR DUMP payload version or checksum are wrong\r\n");
     assert!(early[1..].iter().all(|reply| reply.contains("Unknown Redis command")), "{early:?}");
     let now = answers(Format::NEWEST);

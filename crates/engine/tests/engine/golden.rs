@@ -48,8 +48,8 @@ fn golden_entry(format: Format) -> bytes::Bytes {
 
 #[test]
 fn entries_are_written_as_ever() {
-    assert_eq!(hex(&golden_entry(Format(1))), ENTRY);
-    assert_eq!(hex(&golden_entry(Format(2))), ENTRY_2);
+    assert_eq!(hex(&golden_entry(Format::from(1))), ENTRY);
+    assert_eq!(hex(&golden_entry(Format::from(2))), ENTRY_2);
 }
 
 #[test]

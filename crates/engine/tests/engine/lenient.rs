@@ -5,7 +5,7 @@ use meridian_engine::{
     Engine, SectionResult,
     entry::{Builder, Header, SectionHead},
 };
-use meridian_topology::{DatabaseId, Format};
+use meridian_topology::{DatabaseId, Feature, Format};
 
 use crate::support::{apply, call, run, unframed, words};
 
@@ -47,12 +47,12 @@ fn lenient_calls_succeed_only_in_lenient_mode() {
         let mut lenient = strict.clone();
         ExecutionMode { lenient: true, ..ExecutionMode::default() }.note(&mut lenient);
         let refused = |reply: &str| reply.starts_with("-ERR") && !reply.contains("read-only scripts");
-        let answered = reply_in_log(&mut engine, Format::LENIENCE, &lenient);
+        let answered = reply_in_log(&mut engine, Feature::Lenience.format(), &lenient);
         assert!(answered.contains(expected), "{line}: {answered}");
-        let as_redis = reply_in_log(&mut engine, Format::LENIENCE, &strict);
+        let as_redis = reply_in_log(&mut engine, Feature::Lenience.format(), &strict);
         assert!(refused(&as_redis), "{line}: {as_redis}");
         // As versions apply it that do not know of lenience.
-        let earlier = reply_in_log(&mut engine, Format(Format::LENIENCE.0 - 1), &lenient);
+        let earlier = reply_in_log(&mut engine, Format::from(3), &lenient);
         assert_eq!(earlier, as_redis, "{line}");
         let mut replies = Vec::new();
         if engine.read(DatabaseId::DEFAULT, 1, &lenient, &mut replies).is_ok() {

@@ -659,7 +659,7 @@ fn stray_keys_of_an_earlier_format_are_found_and_swept() {
     shards.finish(1, 1000);
     say(&mut shards.from, 2, "SET {b}stays 1");
     assert_eq!(shards.from.strays().count(), 0);
-    let mut builder = Builder::with_format(Format(4), Header { time_ms: 2, seed: 5 });
+    let mut builder = Builder::with_format(Format::from(4), Header { time_ms: 2, seed: 5 });
     let head =
         SectionHead { database: DatabaseId(SHOP), count: 1, slot_version: 2, ..SectionHead::default() };
     builder.section(head, &call(&words("SET {a}goes astray")));

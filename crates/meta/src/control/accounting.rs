@@ -7,7 +7,7 @@ use meridian_proto::{
     meta::{DatabaseLoad, ForgetDatabase, ProcessUsage, RecordUsage, TokenUse, command::Kind},
 };
 use meridian_rt::clock::{self, Instant};
-use meridian_topology::{DATABASES, Format, Month};
+use meridian_topology::{Feature, Format, Month};
 
 use super::{Control, ControlContext, ControlError};
 
@@ -34,9 +34,9 @@ impl Control {
     pub fn usage(&self, request: &ListUsageRequest) -> Result<ListUsageResponse, ControlError> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        if map.format < Format::USAGE_HISTORY {
+        if !map.format.has(Feature::UsageHistory) {
             return Err(ControlError::OlderNodes(
-                self.shared.liveness.lock().older(&map, Format::USAGE_HISTORY),
+                self.shared.liveness.lock().older(&map, Feature::UsageHistory),
             ));
         }
         let now_ms = self.shared.time_ms().unwrap_or_else(clock::wall_ms);
@@ -80,7 +80,9 @@ impl ControlContext {
     async fn try_account(&self) -> Result<(), ControlError> {
         let map = Arc::clone(&self.machine.map().borrow());
         // A wrong clock of this node must not decide the hour. The next reports establish the cluster time.
-        let Some(at_ms) = self.time_ms().filter(|_| map.format >= DATABASES) else { return Ok(()) };
+        let Some(at_ms) = self.time_ms().filter(|_| map.format.has(Feature::Databases)) else {
+            return Ok(());
+        };
         let (record, uses, gone) = {
             let mut loads = self.loads.lock();
             let record = self.machine.with_usage(|usage| {
@@ -89,7 +91,7 @@ impl ControlContext {
                 loads.due(usage, &map, Instant::now(), at_ms)
             });
             loads.uses.prune(&map);
-            let is_due = map.format >= Format::ACCESS && loads.are_uses_due(Instant::now());
+            let is_due = map.format.has(Feature::AccessRules) && loads.are_uses_due(Instant::now());
             (record, if is_due { loads.uses.list() } else { Vec::new() }, loads.gone(&map))
         };
         let record = (record.is_some() || !uses.is_empty())

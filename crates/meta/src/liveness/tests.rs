@@ -1,4 +1,4 @@
-use meridian_topology::{NodeState, Region, ReplicaRole, ShardInfo, Zone};
+use meridian_topology::{Feature, Format, NodeState, Region, ReplicaRole, ShardInfo, Zone};
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn info(id: u64, generation: u64, format: u32) -> NodeInfo {
         client_address: String::new(),
         version: String::new(),
         generation,
-        format: Format(format),
+        format: Format::from(format),
         state: NodeState::Active,
         secret: 0,
         listeners: BTreeMap::new(),
@@ -64,13 +64,13 @@ fn a_replica_that_is_still_to_be_removed_is_not_counted_on() {
 #[test]
 fn the_common_format_is_that_of_the_oldest_program() {
     let (mut liveness, now) = (Liveness::default(), Instant::now());
-    assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 5, 1)])), Format(1));
+    assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 5, 1)])), Format::from(1));
     // A node's own report takes precedence over the map, unless the node has restarted since.
-    liveness.note(NODE, NodeHeartbeat { generation: 5, format: Format(2), ..heartbeat(1) }, now);
-    assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 5, 1)])), Format(2));
-    assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 6, 1)])), Format(1));
-    assert_eq!(liveness.common_format(&map([info(1, 1, 1), info(2, 5, 2)])), Format(1));
-    assert_eq!(liveness.older(&map([info(1, 1, 1), info(2, 5, 2)]), Format(2)), [NodeId(1)]);
+    liveness.note(NODE, NodeHeartbeat { generation: 5, format: Format::from(2), ..heartbeat(1) }, now);
+    assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 5, 1)])), Format::from(2));
+    assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 6, 1)])), Format::from(1));
+    assert_eq!(liveness.common_format(&map([info(1, 1, 1), info(2, 5, 2)])), Format::from(1));
+    assert_eq!(liveness.older(&map([info(1, 1, 1), info(2, 5, 2)]), Feature::NodeStates), [NodeId(1)]);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Decides whether the next step of a database's slot migration ([`next_slots`]) can be taken now.
 
-use meridian_topology::{DatabaseId, Format};
+use meridian_topology::{DatabaseId, Feature};
 
 use super::{Assessment, NextStep, Problem, SlotStep, View, next_slots, review::quorum_problem};
 use crate::state::shard_limit;
@@ -14,7 +14,7 @@ pub fn next_migration_step(view: &View<'_>, shards: &Assessment, id: DatabaseId)
     }
     let Some(step) = next_slots(view.map, id) else { return NextStep::Done };
     // In earlier formats, replicas may disagree about the outcome of a migration.
-    if view.map.format < Format::CONSISTENCY {
+    if !view.map.format.has(Feature::SafeMigrations) {
         return NextStep::Blocked(Problem::OldFormat);
     }
     let SlotStep::Move { to, runs } = &step else {

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use meridian_topology::{
-    ClusterMap, Database, DatabaseId, Format, SLOT_COUNT, ShardId, Slot, SlotRange, slot_count,
+    ClusterMap, Database, DatabaseId, Feature, SLOT_COUNT, ShardId, Slot, SlotRange, slot_count,
 };
 
 /// The next step in resharding a database.
@@ -75,7 +75,7 @@ fn wanted(map: &ClusterMap, id: DatabaseId, database: &Database) -> Option<usize
         map.shards.get(shard).is_some_and(|info| info.placement != database.placement)
             && map.is_shared(id, *shard)
     };
-    let leaves = map.format >= Format::CONVERGENCE && matches!(&shards[..], [only] if is_misplaced(only));
+    let leaves = map.format.has(Feature::Convergence) && matches!(&shards[..], [only] if is_misplaced(only));
     (database.next.is_some() || leaves || shards.len() > 1 && shards.iter().all(is_own)).then_some(1)
 }
 

@@ -2,7 +2,7 @@
 //! budgets, the usage history and node secrets.
 
 use meridian_proto::meta::{self, change_administrators::Change, command::Kind};
-use meridian_topology::{Format, Limits};
+use meridian_topology::{Feature, Limits};
 
 use super::{CommandRejection, MetaState};
 
@@ -10,7 +10,7 @@ impl MetaState {
     /// Stamps new tokens with their creation time. Before format 5, drops the new fields instead, as replicas of
     /// earlier versions do.
     pub(super) fn fit_to_format(&self, kind: &mut Kind, time_ms: u64) {
-        let is_known = self.map.format >= Format::ACCESS;
+        let is_known = self.map.format.has(Feature::AccessRules);
         let stamp = |token: &mut Option<meta::Token>| match is_known {
             true => _ = token.get_or_insert_default().created_ms.get_or_insert(time_ms),
             false => *token = None,

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_proto::meta;
 use meridian_topology::{
-    ChangeDatabaseError, ClusterMap, Database, DatabaseId, MigrationError, NodeId, Placement, ReplicaRole,
-    ShardId, ShardInfo, SlotMap, SlotMigration, User, UserChange, are_all_slots,
+    ChangeDatabaseError, ClusterMap, Database, DatabaseId, Feature, MigrationError, NodeId, Placement,
+    ReplicaRole, ShardId, ShardInfo, SlotMap, SlotMigration, User, UserChange, are_all_slots,
 };
 
 use super::{CommandRejection, MetaState};
@@ -142,7 +142,7 @@ impl MetaState {
         if let Some(unknown) = founders.iter().find(|node| !self.map.nodes.contains_key(node)) {
             return Err(CommandRejection::UnknownNode(*unknown));
         }
-        if founders.is_empty() && !self.converges() {
+        if founders.is_empty() && !self.map.format.has(Feature::BootstrapWithAllVoters) {
             return Err(CommandRejection::Invalid("the command names no node to bootstrap the new shard"));
         }
         let mut founders = founders.into_iter().cycle();

@@ -1,7 +1,7 @@
 //! Applies changes of node state: draining, decommissioning, declaring lost, and removal from the map.
 
 use meridian_proto::meta;
-use meridian_topology::{ClusterMap, Epoch, NodeId, NodeInfo, NodeState};
+use meridian_topology::{ClusterMap, Epoch, Feature, NodeId, NodeInfo, NodeState};
 
 use super::{CommandRejection, MetaState};
 
@@ -26,7 +26,10 @@ impl MetaState {
             // were drained or leaving.
             let survives =
                 |node: &NodeInfo| node.state != NodeState::Lost && !command.nodes.contains(&node.id.0);
-            if state != NodeState::Lost || !self.converges() || !self.map.nodes.values().any(survives) {
+            if state != NodeState::Lost
+                || !self.map.format.has(Feature::LossRecovery)
+                || !self.map.nodes.values().any(survives)
+            {
                 return Err(CommandRejection::NoActiveNodeLeft);
             }
             for node in self.map.nodes.values_mut().filter(|node| survives(node)) {

@@ -5,16 +5,18 @@
 
 use bytes::Bytes;
 use meridian_proto::meta::{self, command::Kind};
-use meridian_topology::{ClusterMap, Format};
+use meridian_topology::{ClusterMap, Feature};
 use prost::Message;
 
 use super::{AppliedMetaCommand, CommandRejection, MetaState};
 
 /// The log entry that makes a recovered meta group continue from `known`; `None` before format 5.
 pub fn adoption(known: &ClusterMap) -> Option<Bytes> {
-    (known.format >= Format::CONVERGENCE).then(|| {
+    known.format.has(Feature::LossRecovery).then(|| {
         let kind = Some(Kind::AdoptMap(known.into()));
-        meta::Command { kind, format: known.format.0, ..meta::Command::default() }.encode_to_vec().into()
+        meta::Command { kind, format: known.format.number(), ..meta::Command::default() }
+            .encode_to_vec()
+            .into()
     })
 }
 

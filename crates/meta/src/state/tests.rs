@@ -1,5 +1,5 @@
 use meridian_proto::meta::command::Kind;
-use meridian_topology::{Placement, ReadLevel, slot_of};
+use meridian_topology::{Feature, Format, Placement, ReadLevel, slot_of};
 
 use super::*;
 use crate::plan::{SlotStep, next_slots};
@@ -162,8 +162,8 @@ fn the_format_rises_and_never_falls() {
     state.apply(add(4, "d:1")).unwrap();
     assert_eq!(state.apply(raise(2, decided)), Err(CommandRejection::MapChanged));
     assert!(state.apply(raise(2, state.map().epoch)).unwrap().changed);
-    assert_eq!(state.map().format, Format(2));
-    assert!(state.map().nodes.values().all(|node| node.format == Format(2)));
+    assert_eq!(state.map().format, Format::from(2));
+    assert!(state.map().nodes.values().all(|node| node.format == Format::from(2)));
     assert!(!state.apply(raise(1, state.map().epoch)).unwrap().changed);
     assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
 }
@@ -173,7 +173,7 @@ fn a_node_that_reads_less_than_the_others_write_is_refused() {
     let mut state = MetaState::default();
     let Some(Kind::Initialise(first)) = initialise().kind else { unreachable!() };
     state.apply(command(Kind::Initialise(meta::Initialise { format: 2, ..first }))).unwrap();
-    assert_eq!(state.map().format, Format(2));
+    assert_eq!(state.map().format, Format::from(2));
     let newcomer = |format| {
         let node = Some(meta::Node { format, version: "0.1.0".into(), ..node("b:1", 1) });
         command(Kind::AddNode(meta::AddNode { node, token: bytes_of_u128(2) }))
@@ -284,7 +284,8 @@ fn drained_and_leaving_nodes_become_active_if_no_other_survives() {
         Err(CommandRejection::NoActiveNodeLeft),
         "in an old format"
     );
-    let raise = meta::RaiseFormat { format: Format::CONVERGENCE.0, epoch: state.map().epoch.0 };
+    let raise =
+        meta::RaiseFormat { format: Feature::Convergence.format().number(), epoch: state.map().epoch.0 };
     state.apply(command(Kind::RaiseFormat(raise))).unwrap();
     assert_eq!(state.apply(set_state(&[3], NodeState::Drained)), Err(CommandRejection::NoActiveNodeLeft));
     assert_eq!(state.apply(set_state(&[1, 2, 3], NodeState::Lost)), Err(CommandRejection::NoActiveNodeLeft));
@@ -313,7 +314,7 @@ fn nodes_declared_lost_cannot_overtake_the_map_epoch() {
 #[test]
 fn a_move_is_part_of_the_map_and_of_its_snapshots() {
     let mut state = three_nodes();
-    state.map.format = Format::REGIONS;
+    state.map.format = Feature::Placements.format();
     let create = meta::CreateDatabase { name: "shop".into(), ..Default::default() };
     state.apply(command(Kind::CreateDatabase(create))).unwrap();
     let shop = DatabaseId(1);
@@ -339,7 +340,7 @@ fn lives_in(name: &str, home: &str) -> meta::SetPlacement {
 #[test]
 fn a_database_leaves_the_shard_that_it_shares_before_it_lives_elsewhere() {
     let mut state = three_nodes();
-    state.map.format = Format::REGIONS;
+    state.map.format = Feature::Placements.format();
     for name in ["a", "b", "c"] {
         let create = meta::CreateDatabase { name: name.into(), ..Default::default() };
         state.apply(command(Kind::CreateDatabase(create))).unwrap();
@@ -380,7 +381,7 @@ fn a_database_leaves_the_shard_that_it_shares_before_it_lives_elsewhere() {
 #[test]
 fn a_database_leaves_a_shard_that_has_too_much_to_do_unless_something_else_is_wished() {
     let mut state = three_nodes();
-    state.map.format = Format::REGIONS;
+    state.map.format = Feature::Placements.format();
     for name in ["a", "b"] {
         let create = meta::CreateDatabase { name: name.into(), ..Default::default() };
         state.apply(command(Kind::CreateDatabase(create))).unwrap();
@@ -466,7 +467,7 @@ fn carry_out(state: &mut MetaState, id: DatabaseId) {
 #[test]
 fn a_database_is_spread_over_shards_of_its_own_and_made_compact_again() {
     let mut state = three_nodes();
-    state.map.format = Format::REGIONS;
+    state.map.format = Feature::Placements.format();
     for name in ["a", "b"] {
         let create = meta::CreateDatabase { name: name.into(), ..Default::default() };
         state.apply(command(Kind::CreateDatabase(create))).unwrap();
@@ -517,7 +518,7 @@ fn a_database_is_spread_over_shards_of_its_own_and_made_compact_again() {
 #[test]
 fn a_database_that_is_moved_by_hand_is_not_altered_meanwhile_and_lives_where_it_arrives() {
     let mut state = three_nodes();
-    state.map.format = Format::REGIONS;
+    state.map.format = Feature::Placements.format();
     let create = meta::CreateDatabase { name: "a".into(), ..Default::default() };
     state.apply(command(Kind::CreateDatabase(create))).unwrap();
     let (a, region) = (DatabaseId(1), state.map.nodes[&NodeId(1)].region.to_string());
@@ -535,11 +536,11 @@ fn a_database_that_is_moved_by_hand_is_not_altered_meanwhile_and_lives_where_it_
 #[test]
 fn a_recovered_group_adopts_a_newer_map_and_reuses_none_of_its_ids() {
     let mut lagging = three_nodes();
-    let raise = meta::RaiseFormat { format: Format::NEWEST.0, epoch: lagging.map().epoch.0 };
+    let raise = meta::RaiseFormat { format: Format::NEWEST.number(), epoch: lagging.map().epoch.0 };
     lagging.apply(command(Kind::RaiseFormat(raise))).unwrap();
     let (older, mut newest) = (lagging.map().clone(), lagging.clone());
     let create = meta::CreateDatabase { name: "shop".into(), spread: 2, ..Default::default() };
-    let joins = Some(meta::Node { format: Format::NEWEST.0, ..node("d:1", 1) });
+    let joins = Some(meta::Node { format: Format::NEWEST.number(), ..node("d:1", 1) });
     newest.apply(command(Kind::CreateDatabase(create))).unwrap();
     newest.apply(command(Kind::AddNode(meta::AddNode { node: joins, token: bytes_of_u128(4) }))).unwrap();
     let adopt = |map| meta::Command::decode(adoption(map).unwrap()).unwrap();

@@ -16,7 +16,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
 };
 use meridian_rt::{clock::Instant, net::sha256};
-use meridian_topology::{Format, NodeId, ShardId};
+use meridian_topology::{Feature, NodeId, ShardId};
 use tonic::Status;
 
 use super::{
@@ -70,7 +70,7 @@ impl Checker {
 
     fn led_meta(&self) -> Option<Control> {
         self.control().filter(|control| {
-            control.group().can_propose() && self.current_map.map().format >= Format::CONSISTENCY
+            control.group().can_propose() && self.current_map.map().format.has(Feature::ConsistencyChecks)
         })
     }
 

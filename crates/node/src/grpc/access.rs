@@ -9,7 +9,7 @@ use std::sync::Arc;
 use meridian_audit::Event;
 use meridian_proto::meta;
 use meridian_rt::net::{Bearer, sha256, tls::Remote};
-use meridian_topology::{AdminRole, ClusterMap, Epoch, Format, NodeId};
+use meridian_topology::{AdminRole, ClusterMap, Epoch, Feature, NodeId};
 use tonic::Request;
 
 /// The cluster secrets of a process.
@@ -50,7 +50,7 @@ impl Secrets {
         // authentication off.
         let is_agreed = others.iter().all(|other| *other != 0 && *other == others[0]);
         self.fingerprint() != 0
-            && (map.epoch == Epoch(0) || others.is_empty() || map.format >= Format::ACCESS)
+            && (map.epoch == Epoch(0) || others.is_empty() || map.format.has(Feature::SecretFingerprints))
             && (is_agreed || others.iter().all(is_accepted))
     }
 }
@@ -225,7 +225,7 @@ impl GrpcCaller {
 #[cfg(test)]
 mod tests {
     use meridian_rt::net::tls::Certificate;
-    use meridian_topology::{Administrator, NodeInfo, Token};
+    use meridian_topology::{Administrator, Format, NodeInfo, Token};
 
     use super::*;
 

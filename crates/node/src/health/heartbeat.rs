@@ -223,7 +223,7 @@ impl HeartbeatSender {
                 .map(|(database, reason)| StalledMove { database: database.0, reason })
                 .collect(),
             epoch,
-            format: Format::NEWEST.0,
+            format: Format::NEWEST.number(),
             disk_full: self.local_replicas.conditions.is_disk_full_here(),
             clocks: None,
             served: self.local_replicas.shards.served().all(),

@@ -59,7 +59,7 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
     let uptime = process.started.elapsed();
     let mut status = StatusResponse {
         version: VERSION.to_owned(),
-        format: Format::NEWEST.0,
+        format: Format::NEWEST.number(),
         uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
         unprotected: process.is_unprotected(),
         founding: process.bootstrap_guard.lock().map(bytes_of_u128).unwrap_or_default(),

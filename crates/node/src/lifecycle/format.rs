@@ -23,13 +23,13 @@ pub(crate) async fn follow(
 ) -> Format {
     loop {
         let format = maps.borrow_and_update().format;
-        if format > Format::NEWEST {
+        if !Format::NEWEST.includes(format) {
             return format;
         }
-        if format > written.get() {
+        if !written.get().includes(format) {
             let directory = Arc::clone(&directory);
             let marked = blocking::offload(move || match &mut *directory.lock() {
-                Some(directory) => directory.raise_format(format.0),
+                Some(directory) => directory.raise_format(format),
                 None => Ok(false),
             });
             match marked.await {

@@ -11,7 +11,7 @@ use meridian_proto::{
     meta::{self, AnnounceNode, command::Kind},
 };
 use meridian_rt::Backoff;
-use meridian_topology::{Format, NodeInfo};
+use meridian_topology::{Feature, NodeInfo};
 use tonic::Code;
 
 use super::Member;
@@ -63,12 +63,12 @@ impl Member {
     /// This node's updated map entry, if the map's has outdated client addresses or an outdated secret fingerprint.
     fn news(&self) -> Option<NodeInfo> {
         let map = self.current_map.map();
-        let known = map.nodes.get(&self.id).filter(|_| map.format >= Format::LISTENERS)?;
+        let known = map.nodes.get(&self.id).filter(|_| map.format.has(Feature::Listeners))?;
         let mut node = known.clone();
         if let Some(ClientListeners { usual, named }) = self.client_listeners.borrow().clone() {
             (node.client_address, node.listeners) = (usual, named);
         }
-        if map.format >= Format::ACCESS {
+        if map.format.has(Feature::SecretFingerprints) {
             node.secret = self.secret;
         }
         (!serves_alike(&node, known)).then_some(node)

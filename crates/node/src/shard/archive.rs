@@ -10,7 +10,7 @@ use meridian_engine::{
 };
 use meridian_proto::admin::ShardArchive;
 use meridian_raft::ProposeError;
-use meridian_topology::{ClusterMap, DatabaseId, Format, ShardId};
+use meridian_topology::{ClusterMap, DatabaseId, Feature, ShardId};
 
 use super::{
     Shard, Shards,
@@ -55,7 +55,7 @@ impl Shard {
         if scope == state.scope || map.epoch.0 < state.epoch {
             return true;
         }
-        if !self.group.can_propose() || self.format.get() < Format::BACKUPS {
+        if !self.group.can_propose() || !self.format.get().has(Feature::Archive) {
             return !self.group.leadership().borrow().ready;
         }
         self.order_archive(&ArchiveOrder::Configure { epoch: map.epoch.0, scope }).await.is_ok()

@@ -14,7 +14,7 @@ use meridian_command::{EngineCommand, wire};
 use meridian_engine::{Digest, Engine, ExportHandle, Verdict, entry::SectionHead};
 use meridian_raft::ProposeError;
 use meridian_rt::{blocking, clock::Instant};
-use meridian_topology::{DatabaseId, Format};
+use meridian_topology::{DatabaseId, Feature};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
@@ -128,7 +128,7 @@ impl Shard {
 
     /// Whether the cluster writes a format that has consistency checks.
     pub(crate) fn is_checked(&self) -> bool {
-        self.format.get() >= Format::CONSISTENCY
+        self.format.get().has(Feature::ConsistencyChecks)
     }
 
     /// The last `count` rolling hashes up to an index.

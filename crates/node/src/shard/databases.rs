@@ -15,7 +15,7 @@ use meridian_command::{EngineCommand, Protocol, settings::Settings, wire};
 use meridian_engine::{Engine, MemoryLimit, encode_fence, entry::SectionHead};
 use meridian_proto::admin::HeldDatabase;
 use meridian_raft::{ProposalReply, ProposeError};
-use meridian_topology::{ClusterMap, Database, DatabaseId, DatabaseMode, Fence, Format, SlotRange};
+use meridian_topology::{ClusterMap, Database, DatabaseId, DatabaseMode, Feature, Fence, SlotRange};
 use tokio::sync::watch;
 
 use super::{Shard, Shards, state::AppliedEntry};
@@ -94,7 +94,7 @@ impl Shard {
         if self.databases(map).next().is_none() && !has_fences {
             return true;
         }
-        if has_fences && self.format.get() < Format::MODES {
+        if has_fences && !self.format.get().has(Feature::Modes) {
             // This node has yet to mark its directory with the map's format.
             return false;
         }

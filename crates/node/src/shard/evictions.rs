@@ -12,7 +12,7 @@ use meridian_engine::{
     entry::{Builder, SectionHead},
 };
 use meridian_router::limits::ENTRY_BYTES;
-use meridian_topology::{DatabaseId, Format};
+use meridian_topology::{DatabaseId, Feature};
 
 use super::ShardState;
 
@@ -147,7 +147,7 @@ impl Evictions {
         }
         for database in &self.full {
             let mut commands = Vec::new();
-            let is_far_over = builder.format() >= Format::BUDGETS && self.far_over.contains(database);
+            let is_far_over = builder.format().has(Feature::Budgets) && self.far_over.contains(database);
             record(&mut commands, EngineCommand::MemoryFull, 0, if is_far_over { &[b"far"] } else { &[] });
             section(builder, *database, 1, &commands);
         }
@@ -158,7 +158,7 @@ impl Evictions {
 
 /// Throttles these databases for the rest of an entry. Returns the number of sections that this takes.
 pub(super) fn throttle(builder: &mut Builder, databases: &[DatabaseId]) -> usize {
-    if databases.is_empty() || builder.format() < Format::BUDGETS {
+    if databases.is_empty() || !builder.format().has(Feature::Budgets) {
         return 0;
     }
     let mut commands = Vec::new();

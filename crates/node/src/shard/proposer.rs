@@ -521,7 +521,7 @@ impl ProposalQueue {
     /// slightly earlier.
     fn is_too_early(&self, batch: &Batch) -> bool {
         let written = self.format.get();
-        written < Format::NEWEST && Format(wire::format(&batch.commands).into()) > written
+        !written.includes(Format::NEWEST) && !written.includes(wire::format(&batch.commands))
     }
 
     /// Takes the batches for the next entry, if it is time to propose one.

@@ -28,7 +28,7 @@ impl From<&ClusterMap> for meta::ClusterMap {
             nodes: map.nodes.values().map(meta::Node::from).collect(),
             shards: map.shards.iter().map(|(id, shard)| meta::Shard::of(*id, shard)).collect(),
             databases: map.databases.iter().map(|(id, database)| meta::Database::of(*id, database)).collect(),
-            format: map.format.0,
+            format: map.format.number(),
             removed: map.removed.iter().map(|node| node.0).collect(),
             protected: map.protected,
             prices: map.prices.clone().map(Into::into),
@@ -118,7 +118,7 @@ mod tests {
             client_address: "a:2".into(),
             version: "0.1.0".into(),
             generation: 9,
-            format: Format(3),
+            format: Format::from(3),
             state: NodeState::Leaving,
             secret: 77,
             listeners: [("inside".to_owned(), "a:3".to_owned())].into(),
@@ -195,7 +195,7 @@ mod tests {
                 ),
             ]
             .into(),
-            format: Format(2),
+            format: Format::from(2),
             removed: [NodeId(1), NodeId(2)].into(),
             endpoints: [(
                 Region("fra".into()),

@@ -15,7 +15,7 @@ impl From<&NodeInfo> for meta::Node {
             version: node.version.clone(),
             generation: node.generation,
             secret: node.secret,
-            format: node.format.0,
+            format: node.format.number(),
             state: meta::NodeState::from(node.state).into(),
             listeners: node
                 .listeners

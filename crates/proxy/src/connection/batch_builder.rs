@@ -14,7 +14,7 @@ use meridian_router::{
     plan::{ByKey, Plan, SplitCommand},
 };
 use meridian_rt::clock::Instant;
-use meridian_topology::{DatabaseId, Format, ReadLevel};
+use meridian_topology::{DatabaseId, Feature, ReadLevel};
 use smallvec::SmallVec;
 
 use super::{
@@ -319,7 +319,8 @@ impl BatchBuilder {
             }
             Plan::Split(split) => {
                 let SplitCommand { shares, by_key } = *split;
-                if let Some(once) = self.once.as_mut().filter(|_| self.table.format() >= Format::CONSISTENCY)
+                if let Some(once) =
+                    self.once.as_mut().filter(|_| self.table.format().has(Feature::SplitIdempotency))
                 {
                     once.whole = Some(wire::fingerprint(head, &call[name..]));
                 }

@@ -5,17 +5,14 @@ use std::sync::Arc;
 
 use meridian_command::{Command, EngineCommand, ReplyError, ReplyWriter};
 use meridian_router::Router;
-use meridian_topology::Format;
+use meridian_topology::Feature;
 
 use super::{CommandStep, batch_builder::CommandContext, owned};
-
-/// The first cluster format in which all nodes accept the request. Before it, the command goes to the shard leaders.
-const ASKS_NODES: Format = Format(2);
 
 /// Whether the command is SCRIPT KILL or FUNCTION KILL and the cluster format allows sending it to the nodes.
 pub(super) fn is_one(command: EngineCommand, router: &Router) -> bool {
     matches!(command, EngineCommand::ScriptKill | EngineCommand::FunctionKill)
-        && router.map().format >= ASKS_NODES
+        && router.map().format.has(Feature::ScriptKillOnNodes)
 }
 
 /// Starts a SCRIPT KILL or FUNCTION KILL.

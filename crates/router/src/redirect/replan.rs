@@ -8,7 +8,7 @@ use meridian_command::{
     EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
     wire::{self, Head, Record, Records},
 };
-use meridian_topology::{DatabaseId, Format, slot_of};
+use meridian_topology::{DatabaseId, Feature, slot_of};
 use smallvec::SmallVec;
 
 use crate::{
@@ -197,7 +197,9 @@ impl Replanned {
                 let SplitCommand { shares, by_key } = *split;
                 let (call, _) = inner.call();
                 let whole = || {
-                    (table.format() >= Format::CONSISTENCY)
+                    table
+                        .format()
+                        .has(Feature::SplitIdempotency)
                         .then(|| wire::fingerprint(inner.head, args.as_slice()))
                 };
                 let once = once.map(|once| wire::Once { whole: once.whole.or_else(whole), ..once });

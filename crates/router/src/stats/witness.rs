@@ -12,7 +12,7 @@ use std::{
 use meridian_admin::ClusterClient;
 use meridian_proto::meta::{DatabaseUsage, ProcessUsage};
 use meridian_rt::clock::Instant;
-use meridian_topology::{ClusterMap, Format, NodeId};
+use meridian_topology::{ClusterMap, Feature, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -69,7 +69,7 @@ pub async fn push_usage(
         let all = served.counters();
         let is_new = |usage: &&DatabaseUsage| sent.get(&usage.database) != Some(*usage);
         let databases: Vec<DatabaseUsage> = all.databases.iter().filter(is_new).copied().collect();
-        if databases.is_empty() || map.format < Format::USAGE_HISTORY {
+        if databases.is_empty() || !map.format.has(Feature::UsageHistory) {
             continue;
         }
         // Nodes of other regions come first, so that the counters survive the loss of this one.

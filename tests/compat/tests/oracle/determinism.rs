@@ -75,7 +75,7 @@ struct Coverage {
 }
 
 fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
-    let first = Format(seed as u32 % Format::NEWEST.0 + 1);
+    let first = Format::from(seed as u32 % Format::NEWEST.number() + 1);
     let mut logs = [0, 1].map(|shard| Log::new(2 * seed + shard, first));
     let (mut mover, mut random) = (Mover::new(seed), StdRng::seed_from_u64(seed));
     let mut last_backup = Backup::empty();
@@ -153,7 +153,9 @@ fn entries_of_releases_see_the_command_table_of_their_release() {
     ]);
     let script = [log::record(0, Protocol::Resp2, &call).expect("a command of the engine")];
     let reply = |format| String::from_utf8_lossy(&Log::new(0, format).propose(&script)).into_owned();
-    for (format, wanted) in [(Format(1), "283 414"), (Format(4), "302 442"), (Format::NEWEST, "-ERR")] {
+    for (format, wanted) in
+        [(Format::from(1), "283 414"), (Format::from(4), "302 442"), (Format::NEWEST, "-ERR")]
+    {
         assert!(reply(format).contains(wanted), "format {format}: {}", reply(format));
     }
 }
@@ -167,7 +169,7 @@ fn entries_of_format_4_see_the_descriptions_of_that_release() {
         return redis.sha1hex(cmsgpack.pack(all))";
     let record = log::record(0, Protocol::Resp2, &log::texts(&["EVAL", script, "0"]))
         .expect("a command of the engine");
-    let mut log = Log::new(0, Format(4));
+    let mut log = Log::new(0, Format::from(4));
     log.propose(&[log::make(EngineCommand::Setting, &[b"script-max-instructions", b"100000000"])]);
     let reply = log.propose(&[record]);
     let reply = String::from_utf8_lossy(&reply);

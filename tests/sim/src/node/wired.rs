@@ -70,7 +70,7 @@ pub(super) async fn live(world: &Arc<World>, node: NodeId) -> Result<(), Failed>
 
 async fn start(world: &Arc<World>, node: NodeId) -> Result<(Life, mpsc::UnboundedReceiver<Order>), Failed> {
     let disk = world.disk(node).mount();
-    let mut directory = DataDir::open(Arc::clone(&disk), Path::new(DATA), Format::NEWEST.0)?;
+    let mut directory = DataDir::open(Arc::clone(&disk), Path::new(DATA), Format::NEWEST)?;
     directory.claim(Identity { cluster: CLUSTER.0, node: node.0 })?;
     let log = Log::open(Arc::clone(&disk), &directory.log(), log_options(world))?;
     let snapshots = Snapshots::open(Arc::clone(&disk), &directory.snapshots())?;

@@ -1,6 +1,7 @@
 //! Basic commands on keys of any type: DEL, UNLINK, EXISTS, TOUCH, TYPE, RANDOMKEY.
 
 use meridian_command::{Args, ReplyWriter};
+use meridian_topology::Feature;
 
 use crate::{
     effect::EventClass,
@@ -40,7 +41,7 @@ pub(crate) fn type_of(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrit
 /// Returns the type name that this reply's client expects: Upstash calls JSON documents `json`.
 pub(super) fn type_name(record: &Record, reply: &ReplyWriter<'_>) -> &'static str {
     match record.value() {
-        ValueRef::Json(_) if reply.is_lenient() && !reply.is_legacy() => "json",
+        ValueRef::Json(_) if reply.is_lenient() && reply.format().has(Feature::LenientJsonType) => "json",
         value => value.type_name(),
     }
 }

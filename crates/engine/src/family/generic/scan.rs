@@ -6,7 +6,7 @@
 //! together. At the end of a range, the cursor points to the start of the next slot, or is 0 after the last slot.
 
 use meridian_command::{Args, CURSOR_HASH_BITS, ReplyError, ReplyWriter};
-use meridian_topology::{SLOT_COUNT, Slot};
+use meridian_topology::{Feature, SLOT_COUNT, Slot};
 
 use crate::{
     family::{Outcome, integer},
@@ -66,7 +66,7 @@ pub(crate) fn scan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     let cursor = parse_cursor(args.get(1).ok_or(ReplyError::SYNTAX)?)?;
     let mut options = KeyScanOptions::read(args.from(2))?;
     if reply.is_lenient()
-        && !reply.is_legacy()
+        && reply.format().has(Feature::LenientJsonType)
         && options.type_name.is_some_and(|name| name.eq_ignore_ascii_case(b"json"))
     {
         options.type_name = Some(b"ReJSON-RL");

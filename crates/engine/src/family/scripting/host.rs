@@ -9,14 +9,13 @@ use meridian_command::{
     number::parse_i64,
 };
 use meridian_script::{Refused, ScriptHost, charge_run};
-use meridian_topology::{SLOT_COUNT, slot_of};
+use meridian_topology::{Feature, Format, SLOT_COUNT, slot_of};
 
 use super::{slots::Slots, work::work};
 use crate::{
     budget::{Meter, cost},
     dispatch::{Handler, answer_locally, handler},
     engine::call::{bounded, exceeds_quota},
-    entry::{self, FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY, FORMAT_OF_WORK},
     family::generic::memory,
     keyspace::{DB_COUNT, Reader, Writer},
 };
@@ -59,13 +58,13 @@ pub(super) struct ShardHost<'p, 'k> {
 }
 
 /// Whether a command's reply differs between replicas. A key's access data and memory use depend on the reads that a
-/// replica has served and on its history. From [`FORMAT_OF_WORK`] on, `MEMORY USAGE` in scripts depends on the data
-/// alone.
-pub(crate) fn is_own(command: EngineCommand, format: u8) -> bool {
+/// replica has served and on its history. With [`Feature::ScriptMemoryUsage`], `MEMORY USAGE` in scripts depends on
+/// the data alone.
+pub(crate) fn is_own(command: EngineCommand, format: Format) -> bool {
     use EngineCommand as C;
     match command {
         C::ObjectIdletime | C::ObjectFreq | C::JsonDebugMemory => true,
-        C::MemoryUsage => format < FORMAT_OF_WORK,
+        C::MemoryUsage => !format.has(Feature::ScriptMemoryUsage),
         _ => false,
     }
 }
@@ -78,7 +77,7 @@ fn is_introspection(command: ProxyCommand) -> bool {
 
 impl ScriptHost for ShardHost<'_, '_> {
     fn knows(&mut self, command: Command) -> bool {
-        command.spec().format <= self.format()
+        self.format().includes(command.spec().format)
     }
 
     fn permit(&mut self, command: Command, words: &[&[u8]], name: usize, asked: bool) -> Result<(), Vec<u8>> {
@@ -87,7 +86,7 @@ impl ScriptHost for ShardHost<'_, '_> {
         let allowed = Steps::for_call(words.len());
         let mut steps = allowed;
         let checked = grant.check(command, words, name, &mut steps);
-        if self.format() >= FORMAT_OF_BUDGETS {
+        if self.format().has(Feature::ScriptFullPrices) {
             charge_run((allowed.0 - steps.0) / 3);
         }
         if let Err(denial) = checked {
@@ -112,7 +111,7 @@ impl ScriptHost for ShardHost<'_, '_> {
         protocol: Protocol,
         reply: &mut Vec<u8>,
     ) -> Result<u64, Refused> {
-        let (meter, has_budget) = (self.meter(), self.format() >= FORMAT_OF_BUDGETS);
+        let (meter, has_budget) = (self.meter(), self.format().has(Feature::Budgets));
         let before = meter.work();
         let work = match command {
             Command::Engine(command) if !has_budget => self.work(command, words),
@@ -195,10 +194,10 @@ impl<'k> ShardHost<'_, 'k> {
     }
 
     /// The format of the log entry that runs the script, or the newest format outside the log.
-    fn format(&self) -> u8 {
+    fn format(&self) -> Format {
         match &self.place {
             ExecutionTarget::Log(writer) => writer.format(),
-            ExecutionTarget::Read(_) => entry::NEWEST,
+            ExecutionTarget::Read(_) => Format::NEWEST,
         }
     }
 
@@ -228,8 +227,8 @@ impl<'k> ShardHost<'_, 'k> {
         reply.set_format(format);
         // In the log, even a read-only script must be deterministic, because it determines the budget left for later
         // commands.
-        let is_replicated =
-            self.may_write || matches!(self.place, ExecutionTarget::Log(_)) && format >= FORMAT_OF_BUDGETS;
+        let is_replicated = self.may_write
+            || matches!(self.place, ExecutionTarget::Log(_)) && format.has(Feature::DeterministicReadScripts);
         if is_replicated && is_own(command, format) {
             return Err(ReplyError::script_own(spec.name));
         }
@@ -242,7 +241,7 @@ impl<'k> ShardHost<'_, 'k> {
         if let Some(elsewhere) = self.key_elsewhere(spec, words) {
             return Err(ReplyError::script_key_elsewhere(elsewhere));
         }
-        if format >= FORMAT_OF_CONSISTENCY && self.slots.cut_short(command, words) {
+        if format.has(Feature::NoPartialViewsInScripts) && self.slots.cut_short(command, words) {
             return Err(ReplyError::script_one_shard(spec.name));
         }
         if let ExecutionTarget::Log(writer) = &self.place
@@ -262,7 +261,7 @@ impl<'k> ShardHost<'_, 'k> {
         if spec.route == Route::Cursor {
             return self.scan(command, args, reply);
         }
-        if command == EngineCommand::MemoryUsage && format >= FORMAT_OF_WORK {
+        if command == EngineCommand::MemoryUsage && format.has(Feature::ScriptMemoryUsage) {
             return match &mut self.place {
                 ExecutionTarget::Log(writer) => {
                     writer.select(self.db_index);
@@ -383,7 +382,7 @@ impl<'k> ShardHost<'_, 'k> {
         reply.set_format(format);
         Some(match command {
             _ if is_introspection(command)
-                && format >= FORMAT_OF_CONSISTENCY
+                && format.has(Feature::NoIntrospectionInLog)
                 && matches!(self.place, ExecutionTarget::Log(_)) =>
             {
                 Err(ReplyError::script_own(command.spec().name))

@@ -10,6 +10,7 @@ use meridian_command::{
 use meridian_script::{
     Call, Program, RunOptions, ScriptFlags, call_function, eval as run_script, last_run_work,
 };
+use meridian_topology::Format;
 
 use super::{
     host::{ExecutionTarget, ShardHost},
@@ -18,7 +19,6 @@ use super::{
 };
 use crate::{
     budget::Meter,
-    entry::NEWEST,
     family::Outcome,
     keyspace::{Reader, Writer},
     local::Local,
@@ -83,7 +83,7 @@ pub(super) fn text_of<'a>(args: &Args<'a>) -> Option<&'a [u8]> {
 }
 
 /// Builds the options of a run: the configured script limits, capped by the command's remaining budget.
-pub(super) fn terms(reader: &Reader<'_>, format: u8, seed: u64) -> RunOptions {
+pub(super) fn terms(reader: &Reader<'_>, format: Format, seed: u64) -> RunOptions {
     let (settings, meter) = (reader.settings(), reader.meter());
     let instructions = u64::try_from(settings.script_max_instructions).unwrap_or_default();
     let memory_bytes = usize::try_from(settings.script_max_memory).unwrap_or_default();
@@ -316,7 +316,7 @@ fn outside(
     #[expect(clippy::disallowed_methods, reason = "this script runs outside the log")]
     let (running, database) = reader.running(Local::unobservable());
     let guard = running.begin(database, function);
-    let mut terms = terms(reader, NEWEST, reader.random().next());
+    let mut terms = terms(reader, Format::NEWEST, reader.random().next());
     terms.kill = Some(Arc::clone(&guard.kill));
     let mut inner = reader.again();
     let db_index = inner.db_index();

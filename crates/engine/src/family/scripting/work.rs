@@ -5,19 +5,19 @@
 //! stall its shard indefinitely. A price need not be exact, but must be the same on every replica.
 
 use meridian_command::{CommandSpec, EngineCommand, Group, number::parse_i64};
+use meridian_topology::{Feature, Format};
 
 use crate::{
-    entry::FORMAT_OF_WORK,
     keyspace::{Keyspace, Reader, Record},
     value::ValueRef,
 };
 
 /// Returns the price of a call in Lua instructions, based on the contents of its keys before it runs.
-pub(super) fn work(reader: &Reader<'_>, command: EngineCommand, words: &[&[u8]], format: u8) -> u64 {
+pub(super) fn work(reader: &Reader<'_>, command: EngineCommand, words: &[&[u8]], format: Format) -> u64 {
     use EngineCommand as C;
     let spec = command.spec();
     let held = || held_bytes(reader, spec, words);
-    let is_new = format >= FORMAT_OF_WORK;
+    let is_new = format.has(Feature::ScriptWork);
     let instructions = match command {
         C::Keys => reader.keyspace().map_or(0, Keyspace::keys) * 4,
         C::Scan | C::Hscan | C::Sscan | C::Zscan => {

@@ -13,13 +13,13 @@ use meridian_command::{
     Args, EngineCommand, Flags, Protocol, ReplyError, ReplyWriter, Route,
     wire::{self, Once, Record, Records},
 };
+use meridian_topology::{Feature, Format};
 use siphasher::sip128::{Hasher128, SipHasher13};
 
 use super::exec;
 use crate::{
     dispatch::is_local,
     engine::call::nested,
-    entry::{FORMAT_OF_BUDGETS, FORMAT_OF_CONSISTENCY},
     family::{Outcome, scripting::is_own},
     idempotency::{IdempotencyKey, IdempotencyRecord, KeyResults, REPLY_MAX},
     keyspace::Writer,
@@ -34,7 +34,7 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
     };
     let once = Once::read(&args[0], &args[1]).ok_or(ReplyError::INTERNAL_MALFORMED)?;
     let (now_ms, name) = (writer.time_ms(), IdempotencyKey::new(writer.database(), once.key));
-    let has_results = writer.format() >= FORMAT_OF_CONSISTENCY || once.whole.is_some();
+    let has_results = writer.format().has(Feature::SplitIdempotency) || once.whole.is_some();
     if let Some(step) = by_key::step(&call).filter(|_| has_results) {
         return execute_by_key(writer, &call, step, name, once, reply);
     }
@@ -111,7 +111,7 @@ fn admit(writer: &mut Writer<'_>, call: &Record<'_>) -> Outcome {
     }
     let (database, quota) = (writer.database(), writer.own_settings().map_or(0, |own| own.maxmemory));
     let now_ms = writer.time_ms();
-    let has_room = match writer.format() >= FORMAT_OF_BUDGETS {
+    let has_room = match writer.format().has(Feature::IdempotencyQuota) {
         true => writer.answers().make_room_in(database, usize::try_from(quota).unwrap_or(0), now_ms),
         false => writer.answers().make_room(now_ms),
     };
@@ -158,7 +158,7 @@ fn was_refused(call: &Record<'_>, answer: &[u8]) -> bool {
 ///
 /// # Errors
 /// Fails if the command cannot be used with an idempotency key.
-fn fingerprint(call: &Record<'_>, format: u8) -> Result<u128, ReplyError> {
+fn fingerprint(call: &Record<'_>, format: Format) -> Result<u128, ReplyError> {
     let mut hasher = SipHasher13::new_with_keys(0x6f6e_6365, 0x6964_656d_706f_7465);
     let is_transaction = call.head.command == EngineCommand::ExecuteAll;
     hasher.write(&[u8::from(is_transaction)]);
@@ -168,8 +168,8 @@ fn fingerprint(call: &Record<'_>, format: u8) -> Result<u128, ReplyError> {
             let record = record.map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
             // The stored reply must be the same on all replicas, so these commands are rejected, as they are in
             // scripts.
-            if is_own(record.head.command, 0)
-                || format >= FORMAT_OF_CONSISTENCY && is_local(record.head.command)
+            if is_own(record.head.command, Format::FIRST)
+                || format.has(Feature::NoLocalCommandsOnce) && is_local(record.head.command)
             {
                 return Err(ReplyError::KEY_WITH_OWN);
             }

@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use meridian_command::{ReplyError, number::parse_f64};
+use meridian_topology::{Feature, Format};
 
 use crate::{
-    entry::FORMAT_OF_CONTENTS,
     family::{index_range, integer},
     value::SortedSet,
 };
@@ -50,7 +50,7 @@ impl<'a> Bounds<'a> {
 
     /// Resolves the bounds to a range of ranks in a set. With `reverse`, rank bounds count from the end. `format` is
     /// that of the log entry.
-    pub(super) fn ranks(&self, set: &SortedSet, reverse: bool, format: u8) -> Range<usize> {
+    pub(super) fn ranks(&self, set: &SortedSet, reverse: bool, format: Format) -> Range<usize> {
         match *self {
             Bounds::Ranks(start, end) => {
                 let len = set.len();
@@ -87,7 +87,8 @@ impl<'a> Bounds<'a> {
                 if MemberBound::is_empty(low, high) || first_is_beyond || last_is_before {
                     return 0..0;
                 }
-                let halved = (format >= FORMAT_OF_CONTENTS).then(|| set.span_by_halving(is_low, is_high));
+                let halved =
+                    format.has(Feature::LayoutIndependence).then(|| set.span_by_halving(is_low, is_high));
                 halved.flatten().unwrap_or_else(|| set.span(reverse, is_low, is_high))
             }
         }

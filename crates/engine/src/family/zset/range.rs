@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_topology::Format;
 
 use super::{
     bound::{Bounds, By},
@@ -76,7 +77,7 @@ impl<'a> RangeRequest<'a> {
         Ok(RangeRequest { bounds: Bounds::read(by, low, high)?, reverse, with_scores, limit })
     }
 
-    fn ranks(&self, set: &SortedSet, format: u8) -> Range<usize> {
+    fn ranks(&self, set: &SortedSet, format: Format) -> Range<usize> {
         let range = self.bounds.ranks(set, self.reverse, format);
         let Some((offset, limit)) = self.limit else { return range };
         let size = |number: i64| usize::try_from(number).unwrap_or(usize::MAX);

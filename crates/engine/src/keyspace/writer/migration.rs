@@ -1,11 +1,10 @@
 //! Implements the writer's operations for slots that migrate to or from another shard. They raise no events or
 //! effects, because the database is unchanged for clients.
 
-use meridian_topology::{DatabaseId, Fence, SlotRange, have_slot, slot_of};
+use meridian_topology::{DatabaseId, Feature, Fence, SlotRange, have_slot, slot_of};
 
 use super::{KeyLocation, Record, Writer, dues};
 use crate::{
-    entry::{FORMAT_OF_CONSISTENCY, FORMAT_OF_CONTENTS},
     idempotency::{IdempotencyKey, IdempotencyRecord},
     keyspace::{DB_COUNT, Keyspace, OwnSettings},
     migration::{
@@ -99,7 +98,7 @@ impl Writer<'_> {
                 }
                 MigrationItem::Answer(name, answer) => {
                     let name = IdempotencyKey::new(self.database.id, name.key());
-                    match self.format() >= FORMAT_OF_CONSISTENCY {
+                    match self.format().has(Feature::SplitIdempotency) {
                         true => self.shared.answers.merge(name, answer, self.time_ms),
                         false => self.shared.answers.keep(name, answer),
                     }
@@ -169,7 +168,7 @@ impl Writer<'_> {
     /// the database's slots are being copied to another shard.
     pub(crate) fn bytes_left(&self, have: u64, enough: usize) -> usize {
         match &self.database.home.standing {
-            HostingState::Migrating(change_log) if self.format() < FORMAT_OF_CONTENTS => {
+            HostingState::Migrating(change_log) if !self.format().has(Feature::LayoutIndependence) => {
                 memory_left(self.database, change_log, have)
             }
             HostingState::Migrating(change_log) => {
@@ -211,7 +210,7 @@ impl Writer<'_> {
         let id = self.database.id;
         self.raise_fence(rest.fence);
         if joins {
-            if self.format() >= FORMAT_OF_CONSISTENCY {
+            if self.format().has(Feature::SafeMigrations) {
                 self.shared.scripts.merge_of(id, &mut Input::new(rest.scripts))?;
             }
             self.take_over(items);

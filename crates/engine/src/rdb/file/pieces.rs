@@ -2,10 +2,11 @@
 
 use std::{collections::VecDeque, io::Read};
 
+use meridian_topology::Format;
+
 use super::{RdbError, RdbFile, RdbItem, put_count, sealed};
 use crate::{
     budget::Meter,
-    entry::NEWEST,
     rdb::{Plain, PlainArray, PlainStream, kind, read, write},
 };
 
@@ -98,7 +99,7 @@ fn split(payload: &[u8]) -> Option<VecDeque<Vec<u8>>> {
         return None;
     }
     let count = |elements: usize| (elements / (payload.len() / PIECE_BYTES)).clamp(1, PIECE_ELEMENTS);
-    match read(payload, NEWEST, &Meter::unlimited()).ok()? {
+    match read(payload, Format::NEWEST, &Meter::unlimited()).ok()? {
         Plain::Array(PlainArray { next, elements }) => {
             let pieces = elements.chunks(count(elements.len()));
             Some(

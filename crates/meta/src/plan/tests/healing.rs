@@ -1,11 +1,13 @@
 //! Planner tests for nodes that are lost, drained or decommissioned, or have lost acknowledged data.
 
+use meridian_topology::Format;
+
 use super::*;
 
 /// A settled cluster of `nodes` nodes in different zones.
 fn cluster(nodes: u64, shards: u32, replication: u32) -> ClusterMap {
     let mut map = new_cluster(shards, replication, &[("a", "1")]);
-    map.format = Format(2);
+    map.format = Format::from(2);
     for id in 2..=nodes {
         map.nodes.insert(NodeId(id), node(id, "a", &id.to_string()));
     }

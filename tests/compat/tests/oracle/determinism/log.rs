@@ -13,7 +13,7 @@ use meridian_engine::{
     MigrationOrder, Plain, SectionResult, Verdict, encode_fence,
     entry::{Builder, Header, SectionHead},
 };
-use meridian_topology::{DatabaseId, DatabaseMode, Fence, Format, NodeId, ServerVersion};
+use meridian_topology::{DatabaseId, DatabaseMode, Feature, Fence, Format, NodeId, ServerVersion};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
@@ -172,7 +172,11 @@ impl Log {
     fn scripting(&mut self) -> Call {
         let (key, body) = (self.key(), BODIES[self.random.random_range(0..BODIES.len())]);
         // Earlier formats let a script that does not write answer the access time of its replica.
-        let body = if self.format < Format::NEWEST && body.contains("idletime") { BODIES[0] } else { body };
+        let body = if !self.format.has(Feature::DeterministicReadScripts) && body.contains("idletime") {
+            BODIES[0]
+        } else {
+            body
+        };
         let name = format!("lib{}", self.random.random_range(0..3));
         let function = format!("f{}", self.random.random_range(0..4));
         match self.random.random_range(0..40) {
@@ -256,7 +260,7 @@ impl Log {
 
     /// Whether the format has the command.
     fn knows(&self, command: EngineCommand) -> bool {
-        u32::from(command.spec().format) <= self.format.0
+        self.format.includes(command.spec().format)
     }
 
     /// A draw behind a script that sees when its own replica has last read a key. Earlier formats share the random numbers.
@@ -383,7 +387,7 @@ impl Log {
             DatabaseMode::Open | DatabaseMode::ReadOnly => 0.3,
             DatabaseMode::Loading | DatabaseMode::Following => 0.7,
         };
-        if self.format < Format::MODES || !self.random.random_bool(chance) {
+        if !self.format.has(Feature::Modes) || !self.random.random_bool(chance) {
             return None;
         }
         let missed = u64::from(self.random.random_bool(0.2));

@@ -1,0 +1,276 @@
+//! Lists everything that depends on the format, with the format that introduces it.
+
+use super::Format;
+
+/// Declares [`Feature`] from rows of `Name = format`.
+macro_rules! features {
+    ($($(#[$doc:meta])+ $name:ident = $format:literal,)+) => {
+        /// A change to the bytes on disk or between nodes, or to the meaning of a log entry.
+        ///
+        /// The code for a format that lacks a feature exists only for older versions and their logs. The format of a
+        /// released feature never changes.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $($(#[$doc])+ $name,)+
+        }
+
+        impl Feature {
+            #[cfg(test)]
+            const ALL: &[Feature] = &[$(Feature::$name),+];
+
+            /// The first format that has this feature.
+            #[inline]
+            pub const fn format(self) -> Format {
+                match self {
+                    $(Feature::$name => Format($format),)+
+                }
+            }
+        }
+    };
+}
+
+features! {
+    /// Sections of log entries carry their slot map version and their lane; in older formats both read as 0.
+    Lanes = 2,
+    /// An expired session leaves a tombstone; older formats forget it, and may execute its retry again.
+    SessionTombstones = 2,
+    /// Scripts are charged for the work inside instructions and commands; older formats count little besides
+    /// instructions.
+    ScriptWork = 2,
+    /// `MEMORY USAGE` in a script depends on the data alone; older formats reject it in scripts that may write.
+    ScriptMemoryUsage = 2,
+    /// `SCRIPT KILL` and `FUNCTION KILL` go to all nodes; in older formats they go to the shard leaders.
+    ScriptKillOnNodes = 2,
+    /// Nodes can be drained, decommissioned and declared lost; in older formats every node is active.
+    NodeStates = 2,
+    /// A shard on two nodes has two voters; older formats keep one, and would undo the second.
+    TwoVoters = 2,
+    /// Large requests between nodes are sent in chunks; older formats send them whole.
+    ChunkedRequests = 2,
+
+    /// There are databases other than the default one, and their usage is counted; older formats have only the default
+    /// one.
+    Databases = 3,
+    /// Shards store the replies to writes with an idempotency key; older formats reject the key.
+    IdempotencyKeys = 3,
+
+    /// Shards and databases have placements, and databases a spread; older formats reject both.
+    Placements = 4,
+    /// Databases migrate between shards, and unused shards are removed; older formats do neither.
+    Migrations = 4,
+    /// A command for all shards holds their slots in place; older formats send a logged `DBSIZE` instead.
+    SlotHolds = 4,
+    /// Followers serve reads, and a database has a default read level; in older formats leaders serve all reads.
+    ReadLevels = 4,
+    /// A follower asks for read indexes in its answers to appends; it does not ask a leader of an older format.
+    FollowerReadIndex = 4,
+    /// Arrays exist, with their event class and their `DUMP` payloads; older formats reject all three.
+    Arrays = 4,
+    /// Nodes announce their named listeners and changed client addresses; in older formats they do not.
+    Listeners = 4,
+    /// HTTP clients may call some commands in ways that Redis rejects; older formats reject those calls too.
+    Lenience = 4,
+    /// Scripts see the descriptions of `ACL GENTOKEN`, `ACL RESTTOKEN`, `CLIENT CONSISTENCY`, `CLIENT IDEMPOTENCY` and
+    /// `HOTKEYS`; older formats hide them.
+    ProxyCommands = 4,
+
+    /// Commands have a budget, and shards defer those beyond the budget of an entry; older formats run all commands at
+    /// once.
+    Budgets = 5,
+    /// Scripts pay in full for conversions, string searches, replies and access checks; older formats charge less.
+    ScriptFullPrices = 5,
+    /// Scripts count against their database's memory limit; in older formats they do not.
+    ScriptQuota = 5,
+    /// A read-only script in the log may not call commands whose replies differ between replicas; older formats allow
+    /// them.
+    DeterministicReadScripts = 5,
+    /// A script in the log may not call `COMMAND` or `HELP`; older formats answer with the descriptions of their
+    /// release.
+    NoIntrospectionInLog = 5,
+    /// A script may not call commands that would see only its own shard; older formats answer for that shard.
+    NoPartialViewsInScripts = 5,
+    /// A transaction that neither writes nor watches bypasses the log; older formats log it.
+    UnloggedReadTransactions = 5,
+    /// Large values are stored in snapshots and restored in chunks; older formats keep each value whole.
+    ChunkedValues = 5,
+    /// A shard executes no command for a slot that it has handed over; older formats trust the section's slot map
+    /// version.
+    SlotOwnership = 5,
+    /// Migrations, flushes and ranges by name depend on the data alone; in older formats a replica's memory layout can
+    /// affect them.
+    LayoutIndependence = 5,
+    /// Shards keep a rolling hash and the verdict of their consistency checks; older formats do not compare replicas.
+    ConsistencyChecks = 5,
+    /// Every command has its own random numbers; in older formats the commands of an entry share one sequence.
+    RandomPerCommand = 5,
+    /// Replicas agree on the outcome of a migration, which carries scripts along; in older formats no migration begins.
+    SafeMigrations = 5,
+    /// Blocked clients have a rank that survives a migration; older formats store none.
+    WaiterRanks = 5,
+    /// The idempotency records of split commands hold a result per key, and survive migrations; older formats store one
+    /// reply per shard.
+    SplitIdempotency = 5,
+    /// Idempotency records are limited per database; older formats limit them only per shard.
+    IdempotencyQuota = 5,
+    /// A request with an idempotency key may not contain any command whose reply differs between replicas; older
+    /// formats reject only some of them.
+    NoLocalCommandsOnce = 5,
+    /// The only copy of a shard relies on the log's record of its segments; in older formats a node may be rolled back
+    /// to a version that keeps none.
+    RecordedSegments = 5,
+    /// Data directories can be encrypted, which older versions cannot read; a node with a key marks its directory at
+    /// once, whatever the cluster's format.
+    Encryption = 5,
+    /// Tokens have labels and times, databases have allow-lists, and changes of users are validated; older formats drop
+    /// the new fields.
+    AccessRules = 5,
+    /// Administrators have tokens; older formats reject the change.
+    Administrators = 5,
+    /// Nodes announce the fingerprint of their cluster secret; in older formats the map holds none.
+    SecretFingerprints = 5,
+    /// Regions have public endpoints; older formats reject the change.
+    Endpoints = 5,
+    /// The cluster keeps a usage history and a price list; older formats keep only totals.
+    UsageHistory = 5,
+    /// Backups have a schedule; older formats reject the change.
+    BackupSchedule = 5,
+    /// Shards archive their changes, and a restore can rewind a database; older formats do neither.
+    Archive = 5,
+    /// Replicas keep a database's changes for feeds; older formats reject the change.
+    Feeds = 5,
+    /// Databases have a mode, which shards enforce with a fence; in older formats every database is open.
+    Modes = 5,
+    /// A database can follow a Redis; older formats reject the change.
+    LiveMigrations = 5,
+    /// The meta group applies a change with a request id once; older formats take a retry for a new request.
+    RequestIds = 5,
+    /// Databases have revisions and are altered in one command; older formats need a command per property.
+    AtomicAlter = 5,
+    /// A new shard is bootstrapped with all its voters; in older formats the command names one founder for it.
+    BootstrapWithAllVoters = 5,
+    /// The desired shards of a database survive failed migrations, and every change reconciles the map; older formats
+    /// give up after a failure.
+    Convergence = 5,
+    /// Shards can be abandoned, a loss activates the surviving nodes, and a recovered meta group adopts the map; older
+    /// formats do none of these.
+    LossRecovery = 5,
+    /// Commands, options, settings and replies are those of Redis 8.8; older formats lack the additions of Redis 8.6
+    /// and 8.8.
+    Redis88 = 5,
+    /// `RESTORE` accepts streams, Valkey's payloads and early hashes with expiring fields; older formats reject them.
+    MoreDumpTypes = 5,
+    /// Scores and coordinates have their shortest form; older formats print 17 digits.
+    ShortestDoubles = 5,
+    /// HTTP clients see the type name `json`; older formats give the name that Redis gives.
+    LenientJsonType = 5,
+    /// `DELIFEQ` and `CLUSTER SLOT-STATS` exist; older formats reject them.
+    ValkeyCommands = 5,
+    /// `CLIENT MAINT_NOTIFICATIONS` exists; older formats reject it.
+    MaintenanceNotifications = 5,
+    /// `SENTINEL` exists; older formats reject it.
+    Sentinel = 5,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Feature::*, *};
+
+    /// Logs, snapshots and running nodes rely on these numbers.
+    const PINNED: &[(u32, &[Feature])] = &[
+        (
+            2,
+            &[
+                Lanes,
+                SessionTombstones,
+                ScriptWork,
+                ScriptMemoryUsage,
+                ScriptKillOnNodes,
+                NodeStates,
+                TwoVoters,
+                ChunkedRequests,
+            ],
+        ),
+        (3, &[Databases, IdempotencyKeys]),
+        (
+            4,
+            &[
+                Placements,
+                Migrations,
+                SlotHolds,
+                ReadLevels,
+                FollowerReadIndex,
+                Arrays,
+                Listeners,
+                Lenience,
+                ProxyCommands,
+            ],
+        ),
+        (
+            5,
+            &[
+                Budgets,
+                ScriptFullPrices,
+                ScriptQuota,
+                DeterministicReadScripts,
+                NoIntrospectionInLog,
+                NoPartialViewsInScripts,
+                UnloggedReadTransactions,
+                ChunkedValues,
+                SlotOwnership,
+                LayoutIndependence,
+                ConsistencyChecks,
+                RandomPerCommand,
+                SafeMigrations,
+                WaiterRanks,
+                SplitIdempotency,
+                IdempotencyQuota,
+                NoLocalCommandsOnce,
+                RecordedSegments,
+                Encryption,
+                AccessRules,
+                Administrators,
+                SecretFingerprints,
+                Endpoints,
+                UsageHistory,
+                BackupSchedule,
+                Archive,
+                Feeds,
+                Modes,
+                LiveMigrations,
+                RequestIds,
+                AtomicAlter,
+                BootstrapWithAllVoters,
+                Convergence,
+                LossRecovery,
+                Redis88,
+                MoreDumpTypes,
+                ShortestDoubles,
+                LenientJsonType,
+                ValkeyCommands,
+                MaintenanceNotifications,
+                Sentinel,
+            ],
+        ),
+    ];
+
+    #[test]
+    fn every_feature_keeps_its_format() {
+        for feature in Feature::ALL {
+            let pinned = PINNED.iter().find(|(_, features)| features.contains(feature));
+            assert_eq!(pinned.map(|(number, _)| *number), Some(feature.format().number()), "{feature:?}");
+        }
+    }
+
+    #[test]
+    fn the_newest_format_has_every_feature_and_the_first_none() {
+        for &feature in Feature::ALL {
+            assert!(Format::NEWEST.has(feature), "{feature:?}");
+            assert!(!Format::FIRST.has(feature), "{feature:?}");
+        }
+    }
+
+    #[test]
+    fn a_feature_begins_with_its_format() {
+        assert_eq!([3, 4, 5].map(|number| Format(number).has(Arrays)), [false, true, true]);
+    }
+}
