@@ -127,7 +127,7 @@ impl PeerLinks {
             to,
             mark: Some(self.rollback_detector.own()),
             known: self.rollback_detector.known(to),
-            format: Format::NEWEST.0,
+            format: Format::NEWEST.number(),
         }
     }
 

@@ -10,7 +10,7 @@ use meridian_proto::{
 };
 use meridian_rt::random;
 use meridian_topology::{
-    BackupChange, BackupSchedule, ClusterMap, DatabaseChange, Format, NodeInfo, Retention,
+    BackupChange, BackupSchedule, ClusterMap, DatabaseChange, Feature, NodeInfo, Retention,
 };
 
 use super::worker::PROBE_TIMEOUT;
@@ -65,7 +65,7 @@ pub(super) async fn set(arguments: &ScheduleArguments) -> Result<(), Failure> {
     schedule.check().map_err(Failure::usage)?;
     let scheduled = arguments.target.run(async |seed| {
         let map = ClusterClient::from(seed.clone()).map().await?;
-        if map.format < Format::BACKUPS {
+        if !map.format.has(Feature::BackupSchedule) {
             return Err(Failure::running(
                 "a backup schedule needs all nodes to run this version: `meridian status` names the others",
             ));
