@@ -227,6 +227,12 @@ impl Engine {
         any_text(commands, |text| known.is_none_or(|known| known.by_text(text).is_none()))
     }
 
+    /// Whether a write of this lane was deferred, and its proxy has not acknowledged that yet. The proxy then resends
+    /// all later commands of the lane.
+    pub fn has_deferred(&self, session: u64, lane: u32) -> bool {
+        self.store.shared.throttle.has_deferred(session, lane)
+    }
+
     /// The scripts that are running outside the log.
     pub fn running_scripts(&self) -> &Arc<RunningScripts> {
         &self.store.shared.scripts.running

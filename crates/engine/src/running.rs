@@ -83,9 +83,11 @@ impl RunningScripts {
 }
 
 impl RunGuard<'_> {
-    /// Whether the script was killed.
-    pub(crate) fn is_killed(&self) -> bool {
-        self.kill.load(Ordering::Relaxed)
+    /// Unregisters the script, and returns whether it was killed. In that order, so that no acknowledged kill is missed.
+    pub(crate) fn finish(self) -> bool {
+        let kill = Arc::clone(&self.kill);
+        drop(self);
+        kill.load(Ordering::Relaxed)
     }
 }
 

@@ -83,6 +83,12 @@ impl Throttle {
             || sections.iter().map(|section| section.reply_bytes).sum::<u64>() >= SESSION_BYTES
     }
 
+    /// Whether a write of this lane was deferred, and its proxy has not acknowledged that yet.
+    pub(crate) fn has_deferred(&self, session: u64, lane: u32) -> bool {
+        let mut sections = self.unacknowledged.get(&session).into_iter().flatten();
+        lane != 0 && sections.any(|section| section.deferred == lane)
+    }
+
     /// Records a section that was deferred or had large replies, until the proxy acknowledges it.
     pub(crate) fn note_section(&mut self, head: &SectionHead, is_deferred: bool, reply_bytes: usize) {
         if head.session != 0 && (is_deferred || reply_bytes >= NOTABLE_BYTES) {

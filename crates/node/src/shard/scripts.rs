@@ -10,6 +10,9 @@
 //! one. So the script sees the whole entry, and an entry ends before the next command of a client whose script it
 //! contains ([`ScriptLanes`]). Other clients' commands may share the entry: they are concurrent with the script, so
 //! either order is valid.
+//!
+//! A script does not run behind a deferred write of its client. The proxy would discard the reply and resend the call,
+//! so killing that run would not end the call.
 
 use std::{
     collections::BTreeMap,
@@ -35,6 +38,7 @@ use tokio::sync::watch;
 
 use super::{
     Shard,
+    engine_lock::EngineLock,
     fairness::Fairness,
     long_read::all_deferred,
     state::{AppliedEntry, ReplicatedState},
@@ -66,7 +70,12 @@ pub(super) struct ScriptRead {
     slot_version: u64,
     count: u32,
     commands: Bytes,
-    may_defer: bool,
+    /// The session of the writes that precede the reads; 0 for none.
+    session: u64,
+    /// The client's lane; 0 if the reads cannot be deferred.
+    lane: u32,
+    /// Whether an earlier entry has deferred one of those writes.
+    was_held_back: bool,
 }
 
 impl ReadOnlyScripts {
@@ -102,13 +111,18 @@ impl ReadOnlyScripts {
         }
     }
 
-    /// Takes the reads of an entry, if it has any.
-    pub(super) fn due(&self, payload: &[u8]) -> Option<Vec<ScriptRead>> {
+    /// Takes the reads of an entry, if it has any. Call it before the entry is applied: the entry may acknowledge a
+    /// deferral, after which the state no longer shows it.
+    pub(super) fn due(&self, payload: &[u8], state: &EngineLock<ReplicatedState>) -> Option<Vec<ScriptRead>> {
         if self.entries.load(Ordering::Acquire) == 0 {
             return None;
         }
-        let reads = self.placed.lock().remove(&entry::seed(payload)?)?;
+        let mut reads = self.placed.lock().remove(&entry::seed(payload)?)?;
         self.entries.fetch_sub(1, Ordering::Release);
+        let state = state.read();
+        for read in &mut reads {
+            read.was_held_back = state.has_deferred(read.session, read.lane);
+        }
         Some(reads)
     }
 
@@ -121,7 +135,10 @@ impl ReadOnlyScripts {
         applied: &mut AppliedEntry,
     ) {
         let mut spent: BTreeMap<DatabaseId, (Duration, usize)> = BTreeMap::new();
-        for ScriptRead { section, database, slot_version, count, commands, may_defer } in reads {
+        for read in reads {
+            let is_held_back = read.was_held_back || state.has_deferred(read.session, read.lane);
+            let ScriptRead { section, database, slot_version, count, commands, lane, .. } = read;
+            let may_defer = lane != 0;
             // Any other outcome of the placeholder section is also the outcome of the reads.
             let Some(SectionResult::Done(learned)) = applied.sections.get(section) else { continue };
             // An empty placeholder has no command that the log could redirect, and the slots may also have been closed
@@ -133,7 +150,10 @@ impl ReadOnlyScripts {
             let (took, replied) = spent.entry(database).or_default();
             let has_had_its_share = *took > ENTRY_READ_TIME_MAX || *replied > ENTRY_REPLY_BYTES_MAX;
             if may_defer
-                && (has_had_its_share || fairness.rests(database) || deferred::find(learned).is_some())
+                && (is_held_back
+                    || has_had_its_share
+                    || fairness.rests(database)
+                    || deferred::find(learned).is_some())
             {
                 applied.read.push((section, all_deferred(count)));
                 continue;
@@ -177,10 +197,17 @@ pub(super) fn take_out(batches: &mut [Batch], own_sections: usize) -> Vec<Script
     for (batch, section) in batches.iter_mut().zip(own_sections..).filter(|(batch, _)| is_script_read(batch))
     {
         if let Some((count, commands)) = in_place_of_reads(&batch.commands) {
-            let (count, may_defer) = (mem::replace(&mut batch.count, count), batch.lane != 0);
-            let commands = mem::replace(&mut batch.commands, commands.into());
-            let (database, slot_version) = (batch.database, batch.slot_version);
-            reads.push(ScriptRead { section, database, slot_version, count, commands, may_defer });
+            reads.push(ScriptRead {
+                section,
+                database: batch.database,
+                slot_version: batch.slot_version,
+                count: mem::replace(&mut batch.count, count),
+                commands: mem::replace(&mut batch.commands, commands.into()),
+                // A read has no session of its own, and names that of its client's writes in this field.
+                session: batch.watermark,
+                lane: batch.lane,
+                was_held_back: false,
+            });
         }
     }
     reads
@@ -237,7 +264,7 @@ mod tests {
     use meridian_topology::ShardId;
 
     use super::*;
-    use crate::shard::ShardState;
+    use crate::shard::{ShardState, evictions::throttle};
 
     #[derive(Debug)]
     struct Nobody;
@@ -272,12 +299,21 @@ mod tests {
     }
 
     /// Builds an entry with `seed` from `batches`. Also returns the reads to execute after it.
-    fn entry(seed: u64, mut batches: Vec<Batch>) -> (Bytes, Vec<ScriptRead>) {
-        let reads = take_out(&mut batches, 0);
+    fn entry(seed: u64, batches: Vec<Batch>) -> (Bytes, Vec<ScriptRead>) {
+        throttling_entry(seed, &[], batches)
+    }
+
+    fn throttling_entry(
+        seed: u64,
+        throttled: &[DatabaseId],
+        mut batches: Vec<Batch>,
+    ) -> (Bytes, Vec<ScriptRead>) {
         let mut builder = Builder::new(Header { time_ms: 1, seed });
+        let reads = take_out(&mut batches, throttle(&mut builder, throttled));
         for batch in batches {
-            let Batch { session, first_sequence, count, .. } = batch;
-            let head = SectionHead { session, first_sequence, count, ..SectionHead::default() };
+            let Batch { session, first_sequence, watermark, count, lane, .. } = batch;
+            let head =
+                SectionHead { session, first_sequence, watermark, count, lane, ..SectionHead::default() };
             builder.section(head, &batch.commands);
         }
         (builder.finish(), reads)
@@ -309,6 +345,27 @@ mod tests {
         let calls =
             |state: &ShardState| state.stats().script_calls.values().map(|count| count.calls).sum::<u64>();
         assert_eq!((calls(&leader), calls(&follower)), (1, 0));
+    }
+
+    #[test]
+    fn a_function_behind_a_deferred_write_of_its_client_is_deferred_too() {
+        let state = replica();
+        // It follows the first write of session 1.
+        let function = |lane| Batch {
+            first_sequence: 2,
+            watermark: 1,
+            ..batch(0, lane, EngineCommand::FcallRo, &[b"0-16383", b"f", b"0"])
+        };
+        let are_deferred = |index, throttled: &[DatabaseId], batches| -> Vec<bool> {
+            let (payload, reads) = throttling_entry(index, throttled, batches);
+            state.scripts().place(index, reads);
+            apply(&state, index, &payload).iter().map(|(_, outcome)| *outcome == all_deferred(1)).collect()
+        };
+        let with_the_write = vec![set(1, 1, b"deferred"), function(1), function(2)];
+        assert_eq!(are_deferred(1, &[DatabaseId::DEFAULT], with_the_write), [true, false]);
+        let acknowledges = Batch { first_sequence: 2, watermark: 1, ..set(1, 2, b"another's") };
+        assert_eq!(are_deferred(2, &[], vec![function(1), function(2), acknowledges]), [true, false]);
+        assert_eq!(are_deferred(3, &[], vec![Batch { first_sequence: 3, ..function(1) }]), [false]);
     }
 
     #[test]

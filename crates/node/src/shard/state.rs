@@ -135,6 +135,11 @@ impl ReplicatedState {
         self.engine.redirect_target(database, slot_version, commands)
     }
 
+    /// See [`Engine::has_deferred`].
+    pub(super) fn has_deferred(&self, session: u64, lane: u32) -> bool {
+        self.engine.has_deferred(session, lane)
+    }
+
     /// See [`Engine::may_be_due`].
     pub(super) fn may_be_due(&self, now_ms: u64) -> bool {
         self.engine.may_be_due(now_ms)
@@ -475,6 +480,7 @@ impl StateMachine for ShardState {
         let corrupted = corrupted(payload);
         let payload = corrupted.as_ref().unwrap_or(payload);
         let (begun, mut spooler) = (Instant::now(), None);
+        let reads = self.scripts.due(payload, &self.engine);
         let (mut outcome, late, lazy_free, next_due) = {
             let mut state = self.engine.write();
             let _whole = self.engine.keep_whole();
@@ -532,7 +538,7 @@ impl StateMachine for ShardState {
             spooler.write_if_due();
         }
         // Last, as it may take long.
-        if let Some(reads) = self.scripts.due(payload) {
+        if let Some(reads) = reads {
             let state = self.engine.read();
             self.engine.take_long(|| self.scripts.read(&state, &self.fairness, reads, &mut outcome));
         }

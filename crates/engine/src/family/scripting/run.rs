@@ -325,7 +325,7 @@ fn outside(
     let mut host = ShardHost { place, slots, grant, is_monitored, report, error, db_index, may_write, full };
     let outcome = metered(reader.meter(), || run(&mut host, &terms));
     host.tell_error(outcome.as_ref().err());
-    if outcome.is_err() && guard.is_killed() {
+    if guard.finish() && outcome.is_err() {
         reader.note_killed();
     }
     reader.tell(host.report);
