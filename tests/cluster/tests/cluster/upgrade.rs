@@ -3,7 +3,7 @@
 use std::{path::Path, process::Command};
 
 use anyhow::{Context, Result, bail, ensure};
-use meridian_testkit::{Cluster, LoadRecord, Release, Setup, Value, binary, until};
+use meridian_testkit::{Client, Cluster, LoadRecord, Release, Setup, Value, binary, until};
 
 use crate::{
     WITHIN,
@@ -22,6 +22,30 @@ fn a_cluster_is_upgraded_node_by_node_from_the_first_release() -> Result<()> {
 #[test]
 fn a_cluster_is_upgraded_node_by_node_from_the_second_release() -> Result<()> {
     upgrade_from(1)
+}
+
+/// Each version leads and follows the other, and reads the other's log after a restart.
+#[test]
+fn the_newest_release_shares_a_cluster_with_this_version_and_is_gone_back_to() -> Result<()> {
+    let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
+    let old = release.binary();
+    let new = &binary()?;
+    Setup::new(3).binary(old.to_owned()).run(|cluster| {
+        fill(&mut cluster.client(0)?)?;
+        let mut written = Written { filled: contents(&mut cluster.client(0)?, None)?, records: Vec::new() };
+        for node in [0, 1] {
+            written.restart(cluster, node, new)?;
+        }
+        written.is_on_every_replica(cluster)?;
+        written.restart(cluster, 0, old)?;
+        wait_equal(cluster)?;
+        for node in [0, 2] {
+            written.restart(cluster, node, new)?;
+        }
+        wait_equal(cluster)?;
+        written.is_read_by(&mut cluster.client(0)?)
+    });
+    Ok(())
 }
 
 /// The formats of the releases, by the commits that name them.
@@ -125,13 +149,15 @@ impl Written {
                     .with_context(|| format!("node {node} leads, asked through node {proxy}"))?;
             }
             client.call(&["DEL", "place:0", "place:1", "place:2", "place:3"])?;
-            let found = contents(&mut client, Some("load-"))?;
-            ensure!(found == self.filled, "node {node} has\n{found}\ninstead of\n{}", self.filled);
-            for record in &self.records {
-                record.verify(&mut client).with_context(|| format!("on node {node}"))?;
-            }
+            self.is_read_by(&mut client).with_context(|| format!("on node {node}"))?;
         }
         Ok(())
+    }
+
+    fn is_read_by(&self, client: &mut Client) -> Result<()> {
+        let found = contents(client, Some("load-"))?;
+        ensure!(found == self.filled, "found\n{found}\ninstead of\n{}", self.filled);
+        self.records.iter().try_for_each(|record| record.verify(client))
     }
 }
 
