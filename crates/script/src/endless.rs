@@ -227,7 +227,7 @@ const INSTRUCTIONS: u64 = 10_000_000;
 /// relative, because speed varies between machines and over time on one machine.
 const TIMES_LONGER_MAX: u32 = 20;
 
-/// The loops are split among this many tests, which run in parallel.
+/// The loops are split among this many tests, so that each ends within the runner's timeout.
 const PARTS: usize = 4;
 
 /// The CPU time that a loop takes until the instruction limit stops it.
@@ -260,22 +260,26 @@ fn end_soon(part: usize) {
     assert!(slow.is_empty(), "{slow:?}");
 }
 
-#[test]
-fn a_script_in_an_endless_loop_ends_soon_1() {
-    end_soon(0);
-}
+mod timed {
+    use super::end_soon;
 
-#[test]
-fn a_script_in_an_endless_loop_ends_soon_2() {
-    end_soon(1);
-}
+    #[test]
+    fn a_script_in_an_endless_loop_ends_soon_1() {
+        end_soon(0);
+    }
 
-#[test]
-fn a_script_in_an_endless_loop_ends_soon_3() {
-    end_soon(2);
-}
+    #[test]
+    fn a_script_in_an_endless_loop_ends_soon_2() {
+        end_soon(1);
+    }
 
-#[test]
-fn a_script_in_an_endless_loop_ends_soon_4() {
-    end_soon(3);
+    #[test]
+    fn a_script_in_an_endless_loop_ends_soon_3() {
+        end_soon(2);
+    }
+
+    #[test]
+    fn a_script_in_an_endless_loop_ends_soon_4() {
+        end_soon(3);
+    }
 }

@@ -26,12 +26,10 @@ use crate::{Addresses, CallError, Client, Network, wait::within};
 pub use node::Node;
 pub use status::{Shard, Status};
 
-/// How long a cluster may take to be complete, on a machine that is busy with other tests.
+/// How long a cluster may take to be complete, or a process to serve clients, on a machine that is busy with other tests.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a command of a client may take in a test before it counts as lost.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a process that was started may take to serve clients.
-const SERVING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The binary under test: `MERIDIAN_BIN`, or the one that was built with the tests.
 ///
@@ -439,7 +437,7 @@ impl Cluster {
     /// If the node accepts none.
     pub fn client(&self, index: usize) -> Result<Client> {
         let node = &self.nodes[index];
-        let connected = within(SERVING_TIMEOUT, "a process that serves clients", || {
+        let connected = within(READY_TIMEOUT, "a process that serves clients", || {
             match Client::connect(node.client_listen(), REPLY_TIMEOUT) {
                 Err(CallError::Unsent(error))
                     if error.kind() == io::ErrorKind::ConnectionRefused && node.process_id().is_some() =>

@@ -8,7 +8,7 @@ use std::{
 use tempfile::TempDir;
 use tokio::net::UnixStream;
 
-use crate::peer::Peer;
+use crate::peer::{Peer, WAIT_TIMEOUT};
 
 pub(crate) struct Oracle {
     child: Child,
@@ -37,7 +37,7 @@ impl Oracle {
         let oracle = Oracle { child, directory };
         let start = Instant::now();
         while UnixStream::connect(oracle.path()).await.is_err() {
-            assert!(start.elapsed() < Duration::from_secs(10), "redis-server does not start");
+            assert!(start.elapsed() < WAIT_TIMEOUT, "redis-server does not start");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         oracle

@@ -5,8 +5,18 @@ use std::time::Duration;
 use meridian_resp::{Value, decode, reply_length, write_command};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Timeout for every read.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for every read and every wait.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Polls until `condition` holds. Panics with `what` after [`WAIT_TIMEOUT`].
+pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let polls = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(WAIT_TIMEOUT, polls).await.expect(what);
+}
 
 pub(crate) struct Peer<S> {
     stream: S,

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 
 use crate::{
     memory::{Health, Running},
-    peer::Peer,
+    peer::{Peer, until},
 };
 
 const SHARDS: usize = 3;
@@ -95,9 +95,7 @@ async fn a_command_for_all_shards_waits_for_a_leader() {
     // The proxy first sends a DBSIZE through each shard's log, to check that the shard accepts writes.
     running.set_health(0, Health::LeaderlessAt(EngineCommand::Dbsize));
     client.send(b"FLUSHDB\r\nDBSIZE\r\n").await;
-    while running.health(0) != Health::Leaderless {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    until("a shard without a leader", async || running.health(0) == Health::Leaderless).await;
     running.set_health(0, Health::Well);
     assert_eq!(client.reply().await.unwrap(), b"+OK\r\n");
     assert_eq!(client.reply().await.unwrap(), b":0\r\n");
@@ -112,9 +110,7 @@ async fn a_cross_shard_write_completes_on_all_shards_after_a_timeout() {
     drop(client);
     running.set_health(1, Health::Well);
     let mut client = running.connect().await;
-    while client.value("DBSIZE").await != Value::Integer(0) {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    until("the swap on all shards", async || client.value("DBSIZE").await == Value::Integer(0)).await;
     assert_eq!(client.text("SELECT 1").await, "OK");
     assert_eq!(client.value("DBSIZE").await, Value::Integer(8));
 }

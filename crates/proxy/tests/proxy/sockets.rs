@@ -9,7 +9,10 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::memory::Running;
+use crate::{
+    memory::Running,
+    peer::{WAIT_TIMEOUT, until},
+};
 
 async fn start() -> Running {
     Running::start(ProcessSettings::default()).await
@@ -146,7 +149,10 @@ async fn client_list_omits_disconnected_clients() {
     assert!(listed.contains("name=leaving") && listed.contains("lib-name=redis-py lib-ver=5.0"), "{listed}");
     assert_eq!(leaving.text("QUIT").await, "OK");
     assert_eq!(leaving.reply().await, None);
-    while watcher.text("CLIENT LIST").await.lines().count() > 1 {}
+    until("the end of the other connections", async || {
+        watcher.text("CLIENT LIST").await.lines().count() == 1
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -156,7 +162,7 @@ async fn a_drain_answers_in_flight_commands_and_closes_idle_connections() {
     let mut busy = running.connect().await;
     idle.call("PING").await;
     busy.send(b"SET k v\r\nGET gate\r\nGET k\r\n").await;
-    while !idle.text("CLIENT LIST").await.contains("cmd=get") {}
+    until("a waiting GET", async || idle.text("CLIENT LIST").await.contains("cmd=get")).await;
     running.drain.cancel();
     assert_eq!(idle.reply().await, None);
     assert!(!running.task.is_finished());
@@ -173,10 +179,10 @@ async fn clients_still_busy_at_the_shutdown_timeout_are_disconnected() {
     let mut stuck = running.connect().await;
     stuck.send(b"GET gate\r\n").await;
     let mut watcher = running.connect().await;
-    while !watcher.text("CLIENT LIST").await.contains("cmd=get") {}
+    until("a waiting GET", async || watcher.text("CLIENT LIST").await.contains("cmd=get")).await;
     running.drain.cancel();
     assert_eq!(stuck.reply().await, None);
-    tokio::time::timeout(Duration::from_secs(5), &mut running.task).await.expect("ends").unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, &mut running.task).await.expect("ends").unwrap();
 }
 
 #[tokio::test]
@@ -191,7 +197,10 @@ async fn a_client_that_lets_replies_pile_up_is_closed() {
     let count = 30_000;
     peer.send(&b"GET k\r\n".repeat(count)).await;
     let mut watcher = running.connect().await;
-    while !watcher.text("INFO stats").await.contains("client_output_buffer_limit_disconnections:1\r\n") {}
+    until("a disconnection", async || {
+        watcher.text("INFO stats").await.contains("client_output_buffer_limit_disconnections:1\r\n")
+    })
+    .await;
     let rest = peer.rest().await;
     assert!(rest.len() < count * value.len(), "{}", rest.len());
 }
@@ -260,9 +269,13 @@ async fn a_client_that_leaves_while_it_waits_is_gone() {
     let mut watcher = running.connect().await;
     let mut waiting = running.connect().await;
     waiting.send(b"WAIT 3 0\r\nPING\r\n").await;
-    while !watcher.text("INFO clients").await.contains("blocked_clients:1\r\n") {}
+    until("a blocked client", async || watcher.text("INFO clients").await.contains("blocked_clients:1\r\n"))
+        .await;
     drop(waiting);
-    while watcher.text("CLIENT LIST").await.lines().count() > 1 {}
+    until("the end of the other connections", async || {
+        watcher.text("CLIENT LIST").await.lines().count() == 1
+    })
+    .await;
     assert!(watcher.text("INFO clients").await.contains("blocked_clients:0\r\n"));
 }
 

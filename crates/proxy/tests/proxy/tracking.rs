@@ -4,7 +4,10 @@ use meridian_proxy::ProcessSettings;
 use meridian_resp::{Value, decode};
 use tokio::net::TcpStream;
 
-use crate::{memory::Running, peer::Peer};
+use crate::{
+    memory::Running,
+    peer::{Peer, until},
+};
 
 async fn tracking(running: &Running, options: &str) -> Peer<TcpStream> {
     let mut client = running.connect().await;
@@ -58,12 +61,11 @@ async fn leader_loss_during_an_in_flight_read_invalidates_all_keys_again_after_t
     let mut client = tracking(&running, "").await;
     client.send(b"GET k\r\nGET gate\r\n").await;
     let mut other = running.connect().await;
-    while !other.text("INFO stats").await.contains("tracking_total_keys:2\r") {}
+    until("two tracked keys", async || other.text("INFO stats").await.contains("tracking_total_keys:2\r"))
+        .await;
     running.end_tracking();
     assert_eq!(next(&mut client).await, all_invalid());
-    while running.tracker_count() == 0 {
-        tokio::task::yield_now().await;
-    }
+    until("a tracker", async || running.tracker_count() > 0).await;
     running.end_tracking();
     running.gate.add_permits(3);
     // The blocked read of `gate` is retried on the new leader.
@@ -138,9 +140,7 @@ async fn nothing_is_heard_once_the_last_client_is_gone() {
     assert!(watching.text("CLIENT LIST").await.contains(" flags=t "));
     assert!(watching.text("INFO clients").await.contains("tracking_clients:1\r"));
     one.rest().await;
-    while running.tracker_count() > 0 {
-        tokio::task::yield_now().await;
-    }
+    until("the end of tracking", async || running.tracker_count() == 0).await;
 }
 
 #[tokio::test]

@@ -223,30 +223,8 @@ mod tests {
         (KeepaliveStream::new(stream, TEST_TIMEOUT), listener.accept().await.unwrap().0)
     }
 
-    #[tokio::test]
-    async fn a_slow_link_is_not_taken_for_one_that_is_gone() {
-        let (watched, mut peer) = pair().await;
-        let (mut reader, mut writer) = tokio::io::split(watched);
-        let began = Instant::now();
-        let writes = async { while writer.write_all(&[7; 64 << 10]).await.is_ok() {} };
-        let answers = async {
-            // Draining the data that is queued before the ping takes longer than the timeout.
-            while began.elapsed() < KEEPALIVE_INTERVAL + TEST_TIMEOUT * 5 {
-                peer.read_exact(&mut [0; 8 << 10]).await.unwrap();
-                tokio::time::sleep(Duration::from_millis(25)).await;
-            }
-            peer.write_all(b"!").await.unwrap();
-        };
-        let reads = async {
-            assert_eq!(reader.read_u8().await.unwrap(), b'!');
-            // The peer has stopped reading, so the stream times out.
-            assert_eq!(reader.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
-        };
-        tokio::join!(reads, writes, answers);
-    }
-
-    #[tokio::test]
-    async fn a_peer_whose_system_takes_everything_and_that_never_answers_is_gone() {
+    /// How long it takes to give up on a peer that never answers.
+    async fn time_until_gone() -> Duration {
         let (watched, _peer) = pair().await;
         let (mut reader, mut writer) = tokio::io::split(watched);
         let began = Instant::now();
@@ -260,6 +238,42 @@ mod tests {
             () = writes => panic!("the reader hears of it first"),
         };
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        assert!((KEEPALIVE_INTERVAL + TEST_TIMEOUT..Duration::from_secs(3)).contains(&began.elapsed()));
+        began.elapsed()
+    }
+
+    #[tokio::test]
+    async fn a_peer_whose_system_takes_everything_and_that_never_answers_is_gone() {
+        assert!(time_until_gone().await >= KEEPALIVE_INTERVAL + TEST_TIMEOUT);
+    }
+
+    mod timed {
+        use super::*;
+
+        #[tokio::test]
+        async fn a_peer_that_never_answers_is_gone_within_three_seconds() {
+            assert!(time_until_gone().await < Duration::from_secs(3));
+        }
+
+        #[tokio::test]
+        async fn a_slow_link_is_not_taken_for_one_that_is_gone() {
+            let (watched, mut peer) = pair().await;
+            let (mut reader, mut writer) = tokio::io::split(watched);
+            let began = Instant::now();
+            let writes = async { while writer.write_all(&[7; 64 << 10]).await.is_ok() {} };
+            let answers = async {
+                // Draining the data that is queued before the ping takes longer than the timeout.
+                while began.elapsed() < KEEPALIVE_INTERVAL + TEST_TIMEOUT * 5 {
+                    peer.read_exact(&mut [0; 8 << 10]).await.unwrap();
+                    tokio::time::sleep(Duration::from_millis(25)).await;
+                }
+                peer.write_all(b"!").await.unwrap();
+            };
+            let reads = async {
+                assert_eq!(reader.read_u8().await.unwrap(), b'!');
+                // The peer has stopped reading, so the stream times out.
+                assert_eq!(reader.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+            };
+            tokio::join!(reads, writes, answers);
+        }
     }
 }

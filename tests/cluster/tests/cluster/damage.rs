@@ -121,7 +121,7 @@ fn a_node_with_a_full_disk_transfers_leadership_it_wins() -> Result<()> {
         }
         // About half of what it led goes to the node without room.
         cluster.node(0).kill();
-        until(Duration::from_secs(15), "writes to all shards", || write(&mut client, "a", 100).is_ok())?;
+        until(WITHIN, "writes to all shards", || write(&mut client, "a", 100).is_ok())?;
         read_back(&mut client, "a", 100)
     });
     Ok(())

@@ -28,7 +28,7 @@ fn passes(address: &str, arguments: &[&str]) -> Result<Value> {
     ensure!(output.status.success(), "{arguments:?}: {said}{complaint}");
     let report: Value = serde_json::from_str(&said)?;
     let count = |name: &str| report[name].as_u64().unwrap_or_default();
-    ensure!(count("writes") > 20 && count("reads") > 20, "hardly any traffic: {report}");
+    ensure!(count("writes") > 0 && count("reads") > 0, "no traffic: {report}");
     Ok(report)
 }
 
@@ -45,7 +45,7 @@ fn a_cluster_in_one_process_passes_every_drill() -> Result<()> {
     ensure!(report["nodes"] == serde_json::json!([1, 4]), "{report}");
     passes(address, &["partition", "--for", "1s"])?;
     passes(address, &["kill-node", "3", "--for", "500ms"])?;
-    let report = passes(address, &["rolling-restart", "--expect", "rto=5s,rpo=0,errors=0,stale=0"])?;
+    let report = passes(address, &["rolling-restart", "--expect", "rto=20s,rpo=0,errors=0,stale=0"])?;
     ensure!(report["nodes"] == serde_json::json!([1, 2, 3, 4]), "{report}");
     // Somebody has to notice that a leader is gone.
     let output = drill(address, &["kill-leader", "--for", "500ms", "--expect", "rto=1ms"])?;
@@ -68,13 +68,18 @@ mod timed {
     #[test]
     fn writes_resume_across_regions_within_a_second_and_a_half() -> Result<()> {
         let dev = Dev::start(&["--regions", "fra,iad,sin", "--wan"])?;
-        // One repetition allows for a stall of the machine.
-        let mut gaps = Vec::new();
-        while gaps.len() < 2 && gaps.iter().all(|gap| *gap > 1500) {
-            let report = passes(first_node(&dev)?, &["kill-leader", "--for", "2s"])?;
-            gaps.push(report["write_gap_ms"].as_u64().context("the gap")?);
-        }
-        ensure!(gaps.iter().any(|gap| *gap <= 1500), "write gaps in milliseconds: {gaps:?}");
+        let report = passes(first_node(&dev)?, &["kill-leader", "--for", "2s"])?;
+        ensure!(report["write_gap_ms"].as_u64().context("the gap")? <= 1500, "{report}");
+        Ok(())
+    }
+
+    #[test]
+    fn a_rolling_restart_holds_nobody_up_for_five_seconds() -> Result<()> {
+        let dev = Dev::start(&["--regions", "a,b,c", "--nodes", "4"])?;
+        let report =
+            passes(first_node(&dev)?, &["rolling-restart", "--expect", "rto=5s,rpo=0,errors=0,stale=0"])?;
+        let count = |name: &str| report[name].as_u64().unwrap_or_default();
+        ensure!(count("writes") > 20 && count("reads") > 20, "hardly any traffic: {report}");
         Ok(())
     }
 }

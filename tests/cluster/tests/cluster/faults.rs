@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Cluster, Load, LoadOptions, Setup, Value, seeds};
+use meridian_testkit::{Client, Cluster, Load, LoadOptions, LoadRecord, Setup, Value, seeds, until};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use crate::WITHIN;
+use crate::{WITHIN, call_until_acknowledged};
 
 /// Writes that are acknowledged before and after a fault.
 const AROUND: u64 = 200;
@@ -54,6 +54,37 @@ fn every_node_can_be_killed_stopped_and_halted_in_turn() {
         }
         Ok(())
     });
+}
+
+#[test]
+fn a_graceful_stop_transfers_leadership_and_a_kill_causes_an_election() {
+    Setup::new(3).shards(2).run(|cluster| {
+        let node = cluster.busiest()?;
+        let before = elections_beside(cluster, node)?;
+        let (record, _) = around(cluster, node, |cluster| Fault::Stop.strike(cluster, node))?;
+        wait_for_successors(cluster, node)?;
+        ensure!(elections_beside(cluster, node)? == before, "a graceful stop has caused an election");
+        cluster.start_node(node)?;
+        cluster.wait_ready()?;
+
+        let node = cluster.busiest()?;
+        let before = elections_beside(cluster, node)?;
+        Fault::Kill.strike(cluster, node)?;
+        wait_for_successors(cluster, node)?;
+        ensure!(elections_beside(cluster, node)? > before, "no log shows the election");
+        record.verify(&mut cluster.client((node + 1) % 3)?)
+    });
+}
+
+/// How often the other nodes have missed a leader and stood for election. Terms cannot tell: a transfer raises them too.
+pub(crate) fn elections_beside(cluster: &Cluster, node: usize) -> Result<usize> {
+    let others = (0..cluster.len()).filter(|other| *other != node);
+    others.map(|other| Ok(cluster.nodes()[other].log_of_run()?.matches("no leader heard").count())).sum()
+}
+
+/// Waits until other nodes lead all shards.
+fn wait_for_successors(cluster: &Cluster, node: usize) -> Result<()> {
+    until(WITHIN, "other leaders", || cluster.leaders().is_ok_and(|leaders| !leaders.contains(&node)))
 }
 
 /// What happens to a process.
@@ -163,7 +194,7 @@ fn writers_at_a_node_that_stands_still_lose_nothing() {
 fn without_a_majority_nothing_is_acknowledged() {
     Setup::new(3).setting("command_timeout = \"1s\"").run(|cluster| {
         let survivor = 0;
-        cluster.client(survivor)?.call(&["SET", "a", "1"])?;
+        call_until_acknowledged(&mut cluster.client(survivor)?, &["SET", "a", "1"])?;
         cluster.node(1).kill();
         cluster.node(2).kill();
         let mut client = cluster.client(survivor)?;
@@ -176,8 +207,7 @@ fn without_a_majority_nothing_is_acknowledged() {
         cluster.wait_ready()?;
         let value = cluster.client(1)?.call(&["GET", "a"])?;
         ensure!(matches!(value.as_str(), Some("1" | "2")), "{value:?}");
-        cluster.client(survivor)?.call(&["SET", "a", "3"])?;
-        Ok(())
+        call_until_acknowledged(&mut cluster.client(survivor)?, &["SET", "a", "3"])
     });
 }
 
@@ -248,7 +278,7 @@ fn a_pipeline_is_not_resumed_after_one_of_its_commands_has_timed_out() {
         ];
         let mut clients = pipelines.iter().map(|_| cluster.client(0)).collect::<Result<Vec<_>>>()?;
         let mut long = cluster.client(0)?;
-        long.call(&["RPUSH", "list", "element"])?;
+        call_until_acknowledged(&mut long, &["RPUSH", "list", "element"])?;
         (1..3).for_each(|node| cluster.node(node).kill());
         for (client, pipeline) in clients.iter_mut().zip(&pipelines) {
             client.send_raw(pipeline.as_bytes())?;
@@ -330,7 +360,7 @@ pub(crate) fn around(
     cluster: &mut Cluster,
     node: usize,
     fault: impl FnOnce(&mut Cluster) -> Result<()>,
-) -> Result<(meridian_testkit::LoadRecord, Duration)> {
+) -> Result<(LoadRecord, Duration)> {
     let mut targets = cluster.client_addresses();
     targets.remove(node);
     let all: Vec<usize> = (0..targets.len()).collect();

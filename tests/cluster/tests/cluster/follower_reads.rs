@@ -101,7 +101,7 @@ fn over_http(cluster: &Cluster, client: &mut Client) -> Result<()> {
 #[test]
 fn without_a_quorum_replicas_still_serve_stale_reads() {
     Setup::new(3).setting("command_timeout = \"2s\"").run(|cluster| {
-        cluster.client(0)?.call(&["SET", "k", "v"])?;
+        crate::call_until_acknowledged(&mut cluster.client(0)?, &["SET", "k", "v"])?;
         let address = cluster.nodes()[0].listen().to_string();
         let alter = ["db", "alter", "default", "--reads", "bounded=3s", "--address", &address];
         let altered = cluster.command(&alter)?;
@@ -111,8 +111,10 @@ fn without_a_quorum_replicas_still_serve_stale_reads() {
         until(WITHIN, "the level of the database", || {
             shown(&mut client).is_ok_and(|(level, ..)| level == "bounded=3000ms")
         })?;
+        // The age is 0 if the replica was slow and the leader has answered.
         until(WITHIN, "the write at the replica", || {
             get(&mut client, "k").is_ok_and(|value| value.as_deref() == Some("v"))
+                && shown(&mut client).is_ok_and(|(_, age, _)| age > 0)
         })?;
         let (_, age, _) = shown(&mut client)?;
         ensure!((1..=3000).contains(&age), "an age of {age} ms");

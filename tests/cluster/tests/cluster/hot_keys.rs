@@ -39,7 +39,8 @@ fn the_keys_that_are_used_most_are_found_wherever_they_are_used() {
             client.call(&["SET", &format!("other:{number}"), "value"])?;
         }
         three.call(&["SET", "large", &"x".repeat(100_000)])?;
-        let slow = "for i = 1, 3000000 do end return redis.call('INCR', KEYS[1])";
+        // Long enough that no other command overtakes it by waiting for a processor.
+        let slow = "for i = 1, 20000000 do end return redis.call('INCR', KEYS[1])";
         three.call(&["EVAL", slow, "1", "slow"])?;
         for client in [&mut *one, &mut *two, &mut *three] {
             let ahead = ["by-calls", "by-net-bytes", "by-cpu-time-us"].map(|list| first(client, list));

@@ -76,7 +76,7 @@ mod years;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use meridian_testkit::{Client, Value};
+use meridian_testkit::{Client, Value, until};
 
 /// How long anything may take on a machine that is busy with other tests.
 const WITHIN: Duration = Duration::from_secs(60);
@@ -84,6 +84,11 @@ const WITHIN: Duration = Duration::from_secs(60);
 /// Whether the nodes run the slow build of the tests.
 fn is_debug_build() -> bool {
     cfg!(debug_assertions) && std::env::var_os("MERIDIAN_BIN").is_none()
+}
+
+/// Repeats a write until it is acknowledged. For clusters with a short `command_timeout`, which one slow sync exceeds.
+fn call_until_acknowledged(client: &mut Client, command: &[&str]) -> Result<()> {
+    until(WITHIN, &format!("{command:?}"), || client.call(command).is_ok())
 }
 
 /// Sets so many keys.

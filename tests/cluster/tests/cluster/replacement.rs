@@ -189,7 +189,7 @@ fn one_of_three_goes_on_and_the_others_do_not_come_back() {
         cluster.node(2).kill();
         recover(cluster, 0, "are lost, even acknowledged ones")?;
         before.verify(&mut cluster.client(0)?)?;
-        cluster.client(0)?.call(&["SET", "after", "1"])?;
+        crate::call_until_acknowledged(&mut cluster.client(0)?, &["SET", "after", "1"])?;
         // With their old data they are a majority of the groups as they knew them.
         for node in [1, 2] {
             cluster.start_node(node)?;

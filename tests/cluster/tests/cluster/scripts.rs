@@ -1,9 +1,9 @@
 //! Scripts, functions and what they publish, over shards and changes of leader.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{CallError, Client, Cluster, Setup, Value, cpu_time, until};
+use meridian_testkit::{CallError, Client, Cluster, Setup, Value, until};
 
 use crate::{WITHIN, waiting::leader_of_data};
 
@@ -93,18 +93,22 @@ fn message(subscriber: &mut Client) -> Result<(String, String)> {
     Ok((words[1].to_owned(), words[2].to_owned()))
 }
 
-fn a_client_gets_what_its_script_publishes_behind_the_reply(cluster: &mut Cluster) -> Result<()> {
-    for node in 0..3 {
-        let mut client = cluster.client(node)?;
-        client.call(&["HELLO", "3"])?;
-        client.call(&["SUBSCRIBE", "ch"])?;
-        for _ in 0..20 {
-            let reply = client.call(&["EVAL", "redis.call('PUBLISH', 'ch', 'a') return 'b'", "1", "k"])?;
-            ensure!(reply.as_str() == Some("b"), "{reply:?}");
-            ensure!(message(&mut client)? == ("ch".to_owned(), "a".to_owned()));
+#[test]
+fn a_client_gets_what_its_script_publishes_behind_the_reply() {
+    Setup::new(3).run(|cluster| {
+        for node in 0..3 {
+            let mut client = cluster.client(node)?;
+            client.call(&["HELLO", "3"])?;
+            client.call(&["SUBSCRIBE", "ch"])?;
+            for _ in 0..20 {
+                let reply =
+                    client.call(&["EVAL", "redis.call('PUBLISH', 'ch', 'a') return 'b'", "1", "k"])?;
+                ensure!(reply.as_str() == Some("b"), "{reply:?}");
+                ensure!(message(&mut client)? == ("ch".to_owned(), "a".to_owned()));
+            }
         }
-    }
-    Ok(())
+        Ok(())
+    });
 }
 
 #[test]
@@ -274,40 +278,6 @@ fn scripts_that_only_read_keep_their_place_among_writes() {
     });
 }
 
-#[test]
-fn scripts_run_on_a_healthy_cluster() {
-    Setup::new(3).run_each(&[
-        &scripts_that_only_read_keep_no_replica_busy_but_the_leader,
-        &a_client_gets_what_its_script_publishes_behind_the_reply,
-    ]);
-}
-
-fn scripts_that_only_read_keep_no_replica_busy_but_the_leader(cluster: &mut Cluster) -> Result<()> {
-    let leader = leader_of_data(cluster)?;
-    let mut client = cluster.client(leader)?;
-    let processes = cluster.process_ids();
-    let used = || -> Result<Vec<Duration>> {
-        processes.iter().map(|process| cpu_time(std::slice::from_ref(process))).collect()
-    };
-    let before = used()?;
-    for flags in ["", "#!lua flags=no-writes\n"] {
-        let script = format!("{flags}for i = 1, 3e7 do end return redis.call('GET', KEYS[1])");
-        let name = if flags.is_empty() { "EVAL_RO" } else { "EVAL" };
-        for value in ["1", "2", "3"] {
-            client.send(&["SET", "k", value])?;
-            client.send(&[name, &script, "1", "k"])?;
-            client.send(&["SET", "k", "behind"])?;
-            let replies = [client.read()?, client.read()?, client.read()?];
-            ensure!(replies[1].as_str() == Some(value), "{name}: {replies:?}");
-        }
-    }
-    let used: Vec<Duration> = used()?.into_iter().zip(before).map(|(now, before)| now - before).collect();
-    eprintln!("node {leader} leads, they have used {used:?}");
-    let others = (0..3).filter(|node| *node != leader);
-    ensure!(others.into_iter().all(|other| used[other] * 4 < used[leader]), "{used:?}, {leader} leads");
-    Ok(())
-}
-
 /// A library with a function that never ends.
 const ENDLESS: &str = "#!lua name=endless\nredis.register_function{function_name='endless', \
      callback=function() while true do end end, flags={'no-writes'}}";
@@ -357,7 +327,10 @@ fn functions_that_only_read_can_be_ended_from_everywhere_wherever_they_run() {
                 ensure!(matches!(&idle, Err(CallError::Refused(text)) if text.starts_with("NOTBUSY ")));
                 let mut client = begin_endless(cluster, caller % 3, among_writes)?;
                 ensure!(other.call(&["SCRIPT", "KILL"]).is_err(), "it is no script");
-                ensure!(other.call(&["FUNCTION", "KILL"])?.as_str() == Some("OK"));
+                // Nothing runs between the function's trial run and the run with the full budget.
+                until(WITHIN, "an acknowledged kill", || {
+                    other.call(&["FUNCTION", "KILL"]).is_ok_and(|reply| reply.as_str() == Some("OK"))
+                })?;
                 if among_writes {
                     ensure!(client.read()?.as_str() == Some("OK"));
                 }
@@ -403,4 +376,45 @@ fn a_function_ends_on_a_leader_that_is_cut_off_by_itself_or_by_its_user() {
         }
         Ok(())
     });
+}
+
+mod timed {
+    use std::time::Duration;
+
+    use meridian_testkit::cpu_time;
+
+    use super::*;
+
+    #[test]
+    fn scripts_that_only_read_keep_no_replica_busy_but_the_leader() {
+        Setup::new(3).run(|cluster| {
+            let leader = leader_of_data(cluster)?;
+            let mut client = cluster.client(leader)?;
+            let processes = cluster.process_ids();
+            let used = || -> Result<Vec<Duration>> {
+                processes.iter().map(|process| cpu_time(std::slice::from_ref(process))).collect()
+            };
+            let before = used()?;
+            for flags in ["", "#!lua flags=no-writes\n"] {
+                let script = format!("{flags}for i = 1, 3e7 do end return redis.call('GET', KEYS[1])");
+                let name = if flags.is_empty() { "EVAL_RO" } else { "EVAL" };
+                for value in ["1", "2", "3"] {
+                    client.send(&["SET", "k", value])?;
+                    client.send(&[name, &script, "1", "k"])?;
+                    client.send(&["SET", "k", "behind"])?;
+                    let replies = [client.read()?, client.read()?, client.read()?];
+                    ensure!(replies[1].as_str() == Some(value), "{name}: {replies:?}");
+                }
+            }
+            let used: Vec<Duration> =
+                used()?.into_iter().zip(before).map(|(now, before)| now - before).collect();
+            eprintln!("node {leader} leads, they have used {used:?}");
+            let others = (0..3).filter(|node| *node != leader);
+            ensure!(
+                others.into_iter().all(|other| used[other] * 4 < used[leader]),
+                "{used:?}, {leader} leads"
+            );
+            Ok(())
+        });
+    }
 }

@@ -2,13 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Cluster, Setup, SlowSync};
+use anyhow::{Context, Result};
+use meridian_testkit::{Client, Cluster, Setup, SlowSync, within};
 
-/// How long a sync takes on the slow disk.
-const SLOW: Duration = Duration::from_millis(400);
-/// Writes whose median is looked at.
-const WRITES: usize = 15;
+use crate::WITHIN;
 
 /// A key of every shard, with the node that leads it.
 fn keys_by_leader(cluster: &Cluster) -> Result<Vec<(String, usize)>> {
@@ -31,20 +28,9 @@ fn keys_by_leader(cluster: &Cluster) -> Result<Vec<(String, usize)>> {
     Ok(keys)
 }
 
-/// The median time of a write.
-fn median(client: &mut Client, key: &str) -> Result<Duration> {
-    let mut times = Vec::new();
-    for _ in 0..WRITES {
-        let begun = std::time::Instant::now();
-        client.call(&["SET", key, "value"])?;
-        times.push(begun.elapsed());
-    }
-    times.sort_unstable();
-    Ok(times[WRITES / 2])
-}
-
-#[test]
-fn a_slow_disk_holds_up_no_shard_of_another_node() -> Result<()> {
+/// Slows every sync of one node down by `delay`, and then calls `write` with a key of each shard that another node leads.
+/// It does so through every node, the slow one too.
+fn beside_a_slow_disk(delay: Duration, write: impl Fn(&mut Client, &str) -> Result<()>) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let slow = SlowSync::new(folder.path())?;
     Setup::new(3).shards(6).run_unformed(|cluster| {
@@ -54,20 +40,68 @@ fn a_slow_disk_holds_up_no_shard_of_another_node() -> Result<()> {
         cluster.start_node(node)?;
         cluster.init()?;
         cluster.wait_ready()?;
-        let keys = keys_by_leader(cluster)?;
-        ensure!(keys.iter().any(|(_, leader)| *leader == node), "the node leads nothing: {keys:?}");
-        slow.set(SLOW)?;
-        // Through every node, the slow one too: whoever writes elsewhere does not wait for its disk.
+        // Once it has its share, no further shard is handed to it.
+        let keys = within(WITHIN, "two shards for the slow node to lead", || {
+            let keys = keys_by_leader(cluster).ok()?;
+            (keys.iter().filter(|(_, leader)| *leader == node).count() >= 2).then_some(keys)
+        })?;
+        slow.set(delay)?;
         for through in 0..3 {
             let mut client = cluster.client(through)?;
-            for (key, leader) in &keys {
-                let median = median(&mut client, key)?;
-                eprintln!("through node {through}, led by node {leader}: {} ms", median.as_millis());
-                ensure!(*leader == node || median < SLOW / 2, "a write at node {leader} takes {median:?}");
+            for (key, leader) in keys.iter().filter(|(_, leader)| *leader != node) {
+                write(&mut client, key)
+                    .with_context(|| format!("through node {through}, led by node {leader}"))?;
             }
         }
-        slow.set(Duration::ZERO)?;
-        cluster.wait_ready()
+        // A sync that hangs cannot be released.
+        if delay < WITHIN {
+            slow.set(Duration::ZERO)?;
+            for (key, _) in &keys {
+                cluster.client(node)?.call(&["SET", key, "value"])?;
+            }
+            cluster.wait_ready()?;
+        }
+        Ok(())
     });
     Ok(())
+}
+
+#[test]
+fn a_disk_that_hangs_holds_up_no_shard_of_another_node() -> Result<()> {
+    beside_a_slow_disk(10 * WITHIN, |client, key| {
+        client.call(&["SET", key, "value"])?;
+        Ok(())
+    })
+}
+
+mod timed {
+    use anyhow::ensure;
+
+    use super::*;
+
+    /// How long a sync takes on the slow disk.
+    const SLOW: Duration = Duration::from_millis(400);
+    /// Writes whose median is looked at.
+    const WRITES: usize = 15;
+
+    /// The median time of a write.
+    fn median(client: &mut Client, key: &str) -> Result<Duration> {
+        let mut times = Vec::new();
+        for _ in 0..WRITES {
+            let begun = std::time::Instant::now();
+            client.call(&["SET", key, "value"])?;
+            times.push(begun.elapsed());
+        }
+        times.sort_unstable();
+        Ok(times[WRITES / 2])
+    }
+
+    #[test]
+    fn a_slow_disk_holds_up_no_shard_of_another_node() -> Result<()> {
+        beside_a_slow_disk(SLOW, |client, key| {
+            let median = median(client, key)?;
+            ensure!(median < SLOW / 2, "a write takes {median:?}");
+            Ok(())
+        })
+    }
 }

@@ -6,7 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use meridian_testkit::{CallError, Client, Cluster, Setup, until, within};
 
-use crate::{WITHIN, faults::around, write};
+use crate::{
+    WITHIN,
+    faults::{around, elections_beside},
+    write,
+};
 
 /// The longest gap in acknowledged writes after a node was killed is 1 s, and as much again for the machine.
 const GAP_OF_KILL: Duration = Duration::from_secs(2);
@@ -17,7 +21,7 @@ const AT_ONCE: Duration = Duration::from_millis(400);
 /// For so long a node stands still while it is asked about.
 const STANDSTILL: Duration = Duration::from_secs(5);
 /// How often a node is stopped where the median counts. 50 ms are wanted, with a release build on a machine of its own:
-/// 25 to 45 there are 45 to 70 in a test build, and 110 beside a compiler. What goes wrong costs an election, 500 or more.
+/// 25 to 45 there are 45 to 70 in a test build, and 110 beside a compiler.
 const STOPS: usize = 10;
 const GAP_MEDIAN: Duration = Duration::from_millis(200);
 
@@ -51,6 +55,7 @@ fn most_restarts_are_not_noticed() {
         let (mut stops, mut returns) = (Vec::new(), Vec::new());
         for _ in 0..STOPS {
             let node = cluster.busiest()?;
+            let elections = elections_beside(cluster, node)?;
             let (record, gap) = around(cluster, node, |cluster| {
                 let exit = cluster.node(node).stop(WITHIN)?;
                 ensure!(exit.code == Some(0), "exit code {:?}\n{}", exit.code, exit.log);
@@ -68,6 +73,10 @@ fn most_restarts_are_not_noticed() {
                 })
             })?;
             returns.push(gap);
+            ensure!(
+                elections_beside(cluster, node)? == elections,
+                "the restart of node {node} has caused an election"
+            );
             record.verify(&mut cluster.client(node)?)?;
         }
         bounded("SIGTERM", stops)?;
@@ -77,12 +86,9 @@ fn most_restarts_are_not_noticed() {
 
 fn bounded(what: &str, mut gaps: Vec<Duration>) -> Result<()> {
     gaps.sort_unstable();
-    let (median, longest) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
+    let median = gaps[gaps.len() / 2];
     eprintln!("{what}: median of the longest gaps {median:?}, of all {gaps:?}");
-    ensure!(
-        median <= GAP_MEDIAN && longest <= GAP_OF_STOP,
-        "{what}: {gaps:?}, median at most {GAP_MEDIAN:?}"
-    );
+    ensure!(median <= GAP_MEDIAN, "{what}: {gaps:?}, median at most {GAP_MEDIAN:?}");
     Ok(())
 }
 

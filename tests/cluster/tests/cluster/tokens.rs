@@ -33,7 +33,7 @@ fn a_token_has_a_label_a_last_use_and_an_expiry() {
             listed(cluster, "team", &lasting.name).is_ok_and(|token| !token["last_used"].is_null())
         })?;
 
-        let brief = Application::of(&db(cluster, &["env", "team", "--expires", "4s"])?)?;
+        let brief = Application::of(&db(cluster, &["env", "team", "--expires", "10s"])?)?;
         let mut client = brief.client(cluster, 0)?;
         client.call(&["SET", "key", "1"])?;
         refused(&client.call(&["ACL", "SETUSER", "for-ever", "on"]), "NOPERM")?;

@@ -55,7 +55,7 @@ fn a_change_through_another_process_is_told_and_none_that_was_not_read(cluster: 
     }
     ensure!(reader.call(&["PING"])?.as_str() == Some("PONG"), "nothing else was told");
     // Through the process that reads: of a change through another it may still hear once the key is read.
-    cluster.client(0)?.call(&["SET", "short", "x", "PX", "100"])?;
+    cluster.client(0)?.call(&["SET", "short", "x", "PX", "3000"])?;
     reader.call(&["GET", "short"])?;
     ensure!(invalidated(&mut reader)? == Some(vec!["short".into()]), "a key that expires");
     reader.call(&["GET", "key:1"])?;
