@@ -13,18 +13,14 @@ mod rotate_key;
 mod schedule;
 pub(crate) mod status;
 mod verify;
-pub(crate) mod worker;
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use meridian_backup::{
     BackupError, BackupEvent, BackupReporter, BackupStore, ByteThrottle, RETRY_TIMEOUT_MAX,
 };
 use meridian_cipher::MasterKeys;
+use meridian_security::key_source::load_backup_keys;
 use rustix::fs::Mode;
 use tokio_util::sync::CancellationToken;
 
@@ -32,7 +28,6 @@ use crate::{
     cluster::target::ClusterTarget,
     config::{ByteSize, DurationSetting},
     failure::Failure,
-    key::source::read_key_file,
     output::size,
     process,
     progress::ProgressDisplay,
@@ -103,14 +98,8 @@ struct KeyArguments {
 
 impl KeyArguments {
     fn load(&self) -> Result<Option<MasterKeys>, Failure> {
-        self.backup_key_file.as_deref().map_or(Ok(None), load_keys)
+        Ok(self.backup_key_file.as_deref().map_or(Ok(None), load_backup_keys)?)
     }
-}
-
-/// Reads the file that `backup_key_file` names. An empty path means none.
-pub(crate) fn load_keys(path: &Path) -> Result<Option<MasterKeys>, Failure> {
-    let keys = (!path.as_os_str().is_empty()).then(|| read_key_file(path)).transpose();
-    keys.map_err(|error| Failure::usage(format!("backup_key_file: {error:#}")))
 }
 
 /// The default of `--retry-timeout`.

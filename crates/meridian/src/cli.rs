@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
+use meridian_security::key_source::KeySource;
 
 use crate::{
     backup,
@@ -11,9 +12,7 @@ use crate::{
     config::{self, Config, StartupSettings},
     db, doctor, drill, export,
     failure::Failure,
-    health, import,
-    key::{self, source::KeySource},
-    migrate, output, prices,
+    health, import, key, migrate, output, prices,
     security::{administrators, audit, cert, tls},
     server::{dev, run, start},
     slow_log, top, usage,
@@ -167,7 +166,7 @@ pub(crate) fn run() -> Result<(), Failure> {
             let config = Config::load(arguments.settings, arguments.config.as_deref())?;
             tls::Tls::check(&config)?;
             // A key command may have effects, so only a file is checked.
-            if let Some(file @ KeySource::File(_)) = KeySource::of(&config) {
+            if let Some(file @ KeySource::File(_)) = key::source::of(&config) {
                 file.load()?;
             }
             output::print(&config.to_toml()?)

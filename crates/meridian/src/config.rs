@@ -11,26 +11,26 @@ mod listener;
 mod log_filter;
 mod paths;
 mod secret;
-mod units;
 
 use std::path::PathBuf;
 
 use clap::{Args, Command};
+use meridian_process::logging;
 use meridian_proxy::TrustedProxies;
 use meridian_topology::AllowList;
 use serde::Serialize;
 
-use crate::{failure::Failure, server::logging::LogFormat};
+use crate::failure::Failure;
 
-pub(crate) use address::{CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, complete, metrics_address, node_address};
+pub(crate) use address::{CLIENT_PORT, complete, metrics_address, node_address};
 use address::{
     advertised_address, client_address, client_tls_address, cluster_address, http_address, https_address,
 };
-pub(crate) use listener::{CLUSTER, ListenerKindSetting, NamedListener};
+pub(crate) use listener::{ListenerKindSetting, NamedListener};
 pub(crate) use log_filter::log_filter;
+pub(crate) use meridian_units::{ByteSize, DurationSetting, EntryName, count};
 pub(crate) use paths::{directory, expanded, path};
 pub(crate) use secret::{cluster_secrets, move_secret_to_environment, read_cluster_secret};
-pub(crate) use units::{ByteSize, DurationSetting, EntryName, count};
 
 /// A role of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
@@ -89,6 +89,26 @@ pub(crate) enum AuditScope {
     Writes,
     /// All commands
     All,
+}
+
+/// The format of log lines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum LogFormat {
+    /// Human-readable lines
+    #[default]
+    Text,
+    /// One JSON object per line
+    Json,
+}
+
+impl From<LogFormat> for logging::LogFormat {
+    fn from(format: LogFormat) -> logging::LogFormat {
+        match format {
+            LogFormat::Text => logging::LogFormat::Text,
+            LogFormat::Json => logging::LogFormat::Json,
+        }
+    }
 }
 
 macro_rules! settings {
@@ -590,7 +610,7 @@ impl Config {
             return refuse("metrics_push_interval: must be at least 1s");
         }
         if let Some(Err(reason)) =
-            (!self.webhook.is_empty()).then(|| crate::http_client::parse_url(&self.webhook))
+            (!self.webhook.is_empty()).then(|| meridian_doctor::parse_url(&self.webhook))
         {
             return Err(Failure::usage(format!("webhook: {reason}")));
         }

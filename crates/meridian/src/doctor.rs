@@ -1,18 +1,17 @@
 //! `meridian doctor`: prints the findings about the cluster, and about the way to it from an application.
 
-mod client;
-mod way;
-
 use meridian_admin::{
     ClusterClient,
     doctor::{Finding, FindingReport, Severity},
+};
+use meridian_doctor::{
+    ApplicationUrl, ClientError,
+    way::{self, PassedStep},
 };
 use serde::Serialize;
 use tabled::builder::Builder;
 
 use crate::{cluster::target::ClusterTarget, failure::Failure, import::TlsArguments, output, process};
-use client::ApplicationUrl;
-use way::PassedStep;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DoctorArguments {
@@ -41,6 +40,15 @@ struct DoctorReport {
     cluster_checked: bool,
     /// The steps on the way to the URL that have succeeded.
     steps: Vec<PassedStep>,
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Failure {
+        match error {
+            ClientError::Url { .. } | ClientError::Tls(_) => Failure::usage(error),
+            ClientError::Http(_) => Failure::running(error),
+        }
+    }
 }
 
 /// Fails if there is a finding other than advice.

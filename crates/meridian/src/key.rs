@@ -1,6 +1,5 @@
 //! `meridian key`: creates master keys, shows and rotates the keys of the nodes, and decrypts single files.
 
-pub(crate) mod reload;
 pub(crate) mod source;
 mod status;
 

@@ -20,7 +20,6 @@ mod drill;
 mod export;
 mod failure;
 mod health;
-mod http_client;
 mod import;
 mod key;
 mod migrate;
@@ -36,9 +35,6 @@ mod top;
 mod usage;
 
 use std::process::ExitCode;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     match cli::run() {

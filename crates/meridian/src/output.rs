@@ -6,12 +6,13 @@ use std::{
 };
 
 use meridian_command::quotes::printable;
+pub(crate) use meridian_units::size;
 use tabled::{
     builder::Builder,
     settings::{Padding, Style},
 };
 
-use crate::{config::ByteSize, failure::Failure};
+use crate::failure::Failure;
 
 /// Writes data to standard output.
 ///
@@ -76,18 +77,6 @@ pub(crate) fn abbreviate_list<S: std::borrow::Borrow<str>>(names: &[S]) -> Strin
     }
 }
 
-/// Formats a byte count for display: exactly if it is a multiple of 1 KB, otherwise with at most one decimal.
-pub(crate) fn size(bytes: u64) -> String {
-    const UNITS: [(&str, u64); 3] = [("GB", 1 << 30), ("MB", 1 << 20), ("KB", 1 << 10)];
-    if bytes.is_multiple_of(1 << 10) {
-        return ByteSize(bytes).to_string();
-    }
-    match UNITS.iter().find(|(_, unit)| bytes >= *unit) {
-        Some((name, unit)) => format!("{:.1}{name}", bytes as f64 / *unit as f64),
-        None => format!("{bytes}B"),
-    }
-}
-
 /// Formats a duration with its two largest units.
 pub(crate) fn age(age: Duration) -> String {
     let seconds = age.as_secs();
@@ -103,13 +92,6 @@ pub(crate) fn age(age: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sizes_are_short() {
-        for (bytes, text) in [(0, "0B"), (1000, "1000B"), (512 << 20, "512MB"), (1_500_000, "1.4MB")] {
-            assert_eq!(size(bytes), text);
-        }
-    }
 
     #[test]
     fn ages_have_two_units() {

@@ -1,12 +1,13 @@
 //! Connects `backup` and `export` to a cluster through their own router, which finds the leader of each shard.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use meridian_admin::{NodeClient, convergence::ChangeScope};
 use meridian_backup::BackupCluster;
 use meridian_node::MapWatcher;
 use meridian_router::{Router, RouterOptions};
 use meridian_rt::disk::RealDisk;
+use meridian_server::backup_worker::COMMAND_TIMEOUT;
 use meridian_topology::{AdminRole, ListedDatabase};
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -18,9 +19,6 @@ use crate::{
     },
     failure::Failure,
 };
-
-/// How long the router retries a command across failovers.
-pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The router and administration clients for one cluster. The router tracks the cluster map until this is dropped.
 pub(crate) struct ClusterConnection {

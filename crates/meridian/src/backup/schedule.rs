@@ -9,11 +9,11 @@ use meridian_proto::{
     convert::bytes_of_u128,
 };
 use meridian_rt::random;
+use meridian_server::backup_worker::PROBE_TIMEOUT;
 use meridian_topology::{
     BackupChange, BackupSchedule, ClusterMap, DatabaseChange, Format, NodeInfo, Retention,
 };
 
-use super::worker::PROBE_TIMEOUT;
 use crate::{
     cluster::target::{ClusterTarget, RPC_TIMEOUT, apply_change},
     config::DurationSetting,

@@ -1,5 +1,7 @@
 //! Parses the network addresses in settings and flags, and fills in default ports.
 
+use meridian_server::defaults::{CLUSTER_PORT, HTTP_PORT};
+
 /// The default port of `listen`.
 pub(crate) const NODE_PORT: u16 = 7400;
 /// The default port of `client_listen`.
@@ -7,16 +9,11 @@ pub(crate) const CLIENT_PORT: u16 = 6379;
 
 /// The default port of `client_tls_listen`.
 const CLIENT_TLS_PORT: u16 = 6380;
-/// The default port of `cluster_listen`, also used by `dev` for Redis Cluster clients.
-pub(crate) const CLUSTER_PORT: u16 = 7000;
 /// The default port of `https_listen`.
 const HTTPS_PORT: u16 = 8443;
 
 /// The default port of `metrics_listen`.
 const METRICS_PORT: u16 = 7490;
-
-/// The default port of `http_listen`, also used by `dev` for HTTP clients.
-pub(crate) const HTTP_PORT: u16 = 8079;
 
 /// Parses a node's `listen` address into `host:port`. The port is optional, and an empty string stays empty.
 ///

@@ -3,12 +3,11 @@
 
 use std::str::FromStr;
 
+use meridian_server::defaults::CLUSTER;
 use serde::Serialize;
 
 use super::address::{advertised_address, cluster_address, complete};
 
-/// The name of the listener that `cluster_listen` defines.
-pub(crate) const CLUSTER: &str = "cluster";
 /// The valid keys of a listener, for error messages.
 const KEYS: &str = "name, kind, listen, advertise and tls";
 

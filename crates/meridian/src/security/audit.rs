@@ -1,15 +1,11 @@
-//! Opens the audit log of a server process, and implements `meridian audit`.
+//! Creates the audit log of a server process, and implements `meridian audit`.
 
 use std::{
     io::{self, BufWriter, Write},
-    path::{Path, PathBuf},
-    sync::Arc,
+    path::PathBuf,
 };
 
-use meridian_audit::{
-    Audit, AuditOpenError, ChainError, DecryptError, Decryptor, Scope, VerifiedChain, verify, verify_each,
-};
-use meridian_rt::{blocking, disk::RealDisk};
+use meridian_audit::{Audit, ChainError, DecryptError, Decryptor, Scope, VerifiedChain, verify, verify_each};
 use meridian_storage::Keyring;
 
 use crate::{
@@ -18,9 +14,6 @@ use crate::{
     key::source::KeyFlags,
     output,
 };
-
-/// The name of the audit log in a data directory.
-const FILE: &str = "audit.log";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AuditArguments {
@@ -90,7 +83,7 @@ fn report(VerifiedChain { first, last, is_torn }: VerifiedChain) -> String {
     }
 }
 
-/// Creates the audit log with the configured scope. It writes nothing until [`open`] is called.
+/// Creates the audit log with the configured scope. It writes nothing until its file is opened.
 pub(crate) fn of(config: &Config, keys: Keyring) -> Audit {
     let scope = match config.audit {
         AuditScope::Administration => Scope::Administration,
@@ -98,37 +91,4 @@ pub(crate) fn of(config: &Config, keys: Keyring) -> Audit {
         AuditScope::All => Scope::All,
     };
     Audit::with_keys(scope, keys)
-}
-
-/// Opens the configured audit log file, by default in the data directory.
-///
-/// A node has locked its data directory by now, but standalone proxies may share one. A proxy that finds the default
-/// file in use writes to `audit-PORT.log` instead.
-pub(crate) async fn open(audit: &Audit, config: &Config, port: Option<u16>) -> Result<(), Failure> {
-    let limit = config.audit_log_size.0;
-    let (path, is_default) = match config.audit_log.as_str() {
-        "" => (config.data.join(FILE), true),
-        path => (PathBuf::from(path), false),
-    };
-    let opened = match (open_file(audit, path, limit).await, port) {
-        (Err(AuditOpenError::InUse { .. }), Some(port)) if is_default => {
-            open_file(audit, config.data.join(format!("audit-{port}.log")), limit).await
-        }
-        (opened, _) => opened,
-    };
-    opened.map_err(failed)
-}
-
-/// Opens the audit log in the data directory `data`. `limit` is the maximum size of a file, in bytes.
-pub(crate) async fn open_in(audit: &Audit, data: &Path, limit: u64) -> Result<(), Failure> {
-    open_file(audit, data.join(FILE), limit).await.map_err(failed)
-}
-
-async fn open_file(audit: &Audit, path: PathBuf, limit: u64) -> Result<(), AuditOpenError> {
-    let audit = audit.clone();
-    blocking::offload(move || audit.open(Arc::new(RealDisk), &path, limit)).await
-}
-
-fn failed(error: AuditOpenError) -> Failure {
-    Failure::usage(format!("audit_log: {error}"))
 }

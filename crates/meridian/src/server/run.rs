@@ -1,28 +1,16 @@
-//! The runtime of a server process, and its shutdown or restart.
+//! Runs a server process until its shutdown or restart.
 
 use std::{
     env, ffi::OsString, os::unix::process::CommandExt, path::PathBuf, process::Command, thread,
-    thread::available_parallelism, time::Duration,
+    time::Duration,
 };
 
-use tokio::{
-    runtime::{Builder, Runtime},
-    time::{Instant, timeout_at},
-};
+use meridian_process::runtime;
+use meridian_server::ServerExit;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::{failure::Failure, signals};
-
-/// The action to take after a server has exited without an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ServerExit {
-    /// Exit: the server was asked to stop.
-    Stop,
-    /// Restart the process: the server is out of service after a disk problem, and a restart can recover it.
-    Restart,
-    /// Restart the process after this pause, as ordered by a drill.
-    Pause(Duration),
-}
 
 /// The environment variable that tells a restarted process how many milliseconds to wait before it starts.
 const START_DELAY_VARIABLE: &str = "_MERIDIAN_PAUSE_MS";
@@ -36,7 +24,7 @@ pub(crate) fn run_server(
     threads: usize,
     server: impl AsyncFnOnce(CancellationToken) -> Result<ServerExit, Failure>,
 ) -> Result<(), Failure> {
-    let runtime = runtime(threads)?;
+    let runtime = runtime::server(threads).map_err(Failure::running)?;
     let end = runtime.block_on(async {
         let stop = signals::watch().map_err(Failure::running)?;
         let next_start = Instant::now() + RESTART_INTERVAL;
@@ -100,20 +88,4 @@ pub(crate) fn replace(arguments: Vec<OsString>, variable: Option<EnvVariable<'_>
     }
     let error = command.args(arguments).exec();
     Failure::running(format!("cannot restart {}: {error}", program.display()))
-}
-
-/// The stack size of runtime threads. Scripts need 3 MiB of free stack, and switch to another stack if there is less.
-/// Only the part in use takes memory.
-const STACK_BYTES: usize = 8 << 20;
-
-/// Builds a runtime with `threads` workers; 0 means one per core, minus one.
-///
-/// The spare core is for the log writer thread and for the kernel's socket and disk work. On two cores, one
-/// worker serves more requests than two, because tasks do not migrate between threads.
-fn runtime(threads: usize) -> Result<Runtime, Failure> {
-    let spare = || available_parallelism().map_or(1, |cores| cores.get().saturating_sub(1).max(1));
-    let threads = if threads > 0 { threads } else { spare() };
-    let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(threads).thread_stack_size(STACK_BYTES).thread_name("meridian").enable_all();
-    builder.build().map_err(Failure::running)
 }

@@ -5,7 +5,9 @@ mod addresses;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use meridian_audit::Audit;
+use meridian_doctor::Webhook;
 use meridian_node::{FaultHooks, Keyring, LogLimits, MapWatcher, Node, NodeOptions, Secrets, StopOrder};
+use meridian_process::logging;
 use meridian_proxy::{AdvertisedTopology, ProcessSettings as ClientSettings};
 use meridian_raft::Timing;
 use meridian_router::local::{LocalNode, Replicas};
@@ -13,24 +15,26 @@ use meridian_rt::{
     disk::{RealDisk, SlowDisk},
     net::Partitions,
 };
+use meridian_security::{key_reload, key_source::load_backup_keys};
+use meridian_server::{
+    ServerExit,
+    audit_log::{self, AuditLogOptions},
+    backup_worker,
+    serve::{ListenAddresses, Proxy, ProxyOptions},
+    sockets,
+    wan::{NodeRegions, Wan},
+};
+use meridian_telemetry::{ExportOptions, Telemetry, push, traces};
 use meridian_topology::{ClusterMap, Database, Region, ShardId, Zone};
 use tokio::{signal::unix::Signal, sync::watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    backup,
     config::{ClientTopology, Config, ProcessRole, ProtectedMode, cluster_secrets},
     failure::Failure,
-    key, process,
+    key,
     security::{audit, tls::Tls},
-    server::{
-        logging,
-        run::{ServerExit, restart_process, run_server},
-        serve::{ListenAddresses, Proxy, ProxyOptions},
-        telemetry::{Telemetry, push, traces},
-        wan::{NodeRegions, Wan},
-        webhook::Webhook,
-    },
+    server::run::{restart_process, run_server},
     signals,
 };
 
@@ -51,7 +55,7 @@ struct StartContext<'a> {
 
 /// Runs the process until a signal ends it.
 pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
-    logging::begin(config.log_format, &config.log, "info")?;
+    logging::begin(config.log_format.into(), &config.log, "info")?;
     for (setting, role) in config.without_effect() {
         let role = format!("{role:?}").to_lowercase();
         tracing::warn!("the setting {setting} has no effect: this process does not have the role {role}");
@@ -60,7 +64,7 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
     run_server(config.threads, async |stop| {
         let hangups = signals::hangups().map_err(Failure::running)?;
         let key_hangups = signals::hangups().map_err(Failure::running)?;
-        let keys = key::reload::load(config).await?;
+        let keys = key::source::load(config).await?;
         let mut tls = Tls::load(config)?;
         if config.drills {
             tls.dialer = tls.dialer.with_cuts(Partitions::default());
@@ -70,12 +74,13 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
         let telemetry = Telemetry::new(config.has_role(ProcessRole::Proxy), stop.clone());
         telemetry.watch_certificates(tls.credentials());
         if !config.metrics_listen.is_empty() {
-            let address = process::resolve("metrics_listen", &config.metrics_listen).await?[0];
-            telemetry.serve(process::listen(address).await?)?;
+            let address = sockets::resolve("metrics_listen", &config.metrics_listen).await?[0];
+            telemetry.serve(sockets::listen(address).await?).map_err(Failure::running)?;
         }
-        let traces = traces::export(config, &telemetry)?;
-        push::start(config, &telemetry)?;
-        let webhook = Webhook::of(config)?;
+        let export = export_options(config);
+        let traces = traces::export(&export, &telemetry).map_err(Failure::usage)?;
+        push::start(&export, &telemetry).map_err(Failure::usage)?;
+        let webhook = Webhook::of(&config.webhook).map_err(Failure::usage)?;
         let audit = audit::of(config, keys.clone());
         let context = StartContext {
             config,
@@ -96,6 +101,37 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
         }
         end
     })
+}
+
+fn export_options(config: &Config) -> ExportOptions {
+    ExportOptions {
+        traces: config.traces.clone(),
+        trace_one_in: config.trace_one_in,
+        metrics_push: config.metrics_push.clone(),
+        metrics_push_interval: config.metrics_push_interval.0,
+        region: config.region.clone(),
+        zone: config.zone.clone(),
+    }
+}
+
+/// Opens the audit log, and then lets `hangups` reload the master keys, which the log records. `port` is the client
+/// port of a proxy without a node.
+async fn open_audit_log(
+    context: &StartContext<'_>,
+    port: Option<u16>,
+    hangups: Signal,
+) -> Result<(), Failure> {
+    let StartContext { config, keys, audit, .. } = context;
+    let path = (!config.audit_log.is_empty()).then(|| Path::new(&config.audit_log));
+    audit_log::open(
+        audit,
+        AuditLogOptions { data: &config.data, path, limit: config.audit_log_size.0, port },
+    )
+    .await?;
+    if let Some(source) = key::source::of(config) {
+        key_reload::follow(source, keys, audit, hangups);
+    }
+    Ok(())
 }
 
 /// Adds the emulated latency of the setting `wan` to the dialer of a node. Returns `None` if there is nothing to
@@ -120,8 +156,8 @@ async fn run_node(
     hangups: Signal,
 ) -> Result<ServerExit, Failure> {
     let StartContext { config, tls, telemetry, keys, audit, .. } = context;
-    backup::load_keys(&config.backup_key_file)?;
-    let listener = process::listen(process::resolve("listen", &config.listen).await?[0]).await?;
+    load_backup_keys(&config.backup_key_file)?;
+    let listener = sockets::listen(sockets::resolve("listen", &config.listen).await?[0]).await?;
     let address = addresses::of_node(config, listener.local_addr().map_err(Failure::running)?).await?;
     let clients = match config.has_role(ProcessRole::Proxy) {
         true => Some(addresses::for_clients(config, &address).await?),
@@ -167,11 +203,8 @@ async fn run_node(
     }
     let node = Node::start(options, listener).await.map_err(Failure::usage)?;
     telemetry.watch_node(node.observer());
-    let result = match audit::open(audit, config, None).await {
-        Ok(()) => {
-            key::reload::follow(config, keys, audit, hangups);
-            serve(context, &node, places, clients, ordered.subscribe()).await
-        }
+    let result = match open_audit_log(context, None, hangups).await {
+        Ok(()) => serve(context, &node, places, clients, ordered.subscribe()).await,
         Err(failure) => Err(failure),
     };
     node.shutdown().await;
@@ -213,9 +246,10 @@ async fn serve(
         () = stop.cancelled() => return Ok(ServerExit::Stop),
     };
     telemetry.node.get_or_init(|| member.id);
-    backup::worker::attach(&member, context.tls.dialer.clone(), config.backup_key_file.clone());
+    backup_worker::attach(&member, context.tls.dialer.clone(), config.backup_key_file.clone());
     if let Some(webhook) = &context.webhook {
-        webhook.attach(&member, stop.clone());
+        member.shards.announce_webhook();
+        webhook.attach(member.admin(), member.cluster, member.id, stop.clone());
     }
     if let Some(places) = places {
         places.follow(member.map());
@@ -278,8 +312,7 @@ async fn run_proxy(context: &StartContext<'_>, hangups: Signal) -> Result<Server
         dialer,
     );
     let follower = follower.await.map_err(Failure::usage)?;
-    audit::open(audit, config, Some(listen.first().port())).await?;
-    key::reload::follow(config, keys, audit, hangups);
+    open_audit_log(context, Some(listen.first().port()), hangups).await?;
     tracing::info!(join = ?config.join, "waiting for the cluster map from a node");
     tokio::select! {
         () = follower.ready() => {}

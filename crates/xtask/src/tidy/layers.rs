@@ -11,7 +11,14 @@ use super::Finding;
 
 /// Our crates from the lowest layer to the highest. A crate may use those of lower layers, and earlier ones of its own.
 const LAYERS: &[&[&str]] = &[
-    &["meridian-topology", "meridian-command", "meridian-resp", "meridian-rt", "meridian-cipher"],
+    &[
+        "meridian-topology",
+        "meridian-command",
+        "meridian-resp",
+        "meridian-rt",
+        "meridian-cipher",
+        "meridian-units",
+    ],
     &[
         "meridian-script",
         "meridian-engine",
@@ -19,11 +26,13 @@ const LAYERS: &[&[&str]] = &[
         "meridian-proto",
         "meridian-audit",
         "meridian-client",
+        "meridian-process",
     ],
-    &["meridian-raft", "meridian-meta", "meridian-admin", "meridian-router"],
+    &["meridian-raft", "meridian-meta", "meridian-admin", "meridian-router", "meridian-security"],
     &["meridian-transfer", "meridian-replication", "meridian-backup", "meridian-migrate", "meridian-drill"],
     &["meridian-node", "meridian-proxy"],
     &["meridian-http"],
+    &["meridian-telemetry", "meridian-doctor", "meridian-server", "meridian-dev"],
     &["meridian"],
     &["meridian-testkit", "meridian-tests-cluster", "meridian-tests-compat", "meridian-fuzz", "xtask"],
 ];
@@ -53,6 +62,7 @@ const FENCES: &[Fence] = &[
             "meridian-admin",
             "meridian-backup",
             "meridian-drill",
+            "meridian-telemetry",
             "meridian",
             // It plays a collector of traces.
             "meridian-tests-cluster",

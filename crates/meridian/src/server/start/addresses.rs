@@ -9,12 +9,15 @@ use std::{
 
 use meridian_node::ClientListeners;
 use meridian_proxy::Listener;
+use meridian_server::{
+    defaults::CLUSTER,
+    serve::{ListenAddresses, NamedAddresses},
+    sockets,
+};
 
 use crate::{
-    config::{CLUSTER, Config, ListenerKindSetting, complete},
+    config::{Config, ListenerKindSetting, complete},
     failure::Failure,
-    process,
-    server::serve::{ListenAddresses, NamedAddresses},
 };
 
 /// The listen addresses for clients, and the addresses advertised to them.
@@ -105,7 +108,7 @@ fn advertised(
 pub(super) async fn listen(config: &Config) -> Result<ListenAddresses, Failure> {
     let at = async |setting: &str, address: &String| match address.is_empty() {
         true => Ok(Vec::new()),
-        false => process::available(&process::resolve(setting, address).await?).await,
+        false => sockets::available(&sockets::resolve(setting, address).await?).await,
     };
     let mut named = Vec::new();
     for listener in config.named_listeners() {

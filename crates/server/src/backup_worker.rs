@@ -1,0 +1,189 @@
+//! A node's part in scheduled backups: runs the jobs that the cluster map assigns to it, serves probes, and uploads
+//! the archive.
+//!
+//! Each job and probe gets its own thread and runtime, and a job its own router, as `meridian backup create` has. Hashing,
+//! encryption and a destination that hangs therefore never occupy a thread that serves clients.
+
+use std::{error::Error, path::PathBuf, sync::Arc, thread, time::Duration};
+
+use futures_util::FutureExt;
+use meridian_backup::{
+    ArchiveWriter, BackupCluster, BackupError, BackupEvent, BackupReporter, BackupStore, run_job,
+};
+use meridian_node::{ARCHIVE_INTERVAL, Member};
+use meridian_proto::admin::{ProbeBackupsRequest, ProbeBackupsResponse};
+use meridian_router::{Router, RouterOptions};
+use meridian_rt::net::Dialer;
+use meridian_security::key_source::load_backup_keys;
+use meridian_topology::{BackupJob, BackupOutcome, BackupResult, ClusterMap};
+use tokio::{
+    runtime::Builder,
+    sync::{oneshot, watch},
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+/// Any failure of a job or a probe. Only its text is reported, to the cluster.
+type JobError = Box<dyn Error + Send + Sync>;
+
+/// How long the router retries a command across failovers.
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long one step of a probe may take.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a request to S3 is retried in a probe, and in a job. A job that fails is repeated as a whole.
+const PROBE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+const JOB_RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+/// The archiver repeats an upload itself, and reports the error meanwhile.
+const ARCHIVE_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Lets a node take part in scheduled backups until it stops. `key_file` may be empty, and is read for every job.
+pub fn attach(member: &Arc<Member>, dialer: Dialer, key_file: PathBuf) {
+    let worker = Worker { maps: member.map(), dialer, key_file: key_file.clone() };
+    let archive_keys = key_file.clone();
+    let writer = ArchiveWriter::new(move |schedule| {
+        let keys = if schedule.key.is_some() { load_backup_keys(&archive_keys) } else { Ok(None) };
+        let keys = keys.map_err(|error| BackupError::Invalid(error.to_string()))?;
+        let store =
+            BackupStore::open(&schedule.destination, ARCHIVE_RETRY_TIMEOUT, BackupReporter::new(|_| ()))?;
+        Ok(store.with_keys(keys))
+    });
+    member.attach_archive(Arc::new(writer), ARCHIVE_INTERVAL);
+    let probe = move |request| {
+        let key_file = key_file.clone();
+        on_own_thread(async move || probe(&request, &key_file).await).boxed()
+    };
+    let run = move |map, job, stop| worker.clone().run(map, job, stop).boxed();
+    member.attach_backups(Box::new(probe), Box::new(run));
+}
+
+async fn probe(
+    request: &ProbeBackupsRequest,
+    key_file: &std::path::Path,
+) -> Result<ProbeBackupsResponse, JobError> {
+    let no_key = || JobError::from("--encrypt needs the setting backup_key_file");
+    let keys = request.encrypt.then(|| load_backup_keys(key_file)?.ok_or_else(no_key)).transpose()?;
+    let store = BackupStore::open_or_create(&request.destination, PROBE_RETRY_TIMEOUT, reporter())?;
+    let probed = timeout(PROBE_TIMEOUT, meridian_backup::probe(&store, request)).await;
+    probed.map_err(|_| format!("{} does not answer", request.destination))??;
+    Ok(ProbeBackupsResponse { key: keys.map(|keys| keys.current().to_string()) })
+}
+
+#[derive(Clone)]
+struct Worker {
+    maps: watch::Receiver<Arc<ClusterMap>>,
+    dialer: Dialer,
+    key_file: PathBuf,
+}
+
+impl Worker {
+    async fn run(self, map: Arc<ClusterMap>, job: BackupJob, stop: CancellationToken) -> BackupOutcome {
+        tracing::info!(job = job.number, "making a scheduled backup");
+        let (worker, assigning) = (self, Arc::clone(&map));
+        let outcome = on_own_thread(async move || worker.back_up(&assigning, job, &stop).await).await;
+        let failed =
+            |error| BackupOutcome { job: job.number, error: Some(error), ..BackupOutcome::default() };
+        let mut outcome = outcome.unwrap_or_else(failed);
+        log(&map, &outcome);
+        // The nodes take turns, and the cause may lie with one of them.
+        let errors = outcome.databases.values_mut().filter_map(|result| match result {
+            BackupResult::Tested(_) => None,
+            BackupResult::CopyFailed(error) | BackupResult::TestFailed(error) => Some(error),
+        });
+        errors.chain(&mut outcome.error).for_each(|error| *error = format!("node {}: {error}", job.node));
+        outcome
+    }
+
+    async fn back_up(
+        self,
+        map: &ClusterMap,
+        job: BackupJob,
+        stop: &CancellationToken,
+    ) -> Result<BackupOutcome, JobError> {
+        let schedule = map.backups.schedule.as_ref().ok_or("no backups are scheduled")?;
+        let keys = if schedule.key.is_some() { load_backup_keys(&self.key_file)? } else { None };
+        // A missing folder is not created: its file system may not be mounted.
+        let store = BackupStore::open(&schedule.destination, JOB_RETRY_TIMEOUT, reporter())?;
+        let store = store.with_keys(keys).in_background();
+        let router = Router::new(RouterOptions {
+            map: self.maps,
+            local: None,
+            dialer: self.dialer,
+            deadline: COMMAND_TIMEOUT,
+        });
+        let cluster = BackupCluster { admin: router.admin(), router };
+        Ok(Box::pin(run_job(&store, &cluster, map, job, stop)).await)
+    }
+}
+
+fn log(map: &ClusterMap, BackupOutcome { job, databases, error, .. }: &BackupOutcome) {
+    let mut good = 0;
+    for (id, result) in databases {
+        let database = map.databases.get(id).map_or("", |database| &database.name);
+        match result {
+            BackupResult::Tested(tested) => {
+                good += 1;
+                if let Some(error) = &tested.archive_error {
+                    tracing::warn!(job, database, error, "the archive has failed its test");
+                }
+            }
+            BackupResult::CopyFailed(error) => {
+                tracing::warn!(job, database, error, "a database was not backed up")
+            }
+            BackupResult::TestFailed(error) => {
+                tracing::warn!(job, database, error, "a backup has failed its restore test")
+            }
+        }
+    }
+    match error {
+        Some(error) => tracing::warn!(job, good, error, "a backup job has failed"),
+        None => tracing::info!(job, good, "a backup job has ended"),
+    }
+}
+
+fn reporter() -> BackupReporter {
+    BackupReporter::new(|event| {
+        if let BackupEvent::Note(note) = event {
+            tracing::info!("backup: {note}");
+        }
+    })
+}
+
+/// Runs `work` in a new single-threaded runtime. Dropping the future does not cancel it.
+async fn on_own_thread<T: Send + 'static>(
+    work: impl AsyncFnOnce() -> Result<T, JobError> + Send + 'static,
+) -> Result<T, String> {
+    let (sender, receiver) = oneshot::channel();
+    let run = move || {
+        let runtime = Builder::new_current_thread()
+            .thread_name("backup")
+            .on_thread_start(lower_priority)
+            .enable_all()
+            .build();
+        let outcome = runtime.map_err(JobError::from).and_then(|runtime| {
+            let outcome = runtime.block_on(work());
+            runtime.shutdown_background();
+            outcome
+        });
+        // Without a receiver, the job was given up and its outcome is not wanted.
+        drop(sender.send(outcome));
+    };
+    thread::Builder::new()
+        .name("backup".to_owned())
+        .spawn(run)
+        .map_err(|error| format!("no thread: {error}"))?;
+    let outcome =
+        receiver.await.map_err(|_| "the backup's thread has panicked; see the node's log".to_owned())?;
+    // The response of an object store may have several lines.
+    outcome.map_err(|error| error.to_string().split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+/// Lets clients go before the blocking threads, which parse and test a backup. The runtime's own thread keeps its priority,
+/// because shards pause their writes until it has answered them.
+fn lower_priority() {
+    // Only on Linux does the call apply to one thread.
+    if cfg!(target_os = "linux")
+        && let Err(error) = rustix::process::setpriority_process(None, 19)
+    {
+        tracing::debug!(%error, "the restore test runs at the usual priority");
+    }
+}
