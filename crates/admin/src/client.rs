@@ -4,14 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use meridian_proto::convert::bytes_of_u128;
-use meridian_rt::net::Pool;
+use meridian_rt::{Retry, net::Pool};
 use meridian_topology::{ClusterMap, NodeId, ShardId};
 use tokio::sync::watch;
 use tonic::{Response, Status};
 
 use crate::{
     AdminError, AdminStub, ErrorKind, NodeClient,
-    leader::{self, Resend, Retry, RetryPolicy},
+    leader::{self, Resend, RetryPolicy},
     node_client::stub,
 };
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use meridian_proto::consistency::{CheckRequest, CheckResponse, consistency_client::ConsistencyClient};
-use meridian_rt::{Backoff, clock::Instant};
+use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{ClusterMap, NodeId, ShardId};
 use tonic::Code;
 
@@ -13,6 +13,7 @@ use crate::{AdminError, NodeClient, status::StatusPoll};
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between two polls of the cluster's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const FAILOVER_BACKOFF: Backoff = Backoff::new(POLL_INTERVAL, POLL_INTERVAL);
 /// How long the meta group is given to replace one replica.
 const META_REBUILD_DELAY: Duration = Duration::from_secs(10);
 
@@ -34,7 +35,7 @@ pub enum RepairEvent {
 /// # Errors
 /// If `seed` does not answer, or the leader rejects the credential.
 pub async fn compare(seed: &NodeClient, request: &CheckRequest) -> Result<Comparison, AdminError> {
-    let (mut deadline, mut backoff) = (None, Backoff::new(POLL_INTERVAL, POLL_INTERVAL));
+    let mut retry = None;
     loop {
         let poll = StatusPoll::run(seed, &[]).await?;
         let leader = poll.status().leader(ShardId(request.shard));
@@ -51,10 +52,11 @@ pub async fn compare(seed: &NodeClient, request: &CheckRequest) -> Result<Compar
                 },
             }
         }
-        if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + FAILOVER_TIMEOUT) {
+        // The deadline counts from the first failure, which may follow a long comparison.
+        let retry = retry.get_or_insert_with(|| Retry::within(FAILOVER_BACKOFF, FAILOVER_TIMEOUT));
+        if retry.wait().await.is_err() {
             return Ok(Err(reason));
         }
-        backoff.wait().await;
     }
 }
 

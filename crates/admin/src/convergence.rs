@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use meridian_proto::admin::{Blocker, Review, blocker::Subject};
-use meridian_rt::{Backoff, clock::Instant};
+use meridian_rt::{Backoff, Retry, clock::Instant, retry::Expired};
 use meridian_topology::{ClusterMap, Database, NodeState, ShardId};
 
 use crate::{AdminError, LeaderView, NodeClient, Reviewer, node_client::ELECTION_BACKOFF, status};
@@ -81,7 +81,10 @@ pub async fn wait<E>(
     mut check: impl FnMut(&ClusterMap, &Review) -> Result<(ChangeScope, bool), E>,
 ) -> Result<Convergence, E> {
     let mut poller = LeaderViewPoller { node: seed.clone(), fallbacks: Vec::new() };
-    let (begun, mut backoff, mut blocked_since) = (Instant::now(), POLL_BACKOFF, None);
+    let begun = Instant::now();
+    let mut blocked_since = None;
+    // `timeout` is no deadline of the polls: a blocker gets its whole grace period.
+    let mut retry = Retry::forever(POLL_BACKOFF);
     loop {
         let leader_view = match poller.leader_view().await {
             Ok(leader_view) => leader_view,
@@ -108,7 +111,7 @@ pub async fn wait<E>(
             }
             None => blocked_since = None,
         }
-        backoff.wait().await;
+        retry.wait().await;
     }
 }
 
@@ -121,8 +124,7 @@ struct LeaderViewPoller {
 
 impl LeaderViewPoller {
     async fn leader_view(&mut self) -> Result<LeaderView, AdminError> {
-        let deadline = Instant::now() + NO_LEADER_TIMEOUT;
-        let mut backoff = Backoff::new(ELECTION_BACKOFF, ELECTION_BACKOFF);
+        let mut retry = Retry::within(ELECTION_BACKOFF, NO_LEADER_TIMEOUT);
         loop {
             match self.node.leader_view(LEADER_VIEW_TIMEOUT).await {
                 Ok(leader_view) => {
@@ -131,8 +133,7 @@ impl LeaderViewPoller {
                     self.fallbacks = active.map(|node| node.address.clone()).collect();
                     return Ok(leader_view);
                 }
-                Err(error) if Instant::now() >= deadline => return Err(error),
-                Err(_) => backoff.wait().await,
+                Err(error) => retry.wait().await.map_err(|Expired| error)?,
             }
             if let Some(next) = self.fallbacks.pop() {
                 self.node = self.node.to(&next)?;

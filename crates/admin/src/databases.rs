@@ -6,14 +6,13 @@ use meridian_proto::{
     admin::{ChangeDatabaseRequest, ListDatabasesRequest, ListNodesRequest, blocker::Subject},
     convert::bytes_of_u128,
 };
-use meridian_rt::{clock::Instant, random};
+use meridian_rt::{Retry, random};
 use meridian_topology::{ClusterMap, Database, DatabaseChange, Format, ListedDatabase, ShardId, UserChange};
 use tokio::sync::watch;
 
 use crate::{
     AdminError, AdminStub, ClusterClient, NodeClient,
     client::{ADMIN_CALL_TIMEOUT, Discovery, current, locate},
-    leader::Retry,
     node_client::{ELECTION_BACKOFF, change_policy},
     spec::{DatabasePatch, DatabaseSpec},
 };
@@ -180,7 +179,7 @@ impl ClusterClient {
             let request = request.clone();
             async move { stub.list_databases(request).await }
         };
-        let retry = Retry::every(ELECTION_BACKOFF, Instant::now() + ADMIN_CALL_TIMEOUT);
+        let retry = Retry::within(ELECTION_BACKOFF, ADMIN_CALL_TIMEOUT);
         self.query(Some(retry), call).await?.try_into().map_err(AdminError::malformed)
     }
 

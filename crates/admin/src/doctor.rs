@@ -11,6 +11,7 @@ mod placement;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use meridian_proto::admin::InspectRequest;
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{ClusterMap, Format, Money, NodeId};
 
 use crate::{
@@ -29,7 +30,7 @@ const STEPS: u32 = 12;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// While all nodes answer, a shard without a leader may only be changing it. The status is then polled again.
 const LEADER_RETRIES: u32 = 5;
-const LEADER_BACKOFF: Duration = Duration::from_millis(200);
+const LEADER_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(200));
 
 /// The result of all checks.
 #[derive(Debug)]
@@ -121,16 +122,14 @@ impl ClusterClient {
     }
 
     async fn poll_past_leader_changes(&self, map: &ClusterMap) -> StatusPoll {
-        let mut retries = 0;
+        let mut retry = Retry::times(LEADER_BACKOFF, LEADER_RETRIES);
         loop {
             let poll = StatusPoll::of(map.clone(), &self.pool).await;
             let status = poll.status();
             let lacks_leader = cluster::in_use(&status, map).any(|shard| shard.state == ShardHealth::Down);
-            if !lacks_leader || retries == LEADER_RETRIES || status.nodes.iter().any(|node| !node.up) {
+            if !lacks_leader || status.nodes.iter().any(|node| !node.up) || retry.wait().await.is_err() {
                 return poll;
             }
-            retries += 1;
-            tokio::time::sleep(LEADER_BACKOFF).await;
         }
     }
 

@@ -11,7 +11,7 @@ use meridian_proto::{
     admin::ShardFenceRequest,
     convert::{bytes_of_u128, runs_of},
 };
-use meridian_rt::{Backoff, clock::Instant};
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{ClusterMap, Database, DatabaseChange, DatabaseId, DatabaseMode, Fence, ShardId};
 use tonic::Status;
 
@@ -103,19 +103,13 @@ impl ClusterClient {
         id: DatabaseId,
         fence: Fence,
     ) -> Result<(), AdminError> {
-        let (deadline, mut backoff) = (Instant::now() + ENFORCE_TIMEOUT, POLL_BACKOFF);
-        loop {
-            match self.check_enforced(name, id, fence.token).await {
-                Ok(()) => return Ok(()),
-                Err(error) if error.is_refusal() => return Err(error),
-                Err(error) if Instant::now() >= deadline => {
-                    return Err(AdminError::Unknown(format!(
-                        "the mode of the database \"{name}\" is {} now, but is not in effect everywhere yet: {error}",
-                        fence.mode
-                    )));
-                }
-                Err(_) => backoff.wait().await,
-            }
+        let check = || self.check_enforced(name, id, fence.token);
+        match Retry::within(POLL_BACKOFF, ENFORCE_TIMEOUT).run(check, |error| !error.is_refusal()).await {
+            Err(error) if !error.is_refusal() => Err(AdminError::Unknown(format!(
+                "the mode of the database \"{name}\" is {} now, but is not in effect everywhere yet: {error}",
+                fence.mode
+            ))),
+            outcome => outcome,
         }
     }
 

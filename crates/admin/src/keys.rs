@@ -7,7 +7,7 @@ use meridian_proto::{
     admin::{KeyStatusRequest, KeyStatusResponse, RotateKeyRequest},
     convert::bytes_of_u128,
 };
-use meridian_rt::{Backoff, clock::Instant};
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::NodeId;
 use tonic::{Code, Response};
 
@@ -71,7 +71,7 @@ impl NodeKeys {
         let rotated =
             self.client.call(CALL_TIMEOUT, |mut stub| async move { stub.rotate_key(request).await });
         let data_key = rotated.await?.data_key;
-        let (mut backoff, mut healthy_at) = (POLL_BACKOFF, Instant::now());
+        let mut retry = Retry::within(POLL_BACKOFF, STALL_TIMEOUT);
         loop {
             let stall = match self.status().await {
                 Ok(status) if status.data_key != data_key => {
@@ -82,15 +82,15 @@ impl NodeKeys {
                 Ok(status) => Some(status.error).filter(|error| !error.is_empty()),
                 Err(error) => Some(error.to_string()),
             };
-            match stall {
-                None => healthy_at = Instant::now(),
-                Some(reason) if healthy_at.elapsed() >= STALL_TIMEOUT => {
-                    return Err(AdminError::Unknown(format!("its files are not rewritten yet: {reason}")));
-                }
-                Some(_) => {}
+            if stall.is_none() {
+                retry.renew(STALL_TIMEOUT);
             }
             progress();
-            backoff.wait().await;
+            if retry.next_poll().await.is_err()
+                && let Some(reason) = stall
+            {
+                return Err(AdminError::Unknown(format!("its files are not rewritten yet: {reason}")));
+            }
         }
     }
 }

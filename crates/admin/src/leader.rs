@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, time::Duration};
 
-use meridian_rt::{Backoff, clock::Instant};
+use meridian_rt::Retry;
 use meridian_topology::{ClusterMap, NodeId, ShardId};
 use tonic::Status;
 
@@ -17,22 +17,6 @@ pub enum Resend {
     IfNotApplied,
 }
 
-/// Further rounds through the candidates, to outlast an election.
-#[derive(Clone, Copy, Debug)]
-pub struct Retry {
-    /// The first attempt that fails after this time ends the call.
-    pub until: Instant,
-    /// The delays between rounds.
-    pub backoff: Backoff,
-}
-
-impl Retry {
-    /// Rounds that are at most `delay` apart.
-    pub fn every(delay: Duration, until: Instant) -> Retry {
-        Retry { until, backoff: Backoff::new(delay, delay) }
-    }
-}
-
 /// When [`call`] makes another attempt.
 #[derive(Clone, Copy, Debug)]
 pub struct RetryPolicy {
@@ -40,7 +24,7 @@ pub struct RetryPolicy {
     pub resend: Resend,
     /// An attempt that takes longer ends the call. To try the next candidate instead, time out inside the attempt.
     pub timeout: Option<Duration>,
-    /// `None`: every candidate is tried once.
+    /// Further rounds through the candidates, to outlast an election. `None`: every candidate is tried once.
     pub retry: Option<Retry>,
     /// Whether an error ends the call.
     pub is_final: fn(&Status) -> bool,
@@ -87,7 +71,6 @@ where
 {
     let mut last = ErrorKind::NotApplied.attach(Status::unavailable("no node is known"));
     let mut may_be_applied = false;
-    let is_late = |retry: Option<Retry>| retry.is_some_and(|retry| Instant::now() >= retry.until);
     loop {
         for node in candidates() {
             let answer = attempt(node.clone());
@@ -106,19 +89,22 @@ where
                 last = ErrorKind::Unknown.attach(last);
             }
             let must_not_resend = may_be_applied && policy.resend == Resend::IfNotApplied;
-            if must_not_resend || (policy.is_final)(&last) || is_late(policy.retry) {
+            let is_late = policy.retry.is_some_and(|retry| retry.is_expired());
+            if must_not_resend || (policy.is_final)(&last) || is_late {
                 return Err(last);
             }
         }
-        match &mut policy.retry {
-            Some(retry) if Instant::now() < retry.until => retry.backoff.wait().await,
-            _ => return Err(last),
+        let Some(retry) = &mut policy.retry else { return Err(last) };
+        if retry.wait().await.is_err() {
+            return Err(last);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use meridian_rt::Backoff;
+
     use super::*;
 
     /// Calls the nodes 0, 1 and 2, whose attempts fail with these kinds and then succeed. Also returns the nodes that were tried.
@@ -158,7 +144,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn rounds_are_repeated_until_the_deadline() {
         let policy = || {
-            let retry = Retry::every(Duration::from_millis(200), Instant::now() + Duration::from_secs(1));
+            let retry = Retry::within(Backoff::fixed(Duration::from_millis(200)), Duration::from_secs(1));
             RetryPolicy { retry: Some(retry), ..RetryPolicy::new(Resend::IfNotApplied) }
         };
         assert_eq!(run(policy(), &[ErrorKind::NotApplied; 4]).await, (Ok(1), vec![0, 1, 2, 0, 1]));

@@ -10,12 +10,11 @@ use meridian_proto::{
     admin::{ListUsageRequest, ReportUsageRequest},
     meta::ProcessUsage,
 };
-use meridian_rt::clock::Instant;
+use meridian_rt::Retry;
 use meridian_topology::{DatabaseId, Format, Month, NodeId};
 
 use crate::{
-    AdminError, AdminStub, ClusterClient, client::ADMIN_CALL_TIMEOUT, leader::Retry,
-    node_client::ELECTION_BACKOFF,
+    AdminError, AdminStub, ClusterClient, client::ADMIN_CALL_TIMEOUT, node_client::ELECTION_BACKOFF,
 };
 pub use prices::{Amount, PriceList};
 pub use report::{DatabaseUsage, PeriodUsage, ProjectUsage, UsageAmounts, UsageReport};
@@ -90,7 +89,7 @@ impl ClusterClient {
             let request = request.clone();
             async move { stub.list_usage(request).await }
         };
-        let retry = Retry::every(ELECTION_BACKOFF, Instant::now() + ADMIN_CALL_TIMEOUT);
+        let retry = Retry::within(ELECTION_BACKOFF, ADMIN_CALL_TIMEOUT);
         let mut listed = self.query(Some(retry), call).await?;
         listed.databases.retain(|one| {
             query.id.is_none_or(|id| id.0 == one.database)

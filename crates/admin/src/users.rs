@@ -12,20 +12,20 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta,
 };
-use meridian_rt::clock::Instant;
+use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, UserChange};
 use tonic::{Code, Response, Status};
 
 use crate::{
     ClusterClient, ErrorKind,
     client::{Discovery, current},
-    leader::{self, Resend, Retry, RetryPolicy},
+    leader::{self, Resend, RetryPolicy},
 };
 
 /// How long the meta leader may take to answer.
 const CHANGE_USERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Backoff after a round in which no voter was the meta leader.
-const ROUND_BACKOFF: Duration = Duration::from_millis(50);
+const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(50));
 
 /// The outcome of a change of users.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl ClusterClient {
         let request = ChangeUsersRequest { cluster: bytes_of_u128(first.cluster.0), change: Some(change) };
         let call = UsersCall { client: self, request, deadline, sent: AtomicBool::new(false) };
         let policy = RetryPolicy {
-            retry: Some(Retry::every(ROUND_BACKOFF, deadline)),
+            retry: Some(Retry::until(ROUND_BACKOFF, deadline)),
             is_final: is_refusal,
             ..RetryPolicy::new(Resend::Always)
         };

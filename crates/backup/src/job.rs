@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use meridian_admin::AdminError;
 use meridian_router::ExportOptions;
-use meridian_rt::clock::wall_ms;
+use meridian_rt::{Backoff, Retry, clock::wall_ms};
 use meridian_topology::{
     BackupJob, BackupOutcome, BackupResult, ClusterMap, DatabaseId, ListedDatabase, TestedBackup,
 };
@@ -29,7 +29,7 @@ use crate::{
 const RETAINED_BYTES_MAX: u64 = 256 << 20;
 /// How often, and at which intervals, a copy is begun until its shards record the database's changes.
 const RECORDING_ATTEMPTS: u32 = 12;
-const RECORDING_DELAY: Duration = Duration::from_millis(250);
+const RECORDING_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(250));
 
 /// Runs `job`, which `map` assigns, against the schedule's destination. An encrypting schedule needs a store with its
 /// master key. Once `stop` is cancelled, the job removes its files, unless it is writing the manifest.
@@ -79,7 +79,8 @@ impl SnapshotSource for BackupCluster {
         let retained_bytes_max = RETAINED_BYTES_MAX.max(listed.memory_bytes / 4);
         let options = ExportOptions { only: None, retained_bytes_max };
         // A shard begins to record a moment after the map asks for it, and an earlier copy would be no base.
-        for _ in 0..RECORDING_ATTEMPTS {
+        let mut retry = Retry::times(RECORDING_BACKOFF, RECORDING_ATTEMPTS - 1);
+        loop {
             let snapshot = Snapshot::begin(&self.router, listed, label, options).await?;
             let map = self.router.map();
             let is_archived = map.backups.databases.get(&listed.id).is_some_and(|record| record.is_archived);
@@ -89,9 +90,12 @@ impl SnapshotSource for BackupCluster {
                 return Ok(snapshot);
             }
             drop(snapshot);
-            tokio::time::sleep(RECORDING_DELAY).await;
+            if retry.wait().await.is_err() {
+                return Err(BackupError::Shard(
+                    "its shards do not record changes for the archive yet".to_owned(),
+                ));
+            }
         }
-        Err(BackupError::Shard("its shards do not record changes for the archive yet".to_owned()))
     }
 }
 

@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use futures_util::future::join_all;
 use meridian_admin::NodeClient;
-use meridian_rt::clock::Instant;
+use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{ClusterMap, NodeId};
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
 const DEFAULT_FAULT_DURATION: Duration = Duration::from_secs(5);
 /// How long all replicas may take to catch up after a fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(100));
 /// How long deleting the keys may take after a failure or an interruption.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a drill waits for a healthy cluster before it is refused: leaderships may still be moving after an earlier drill.
@@ -67,13 +67,13 @@ impl Drill {
     /// # Errors
     /// If the target does not exist, the cluster is degraded or would not survive the fault, or a node forbids drills.
     pub async fn prepare(options: &DrillOptions, seed: NodeClient) -> Result<Drill, DrillError> {
-        let (kind, begun) = (options.kind, Instant::now());
+        let kind = options.kind;
+        let mut retry = Retry::within(POLL_BACKOFF, SETTLE_TIMEOUT);
         let health = loop {
             let health = ClusterHealth::observe(&seed, &[]).await?;
-            if health.fault.is_none() || options.force || begun.elapsed() >= SETTLE_TIMEOUT {
+            if health.fault.is_none() || options.force || retry.next_poll().await.is_err() {
                 break health;
             }
-            sleep(POLL_INTERVAL).await;
         };
         let target = target::find(kind, options.target.as_deref(), &health)?;
         let degraded = health.fault.as_ref().map(|fault| format!("the cluster is degraded: {fault}"));
@@ -177,6 +177,7 @@ impl Drill {
     /// Waits until the cluster is healthy, and returns the time of that. If the fault restarts nodes, each of `nodes` must have
     /// started after `stopped`.
     async fn wait_recovered(&self, nodes: &BTreeSet<NodeId>, stopped: Instant) -> Instant {
+        let mut retry = Retry::forever(POLL_BACKOFF);
         loop {
             let asked = Instant::now();
             if let Ok(health) = self.observe().await {
@@ -189,7 +190,7 @@ impl Drill {
                     return Instant::now();
                 }
             }
-            sleep(POLL_INTERVAL).await;
+            retry.wait().await;
         }
     }
 

@@ -12,7 +12,7 @@ use hyper_util::{
     server::conn::auto::Builder,
 };
 use meridian_rt::{
-    blocking,
+    Backoff, Retry, blocking,
     net::{TcpListener, TcpStream},
 };
 use tokio::time::timeout;
@@ -26,7 +26,7 @@ const CONNECTIONS_MAX: usize = 64;
 /// The maximum lifetime of a connection, which serves a single request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The backoff after a failed accept. Without it, the loop would spin when file descriptors run out.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(100));
 
 /// The source of the metrics and the readiness of a process.
 pub trait MonitoredProcess: Send + Sync + 'static {
@@ -40,6 +40,7 @@ pub trait MonitoredProcess: Send + Sync + 'static {
 /// Serves metrics and health checks on `listener` until the runtime shuts down.
 pub async fn serve_monitoring(listener: TcpListener, operated: Arc<dyn MonitoredProcess>) {
     let connections = TaskTracker::new();
+    let mut retry = Retry::forever(ACCEPT_BACKOFF);
     loop {
         match listener.accept().await {
             Ok((stream, _)) if connections.len() < CONNECTIONS_MAX => {
@@ -48,7 +49,7 @@ pub async fn serve_monitoring(listener: TcpListener, operated: Arc<dyn Monitored
             Ok((_, address)) => tracing::info!(%address, "too many metrics connections: closing the new one"),
             Err(error) => {
                 tracing::info!(%error, "accept failed");
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                retry.wait().await;
             }
         }
     }

@@ -14,6 +14,7 @@ use std::{
 
 use meridian_admin::{MigratedDatabase, credentials::generate_password};
 use meridian_command::acl::password_hash;
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{LiveRunner, LiveStep};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -31,7 +32,7 @@ const REQUEST_BYTES_MAX: u64 = 4096;
 const CALLER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a runner that holds its folder may take to listen.
 const RUNNER_TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(20));
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How the source gets the database's changes after a cutover.
@@ -216,7 +217,7 @@ pub fn request(
     request: Request,
     reporter: &MigrateReporter,
 ) -> Result<Outcome> {
-    let mut deadline = Instant::now() + RUNNER_TIMEOUT;
+    let mut retry = Retry::within(RETRY_BACKOFF, RUNNER_TIMEOUT);
     loop {
         let Some(seen) = Record::read(cluster, name)? else {
             return without_migration(cluster, name, request);
@@ -242,16 +243,14 @@ pub fn request(
             );
         }
         let begun = Instant::now();
-        match converse(&seen, request, reporter) {
+        let error = match converse(&seen, request, reporter) {
             Ok(result) => return result,
-            Err(error) if begun >= deadline => {
-                return Err(MigrateError::failed(format!(
-                    "`meridian migrate start` does not answer: {error}"
-                )));
-            }
-            Err(_) => deadline += begun.elapsed(),
+            Err(error) => error,
+        };
+        retry.postpone(begun.elapsed());
+        if retry.wait_blocking().is_err() {
+            return Err(MigrateError::failed(format!("`meridian migrate start` does not answer: {error}")));
         }
-        std::thread::sleep(RETRY_DELAY);
     }
 }
 

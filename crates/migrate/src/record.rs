@@ -1,12 +1,9 @@
 //! The migration's record in the cluster map, as the process that holds the folder's lock changes it.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use meridian_admin::{AdminError, MigratedDatabase};
-use meridian_rt::Backoff;
+use meridian_rt::{Backoff, Retry, retry::Expired};
 use meridian_topology::{DatabaseId, LiveMigration, LiveProgress, LiveStep};
 use meridian_transfer::server::ServerAddress;
 use parking_lot::Mutex;
@@ -41,12 +38,10 @@ impl Record {
 
     /// The migration of a database according to the meta leader, after an election if need be.
     pub(crate) fn read(cluster: &TargetCluster, name: &str) -> Result<Option<MigratedDatabase>> {
-        let (deadline, mut backoff) = (Instant::now() + CHANGE_TIMEOUT, CHANGE_BACKOFF);
+        let mut retry = Retry::within(CHANGE_BACKOFF, CHANGE_TIMEOUT);
         loop {
             match cluster.runtime.block_on(Box::pin(cluster.admin.live_migration(name))) {
-                Err(error) if !error.is_refusal() && Instant::now() < deadline => {
-                    std::thread::sleep(backoff.next_delay());
-                }
+                Err(error) if !error.is_refusal() => retry.wait_blocking().map_err(|Expired| error)?,
                 read => return Ok(read?),
             }
         }
@@ -119,7 +114,7 @@ impl Record {
     /// # Errors
     /// If the change is refused, or the cluster stays unavailable. It may then still take effect, until the next change.
     pub(crate) fn change(&self, change: impl Fn(&mut LiveMigration)) -> Result<()> {
-        let (deadline, mut backoff) = (Instant::now() + CHANGE_TIMEOUT, CHANGE_BACKOFF);
+        let mut retry = Retry::within(CHANGE_BACKOFF, CHANGE_TIMEOUT);
         let (TargetCluster { admin, runtime, .. }, mut is_retry) = (&self.cluster, false);
         loop {
             let seen = self.seen();
@@ -132,8 +127,7 @@ impl Record {
                 Err(error) if error.is_refusal() && !matches!(error, AdminError::Conflict) => {
                     return Err(error.into());
                 }
-                Err(error) if Instant::now() >= deadline => return Err(error.into()),
-                Err(_) => std::thread::sleep(backoff.next_delay()),
+                Err(error) => retry.wait_blocking().map_err(|Expired| error)?,
             }
             let mut next = seen.migration;
             change(&mut next);

@@ -15,6 +15,7 @@ use bytes::{Buf, BytesMut};
 use meridian_engine::RdbItem;
 use meridian_replication::is_bookkeeping_key;
 use meridian_resp::{decode, reply_length};
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{LiveProgress, all_slots};
 use meridian_transfer::{
     FollowTarget, Follower,
@@ -37,7 +38,7 @@ use crate::{
 const HINTS_MAX: usize = 100_000;
 /// How long hints are collected, so that a key which changes all the time is not read all the time.
 const HINT_INTERVAL: Duration = Duration::from_millis(200);
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
 
 /// The threads that follow a source by scanning.
 pub(crate) struct Scanner {
@@ -156,6 +157,7 @@ impl Shared {
     fn follow(&self, interval: Option<Duration>, stop: &StopSignal) -> Result<()> {
         let mut due = Some(Instant::now());
         let check = || if self.is_held.load(Relaxed) { Err(MigrateError::Interrupted) } else { stop.check() };
+        let mut retry = Retry::forever(RETRY_BACKOFF);
         loop {
             let copied = if due.is_some_and(|due| due <= Instant::now()) {
                 let is_first = self.passed.lock().is_none();
@@ -178,7 +180,7 @@ impl Shared {
                 Err(MigrateError::Interrupted) => {}
                 Err(error) if error.is_transient() => {
                     self.problem.set(&error);
-                    stop.sleep(RETRY_DELAY)?;
+                    stop.wait(&mut retry)?;
                 }
                 Err(error) => return Err(error),
             }
@@ -259,10 +261,11 @@ impl Shared {
 
     /// Collects the keys that one server's events name. Ends if the server refuses the subscription.
     fn collect_hints(&self, address: &ServerAddress, stop: &StopSignal) -> Result<()> {
+        let mut retry = Retry::forever(RETRY_BACKOFF);
         loop {
             match self.listen(address, stop) {
                 // The passes report a source that is unavailable.
-                Err(error) if error.is_transient() => stop.sleep(RETRY_DELAY)?,
+                Err(error) if error.is_transient() => stop.wait(&mut retry)?,
                 ended => return ended,
             }
         }

@@ -1,10 +1,6 @@
 //! The database that a migration fills, for blocking threads.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -16,7 +12,7 @@ use meridian_router::{
     Router, RoutingTable, ShardCall,
     plan::{Plan, plan},
 };
-use meridian_rt::{Backoff, clock::wall_ms};
+use meridian_rt::{Backoff, Retry, clock::wall_ms, retry::Expired};
 use meridian_topology::{DatabaseId, LiveMigration, all_slots};
 use meridian_transfer::{
     DumpedKey, FollowError, FollowTarget, Follower, TransferError,
@@ -64,7 +60,8 @@ impl TargetCluster {
         problem: &Problem,
         check: &dyn Fn() -> Result<()>,
     ) -> Result<()> {
-        let (mut backoff, mut commit) = (RETRY_BACKOFF, Box::pin(follower.commit()));
+        let mut retry = Retry::forever(RETRY_BACKOFF);
+        let mut commit = Box::pin(follower.commit());
         loop {
             match self.within(COMMIT_SLICE, &mut commit) {
                 Some(Ok(())) => {
@@ -73,7 +70,7 @@ impl TargetCluster {
                 }
                 Some(Err(error)) if error.is_transient() => {
                     problem.set(&error);
-                    std::thread::sleep(backoff.next_delay());
+                    retry.wait_with(std::thread::sleep);
                     drop(commit);
                     commit = Box::pin(follower.commit());
                 }
@@ -213,16 +210,14 @@ impl KeyServer for TargetKeys {
         db: u64,
         requests: &[RoutedRequest],
     ) -> std::result::Result<Vec<TimedReply>, TransferError> {
-        let (deadline, mut backoff) = (Instant::now() + self.patience, RETRY_BACKOFF);
+        let mut retry = Retry::within(RETRY_BACKOFF, self.patience);
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            match self.cluster.within(left, self.attempt(db, requests)) {
+            match self.cluster.within(retry.remaining(), self.attempt(db, requests)) {
                 Some(Ok(values)) => {
                     let at_ms = wall_ms();
                     return Ok(values.into_iter().map(|value| TimedReply { value, at_ms }).collect());
                 }
-                Some(Err(_)) if Instant::now() < deadline => std::thread::sleep(backoff.next_delay()),
-                Some(Err(reason)) => return Err(unavailable(reason)),
+                Some(Err(reason)) => retry.wait_blocking().map_err(|Expired| unavailable(reason))?,
                 None => return Err(unavailable("a shard does not answer".to_owned())),
             }
         }

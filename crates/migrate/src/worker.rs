@@ -6,12 +6,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use meridian_rt::{Backoff, Retry, retry::Forever};
 use parking_lot::{Condvar, Mutex};
 
 use crate::error::{MigrateError, Result};
 
 /// How often [`wait_until`] checks its condition. It is short, because the pause of a cutover has several waits.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
+const POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(1));
 
 /// Asks threads to stop. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +34,11 @@ impl StopSignal {
     pub(crate) fn sleep(&self, time: Duration) -> Result<()> {
         self.0.1.wait_while_for(&mut self.0.0.lock(), |is_raised| !*is_raised, time);
         self.check()
+    }
+
+    /// Waits for the next attempt of `retry`, and fails as soon as the signal is raised.
+    pub(crate) fn wait(&self, retry: &mut Retry<Forever>) -> Result<()> {
+        retry.wait_with(|delay| self.sleep(delay))
     }
 }
 
@@ -74,11 +80,11 @@ impl Drop for Workers {
 
 /// Whether `condition` holds before the deadline.
 pub(crate) fn wait_until(deadline: Instant, mut condition: impl FnMut() -> Result<bool>) -> Result<bool> {
+    let mut retry = Retry::until(POLL_BACKOFF, deadline.into());
     while !condition()? {
-        if Instant::now() >= deadline {
+        if retry.next_poll_blocking().is_err() {
             return Ok(false);
         }
-        thread::sleep(POLL_INTERVAL);
     }
     Ok(true)
 }

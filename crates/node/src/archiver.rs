@@ -16,7 +16,7 @@ use std::{
 use meridian_admin::{AdminError, ClusterClient};
 use meridian_engine::{ArchiveOrder, ArchiveSink, ArchiveState, ArchiveTarget, ChangeRun};
 use meridian_raft::ProposeError;
-use meridian_rt::{Backoff, blocking::offload, clock::Instant, net::Pool};
+use meridian_rt::{Backoff, Retry, blocking::offload, clock::Instant, net::Pool};
 use meridian_topology::{BackupChange, ClusterMap, Database, DatabaseChange, Epoch, ShardId};
 use tokio::{
     sync::Semaphore,
@@ -125,12 +125,12 @@ struct Memory {
 impl ShardArchiver {
     async fn run(mut self) {
         let (shard, interval) = (self.shard.id(), self.node.interval);
-        let mut backoff = Backoff::new(interval / POLLS_PER_INTERVAL, interval / 2);
+        let mut retry = Retry::forever(Backoff::new(interval / POLLS_PER_INTERVAL, interval / 2));
         self.shard.set_archive_error(None);
         loop {
             match self.step().await {
                 Ok(true) => {
-                    backoff.reset();
+                    retry.reset();
                     if self.shard.set_archive_error(None) {
                         tracing::info!(%shard, "changes are archived again");
                     }
@@ -141,7 +141,7 @@ impl ShardArchiver {
                     if !self.shard.set_archive_error(Some(report)) {
                         tracing::warn!(%shard, %error, "changes cannot be archived: they wait in the spool");
                     }
-                    backoff.wait().await;
+                    retry.wait().await;
                 }
             }
         }

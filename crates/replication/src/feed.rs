@@ -15,7 +15,7 @@ use meridian_command::number::parse_i64;
 use meridian_engine::{ChangeBatch, Dialect, FeedMerger, FeedPosition, FeedWait, ReplayBase};
 use meridian_resp::write_command;
 use meridian_router::{ChangesError, LastChange, RecordedDatabase, Router, ShardChanges};
-use meridian_rt::{Backoff, blocking, clock::Instant};
+use meridian_rt::{Backoff, Retry, blocking, clock::Instant, retry::Expired};
 use meridian_topology::{DatabaseChange, DatabaseId, NodeId, Recording, ShardId};
 use tokio::{task::JoinSet, time::sleep};
 
@@ -68,7 +68,7 @@ impl FeedHead {
         keep: Duration,
     ) -> Result<FeedHead, FeedFailure> {
         record(router, database, keep).await?;
-        let (deadline, mut backoff) = (Instant::now() + HEAD_TIMEOUT, HEAD_BACKOFF);
+        let mut retry = Retry::within(HEAD_BACKOFF, HEAD_TIMEOUT);
         loop {
             let failure = match recording(router, database) {
                 None => "the database is not recorded".to_owned(),
@@ -79,10 +79,7 @@ impl FeedHead {
                     }
                 }
             };
-            if Instant::now() >= deadline {
-                return Err(FeedFailure::Unavailable(failure));
-            }
-            backoff.wait().await;
+            retry.wait().await.map_err(|Expired| FeedFailure::Unavailable(failure))?;
         }
     }
 

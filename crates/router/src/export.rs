@@ -7,12 +7,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use meridian_admin::leader::{self, Resend, Retry, RetryPolicy};
+use meridian_admin::leader::{self, Resend, RetryPolicy};
 use meridian_proto::{
     convert::{bytes_of_u128, range_of, run_of},
     copies::{CopyRequest, CopyResponse, copies_client::CopiesClient},
 };
-use meridian_rt::{Backoff, clock::Instant};
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{DatabaseId, ShardId, SlotRange};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
@@ -121,7 +121,7 @@ impl Router {
         options: ExportOptions<'_>,
     ) -> Result<DatabaseExport, DatabaseExportError> {
         let policy = RetryPolicy {
-            retry: Some(Retry { until: Instant::now() + RETRY_DEADLINE, backoff: EXPORT_BACKOFF }),
+            retry: Some(Retry::within(EXPORT_BACKOFF, RETRY_DEADLINE)),
             is_final: |status| !matches!(status.code(), Code::Unavailable | Code::Aborted | Code::Cancelled),
             ..RetryPolicy::new(Resend::Always)
         };

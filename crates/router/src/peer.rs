@@ -26,7 +26,7 @@ use meridian_proto::{
     },
 };
 use meridian_rt::{
-    Backoff,
+    Backoff, Retry,
     net::{Channel, Dialer},
 };
 use meridian_topology::{ClusterId, DatabaseId, Format, NodeId, ShardId, SlotOwner};
@@ -46,8 +46,7 @@ const REQUESTS_IN_PIECES: Format = Format(2);
 /// How long a stream may take to open.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff before the stream is reopened.
-const RECONNECT_BACKOFF_FIRST: Duration = Duration::from_millis(5);
-const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(250);
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
 /// Tickets from this value on belong to leader probes.
 const FIRST_PROBE_TICKET: u64 = 1 << 63;
 
@@ -183,7 +182,7 @@ fn touched(wire: WireTouched) -> TouchedKeys {
 
 async fn keep_open(peer: Weak<ExecStream>, dialer: Dialer, events: Weak<dyn PeerEvents>, queue: PeerQueue) {
     let queue = Arc::new(AsyncMutex::new(queue));
-    let mut backoff = Backoff::new(RECONNECT_BACKOFF_FIRST, RECONNECT_BACKOFF_MAX);
+    let mut retry = Retry::forever(RECONNECT_BACKOFF);
     loop {
         let (address, cluster) = {
             let (Some(peer), Some(events)) = (peer.upgrade(), events.upgrade()) else { return };
@@ -194,7 +193,7 @@ async fn keep_open(peer: Weak<ExecStream>, dialer: Dialer, events: Weak<dyn Peer
         let requests = requests(Arc::clone(&queue).lock_owned().await, stop, Weak::clone(&events));
         let requests = with_cluster_id(cluster, requests);
         if let Some(responses) = open(&dialer, address, requests).await {
-            backoff.reset();
+            retry.reset();
             receive(&peer, &events, responses).await;
         }
         drop(_ended);
@@ -207,7 +206,7 @@ async fn keep_open(peer: Weak<ExecStream>, dialer: Dialer, events: Weak<dyn Peer
         if let Some(events) = events.upgrade() {
             events.lost(node);
         }
-        backoff.wait().await;
+        retry.wait().await;
         if let Some(peer) = peer.upgrade() {
             peer.up.store(true, Ordering::Release);
         }

@@ -1,4 +1,4 @@
-//! Exponential backoff with jitter, for all retries of calls to other processes.
+//! The policy of a retry: exponential backoff with jitter, or a fixed delay.
 
 use std::time::Duration;
 
@@ -8,30 +8,36 @@ use crate::random;
 ///
 /// Jitter shortens each delay by up to a quarter, so that processes that failed together do not retry together. It never
 /// lengthens one: the maximum bounds how late a caller notices a recovery. The jitter is seeded in the simulation.
+///
+/// A loop sleeps through a [`Retry`](crate::Retry). Only a state machine that schedules its own wake-ups takes bare delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     first: Duration,
     max: Duration,
     next: Duration,
+    has_jitter: bool,
 }
 
 impl Backoff {
     /// A backoff that starts at `first` and never exceeds `max`.
     pub const fn new(first: Duration, max: Duration) -> Backoff {
-        Backoff { first, max, next: first }
+        Backoff { first, max, next: first, has_jitter: true }
+    }
+
+    /// Always `delay`, without jitter: for polls, and for retries that processes do not make together.
+    pub const fn fixed(delay: Duration) -> Backoff {
+        Backoff { first: delay, max: delay, next: delay, has_jitter: false }
     }
 
     /// Returns the delay before the next retry, and doubles the following one.
     pub fn next_delay(&mut self) -> Duration {
         let delay = self.next.min(self.max);
         self.next = delay.saturating_mul(2);
+        if !self.has_jitter {
+            return delay;
+        }
         let jitter = (delay / 4).mul_f64(f64::from(random::next_u64() as u32) / f64::from(u32::MAX));
         delay.saturating_sub(jitter)
-    }
-
-    /// Sleeps for [`Backoff::next_delay`].
-    pub async fn wait(&mut self) {
-        tokio::time::sleep(self.next_delay()).await;
     }
 
     /// Starts again from the first delay, after a success.

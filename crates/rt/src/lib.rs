@@ -10,7 +10,9 @@ pub mod disk;
 pub mod machine;
 pub mod net;
 pub mod random;
+pub mod retry;
 pub mod spans;
 pub mod worker;
 
 pub use backoff::Backoff;
+pub use retry::Retry;

@@ -10,6 +10,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use meridian_node::Shards;
 use meridian_raft::{Group, MembershipError};
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{NodeId, Placement, ShardId, SlotRange};
 
 use crate::{
@@ -117,9 +118,10 @@ fn obey(world: &Arc<World>, node: NodeId, shards: &Shards, order: Order) {
 
 /// New voters follow first, as the control plane does it.
 async fn change_voters(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), MembershipError> {
+    let mut retry = Retry::forever(Backoff::fixed(Duration::from_millis(20)));
     loop {
         match try_voters(group, voters).await {
-            Err(MembershipError::InProgress) => tokio::time::sleep(Duration::from_millis(20)).await,
+            Err(MembershipError::InProgress) => retry.wait().await,
             other => return other,
         }
     }

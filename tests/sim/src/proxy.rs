@@ -14,7 +14,7 @@ use meridian_proxy::{
 };
 use meridian_resp::{Value, decode, write_command};
 use meridian_router::Router;
-use meridian_rt::net::TcpStream;
+use meridian_rt::{Backoff, Retry, net::TcpStream};
 use meridian_topology::ClusterMap;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -28,7 +28,7 @@ const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCAL
 /// The user of the database that moves. It has no password.
 pub(crate) const TENANT: &str = "tenant";
 /// Backoff after a login that has failed because the proxy's map is not confirmed.
-const LOGIN_BACKOFF: Duration = Duration::from_millis(200);
+const LOGIN_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(200));
 /// The longest time for which a proxy misses maps, in milliseconds.
 const MISSED_MS_MAX: u64 = 3000;
 
@@ -93,6 +93,7 @@ impl Connection {
     ) -> io::Result<Connection> {
         let login = ["HELLO", "3", "AUTH", TENANT, "any"];
         let login = call(login.into_iter().take(if world.scenario.moves { 5 } else { 2 }));
+        let mut retry = Retry::forever(LOGIN_BACKOFF);
         loop {
             let transport = match caller_of {
                 Some(database) => {
@@ -107,7 +108,7 @@ impl Connection {
                 Value::Error(text) => world.note(format!("login refused: {text}")),
                 _ => return Ok(connection),
             }
-            tokio::time::sleep(LOGIN_BACKOFF).await;
+            retry.wait().await;
         }
     }
 

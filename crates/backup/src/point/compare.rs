@@ -5,10 +5,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use meridian_engine::{Dialect, Plain, RdbItem, ReplayError};
-use meridian_rt::clock::Instant;
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{BackupResult, ClusterMap, DatabaseId};
 use sha2::{Digest, Sha256};
-use tokio::time::sleep;
 
 use super::{
     base::Base,
@@ -27,7 +26,7 @@ use crate::{
 const MEMORY_BYTES: u64 = 256 << 20;
 /// How long a job waits for segments, in all. Followers get 30 s to upload entries that their leader lacks.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(45);
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(2));
 
 /// Tests the archive of each database that has a good copy in the new backup `name` and in an earlier one. A failure is
 /// added to the database's result, and to the manifest. The duration of a replay is added to that of the restore test.
@@ -51,7 +50,7 @@ pub(crate) async fn test_archives(
     let earlier = Base::all(&store.states(names).await).into_iter().filter(|base| base.cluster() == cluster);
     let previous: BTreeMap<u32, Base> = earlier.map(|base| (base.id, base)).collect();
     let written = store.find(Some(name)).await?.manifest;
-    let mut tester = ArchiveTester { store, catalog: Catalog::list(store, &cluster).await?, deadline: None };
+    let mut tester = ArchiveTester { store, catalog: Catalog::list(store, &cluster).await?, retry: None };
     let (mut manifest, mut outcome) = (written.clone(), Ok(()));
     for saved in &mut manifest.databases {
         let Some(new) = Base::new(name, &written, saved) else { continue };
@@ -92,7 +91,7 @@ struct ArchiveTester<'t> {
     store: &'t BackupStore,
     catalog: Catalog,
     /// Set by the first wait.
-    deadline: Option<Instant>,
+    retry: Option<Retry>,
 }
 
 impl ArchiveTester<'_> {
@@ -136,16 +135,18 @@ impl ArchiveTester<'_> {
                     Err(error) => return Err(error),
                 }
             }
-            let is_late =
-                Instant::now() >= *self.deadline.get_or_insert_with(|| Instant::now() + UPLOAD_TIMEOUT);
+            let retry = self.retry.get_or_insert_with(|| Retry::within(POLL_BACKOFF, UPLOAD_TIMEOUT));
+            let is_final = matches!(broken, Some((BreakKind::Gap | BreakKind::Damaged, _)))
+                || retry.next_poll().await.is_err();
             match broken {
-                Some((BreakKind::Gap, reason)) => return Ok(ArchiveTest::Skipped(reason)),
-                Some((BreakKind::Damaged, reason)) => return Ok(ArchiveTest::Failed(reason)),
-                Some((BreakKind::Pending, reason)) if is_late => return Ok(ArchiveTest::Skipped(reason)),
-                Some((BreakKind::Missing, reason)) if is_late => return Ok(ArchiveTest::Failed(reason)),
-                _ => sleep(POLL_INTERVAL).await,
+                Some((BreakKind::Gap | BreakKind::Pending, reason)) if is_final => {
+                    return Ok(ArchiveTest::Skipped(reason));
+                }
+                Some((BreakKind::Damaged | BreakKind::Missing, reason)) if is_final => {
+                    return Ok(ArchiveTest::Failed(reason));
+                }
+                _ => self.catalog.refresh(store).await?,
             }
-            self.catalog.refresh(store).await?;
         }
     }
 }

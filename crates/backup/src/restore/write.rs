@@ -14,11 +14,7 @@ use meridian_command::{
 };
 use meridian_engine::RdbItem;
 use meridian_router::{AllShardsCall, Link, Router, ShardCall};
-use meridian_rt::{
-    Backoff,
-    clock::{Instant, wall_ms},
-    random,
-};
+use meridian_rt::{Backoff, Retry, clock::wall_ms, random, retry::Expired};
 use meridian_topology::{DatabaseId, ShardId, slot_of};
 use meridian_transfer::name_in_slot;
 
@@ -93,27 +89,6 @@ impl StagedKey {
     fn for_key(key: &[u8]) -> StagedKey {
         let prefix = format!("meridian-restore:{:016x}:", random::next_u64());
         StagedKey { name: name_in_slot(prefix.as_bytes(), slot_of(key)), length: b"0".to_vec() }
-    }
-}
-
-/// The backoff and the deadline of one call's retries.
-struct ShardRetry {
-    backoff: Backoff,
-    deadline: Instant,
-}
-
-impl ShardRetry {
-    fn new() -> ShardRetry {
-        ShardRetry { backoff: WRITE_BACKOFF, deadline: Instant::now() + RETRY_TIMEOUT }
-    }
-
-    /// Waits before the next attempt, or fails with `error` after the deadline.
-    async fn wait(&mut self, error: &ReplyError) -> Result<(), BackupError> {
-        if Instant::now() >= self.deadline {
-            return Err(unavailable(error));
-        }
-        self.backoff.wait().await;
-        Ok(())
     }
 }
 
@@ -271,7 +246,7 @@ impl<'r> KeyWriter<'r> {
         command: EngineCommand,
         args: &[&[u8]],
     ) -> Result<Vec<u8>, BackupError> {
-        let mut retry = ShardRetry::new();
+        let mut retry = Retry::within(WRITE_BACKOFF, RETRY_TIMEOUT);
         loop {
             let (link, route) = self.route(key)?;
             let mut call = self.call_on(route);
@@ -282,7 +257,9 @@ impl<'r> KeyWriter<'r> {
                     return error_text(reply)
                         .map_or_else(|| Ok(reply.to_vec()), |error| Err(key_failed(key, &error)));
                 }
-                Err(error) if error.is_not_applied() => retry.wait(&error).await?,
+                Err(error) if error.is_not_applied() => {
+                    retry.wait().await.map_err(|Expired| unavailable(&error))?
+                }
                 Err(error) => return Err(key_failed(key, &error.text())),
             }
         }
@@ -314,13 +291,13 @@ impl<'r> KeyWriter<'r> {
     async fn call_all(&self, command: EngineCommand, args: &[&[u8]]) -> Result<Vec<String>, BackupError> {
         let record = record(command, 0, args);
         let record = Bytes::from(self.token.map(|token| fenced(token, &record)).unwrap_or(record));
-        let mut retry = ShardRetry::new();
+        let mut retry = Retry::within(WRITE_BACKOFF, RETRY_TIMEOUT);
         let frames = loop {
             let (database, commands) = (self.database, record.clone());
             let call = AllShardsCall { database, everywhere: false, client: 0, count: 1, commands };
             match Arc::clone(self.router).call_all(call).await {
                 Ok(frames) => break frames,
-                Err(error) => retry.wait(&error).await?,
+                Err(error) => retry.wait().await.map_err(|Expired| unavailable(&error))?,
             }
         };
         Ok(frames.iter().flat_map(|frames| Replies::new(frames)).filter_map(error_text).collect())
@@ -329,11 +306,11 @@ impl<'r> KeyWriter<'r> {
 
 /// Retries a batch until its shard replies. Returns the numbers of keys that were written, and that existed.
 async fn write_batch(router: &Router, batch: KeyBatch) -> Result<(u64, u64), BackupError> {
-    let mut retry = ShardRetry::new();
+    let mut retry = Retry::within(WRITE_BACKOFF, RETRY_TIMEOUT);
     let replies = loop {
         match router.execute(&batch.link, batch.call.clone()).await {
             Ok(replies) => break replies,
-            Err(error) => retry.wait(&error).await?,
+            Err(error) => retry.wait().await.map_err(|Expired| unavailable(&error))?,
         }
     };
     let (mut written, mut kept) = (0, 0);

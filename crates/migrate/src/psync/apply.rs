@@ -9,6 +9,7 @@ use std::{
 
 use meridian_engine::{RdbError, RdbFile, RdbItem};
 use meridian_resp::{Progress, RequestLimits, RequestParser};
+use meridian_rt::{Backoff, Retry};
 use meridian_transfer::{FollowError, Follower};
 
 use super::{
@@ -27,7 +28,7 @@ use crate::{
 const BATCH_BYTES: usize = 1 << 20;
 /// How long a read waits before the thread checks whether it should stop.
 const READ_SLICE: Duration = Duration::from_millis(50);
-const RETRY_DELAY: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(250));
 /// The streams whose groups are remembered for the cutover.
 const CLAIMED_MAX: usize = 10_000;
 /// Commands that a master sends by itself, for example when keys and fields expire.
@@ -44,6 +45,7 @@ impl Applier<'_> {
     /// Applies the spool until it is stopped, the server's slots move, or a key or command cannot be applied.
     pub(super) fn run(&self, follower: Follower) -> Result<()> {
         let (spool, mut opened) = (&self.stream.spool, Some(follower));
+        let mut retry = Retry::forever(RETRY_BACKOFF);
         loop {
             let open = || self.cluster.call(Follower::open(&self.cluster.router, self.stream.target.clone()));
             match opened.take().map_or_else(open, Ok).and_then(|follower| self.follow(follower)) {
@@ -57,7 +59,7 @@ impl Applier<'_> {
                 }
                 Err(error) if error.is_transient() => {
                     self.stream.apply_problem.set(&error);
-                    self.stop.sleep(RETRY_DELAY)?;
+                    self.stop.wait(&mut retry)?;
                 }
                 Err(error) => return Err(error),
             }

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::{Buf, Bytes, BytesMut};
 use meridian_resp::write_command;
-use meridian_rt::Backoff;
+use meridian_rt::{Backoff, Retry};
 
 use super::{Stream, spool::StreamSpool};
 use crate::{
@@ -34,7 +34,7 @@ const VALKEY_VERSION: &str = "9.0.0";
 
 /// Keeps the link up until it is stopped, or the spool fails.
 pub(super) fn keep(stream: &Stream, source: &Source, stop: &StopSignal) -> Result<()> {
-    let mut backoff = RECONNECT_BACKOFF;
+    let mut retry = Retry::forever(RECONNECT_BACKOFF);
     loop {
         let begun = Instant::now();
         match connect(stream, source).and_then(|node| Link::new(node, stream, stop).run()) {
@@ -43,9 +43,9 @@ pub(super) fn keep(stream: &Stream, source: &Source, stop: &StopSignal) -> Resul
             Err(error) => return Err(error),
         }
         if begun.elapsed() > ACK_INTERVALS[1] {
-            backoff.reset();
+            retry.reset();
         }
-        stop.sleep(backoff.next_delay())?;
+        stop.wait(&mut retry)?;
     }
 }
 

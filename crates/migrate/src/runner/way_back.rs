@@ -6,6 +6,7 @@ use std::{
 };
 
 use meridian_replication::{Dialect, MasterOptions, ReplicationPoint, WayBack, WayBackError, WayBackOptions};
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{LiveProgress, LiveStep};
 use meridian_transfer::server::ServerAddress;
 use tokio::{net::TcpListener, runtime::Handle, task::JoinHandle};
@@ -20,7 +21,7 @@ use crate::{
 };
 
 /// The wait before a command that the source has rejected is sent again.
-const REJECTED_DELAY: Duration = Duration::from_secs(5);
+const REJECTED_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(5));
 
 /// The runner's listener for the demoted source.
 pub(super) struct MasterListener {
@@ -155,12 +156,13 @@ impl WayBackTask {
         } else {
             let options = client_options(&plan.fence.behind(source, &session.state)?)?;
             runtime.spawn(async move {
+                let mut retry = Retry::forever(REJECTED_BACKOFF);
                 loop {
                     match Box::pin(own.write_as_client(options.clone())).await {
                         WayBackError::Rejected(reason) => problem.set(&reason),
                         failure => return failure,
                     }
-                    tokio::time::sleep(REJECTED_DELAY).await;
+                    retry.wait().await;
                     problem.clear();
                 }
             })

@@ -10,7 +10,7 @@ use meridian_proto::{
     admin::{AwaitEpochRequest, ProxyState},
     convert::bytes_of_u128,
 };
-use meridian_rt::Backoff;
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{ClusterMap, Epoch, NodeId};
 use tonic::Status;
 
@@ -83,13 +83,13 @@ fn sources(map: &ClusterMap, asker: &MapPoller) -> Vec<String> {
 }
 
 async fn poll(current_map: &CurrentMap, peers: &PeerClients, asker: &MapPoller, address: &str) {
-    let mut backoff = POLL_BACKOFF;
+    let mut retry = Retry::forever(POLL_BACKOFF);
     loop {
         if let Err(status) = ask(current_map, peers, asker, address).await {
             tracing::trace!(address, status = status.message(), "polling this node for a newer map failed");
-            backoff.wait().await;
+            retry.wait().await;
         } else {
-            backoff.reset();
+            retry.reset();
         }
     }
 }

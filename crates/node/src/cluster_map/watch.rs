@@ -6,7 +6,7 @@ use meridian_proto::{
     admin::{WatchMapRequest, WatchMapResponse},
     convert::bytes_of_u128,
 };
-use meridian_rt::Backoff;
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{ClusterId, ClusterMap, NodeId, ShardId};
 use tonic::{Code, Status, Streaming};
 
@@ -29,11 +29,12 @@ pub(crate) async fn follow(
     this: Option<NodeId>,
     seeds: &[String],
 ) {
-    let (mut backoff, mut has_warned) = (RECONNECT_BACKOFF, false);
+    let mut retry = Retry::forever(RECONNECT_BACKOFF);
+    let mut has_warned = false;
     loop {
         for source in sources(&current_map.map(), this, seeds) {
             match watch(current_map, peers, this, &source).await {
-                Ok(()) => backoff.reset(),
+                Ok(()) => retry.reset(),
                 Err(status) if status.code() == Code::Unauthenticated && !has_warned => {
                     has_warned = true;
                     tracing::warn!(
@@ -51,7 +52,7 @@ pub(crate) async fn follow(
                 }
             }
         }
-        backoff.wait().await;
+        retry.wait().await;
     }
 }
 

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_proto::admin::ProxyState;
-use meridian_rt::{blocking, clock::Instant, disk::Disk, net::Dialer, random};
+use meridian_rt::{Backoff, Retry, blocking, clock::Instant, disk::Disk, net::Dialer, random};
 use meridian_storage::Keyring;
 use meridian_topology::{ClusterMap, Epoch};
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Delay before retrying a failed save of the map.
-const SAVE_RETRY_DELAY: Duration = Duration::from_secs(5);
+const SAVE_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(5));
 
 /// Keeps the map up to date and saved, in a background task that ends when this is dropped.
 pub struct MapWatcher {
@@ -132,6 +132,7 @@ async fn ask_all(current_map: &CurrentMap, peers: &PeerClients, mut askers: watc
 /// Rewrites the saved map with the current master key, at the start and whenever that changes.
 async fn rewrap(keys: &Keyring, cache: MapFile) {
     let mut changes = keys.watch();
+    let mut retry = Retry::forever(SAVE_BACKOFF);
     while keys.has_master() {
         let cache = cache.clone();
         match blocking::offload(move || cache.rewrap()).await {
@@ -139,7 +140,7 @@ async fn rewrap(keys: &Keyring, cache: MapFile) {
             Ok(()) => changes.changed().await.unwrap_or_default(),
             Err(error) => {
                 tracing::warn!(%error, "the cluster map cannot be rewritten with the current key");
-                tokio::time::sleep(SAVE_RETRY_DELAY).await;
+                retry.wait().await;
             }
         }
     }
@@ -149,6 +150,7 @@ async fn rewrap(keys: &Keyring, cache: MapFile) {
 async fn save(mut maps: watch::Receiver<Arc<ClusterMap>>, cache: MapFile) {
     let mut saved = Arc::new(ClusterMap::default());
     let mut next_batch = Instant::now();
+    let mut retry = Retry::forever(SAVE_BACKOFF);
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
         let urgency = SaveUrgency::of(&saved, &map);
@@ -157,7 +159,7 @@ async fn save(mut maps: watch::Receiver<Arc<ClusterMap>>, cache: MapFile) {
             let (cache, next) = (cache.clone(), Arc::clone(&map));
             if let Err(error) = blocking::offload(move || cache.save(&next)).await {
                 tracing::warn!(%error, "the cluster map cannot be saved");
-                tokio::time::sleep(SAVE_RETRY_DELAY).await;
+                retry.wait().await;
                 continue;
             }
             saved = map;

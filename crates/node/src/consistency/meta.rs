@@ -15,7 +15,7 @@ use meridian_proto::{
     consistency::{CheckResponse, ComparedReplica, HashesWanted, ReplaceRequest, ReplicaHashes},
     convert::bytes_of_u128,
 };
-use meridian_rt::{clock::Instant, net::sha256};
+use meridian_rt::{Backoff, Retry, clock::Instant, net::sha256};
 use meridian_topology::{Format, NodeId, ShardId};
 use tonic::Status;
 
@@ -26,7 +26,7 @@ use crate::{VERSION, grpc::peers::within};
 
 /// How many attempts are made to find all replicas at the same index, and the delay between attempts.
 const COMPARE_ATTEMPTS_MAX: u32 = 20;
-const COMPARE_RETRY_DELAY: Duration = Duration::from_millis(100);
+const COMPARE_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(100));
 
 /// The meta leader's comparison results in its current term.
 #[derive(Debug, Default)]
@@ -150,11 +150,8 @@ impl Checker {
         };
         let control = self.led_meta().ok_or_else(not_led)?;
         let (mut index, mut hashes) = self.compare_meta(&control).await.ok_or_else(not_led)?;
-        for _ in 1..COMPARE_ATTEMPTS_MAX {
-            if hashes.values().all(Result::is_ok) {
-                break;
-            }
-            tokio::time::sleep(COMPARE_RETRY_DELAY).await;
+        let mut retry = Retry::times(COMPARE_BACKOFF, COMPARE_ATTEMPTS_MAX - 1);
+        while !hashes.values().all(Result::is_ok) && retry.wait().await.is_ok() {
             (index, hashes) = self.compare_meta(&control).await.ok_or_else(not_led)?;
         }
         let repairing = match from {
@@ -208,15 +205,15 @@ impl Checker {
         }
         // Compact the log first: the new replica must not replay the entries that made the old one diverge.
         group.shorten_log();
-        for _ in 0..COMPARE_ATTEMPTS_MAX {
-            if group.status().purged >= status.applied {
-                let request = ReplaceRequest { cluster: bytes_of_u128(self.cluster.0) };
-                return within(RPC_TIMEOUT, self.peers.consistency(*wrong)?.replace(request))
-                    .await
-                    .map(|_| true);
+        let mut retry = Retry::times(COMPARE_BACKOFF, COMPARE_ATTEMPTS_MAX - 1);
+        while group.status().purged < status.applied {
+            if retry.wait().await.is_err() {
+                return Err(Status::failed_precondition(
+                    "nothing was repaired: the leader has written no snapshot",
+                ));
             }
-            tokio::time::sleep(COMPARE_RETRY_DELAY).await;
         }
-        Err(Status::failed_precondition("nothing was repaired: the leader has written no snapshot"))
+        let request = ReplaceRequest { cluster: bytes_of_u128(self.cluster.0) };
+        within(RPC_TIMEOUT, self.peers.consistency(*wrong)?.replace(request)).await.map(|_| true)
     }
 }

@@ -30,7 +30,7 @@ use meridian_router::{
     limits::{MESSAGE_BYTES, PIECE_BYTES},
     local::{Batch, BatchOutcome, BatchTicket, LocalReadReply, OutcomeSink, Replica, Replicas},
 };
-use meridian_rt::clock;
+use meridian_rt::{Backoff, Retry, clock};
 use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -50,7 +50,7 @@ const LARGE_RESPONSES_BYTES_MAX: usize = 64 << 20;
 /// A stream yields to other tasks after answering reads for this long.
 const READ_TIME_SLICE: Duration = Duration::from_millis(5);
 /// How often the leader checks whether enough replicas have an entry.
-const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const REPLICATION_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(1));
 
 /// Creates the exec service for the shards of a node.
 pub fn service(shards: Arc<Shards>) -> ExecServiceServer<impl ExecService> {
@@ -161,17 +161,20 @@ impl ExecService for ExecHandler {
 /// whether this node still leads, and how many replicas have the entries.
 pub async fn await_replicas(shard: &Shard, wanted: usize, timeout: Option<Duration>) -> (bool, usize) {
     let index = shard.group().status().applied;
-    let deadline = timeout.map(|timeout| clock::Instant::now() + timeout);
+    let mut retry =
+        Retry::new(REPLICATION_POLL_BACKOFF, timeout.map(|timeout| clock::Instant::now() + timeout));
     loop {
         if shard.leads().is_err() {
             return (false, 0);
         }
         let replicas = shard.group().replicated_to(index);
-        if replicas >= wanted || deadline.is_some_and(|deadline| clock::Instant::now() >= deadline) {
+        if replicas >= wanted || retry.is_expired() {
             return (true, replicas);
         }
         shard.group().hurry();
-        tokio::time::sleep(REPLICATION_POLL_INTERVAL).await;
+        if retry.next_poll().await.is_err() {
+            return (true, replicas);
+        }
     }
 }
 

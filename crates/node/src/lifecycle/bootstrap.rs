@@ -11,7 +11,7 @@ use meridian_proto::{
     admin::{StatusRequest, StatusResponse},
     convert::{bytes_of_u128, u128_of_bytes},
 };
-use meridian_rt::random;
+use meridian_rt::{Backoff, Retry, random};
 use meridian_topology::{ClusterId, ClusterMap};
 use parking_lot::Mutex;
 
@@ -24,7 +24,7 @@ use crate::{
 /// Timeout for asking a node whether it belongs to a cluster.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before polling again while a competing process has yet to back off.
-const RIVAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RIVAL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(50));
 
 /// Publishes that this process is creating the cluster. Held until the cluster exists.
 pub(crate) struct BootstrapGuard<'a> {
@@ -74,6 +74,7 @@ pub(crate) async fn begin(process: &NodeProcess) -> Result<BootstrapGuard<'_>, I
     let peers =
         PeerClients::new(Arc::new(CurrentMap::new(ClusterMap::default())), process.options.dialer.clone());
     let peers = &peers;
+    let mut retry = Retry::forever(RIVAL_BACKOFF);
     loop {
         let answers = join_all(join.iter().map(|address| async move {
             let status = async { within(RPC_TIMEOUT, peers.at(address)?.status(StatusRequest {})).await };
@@ -83,7 +84,7 @@ pub(crate) async fn begin(process: &NodeProcess) -> Result<BootstrapGuard<'_>, I
         bootstrap_guard.nodes = SeedNodes::of(own, &answers);
         match judge(own, &answers)? {
             true => return Ok(bootstrap_guard),
-            false => tokio::time::sleep(RIVAL_POLL_INTERVAL).await,
+            false => retry.wait().await,
         }
     }
 }

@@ -8,13 +8,14 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use meridian_proto::{admin::AnnounceRequest, convert::bytes_of_u128, meta};
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{ClusterMap, NodeId};
 use tonic::{Code, Status};
 
 use crate::{grpc::peers::within, member::Member};
 
 /// How often the nodes that have not responded yet are asked again.
-const DECOMMISSION_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const DECOMMISSION_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(5));
 /// Timeout of each such RPC.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -52,6 +53,7 @@ pub(crate) async fn watch(member: Arc<Member>) -> String {
 /// Asks every other node until it has responded once. Returns only if one of them refuses this node.
 async fn ask_everybody(member: &Member) -> String {
     let mut answered = BTreeSet::from([member.id]);
+    let mut retry = Retry::forever(DECOMMISSION_BACKOFF);
     loop {
         let map = member.current_map.map();
         let own = map.nodes.get(&member.id).map(meta::Node::from);
@@ -74,6 +76,6 @@ async fn ask_everybody(member: &Member) -> String {
                 Err(_) => {}
             }
         }
-        tokio::time::sleep(DECOMMISSION_POLL_INTERVAL).await;
+        retry.wait().await;
     }
 }

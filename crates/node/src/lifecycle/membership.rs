@@ -16,7 +16,7 @@ use meridian_proto::{
     meta::GroupRecord,
 };
 use meridian_raft::{Group, GroupStatus, Leadership, MembershipError, Role};
-use meridian_rt::{Backoff, clock::Instant};
+use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
@@ -105,7 +105,8 @@ impl MembershipFences {
 /// Waits until all `voters` are ready to vote. If one is unresponsive, fails, but first promotes the others where that
 /// only adds voters, so that a straggler does not delay redundancy.
 async fn caught_up(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), Status> {
-    let (mut backoff, begun) = (CATCH_UP_POLL_BACKOFF, Instant::now());
+    let mut retry = Retry::forever(CATCH_UP_POLL_BACKOFF);
+    let begun = Instant::now();
     loop {
         let status = group.status();
         if status.role != Role::Leader {
@@ -128,7 +129,7 @@ async fn caught_up(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), Statu
                 "the replica on node {silent} does not answer the leader"
             )));
         }
-        backoff.wait().await;
+        retry.wait().await;
     }
 }
 

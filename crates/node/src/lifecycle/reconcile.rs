@@ -17,7 +17,7 @@ use futures_util::{StreamExt, stream};
 use meridian_meta::{Control, Leaders, MetaStateMachine, state::adoption};
 use meridian_raft::{Group, OpenReplicaError, RaftHost};
 use meridian_router::local::Replicas;
-use meridian_rt::{blocking, clock::Instant};
+use meridian_rt::{Backoff, Retry, blocking, clock::Instant};
 use meridian_storage::{Log, LogPosition, Snapshots, Spool};
 use meridian_topology::{ClusterMap, DatabaseId, Epoch, NodeId, NodeInfo, ShardId, ShardInfo};
 use parking_lot::{Mutex, RwLock};
@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// Delay before retrying after a disk error.
-const DISK_RETRY_DELAY: Duration = Duration::from_secs(1);
+const DISK_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
 
 /// The replicas of a node.
 pub(crate) struct LocalReplicas {
@@ -98,6 +98,7 @@ impl LocalReplicas {
     pub(crate) async fn run(self: Arc<Self>, mut found: Vec<ShardId>, saved: ClusterMap) {
         let mut maps = self.current_map.watch();
         let mut saved = SavedMap { map: Arc::new(saved), next: Instant::now() };
+        let mut retry = Retry::forever(DISK_BACKOFF);
         loop {
             let map = Arc::clone(&maps.borrow_and_update());
             let guard = self.open_close_lock.lock().await;
@@ -108,15 +109,9 @@ impl LocalReplicas {
                 done = self.forget(&map, &mut found).await;
             }
             drop(guard);
-            let retry = async {
-                match done {
-                    true => std::future::pending().await,
-                    false => tokio::time::sleep(DISK_RETRY_DELAY).await,
-                }
-            };
             tokio::select! {
                 changed = maps.changed() => if changed.is_err() { return },
-                () = retry => {}
+                () = retry.wait(), if !done => {}
                 () = tokio::time::sleep_until(saved.next), if !is_saved => {}
                 shard = self.restarts.next() => self.close_stopped(shard).await,
             }

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use meridian_admin::ClusterClient;
 use meridian_engine::ArchiveSink;
 use meridian_proto::admin::{ProbeBackupsRequest, ProbeBackupsResponse};
-use meridian_rt::{Backoff, net::Pool};
+use meridian_rt::{Backoff, Retry, net::Pool};
 use meridian_topology::{BackupChange, BackupJob, BackupOutcome, ClusterMap, DatabaseChange};
 use tokio_util::sync::CancellationToken;
 
@@ -90,10 +90,11 @@ impl Member {
     /// Never returns, so that the job is not run again before the map shows its outcome.
     async fn report_backup(&self, outcome: BackupOutcome) {
         let (job, admin) = (outcome.job, ClusterClient::from_map(self.map(), Pool::new(self.dialer.clone())));
-        let (change, mut backoff) = (DatabaseChange::Backups(BackupChange::End(outcome)), REPORT_BACKOFF);
+        let change = DatabaseChange::Backups(BackupChange::End(outcome));
+        let mut retry = Retry::forever(REPORT_BACKOFF);
         while let Err(error) = admin.change_database(change.clone()).await {
             tracing::warn!(job, %error, "the outcome of a backup is not recorded yet");
-            backoff.wait().await;
+            retry.wait().await;
         }
         std::future::pending().await
     }

@@ -15,6 +15,7 @@ use meridian_command::{EngineCommand, Protocol, settings::Settings, wire};
 use meridian_engine::{Engine, MemoryLimit, encode_fence, entry::SectionHead};
 use meridian_proto::admin::HeldDatabase;
 use meridian_raft::{ProposalReply, ProposeError};
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{ClusterMap, Database, DatabaseId, DatabaseMode, Fence, Format, SlotRange};
 use tokio::sync::watch;
 
@@ -22,7 +23,7 @@ use super::{Shard, Shards, state::AppliedEntry};
 use crate::shard::notifications;
 
 /// Delay before comparing and proposing again.
-const PROPOSE_RETRY_DELAY: Duration = Duration::from_secs(1);
+const PROPOSE_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
 /// The maximum number of databases updated by one entry.
 const DATABASES_PER_ENTRY: usize = 100;
 
@@ -30,6 +31,7 @@ const DATABASES_PER_ENTRY: usize = 100;
 pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<ClusterMap>>) {
     let Some(mut leadership) = shard.upgrade().map(|shard| shard.group.leadership()) else { return };
     let mut described = BTreeMap::new();
+    let mut retry = Retry::forever(PROPOSE_BACKOFF);
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
         leadership.mark_unchanged();
@@ -43,7 +45,7 @@ pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<Clu
         tokio::select! {
             changed = maps.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(PROPOSE_RETRY_DELAY), if !is_done => {}
+            () = retry.wait(), if !is_done => {}
         }
     }
 }

@@ -31,10 +31,13 @@ use std::{
 use bytes::Bytes;
 use meridian_resp::write_command;
 use meridian_router::{Router, pubsub::QueryOutcome};
-use meridian_rt::clock::{Instant, wall_micros};
+use meridian_rt::{
+    Backoff, Retry,
+    clock::{Instant, wall_micros},
+};
 use meridian_topology::{DatabaseId, NodeId, ShardId};
 use parking_lot::Mutex;
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::{push::migrated_push, stopping::StoppingNodes};
@@ -50,7 +53,7 @@ const NEW_LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
 const NODE_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Connections that are notified within this time share an announcement.
 const ANNOUNCEMENT_TTL: Duration = Duration::from_millis(500);
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const LEADER_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(5));
 /// How long commands are still forwarded after the push. A client that has ignored it then gets `MOVED`.
 const FORWARD_GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// How long `sunsubscribe` is deferred. It allows for the push, and ends before a stopping node closes its connections.
@@ -236,10 +239,8 @@ pub(crate) fn delays_topology(db: &DatabaseState) -> bool {
 /// Waits until clients have left the nodes that are no longer masters, for at most [`QUIET_TIMEOUT`].
 pub(crate) async fn await_departures(db: &DatabaseState) {
     let pushed = async {
-        let deadline = Instant::now() + QUIET_TIMEOUT;
-        while has_lost_master(db) && Instant::now() < deadline {
-            sleep(LEADER_POLL_INTERVAL).await;
-        }
+        let mut retry = Retry::within(LEADER_POLL_BACKOFF, QUIET_TIMEOUT);
+        while has_lost_master(db) && retry.wait().await.is_ok() {}
     };
     tokio::join!(pushed, db.process.departure.quiet());
 }
@@ -320,15 +321,13 @@ async fn ask_for_replica_readers(db: &DatabaseState, node_id: &str) -> Option<BT
 
 /// Waits until the router knows another node as the leader of every shard, for at most [`NEW_LEADERS_TIMEOUT`].
 async fn await_new_leaders(router: &Router) {
-    let deadline = Instant::now() + NEW_LEADERS_TIMEOUT;
+    let mut retry = Retry::within(LEADER_POLL_BACKOFF, NEW_LEADERS_TIMEOUT);
     let are_known = || {
         router.data_links().iter().all(|link| {
             router.remote_leader(link).is_some_and(|leader| router.leader(link.shard()) == Some(leader))
         })
     };
-    while !are_known() && Instant::now() < deadline {
-        sleep(LEADER_POLL_INTERVAL).await;
-    }
+    while !are_known() && retry.wait().await.is_ok() {}
 }
 
 /// Wakes the subscribed connections, which then call [`notify`]. Called after a shutdown's leadership transfers.
@@ -372,6 +371,8 @@ pub(crate) async fn notify(session: &mut Session, db: &DatabaseState) -> Option<
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::sleep;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use meridian_rt::clock::Instant;
+use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::ShardId;
 use tokio::sync::Mutex;
 
@@ -12,7 +12,7 @@ use crate::ProcessState;
 /// all processes would report unready during it.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delay before the leaders are probed again.
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const LEADER_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(50));
 /// How long a result is cached. The check is open to any caller, and each run probes all leaders.
 const CACHE_TTL: Duration = Duration::from_millis(500);
 
@@ -50,26 +50,25 @@ impl ProcessState {
         if needed.is_empty() {
             return Err("the cluster has no shards yet".to_owned());
         }
-        let deadline = Instant::now() + LEADER_TIMEOUT;
-        loop {
+        let mut retry = Retry::within(LEADER_BACKOFF, LEADER_TIMEOUT);
+        let mut missing = loop {
             let mut missing = self.router.without_leader().await;
             missing.retain(|shard| needed.contains(shard) && !map.is_abandoned(*shard));
-            let is_late = Instant::now() >= deadline;
-            // If the cluster does not answer, this process may be the partitioned one, so the shards still count as
-            // missing.
-            if is_late
-                && let Ok(Ok(down)) = tokio::time::timeout(LEADER_TIMEOUT, self.admin().shards_down()).await
-            {
-                missing.retain(|shard| !down.contains(shard));
-            }
             if missing.is_empty() {
                 return Ok(());
             }
-            if is_late {
-                let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
-                return Err(format!("no leader answers for these shards: {}", missing.join(", ")));
+            if retry.next_poll().await.is_err() {
+                break missing;
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+        };
+        // If the cluster does not answer, this process may be the partitioned one, so the shards still count as missing.
+        if let Ok(Ok(down)) = tokio::time::timeout(LEADER_TIMEOUT, self.admin().shards_down()).await {
+            missing.retain(|shard| !down.contains(shard));
         }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
+        Err(format!("no leader answers for these shards: {}", missing.join(", ")))
     }
 }

@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use meridian_router::pubsub::QueryOutcome;
-use meridian_rt::{Backoff, clock::Instant};
+use meridian_rt::{Backoff, Retry, clock::Instant, retry::Forever};
 
 use super::{TrackedClient, Tracking, flight::Invalidation, message};
 use crate::clients::{ClientFlags, ConnectedClient};
@@ -21,8 +21,7 @@ use crate::clients::{ClientFlags, ConnectedClient};
 /// Pending keys beyond this many bytes are replaced by an invalidation of everything.
 const KEYS_BYTES_MAX: usize = 1 << 20;
 /// Initial and maximum backoff between attempts to reach the target's process.
-const BACKOFF_FIRST: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+const REDIRECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(10));
 /// How long the target's process may be unreachable before the client gets `tracking-redir-broken`.
 const BROKEN_REDIRECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -140,7 +139,7 @@ async fn send(tracking: Weak<Tracking>, tracked: Arc<TrackedClient>) {
                 }
                 drop(tracking);
                 // Retry after the backoff, or as soon as the client changes its redirect target.
-                drop(tokio::time::timeout(silence.backoff.next_delay(), tracked.chosen()).await);
+                drop(silence.retry.wait_with(|delay| tokio::time::timeout(delay, tracked.chosen())).await);
             }
         }
     }
@@ -150,12 +149,12 @@ async fn send(tracking: Weak<Tracking>, tracked: Arc<TrackedClient>) {
 struct RedirectRetry {
     redirect: i64,
     since: Option<Instant>,
-    backoff: Backoff,
+    retry: Retry<Forever>,
 }
 
 impl RedirectRetry {
     fn new(redirect: i64) -> RedirectRetry {
-        RedirectRetry { redirect, since: None, backoff: Backoff::new(BACKOFF_FIRST, BACKOFF_MAX) }
+        RedirectRetry { redirect, since: None, retry: Retry::forever(REDIRECT_BACKOFF) }
     }
 }
 

@@ -13,7 +13,7 @@ use meridian_command::{EngineCommand, Protocol, wire::Head};
 use meridian_engine::Plain;
 use meridian_resp::{Value, decode, write_command};
 use meridian_router::ShardCall;
-use meridian_rt::Backoff;
+use meridian_rt::{Backoff, Retry, retry::Forever};
 use meridian_topology::{Slot, SlotRange, SlotRuns, slot_of};
 
 use super::{
@@ -158,7 +158,7 @@ fn slots_entry(entry: &Value) -> Option<(SlotRange, (String, u16))> {
 
 /// Applies the spool until a failure that a retry cannot overcome.
 pub(super) async fn write(way: &WayBack, options: &ClientOptions) -> Result<Infallible, WayBackError> {
-    let mut writer = Writer { way, markers: BTreeMap::new(), backoff: RETRY_BACKOFF };
+    let mut writer = Writer { way, markers: BTreeMap::new(), retry: Retry::forever(RETRY_BACKOFF) };
     loop {
         match writer.write(options).await {
             Err(WayBackError::Unavailable(reason)) => {
@@ -166,7 +166,7 @@ pub(super) async fn write(way: &WayBack, options: &ClientOptions) -> Result<Infa
             }
             failure => return failure,
         }
-        writer.backoff.wait().await;
+        writer.retry.wait().await;
     }
 }
 
@@ -174,7 +174,7 @@ struct Writer<'a> {
     way: &'a WayBack,
     /// The offsets that the markers have confirmed to this process. A marker that falls below has lost writes.
     markers: BTreeMap<Slot, u64>,
-    backoff: Backoff,
+    retry: Retry<Forever>,
 }
 
 impl Writer<'_> {
@@ -200,7 +200,7 @@ impl Writer<'_> {
                     }
                 }
                 way.update(|progress| progress.state.confirmed = end);
-                self.backoff.reset();
+                self.retry.reset();
             }
         }
     }

@@ -13,7 +13,7 @@ use futures_util::{
 };
 use meridian_command::ReplyError;
 use meridian_resp::{Progress, RequestLimits, RequestParser};
-use meridian_rt::net::sha256;
+use meridian_rt::{Backoff, Retry, net::sha256};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -21,7 +21,7 @@ use tokio::{
         tcp::{OwnedReadHalf, OwnedWriteHalf},
     },
     sync::watch,
-    time::{sleep, timeout},
+    time::timeout,
 };
 
 use super::{KEEP, MasterOptions, WayBack, WayBackError, first_state, spool::Cursor};
@@ -35,7 +35,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most connections that have not reached PSYNC.
 const HANDSHAKES_MAX: usize = 16;
 /// The pause after a failure to accept, such as a lack of descriptors.
-const ACCEPT_DELAY: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(100));
 const REQUEST_LIMITS: RequestLimits =
     RequestLimits { bulk: 4 << 10, args: 32, line: 4 << 10, authenticated: true };
 
@@ -160,6 +160,7 @@ pub(super) async fn serve(
         has_gap: false,
     };
     let mut handshakes = FuturesUnordered::new();
+    let mut retry = Retry::forever(ACCEPT_BACKOFF);
     loop {
         let problem = tokio::select! {
             Err(failure) = &mut master.filling => match failure {
@@ -182,7 +183,7 @@ pub(super) async fn serve(
                     None
                 }
                 Err(error) => {
-                    sleep(ACCEPT_DELAY).await;
+                    retry.wait().await;
                     Some(format!("a connection cannot be accepted: {error}"))
                 }
             },

@@ -10,14 +10,13 @@ use meridian_command::{
     ReplyError,
     wire::{self, deferred},
 };
-use meridian_rt::Backoff;
+use meridian_rt::{Backoff, Retry};
 
 use super::{BatchPart, CompletedParts, Link, hand_out};
 use crate::call::CallWaiter;
 
 /// Initial and maximum backoff after a slice of which no command was executed.
-const BACKOFF_FIRST: Duration = Duration::from_millis(1);
-const BACKOFF_MAX: Duration = Duration::from_millis(50);
+const SLICE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
 /// The result of sending one part in slices.
 enum SliceOutcome {
@@ -52,7 +51,7 @@ pub(super) async fn send(link: Arc<Link>, client: u64, mut replies: Option<Bytes
 
 async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> SliceOutcome {
     let (mut window, mut was_deferred) = (part.count, first.is_some());
-    let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_MAX);
+    let mut retry = Retry::forever(SLICE_BACKOFF);
     let target = Arc::clone(&part.waiter.target);
     // Drop the replies to a read if the client cannot accept them now. The read is repeated.
     let mut answer = first.filter(|_| part.logged || target.has_room(part.waiter.part));
@@ -76,9 +75,9 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
             return SliceOutcome::Answered { was_deferred };
         }
         if count == 0 {
-            backoff.wait().await;
+            retry.wait().await;
         } else {
-            backoff.reset();
+            retry.reset();
             part.commands = part.commands.slice(wire::bytes_of_first(&part.commands, count)..);
             part.count -= count;
             target.part_advanced(part.waiter.part, replies.slice(..bytes));

@@ -15,7 +15,7 @@ use meridian_proto::pubsub::{
     Interest, Interests, Message as WireMessage, Messages, NamesRequest, PublishRequest, Receipt,
     Space as WireSpace, pub_sub_service_client::PubSubServiceClient,
 };
-use meridian_rt::Backoff;
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{DatabaseId, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -29,8 +29,7 @@ const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stream may take to open.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff before a stream is reopened.
-const RECONNECT_BACKOFF_FIRST: Duration = Duration::from_millis(10);
-const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(500);
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
 /// This process's client of the pub/sub hubs of all nodes: it subscribes, publishes and queries other processes.
 #[derive(Debug)]
@@ -344,7 +343,7 @@ async fn follow_map(
 }
 
 async fn keep_open(hub_client: Weak<HubClient>, node: NodeId) {
-    let mut backoff = Backoff::new(RECONNECT_BACKOFF_FIRST, RECONNECT_BACKOFF_MAX);
+    let mut retry = Retry::forever(RECONNECT_BACKOFF);
     loop {
         let Some(held) = hub_client.upgrade() else { return };
         let Some((sender, receiver)) = held.begin(node) else { return };
@@ -357,7 +356,7 @@ async fn keep_open(hub_client: Weak<HubClient>, node: NodeId) {
             let opened = client.follow(gathered(receiver));
             match tokio::time::timeout(OPEN_TIMEOUT, opened).await {
                 Ok(Ok(response)) => {
-                    backoff.reset();
+                    retry.reset();
                     receive(&hub_client, node, &sender, response.into_inner()).await;
                 }
                 Ok(Err(status)) => tracing::debug!(%node, %status, "failed to open the pub/sub stream"),
@@ -367,7 +366,7 @@ async fn keep_open(hub_client: Weak<HubClient>, node: NodeId) {
         let Some(held) = hub_client.upgrade() else { return };
         held.set_known(node, None);
         drop(held);
-        backoff.wait().await;
+        retry.wait().await;
     }
 }
 

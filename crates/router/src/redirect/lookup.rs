@@ -8,7 +8,7 @@ use std::{
 
 use meridian_command::{EngineCommand, wire::Records};
 use meridian_resp::{Value, decode};
-use meridian_rt::Backoff;
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{DatabaseId, ShardId, SlotRange, have_slot, slot_of};
 
 use crate::{
@@ -96,7 +96,7 @@ impl SlotLookup {
 /// Polls a shard until it serves all its slots of the database, or no part waits any more. With `was_asked`, the first
 /// request is delayed.
 pub(super) async fn ask(router: Weak<Router>, database: DatabaseId, shard: ShardId, was_asked: bool) {
-    let mut backoff = Backoff::new(LOOKUP_BACKOFF_FIRST, LOOKUP_BACKOFF_MAX);
+    let mut retry = Retry::forever(Backoff::new(LOOKUP_BACKOFF_FIRST, LOOKUP_BACKOFF_MAX));
     if was_asked {
         // Two shards may redirect to each other while one of them has not learned of the other's decision.
         tokio::time::sleep(LOOKUP_BACKOFF_MAX).await;
@@ -113,7 +113,7 @@ pub(super) async fn ask(router: Weak<Router>, database: DatabaseId, shard: Shard
             return;
         }
         drop(held);
-        backoff.wait().await;
+        retry.wait().await;
     }
 }
 

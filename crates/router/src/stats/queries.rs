@@ -11,7 +11,7 @@ use meridian_proto::exec::{
     AwaitReplicasRequest, EndScriptsRequest, HotKeysReport, HotKeysRequest, ShardStatistics,
     StatisticsRequest, exec_service_client::ExecServiceClient,
 };
-use meridian_rt::{Backoff, clock::Instant};
+use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{DatabaseId, NodeId, ShardId};
 use tokio::task::JoinHandle;
 use tonic::Code;
@@ -192,7 +192,7 @@ impl Router {
     /// Waits until `wanted` replicas besides the leader have persisted everything that the shard has applied so far,
     /// or until the deadline. Returns the number of such replicas.
     pub async fn await_replicas(&self, link: &Link, wanted: u32, deadline: Option<Instant>) -> u32 {
-        let mut backoff = LEADER_BACKOFF;
+        let mut retry = Retry::new(LEADER_BACKOFF, deadline);
         loop {
             match link.target() {
                 Some(node) => match self.replicas_behind(link.shard(), node, wanted, deadline).await {
@@ -201,10 +201,9 @@ impl Router {
                 },
                 None => link.seek(None),
             }
-            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            if retry.next_poll().await.is_err() {
                 return 0;
             }
-            backoff.wait().await;
         }
     }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use meridian_resp::Value;
-use meridian_rt::{Backoff, clock::wall_ms};
+use meridian_rt::{Backoff, Retry, clock::wall_ms, retry::Expired};
 use meridian_topology::Slot;
 use rustls::ClientConfig;
 
@@ -24,8 +24,7 @@ use crate::{TransferError, TransferEvent, TransferReporter};
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// After this long without progress, the user is notified, and a sentinel is queried for the current master.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
-const BACKOFF_MIN: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// Requests in one pipeline.
 const WINDOW_MAX: usize = 1000;
 /// A request is no longer retried after this many broken connections, because it is probably their cause.
@@ -244,8 +243,9 @@ impl ServerClient {
         let mut replies: BTreeMap<usize, TimedReply> = BTreeMap::new();
         let mut pending: VecDeque<PendingRequest> =
             (0..requests.len()).map(|index| PendingRequest { index, ask: None, breaks: 0 }).collect();
-        let (mut backoff, mut progressed, mut is_noted) =
-            (Backoff::new(BACKOFF_MIN, BACKOFF_MAX), Instant::now(), false);
+        let mut retry = Retry::within(RETRY_BACKOFF, self.patience);
+        let mut progressed = Instant::now();
+        let mut is_noted = false;
         while !pending.is_empty() {
             let mut by_node: BTreeMap<ServerAddress, Vec<PendingRequest>> = BTreeMap::new();
             for one in pending.drain(..pending.len().min(self.window)) {
@@ -286,21 +286,18 @@ impl ServerClient {
             }
             let done = replies.len() - before;
             if done > 0 {
-                backoff.reset();
+                retry = Retry::within(RETRY_BACKOFF, self.patience);
                 progressed = Instant::now();
             }
             self.window = (2 * if trouble.is_some() { done } else { self.window }).clamp(8, WINDOW_MAX);
             if let Some(trouble) = trouble {
-                if progressed.elapsed() > self.patience {
-                    return Err(trouble);
-                }
-                if progressed.elapsed() > STALL_TIMEOUT {
+                if progressed.elapsed() > STALL_TIMEOUT && !retry.is_expired() {
                     if !std::mem::replace(&mut is_noted, true) {
                         (self.reporter)(TransferEvent::Note(format!("{trouble}; retrying")));
                     }
                     self.follow_sentinel();
                 }
-                std::thread::sleep(backoff.next_delay());
+                retry.wait_blocking().map_err(|Expired| trouble)?;
             }
         }
         Ok(replies.into_values().collect())

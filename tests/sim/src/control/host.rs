@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use meridian_node::{InitError, Keyring, LogLimits, Node, NodeOptions, Secrets};
 use meridian_raft::Timing;
-use meridian_rt::net::{Dialer, TcpListener};
+use meridian_rt::{
+    Backoff, Retry,
+    net::{Dialer, TcpListener},
+};
 use meridian_topology::{NodeId, Zone};
 
 use super::{
@@ -42,10 +45,11 @@ pub(super) async fn live(world: Arc<World>, host: NodeId) -> turmoil::Result {
 
 /// Serves until the process would end, and returns the fate of the process.
 async fn serve(world: &World, host: NodeId, node: &Node) -> Action {
+    let mut retry = Retry::forever(Backoff::fixed(RETRY_INTERVAL));
     while host == FOUNDER
         && !matches!(node.init(world.scenario.shards, 3).await, Ok(_) | Err(InitError::Member(_)))
     {
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        retry.wait().await;
     }
     let member = node.member().await;
     world.note(format!("host {host} is node {}", member.id));

@@ -14,8 +14,8 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta,
 };
+use meridian_rt::{Backoff, Retry, retry::Expired};
 use meridian_topology::{ClusterMap, NodeId, NodeState, ShardId};
-use tokio::time::{Instant, sleep};
 
 use super::{
     operator::{Operator, POLL_INTERVAL, ask, client},
@@ -149,12 +149,11 @@ async fn abandon(operator: &Operator, map: &ClusterMap, shards: Vec<u32>) -> Res
 }
 
 async fn retry<T>(attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, Violation> {
-    let deadline = Instant::now() + STEP_TIMEOUT;
+    let mut retry = Retry::within(Backoff::fixed(POLL_INTERVAL), STEP_TIMEOUT);
     loop {
         match attempt().await {
             Ok(done) => return Ok(done),
-            Err(error) if Instant::now() >= deadline => return Err(stuck(error)),
-            Err(_) => sleep(POLL_INTERVAL).await,
+            Err(error) => retry.wait().await.map_err(|Expired| stuck(error))?,
         }
     }
 }

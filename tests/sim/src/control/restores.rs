@@ -22,7 +22,7 @@ use futures_util::{FutureExt, future::try_join_all};
 use meridian_backup::{ArchiveWriter, BackupCluster, BackupReporter, BackupStore, run_job};
 use meridian_node::{ARCHIVE_INTERVAL, Member};
 use meridian_router::{Router, RouterOptions};
-use meridian_rt::net::Dialer;
+use meridian_rt::{Backoff, Retry, net::Dialer};
 use meridian_topology::{
     BackupChange, BackupSchedule, ClusterMap, DatabaseChange, DatabaseId, Limits, NodeId, Placement,
     ReadLevel, Retention, ShardId, SlotRange,
@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use tokio::{
     sync::{broadcast, mpsc, oneshot, watch},
     task::spawn_local,
-    time::{Instant, sleep},
+    time::sleep,
 };
 
 use super::{
@@ -265,13 +265,12 @@ impl Run {
     }
 
     async fn until(&self, what: &str, holds: impl Fn(&ClusterMap) -> bool) -> Result<(), Violation> {
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let mut retry = Retry::within(Backoff::fixed(POLL_INTERVAL), SETTLE_TIMEOUT);
         while !holds(&self.router.map()) {
-            if Instant::now() >= deadline {
+            if retry.next_poll().await.is_err() {
                 let what = format!("waited in vain for {what}: {:?}", self.router.map().backups);
                 return Err(Violation::new("progress without faults", what));
             }
-            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

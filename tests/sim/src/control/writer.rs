@@ -9,8 +9,9 @@ use bytes::Bytes;
 use meridian_command::EngineCommand;
 use meridian_raft::Role;
 use meridian_router::{Router, ShardCall};
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{DatabaseId, ShardId, slot_of};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::world::World;
 use crate::invariants::Violation;
@@ -77,17 +78,16 @@ async fn expect(
     args: &[&[u8]],
     wanted: &[u8],
 ) -> Result<(), Violation> {
-    let deadline = Instant::now() + RETRY_DEADLINE;
+    let mut retry = Retry::within(Backoff::fixed(WRITE_INTERVAL), RETRY_DEADLINE);
     loop {
         let reply = call(router, id, command, args).await.map(|(_, reply)| reply);
         if reply.as_deref() == Some(wanted) {
             return Ok(());
         }
-        if reply.as_ref().is_some_and(|reply| reply.starts_with(b"$")) || Instant::now() >= deadline {
+        if reply.as_ref().is_some_and(|reply| reply.starts_with(b"$")) || retry.wait().await.is_err() {
             let what = format!("{command:?} {} in database {id}: {reply:?}", args[0].escape_ascii());
             return Err(Violation::new("databases serve their acknowledged writes", what));
         }
-        sleep(WRITE_INTERVAL).await;
     }
 }
 

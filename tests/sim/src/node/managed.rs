@@ -11,7 +11,10 @@ use meridian_router::{
     Router, RouterOptions,
     local::{LocalNode, Replicas},
 };
-use meridian_rt::net::{Dialer, TcpListener};
+use meridian_rt::{
+    Backoff, Retry,
+    net::{Dialer, TcpListener},
+};
 use meridian_topology::{DatabaseChange, Epoch, Limits, NodeId, Placement, Token, UserChange, Zone};
 use tokio::sync::mpsc;
 
@@ -25,7 +28,7 @@ use crate::{
 };
 
 /// Pause before the cluster is founded again, if that failed.
-const FOUND_AGAIN: Duration = Duration::from_millis(200);
+const FOUNDING_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(200));
 /// The database that moves.
 const DATABASE: &str = "moves";
 /// The process that founds the cluster.
@@ -88,13 +91,14 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
 /// Makes the cluster, unless an earlier life has.
 async fn found(world: &World, node: &Node) {
     let shards = world.scenario.shards.len() as u32;
+    let mut retry = Retry::forever(FOUNDING_BACKOFF);
     loop {
         let founded = node.init(shards, world.scenario.replication).await;
         world.note(format!("founded: {founded:?}"));
         match founded {
             Ok(_) | Err(InitError::Member(_)) => return,
             // Members of the cluster that has been founded may have to start first.
-            Err(_) => tokio::time::sleep(FOUND_AGAIN).await,
+            Err(_) => retry.wait().await,
         }
     }
 }
@@ -143,6 +147,7 @@ async fn start(
 async fn create_database(router: &Router) {
     let rules = ["on", "nopass", "~*", "&*", "+@all"].map(|rule| rule.as_bytes().to_vec()).to_vec();
     let tenant = UserChange { name: TENANT.into(), revision: 0, rules: Some(rules), token: Token::default() };
+    let mut retry = Retry::forever(FOUNDING_BACKOFF);
     while router.map().database_named(DATABASE).is_none() {
         let create = DatabaseChange::Create {
             name: DATABASE.to_owned(),
@@ -153,7 +158,7 @@ async fn create_database(router: &Router) {
             reads: Default::default(),
         };
         if router.admin().change_database(create).await.is_err() {
-            tokio::time::sleep(FOUND_AGAIN).await;
+            retry.wait().await;
         }
     }
 }

@@ -7,6 +7,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use meridian_command::EngineCommand;
 use meridian_router::ShardCall;
+use meridian_rt::{Backoff, Retry, retry::Expired};
 use meridian_topology::{
     DatabaseChange, DatabaseId, Limits, LiveMethod, LiveMigration, LiveRunner, LiveStep, Placement,
     ReadLevel, all_slots, slot_of,
@@ -65,16 +66,19 @@ pub(super) async fn follow(run: &Run) -> Result<(), Violation> {
             sleep(ROUND).await;
         }
     }
-    let (last, deadline) = (rounds(), Instant::now() + SETTLE_TIMEOUT);
-    while Instant::now() < deadline {
+    let last = rounds();
+    let mut retry = Retry::within(Backoff::fixed(ROUND), SETTLE_TIMEOUT);
+    loop {
         runners += 1;
         if let Some(database) = Box::pin(runner(run, runners, &|| last, Some(last))).await? {
-            cut_over(run, deadline).await?;
+            cut_over(run, retry).await?;
             return check(run, database, last).await;
         }
-        sleep(ROUND).await;
+        retry
+            .wait()
+            .await
+            .map_err(|Expired| Violation::new(PROGRESS, "the migration does not catch up".to_owned()))?;
     }
-    Err(Violation::new(PROGRESS, "the migration does not catch up".to_owned()))
 }
 
 /// One process of `migrate`. Returns the database once it has the round `last`, and `None` if it cannot start.
@@ -121,9 +125,9 @@ async fn runner(
 }
 
 /// Takes the steps up to the cutover, and repeats each that fails.
-async fn cut_over(run: &Run, deadline: Instant) -> Result<(), Violation> {
+async fn cut_over(run: &Run, mut retry: Retry) -> Result<(), Violation> {
     let admin = run.router.admin();
-    while Instant::now() < deadline {
+    loop {
         if let Ok(Some(seen)) = admin.live_migration(NAME).await {
             let next = match seen.migration.step {
                 LiveStep::Copying => LiveStep::Following,
@@ -135,9 +139,11 @@ async fn cut_over(run: &Run, deadline: Instant) -> Result<(), Violation> {
             let changed = admin.change_live_migration(&seen, |live| live.step = next).await;
             run.world.note(format!("the step {next}: {}", changed.is_ok()));
         }
-        sleep(ROUND).await;
+        retry
+            .wait()
+            .await
+            .map_err(|Expired| Violation::new(PROGRESS, "the cutover does not end".to_owned()))?;
     }
-    Err(Violation::new(PROGRESS, "the cutover does not end".to_owned()))
 }
 
 async fn check(run: &Run, database: DatabaseId, rounds: u64) -> Result<(), Violation> {

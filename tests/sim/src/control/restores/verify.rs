@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 use meridian_backup::{BackupError, keys_at};
 use meridian_engine::RdbFile;
 use meridian_router::RdbStream;
-use meridian_rt::clock::wall_ms;
+use meridian_rt::{Backoff, Retry, clock::wall_ms, retry::Expired};
 use meridian_topology::{DatabaseChange, DatabaseId};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::{MOVED, Run, SETTLE_TIMEOUT, clients::PLANTED, history::Contents};
 use crate::invariants::Violation;
@@ -52,10 +52,11 @@ pub(super) async fn every_second(run: &Run, databases: &BTreeMap<&str, DatabaseI
 
 /// Waits until a second after the last change can be restored, compares it with the live data, and returns its time.
 async fn compare_with_live(run: &Run, name: &str, id: DatabaseId) -> Result<u64, Violation> {
-    let (store, deadline) = (run.shared.store(), Instant::now() + SETTLE_TIMEOUT);
+    let store = run.shared.store();
+    let mut retry = Retry::within(Backoff::fixed(RETRY_INTERVAL), SETTLE_TIMEOUT);
     let mut time_ms = wall_ms().next_multiple_of(1000);
+    sleep(RETRY_INTERVAL).await;
     loop {
-        sleep(RETRY_INTERVAL).await;
         let why = match (keys_at(&store, name, time_ms).await, export(run, id).await) {
             (Ok(items), Ok(live)) => {
                 let restored = Contents::of(items).map_err(|why| Violation::new(EQUAL, why))?;
@@ -65,14 +66,12 @@ async fn compare_with_live(run: &Run, name: &str, id: DatabaseId) -> Result<u64,
             }
             (Err(BackupError::Unrestorable { later_ms: Some(later_ms), .. }), _) if may_have_gaps(run) => {
                 time_ms = later_ms.next_multiple_of(1000);
-                continue;
+                format!("the archive has a gap until {later_ms}")
             }
             (Err(error), _) => error.to_string(),
             (_, Err(why)) => why,
         };
-        if Instant::now() >= deadline {
-            return Err(Violation::new(RESTORABLE, why));
-        }
+        retry.next_poll().await.map_err(|Expired| Violation::new(RESTORABLE, why))?;
     }
 }
 
