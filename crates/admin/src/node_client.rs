@@ -10,7 +10,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
 };
 use meridian_rt::{
-    clock::Instant,
+    Backoff, Retry,
     net::{Bearer, Channel, Pool},
     random,
 };
@@ -19,7 +19,7 @@ use tonic::{Code, Response, Status};
 
 use crate::{
     AdminError, LeaderView,
-    leader::{self, Resend, Retry, RetryPolicy},
+    leader::{self, Resend, RetryPolicy},
 };
 
 /// Fits a map with thousands of shards or databases.
@@ -31,7 +31,8 @@ const CHANGE_RETRY_DEADLINE: Duration = Duration::from_secs(8);
 /// How long a query waits for the meta group to elect a leader.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Backoff while the meta group elects a leader.
-pub(crate) const ELECTION_BACKOFF: Duration = Duration::from_millis(200);
+pub(crate) const ELECTION_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(200), Duration::from_millis(200));
 
 /// The generated gRPC client of the admin service.
 pub type AdminStub = AdminServiceClient<Channel>;
@@ -110,7 +111,7 @@ impl NodeClient {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let retry = Retry::every(ELECTION_BACKOFF, Instant::now() + FAILOVER_TIMEOUT.min(timeout / 2));
+        let retry = Retry::within(ELECTION_BACKOFF, FAILOVER_TIMEOUT.min(timeout / 2));
         let policy = RetryPolicy {
             retry: Some(retry),
             is_final: |status| !lacks_leader(status),
@@ -189,7 +190,7 @@ pub(crate) fn change_policy(format: Format, retry_for: Duration) -> RetryPolicy 
     if format < Format::CONVERGENCE {
         return RetryPolicy::new(Resend::IfNotApplied);
     }
-    let retry = Retry::every(ELECTION_BACKOFF, Instant::now() + retry_for);
+    let retry = Retry::within(ELECTION_BACKOFF, retry_for);
     RetryPolicy { retry: Some(retry), ..RetryPolicy::new(Resend::Always) }
 }
 

@@ -18,7 +18,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta,
 };
-use meridian_rt::{Backoff, clock::Instant};
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{ClusterMap, Format, NodeId, NodeInfo, ShardId};
 
 use crate::{AdminError, NodeClient};
@@ -121,11 +121,10 @@ impl Survivors {
     /// # Errors
     /// If a node does not answer, or the meta group has no leader for another reason than the lost nodes.
     pub async fn assess(&self) -> Result<Vec<LeaderlessGroup>, RecoveryError> {
-        let (deadline, mut backoff) = (Instant::now() + ELECTION_TIMEOUT, RETRY_BACKOFF);
+        let mut retry = Retry::within(RETRY_BACKOFF, ELECTION_TIMEOUT);
         loop {
             let groups = self.leaderless().await?;
-            if groups.iter().any(|group| group.can_elect != Some(false)) && Instant::now() < deadline {
-                backoff.wait().await;
+            if groups.iter().any(|group| group.can_elect != Some(false)) && retry.next_poll().await.is_ok() {
                 continue;
             }
             // The other groups can be recovered only by way of the meta group.
@@ -306,19 +305,12 @@ async fn check_lost(client: &NodeClient, node: &NodeInfo, map: &ClusterMap) -> R
 }
 
 /// Retries an idempotent step after any error, for up to [`STEP_TIMEOUT`]. `step` introduces the last error.
-async fn retry_step<T, F>(step: &str, mut attempt: impl FnMut() -> F) -> Result<T, RecoveryError>
+async fn retry_step<T, F>(step: &str, attempt: impl FnMut() -> F) -> Result<T, RecoveryError>
 where
     F: Future<Output = Result<T, AdminError>>,
 {
-    let (deadline, mut backoff) = (Instant::now() + STEP_TIMEOUT, RETRY_BACKOFF);
-    loop {
-        match attempt().await {
-            Ok(done) => return Ok(done),
-            Err(error) if Instant::now() >= deadline => {
-                let message = format!("{step}: {error}. Run the same command again to continue");
-                return Err(RecoveryError::Failed(message));
-            }
-            Err(_) => backoff.wait().await,
-        }
-    }
+    let outcome = Retry::within(RETRY_BACKOFF, STEP_TIMEOUT).run(attempt, |_| true).await;
+    outcome.map_err(|error| {
+        RecoveryError::Failed(format!("{step}: {error}. Run the same command again to continue"))
+    })
 }

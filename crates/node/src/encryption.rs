@@ -10,7 +10,7 @@ use std::{
 
 use meridian_cipher::KeyId;
 use meridian_proto::admin::{KeyStatusResponse, KeyedFile};
-use meridian_rt::{Backoff, blocking, disk::Disk};
+use meridian_rt::{Backoff, Retry, blocking, disk::Disk};
 use meridian_storage::{DataDir, Envelope, PLAIN, ReencryptError, reencrypt};
 use meridian_topology::{Format, ShardId};
 
@@ -49,7 +49,7 @@ pub(crate) fn unlock(options: &NodeOptions, directory: &mut DataDir) -> Result<(
 /// Rewrites the node's files at the start and after every change of keys, until none uses an older key. Never returns.
 pub(crate) async fn follow(member: Arc<Member>) {
     let mut changes = member.keys.watch();
-    let mut backoff = PASS_BACKOFF;
+    let mut retry = Retry::forever(PASS_BACKOFF);
     loop {
         let had_older = !member.keys.state().older.is_empty();
         let error = pass(&member).await.err();
@@ -69,8 +69,8 @@ pub(crate) async fn follow(member: Arc<Member>) {
         tokio::select! {
             biased;
             // Cannot fail: the member keeps the sender alive.
-            _ = changes.changed() => backoff.reset(),
-            () = backoff.wait(), if !is_done => {}
+            _ = changes.changed() => retry.reset(),
+            () = retry.wait(), if !is_done => {}
         }
     }
 }

@@ -19,7 +19,7 @@ use std::{
 use meridian_engine::{ImportState, MigrationOrder};
 use meridian_proto::slots::{CloseRequest, EndRequest, LendRequest, Moving, ReadRequest, ReopenRequest};
 use meridian_router::local::Replica;
-use meridian_rt::{Backoff, clock::Instant};
+use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{ClusterMap, DatabaseId, Format, ShardId, SlotMigration, slot_count};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -34,7 +34,9 @@ use source_client::SourceClient;
 /// Backoff after a failed step: initial and maximum delay. Kept short, because closed slots are unavailable.
 const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
 /// How often the cleanup after a migration is retried.
-const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
+const CLEANUP_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
+/// How long one step waits for the map to show the end of the move.
+const MAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Rate limit of the copy, which bounds its use of disks and network.
 const COPY_BYTES_PER_SECOND: u64 = 32 << 20;
 /// The target acknowledges changes in batches of this many, so that the source can discard them.
@@ -56,6 +58,7 @@ pub(crate) async fn run(member: Weak<Member>) {
     let mut in_flight = JoinSet::new();
     let mut busy: BTreeMap<ShardId, tokio::task::Id> = BTreeMap::new();
     let mut reopened = BTreeSet::new();
+    let mut retry = Retry::forever(CLEANUP_BACKOFF);
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
         leading.mark_unchanged();
@@ -81,7 +84,7 @@ pub(crate) async fn run(member: Weak<Member>) {
                 let task = ended.map_or_else(|error| error.id(), |(task, ())| task);
                 busy.retain(|_, known| *known != task);
             }
-            () = tokio::time::sleep(CLEANUP_RETRY_DELAY), if !is_done => {}
+            () = retry.wait(), if !is_done => {}
         }
     }
 }
@@ -151,11 +154,12 @@ async fn run_migration(
     };
     let local_replicas = Arc::clone(&target.member.local_replicas);
     let over = async {
-        let (mut backoff, mut progress_at) = (STEP_BACKOFF, Instant::now());
+        let mut retry = Retry::forever(STEP_BACKOFF);
+        let mut progress_at = Instant::now();
         while target.is_active() {
             match target.step().await {
                 Ok(()) => {
-                    backoff.reset();
+                    retry.reset();
                     progress_at = Instant::now();
                     local_replicas.stalled_migrations.lock().remove(&database);
                 }
@@ -167,7 +171,7 @@ async fn run_migration(
                             .insert(database, status.message().to_owned());
                     }
                     tracing::debug!(%database, version, reason = status.message(), "a slot migration step has failed");
-                    backoff.wait().await;
+                    retry.wait().await;
                 }
             }
         }
@@ -312,7 +316,7 @@ impl MigrationTarget {
         let is_over = |map: &Arc<ClusterMap>| {
             map.databases.get(&database).is_none_or(|database| database.version >= version)
         };
-        let heard = tokio::time::timeout(CLEANUP_RETRY_DELAY, maps.wait_for(is_over)).await;
+        let heard = tokio::time::timeout(MAP_TIMEOUT, maps.wait_for(is_over)).await;
         heard.map(drop).map_err(|_| Status::unavailable("the map does not show the end of the move yet"))
     }
 }

@@ -26,7 +26,7 @@ use meridian_proto::{
 use meridian_raft::{SNAPSHOT_LOG_BYTES, Timing};
 use meridian_router::local::Replicas;
 use meridian_rt::{
-    Backoff, blocking,
+    Backoff, Retry, blocking,
     clock::{self, Instant},
     disk::Disk,
     net::{self, Dialer, TcpListener, tls},
@@ -476,7 +476,7 @@ impl NodeProcess {
     async fn join(&self) {
         let peers =
             PeerClients::new(Arc::new(CurrentMap::new(ClusterMap::default())), self.options.dialer.clone());
-        let mut backoff = JOIN_BACKOFF;
+        let mut retry = Retry::forever(JOIN_BACKOFF);
         let mut last_logged = String::new();
         let mut is_first_round = true;
         // Use one generation for all attempts, or each of them would change the map.
@@ -500,7 +500,7 @@ impl NodeProcess {
             if std::mem::take(&mut is_first_round) {
                 tracing::info!("{}", self.waiting_for_init());
             }
-            backoff.wait().await;
+            retry.wait().await;
         }
     }
 

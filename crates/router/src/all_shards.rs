@@ -10,7 +10,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_command::{EngineCommand, ReplyError, wire};
-use meridian_rt::{Backoff, clock::Instant, random};
+use meridian_rt::{Backoff, Retry, clock::Instant, random};
 use meridian_topology::{DatabaseId, Format};
 use tokio::sync::oneshot;
 
@@ -233,12 +233,12 @@ async fn until_done(
     call: &AllShardsCall,
     mut answer: oneshot::Receiver<PendingShardReply>,
 ) -> PendingShardReply {
-    let mut backoff = RESEND_BACKOFF;
+    let mut retry = Retry::forever(RESEND_BACKOFF);
     loop {
         match answer.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN)) {
             Err(error) if error.is_not_applied() => {
                 tracing::warn!(shard = %link.shard(), %error, "this shard rejected a command for all shards; retrying");
-                backoff.wait().await;
+                retry.wait().await;
                 answer = router.submit(link, call);
             }
             Err(error) => {

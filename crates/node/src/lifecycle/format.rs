@@ -3,14 +3,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use meridian_rt::blocking;
+use meridian_rt::{Backoff, Retry, blocking};
 use meridian_storage::DataDir;
 use meridian_topology::{ClusterMap, Format, WrittenFormat};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// Delay before retrying after a disk error.
-const DISK_RETRY_DELAY: Duration = Duration::from_secs(1);
+const DISK_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
 
 /// Keeps raising `written` to the map's format. Returns only if the map has a format that this build cannot read, and
 /// returns that format.
@@ -21,6 +21,7 @@ pub(crate) async fn follow(
     directory: Arc<Mutex<Option<DataDir>>>,
     written: WrittenFormat,
 ) -> Format {
+    let mut retry = Retry::forever(DISK_BACKOFF);
     loop {
         let format = maps.borrow_and_update().format;
         if format > Format::NEWEST {
@@ -41,7 +42,7 @@ pub(crate) async fn follow(
                 }
                 Err(error) => {
                     tracing::error!(%error, "the directory cannot be marked with the cluster's format");
-                    tokio::time::sleep(DISK_RETRY_DELAY).await;
+                    retry.wait().await;
                     continue;
                 }
             }

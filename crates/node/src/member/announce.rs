@@ -10,7 +10,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{self, AnnounceNode, command::Kind},
 };
-use meridian_rt::Backoff;
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{Format, NodeInfo};
 use tonic::Code;
 
@@ -102,14 +102,14 @@ pub(super) async fn run(member: Arc<Member>, seeds: Vec<String>) {
 /// Repeats an announcement to all known nodes and seeds until the meta group has recorded it, or `news` returns
 /// `None`. `Some(None)` means that this node is not in the map yet.
 async fn until_recorded(member: &Member, seeds: &[String], news: impl Fn() -> Option<Option<NodeInfo>>) {
-    let mut backoff = ANNOUNCE_BACKOFF;
+    let mut retry = Retry::forever(ANNOUNCE_BACKOFF);
     while let Some(node) = news() {
         if let Some(node) = node
             && announce_once(member, seeds, (&node).into()).await
         {
             return;
         }
-        backoff.wait().await;
+        retry.wait().await;
     }
 }
 
