@@ -14,7 +14,7 @@ use futures_util::{
     future::{BoxFuture, join_all},
 };
 use meridian_proto::raft::raft_service_server::RaftServiceServer;
-use meridian_rt::{clock::Instant, net::Dialer};
+use meridian_rt::{Backoff, Retry, clock::Instant, net::Dialer};
 use meridian_storage::{GroupLog, Log, Snapshots};
 use meridian_topology::{ClusterId, NodeId, ShardId};
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
@@ -58,7 +58,7 @@ pub const SURPLUS_DELAY: Duration = Duration::from_millis(10);
 /// The default rate limit for sending a snapshot.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 << 20;
 /// How often a leader that has to step down looks for a transfer target.
-const TRANSFER_TARGET_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const TRANSFER_TARGET_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(5));
 /// openraft's backoff after replication failures.
 const REPLICATION_BACKOFF: &str = "5ms 10ms 20ms ...250ms";
 
@@ -500,13 +500,12 @@ async fn hand_over(group: Group) {
 
 /// Waits briefly for a transfer target: a live voter answers one of the next heartbeats.
 async fn wait_for_target(group: &Group) -> Option<NodeId> {
-    let give_up_at = Instant::now() + group.0.timeouts.timing().silence();
+    let mut retry = Retry::within(TRANSFER_TARGET_BACKOFF, group.0.timeouts.timing().silence());
     loop {
         let target = group.transfer_target();
-        if target.is_some() || !group.could_hand_over() || Instant::now() >= give_up_at {
+        if target.is_some() || !group.could_hand_over() || retry.next_poll().await.is_err() {
             return target;
         }
-        tokio::time::sleep(TRANSFER_TARGET_POLL_INTERVAL).await;
     }
 }
 

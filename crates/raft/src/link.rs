@@ -21,7 +21,7 @@ use meridian_proto::{
     raft::{self as pb, raft_service_client::RaftServiceClient},
 };
 use meridian_rt::{
-    Backoff,
+    Backoff, Retry,
     clock::Instant,
     net::{Channel, Dialer},
 };
@@ -360,7 +360,7 @@ async fn maintain_link(links: Arc<PeerLinks>, peer: Arc<RaftPeer>) {
     let stop = links.stop.clone();
     let work = async {
         let mut changed = links.addresses.changed();
-        let mut backoff = RECONNECT_BACKOFF;
+        let mut retry = Retry::forever(RECONNECT_BACKOFF);
         loop {
             peer.wanted().await;
             changed.mark_unchanged();
@@ -369,12 +369,12 @@ async fn maintain_link(links: Arc<PeerLinks>, peer: Arc<RaftPeer>) {
                 None => false,
             };
             if lived {
-                backoff.reset();
+                retry.reset();
             }
             tokio::select! {
                 biased;
                 () = address_change(&mut changed) => {}
-                () = tokio::time::sleep(backoff.next_delay()) => {}
+                () = retry.wait() => {}
             }
         }
     };

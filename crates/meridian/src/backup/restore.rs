@@ -15,7 +15,7 @@ use meridian_backup::{
     select_databases, while_protected,
 };
 use meridian_command::quotes::printable;
-use meridian_rt::clock::Instant;
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::AdminRole;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -32,7 +32,7 @@ use crate::{
 
 /// How long `--at latest` waits for the last changes of a dropped database, and how often it looks for them.
 const DROP_TIMEOUT: Duration = Duration::from_secs(60);
-const DROP_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const DROP_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("point").args(["at", "before"]).requires("databases"))]
@@ -258,7 +258,8 @@ async fn find_point(
     store: &BackupStore,
     wanted: PointInTime,
 ) -> Result<RestorePoint, Failure> {
-    let (name, deadline) = (&arguments.databases[0], Instant::now() + DROP_TIMEOUT);
+    let name = &arguments.databases[0];
+    let mut retry = Retry::within(DROP_POLL_BACKOFF, DROP_TIMEOUT);
     let mut point = loop {
         // The map is read first: a dropped database leaves it only once the archive has its last changes.
         let mut map = None;
@@ -270,14 +271,13 @@ async fn find_point(
         if !map.is_some_and(|map| point.awaits_drop(&map)) {
             break point;
         }
-        if Instant::now() >= deadline {
+        if retry.next_poll().await.is_err() {
             return Err(Failure::running(format!(
                 "the last changes of the dropped database are not archived yet: see `meridian backup status`, or do \
                  without them with --at {}",
                 format_time(point.time_ms())
             )));
         }
-        tokio::time::sleep(DROP_POLL_INTERVAL).await;
     };
     if let Some(memory) = arguments.memory {
         point.limit_memory(memory.0);

@@ -7,7 +7,7 @@ use meridian_proto::{
     admin::{InitRequest, InitResponse},
     convert::u128_of_bytes,
 };
-use meridian_rt::Backoff;
+use meridian_rt::{Backoff, Retry, retry::Expired};
 use meridian_topology::{ClusterId, ClusterMap};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -69,8 +69,9 @@ pub(crate) fn run(arguments: &InitArguments) -> Result<(), Failure> {
 ///
 /// Also returns whether the cluster may be new: the answer says so, or an attempt has ended without an answer.
 async fn send_init(seed: &NodeClient, arguments: &InitArguments) -> Result<(InitResponse, bool), AdminError> {
-    let deadline = Instant::now() + arguments.wait.0;
-    let (mut backoff, mut reported, mut was_interrupted) = (RETRY_BACKOFF, None, false);
+    let mut retry = Retry::within(RETRY_BACKOFF, arguments.wait.0);
+    let mut reported = None;
+    let mut was_interrupted = false;
     loop {
         let request = InitRequest { shards: arguments.shards, replication: arguments.replication };
         let answer = tokio::time::timeout(INIT_TIMEOUT, seed.stub().init(request)).await;
@@ -87,14 +88,14 @@ async fn send_init(seed: &NodeClient, arguments: &InitArguments) -> Result<(Init
         };
         was_interrupted |= is_interrupted;
         let error = AdminError::from_node(seed.address(), &status);
-        if !(is_interrupted || status.code() == Code::Unavailable) || Instant::now() >= deadline {
+        if !(is_interrupted || status.code() == Code::Unavailable) || retry.is_expired() {
             return Err(error);
         }
         if reported.as_ref() != Some(&error) {
             output::note(&format!("waiting up to {}: {error}", arguments.wait));
-            reported = Some(error);
+            reported = Some(error.clone());
         }
-        backoff.wait().await;
+        retry.wait().await.map_err(|Expired| error)?;
     }
 }
 

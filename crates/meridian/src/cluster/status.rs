@@ -3,12 +3,13 @@
 mod certificates;
 mod table;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use meridian_admin::{
     NodeClient,
     status::{ClusterStatus, gather},
 };
+use meridian_rt::{Backoff, Retry};
 
 use crate::{
     cluster::target::{self, local_review},
@@ -24,7 +25,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// time.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The polling interval while waiting for a failover.
-const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const FAILOVER_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(100));
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArguments {
@@ -76,9 +77,8 @@ pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
 
 /// Polls again while a shard is down, for at most the usual duration of a failover.
 async fn after_failover(seed: &NodeClient, mut status: ClusterStatus) -> ClusterStatus {
-    let begun = Instant::now();
-    while !status.down().is_empty() && begun.elapsed() < FAILOVER_TIMEOUT {
-        tokio::time::sleep(FAILOVER_POLL_INTERVAL).await;
+    let mut retry = Retry::within(FAILOVER_POLL_BACKOFF, FAILOVER_TIMEOUT);
+    while !status.down().is_empty() && retry.next_poll().await.is_ok() {
         // If the seed has failed since, its last answer is the best available.
         let Ok(next) = gather(seed, &[], local_review).await else { break };
         status = next;

@@ -7,11 +7,12 @@ use std::{
     process::{Child, Command, Stdio},
     sync::mpsc,
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context, anyhow, bail, ensure};
 use meridian_cipher::MasterKeys;
+use meridian_rt::{Backoff, Retry, retry::Expired};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -22,7 +23,7 @@ use crate::{
 /// How long a key command may run.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a command that has closed its output is checked for its exit.
-const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const EXIT_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(5));
 
 /// The place that master keys come from.
 #[derive(Clone, Debug)]
@@ -103,7 +104,8 @@ fn run_key_command(line: &str, timeout: Duration) -> anyhow::Result<MasterKeys> 
 }
 
 fn collect(child: &mut Child, timeout: Duration) -> anyhow::Result<MasterKeys> {
-    let (deadline, late) = (Instant::now() + timeout, || anyhow!("it has not ended within {timeout:?}"));
+    let mut retry = Retry::within(EXIT_POLL_BACKOFF, timeout);
+    let late = || anyhow!("it has not ended within {timeout:?}");
     let stdout = child.stdout.take().context("the command has no output")?;
     let (sender, output) = mpsc::channel();
     // After a timeout the receiver is gone, and the output is not needed.
@@ -116,8 +118,7 @@ fn collect(child: &mut Child, timeout: Duration) -> anyhow::Result<MasterKeys> {
         match child.try_wait()? {
             Some(status) if status.success() => return MasterKeys::parse(&text).context("its output"),
             Some(status) => bail!("it failed ({status})"),
-            None if Instant::now() >= deadline => return Err(late()),
-            None => thread::sleep(EXIT_POLL_INTERVAL),
+            None => retry.next_poll_blocking().map_err(|Expired| late())?,
         }
     }
 }

@@ -20,6 +20,7 @@ use meridian_proxy::ProcessSettings as ClientSettings;
 use meridian_raft::Timing;
 use meridian_router::local::{LocalNode, Replicas};
 use meridian_rt::{
+    Backoff, Retry,
     disk::{RealDisk, SlowDisk},
     net::{Dialer, Partitions, TcpListener},
 };
@@ -41,7 +42,7 @@ use crate::{
 /// How long a command may wait for its shard.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a restarting machine retries binding its port.
-const PORT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+const PORT_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(20));
 
 /// The configuration of a machine, which stays the same across restarts.
 pub(super) struct MachineSetup {
@@ -266,6 +267,7 @@ async fn next(ordered: &mut watch::Receiver<Option<StopOrder>>) -> StopOrder {
 /// briefly.
 async fn listen_again(address: &str) -> TcpListener {
     let mut is_told = false;
+    let mut retry = Retry::forever(PORT_BACKOFF);
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,
@@ -275,6 +277,6 @@ async fn listen_again(address: &str) -> TcpListener {
             }
             Err(_) => {}
         }
-        tokio::time::sleep(PORT_RETRY_INTERVAL).await;
+        retry.wait().await;
     }
 }
