@@ -10,8 +10,10 @@ pub mod disk;
 pub mod machine;
 pub mod net;
 pub mod random;
+pub mod retry;
 pub mod simulation;
 pub mod spans;
 pub mod worker;
 
 pub use backoff::Backoff;
+pub use retry::Retry;

@@ -8,16 +8,17 @@ use std::{
     process::{Child, Command, ExitStatus, Stdio},
     sync::mpsc,
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use meridian_cipher::MasterKeys;
+use meridian_rt::{Backoff, Retry, retry::Expired};
 use zeroize::Zeroizing;
 
 /// How long a key command may run.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a command that has closed its output is checked for its exit.
-const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const EXIT_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(5));
 
 /// Why master keys could not be loaded. The message names the setting, and never contains key material.
 #[derive(Debug, thiserror::Error)]
@@ -103,7 +104,7 @@ fn run_key_command(line: &str, timeout: Duration) -> Result<MasterKeys, KeyComma
 }
 
 fn collect(child: &mut Child, timeout: Duration) -> Result<MasterKeys, KeyCommandError> {
-    let deadline = Instant::now() + timeout;
+    let mut retry = Retry::within(EXIT_POLL_BACKOFF, timeout);
     let stdout = child.stdout.take().ok_or(KeyCommandError::NoOutput)?;
     let (sender, output) = mpsc::channel();
     // After a timeout the receiver is gone, and the output is not needed.
@@ -120,8 +121,7 @@ fn collect(child: &mut Child, timeout: Duration) -> Result<MasterKeys, KeyComman
                 return MasterKeys::parse(&text).map_err(KeyCommandError::NotKeys);
             }
             Some(status) => return Err(KeyCommandError::Failed(status)),
-            None if Instant::now() >= deadline => return Err(KeyCommandError::Timeout(timeout)),
-            None => thread::sleep(EXIT_POLL_INTERVAL),
+            None => retry.next_poll_blocking().map_err(|Expired| KeyCommandError::Timeout(timeout))?,
         }
     }
 }
