@@ -148,6 +148,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// [`AdminError::NotFound`], or no node answers.
+    #[meridian_rt::boxed]
     pub async fn activity(
         &self,
         name: Option<&str>,
@@ -199,6 +200,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// If no node answers.
+    #[meridian_rt::boxed]
     pub async fn load(&self) -> Result<Load, AdminError> {
         let request = InspectRequest { step_ms: 1000, steps: LOAD_SECONDS + 1, ..InspectRequest::default() };
         let inspection = self.inspect(self.any_map().await?, request).await.answered()?;

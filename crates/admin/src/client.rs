@@ -61,6 +61,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// If no seed reaches the meta leader.
+    #[meridian_rt::boxed]
     pub async fn map(&self) -> Result<Arc<ClusterMap>, AdminError> {
         match &self.discovery {
             Discovery::Map(maps) => Ok(current(maps)),

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use meridian_proto::consistency::{CheckRequest, CheckResponse, consistency_client::ConsistencyClient};
+use meridian_proto::{
+    MessageLimits,
+    consistency::{self, CheckRequest, CheckResponse},
+};
 use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{ClusterMap, NodeId, ShardId};
 use tonic::Code;
@@ -34,6 +37,7 @@ pub enum RepairEvent {
 ///
 /// # Errors
 /// If `seed` does not answer, or the leader rejects the credential.
+#[meridian_rt::boxed]
 pub async fn compare(seed: &NodeClient, request: &CheckRequest) -> Result<Comparison, AdminError> {
     let mut retry = None;
     loop {
@@ -42,7 +46,7 @@ pub async fn compare(seed: &NodeClient, request: &CheckRequest) -> Result<Compar
         let mut reason = "it has no leader".to_owned();
         if let Some(leader) = leader.and_then(|leader| poll.map.nodes.get(&leader)) {
             let channel = seed.pool().channel(&leader.address).map_err(AdminError::invalid)?;
-            match ConsistencyClient::new(channel).check(request.clone()).await {
+            match consistency::Client::new(channel, MessageLimits::DEFAULT).check(request.clone()).await {
                 Ok(response) => return Ok(Ok(response.into_inner())),
                 Err(status) => match status.code() {
                     Code::Unauthenticated => return Err(AdminError::from_node(&leader.address, &status)),

@@ -46,6 +46,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// [`AdminError::Invalid`] for a wrong name or setting, [`AdminError::Exists`], or as [`ClusterClient::change_database`].
+    #[meridian_rt::boxed]
     pub async fn create_database(
         &self,
         name: &str,
@@ -62,6 +63,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// [`AdminError::Invalid`] for a wrong setting, [`AdminError::NotFound`], or as [`ClusterClient::change_database`].
+    #[meridian_rt::boxed]
     pub async fn alter_database(
         &self,
         name: &str,
@@ -82,6 +84,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// [`AdminError::NotFound`], or the meta leader is unavailable.
+    #[meridian_rt::boxed]
     pub async fn database(&self, name: &str) -> Result<ListedDatabase, AdminError> {
         let listed = self.list_databases(Some(name)).await?;
         let found = listed.into_iter().find(|listed| listed.database.name == name);
@@ -95,6 +98,7 @@ impl ClusterClient {
     /// # Errors
     /// A [refusal](AdminError::is_refusal), or the cluster is unavailable. Only after [`AdminError::Unknown`] may the change still take
     /// effect. Before format 5 a change may be several commands, and those before a refused one stay applied.
+    #[meridian_rt::boxed]
     pub async fn change_database(&self, change: DatabaseChange) -> Result<Vec<String>, AdminError> {
         self.commit_change(change, true).await
     }
@@ -174,6 +178,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// If the meta leader is unavailable.
+    #[meridian_rt::boxed]
     pub async fn list_databases(&self, name: Option<&str>) -> Result<Vec<ListedDatabase>, AdminError> {
         let request =
             ListDatabasesRequest { cluster: self.cluster_id(), name: name.unwrap_or_default().to_owned() };
@@ -189,6 +194,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// If the meta leader is unavailable.
+    #[meridian_rt::boxed]
     pub async fn shards_down(&self) -> Result<Vec<ShardId>, AdminError> {
         let call = |mut stub: AdminStub| {
             let request = ListNodesRequest { cluster: self.cluster_id() };

@@ -83,6 +83,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// If no seed answers.
+    #[meridian_rt::boxed]
     pub async fn diagnose(&self) -> Result<Diagnosis, AdminError> {
         let map = self.any_map().await?;
         let recent = InspectRequest {

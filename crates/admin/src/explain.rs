@@ -254,6 +254,7 @@ impl ClusterClient {
     /// # Errors
     /// [`AdminError::NotFound`] without `spec`, [`AdminError::Invalid`] for an impossible placement, or the cluster is
     /// unavailable.
+    #[meridian_rt::boxed]
     pub async fn explain(&self, name: &str, spec: Option<&DatabaseSpec>) -> Result<Explanation, AdminError> {
         let map = self.map().await?;
         let shards = match (spec, map.database_named(name)) {

@@ -44,6 +44,7 @@ impl ClusterClient {
     /// # Errors
     /// A refusal if there is no such database, the cluster's format is too old, or another request has changed the
     /// mode meanwhile. After [`AdminError::Unknown`], the database may be closed, or close later.
+    #[meridian_rt::boxed]
     pub async fn close_database(&self, name: &str) -> Result<ClosedDatabase, AdminError> {
         self.set_mode(name, DatabaseMode::Loading).await
     }
@@ -53,6 +54,7 @@ impl ClusterClient {
     /// # Errors
     /// A refusal if the token is no longer valid, because the database was closed again or opened. After
     /// [`AdminError::Unknown`], the database may be open, or open later.
+    #[meridian_rt::boxed]
     pub async fn open_database(&self, closed: &ClosedDatabase) -> Result<(), AdminError> {
         match self.replace_fence(closed, DatabaseMode::Open).await {
             Err(AdminError::Conflict) => Err(superseded(&closed.name)),
@@ -65,6 +67,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// As [`ClusterClient::close_database`].
+    #[meridian_rt::boxed]
     pub async fn force_open_database(&self, name: &str) -> Result<(), AdminError> {
         self.set_mode(name, DatabaseMode::Open).await.map(drop)
     }

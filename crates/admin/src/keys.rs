@@ -33,6 +33,7 @@ pub struct NodeKeys {
 ///
 /// # Errors
 /// If `seed` does not answer.
+#[meridian_rt::boxed]
 pub async fn gather(
     seed: &NodeClient,
 ) -> Result<Vec<(NodeKeys, Result<KeyStatusResponse, AdminError>)>, AdminError> {

@@ -27,6 +27,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// [`AdminError::NotFound`] if there is no such database, or the meta leader is unavailable.
+    #[meridian_rt::boxed]
     pub async fn live_migration(&self, name: &str) -> Result<Option<MigratedDatabase>, AdminError> {
         let listed = self.database(name).await?;
         let (name, id, fence) = (name.to_owned(), listed.id, listed.database.fence);
@@ -39,6 +40,7 @@ impl ClusterClient {
     /// # Errors
     /// A refusal if the database has a migration, is being restored, or has slots that are moving. After
     /// [`AdminError::Unknown`], the migration may have begun.
+    #[meridian_rt::boxed]
     pub async fn begin_live_migration(
         &self,
         name: &str,
@@ -75,6 +77,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// A refusal if the fence was replaced, or [`AdminError::Unknown`] if a shard is unavailable for 30 seconds.
+    #[meridian_rt::boxed]
     pub async fn await_mode(&self, seen: &MigratedDatabase) -> Result<(), AdminError> {
         self.await_fence(&seen.name, seen.id, seen.fence).await
     }
@@ -83,6 +86,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// [`AdminError::Conflict`] if the record has changed since `seen`, or the meta leader is unavailable.
+    #[meridian_rt::boxed]
     pub async fn report_live_migration(
         &self,
         seen: &MigratedDatabase,
@@ -96,6 +100,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// [`AdminError::Conflict`] if the record has changed since `seen`, and a refusal during a cutover or rollback.
+    #[meridian_rt::boxed]
     pub async fn end_live_migration(&self, seen: &MigratedDatabase) -> Result<Fence, AdminError> {
         let token = self.next_token(seen.fence.token.max(seen.migration.revision)).await?;
         self.commit_live(seen.id, seen.migration.revision, LiveChange::End(token)).await?;

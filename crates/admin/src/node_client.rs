@@ -3,9 +3,10 @@
 use std::{error::Error as _, time::Duration};
 
 use meridian_proto::{
+    MessageLimits,
     admin::{
-        ChangeDatabaseRequest, ChangeDatabaseResponse, ListNodesRequest, StatusRequest, StatusResponse,
-        admin_service_client::AdminServiceClient, change_database_request::Change,
+        self, ChangeDatabaseRequest, ChangeDatabaseResponse, ListNodesRequest, StatusRequest, StatusResponse,
+        change_database_request::Change,
     },
     convert::bytes_of_u128,
 };
@@ -35,10 +36,10 @@ pub(crate) const ELECTION_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(200), Duration::from_millis(200));
 
 /// The generated gRPC client of the admin service.
-pub type AdminStub = AdminServiceClient<Channel>;
+pub type AdminStub = admin::Client;
 
 pub(crate) fn stub(channel: Channel) -> AdminStub {
-    AdminServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    AdminStub::new(channel, MessageLimits::receiving(MAX_MESSAGE_BYTES))
 }
 
 /// Calls one process, which need not belong to a cluster yet. Errors name its address.
@@ -129,6 +130,7 @@ impl NodeClient {
     ///
     /// # Errors
     /// If the change is refused, or its outcome is not known in time. A conflict is part of the response.
+    #[meridian_rt::boxed]
     pub async fn send_change(
         &self,
         change: Change,
@@ -155,6 +157,7 @@ impl NodeClient {
     ///
     /// # Errors
     /// [`AdminError::Denied`] if it does not; otherwise as [`NodeClient::call`].
+    #[meridian_rt::boxed]
     pub async fn require(&self, role: AdminRole, timeout: Duration) -> Result<(), AdminError> {
         let mut request = tonic::Request::new(ListNodesRequest::default());
         request.metadata_mut().insert(Bearer::ROLE_HEADER, role.to_string().parse().expect("it is a word"));
@@ -165,6 +168,7 @@ impl NodeClient {
     ///
     /// # Errors
     /// As [`NodeClient::call`].
+    #[meridian_rt::boxed]
     pub async fn status(&self, timeout: Duration) -> Result<StatusResponse, AdminError> {
         self.call(timeout, |mut stub| async move { stub.status(StatusRequest {}).await }).await
     }
@@ -173,6 +177,7 @@ impl NodeClient {
     ///
     /// # Errors
     /// As [`NodeClient::query_leader`].
+    #[meridian_rt::boxed]
     pub async fn leader_view(&self, timeout: Duration) -> Result<LeaderView, AdminError> {
         let list = |mut stub: AdminStub| async move { stub.list_nodes(ListNodesRequest::default()).await };
         LeaderView::decode(self.query_leader(timeout, list).await?, &self.address)

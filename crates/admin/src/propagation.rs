@@ -19,6 +19,7 @@ const RESPONSE_MARGIN: Duration = Duration::from_millis(300);
 
 impl ClusterClient {
     /// Waits until every reachable process has the map of that epoch, and logs the others.
+    #[meridian_rt::boxed]
     pub async fn spread(&self, epoch: u64) {
         match self.map().await {
             Ok(map) => drop(self.propagate(&map, epoch).await),
@@ -37,6 +38,7 @@ impl ClusterClient {
 
     /// Waits up to `timeout` until all nodes of `map`, and all proxies without a node, have the map of an epoch. Names the
     /// processes that have not confirmed it. Nodes know the proxies that they have heard from in the last minute.
+    #[meridian_rt::boxed]
     pub async fn unconfirmed(&self, map: &ClusterMap, epoch: u64, timeout: Duration) -> Vec<String> {
         let request = AwaitEpochRequest {
             cluster: bytes_of_u128(map.cluster.0),

@@ -86,6 +86,7 @@ impl Survivors {
     ///
     /// # Errors
     /// If that is not so, `lost` names an unknown node, or no node survives.
+    #[meridian_rt::boxed]
     pub async fn find(seed: &NodeClient, lost: BTreeSet<NodeId>) -> Result<Survivors, RecoveryError> {
         let map = seed.status(SURVIVOR_CALL_TIMEOUT).await?.map.ok_or_else(|| {
             RecoveryError::Failed(format!("the process at {} belongs to no cluster", seed.address()))
@@ -120,6 +121,7 @@ impl Survivors {
     ///
     /// # Errors
     /// If a node does not answer, or the meta group has no leader for another reason than the lost nodes.
+    #[meridian_rt::boxed]
     pub async fn assess(&self) -> Result<Vec<LeaderlessGroup>, RecoveryError> {
         let mut retry = Retry::within(RETRY_BACKOFF, ELECTION_TIMEOUT);
         loop {

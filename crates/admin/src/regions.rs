@@ -29,6 +29,7 @@ pub(crate) async fn node_status(pool: &Pool, node: &NodeInfo) -> Option<StatusRe
 
 impl RoundTrips {
     /// Asks all nodes. One that does not answer contributes no times.
+    #[meridian_rt::boxed]
     pub async fn measured(pool: &Pool, map: &ClusterMap) -> RoundTrips {
         RoundTrips::of(&crate::status::StatusPoll::of(map.clone(), pool).await.statuses)
     }
@@ -128,6 +129,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// As [`ClusterClient::map`].
+    #[meridian_rt::boxed]
     pub async fn regions(&self) -> Result<Vec<RegionDescription>, AdminError> {
         let map = self.map().await?;
         let (regions, times) = (all_regions(&map), RoundTrips::measured(&self.pool, &map).await);

@@ -44,6 +44,7 @@ impl StatusPoll {
     ///
     /// # Errors
     /// The error of `seed`, if none of these processes has a map.
+    #[meridian_rt::boxed]
     pub async fn run(seed: &NodeClient, fallbacks: &[String]) -> Result<StatusPoll, AdminError> {
         let mut map = fetch_map(seed).await;
         for fallback in fallbacks.iter().filter_map(|address| seed.to(address).ok()) {
@@ -56,6 +57,7 @@ impl StatusPoll {
     }
 
     /// Fetches the status of every node of `map`.
+    #[meridian_rt::boxed]
     pub async fn of(map: ClusterMap, pool: &Pool) -> StatusPoll {
         let calls = map.nodes.values().map(|node| async move {
             let status = async { NodeClient::new(&node.address, pool)?.status(NODE_STATUS_TIMEOUT).await };
@@ -100,6 +102,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// If no seed answers.
+    #[meridian_rt::boxed]
     pub async fn any_map(&self) -> Result<std::sync::Arc<ClusterMap>, AdminError> {
         match &self.discovery {
             Discovery::Map(_) => self.map().await,
@@ -114,11 +117,13 @@ impl ClusterClient {
     ///
     /// # Errors
     /// As [`ClusterClient::any_map`].
+    #[meridian_rt::boxed]
     pub async fn poll(&self) -> Result<StatusPoll, AdminError> {
         Ok(StatusPoll::of(ClusterMap::clone(&*self.any_map().await?), &self.pool).await)
     }
 
     /// The status model of a poll, with the nodes that allow drills.
+    #[meridian_rt::boxed]
     pub async fn complete_status(&self, poll: &StatusPoll) -> ClusterStatus {
         ClusterStatus { breakable: poll.breakable_nodes(&self.pool).await, ..poll.status() }
     }
@@ -145,6 +150,7 @@ impl ClusterClient {
 ///
 /// # Errors
 /// As [`StatusPoll::run`].
+#[meridian_rt::boxed]
 pub async fn gather(
     seed: &NodeClient,
     fallbacks: &[String],
@@ -160,6 +166,7 @@ pub async fn gather(
 }
 
 /// Explains an [`AdminError::NoLeader`] of `seed`: returns the blocker of the meta group if no quorum of it answers.
+#[meridian_rt::boxed]
 pub async fn meta_quorum_blocker(seed: &NodeClient, reviewer: Reviewer) -> Option<Blocker> {
     StatusPoll::run(seed, &[]).await.ok()?.meta_blocker(reviewer)
 }

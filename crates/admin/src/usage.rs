@@ -68,6 +68,7 @@ impl ClusterClient {
     /// # Errors
     /// [`AdminError::NotFound`] if no database has the name now or had it in that month, [`AdminError::Invalid`] if a
     /// node runs a version without a usage history, or the meta leader is unavailable.
+    #[meridian_rt::boxed]
     pub async fn usage(&self, query: &UsageQuery) -> Result<UsageReport, AdminError> {
         let map = self.map().await?;
         if !map.format.has(Feature::UsageHistory) {
@@ -107,6 +108,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// If the node does not accept them in time.
+    #[meridian_rt::boxed]
     pub async fn hand_over_usage(&self, node: NodeId, usage: ProcessUsage) -> Result<(), AdminError> {
         let request = ReportUsageRequest { cluster: self.cluster_id(), usage: Some(usage), is_final: false };
         let report = |mut stub: AdminStub| async move { stub.report_usage(request).await };
@@ -117,6 +119,7 @@ impl ClusterClient {
     ///
     /// # Errors
     /// If the meta leader does not confirm that in time.
+    #[meridian_rt::boxed]
     pub async fn record_final_usage(&self, usage: ProcessUsage) -> Result<(), AdminError> {
         let is_unused = usage.databases.iter().all(|one| one.commands == 0 && one.region_bytes == 0);
         if is_unused || !self.map().await?.format.has(Feature::UsageHistory) {

@@ -50,6 +50,7 @@ pub enum UsersChanged {
 
 impl ClusterClient {
     /// Changes users of a database, and retries until `deadline`. [`ClusterClient::spread`] then waits for the other processes.
+    #[meridian_rt::boxed]
     pub async fn change_users(
         &self,
         database: DatabaseId,

@@ -26,6 +26,7 @@ const ATTEMPTS_MAX: u32 = 5;
 ///
 /// # Errors
 /// If a database cannot be copied, the store fails, or `stop` is cancelled. The files written so far are then removed.
+#[meridian_rt::boxed(?Send)]
 pub async fn create(
     store: &BackupStore,
     router: &Router,

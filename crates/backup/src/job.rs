@@ -33,6 +33,7 @@ const RECORDING_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(250));
 
 /// Runs `job`, which `map` assigns, against the schedule's destination. An encrypting schedule needs a store with its
 /// master key. Once `stop` is cancelled, the job removes its files, unless it is writing the manifest.
+#[meridian_rt::boxed(?Send)]
 pub async fn run_job(
     store: &BackupStore,
     cluster: &BackupCluster,

@@ -181,6 +181,7 @@ pub struct KeyRotation {
 ///
 /// # Errors
 /// If the store has no master keys, or a request fails. Every key is then wrapped by its old or the new master key.
+#[meridian_rt::boxed(?Send)]
 pub async fn rotate_keys(store: &BackupStore) -> Result<KeyRotation, BackupError> {
     let mut rotation =
         KeyRotation { master: store.masters()?.current(), keys: 0, rewrapped: 0, failed: Vec::new() };

@@ -55,6 +55,7 @@ pub struct RestorePoint {
 ///
 /// # Errors
 /// As [`RestorePoint::find`], and if the base or a segment is damaged.
+#[meridian_rt::boxed(?Send)]
 pub async fn keys_at(store: &BackupStore, database: &str, time_ms: u64) -> Result<Vec<RdbItem>, BackupError> {
     Box::pin(RestorePoint::find(store, database, PointInTime::At(time_ms), None)).await?.items(store).await
 }
@@ -80,6 +81,7 @@ impl RestorePoint {
     /// # Errors
     /// [`BackupError::Unrestorable`] with the nearest times that work; [`BackupError::Invalid`] if there is no such event
     /// or base, or several clusters qualify; or the error of the store.
+    #[meridian_rt::boxed(?Send)]
     pub async fn find(
         store: &BackupStore,
         database: &str,
@@ -135,6 +137,7 @@ impl RestorePoint {
     ///
     /// # Errors
     /// If it has, or the store fails.
+    #[meridian_rt::boxed(?Send)]
     pub async fn check_not_pruned(&self, store: &BackupStore) -> Result<(), BackupError> {
         match pruned_times(store, &self.catalog.cluster).await?.last() {
             Some(pruned_ms) if *pruned_ms > self.chain.base.earliest_ms() => {
@@ -149,6 +152,7 @@ impl RestorePoint {
     ///
     /// # Errors
     /// If the base or a segment is damaged, or the store fails.
+    #[meridian_rt::boxed(?Send)]
     pub async fn items(&mut self, store: &BackupStore) -> Result<Vec<RdbItem>, BackupError> {
         let (mut all, mut throttle) = (Vec::new(), ByteThrottle::new(0));
         let collect = async |items| {

@@ -8,6 +8,7 @@ use crate::{BackupError, BackupStore};
 ///
 /// # Errors
 /// If a request fails, or the probe of another node is not there.
+#[meridian_rt::boxed(?Send)]
 pub async fn probe(store: &BackupStore, request: &ProbeBackupsRequest) -> Result<(), BackupError> {
     let name = |node: u64| format!("probe.{:016x}.{node}", request.probe);
     let own = name(request.node);

@@ -43,6 +43,7 @@ pub struct Pruned {
 ///
 /// # Errors
 /// If the cluster has no schedule, or the store fails. A backup that is then partly deleted has no manifest.
+#[meridian_rt::boxed(?Send)]
 pub async fn prune(store: &BackupStore, map: &ClusterMap, dry_run: bool) -> Result<Pruned, BackupError> {
     let no_schedule =
         || BackupError::Invalid("no backups are scheduled, so there is nothing to prune".to_owned());

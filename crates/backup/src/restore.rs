@@ -61,6 +61,7 @@ impl Restore<'_> {
     /// # Errors
     /// [`BackupError::Admin`] if the first record is not written, and nothing was restored; otherwise
     /// [`BackupError::PartlyRestored`].
+    #[meridian_rt::boxed(?Send)]
     pub async fn run(
         &mut self,
         task: &RestoreTask,

@@ -226,6 +226,7 @@ impl BackupStore {
     ///
     /// # Errors
     /// If the destination cannot be listed.
+    #[meridian_rt::boxed]
     pub async fn list(&self) -> Result<Vec<ListedBackup>, BackupError> {
         Ok(self.states(self.names().await?).await)
     }
@@ -272,6 +273,7 @@ impl BackupStore {
     ///
     /// # Errors
     /// If there is none, or its manifest cannot be read. An older backup is never taken in its place.
+    #[meridian_rt::boxed]
     pub async fn find(&self, name: Option<&str>) -> Result<StoredBackup, BackupError> {
         let missing = |name: &str, reason| BackupError::NoBackup { path: self.display_path(name), reason };
         if let Some(name) = name {

@@ -10,6 +10,7 @@ use crate::{
 ///
 /// # Errors
 /// If the store fails or the master key is missing, which says nothing about the backup.
+#[meridian_rt::boxed(?Send)]
 pub async fn verify(
     store: &BackupStore,
     backup: &StoredBackup,
@@ -36,12 +37,13 @@ pub async fn verify(
 ///
 /// # Errors
 /// If the file is damaged, which may show only at its end; if the store or `out` fails, or the master key is missing.
+#[meridian_rt::boxed(?Send)]
 pub async fn export(
     store: &BackupStore,
     backup: &str,
     saved: &SavedDatabase,
-    out: impl Write + Send + 'static,
+    out: Box<dyn Write + Send>,
 ) -> Result<(), BackupError> {
-    let reader = FileReader { store, backup, saved, in_pieces: true, copy_to: Some(Box::new(out)) };
+    let reader = FileReader { store, backup, saved, in_pieces: true, copy_to: Some(out) };
     reader.read(&mut ByteThrottle::new(0), async |_| Ok(())).await
 }

@@ -16,10 +16,8 @@ use futures_util::{FutureExt, future::BoxFuture};
 use meridian_audit::Audit;
 use meridian_meta::{control, state::CommandRejection};
 use meridian_proto::{
-    admin::{
-        JoinRequest,
-        admin_service_server::{AdminServiceServer, SERVICE_NAME},
-    },
+    MessageLimits,
+    admin::{JoinRequest, admin_service_server::SERVICE_NAME},
     convert::{bytes_of_u128, u128_of_bytes},
     meta::{self, command::Kind},
 };
@@ -259,7 +257,9 @@ impl Node {
                 inspecting: tokio::sync::Mutex::default(),
                 bootstrap_guard: Mutex::default(),
             });
-            let admin = Routes::new(AdminServiceServer::new(AdminHandler(Arc::clone(&process))));
+            let handler = Box::new(AdminHandler(Arc::clone(&process)));
+            let admin =
+                meridian_proto::admin::add_service(Routes::default(), handler, MessageLimits::DEFAULT);
             let gate = ServiceRouter::new(admin, ADMIN_PREFIX, process.door.clone());
             let gate = GuardedRouter { gate, guard: AccessGuard::new(Arc::clone(&process)) };
             debug_assert!(ADMIN_PREFIX.contains(SERVICE_NAME));
@@ -453,10 +453,10 @@ impl NodeProcess {
         }
         let rest = Routes::new(member.raft.service())
             .add_service(exec::service(Arc::clone(&member.shards)))
-            .add_service(pubsub::service(member.shards.hub()))
-            .add_service(crate::grpc::migration::service(&member))
-            .add_service(member.checker.service())
-            .add_service(export::service(&member, self.options.audit.clone()));
+            .add_service(pubsub::service(member.shards.hub()));
+        let rest = crate::grpc::migration::add_to(rest, &member);
+        let rest = member.checker.add_service_to(rest);
+        let rest = export::add_to(rest, &member, self.options.audit.clone());
         self.door.open(rest, EXEC_PREFIX, cluster);
         self.member.send_replace(Some(Arc::clone(&member)));
         tracing::info!(%cluster, %node, address = self.options.address, "node started");

@@ -1,6 +1,7 @@
 //! Supervises a member's background tasks, which stop with it. If one panics, the process is notified and shuts down
 //! rather than run half broken.
 
+use futures_util::future::BoxFuture;
 use tokio::{sync::watch, task::AbortHandle};
 use tokio_util::sync::CancellationToken;
 
@@ -22,6 +23,11 @@ impl MemberTasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> AbortHandle {
+        // Tokio's task code is compiled for each type of future that is spawned.
+        self.spawn_boxed(name, Box::pin(task))
+    }
+
+    fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) -> AbortHandle {
         let stopped = self.stopped.clone();
         let running = tokio::spawn(async move { stopped.run_until_cancelled(task).await });
         let handle = running.abort_handle();

@@ -1,5 +1,8 @@
 //! The protobuf types and gRPC services generated from `/proto`, and their conversions to and from the workspace's
 //! domain types.
+//!
+//! A service that is not on the path of commands has a `Client` and an `add_service` in its module. Use those: tonic's generic
+//! clients and servers would be compiled again in the calling crate.
 
 #![allow(
     missing_docs,
@@ -17,6 +20,28 @@ pub mod samples;
 /// The header that every call of the exec service carries: the id of the intended cluster, as 32 hexadecimal digits.
 /// It guards against an address that has been reassigned to a node of another cluster.
 pub const CLUSTER_HEADER: &str = "meridian-cluster";
+
+/// The largest messages of a client or a server, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct MessageLimits {
+    pub received: usize,
+    pub sent: usize,
+}
+
+impl MessageLimits {
+    /// The defaults of gRPC.
+    pub const DEFAULT: MessageLimits = MessageLimits::receiving(4 << 20);
+
+    /// Limits only received messages.
+    pub const fn receiving(bytes: usize) -> MessageLimits {
+        MessageLimits { received: bytes, sent: usize::MAX }
+    }
+
+    /// The same limit in both directions.
+    pub const fn both(bytes: usize) -> MessageLimits {
+        MessageLimits { received: bytes, sent: bytes }
+    }
+}
 
 /// Command execution between proxies and shards.
 pub mod exec {
@@ -51,6 +76,7 @@ pub mod admin {
 
     pub mod v1 {
         tonic::include_proto!("meridian.admin.v1");
+        tonic::include_proto!("meridian.admin.v1.boxed");
     }
 }
 
@@ -70,6 +96,7 @@ pub mod consistency {
 
     pub mod v1 {
         tonic::include_proto!("meridian.consistency.v1");
+        tonic::include_proto!("meridian.consistency.v1.boxed");
     }
 }
 
@@ -79,6 +106,7 @@ pub mod copies {
 
     pub mod v1 {
         tonic::include_proto!("meridian.copies.v1");
+        tonic::include_proto!("meridian.copies.v1.boxed");
     }
 }
 
@@ -88,5 +116,6 @@ pub mod slots {
 
     pub mod v1 {
         tonic::include_proto!("meridian.slots.v1");
+        tonic::include_proto!("meridian.slots.v1.boxed");
     }
 }

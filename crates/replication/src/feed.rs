@@ -62,6 +62,7 @@ impl FeedHead {
     ///
     /// # Errors
     /// [`FeedFailure::Unavailable`] if the cluster refuses, or a shard has no leader for several seconds.
+    #[meridian_rt::boxed]
     pub async fn find(
         router: &Router,
         database: DatabaseId,
@@ -239,6 +240,7 @@ impl Feed {
     ///
     /// # Errors
     /// Only [`FeedFailure::Gap`], after which the feed is unusable. Unavailable nodes are retried.
+    #[meridian_rt::boxed]
     pub async fn next(&mut self) -> Result<Bytes, FeedFailure> {
         loop {
             self.check_recording()?;

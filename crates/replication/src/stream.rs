@@ -72,6 +72,7 @@ impl ReplicaStream {
     ///
     /// # Errors
     /// If the changes cannot be recorded, or the snapshot cannot begin.
+    #[meridian_rt::boxed]
     pub async fn begin(
         router: Arc<Router>,
         database: DatabaseId,

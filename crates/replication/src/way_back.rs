@@ -179,6 +179,7 @@ impl WayBack {
     ///
     /// # Errors
     /// [`WayBackError::Unavailable`].
+    #[meridian_rt::boxed]
     pub async fn prepare(router: &Router, database: DatabaseId) -> Result<(), WayBackError> {
         FeedHead::find(router, database, KEEP).await.map(drop).map_err(Into::into)
     }
@@ -188,6 +189,7 @@ impl WayBack {
     ///
     /// # Errors
     /// [`WayBackError::Unavailable`] or [`WayBackError::Spool`].
+    #[meridian_rt::boxed]
     pub async fn begin(
         router: Arc<Router>,
         database: DatabaseId,
@@ -203,6 +205,7 @@ impl WayBack {
     ///
     /// # Errors
     /// [`WayBackError::Spool`].
+    #[meridian_rt::boxed]
     pub async fn resume(
         router: Arc<Router>,
         database: DatabaseId,
@@ -234,11 +237,13 @@ impl WayBack {
 
     /// Spools the changes, and serves them to the demoted Redis, which connects to `listener`. Returns only on failure.
     /// Bind the listener before REPLICAOF: the connection waits until this is called.
+    #[meridian_rt::boxed]
     pub async fn serve_as_master(&self, listener: &TcpListener, options: MasterOptions) -> WayBackError {
         self.run(None, Box::pin(master::serve(self, listener, &options))).await
     }
 
     /// Spools the changes, and applies each exactly once to a Redis Cluster or a service. Returns only on failure.
+    #[meridian_rt::boxed]
     pub async fn write_as_client(&self, options: ClientOptions) -> WayBackError {
         let work = async {
             tokio::try_join!(self.fill_spool(false), client::write(self, &options)).map(|(never, _)| never)
@@ -264,6 +269,7 @@ impl WayBack {
     ///
     /// # Errors
     /// [`WayBackError::Unavailable`] after `timeout`, or the failure that has ended the link.
+    #[meridian_rt::boxed]
     pub async fn drain(&self, timeout: Duration) -> Result<(), WayBackError> {
         self.reach_head(timeout, true).await
     }
@@ -272,6 +278,7 @@ impl WayBack {
     ///
     /// # Errors
     /// As [`WayBack::drain`].
+    #[meridian_rt::boxed]
     pub async fn catch_up(&self, timeout: Duration) -> Result<(), WayBackError> {
         self.reach_head(timeout, false).await
     }
@@ -322,6 +329,7 @@ impl WayBack {
     ///
     /// # Errors
     /// If the spool cannot be deleted, or the other server fails.
+    #[meridian_rt::boxed]
     pub async fn end(folder: &Path, client: Option<&ClientOptions>) -> Result<(), WayBackError> {
         // The spool goes first: without the bookkeeping, its commands would be applied again.
         let owned = folder.to_owned();

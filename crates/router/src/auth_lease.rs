@@ -13,7 +13,8 @@ use std::{
 };
 
 use meridian_proto::{
-    admin::{AwaitEpochRequest, admin_service_client::AdminServiceClient},
+    MessageLimits,
+    admin::{self, AwaitEpochRequest},
     convert::bytes_of_u128,
 };
 use meridian_rt::clock::Instant;
@@ -97,7 +98,8 @@ async fn ask(router: Arc<Router>, node: NodeId) -> Option<()> {
     let request =
         AwaitEpochRequest { cluster: bytes_of_u128(router.map().cluster.0), ..AwaitEpochRequest::default() };
     // An error needs no handling: the lease is just not renewed.
-    let answer = AdminServiceClient::new(router.channel(node)?).await_epoch(request).await.ok()?;
+    let answer =
+        admin::Client::new(router.channel(node)?, MessageLimits::DEFAULT).await_epoch(request).await.ok()?;
     router.auth_lease.renew(asked_at, Epoch(answer.into_inner().epoch));
     Some(())
 }

@@ -7,13 +7,13 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use meridian_proto::{
+    MessageLimits,
     convert::{bytes_of_u128, run_of},
     copies::{
-        ChangesRequest, ChangesResponse, LastChangeRequest, Opening, RecordedShard, changes_request::Start,
-        copies_client::CopiesClient,
+        self, ChangesRequest, ChangesResponse, LastChangeRequest, Opening, RecordedShard,
+        changes_request::Start,
     },
 };
-use meridian_rt::net::Channel;
 use meridian_topology::{DatabaseId, NodeId, ShardId, SlotRange};
 use tonic::{Code, Status};
 
@@ -209,9 +209,9 @@ impl Router {
         }
     }
 
-    fn copies(&self, node: NodeId) -> Result<CopiesClient<Channel>, Status> {
+    fn copies(&self, node: NodeId) -> Result<copies::Client, Status> {
         self.channel(node)
-            .map(CopiesClient::new)
+            .map(|channel| copies::Client::new(channel, MessageLimits::DEFAULT))
             .ok_or_else(|| Status::unavailable("a replica has no address"))
     }
 

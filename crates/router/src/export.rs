@@ -9,8 +9,9 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use meridian_admin::leader::{self, Resend, RetryPolicy};
 use meridian_proto::{
+    MessageLimits,
     convert::{bytes_of_u128, range_of, run_of},
-    copies::{CopyRequest, CopyResponse, copies_client::CopiesClient},
+    copies::{self, CopyRequest, CopyResponse},
 };
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{DatabaseId, ShardId, SlotRange};
@@ -186,7 +187,8 @@ impl Router {
         let requests = futures_util::stream::unfold(requests, |mut requests| async {
             Some((requests.recv().await?, requests))
         });
-        let mut rest = CopiesClient::new(channel).copy(requests).await?.into_inner();
+        let mut rest =
+            copies::Client::new(channel, MessageLimits::DEFAULT).copy(requests).await?.into_inner();
         let CopyResponse { libraries, rdb_version, index, time_ms, timeline, .. } = answer(&mut rest).await?;
         let position = ShardPosition { shard, index, time_ms, timeline, slot_version, slots };
         Ok(PausedShard { go_on, libraries, rdb_version, position, rest })

@@ -15,5 +15,8 @@ pub mod simulation;
 pub mod spans;
 pub mod worker;
 
+/// Makes an `async fn` return a boxed future, so that its body is compiled once, in its own crate and with that crate's
+/// optimization. A plain `async fn` is compiled in every crate that awaits it. A generic one is, even with this attribute.
+pub use async_recursion::async_recursion as boxed;
 pub use backoff::Backoff;
 pub use retry::Retry;

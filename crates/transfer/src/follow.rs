@@ -113,6 +113,7 @@ impl Follower {
     ///
     /// # Panics
     /// If the slots are not valid ranges.
+    #[meridian_rt::boxed]
     pub async fn open(router: &Arc<Router>, target: FollowTarget) -> Result<Follower, FollowError> {
         assert!(are_valid_ranges(&target.slots), "the slots of a source must be valid ranges");
         let (table, session) = (router.table(), random::next_u64());
@@ -261,6 +262,7 @@ impl Follower {
     /// # Errors
     /// A [transient](FollowError::is_transient) error, [`FollowError::Rejected`], [`FollowError::Superseded`] or
     /// [`FollowError::Gone`].
+    #[meridian_rt::boxed]
     pub async fn commit(&mut self) -> Result<(), FollowError> {
         let Some(position) = &self.buffered else { return Ok(()) };
         let group = group_at(position, self.is_copying);
@@ -300,6 +302,7 @@ impl Follower {
 ///
 /// # Errors
 /// If a shard is unavailable, or the database is dropped.
+#[meridian_rt::boxed]
 pub async fn followed_position(
     router: &Router,
     database: DatabaseId,
@@ -314,6 +317,7 @@ pub async fn followed_position(
 ///
 /// # Errors
 /// If a shard is unavailable.
+#[meridian_rt::boxed]
 pub async fn count_keys(router: &Router, database: DatabaseId) -> Result<u64, FollowError> {
     let (table, mut keys) = (router.table(), 0);
     for link in table.owners(database) {

@@ -62,6 +62,7 @@ impl ClientAddresses {
     ///
     /// # Errors
     /// If the seed does not answer.
+    #[meridian_rt::boxed]
     pub async fn of(
         seed: &NodeClient,
         map: &ClusterMap,

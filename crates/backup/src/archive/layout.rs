@@ -87,6 +87,7 @@ impl BackupStore {
     ///
     /// # Errors
     /// If the destination cannot be listed.
+    #[meridian_rt::boxed]
     pub async fn list_archive(&self, cluster: &str) -> Result<Vec<ListedObject>, BackupError> {
         self.list_archive_in(cluster, &format!("{ARCHIVE_FOLDER}/{cluster}"), None).await
     }
@@ -95,6 +96,7 @@ impl BackupStore {
     ///
     /// # Errors
     /// If the destination cannot be listed.
+    #[meridian_rt::boxed]
     pub async fn list_timeline(
         &self,
         cluster: &str,
@@ -132,6 +134,7 @@ impl BackupStore {
     /// # Errors
     /// [`BackupError::Store`] if it cannot be read, and [`BackupError::Segment`] if the object is damaged, cut short,
     /// or not the segment that its name promises.
+    #[meridian_rt::boxed]
     pub async fn segment_index(
         &self,
         cluster: &str,
@@ -156,6 +159,7 @@ impl BackupStore {
     ///
     /// # Errors
     /// If the key or its master key is missing.
+    #[meridian_rt::boxed]
     pub async fn block_key(&self, blocks: &DatabaseBlocks) -> Result<Option<DataKey>, BackupError> {
         match &blocks.key {
             Some(name) => self.named_key(name).await.map(Some),
@@ -167,6 +171,7 @@ impl BackupStore {
     ///
     /// # Errors
     /// As [`BackupStore::segment_index`].
+    #[meridian_rt::boxed]
     pub async fn segment_changes(
         &self,
         index: &SegmentIndex,
@@ -184,6 +189,7 @@ impl BackupStore {
     ///
     /// # Errors
     /// As [`BackupStore::segment_index`].
+    #[meridian_rt::boxed]
     pub async fn segment_description(
         &self,
         index: &SegmentIndex,

@@ -368,7 +368,7 @@ async fn encrypted_backups_reveal_nothing_and_survive_a_new_master_key() {
     assert_eq!(verify(&new, &first, &mut throttle).await.unwrap(), [None, None]);
     let shop = &first.manifest.databases[1];
     assert_eq!(new.users(&first.name, shop).await.unwrap()[0].change().rules, Some(vec![SECRET.to_vec()]));
-    let full = export(&new, &first.name, shop, std::io::Cursor::new([0; 20])).await;
+    let full = export(&new, &first.name, shop, Box::new(std::io::Cursor::new([0; 20]))).await;
     assert!(matches!(full, Err(BackupError::Output(_))), "{full:?}");
 
     // Deleting a database's keys erases it, and nothing else.

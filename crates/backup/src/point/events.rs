@@ -123,6 +123,7 @@ impl DatabaseEvent {
 ///
 /// # Errors
 /// If the destination has no archive, or the store fails.
+#[meridian_rt::boxed(?Send)]
 pub async fn list_events(
     store: &BackupStore,
     database: Option<&str>,

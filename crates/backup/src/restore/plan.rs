@@ -71,6 +71,7 @@ impl Restore<'_> {
     ///
     /// # Errors
     /// If settings or a name are invalid, a database has keys that may not be replaced, or a file or the archive is damaged.
+    #[meridian_rt::boxed(?Send)]
     pub async fn plan(&mut self, options: &RestoreOptions) -> Result<Vec<RestoreTask>, BackupError> {
         let backup = self.backup;
         if options.rename_to.is_some() && backup.manifest.databases.len() != 1 {

@@ -51,7 +51,8 @@ impl KeySource<'_> {
     ///
     /// # Errors
     /// If the backup or the archive is damaged, or the store or `out` fails.
-    pub async fn write_file(mut self, mut out: impl Write) -> Result<u64, BackupError> {
+    #[meridian_rt::boxed(?Send)]
+    pub async fn write_file(mut self, out: &mut dyn Write) -> Result<u64, BackupError> {
         let (mut version, backup, saved) = (0, self.backup, self.saved);
         let versions = self.read(false, async |items| {
             for item in items {

@@ -35,7 +35,7 @@ pub(super) async fn run(arguments: &BackupExportArguments, reporter: BackupRepor
     let backup = store.find(arguments.backup.as_deref()).await?;
     backup.check_has(names)?;
     let saved = select_databases(backup.manifest.databases, names, |saved| &saved.name)?.remove(0);
-    write_whole(to, |out| meridian_backup::export(&store, &backup.name, &saved, out)).await?;
+    write_whole(to, |out| meridian_backup::export(&store, &backup.name, &saved, Box::new(out))).await?;
     output::print(&format!(
         "{} keys of {} exported from {} to {}\n",
         saved.keys,

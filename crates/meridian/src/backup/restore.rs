@@ -202,7 +202,7 @@ async fn write_file(
         pattern: pattern.as_deref(),
         throttle: &mut throttle,
     };
-    let keys = Box::pin(write_whole(to, |out| source.write_file(out))).await?;
+    let keys = write_whole(to, |mut out| async move { source.write_file(&mut out).await }).await?;
     progress.clear();
     if arguments.json {
         summary["databases"] = json!([{ "name": saved.name, "keys": keys, "file": to.to_string_lossy() }]);

@@ -11,15 +11,16 @@ use futures_util::{
 };
 use meridian_engine::Digest;
 use meridian_proto::{
+    MessageLimits,
     consistency::{
         CheckRequest, CheckResponse, DigestRequest, DigestResponse, HashesRequest, HashesResponse,
         HashesWanted, ReplaceRequest, ReplaceResponse, ReplicaHashes, SaveRequest, SaveResponse, Sum,
-        consistency_server::{Consistency, ConsistencyServer},
+        add_service, consistency_server::Consistency,
     },
     convert::bytes_of_u128,
 };
 use meridian_topology::ShardId;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, service::Routes};
 
 use super::{
     Checker,
@@ -42,10 +43,10 @@ const SUMS_PER_MESSAGE: usize = 4096;
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 impl Checker {
-    /// The gRPC service for other nodes and administrators.
-    pub fn service(self: &Arc<Self>) -> ConsistencyServer<impl Consistency + use<>> {
-        ConsistencyServer::new(ConsistencyHandler(Arc::downgrade(self)))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+    /// Adds the gRPC service for other nodes and administrators.
+    pub fn add_service_to(self: &Arc<Self>, routes: Routes) -> Routes {
+        let handler = Box::new(ConsistencyHandler(Arc::downgrade(self)));
+        add_service(routes, handler, MessageLimits::receiving(MESSAGE_BYTES_MAX))
     }
 
     fn replica(&self, shard: u32) -> Result<Arc<Shard>, Status> {

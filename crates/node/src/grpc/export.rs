@@ -9,13 +9,16 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream, stream::BoxStream};
 use meridian_audit::Audit;
-use meridian_proto::copies::{
-    ChangesRequest, ChangesResponse, CopyRequest, CopyResponse, LastChangeRequest, LastChangeResponse,
-    copies_server::{Copies, CopiesServer},
+use meridian_proto::{
+    MessageLimits,
+    copies::{
+        ChangesRequest, ChangesResponse, CopyRequest, CopyResponse, LastChangeRequest, LastChangeResponse,
+        add_service, copies_server::Copies,
+    },
 };
 use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::{DatabaseId, ShardId, Slot};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming, service::Routes};
 
 use crate::{
     grpc::{
@@ -34,9 +37,13 @@ pub(super) const PIECE_BYTES: usize = 1 << 20;
 const REST_FACTOR: u32 = 4;
 const REST_MAX: Duration = Duration::from_millis(10);
 
-/// Creates the export service of a member.
-pub(crate) fn service(member: &Arc<Member>, audit: Audit) -> CopiesServer<impl Copies> {
-    CopiesServer::new(ExportHandler { member: Arc::downgrade(member), audit })
+/// Adds the export service of a member.
+pub(crate) fn add_to(routes: Routes, member: &Arc<Member>, audit: Audit) -> Routes {
+    add_service(
+        routes,
+        Box::new(ExportHandler { member: Arc::downgrade(member), audit }),
+        MessageLimits::DEFAULT,
+    )
 }
 
 struct ExportHandler {

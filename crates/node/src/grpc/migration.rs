@@ -6,16 +6,16 @@ use std::sync::{Arc, Weak};
 use meridian_engine::MigrationOrder;
 use meridian_meta::control;
 use meridian_proto::{
+    MessageLimits,
     meta::{self, command::Kind},
     slots::{
         CloseRequest, CloseResponse, EndRequest, EndResponse, LendRequest, LendResponse, Moving, ReadRequest,
-        ReadResponse, ReopenRequest, ReopenResponse,
-        slots_server::{Slots, SlotsServer},
+        ReadResponse, ReopenRequest, ReopenResponse, add_service, slots_server::Slots,
     },
 };
 use meridian_router::{limits::MESSAGE_BYTES, local::Replica};
 use meridian_topology::{DatabaseId, ShardId, SlotMigration};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, service::Routes};
 
 use crate::{
     grpc::cluster_id::{self, OnMismatch},
@@ -29,11 +29,13 @@ use crate::{
 /// The approximate size of one chunk of migrated data.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Creates the migration service of a member.
-pub(crate) fn service(member: &Arc<Member>) -> SlotsServer<impl Slots> {
-    SlotsServer::new(MigrationHandler(Arc::downgrade(member)))
-        .max_decoding_message_size(MESSAGE_BYTES)
-        .max_encoding_message_size(MESSAGE_BYTES)
+/// Adds the migration service of a member.
+pub(crate) fn add_to(routes: Routes, member: &Arc<Member>) -> Routes {
+    add_service(
+        routes,
+        Box::new(MigrationHandler(Arc::downgrade(member))),
+        MessageLimits::both(MESSAGE_BYTES),
+    )
 }
 
 struct MigrationHandler(Weak<Member>);

@@ -2,10 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use meridian_proto::{
-    admin::admin_service_client::AdminServiceClient, consistency::consistency_client::ConsistencyClient,
-    slots::slots_client::SlotsClient,
-};
+use meridian_proto::{MessageLimits, admin, consistency, slots};
 use meridian_router::limits::MESSAGE_BYTES as LARGE_MESSAGE_BYTES;
 use meridian_rt::net::{Channel, Dialer, Pool};
 use meridian_topology::NodeId;
@@ -14,7 +11,7 @@ use tonic::Status;
 use crate::cluster_map::current::CurrentMap;
 
 /// Large enough for a map with thousands of shards.
-const MESSAGE_BYTES_MAX: usize = 64 << 20;
+const MESSAGE_LIMITS: MessageLimits = MessageLimits::receiving(64 << 20);
 
 /// A pool with one channel per address, including addresses that are not in the map yet.
 #[derive(Debug)]
@@ -23,7 +20,7 @@ pub(crate) struct PeerClients {
     pool: Pool,
 }
 
-pub(crate) type AdminClient = AdminServiceClient<Channel>;
+pub(crate) type AdminClient = admin::Client;
 
 impl PeerClients {
     pub(crate) fn new(current_map: Arc<CurrentMap>, dialer: Dialer) -> PeerClients {
@@ -48,7 +45,7 @@ impl PeerClients {
     /// new connections.
     pub(crate) fn new_connection(&self, address: &str) -> Result<AdminClient, Status> {
         let channel = self.dialer().channel(address).map_err(|error| invalid_address(address, &error))?;
-        Ok(AdminServiceClient::new(channel))
+        Ok(AdminClient::new(channel, MessageLimits::DEFAULT))
     }
 
     /// The address of `node` in the current map.
@@ -57,26 +54,24 @@ impl PeerClients {
     }
 
     /// A client for the migration service of `node`.
-    pub(crate) fn slots(&self, node: NodeId) -> Result<SlotsClient<Channel>, Status> {
+    pub(crate) fn slots(&self, node: NodeId) -> Result<slots::Client, Status> {
         let address = self
             .address(node)
             .ok_or_else(|| Status::not_found(format!("node {node} is not in this node's cluster map")))?;
-        Ok(SlotsClient::new(self.channel(&address)?)
-            .max_decoding_message_size(LARGE_MESSAGE_BYTES)
-            .max_encoding_message_size(LARGE_MESSAGE_BYTES))
+        Ok(slots::Client::new(self.channel(&address)?, MessageLimits::both(LARGE_MESSAGE_BYTES)))
     }
 
     /// A client for the consistency service of `node`.
-    pub(crate) fn consistency(&self, node: NodeId) -> Result<ConsistencyClient<Channel>, Status> {
+    pub(crate) fn consistency(&self, node: NodeId) -> Result<consistency::Client, Status> {
         let address = self
             .address(node)
             .ok_or_else(|| Status::not_found(format!("node {node} is not in this node's cluster map")))?;
-        Ok(ConsistencyClient::new(self.channel(&address)?).max_decoding_message_size(MESSAGE_BYTES_MAX))
+        Ok(consistency::Client::new(self.channel(&address)?, MESSAGE_LIMITS))
     }
 
     /// An admin client for `host:port`.
     pub(crate) fn at(&self, address: &str) -> Result<AdminClient, Status> {
-        Ok(AdminServiceClient::new(self.channel(address)?).max_decoding_message_size(MESSAGE_BYTES_MAX))
+        Ok(AdminClient::new(self.channel(address)?, MESSAGE_LIMITS))
     }
 
     fn channel(&self, address: &str) -> Result<Channel, Status> {

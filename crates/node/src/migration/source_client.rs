@@ -4,10 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use meridian_admin::leader::{self, Resend, RetryPolicy};
 use meridian_proto::slots::{
-    CloseRequest, CloseResponse, LendRequest, LendResponse, ReadRequest, ReadResponse, ReopenRequest,
-    ReopenResponse, slots_client::SlotsClient,
+    self, CloseRequest, CloseResponse, LendRequest, LendResponse, ReadRequest, ReadResponse, ReopenRequest,
+    ReopenResponse,
 };
-use meridian_rt::net::Channel;
 use meridian_topology::{NodeId, ShardId};
 use tonic::{Code, Response, Status};
 
@@ -29,7 +28,7 @@ pub(super) trait SourceRequest: Clone + Send + Sync {
     /// Sends the request to another node.
     fn there(
         self,
-        client: &mut SlotsClient<Channel>,
+        client: &mut slots::Client,
     ) -> impl Future<Output = Result<Response<Self::Reply>, Status>> + Send;
 }
 
@@ -42,7 +41,7 @@ macro_rules! source_requests {
                 service::$name(member, self).await
             }
 
-            async fn there(self, client: &mut SlotsClient<Channel>) -> Result<Response<$reply>, Status> {
+            async fn there(self, client: &mut slots::Client) -> Result<Response<$reply>, Status> {
                 client.$name(self).await
             }
         })+

@@ -18,6 +18,7 @@ impl VerifiedSnapshot {
     ///
     /// # Errors
     /// If shards keep losing their leaders, or the temporary file cannot be written.
+    #[meridian_rt::boxed(?Send)]
     pub async fn from_database(
         router: &Router,
         database: &ListedDatabase,

@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::Finding;
+use crate::test_build::FEATURES_PACKAGE;
 
 /// Our crates from the lowest layer to the highest. A crate may use those of lower layers, and earlier ones of its own.
 const LAYERS: &[&[&str]] = &[
@@ -34,7 +35,14 @@ const LAYERS: &[&[&str]] = &[
     &["meridian-http"],
     &["meridian-telemetry", "meridian-doctor", "meridian-server", "meridian-dev"],
     &["meridian"],
-    &["meridian-testkit", "meridian-tests-cluster", "meridian-tests-compat", "meridian-fuzz", "xtask"],
+    &[
+        "meridian-testkit",
+        "meridian-tests-cluster",
+        "meridian-tests-compat",
+        "meridian-fuzz",
+        "meridian-tests-sim",
+        "xtask",
+    ],
 ];
 
 /// A foreign crate (or all with this prefix, before a `*`), who may name it, and why nobody else may.
@@ -66,6 +74,7 @@ const FENCES: &[Fence] = &[
             "meridian",
             // It plays a collector of traces.
             "meridian-tests-cluster",
+            "meridian-tests-sim",
         ],
         reason: "the rest knows no transport",
     },
@@ -76,7 +85,11 @@ const FENCES: &[Fence] = &[
     },
     Fence { dependency: "ring", users: &["meridian-cipher"], reason: "one crate chooses keys and nonces" },
     Fence { dependency: "mlua", users: &["meridian-script"], reason: "scripts run in one sandbox" },
-    Fence { dependency: "turmoil", users: &["meridian-rt"], reason: "rt is the door to simulation" },
+    Fence {
+        dependency: "turmoil",
+        users: &["meridian-rt", "meridian-tests-sim"],
+        reason: "rt is the door to simulation",
+    },
     Fence {
         dependency: "redis",
         users: &["meridian-tests-cluster", "meridian-tests-compat"],
@@ -106,6 +119,10 @@ pub(super) fn check(metadata: &Value, findings: &mut Vec<Finding>) -> Result<()>
     let packages = metadata["packages"].as_array().context("cargo metadata: no packages")?;
     for package in packages {
         let name = package["name"].as_str().context("cargo metadata: a package without a name")?;
+        // It names every dependency, and uses none.
+        if name == FEATURES_PACKAGE {
+            continue;
+        }
         let manifest = PathBuf::from(package["manifest_path"].as_str().unwrap_or(name));
         if rank(name).is_none() {
             findings.push(Finding::new(

@@ -8,11 +8,12 @@ use std::{
 };
 
 use meridian_proto::{
-    admin::{ListNodesRequest, Review, SetNodeStateRequest, admin_service_client::AdminServiceClient},
+    MessageLimits,
+    admin::{self, ListNodesRequest, Review, SetNodeStateRequest},
     meta,
 };
 use meridian_router::{Router, RouterOptions};
-use meridian_rt::net::{Channel, Dialer};
+use meridian_rt::net::Dialer;
 use meridian_topology::{
     ClusterMap, DatabaseChange, Limits, Money, NodeId, NodeState, Placement, Prices, RegionEndpoints,
 };
@@ -35,7 +36,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the cluster is surveyed.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) type Client = AdminServiceClient<Channel>;
+pub(super) type Client = admin::Client;
 
 /// The cluster as the leader of the meta group has described it.
 #[derive(Clone)]
@@ -85,7 +86,10 @@ pub(super) async fn work(world: Arc<World>) -> turmoil::Result {
 }
 
 pub(super) fn client(host: NodeId) -> Client {
-    AdminServiceClient::new(Dialer::direct().channel(&address(host)).expect("the address is valid"))
+    Client::new(
+        Dialer::direct().channel(&address(host)).expect("the address is valid"),
+        MessageLimits::DEFAULT,
+    )
 }
 
 /// The answer, or the reason why none has come.

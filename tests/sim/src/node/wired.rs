@@ -18,6 +18,7 @@ use meridian_rt::{
 use meridian_storage::{Completions, DataDir, Identity, Log, LogOptions, Snapshots};
 use meridian_topology::{ClusterMap, Format, NodeId};
 use tokio::sync::{mpsc, watch};
+use tonic::service::Routes;
 
 use super::{DATA, Failed, Order, obey, report_readers};
 use crate::{
@@ -84,10 +85,12 @@ async fn start(world: &Arc<World>, node: NodeId) -> Result<(Life, mpsc::Unbounde
     // There is no control plane to tell it.
     shards.clock().begin(clock::wall_micros().saturating_add_signed(-world.skew(node).ms() * 1000));
     let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
-    let server = net::server().add_service(host.service()).add_service(exec::service(Arc::clone(&shards)));
+    let routes = Routes::new(host.service()).add_service(exec::service(Arc::clone(&shards)));
     let map = ClusterMap::clone(&world.map().borrow());
     let checker = Checker::standalone(node, Arc::clone(&shards), map, disk, Path::new(DATA));
-    tokio::spawn(server.add_service(checker.service()).serve_with_incoming(net::incoming(listener)));
+    tokio::spawn(
+        net::server().add_routes(checker.add_service_to(routes)).serve_with_incoming(net::incoming(listener)),
+    );
     for shard in &world.scenario.shards {
         let state =
             ShardState::new(*shard, HASH_SEED, Arc::clone(shards.memory()), Arc::clone(shards.clock()));

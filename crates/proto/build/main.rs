@@ -1,0 +1,26 @@
+//! Compiles `/proto` with protox, so that no protoc is needed.
+
+mod boxed;
+
+use std::{env, fs, path::Path};
+
+const PACKAGES: [&str; 9] =
+    ["exec", "raft", "meta", "admin", "pubsub", "slots", "copies", "consistency", "activity"];
+/// The packages whose services are not on the path of commands.
+const BOXED: [&str; 4] = ["admin", "slots", "copies", "consistency"];
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let root = Path::new("../../proto");
+    println!("cargo:rerun-if-changed=../../proto");
+    let files = PACKAGES.map(|package| root.join(format!("meridian/{package}/v1/{package}.proto")));
+    let descriptors = protox::compile(files, [root])?;
+    for package in BOXED {
+        let name = format!("meridian.{package}.v1");
+        let file = descriptors.file.iter().find(|file| file.package() == name);
+        let service = file.and_then(|file| file.service.first()).ok_or(format!("{name} has no service"))?;
+        let path = Path::new(&env::var("OUT_DIR")?).join(format!("{name}.boxed.rs"));
+        fs::write(path, boxed::generate(service))?;
+    }
+    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
+    Ok(())
+}
