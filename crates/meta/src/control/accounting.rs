@@ -7,7 +7,7 @@ use meridian_proto::{
     meta::{DatabaseLoad, ForgetDatabase, ProcessUsage, RecordUsage, TokenUse, command::Kind},
 };
 use meridian_rt::clock::{self, Instant};
-use meridian_topology::{Feature, Format, Month};
+use meridian_topology::{Feature, Month};
 
 use super::{Control, ControlContext, ControlError};
 
