@@ -10,7 +10,7 @@ use std::{
 
 use meridian_storage::Log;
 use meridian_topology::{NodeId, ShardId};
-use openraft::{EmptyNode, EntryPayload, entry::RaftEntry};
+use openraft::{EmptyNode, EntryPayload, entry::RaftEntry, errors::EmptyMembership};
 
 use crate::{
     log_store::wait,
@@ -32,6 +32,9 @@ pub async fn bootstrap_closed(log: &Log, shard: ShardId, voters: &BTreeSet<NodeI
         return Ok(());
     }
     let nodes: BTreeMap<u64, EmptyNode> = voters.iter().map(|voter| (voter.0, EmptyNode::new())).collect();
+    if nodes.is_empty() {
+        return Err(io::Error::other(EmptyMembership {}));
+    }
     let first = Membership::new(vec![nodes.keys().copied().collect()], nodes);
     let first = first.map_err(|error| io::Error::other(error.to_string()))?;
     let entry = Entry::new(wire::log_id(0, 0), EntryPayload::Membership(first));

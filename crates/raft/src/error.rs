@@ -76,7 +76,8 @@ pub enum LeaderTransferError {
     /// There is no link to the target.
     #[error("the target is not reachable")]
     Unreachable,
-    /// The target has not answered on this link, or not recently: its replica may not be open yet.
+    /// The target has not answered on this link, or not recently: its replica may not be open yet, or its disk
+    /// may hang.
     #[error("the target has not acknowledged a recent heartbeat")]
     Silent,
     /// The target is restoring a snapshot and could serve no requests.

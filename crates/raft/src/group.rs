@@ -1,5 +1,4 @@
-//! The public handle to one replica of a shard's Raft group: proposals, lease reads, status, leadership transfer and
-//! membership changes.
+//! The public handle to one replica of a shard's Raft group: proposals, lease reads, status and leadership transfer.
 
 use std::{
     cell::Cell,
@@ -13,14 +12,15 @@ use futures_util::{FutureExt, future::BoxFuture};
 use meridian_rt::clock::Moment;
 use meridian_topology::{NodeId, ShardId};
 use openraft::{
-    ChangeMembers, EmptyNode, EntryPayload, ServerState,
-    errors::{ChangeMembershipError, ClientWriteError, ForwardReason, InitializeError, RaftError},
-    raft::{ClientWriteResult, Precondition},
+    EmptyNode, EntryPayload, ServerState,
+    errors::{ClientWriteError, ForwardReason, InitializeError, RaftError},
+    metrics::WaitError,
+    raft::ClientWriteResult,
 };
 use tokio::{runtime::Handle, sync::watch};
 
 use crate::{
-    error::{BootstrapError, LeaderTransferError, MembershipError, ProposeError},
+    error::{BootstrapError, LeaderTransferError, ProposeError},
     machine::ProposalReply,
     replica::{RaftReplica, send_now},
     types::{Metrics, Proposal, ProposalResponder, RaftTypeConfig},
@@ -148,7 +148,9 @@ impl Group {
                     Some(_) => Err(BootstrapError::NotEmpty),
                     None => Err(BootstrapError::Voted),
                 },
-                Err(RaftError::APIError(InitializeError::NotInMembers(_))) => Err(BootstrapError::NotAVoter),
+                Err(RaftError::APIError(
+                    InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_),
+                )) => Err(BootstrapError::NotAVoter),
                 Err(RaftError::Fatal(fatal)) => Err(BootstrapError::Stopped(fatal.to_string())),
             }
         }
@@ -264,7 +266,7 @@ impl Group {
             voter_sets: sets.iter().map(|voters| voters.iter().copied().map(NodeId).collect()).collect(),
             changing: sets.len() > 1,
             half: membership.voter_ids().filter(|node| !votes_in_all(node)).map(NodeId).collect(),
-            learners: membership.learner_ids().map(NodeId).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect(),
             silent_for: silent_for.collect(),
             // Read after `matched`: a snapshot counts there only once its receiver is marked as restoring.
             restoring: matched.keys().copied().filter(|node| replica.lease.is_restoring(node.0)).collect(),
@@ -301,7 +303,7 @@ impl Group {
     /// group holds a normal election.
     pub async fn transfer(&self, to: NodeId) -> Result<(), LeaderTransferError> {
         self.check_transfer(to)?;
-        self.flush(to).await;
+        self.flush(to).await?;
         // Check again: the term or the leader may have changed during the wait.
         let term = self.check_transfer(to)?;
         tracing::info!(shard = %self.0.shard, term, %to, "handing over");
@@ -331,22 +333,20 @@ impl Group {
         }
     }
 
-    /// Sends a voter its deferred entries and waits for them to arrive: with a shorter log than the others it would
-    /// not be elected.
-    async fn flush(&self, to: NodeId) {
-        let deferral = &self.0.timeouts.deferral;
-        if !deferral.is_on() {
-            return;
-        }
+    /// Sends a voter its deferred entries and waits until it has synced them: with a shorter log than the others it
+    /// would not be elected. Heartbeats do not tell, because a voter whose disk hangs still answers them.
+    async fn flush(&self, to: NodeId) -> Result<(), LeaderTransferError> {
         let timeout = self.0.timeouts.timing().election_min;
-        deferral.rest(timeout * 2);
+        self.0.timeouts.deferral.rest(timeout * 2);
         let last = self.0.with_metrics(|metrics| metrics.last_log_index);
         let has_it = |metrics: &Metrics| {
             matched(metrics).any(|(node, index)| node == to.0 && Some(index) >= last)
                 || metrics.state != ServerState::Leader
         };
-        if self.0.raft.wait(Some(timeout)).metrics(has_it, "the log of a new leader").await.is_err() {
-            tracing::debug!(shard = %self.0.shard, %to, "transferring the leadership to a lagging voter");
+        match self.0.raft.wait(Some(timeout)).metrics(has_it, "the log of a new leader").await {
+            Ok(_) => Ok(()),
+            Err(WaitError::Timeout(..)) => Err(LeaderTransferError::Silent),
+            Err(stopped) => Err(LeaderTransferError::Stopped(stopped.to_string())),
         }
     }
 
@@ -432,68 +432,6 @@ impl Group {
         *self.0.at_home.write() = nodes.into_iter().map(|node| node.0).collect();
     }
 
-    /// Adds a learner, which receives the log or a snapshot from now on.
-    ///
-    /// # Errors
-    /// If this node does not lead, or a membership change is in progress.
-    pub fn add_learner(&self, node: NodeId) -> BoxFuture<'_, Result<(), MembershipError>> {
-        let learner = BTreeMap::from([(node.0, EmptyNode::new())]);
-        self.change(ChangeMembers::AddNodes(learner), true).boxed()
-    }
-
-    /// Replaces the voters by joint consensus. New voters must already be learners. Voters that are left out are
-    /// removed from the group.
-    ///
-    /// # Errors
-    /// If this node does not lead, a membership change is in progress, or a new voter is not a learner.
-    pub fn change_voters(&self, voters: BTreeSet<NodeId>) -> BoxFuture<'_, Result<(), MembershipError>> {
-        let voters: BTreeSet<u64> = voters.into_iter().map(|voter| voter.0).collect();
-        let newest = self.0.with_metrics(|metrics| {
-            metrics.membership_config.membership().get_joint_config().last().cloned()
-        });
-        let own = self.0.node.0;
-        async move {
-            match newest
-                .filter(|newest| *newest != voters && !newest.contains(&own) && !voters.contains(&own))
-            {
-                // The joint step would remove this leader, which then could not finish. So it only completes the
-                // earlier change.
-                Some(newest) => {
-                    self.change(ChangeMembers::ReplaceAllVoters(newest), false).await?;
-                    Err(MembershipError::NotLeader { leader: None })
-                }
-                None => self.change(ChangeMembers::ReplaceAllVoters(voters), false).await,
-            }
-        }
-        .boxed()
-    }
-
-    /// Removes a learner. The learner is not notified: its node closes it.
-    ///
-    /// # Errors
-    /// If this node does not lead, a membership change is in progress, or the replica is a voter.
-    pub fn remove_learner(&self, node: NodeId) -> BoxFuture<'_, Result<(), MembershipError>> {
-        self.change(ChangeMembers::RemoveNodes([node.0].into()), false).boxed()
-    }
-
-    /// Proposes a membership change. A removed leader keeps leading until it is replaced, but must not change
-    /// membership: openraft would panic if built with its assertions.
-    async fn change(
-        &self,
-        changes: ChangeMembers<u64, EmptyNode>,
-        keep_the_removed: bool,
-    ) -> Result<(), MembershipError> {
-        let (is_member, seen) = self.0.with_metrics(|metrics| {
-            let members = &metrics.membership_config;
-            (members.membership().get_node(&self.0.node.0).is_some(), *members.log_id())
-        });
-        if !is_member {
-            return Err(MembershipError::NotLeader { leader: None });
-        }
-        let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: seen };
-        changed(self.0.raft.change_membership_if(changes, keep_the_removed, [unchanged]).await)
-    }
-
     /// Makes the replica's openraft core panic, as a bug would. For tests of the recovery.
     #[doc(hidden)]
     pub fn panic(&self) {
@@ -538,30 +476,6 @@ fn conclude(outcome: Option<ClientWriteResult<RaftTypeConfig>>) -> Result<Propos
         // The entry was logged and then truncated from this log, or the replica has stopped.
         Some(Err(_)) | None => Err(ProposeError::Unknown),
     }
-}
-
-fn changed<T>(
-    result: Result<T, RaftError<RaftTypeConfig, ClientWriteError<RaftTypeConfig>>>,
-) -> Result<(), MembershipError> {
-    let error = match result {
-        Ok(_) => return Ok(()),
-        Err(RaftError::Fatal(fatal)) => return Err(MembershipError::Stopped(fatal.to_string())),
-        Err(RaftError::APIError(error)) => error,
-    };
-    Err(match error {
-        ClientWriteError::ForwardToLeader(forward) => {
-            MembershipError::NotLeader { leader: forward.leader_id.map(NodeId) }
-        }
-        ClientWriteError::LogEntryDiscarded(_) => MembershipError::Unknown,
-        ClientWriteError::PreconditionFailed(_) => MembershipError::InProgress,
-        ClientWriteError::ChangeMembershipError(
-            ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
-        ) => MembershipError::InProgress,
-        ClientWriteError::ChangeMembershipError(ChangeMembershipError::LearnerNotFound(missing)) => {
-            MembershipError::NotALearner { node: NodeId(missing.node_id) }
-        }
-        other => MembershipError::Refused(other.to_string()),
-    })
 }
 
 pub(crate) fn leadership_of(replica: &RaftReplica) -> Leadership {

@@ -476,7 +476,7 @@ fn not_restored(
 fn halt(replica: &RaftReplica) -> BoxFuture<'_, ()> {
     async {
         replica.stop.cancel();
-        if let Err(error) = replica.raft.shutdown().await {
+        if let Err(error) = replica.raft.try_shutdown().await {
             tracing::error!(shard = %replica.shard, %error, "the replica had failed");
         }
     }
@@ -519,13 +519,15 @@ fn config() -> Config {
         (millis(timing.election_min), millis(timing.election_min + timing.election_max));
     let config = Config {
         cluster_name: "meridian".to_owned(),
-        // The ticker sends the heartbeats; this is only the timeout for their responses.
+        // The ticker sends the heartbeats; openraft only logs a response that takes longer than this.
         heartbeat_interval: election_min * 6 / 10,
         heartbeat_min_interval: Some(millis(Timing::default().heartbeat * 6 / 10)),
         election_timeout_min: election_min,
         election_timeout_max: election_max,
         // The ticker keeps time for all groups.
         enable_tick: false,
+        // openraft's election timer runs without ticks too, and knows neither tombstones nor this crate's leases.
+        enable_elect: false,
         enable_pre_vote: Some(true),
         // A leader that was restarted has an empty state machine until it is elected again.
         enable_leader_restore: Some(false),
@@ -540,7 +542,7 @@ fn config() -> Config {
         // Logs are purged by size, see `compaction`.
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: u64::MAX,
-        backoff: REPLICATION_BACKOFF.to_owned(),
+        backoff: Some(REPLICATION_BACKOFF.to_owned()),
         ..Config::default()
     };
     config.validate().expect("the times fit together whatever they are")

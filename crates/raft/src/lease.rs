@@ -1,9 +1,8 @@
 //! Computes a leader's read lease from the requests that its followers have acknowledged.
 //!
-//! openraft has its own lease, but counts it from the send time of the newest request that *ends* at the acknowledged
-//! log position. An empty request sent after the follower received the acknowledged one then extends the lease past
-//! the follower's promise. Reads must not depend on that, so here every acknowledgement is paired with the exact
-//! request that it answers.
+//! openraft has its own lease, but of one fixed length, and it matches acknowledgements to requests by log position,
+//! which several requests may share. Here every acknowledgement is paired with the exact request that it answers, and
+//! with the lease that this request asked for.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -19,6 +19,7 @@ mod lease;
 mod link;
 mod log_store;
 mod machine;
+mod membership;
 mod network;
 mod pre_vote;
 mod progress;

@@ -13,10 +13,7 @@ use openraft::{
     base::{BoxFuture, BoxStream},
     errors::{ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
-    raft::{
-        AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
-        TransferLeaderResponse,
-    },
+    raft::{SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse},
 };
 use tokio::time::timeout;
 
@@ -149,7 +146,7 @@ pub(crate) async fn ask(
         shard,
         vote: Some(wire::vote_to_wire(&request.vote)),
         last: request.last_log_id.as_ref().map(wire::position_to_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
         preliminary,
     };
     let response = in_time(limit, link::client(channel).vote(request)).await?;
@@ -179,13 +176,10 @@ impl RaftNetworkV2<RaftTypeConfig> for ReplicaConnection {
         &mut self,
         request: AppendRequest,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<RaftTypeConfig>, RpcError> {
+    ) -> Result<AppendResult, RpcError> {
         let requests = stream::iter([request]);
         let mut results = self.stream_append(requests, option).await?;
-        match results.next().await {
-            Some(result) => result.map(AppendEntriesResponse::from),
-            None => Err(unreachable("no answer")),
-        }
+        results.next().await.unwrap_or_else(|| Err(unreachable("no answer")))
     }
 
     fn stream_append<'s, S>(

@@ -142,10 +142,7 @@ fn note(
 /// Adopts the newest term that a voter reported: in an older one this replica could never be elected.
 async fn adopt(replica: &RaftReplica, newer: Option<Vote>) {
     let Some(vote) = newer.filter(|_| !replica.is_promised()) else { return };
-    let mut request = VoteRequest::new(vote, replica.progress.last_logged());
-    // Bypass openraft's lease: this replica has just checked that it owes none.
-    request.leadership_transfer = true;
-    if let Err(error) = replica.raft.vote(request).await {
+    if let Err(error) = replica.vote(VoteRequest::new(vote, replica.progress.last_logged())).await {
         tracing::debug!(shard = %replica.shard, %error, "the newer term was not adopted");
     }
 }

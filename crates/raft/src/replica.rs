@@ -14,7 +14,7 @@ use futures_util::FutureExt;
 use meridian_rt::clock::{Instant, Moment};
 use meridian_storage::GroupLog;
 use meridian_topology::{NodeId, ShardId};
-use openraft::{ServerState, async_runtime::WatchReceiver};
+use openraft::{ServerState, async_runtime::WatchReceiver, errors::RaftError};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -131,6 +131,27 @@ impl RaftReplica {
     pub(crate) fn would_vote(&self, question: &VoteRequest) -> VoteResponse {
         let (vote, last) = self.with_metrics(|metrics| (metrics.vote, self.progress.last_logged()));
         VoteResponse::new(vote, last, question.last_log_id >= last && question.vote >= vote)
+    }
+
+    /// Answers a vote request by term and log alone, and saves a granted vote; the caller checks leases.
+    ///
+    /// openraft's own lease is the longest possible one. It is waived for a request that claims a leadership transfer
+    /// from the replica's current vote.
+    pub(crate) async fn vote(
+        &self,
+        mut request: VoteRequest,
+    ) -> Result<VoteResponse, RaftError<RaftTypeConfig>> {
+        let mut current = self.with_metrics(|metrics| metrics.vote);
+        loop {
+            request.leadership_transfer_from = Some(current);
+            let response = self.raft.vote(request.clone()).await?;
+            let can_be_granted = request.vote > response.vote;
+            if response.vote_granted || response.vote == current || !can_be_granted {
+                return Ok(response);
+            }
+            // The metrics were behind. Votes only grow, so the retries end at the request's term.
+            current = response.vote;
+        }
     }
 
     /// Grants the leader of `term` the lease that its request asks for. Call it before processing the request, since

@@ -138,14 +138,10 @@ impl RaftService for RaftPeerService {
         let mut response = if may_be_led() || last < replica.record.removed {
             VoteResponse::new(replica.with_metrics(|metrics| metrics.vote), None, false)
         } else {
-            let mut question = VoteRequest::new(vote, last);
+            let question = VoteRequest::new(vote, last);
             match request.preliminary {
                 true => replica.would_vote(&question),
-                false => {
-                    // The lease was checked above. Bypass openraft's own check, which uses the longest possible lease.
-                    question.leadership_transfer = true;
-                    replica.raft.vote(question).await.map_err(stopped)?
-                }
+                false => replica.vote(question).await.map_err(stopped)?,
             }
         };
         // The old leader may have renewed its lease while the vote was being synced. The vote is then withheld.

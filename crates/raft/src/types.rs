@@ -23,7 +23,9 @@ impl openraft::RaftTypeConfig for RaftTypeConfig {
     type Term = u64;
     type LeaderId = impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Proposal, u64, EmptyNode>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, EmptyNode>;
+    type Payload = EntryPayload<Proposal, Membership>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = crate::runtime::SeededRuntime;
     type Responder<T>
@@ -48,7 +50,7 @@ pub(crate) type Snapshot = openraft::alias::SnapshotOf<RaftTypeConfig, crate::sn
 pub(crate) type Metrics = openraft::RaftMetrics<RaftTypeConfig>;
 pub(crate) type RpcError = openraft::errors::RPCError<RaftTypeConfig>;
 pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<RaftTypeConfig>;
-pub(crate) type AppendResult = openraft::raft::StreamAppendResult<RaftTypeConfig>;
+pub(crate) type AppendResult = openraft::raft::AppendResult<RaftTypeConfig>;
 pub(crate) type VoteRequest = openraft::raft::VoteRequest<RaftTypeConfig>;
 pub(crate) type VoteResponse = openraft::raft::VoteResponse<RaftTypeConfig>;
 

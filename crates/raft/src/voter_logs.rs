@@ -1,12 +1,13 @@
 //! Lets a new leader skip the search for the end of each follower's log, which the follower's vote has told it.
 //!
-//! openraft finds that end by binary search, with one round trip and up to a thousand entries per step. Here the steps are
-//! answered locally, so the first request that is sent has the first entry of the new term. A local answer confirms only
-//! entries of earlier terms. Those commit nothing and grant no lease, and a wrong one would end in an ordinary conflict.
+//! openraft tries the end of its own log, and then finds a shorter log's end by binary search, with one round trip per step.
+//! Here the steps are answered locally, so the first request that is sent fits the follower's log. A local answer confirms
+//! only entries of earlier terms. Those commit nothing and grant no lease, and a wrong one would end in an ordinary
+//! conflict.
 
 use std::collections::BTreeMap;
 
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 use parking_lot::Mutex;
 
 use crate::types::{AppendRequest, AppendResult, LogId, VoteRequest, VoteResponse};
@@ -55,7 +56,7 @@ impl VoterLogs {
         let known = self.0.lock().get(&voter).filter(|known| known.term == term).and_then(|known| known.last);
         let answer = known.zip(request.entries.last()).and_then(|(known, last)| match request.prev_log_id {
             Some(previous) if previous.index() > known.index() => {
-                Some(Err(StreamAppendError::Conflict(previous)))
+                Some(Err(AppendError::Conflict { log_id: previous, hint: None }))
             }
             Some(previous) if previous.index() == known.index() => None,
             _ => Some(Ok(Some(last.log_id.min(known)))),
@@ -106,7 +107,10 @@ mod tests {
         let logs = after_vote(id(2, 70));
         assert_eq!(logs.answer(2, &probe(40, 50)), Some(Ok(Some(id(2, 50)))));
         assert_eq!(logs.answer(2, &probe(60, 90)), Some(Ok(Some(id(2, 70)))));
-        assert_eq!(logs.answer(2, &probe(80, 90)), Some(Err(StreamAppendError::Conflict(id(2, 80)))));
+        assert_eq!(
+            logs.answer(2, &probe(80, 90)),
+            Some(Err(AppendError::Conflict { log_id: id(2, 80), hint: None }))
+        );
         assert_eq!(logs.answer(2, &probe(70, 90)), None);
         assert_eq!(logs.answer(2, &probe(80, 90)), None, "the voter's log has grown");
     }

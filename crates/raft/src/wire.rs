@@ -64,7 +64,7 @@ pub(crate) fn membership_to_wire(membership: &Membership) -> pb::Membership {
         .iter()
         .map(|voters| pb::VoterSet { voters: voters.iter().copied().collect() })
         .collect();
-    pb::Membership { voter_sets, learners: membership.learner_ids().collect() }
+    pb::Membership { voter_sets, learners: membership.non_write_voter_ids().collect() }
 }
 
 pub(crate) fn membership_from_wire(membership: &pb::Membership) -> Result<Membership, MalformedMessage> {
@@ -73,6 +73,9 @@ pub(crate) fn membership_from_wire(membership: &pb::Membership) -> Result<Member
     let nodes: BTreeSet<u64> = sets.iter().flatten().chain(&membership.learners).copied().collect();
     if sets.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
+    }
+    if sets.iter().any(BTreeSet::is_empty) {
+        return Err(MalformedMessage("a membership without voters"));
     }
     let nodes: std::collections::BTreeMap<u64, EmptyNode> =
         nodes.into_iter().map(|node| (node, EmptyNode::new())).collect();
@@ -276,5 +279,11 @@ mod tests {
             let entry = Entry::new(log_id(term, index), EntryPayload::Normal(Proposal(data.into())));
             prop_assert_eq!(entry_from_log(entry_to_log(entry.clone())), Ok(entry));
         }
+    }
+
+    #[test]
+    fn an_empty_set_of_voters_is_refused() {
+        let voter_sets = [vec![1], Vec::new()].map(|voters| pb::VoterSet { voters }).into();
+        assert!(membership_from_wire(&pb::Membership { voter_sets, learners: Vec::new() }).is_err());
     }
 }

@@ -14,7 +14,7 @@ use std::{
 use futures_util::{Stream, StreamExt};
 use meridian_proto::raft as pb;
 use meridian_rt::clock::{Instant, Moment};
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 use tokio::sync::mpsc;
 
 use super::{
@@ -255,13 +255,13 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
             pb::AppendStatus::Conflict => {
                 self.ended = true;
                 if let Some(previous) = settled.previous {
-                    return Some(Ok(Err(StreamAppendError::Conflict(previous))));
+                    return Some(Ok(Err(AppendError::Conflict { log_id: previous, hint: None })));
                 }
             }
             pb::AppendStatus::HigherVote => {
                 self.ended = true;
                 if let Ok(vote) = wire::vote_from_wire(answer.vote) {
-                    return Some(Ok(Err(StreamAppendError::HigherVote(vote))));
+                    return Some(Ok(Err(AppendError::HigherVote(vote))));
                 }
             }
             pb::AppendStatus::Unavailable | pb::AppendStatus::Unspecified => {}

@@ -9,7 +9,7 @@ use futures_util::{FutureExt, Stream, StreamExt, stream, stream::FuturesUnordere
 use meridian_proto::raft as pb;
 use meridian_rt::clock::Instant;
 use meridian_topology::{Format, NodeId};
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::AppendError;
 use tokio::sync::watch;
 use tonic::{Status, Streaming};
 
@@ -204,23 +204,19 @@ async fn answer_append(
     // Unconstrained: the request must be in the replica's queue after one poll.
     let response = tokio::task::unconstrained(replica.raft.append_entries(append)).await;
     match response {
-        Ok(AppendEntriesResponse::Success) => {
+        Ok(Ok(_)) => {
             replica.leader_contact.now();
             let restoring = !replica.progress.is_restored();
             pb::AppendAnswer { restoring, ..answer(session, sequence, pb::AppendStatus::Ok) }
         }
-        Ok(AppendEntriesResponse::Conflict) => {
+        Ok(Err(AppendError::Conflict { .. })) => {
             replica.leader_contact.now();
             answer(session, sequence, pb::AppendStatus::Conflict)
         }
-        Ok(AppendEntriesResponse::HigherVote(vote)) => pb::AppendAnswer {
+        Ok(Err(AppendError::HigherVote(vote))) => pb::AppendAnswer {
             vote: Some(wire::vote_to_wire(&vote)),
             ..answer(session, sequence, pb::AppendStatus::HigherVote)
         },
-        // This version of openraft never returns it for a request that it accepted whole.
-        Ok(AppendEntriesResponse::PartialSuccess(_)) => {
-            answer(session, sequence, pb::AppendStatus::Unavailable)
-        }
         Err(error) => {
             tracing::debug!(shard = %replica.shard, %error, "append refused");
             answer(session, sequence, pb::AppendStatus::Unavailable)
