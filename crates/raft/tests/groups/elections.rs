@@ -1,16 +1,15 @@
 //! Tests elections, failover and leadership transfer, and that none of them loses a write.
 
-use std::time::{Duration, Instant};
-
 use meridian_raft::{LeaderTransferError, ProposeError, Role};
+use meridian_rt::clock::Instant;
 use meridian_topology::NodeId;
 
 use crate::{
-    harness::{Cluster, propose, until},
+    harness::{Cluster, WAIT_TIMEOUT, propose, throughout, until},
     ledger::{PATIENT, entry},
 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn three_nodes_elect_a_leader_and_apply_the_same() {
     let cluster = Cluster::of_three([1]).await;
     for count in 1..=50 {
@@ -30,9 +29,21 @@ async fn three_nodes_elect_a_leader_and_apply_the_same() {
     assert_eq!(refused.err(), Some(ProposeError::NotLeader { leader: Some(NodeId(leader)) }));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_deferred_entry_is_applied_without_a_successor_and_before_later_entries() {
-    let cluster = Cluster::of_three([1]).await;
+    deferred_entries_are_applied(&Cluster::of_three([1]).await).await;
+}
+
+/// The log's thread defers a sync only by the real clock. A single voter has no election to fear.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deferred_sync_happens_without_a_successor() {
+    let mut cluster = Cluster::new([1]);
+    cluster.start(1).await;
+    cluster.bootstrap([1]).await;
+    deferred_entries_are_applied(&cluster).await;
+}
+
+async fn deferred_entries_are_applied(cluster: &Cluster) {
     assert_eq!(cluster.write(1, entry(1, PATIENT)).await, 1);
     let group = cluster.group(cluster.leader(1).await, 1);
     let patient = propose(&group, entry(2, PATIENT));
@@ -42,32 +53,76 @@ async fn a_deferred_entry_is_applied_without_a_successor_and_before_later_entrie
     assert_eq!(cluster.converged(1, 3).await.last[&2], b"next"[..]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_leader_can_be_read_from_all_the_time() {
+#[tokio::test(start_paused = true)]
+async fn an_idle_leader_renews_its_lease_before_it_ends() {
     let cluster = Cluster::of_three([1]).await;
-    let leader = cluster.leader(1).await;
-    let group = cluster.group(leader, 1);
-    let term = group.status().term;
-    let start = Instant::now();
-    let (mut refused, mut looks) = (0, tokio::time::interval(Duration::from_millis(1)));
-    while start.elapsed() < Duration::from_millis(1500) {
-        refused += u32::from(!group.can_read());
-        looks.tick().await;
-    }
-    assert_eq!((refused, group.status().term), (0, term));
+    let group = cluster.group(cluster.leader(1).await, 1);
+    let term = cluster.term(1);
+    let lease = cluster.timing.election_max;
+    throughout(lease * 4, || {
+        assert!(group.status().silent_for.values().any(|silent| *silent < lease * 9 / 10));
+        assert_eq!(cluster.term(1), term);
+    })
+    .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// Heartbeats are answered without waiting for the sync of earlier entries.
+#[tokio::test(start_paused = true)]
+async fn followers_whose_disks_hang_keep_their_leader_and_commit_nothing() {
+    let cluster = Cluster::of_three([1]).await;
+    cluster.write(1, entry(1, b"before")).await;
+    cluster.converged(1, 1).await;
+    let leader = cluster.leader(1).await;
+    let group = cluster.group(leader, 1);
+    let before = group.status();
+    let hold = |held| {
+        (1..=3).filter(|node| *node != leader).for_each(|node| cluster.disks(node).log.hold_syncs(held))
+    };
+    hold(true);
+    let hang = async {
+        throughout(cluster.timing.election_max * 4, || {
+            let status = group.status();
+            assert_eq!(
+                (status.role, status.term, status.committed),
+                (Role::Leader, before.term, before.committed)
+            );
+        })
+        .await;
+        hold(false);
+    };
+    let (count, ()) = tokio::join!(cluster.write(1, entry(2, b"meanwhile")), hang);
+    assert_eq!((count, cluster.term(1)), (2, before.term));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leadership_is_not_handed_to_a_voter_whose_disk_hangs() {
+    let cluster = Cluster::of_three([1]).await;
+    cluster.write(1, entry(1, b"before")).await;
+    cluster.converged(1, 1).await;
+    let leader = cluster.leader(1).await;
+    let term = cluster.term(1);
+    let stuck = leader % 3 + 1;
+    cluster.disks(stuck).log.hold_syncs(true);
+    cluster.write(1, entry(2, b"not synced by all")).await;
+    assert_eq!(cluster.group(leader, 1).transfer(NodeId(stuck)).await, Err(LeaderTransferError::Silent));
+    cluster.write(1, entry(3, b"after")).await;
+    assert_eq!(cluster.term(1), term);
+    cluster.disks(stuck).log.hold_syncs(false);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lost_leader_is_replaced_and_comes_back() {
     let mut cluster = Cluster::of_three([1]).await;
     for count in 1..=20 {
         cluster.write(1, entry(count, b"before")).await;
     }
     let lost = cluster.leader(1).await;
+    let term = cluster.term(1);
     cluster.kill(lost).await;
-    let start = Instant::now();
+    // The voters do not wait for openraft's own lease, which is nine times as long as the one that they granted.
+    throughout(cluster.timing.election_max * 2, || assert!(cluster.term(1) <= term + 1)).await;
+    assert!((1..=3).any(|node| node != lost && cluster.group(node, 1).status().role == Role::Leader));
     assert_eq!(cluster.write(1, entry(21, b"after")).await, 21);
-    assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
     for count in 22..=40 {
         cluster.write(1, entry(count, b"after")).await;
     }
@@ -75,7 +130,7 @@ async fn a_lost_leader_is_replaced_and_comes_back() {
     cluster.converged(1, 40).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_restart_of_all_loses_nothing() {
     let mut cluster = Cluster::of_three([1, 2]).await;
     for count in 1..=30 {
@@ -95,7 +150,7 @@ async fn a_restart_of_all_loses_nothing() {
     assert!(before.last.iter().all(|(key, value)| after.last.get(key) == Some(value)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leadership_is_handed_over_under_load() {
     let cluster = Cluster::of_three([1]).await;
     let mut count = 0;
@@ -122,7 +177,7 @@ async fn a_leadership_is_handed_over_under_load() {
     cluster.converged(1, count).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leadership_is_not_handed_to_just_anybody() {
     let mut cluster = Cluster::of_three([1]).await;
     let leader = cluster.leader(1).await;
@@ -137,24 +192,29 @@ async fn a_leadership_is_not_handed_to_just_anybody() {
     cluster.kill(follower).await;
     until("the link to break", || (!cluster.host(leader).is_connected(NodeId(follower))).then_some(())).await;
     assert_eq!(group.transfer(NodeId(follower)).await, Err(LeaderTransferError::Unreachable));
-    assert!(group.can_read());
+    assert_eq!(cluster.leader(1).await, leader);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_shutdown_hands_over_first() {
     let mut cluster = Cluster::of_three([1, 2, 3, 4]).await;
     for shard in 1..=4 {
         cluster.write(shard, entry(1, b"x")).await;
     }
     cluster.shut_down(1).await;
-    let start = Instant::now();
+    // No lease has had the time to end, so only a transfer can have made these leaders.
+    for shard in 1..=4 {
+        assert!(
+            [2, 3].iter().any(|node| cluster.group(*node, shard).status().role == Role::Leader),
+            "{shard}"
+        );
+    }
     for shard in 1..=4 {
         cluster.write(shard, entry(2, b"y")).await;
     }
-    assert!(start.elapsed() < Duration::from_millis(300), "{:?}", start.elapsed());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_without_followers_neither_reads_nor_writes() {
     let mut cluster = Cluster::of_three([1]).await;
     let leader = cluster.leader(1).await;
@@ -164,19 +224,18 @@ async fn a_leader_without_followers_neither_reads_nor_writes() {
     }
     until("the lease to end", || (!group.can_read()).then_some(())).await;
     // The leader accepts proposals until it steps down, and their outcome may never be known.
-    let (sender, mut outcomes) = tokio::sync::mpsc::unbounded_channel();
-    until("writes to be refused", || {
-        let sender = sender.clone();
-        group.propose(entry(1, b"lost"), Box::new(move |outcome| drop(sender.send(outcome))));
-        let outcome = outcomes.try_recv().ok()?;
-        assert!(outcome.is_err(), "{outcome:?}");
-        (outcome.err() == Some(ProposeError::NotLeader { leader: None })).then_some(())
-    })
-    .await;
+    let start = Instant::now();
+    let refusal = loop {
+        match tokio::time::timeout(cluster.timing.election_max, propose(&group, entry(1, b"lost"))).await {
+            Ok(outcome) => break outcome.err(),
+            Err(_) => assert!(start.elapsed() < WAIT_TIMEOUT, "writes are still accepted"),
+        }
+    };
+    assert_eq!(refusal, Some(ProposeError::NotLeader { leader: None }));
     assert!(!group.can_read());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_deposed_leader_is_never_read_from() {
     let mut cluster = Cluster::of_three([1]).await;
     for round in 0..3 {
@@ -212,7 +271,7 @@ async fn a_deposed_leader_is_never_read_from() {
 }
 
 /// Pre-vote: Raft thesis, section 9.6.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_was_cut_off_does_not_unseat_the_leader() {
     let mut cluster = Cluster::of_three([1]).await;
     cluster.write(1, entry(1, b"before")).await;
@@ -224,6 +283,8 @@ async fn a_node_that_was_cut_off_does_not_unseat_the_leader() {
     let (start, mut count) = (Instant::now(), 1);
     while start.elapsed() < cluster.timing.election_max * 5 {
         count = cluster.write(1, entry(1, b"meanwhile")).await;
+        // The virtual clock advances only while all tasks are idle.
+        tokio::time::sleep(cluster.timing.heartbeat).await;
     }
     assert_eq!(cluster.group(away, 1).status().term, term);
     cluster.heal();
@@ -232,7 +293,7 @@ async fn a_node_that_was_cut_off_does_not_unseat_the_leader() {
     assert_eq!((cluster.leader(1).await, cluster.group(leader, 1).status().term), (leader, term));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn sixteen_groups_share_the_links_and_survive_a_node() {
     let mut cluster = Cluster::of_three(1..=16).await;
     for round in 1..=3 {
@@ -250,7 +311,7 @@ async fn sixteen_groups_share_the_links_and_survive_a_node() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_moves_is_found_again() {
     let mut cluster = Cluster::of_three([1]).await;
     let follower = cluster.leader(1).await % 3 + 1;
@@ -261,4 +322,49 @@ async fn a_node_that_moves_is_found_again() {
     // The node restarts on another port.
     cluster.start(follower).await;
     cluster.converged(1, 2).await;
+}
+
+mod timed {
+    use std::time::Duration;
+
+    use super::*;
+
+    async fn three_on_real_disks(shards: impl IntoIterator<Item = u32>) -> Cluster {
+        let mut cluster = Cluster::on_real_disks(shards);
+        cluster.start_three().await;
+        cluster
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_idle_leader_can_be_read_from_all_the_time() {
+        let cluster = three_on_real_disks([1]).await;
+        let group = cluster.group(cluster.leader(1).await, 1);
+        let term = group.status().term;
+        throughout(Duration::from_millis(1500), || assert!(group.can_read())).await;
+        assert_eq!(group.status().term, term);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_lost_leader_is_replaced_within_two_seconds() {
+        let mut cluster = three_on_real_disks([1]).await;
+        cluster.write(1, entry(1, b"before")).await;
+        cluster.kill(cluster.leader(1).await).await;
+        let start = Instant::now();
+        assert_eq!(cluster.write(1, entry(2, b"after")).await, 2);
+        assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn writes_go_on_at_once_after_a_shutdown() {
+        let mut cluster = three_on_real_disks(1..=4).await;
+        for shard in 1..=4 {
+            cluster.write(shard, entry(1, b"x")).await;
+        }
+        cluster.shut_down(1).await;
+        let start = Instant::now();
+        for shard in 1..=4 {
+            cluster.write(shard, entry(2, b"y")).await;
+        }
+        assert!(start.elapsed() < Duration::from_millis(300), "{:?}", start.elapsed());
+    }
 }

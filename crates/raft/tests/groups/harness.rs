@@ -2,14 +2,19 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
-use meridian_raft::{AddressBook, Group, HostOptions, ProposalReply, ProposeError, RaftHost, Timing};
-use meridian_rt::{disk::RealDisk, net};
+use meridian_raft::{AddressBook, Group, HostOptions, ProposalReply, ProposeError, RaftHost, Role, Timing};
+use meridian_rt::{
+    blocking::has_threads,
+    clock::Instant,
+    disk::{Disk, RealDisk, SimDisk},
+    net,
+};
 use meridian_storage::{Log, LogOptions, Snapshots};
 use meridian_topology::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
@@ -20,14 +25,15 @@ use tokio::{
 };
 
 use crate::{
+    clock,
+    disks::{self, Disks},
     jitter::jittery_line,
     ledger::{Ledger, State},
 };
 
-/// The subdirectories of a node's data directory.
-const PARTS: [&str; 2] = ["log", "snapshots"];
-
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Only bounds the wait of a test that fails.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One node's address book. Tests partition a node by removing addresses.
 pub(crate) struct Book {
@@ -65,7 +71,9 @@ pub(crate) struct Cluster {
     /// Partitions: the first node of a pair has no address for the second.
     cut: BTreeSet<(u64, u64)>,
     nodes: BTreeMap<u64, Node>,
-    directory: tempfile::TempDir,
+    disks: Mutex<BTreeMap<u64, Disks>>,
+    /// Replaces the disks in memory.
+    directory: Option<tempfile::TempDir>,
     shards: Vec<u32>,
     pub(crate) timing: Timing,
     pub(crate) snapshot_log_bytes: u64,
@@ -75,19 +83,23 @@ pub(crate) struct Cluster {
     pub(crate) slow: BTreeMap<u64, u32>,
     /// Whether nodes that are started from now on are behind a [`jittery_line`].
     pub(crate) has_jitter: bool,
-    /// How long a snapshot restore takes on nodes that are started from now on.
-    pub(crate) restore_takes: Duration,
 }
 
 impl Cluster {
     /// A cluster with no nodes yet. Every node started later opens `shards`.
+    ///
+    /// The runtime either has several threads, or one thread and a paused clock.
     pub(crate) fn new(shards: impl IntoIterator<Item = u32>) -> Self {
+        if !has_threads() {
+            tokio::spawn(clock::pace());
+        }
         Cluster {
             addresses: BTreeMap::new(),
             books: BTreeMap::new(),
             cut: BTreeSet::new(),
             nodes: BTreeMap::new(),
-            directory: tempfile::tempdir().unwrap(),
+            disks: Mutex::default(),
+            directory: None,
             shards: shards.into_iter().collect(),
             timing: Timing::default(),
             snapshot_log_bytes: 128 << 20,
@@ -95,8 +107,12 @@ impl Cluster {
             skipped: BTreeSet::new(),
             slow: BTreeMap::new(),
             has_jitter: false,
-            restore_takes: Duration::ZERO,
         }
+    }
+
+    /// Like [`Cluster::new`], with the nodes' files in a temporary directory.
+    pub(crate) fn on_real_disks(shards: impl IntoIterator<Item = u32>) -> Self {
+        Cluster { directory: Some(tempfile::tempdir().unwrap()), ..Cluster::new(shards) }
     }
 
     /// Nodes 1, 2 and 3 with all shards bootstrapped.
@@ -125,18 +141,24 @@ impl Cluster {
         }
     }
 
-    /// A node's data directory.
-    pub(crate) fn directory(&self, node: u64) -> PathBuf {
-        self.directory.path().join(node.to_string())
+    /// A node's disks in memory.
+    pub(crate) fn disks(&self, node: u64) -> Disks {
+        self.disks.lock().entry(node).or_insert_with(Disks::new).clone()
     }
 
     /// A node's log and snapshots. The node must not run.
     pub(crate) fn open(&self, node: u64) -> (Log, Snapshots) {
-        let disk = Arc::new(RealDisk);
-        let directory = self.directory(node);
-        let options = LogOptions { segment_bytes: 1 << 20, ..LogOptions::default() };
-        let log = Log::open(disk.clone(), &directory.join("log"), options).unwrap();
-        (log, Snapshots::open(disk, &directory.join("snapshots")).unwrap())
+        let place = |disk: SimDisk, path: &str| -> (Arc<dyn Disk>, PathBuf) {
+            match &self.directory {
+                Some(real) => (Arc::new(RealDisk), format!("{}/{node}{path}", real.path().display()).into()),
+                None => (disk.mount(), path.into()),
+            }
+        };
+        let (disk, path) = place(self.disks(node).log, disks::LOG);
+        let log =
+            Log::open(disk, &path, LogOptions { segment_bytes: 1 << 20, ..LogOptions::default() }).unwrap();
+        let (disk, path) = place(self.disks(node).snapshots, disks::SNAPSHOTS);
+        (log, Snapshots::open(disk, &path).unwrap())
     }
 
     fn spread_addresses(&self) {
@@ -166,21 +188,9 @@ impl Cluster {
         group.change_voters(voters).await.unwrap();
     }
 
-    /// A copy of a node's directory. The node must not run.
-    pub(crate) fn copy(&self, node: u64) -> tempfile::TempDir {
-        let copy = tempfile::tempdir().unwrap();
-        for part in PARTS {
-            copy_files(&self.directory(node).join(part), &copy.path().join(part));
-        }
-        copy
-    }
-
-    /// Replaces a node's directory with a copy.
-    pub(crate) fn restore(&self, node: u64, copy: &tempfile::TempDir) {
-        for part in PARTS {
-            std::fs::remove_dir_all(self.directory(node).join(part)).unwrap();
-            copy_files(&copy.path().join(part), &self.directory(node).join(part));
-        }
+    /// Replaces a node's disks. The node must not run.
+    pub(crate) fn restore(&self, node: u64, copy: Disks) {
+        self.disks.lock().insert(node, copy);
     }
 
     /// Partitions a node from all others.
@@ -227,7 +237,7 @@ impl Cluster {
         let server = tokio::spawn(async move { serving.await.unwrap() });
         let mut ledgers = BTreeMap::new();
         for shard in &self.shards {
-            let ledger = Arc::new(Ledger::new(self.restore_takes));
+            let ledger = Arc::new(Ledger::default());
             host.open(ShardId(*shard), ledger.clone()).await.unwrap();
             ledgers.insert(*shard, ledger);
         }
@@ -267,11 +277,11 @@ impl Cluster {
     }
 
     fn leading(&self, shard: u32) -> Option<u64> {
-        let leads = |node: &&u64| self.group(**node, shard).can_read();
+        let leads = |node: &&u64| holds_a_lease(&self.group(**node, shard));
         self.nodes.keys().find(leads).copied()
     }
 
-    /// Waits for a leader of the shard that can serve reads.
+    /// Waits for a leader of the shard that holds a lease.
     pub(crate) async fn leader(&self, shard: u32) -> u64 {
         until("a leader", || self.leading(shard)).await
     }
@@ -282,10 +292,24 @@ impl Cluster {
             let leader = self.leader(shard).await;
             match propose(&self.group(leader, shard), payload.clone()).await {
                 Ok(reply) => return *reply.downcast().unwrap(),
-                Err(ProposeError::NotLeader { .. }) => {}
+                Err(ProposeError::NotLeader { .. }) => tokio::time::sleep(POLL_INTERVAL).await,
                 Err(ProposeError::Unknown) => panic!("nobody was stopped"),
             }
         }
+    }
+
+    /// Like [`Cluster::write`], but tolerates elections, at the price that the payload may be applied more than once.
+    pub(crate) async fn write_at_least_once(&self, shard: u32, payload: Bytes) -> u64 {
+        loop {
+            if let Ok(reply) = propose(&self.group(self.leader(shard).await, shard), payload.clone()).await {
+                return *reply.downcast().unwrap();
+            }
+        }
+    }
+
+    /// The newest term of a shard on any running node.
+    pub(crate) fn term(&self, shard: u32) -> u64 {
+        self.nodes.keys().map(|node| self.group(*node, shard).status().term).max().unwrap()
     }
 
     /// Waits until all running nodes have the same state of a shard with `count` writes, and returns it.
@@ -297,6 +321,30 @@ impl Cluster {
         })
         .await
     }
+}
+
+/// [`Group::can_read`] by the test's clock. The real one also reads the wall clock, by which every lease may have ended
+/// before it is confirmed if virtual time passes slowly.
+fn holds_a_lease(group: &Group) -> bool {
+    if has_threads() {
+        return group.can_read();
+    }
+    if !group.leadership().borrow().ready {
+        return false;
+    }
+    let status = group.status();
+    let Some(leader) = status.leader.filter(|_| status.role == Role::Leader && !status.lost_acked_data)
+    else {
+        return false;
+    };
+    let lease = Timing::for_round_trip(group.round_trip()).election_max * 9 / 10;
+    let follows = |voter: &&NodeId| {
+        **voter == leader || status.silent_for.get(voter).is_some_and(|silent| *silent < lease)
+    };
+    status
+        .voter_sets
+        .iter()
+        .all(|voters| voters.contains(&leader) && voters.iter().filter(follows).count() > voters.len() / 2)
 }
 
 /// Starts a proxy to `to` that forwards `bytes_per_second` and applies backpressure. Returns its address.
@@ -325,18 +373,20 @@ fn slow_line(to: String, bytes_per_second: u32) -> String {
     address
 }
 
-fn copy_files(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for file in std::fs::read_dir(from).unwrap() {
-        let file = file.unwrap();
-        std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
-    }
-}
-
 pub(crate) async fn propose(group: &Group, payload: Bytes) -> Result<ProposalReply, ProposeError> {
     let (sender, receiver) = oneshot::channel();
     group.propose(payload, Box::new(move |outcome| drop(sender.send(outcome))));
     receiver.await.expect("an outcome is always reported")
+}
+
+/// Calls `check`, which asserts an invariant, again and again for `duration`.
+pub(crate) async fn throughout(duration: Duration, mut check: impl FnMut()) {
+    let start = Instant::now();
+    until("the time to pass", || {
+        check();
+        (start.elapsed() >= duration).then_some(())
+    })
+    .await;
 }
 
 /// Polls `condition` until it returns a value. Panics on timeout.
@@ -347,6 +397,6 @@ pub(crate) async fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T
             return found;
         }
         assert!(start.elapsed() < WAIT_TIMEOUT, "waited in vain for {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use meridian_raft::Timing;
 use meridian_rt::random;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -14,7 +15,10 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
+use crate::{harness::Cluster, ledger::entry};
+
 const ROUND_TRIP: Duration = Duration::from_millis(100);
+const SHARDS: [u32; 6] = [1, 2, 3, 4, 5, 6];
 
 /// The delay of a chunk. One in twenty is held up as if a packet were sent again, and with it all that follow.
 fn delay() -> Duration {
@@ -56,26 +60,34 @@ pub(crate) async fn jittery_line(to: String) -> String {
     address
 }
 
+/// Shard 1 gets writes for `duration`, and the others only heartbeats.
+async fn no_election_happens(mut cluster: Cluster, duration: Duration) {
+    cluster.has_jitter = true;
+    cluster.timing = Timing::for_round_trip(ROUND_TRIP);
+    cluster.start_three().await;
+    let terms = || SHARDS.map(|shard| cluster.term(shard));
+    let before = terms();
+    let end = Instant::now() + duration;
+    let mut count = 0;
+    while Instant::now() < end {
+        count = cluster.write(1, entry(1, b"value")).await;
+        assert_eq!(terms(), before, "after {count} writes");
+    }
+    cluster.converged(1, count).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn jitter_causes_no_election() {
+    no_election_happens(Cluster::new(SHARDS), Duration::from_secs(3)).await;
+}
+
 mod timed {
-    use meridian_raft::Timing;
-
     use super::*;
-    use crate::{harness::Cluster, ledger::entry};
 
-    /// Shard 1 gets writes, and the others only heartbeats. `MERIDIAN_JITTER_SECONDS` lengthens the run.
+    /// `MERIDIAN_JITTER_SECONDS` lengthens the run.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn jitter_causes_no_election() {
         let seconds = std::env::var("MERIDIAN_JITTER_SECONDS").map_or(8, |seconds| seconds.parse().unwrap());
-        let mut cluster = Cluster::new(1..=6);
-        (cluster.has_jitter, cluster.timing) = (true, Timing::for_round_trip(ROUND_TRIP));
-        cluster.start_three().await;
-        let term = |shard| (1..=3).map(|node| cluster.group(node, shard).status().term).max();
-        let terms = || (1..=6).map(term).collect::<Vec<_>>();
-        let (before, end, mut count) = (terms(), Instant::now() + Duration::from_secs(seconds), 0);
-        while Instant::now() < end {
-            count = cluster.write(1, entry(1, b"value")).await;
-            assert_eq!(terms(), before, "after {count} writes");
-        }
-        cluster.converged(1, count).await;
+        no_election_happens(Cluster::on_real_disks(SHARDS), Duration::from_secs(seconds)).await;
     }
 }

@@ -4,8 +4,10 @@ use std::{
     collections::{BTreeMap, VecDeque},
     hash::{DefaultHasher, Hash, Hasher},
     io,
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
+    sync::{
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
 };
 
 use bytes::{Buf, Bytes};
@@ -25,7 +27,7 @@ pub(crate) struct Ledger {
     state: Mutex<State>,
     applied: Mutex<Option<u64>>,
     pub(crate) restored: Mutex<u64>,
-    restore_takes: Duration,
+    held: Mutex<Option<mpsc::Receiver<()>>>,
     pub(crate) restores: AtomicBool,
 }
 
@@ -41,9 +43,11 @@ pub(crate) fn entry(key: u64, value: &[u8]) -> Bytes {
 }
 
 impl Ledger {
-    /// `restore_takes` is how long it takes to restore a snapshot.
-    pub(crate) fn new(restore_takes: Duration) -> Self {
-        Ledger { restore_takes, ..Ledger::default() }
+    /// Blocks the next restore of a snapshot until the returned sender is dropped. Needs a runtime with threads.
+    pub(crate) fn hold_restore(&self) -> mpsc::Sender<()> {
+        let (hold, held) = mpsc::channel();
+        *self.held.lock() = Some(held);
+        hold
     }
 
     pub(crate) fn state(&self) -> State {
@@ -91,7 +95,10 @@ impl StateMachine for Ledger {
 
     fn restore(&self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> io::Result<()> {
         self.restores.store(true, Ordering::Release);
-        std::thread::sleep(self.restore_takes);
+        let held = self.held.lock().take();
+        if let Some(held) = held {
+            held.recv().unwrap_err();
+        }
         let mut head = chunks.next().ok_or_else(|| io::Error::other("no head"))??;
         *self.applied.lock() = Some(head.get_u64_le());
         let mut state = State { digest: head.get_u64_le(), count: head.get_u64_le(), ..State::default() };

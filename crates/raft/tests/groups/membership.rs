@@ -8,7 +8,7 @@ use crate::{
     ledger::entry,
 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_shard_grows_from_one_to_three_and_replaces_a_voter() {
     let mut cluster = Cluster::new([1]);
     for node in 1..=4 {
@@ -42,7 +42,7 @@ async fn a_shard_grows_from_one_to_three_and_replaces_a_voter() {
     cluster.converged(1, 12).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn new_voters_are_reported_separately_during_joint_consensus() {
     let mut cluster = Cluster::new([1]);
     for node in 1..=3 {
@@ -67,7 +67,18 @@ async fn new_voters_are_reported_separately_during_joint_consensus() {
     assert_eq!((status.voters.len(), status.changing, status.half.len()), (3, false, 0));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
+async fn a_single_new_voter_joins_by_joint_consensus() {
+    let mut cluster = Cluster::of_three([1]).await;
+    cluster.start(4).await;
+    let group = cluster.group(cluster.leader(1).await, 1);
+    group.add_learner(NodeId(4)).await.unwrap();
+    let before = group.status().last_index;
+    group.change_voters([1, 2, 3, 4].map(NodeId).into()).await.unwrap();
+    assert_eq!(group.status().last_index, before + 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_is_voted_out_is_replaced() {
     let mut cluster = Cluster::of_three([1]).await;
     cluster.start(4).await;
@@ -81,7 +92,7 @@ async fn a_leader_that_is_voted_out_is_replaced() {
     assert_ne!(cluster.leader(1).await, leader);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_learner_follows_and_is_removed() {
     let mut cluster = Cluster::of_three([1]).await;
     cluster.start(4).await;
@@ -94,7 +105,7 @@ async fn a_learner_follows_and_is_removed() {
     assert!(group.status().learners.is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_removed_replica_leaves_only_its_vote_behind() {
     let mut cluster = Cluster::of_three([1]).await;
     cluster.write(1, entry(1, b"x")).await;

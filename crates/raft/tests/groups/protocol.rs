@@ -69,7 +69,7 @@ fn chunks(offer: &pb::SnapshotOffer, data: &[u8], from: usize, to: usize) -> Vec
     chunks
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_goes_on_where_it_broke_off() {
     let (cluster, mut client) = one_node().await;
     let (offer, data) = snapshot();
@@ -92,7 +92,7 @@ async fn a_snapshot_goes_on_where_it_broke_off() {
     assert_eq!(cluster.group(1, 1).status().voters, [7, 8, 9].map(NodeId).into());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_that_its_sender_cannot_have_is_refused() {
     let (_cluster, mut client) = one_node().await;
     let (offer, _) = snapshot();
@@ -107,7 +107,7 @@ async fn a_snapshot_that_its_sender_cannot_have_is_refused() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_removed_and_restarted_replica_votes_for_no_candidate_behind_its_tombstone() {
     let (mut cluster, _) = one_node().await;
     cluster.bootstrap([1]).await;
@@ -136,7 +136,7 @@ async fn a_removed_and_restarted_replica_votes_for_no_candidate_behind_its_tombs
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn messages_for_others_are_refused() {
     let (_cluster, mut client) = one_node().await;
     let request = |envelope, shard| pb::VoteRequest {
@@ -154,7 +154,7 @@ async fn messages_for_others_are_refused() {
     assert!(client.vote(request(envelope(77, 1), 1)).await.unwrap().into_inner().granted);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_stream_that_makes_no_sense_is_ended() {
     let (cluster, mut client) = one_node().await;
     let entry = |index| pb::Entry { term: 3, index, kind: 2, data: Bytes::new(), partial: false };

@@ -9,9 +9,12 @@ use meridian_topology::{NodeId, ShardId};
 use prost::Message;
 
 use crate::{
-    harness::{Cluster, WAIT_TIMEOUT, propose, until},
+    harness::{Cluster, WAIT_TIMEOUT, propose, throughout, until},
     ledger::{FATAL, entry},
 };
+
+/// Longer than openraft's lease and its longest election timeout together.
+const OPENRAFT_ELECTION_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Waits until the replica has skipped several elections.
 async fn held_back(replica: &Group) {
@@ -21,7 +24,7 @@ async fn held_back(replica: &Group) {
 
 /// Node 1 bootstrapped the shard, was removed, and rejoins. So far it has only the first entry, in which it is the
 /// sole voter.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_founder_that_returns_does_not_elect_itself_by_the_list_of_voters_that_the_log_begins_with() {
     let mut cluster = Cluster::new([1]);
     for node in 1..=4 {
@@ -70,6 +73,8 @@ async fn a_founder_that_returns_does_not_elect_itself_by_the_list_of_voters_that
     cluster.start(1).await;
     let returned = cluster.group(1, 1);
     held_back(&returned).await;
+    // openraft's own election timer must not start it either.
+    throughout(OPENRAFT_ELECTION_TIMEOUT, || assert_eq!(returned.status().term, term)).await;
     assert_eq!((returned.status().role, returned.can_read()), (Role::Follower, false));
     // Once it has caught up, it is a normal voter again.
     cluster.heal();
@@ -80,13 +85,13 @@ async fn a_founder_that_returns_does_not_elect_itself_by_the_list_of_voters_that
 }
 
 /// A machine restored from a copy of its disk has lost the entries that it acknowledged since.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_with_a_stale_disk_does_not_vote_and_is_rebuilt() {
     let mut cluster = Cluster::of_three([1, 2]).await;
     cluster.write(1, entry(1, b"in the copy")).await;
     cluster.converged(1, 1).await;
     cluster.kill(3).await;
-    let copy = cluster.copy(3);
+    let copy = cluster.disks(3).copy();
     cluster.start(3).await;
     for count in 2..=20 {
         cluster.write(1, entry(count, b"confirmed later")).await;
@@ -99,7 +104,7 @@ async fn a_node_with_a_stale_disk_does_not_vote_and_is_rebuilt() {
     })
     .await;
     cluster.kill(3).await;
-    cluster.restore(3, &copy);
+    cluster.restore(3, copy);
     // The restored node lacks the later writes, and must not help to elect a leader without them.
     cluster.start(3).await;
     let restored = cluster.group(3, 1);
@@ -125,7 +130,7 @@ async fn a_node_with_a_stale_disk_does_not_vote_and_is_rebuilt() {
 }
 
 /// Followers grant the lease that the leader requests, regardless of their own settings.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nodes_with_other_times_grant_the_lease_that_the_leader_counts_on() {
     let mut cluster = Cluster::new([1]);
     cluster.timing = Timing::for_round_trip(Duration::from_millis(80));
@@ -141,10 +146,7 @@ async fn nodes_with_other_times_grant_the_lease_that_the_leader_counts_on() {
         })
         .await;
     }
-    if cluster.leader(1).await != leader {
-        // On a slow machine another leader may have been elected: the run is inconclusive, not a failure.
-        return;
-    }
+    assert_eq!(cluster.leader(1).await, leader);
     let old = cluster.group(leader, 1);
     let others: Vec<_> = (1..=3).filter(|node| *node != leader).map(|node| cluster.group(node, 1)).collect();
     cluster.isolate(leader);
@@ -157,7 +159,7 @@ async fn nodes_with_other_times_grant_the_lease_that_the_leader_counts_on() {
 }
 
 /// A bug in a command would stop all replicas at the same entry, and again after every restart.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_entry_that_cannot_be_applied_ends_the_replicas_until_it_is_skipped() {
     let mut cluster = Cluster::of_three([1]).await;
     cluster.write(1, entry(1, b"before")).await;
@@ -187,7 +189,7 @@ async fn an_entry_that_cannot_be_applied_ends_the_replicas_until_it_is_skipped()
 }
 
 /// The process may end between the removal of a replica's log and that of its snapshots.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn snapshots_of_a_removed_replica_do_not_outlive_it() {
     let mut cluster = Cluster::new([1]);
     cluster.start(1).await;
@@ -223,7 +225,7 @@ async fn snapshots_of_a_removed_replica_do_not_outlive_it() {
 }
 
 /// Node 9 bootstrapped the shard, won the votes of the others, and failed before it sent an entry.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn voters_of_a_lost_first_candidate_elect_another_leader() {
     let mut cluster = Cluster::new([1]);
     let voters = [1, 2, 9].map(NodeId);
@@ -256,7 +258,7 @@ async fn voters_of_a_lost_first_candidate_elect_another_leader() {
     assert_eq!(leader.bootstrap(voters.into()).await, Err(BootstrapError::NotEmpty));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_survivor_that_missed_elections_goes_on_in_a_later_term() {
     let mut cluster = Cluster::of_three([1]).await;
     cluster.write(1, entry(1, b"before the loss")).await;

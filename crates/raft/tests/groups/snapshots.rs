@@ -1,19 +1,17 @@
 //! Tests log compaction, and catching up lagging replicas from snapshots.
 
-use std::{
-    sync::atomic::Ordering,
-    time::{Duration, Instant},
-};
+use std::{sync::atomic::Ordering, time::Duration};
 
-use meridian_raft::LeaderTransferError;
+use meridian_raft::{GroupStatus, LeaderTransferError, MembershipError, Role};
+use meridian_rt::clock::Instant;
 use meridian_topology::NodeId;
 
 use crate::{
-    harness::{Cluster, until},
+    harness::{Cluster, WAIT_TIMEOUT, until},
     ledger::entry,
 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_long_log_is_replaced_by_a_snapshot() {
     let mut cluster = Cluster::new([1]);
     cluster.snapshot_log_bytes = 64 << 10;
@@ -41,15 +39,13 @@ async fn a_long_log_is_replaced_by_a_snapshot() {
     cluster.converged(1, 301).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_failed_snapshot_write_stops_no_replica() {
     let mut cluster = Cluster::new([1]);
     cluster.snapshot_log_bytes = 64 << 10;
     cluster.start_three().await;
-    let places = |node| ["snapshots", "away"].map(|name| cluster.directory(node).join(name));
-    for [here, away] in (1..=3).map(places) {
-        std::fs::rename(here, away).unwrap();
-    }
+    let limit = |bytes| (1..=3).for_each(|node| cluster.disks(node).snapshots.set_capacity(bytes));
+    limit(Some(0));
     for count in 0..300 {
         cluster.write(1, entry(count % 5, &[7; 1000])).await;
     }
@@ -58,9 +54,7 @@ async fn a_failed_snapshot_write_stops_no_replica() {
         until("a long log", || (group.status().log_bytes > 256 << 10).then_some(())).await;
         assert_eq!(group.status().purged, 0);
     }
-    for [here, away] in (1..=3).map(places) {
-        std::fs::rename(away, here).unwrap();
-    }
+    limit(None);
     let mut written = 300;
     while !(1..=3).all(|node| cluster.group(node, 1).status().purged > 0) {
         assert!(written < 10_000, "no log was cut off");
@@ -70,7 +64,7 @@ async fn a_failed_snapshot_write_stops_no_replica() {
     cluster.converged(1, written).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_follower_that_is_far_behind_gets_a_snapshot() {
     let mut cluster = Cluster::new([1]);
     cluster.snapshot_log_bytes = 64 << 10;
@@ -96,69 +90,101 @@ async fn a_follower_that_is_far_behind_gets_a_snapshot() {
     .await;
 }
 
+/// Writes until the running nodes have purged the start of their logs, so that any leader must send a snapshot.
+async fn outgrow_the_log(cluster: &Cluster, running: impl IntoIterator<Item = u64>) {
+    for node in running {
+        while cluster.group(node, 1).status().purged <= 100 {
+            assert!(
+                cluster.write_at_least_once(1, entry(node, &[7; 1000])).await < 10_000,
+                "no log was cut off"
+            );
+        }
+    }
+}
+
+/// Waits for a leader whose status fulfils a condition.
+async fn leader_with(cluster: &Cluster, what: &str, is_so: impl Fn(&GroupStatus) -> bool) -> GroupStatus {
+    let statuses = || (1..=3).map(|node| cluster.group(node, 1).status());
+    until(what, || statuses().find(|status| status.role == Role::Leader && is_so(status))).await
+}
+
+/// Transfers the leadership of shard 1, and retries for as long as a busy machine may be the cause of a failure.
+async fn transfer(cluster: &Cluster, to: u64) -> Result<(), LeaderTransferError> {
+    let start = Instant::now();
+    loop {
+        let leader = cluster.leader(1).await;
+        if leader == to {
+            return Ok(());
+        }
+        match cluster.group(leader, 1).transfer(NodeId(to)).await {
+            Err(LeaderTransferError::Restoring) if is_restoring(cluster, to) => {
+                return Err(LeaderTransferError::Restoring);
+            }
+            result => assert!(start.elapsed() < WAIT_TIMEOUT, "{result:?}"),
+        }
+        tokio::time::sleep(cluster.timing.heartbeat).await;
+    }
+}
+
+fn is_restoring(cluster: &Cluster, node: u64) -> bool {
+    cluster.ledger(node, 1).restores.load(Ordering::Acquire)
+}
+
+/// A restore that blocks needs threads, so this test runs in real time and the leader may change at any point.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_replica_that_has_a_snapshot_restores_until_it_says_otherwise() {
     const NEW: NodeId = NodeId(4);
     let mut cluster = Cluster::new([1]);
     cluster.snapshot_log_bytes = 64 << 10;
     cluster.start_three().await;
-    for count in 0..300 {
-        cluster.write(1, entry(count % 50, &[7; 1000])).await;
-    }
-    let group = cluster.group(cluster.leader(1).await, 1);
-    until("the log to be cut off", || (group.status().purged > 100).then_some(())).await;
-    cluster.restore_takes = Duration::from_secs(1);
+    outgrow_the_log(&cluster, 1..=3).await;
     cluster.start(NEW.0).await;
-    group.add_learner(NEW).await.unwrap();
-    let has_log = || Some(group.status()).filter(|status| status.matched.get(&NEW) > Some(&0));
-    assert_eq!(until("the snapshot to arrive", has_log).await.restoring, [NEW].into());
-    until("the state to be restored", || group.status().restoring.is_empty().then_some(())).await;
+    let hold = cluster.ledger(NEW.0, 1).hold_restore();
+    while let Err(error) = cluster.group(cluster.leader(1).await, 1).add_learner(NEW).await {
+        assert!(!matches!(error, MembershipError::Refused(_) | MembershipError::Stopped(_)), "{error}");
+    }
+    let status =
+        leader_with(&cluster, "the snapshot to arrive", |status| status.matched.get(&NEW) > Some(&0));
+    assert_eq!(status.await.restoring, [NEW].into());
+    drop(hold);
+    let is_restored =
+        |status: &GroupStatus| status.matched.get(&NEW) > Some(&0) && status.restoring.is_empty();
+    leader_with(&cluster, "the state to be restored", is_restored).await;
     assert_eq!(*cluster.ledger(NEW.0, 1).restored.lock(), 1);
 }
 
-/// One of the two remaining voters is restoring a snapshot, and the other needs its vote.
+/// One of the two remaining voters is restoring a snapshot, and the other needs its vote. In real time, like the test
+/// above.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_restores_a_snapshot_votes_and_does_not_lead() {
-    const RESTORE: Duration = Duration::from_secs(6);
+    const BEHIND: u64 = 3;
     let mut cluster = Cluster::new([1]);
     cluster.snapshot_log_bytes = 64 << 10;
     cluster.start_three().await;
-    let leader = cluster.leader(1).await;
-    let behind = leader % 3 + 1;
-    cluster.kill(behind).await;
-    for count in 0..300 {
-        cluster.write(1, entry(count % 50, &[7; 1000])).await;
-    }
-    let group = cluster.group(leader, 1);
-    until("the log to be cut off", || (group.status().purged > 100).then_some(())).await;
-    cluster.restore_takes = RESTORE;
-    cluster.start(behind).await;
-    let restores = || cluster.ledger(behind, 1).restores.load(Ordering::Acquire);
-    until("the snapshot to arrive", || restores().then_some(())).await;
-    let began = Instant::now();
-    cluster.write(1, entry(1, b"by log")).await;
-    until("the entry to arrive", || {
-        let status = group.status();
-        (status.matched.get(&NodeId(behind)) == Some(&status.last_index)).then_some(())
-    })
-    .await;
-    assert_eq!(group.transfer(NodeId(behind)).await, Err(LeaderTransferError::Restoring));
-    drop(group);
-    cluster.kill(leader).await;
-    let next = cluster.leader(1).await;
-    assert_ne!(next, behind);
-    cluster.write(1, entry(1, b"by the next leader")).await;
-    assert!(began.elapsed() < RESTORE && *cluster.ledger(behind, 1).restored.lock() == 0);
-    cluster.converged(1, 302).await;
-    assert_eq!(*cluster.ledger(behind, 1).restored.lock(), 1);
+    cluster.kill(BEHIND).await;
+    outgrow_the_log(&cluster, [1, 2]).await;
+    cluster.isolate(BEHIND);
+    cluster.start(BEHIND).await;
+    let hold = cluster.ledger(BEHIND, 1).hold_restore();
+    cluster.heal();
+    until("the snapshot to arrive", || is_restoring(&cluster, BEHIND).then_some(())).await;
+    cluster.write_at_least_once(1, entry(1, b"by log")).await;
+    let has_all = |status: &GroupStatus| status.matched.values().all(|index| *index == status.last_index);
+    leader_with(&cluster, "the entry to arrive", has_all).await;
+    assert_eq!(transfer(&cluster, BEHIND).await, Err(LeaderTransferError::Restoring));
+    cluster.kill(cluster.leader(1).await).await;
+    assert_ne!(cluster.leader(1).await, BEHIND);
+    let count = cluster.write_at_least_once(1, entry(1, b"by the next leader")).await;
+    assert_eq!(*cluster.ledger(BEHIND, 1).restored.lock(), 0);
+    drop(hold);
+    cluster.converged(1, count).await;
+    assert_eq!(*cluster.ledger(BEHIND, 1).restored.lock(), 1);
     // It can lead from now on.
-    let group = cluster.group(next, 1);
-    until("the leadership to pass", || group.transfer_target()).await;
-    group.transfer(NodeId(behind)).await.unwrap();
-    cluster.write(1, entry(1, b"by the one that was behind")).await;
+    transfer(&cluster, BEHIND).await.unwrap();
+    cluster.write_at_least_once(1, entry(1, b"by the one that was behind")).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_is_sent_no_faster_than_allowed() {
     const KEYS: u64 = 50;
     const BYTES: usize = 2000;
@@ -182,7 +208,7 @@ async fn a_snapshot_is_sent_no_faster_than_allowed() {
     assert!(began.elapsed() > Duration::from_millis(400), "{:?}", began.elapsed());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_slow_line_carries_many_large_entries() {
     const ENTRIES: u64 = 30;
     let mut cluster = Cluster::of_three([1]).await;
@@ -197,17 +223,26 @@ async fn a_slow_line_carries_many_large_entries() {
     cluster.converged(1, ENTRIES).await;
 }
 
-/// By itself: on a disk that other tests keep busy, the sync of a huge entry outlasts the election timeout.
+async fn a_huge_entry_causes_no_election(mut cluster: Cluster) {
+    cluster.start_three().await;
+    let terms = || [1, 2].map(|shard| cluster.term(shard));
+    let before = terms();
+    cluster.write(1, entry(1, &vec![1; 24 << 20])).await;
+    cluster.write(2, entry(1, b"small")).await;
+    assert_eq!(terms(), before);
+    cluster.converged(1, 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_huge_entry_does_not_cost_the_other_shards_their_leader() {
+    a_huge_entry_causes_no_election(Cluster::new([1, 2])).await;
+}
+
 mod timed {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_huge_entry_does_not_cost_the_other_shards_their_leader() {
-        let cluster = Cluster::of_three([1, 2]).await;
-        cluster.write(1, entry(1, &vec![1; 24 << 20])).await;
-        cluster.write(2, entry(1, b"small")).await;
-        let terms = [1, 2].map(|shard| cluster.group(1, shard).status().term);
-        assert_eq!(terms, [1, 1]);
-        cluster.converged(1, 1).await;
+        a_huge_entry_causes_no_election(Cluster::on_real_disks([1, 2])).await;
     }
 }
