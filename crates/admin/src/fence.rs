@@ -1,7 +1,7 @@
 //! Closes a database to its clients for a restore, and opens it again.
 //!
 //! The new fence is committed to the cluster map, and the leader of each shard then writes it to its log. A shard
-//! confirms the fence only for slots that it serves, and migrating slots take their fence along. So once every slot is
+//! confirms the fence only for slots that it serves, and moving slots take their fence along. So once every slot is
 //! confirmed, no shard serves one under an earlier fence.
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::{
     leader::{self, Resend, RetryPolicy},
 };
 
-/// How long the shards may take to enforce a fence, including failovers and the cutover of a migration.
+/// How long the shards may take to enforce a fence, including failovers and the cutover of a slot move.
 const ENFORCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one replica may take to answer.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(1);

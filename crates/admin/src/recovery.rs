@@ -66,8 +66,8 @@ pub enum RecoveryEvent {
     Reactivated(Vec<NodeId>),
     /// The database of this name had slots on a shard without a surviving replica.
     KeysLost(String),
-    /// The database of this name was migrating to a shard without a surviving replica.
-    MigrationCancelled(String),
+    /// The database of this name was moving to a shard without a surviving replica.
+    SlotMoveCancelled(String),
 }
 
 /// The nodes that are left of a cluster.
@@ -264,8 +264,8 @@ impl Survivors {
                 return Some(RecoveryEvent::KeysLost(database.name.clone()));
             }
             let is_cancelled =
-                database.moving.as_ref().is_some_and(|migration| shards.contains(&migration.to));
-            is_cancelled.then(|| RecoveryEvent::MigrationCancelled(database.name.clone()))
+                database.moving.as_ref().is_some_and(|slot_move| shards.contains(&slot_move.to));
+            is_cancelled.then(|| RecoveryEvent::SlotMoveCancelled(database.name.clone()))
         });
         Ok(events.collect())
     }

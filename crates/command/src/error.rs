@@ -186,7 +186,7 @@ impl ReplyError {
         ReplyError::from_text(format!("MOVED {slot} {address}"))
     }
 
-    /// The slot is being migrated, and the key is already on the other node (cluster mode).
+    /// The slot is being moved, and the key is already on the other node (cluster mode).
     pub fn ask(slot: u16, address: &str) -> ReplyError {
         ReplyError::from_text(format!("ASK {slot} {address}"))
     }
@@ -661,7 +661,7 @@ impl ReplyError {
     pub const INVALID_SLOT_OR_COUNT: ReplyError = ReplyError::new("ERR Invalid slot or number of keys");
     /// The slot has no owner. The command was not applied.
     pub const SLOT_NOT_SERVED: ReplyError = ReplyError::new("CLUSTERDOWN Hash slot not served");
-    /// The keys are being migrated. The command was not applied.
+    /// The keys are being moved. The command was not applied.
     pub const TRY_AGAIN: ReplyError =
         ReplyError::new("TRYAGAIN Multiple keys request during rehashing of slot");
     /// A write was sent to a read-only replica. The command was not applied.

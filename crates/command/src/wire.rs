@@ -16,7 +16,7 @@ use std::fmt;
 use bytes::Bytes;
 pub use call::Call;
 pub use fenced::{HELD_WHILE_CLOSED, fenced, needs_token, unfenced};
-pub use follow::{FollowGroup, FollowHead, FollowPosition, FollowState, HISTORY_BYTES_MAX};
+pub use follow::{FollowGroup, FollowHead, FollowPosition, FollowState, REPLICATION_ID_BYTES_MAX};
 use meridian_topology::Format;
 pub use once::{Once, fingerprint};
 pub use replies::Replies;

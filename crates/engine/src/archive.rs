@@ -1,7 +1,7 @@
 //! Holds a shard's part of the continuous archive: which databases it records, and how far the records are uploaded.
 //!
 //! The state is replicated, so all replicas record the same databases from the same entry on, and a new leader knows where
-//! to go on. A shard records every database but those that are named, so a database that is created here or migrates
+//! to go on. A shard records every database but those that are named, so a database that is created here or moves
 //! here is recorded from its first write. Since format 5.
 
 mod run;

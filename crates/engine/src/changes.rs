@@ -6,7 +6,7 @@
 //! the batches of several shards.
 //!
 //! A consumer's data may differ from the shard's in keys and hash fields that have expired: a backup omits them, and
-//! they disappear without a record while their slot migrates. No record depends on such data.
+//! they disappear without a record while their slot is being moved. No record depends on such data.
 
 mod batch;
 mod feed;

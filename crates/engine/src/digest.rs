@@ -1,7 +1,7 @@
 //! Computes a digest of the whole logical state. It is equal on replicas that applied the same entries, whether they
 //! replayed the whole log or started from a snapshot.
 //!
-//! It covers the time, settings, keys with their expiry, encoding and value, migration state, watches and blocked
+//! It covers the time, settings, keys with their expiry, encoding and value, slot move state, watches and blocked
 //! clients, replies stored under idempotency keys, and the progress of sessions. It omits the memory layout of records
 //! and tables, the access times of keys (each replica tracks its own), and the bytes of cached replies (which may
 //! reveal such replica-local facts). The digest is the sum of the hashes of all parts, so their order does not matter.

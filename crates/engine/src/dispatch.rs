@@ -4,8 +4,8 @@ use meridian_command::{Args, EngineCommand, ReplyWriter};
 
 use crate::{
     family::{
-        Outcome, array, bitmap, generic, geo, hash, hyperloglog, internal, json, list, migration, scripting,
-        set, stream, string, transactions, zset,
+        Outcome, array, bitmap, generic, geo, hash, hyperloglog, internal, json, list, scripting, set,
+        slot_move, stream, string, transactions, zset,
     },
     keyspace::{Reader, Writer},
     local,
@@ -64,9 +64,9 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::Check => Write(internal::check),
         C::Archive => Write(internal::archive),
         C::Verdict => Write(internal::verdict),
-        C::MoveSlots => Write(migration::order),
-        C::WhereSlots => Read(migration::where_slots),
-        C::HoldSlots => Write(migration::hold),
+        C::MoveSlots => Write(slot_move::order),
+        C::WhereSlots => Read(slot_move::where_slots),
+        C::HoldSlots => Write(slot_move::hold),
         C::SetFence => Write(crate::fence::set),
         C::ExecuteFenced => Write(crate::fence::not_unwrapped),
         C::Follow => Write(crate::follow::follow),

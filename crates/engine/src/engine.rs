@@ -4,17 +4,17 @@ pub(crate) mod call;
 mod cost;
 mod export;
 mod key_sizes;
-mod migration;
 mod read;
 mod redirect;
 mod section;
 mod serve;
+mod slot_move;
 
 pub use cost::ExpectedCost;
 pub use export::{ExportChunk, ExportHandle, ExportLost};
 pub use key_sizes::{KeySize, SizeCursor};
-pub use migration::{ImportState, MigrationStep};
 pub use read::{Moment, ReadError, ReadMode, ReadOutcome};
+pub use slot_move::{ImportState, SlotMoveStep};
 
 use std::sync::{Arc, atomic::AtomicU64};
 

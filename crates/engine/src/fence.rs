@@ -2,7 +2,7 @@
 //!
 //! While a database is loading, its data is accessible only to commands with the token of its fence. While it follows,
 //! only such commands change it. A fence replaces only one with a lower token, so it does not matter in which order the
-//! leader's commands and migrations bring them.
+//! leader's commands and slot moves bring them.
 
 mod restriction;
 

@@ -52,7 +52,7 @@ pub(crate) fn follow(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         outcome = writer.following(|writer| run.groups(writer, groups, &args[2], done));
         writer.meter().resume(run.spent);
         if state.groups > before {
-            head.history.clone_into(&mut state.position.history);
+            head.replication_id.clone_into(&mut state.position.replication_id);
         }
     }
     reply.integer(state.groups.cast_signed());

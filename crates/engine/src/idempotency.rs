@@ -156,7 +156,7 @@ impl IdempotencyRecords {
         self.next += 1;
     }
 
-    /// Stores a record that is migrating in from another shard, merging it with a local one. Both shards may have
+    /// Stores a record that is moving in from another shard, merging it with a local one. Both shards may have
     /// executed parts of the same command.
     pub(crate) fn merge(&mut self, name: IdempotencyKey, mut answer: IdempotencyRecord, now_ms: u64) {
         let results = |answer: &IdempotencyRecord| KeyResults::decode(answer.reply.as_ref()?);

@@ -56,10 +56,10 @@ use crate::{
     key_watch::KeyWatch,
     lazy_free::LazyFree,
     local::Footprint,
-    migration::Home,
     rdb,
     scripts::Scripts,
     settings::EngineSettings,
+    slot_move::Home,
     snapshot::Walks,
     verdict::Verdict,
 };
@@ -270,7 +270,7 @@ pub(crate) struct Database {
     user_bytes: usize,
     script_log: Arc<LogLimit>,
     pub(crate) counts: Counts,
-    /// Its migration state: which slots this shard serves.
+    /// Its slot move state: which slots this shard serves.
     pub(crate) home: Home,
     /// Changed only by [`Database::set_fence`].
     pub(crate) fence: Fence,

@@ -23,7 +23,6 @@ mod key_watch;
 mod keyspace;
 mod lazy_free;
 mod local;
-mod migration;
 mod observer;
 mod random;
 mod rdb;
@@ -32,6 +31,7 @@ mod scripts;
 mod search;
 mod session;
 mod settings;
+mod slot_move;
 mod snapshot;
 mod stats;
 #[expect(clippy::disallowed_methods, reason = "values measure and trim their own buffers")]
@@ -50,7 +50,7 @@ pub use digest::{Digest, DigestPart, RUN_SLOTS};
 pub use effect::{Effect, EventClass, KeyAt};
 pub use engine::{
     Applied, Engine, ExpectedCost, ExportChunk, ExportHandle, ExportLost, ImportState, KeySize, LateReply,
-    MigrationStep, Moment, ReadError, ReadMode, ReadOutcome, SectionResult, SizeCursor, Waiting,
+    Moment, ReadError, ReadMode, ReadOutcome, SectionResult, SizeCursor, SlotMoveStep, Waiting,
 };
 pub use entry::CorruptEntry;
 pub use eviction::{Evictor, MemoryLimit, Victim};
@@ -58,13 +58,13 @@ pub use family::scripting::place::{in_place_of_reads, runs_on_leader_alone};
 pub use fence::encode_fence;
 pub use keyspace::Size;
 pub use lazy_free::LazyFree;
-pub use migration::{MigrationChunk, MigrationOrder, MigrationReply, NoSuchMigration};
 pub use observer::{Observed, Observer};
 pub use rdb::{
     Dialect, Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainJson, PlainPending,
     PlainProducers, PlainStream, RdbError, RdbFile, RdbItem,
 };
 pub use running::RunningScripts;
+pub use slot_move::{NoSuchSlotMove, SlotMoveChunk, SlotMoveOrder, SlotMoveReply};
 pub use snapshot::{CorruptSnapshot, Restorer};
 pub use stats::{CallCount, DatabaseStats, KeyspaceStats, ScriptStats, Stats};
 pub use verdict::Verdict;

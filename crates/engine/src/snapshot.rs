@@ -39,7 +39,7 @@ const WAITER_RETRIES: u8 = 6;
 const OWN_SETTINGS: u8 = 7;
 /// A run of idempotency records, possibly one of several; omitted if there are none. Since format 3.
 const IDEMPOTENCY_RECORDS: u8 = 16;
-/// The state of past and current slot migrations; omitted if there is none. Since format 4.
+/// The state of past and current slot moves; omitted if there is none. Since format 4.
 const HOMES: u8 = 24;
 /// The fences of databases; omitted if none has had one. Since format 5.
 const FENCES: u8 = 25;

@@ -162,7 +162,7 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions) -> Stats {
                 database: DatabaseId(database),
                 db_index,
                 keys,
-                // The count of expiring keys includes hidden keys of migrating slots, so cap it.
+                // The count of expiring keys includes hidden keys of moving slots, so cap it.
                 expiring: keyspace.expiring().min(keys),
                 average_expiry_ms: keyspace.average_expiry_ms(),
                 expiring_parts: keyspace.expiring_parts(),

@@ -21,10 +21,10 @@ pub struct Verdict {
     /// When all replicas were last found equal.
     pub passed_ms: u64,
     /// Replicas that have diverged, or are suspected to. They serve no reads, and lead only if no other replica can.
-    pub fenced: BTreeSet<NodeId>,
-    /// Whether another check must decide about the fenced replicas.
+    pub quarantined: BTreeSet<NodeId>,
+    /// Whether another check must decide about the quarantined replicas.
     pub recheck: bool,
-    /// The fenced replicas that are to be rebuilt, one at a time.
+    /// The quarantined replicas that are to be rebuilt, one at a time.
     pub pending: BTreeSet<NodeId>,
     /// The replica that is being rebuilt.
     pub rebuilding: Option<NodeId>,
@@ -32,14 +32,14 @@ pub struct Verdict {
     pub rebuilt_ms: u64,
     /// The number of voters at that time. A rebuild begins only while there are that many.
     pub voters: u64,
-    /// Unfenced replicas replace their log up to this index with a snapshot, so that no replica replays those entries.
+    /// The other replicas replace their log up to this index with a snapshot, so that no replica replays those entries.
     pub snapshot_index: u64,
 }
 
 impl Verdict {
     /// Whether the replicas may have diverged.
     pub fn is_suspect(&self) -> bool {
-        self.inherited || !self.fenced.is_empty()
+        self.inherited || !self.quarantined.is_empty()
     }
 
     /// Whether any replica is being rebuilt, or is waiting to be.
@@ -57,7 +57,7 @@ impl Verdict {
         {
             put_varint(&mut out, number);
         }
-        for nodes in [&self.compared, &self.fenced, &self.pending] {
+        for nodes in [&self.compared, &self.quarantined, &self.pending] {
             put_varint(&mut out, nodes.len() as u64);
             nodes.iter().for_each(|node| put_varint(&mut out, node.0));
         }
@@ -76,7 +76,7 @@ impl Verdict {
             passed_ms: input.varint()?,
             rebuilt_ms: input.varint()?,
             compared: nodes(input)?,
-            fenced: nodes(input)?,
+            quarantined: nodes(input)?,
             pending: nodes(input)?,
         })
     }

@@ -116,7 +116,7 @@ pub(crate) struct ControlContext {
     clocks: Mutex<ClusterClock>,
     pub(crate) loads: Mutex<DatabaseLoads>,
     pub(crate) archives: Mutex<ArchiveReports>,
-    /// How long a shard must be overloaded before one of its databases migrates away; `None`: never.
+    /// How long a shard must be overloaded before one of its databases moves away; `None`: never.
     pub(crate) rebalance_after: Option<Duration>,
 }
 
@@ -124,7 +124,7 @@ impl Control {
     /// Creates a handle to the replica. The driver runs only while [`Control::drive`] is polled.
     ///
     /// The replicas of a node that has been silent for `replace_after` are replaced. A shard that has been overloaded
-    /// for `rebalance_after` migrates one database away. `None` turns the automatic action off.
+    /// for `rebalance_after` moves one database away. `None` turns the automatic action off.
     pub fn new(
         machine: Arc<MetaStateMachine>,
         group: Group,
@@ -209,7 +209,7 @@ impl Control {
                 .into_iter()
                 .map(|one| (ShardId(one.shard), one.voters.into_iter().map(NodeId).collect()))
                 .collect(),
-            stalled_migrations: report
+            stalled_slot_moves: report
                 .stalled_moves
                 .into_iter()
                 .map(|one| (DatabaseId(one.database), one.reason))
@@ -310,7 +310,7 @@ impl Control {
                 Kind::CreateDatabase(create)
             }
             Kind::SetPlacement(mut set) => {
-                // A database that has to leave a shared shard first migrates to a new one with the old placement.
+                // A database that has to leave a shared shard first moves to a new one with the old placement.
                 let shard = map
                     .database_named(&set.name)
                     .and_then(|(_, database)| map.shards.get(database.slots.shards().first()?));
@@ -322,25 +322,21 @@ impl Control {
         }
     }
 
-    /// Starts an online migration of a database to another shard. Returns once it has started; the map shows when it
+    /// Starts to move a database to another shard, online. Returns once it has started; the map shows when it
     /// ends.
     ///
     /// # Errors
-    /// As [`Control::propose`], if the database cannot migrate there now, and if a node's version does not support
-    /// migrations.
-    pub async fn migrate_database(
-        &self,
-        name: &str,
-        to: ShardId,
-    ) -> Result<AppliedMetaCommand, ControlError> {
-        self.migrate_slots(name, to, &[]).await
+    /// As [`Control::propose`], if the database cannot move there now, and if a node's version does not support
+    /// slot moves.
+    pub async fn move_database(&self, name: &str, to: ShardId) -> Result<AppliedMetaCommand, ControlError> {
+        self.move_slots(name, to, &[]).await
     }
 
-    /// Starts a migration of the slot ranges `runs`, which must all be on one shard. An empty list means all slots.
+    /// Starts to move the slot ranges `runs`, which must all be on one shard. An empty list means all slots.
     ///
     /// # Errors
-    /// As for the migration of a whole database.
-    pub async fn migrate_slots(
+    /// As for the move of a whole database.
+    pub async fn move_slots(
         &self,
         name: &str,
         to: ShardId,
@@ -348,9 +344,9 @@ impl Control {
     ) -> Result<AppliedMetaCommand, ControlError> {
         let database = self.movable(name)?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        if !map.format.has(Feature::SafeMigrations) {
+        if !map.format.has(Feature::SafeSlotMoves) {
             return Err(ControlError::OlderNodes(
-                self.shared.liveness.lock().older(&map, Feature::SafeMigrations),
+                self.shared.liveness.lock().older(&map, Feature::SafeSlotMoves),
             ));
         }
         self.check_quorum(&map, to)?;
@@ -359,22 +355,22 @@ impl Control {
         self.propose(Kind::BeginMove(BeginMove { database, to: to.0, runs })).await
     }
 
-    /// Cancels the migration of a database, unless it has already completed.
+    /// Cancels the move of a database, unless it has already completed.
     ///
     /// # Errors
-    /// As [`Control::migrate_database`], and if the database is not migrating.
-    pub async fn give_up_migration(&self, name: &str) -> Result<AppliedMetaCommand, ControlError> {
+    /// As [`Control::move_database`], and if the database is not moving.
+    pub async fn give_up_slot_move(&self, name: &str) -> Result<AppliedMetaCommand, ControlError> {
         let database = self.movable(name)?;
         self.propose(Kind::GiveUpMove(GiveUpMove { database })).await
     }
 
-    /// Looks up a database's id, after checking that this node leads and that all nodes support migrations.
+    /// Looks up a database's id, after checking that this node leads and that all nodes support slot moves.
     fn movable(&self, name: &str) -> Result<u32, ControlError> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        if !map.format.has(Feature::Migrations) {
+        if !map.format.has(Feature::SlotMoves) {
             return Err(ControlError::OlderNodes(
-                self.shared.liveness.lock().older(&map, Feature::Migrations),
+                self.shared.liveness.lock().older(&map, Feature::SlotMoves),
             ));
         }
         let unknown = || CommandRejection::Databases(ChangeDatabaseError::Unknown(name.to_owned()));
@@ -438,7 +434,7 @@ impl Control {
         };
         let stalls = Stalls {
             shards: self.shared.overdue.lock().stalled(now),
-            moves: present.stalled_migrations.clone(),
+            moves: present.stalled_slot_moves.clone(),
         };
         let review = plan::review(&present.view(map, &BTreeMap::new()), &stalls).describe(map);
         Some(admin::Review { archives: self.shared.archives.lock().all(now), ..review })

@@ -44,7 +44,7 @@ enum ClusterEvent {
     Mend(usize),
     /// A node is lost for good, and `recover` runs.
     Recover(usize),
-    /// Turns the rejection of migrations by their target shards on or off.
+    /// Turns the rejection of slot moves by their target shards on or off.
     Refuse(bool),
     /// Sets the endpoint of a region to this port, or removes it.
     Endpoint(usize, Option<u16>),
@@ -111,7 +111,7 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
 struct ClusterModel {
     state: MetaState,
     faults: BTreeMap<NodeId, NodeFault>,
-    refuses_migrations: bool,
+    refuses_slot_moves: bool,
     joined: u128,
     /// The wall clock of the meta leader.
     time_ms: u64,
@@ -127,7 +127,7 @@ impl ClusterModel {
         let mut world = ClusterModel {
             state: MetaState::default(),
             faults: BTreeMap::new(),
-            refuses_migrations: false,
+            refuses_slot_moves: false,
             joined: 1,
             time_ms: 0,
             desired,
@@ -200,7 +200,7 @@ impl ClusterModel {
         plan::review(&self.present().view(self.map(), &BTreeMap::new()), &Stalls::default()).blockers
     }
 
-    /// The commands that the driver, elections and migrations would propose now. Assumes that the meta group is
+    /// The commands that the driver, elections and slot moves would propose now. Assumes that the meta group is
     /// available.
     fn due(&self) -> Vec<Kind> {
         let (map, present, busy) = (self.map(), self.present(), BTreeMap::new());
@@ -218,9 +218,9 @@ impl ClusterModel {
         for (id, database) in &map.databases {
             let all_serve =
                 database.uses().all(|shard| map.is_abandoned(shard) || self.has_quorum(&map.shards[&shard]));
-            due.extend(match (plan::next_migration_step(&view, &assessment, *id), &database.moving) {
+            due.extend(match (plan::next_slot_move_step(&view, &assessment, *id), &database.moving) {
                 (_, Some(moving)) => all_serve.then(|| {
-                    let arrived = !moving.given_up && !self.refuses_migrations;
+                    let arrived = !moving.given_up && !self.refuses_slot_moves;
                     Kind::EndMove(meta::EndMove {
                         database: id.0,
                         version: moving.version,
@@ -231,7 +231,7 @@ impl ClusterModel {
                 _ if database.dropped => {
                     all_serve.then_some(Kind::ForgetDatabase(meta::ForgetDatabase { database: id.0 }))
                 }
-                _ if database.refusal.is_some() && self.refuses_migrations => None,
+                _ if database.refusal.is_some() && self.refuses_slot_moves => None,
                 (NextStep::Step(SlotStep::AddShard), _) => {
                     Some(Kind::AddShard(meta::AddShard { database: id.0, ..Default::default() }))
                 }
@@ -408,7 +408,7 @@ impl ClusterModel {
             ClusterEvent::Break(index, fault) => drop(self.faults.insert(node(index), fault)),
             ClusterEvent::Mend(index) => drop(self.faults.remove(&node(index))),
             ClusterEvent::Recover(index) => self.recover(&[node(index)]),
-            ClusterEvent::Refuse(refuses) => self.refuses_migrations = refuses,
+            ClusterEvent::Refuse(refuses) => self.refuses_slot_moves = refuses,
             ClusterEvent::Step(index) => {
                 let due = self.due();
                 if let Some(kind) = due.get(index % due.len().max(1)) {
@@ -509,7 +509,7 @@ impl ClusterModel {
                     .for_each(|name| _ = self.apply(Kind::AcceptLoss(meta::AcceptLoss { name })));
             }
             Problem::ShardLimit { .. } => self.join(self.emptiest_region("")),
-            Problem::MoveRefused(_) => self.refuses_migrations = false,
+            Problem::MoveRefused(_) => self.refuses_slot_moves = false,
             Problem::OldFormat | Problem::Stalled(_) => panic!("{problem:?} cannot occur here"),
         }
     }
@@ -585,7 +585,7 @@ proptest! {
             world.settle();
             world.check();
             prop_assert_eq!(&MetaState::decode(&world.state.encode()).unwrap(), &world.state);
-            // Data loss is remedied last: a lost shard is replaced only once the migration from it has ended, which
+            // Data loss is remedied last: a lost shard is replaced only once the slot move from it has ended, which
             // other blockers may hold up.
             let Some(blocker) = world.blockers().into_iter().min_by_key(|blocker| blocker.problem == Problem::DataLost) else {
                 return Ok(());

@@ -5,7 +5,7 @@
 //! backoff. All steps are idempotent, because the next meta leader may repeat them.
 
 mod handover;
-mod migration_backoff;
+mod slot_move_backoff;
 mod stalls;
 
 use std::{
@@ -36,7 +36,7 @@ use crate::{
     state::{CommandRejection, would_change},
 };
 use handover::MetaHandover;
-use migration_backoff::RefusedMigrations;
+use slot_move_backoff::RefusedSlotMoves;
 pub(crate) use stalls::OverdueShards;
 
 /// The limit on concurrent steps; more would only wait for the same disks.
@@ -73,7 +73,7 @@ pub(crate) async fn run(shared: &ControlContext, leaders: Arc<dyn Leaders>) {
             probes: JoinSet::new(),
             lost: BTreeSet::new(),
             unused: BTreeMap::new(),
-            refusals: RefusedMigrations::default(),
+            refusals: RefusedSlotMoves::default(),
             handover: &mut handover,
         };
         if driver.lead(&mut leadership).await.is_none() {
@@ -96,7 +96,7 @@ struct PlanDriver<'a> {
     lost: BTreeSet<NodeId>,
     /// Shards that no database uses, and since when.
     unused: BTreeMap<ShardId, Instant>,
-    refusals: RefusedMigrations,
+    refusals: RefusedSlotMoves,
     handover: &'a mut MetaHandover,
 }
 
@@ -176,7 +176,7 @@ impl PlanDriver<'_> {
         let assessment = plan::assess(&view);
         let error = |shard| self.shards.get(&shard)?.error.clone();
         self.shared.overdue.lock().note(&assessment, error, now);
-        let retry = self.migrate_databases(&view, &assessment, now).await?;
+        let retry = self.move_databases(&view, &assessment, now).await?;
         self.take_steps(plan::steps(&view, &assessment)).await?;
         self.remove_drained_nodes(&map).await?;
         let removal = self.remove_shards(&map, now).await?;
@@ -223,10 +223,10 @@ impl PlanDriver<'_> {
         Ok(())
     }
 
-    /// Moves databases towards their desired state: creates their shards, and migrates slots to a shard once it has
-    /// its replicas, because it acknowledges writes from then on. Returns when the next rejected migration may be
+    /// Moves databases towards their desired state: creates their shards, and moves slots to a shard once it has
+    /// its replicas, because it acknowledges writes from then on. Returns when the next rejected move may be
     /// retried.
-    async fn migrate_databases(
+    async fn move_databases(
         &mut self,
         view: &View<'_>,
         shards: &Assessment,
@@ -234,7 +234,7 @@ impl PlanDriver<'_> {
     ) -> Result<Option<Instant>, ControlError> {
         let backoffs = self.refusals.backoffs(view.map, now);
         for id in view.map.databases.keys().filter(|id| !backoffs.contains_key(id)) {
-            let kind = match plan::next_migration_step(view, shards, *id) {
+            let kind = match plan::next_slot_move_step(view, shards, *id) {
                 NextStep::Step(SlotStep::Move { to, runs }) => {
                     // The shard is a placeholder: the state machine looks up the owner in the map.
                     let runs = runs_of(&runs, ShardId::META);
@@ -246,7 +246,7 @@ impl PlanDriver<'_> {
                 NextStep::Done | NextStep::Waiting(_) | NextStep::Blocked(_) => continue,
             };
             match self.shared.propose(kind).await {
-                // Rejected if the database was dropped meanwhile or is already migrating, or at the shard limit.
+                // Rejected if the database was dropped meanwhile or is already moving, or at the shard limit.
                 Ok(_) | Err(ControlError::Refused(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -254,27 +254,27 @@ impl PlanDriver<'_> {
         Ok(backoffs.into_values().min())
     }
 
-    /// Migrates one database off a shard that has been overloaded for too long, one at a time in the whole cluster.
+    /// Moves one database off a shard that has been overloaded for too long, one at a time in the whole cluster.
     /// Returns when the next shard becomes due.
     async fn relieve_shards(&self, view: &View<'_>, now: Instant) -> Result<Option<Instant>, ControlError> {
         let Some(after) = self.shared.rebalance_after else { return Ok(None) };
         let is_moving = |database: &Database| {
             database.moving.is_some() || database.next.is_some() && database.refusal.is_none()
         };
-        if !view.map.format.has(Feature::SafeMigrations)
+        if !view.map.format.has(Feature::SafeSlotMoves)
             || view.map.databases.values().any(|database| is_moving(database))
         {
-            // No timer is needed: the end of the migration changes the map.
+            // No timer is needed: the end of the slot move changes the map.
             return Ok(None);
         }
         let lasting = self.shared.loads.lock().overload.take_sustained(after, now);
         for (shard, excess) in lasting {
             let has_copy =
                 |node| view.map.shards.get(&shard).is_some_and(|info| info.replicas.contains_key(node));
-            if !excess.is_relieved_by_migration(view.present.iter().map(has_copy)) {
+            if !excess.is_relieved_by_move(view.present.iter().map(has_copy)) {
                 continue;
             }
-            let leaving = self.shared.loads.lock().choose_database_to_migrate(view.map, shard, excess);
+            let leaving = self.shared.loads.lock().choose_database_to_move(view.map, shard, excess);
             let Some(id) = leaving else {
                 tracing::warn!(
                     %shard,
@@ -321,7 +321,7 @@ impl PlanDriver<'_> {
         map: &ClusterMap,
         now: Instant,
     ) -> Result<Option<Instant>, ControlError> {
-        if !map.format.has(Feature::Migrations) {
+        if !map.format.has(Feature::SlotMoves) {
             return Ok(None);
         }
         let used: BTreeSet<ShardId> = map.databases.values().flat_map(|database| database.uses()).collect();
@@ -395,7 +395,7 @@ impl PlanDriver<'_> {
     /// Raises the cluster's format to the newest one that all nodes can read.
     async fn raise_format(&self, map: &ClusterMap) -> Result<(), ControlError> {
         let common = self.shared.liveness.lock().common_format(map);
-        // Not during a migration: both shards must number its changes by the same format. A migration with a lost
+        // Not during a slot move: both shards must number its changes by the same format. A move with a lost
         // shard never continues, so it does not count.
         let is_gone = |shard| {
             map.shards

@@ -71,8 +71,8 @@ pub(crate) struct NodeHeartbeat {
     pub(crate) stopped: Vec<u32>,
     /// Voter sets in the node's Raft logs that differ from the map.
     pub(crate) logged_voters: Vec<(ShardId, BTreeSet<NodeId>)>,
-    /// Migrations whose steps keep failing on the node, each with the last error.
-    pub(crate) stalled_migrations: BTreeMap<DatabaseId, String>,
+    /// Slot moves whose steps keep failing on the node, each with the last error.
+    pub(crate) stalled_slot_moves: BTreeMap<DatabaseId, String>,
 }
 
 /// The liveness of nodes and replicas at one moment, as input for the planner.
@@ -83,7 +83,7 @@ pub(crate) struct LiveNodes {
     pub(crate) troubles: BTreeMap<NodeId, NodeTrouble>,
     pub(crate) stopped: BTreeSet<(NodeId, ShardId)>,
     pub(crate) logged_voters: LoggedVoters,
-    pub(crate) stalled_migrations: BTreeMap<DatabaseId, String>,
+    pub(crate) stalled_slot_moves: BTreeMap<DatabaseId, String>,
     /// Replicas that are open on live nodes and will be closed only if a later map removes them.
     pub(crate) open: BTreeSet<(NodeId, ShardId)>,
     /// Replicas that have lost data that they had acknowledged.
@@ -274,7 +274,7 @@ impl Liveness {
             for (shard, voters) in &heartbeat.logged_voters {
                 present.logged_voters.entry((*node, *shard)).or_default().push(voters.clone());
             }
-            present.stalled_migrations.extend(heartbeat.stalled_migrations.clone());
+            present.stalled_slot_moves.extend(heartbeat.stalled_slot_moves.clone());
             present.nodes.insert(*node);
             // If a replica was removed from a node and placed there again, the node may have seen neither map and
             // still delete it, losing the entries that it acknowledged. A voter saw its placement before it was

@@ -17,7 +17,7 @@ use meridian_topology::{
 };
 
 use crate::{
-    overload::{OverloadCause, OverloadTracker, ShardLoadReport, choose_database_to_migrate},
+    overload::{OverloadCause, OverloadTracker, ShardLoadReport, choose_database_to_move},
     state::{UsageByProcess, UsageLedger, UserLastUse, hour_of},
 };
 
@@ -69,7 +69,7 @@ impl DatabaseLoads {
     pub(crate) fn note(&mut self, report: &ReportRequest, now: Instant) -> bool {
         self.processes.retain(|_, process| now < process.reported_at + PROCESS_REPORT_TIMEOUT);
         let served = report.served.iter().filter_map(|served| served.usage.as_ref());
-        served.chain(&report.witnessed).for_each(|usage| self.count(usage));
+        served.chain(&report.relayed).for_each(|usage| self.count(usage));
         for served in &report.served {
             self.uses.add(served.uses.iter().cloned());
             let Some(number) = served.usage.as_ref().map(|usage| usage.process) else { continue };
@@ -112,8 +112,8 @@ impl DatabaseLoads {
         is_news
     }
 
-    /// Chooses the database to migrate off an overloaded shard; `None` if no migration would help.
-    pub(crate) fn choose_database_to_migrate(
+    /// Chooses the database to move off an overloaded shard; `None` if no slot move would help.
+    pub(crate) fn choose_database_to_move(
         &self,
         map: &ClusterMap,
         shard: ShardId,
@@ -129,7 +129,7 @@ impl DatabaseLoads {
             }
             OverloadCause::Data => self.held.get(&(id.0, shard.0)).map_or(0, |held| held.memory_bytes),
         };
-        choose_database_to_migrate(&databases.map(|(id, _)| (*id, part(*id))).collect())
+        choose_database_to_move(&databases.map(|(id, _)| (*id, part(*id))).collect())
     }
 
     /// Merges the counters of a process. Several nodes may relay them, in any order.
@@ -254,7 +254,7 @@ impl DatabaseLoads {
         let is_gone = |id: DatabaseId, shard: u32| {
             map.is_abandoned(ShardId(shard)) || self.held.get(&(id.0, shard)).is_some_and(|held| held.gone)
         };
-        // A migrating database is freed on the shard where it ends up, so wait for the migration.
+        // A moving database is freed on the shard where it ends up, so wait for the slot move.
         let dropped =
             map.databases.iter().filter(|(_, database)| database.dropped && database.moving.is_none());
         let gone = dropped

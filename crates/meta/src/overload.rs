@@ -1,4 +1,4 @@
-//! Detects shards that stay overloaded, and chooses which of their databases migrates to a dedicated shard.
+//! Detects shards that stay overloaded, and chooses which of their databases moves to a dedicated shard.
 //!
 //! A shard is one log and one thread that applies it, on every node that has a replica. When that thread is busy most
 //! of the time, or the shard's data fill much of a node, one database leaves the shard. A database is never spread
@@ -26,9 +26,9 @@ pub(crate) enum OverloadCause {
 }
 
 impl OverloadCause {
-    /// Whether migrating a database off the shard would help. `copies` says for each node whether it has a replica of
+    /// Whether moving a database off the shard would help. `copies` says for each node whether it has a replica of
     /// the shard. If all have one, the data take the same memory in any shard.
-    pub(crate) fn is_relieved_by_migration(self, mut copies: impl Iterator<Item = bool>) -> bool {
+    pub(crate) fn is_relieved_by_move(self, mut copies: impl Iterator<Item = bool>) -> bool {
         self == OverloadCause::Work || copies.any(|has_copy| !has_copy)
     }
 }
@@ -80,7 +80,7 @@ impl OverloadTracker {
         worst >= 1000
     }
 
-    /// Returns the shards that have been overloaded for `after`, and restarts their timers, since a migration takes
+    /// Returns the shards that have been overloaded for `after`, and restarts their timers, since a slot move takes
     /// time to help.
     pub(crate) fn take_sustained(&mut self, after: Duration, now: Instant) -> Vec<(ShardId, OverloadCause)> {
         self.0.retain(|_, shard| now < shard.reported_at + LOAD_REPORT_TTL);
@@ -101,7 +101,7 @@ impl OverloadTracker {
 
 /// Chooses the database whose departure splits the load most evenly. `parts` is each database's use of the strained
 /// resource. `None` if nearly all of it belongs to one database.
-pub(crate) fn choose_database_to_migrate(parts: &BTreeMap<DatabaseId, u64>) -> Option<DatabaseId> {
+pub(crate) fn choose_database_to_move(parts: &BTreeMap<DatabaseId, u64>) -> Option<DatabaseId> {
     let total: u64 = parts.values().sum();
     let larger_side = |part: u64| part.max(total - part);
     let helps = |part: u64| larger_side(part) < total - total / 8;
@@ -152,8 +152,7 @@ mod tests {
 
     #[test]
     fn data_that_every_node_has_are_as_many_in_another_shard() {
-        let goes =
-            |excess: OverloadCause, copies: [bool; 3]| excess.is_relieved_by_migration(copies.into_iter());
+        let goes = |excess: OverloadCause, copies: [bool; 3]| excess.is_relieved_by_move(copies.into_iter());
         assert!(goes(OverloadCause::Data, [true, false, true]) && !goes(OverloadCause::Data, [true; 3]));
         assert!(goes(OverloadCause::Work, [true; 3]));
     }
@@ -162,7 +161,7 @@ mod tests {
     fn the_database_leaves_that_takes_about_half_along() {
         let of = |parts: &[u64]| {
             let parts = parts.iter().zip(0..).map(|(part, id)| (DatabaseId(id), *part)).collect();
-            choose_database_to_migrate(&parts).map(|id| id.0)
+            choose_database_to_move(&parts).map(|id| id.0)
         };
         assert_eq!(of(&[60, 30, 10]), Some(0));
         assert_eq!(of(&[10, 80, 10]), Some(1));

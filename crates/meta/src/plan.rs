@@ -18,9 +18,9 @@
 mod balance;
 mod blockers;
 mod bootstrap;
-mod migration;
 mod predict;
 mod review;
+mod slot_move;
 mod slots;
 mod spread;
 
@@ -29,9 +29,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_topology::{ClusterMap, NodeId, Placement, ReplicaRole, ShardId};
 
 pub use blockers::{Blocker, Cause, Problem, Subject, data_loss_remedy};
-pub use migration::next_migration_step;
 pub use predict::predict;
 pub use review::{Review, Stalls, review};
+pub use slot_move::next_slot_move_step;
 pub use slots::{SlotStep, next_slots};
 
 /// The planner's input: the map and the liveness of nodes and replicas.

@@ -21,8 +21,8 @@ use meridian_proto::{
 };
 use meridian_topology::{
     AdministratorError, BackupChangeError, ChangeDatabaseError, ChangeUsersError, ClusterId, ClusterMap,
-    Database, DatabaseId, EndpointError, Epoch, Feature, Format, MigrationError, NodeId, NodeInfo, NodeState,
-    ReplicaRole, SLOT_COUNT, ShardId, ShardInfo, SlotMap, SlotRange,
+    Database, DatabaseId, EndpointError, Epoch, Feature, Format, NodeId, NodeInfo, NodeState, ReplicaRole,
+    SLOT_COUNT, ShardId, ShardInfo, SlotMap, SlotMoveError, SlotRange,
 };
 use prost::Message;
 
@@ -145,9 +145,9 @@ pub enum CommandRejection {
     /// The change of endpoints is invalid.
     #[error(transparent)]
     Endpoints(#[from] EndpointError),
-    /// The migration is invalid.
+    /// The slot move is invalid.
     #[error(transparent)]
-    Migration(#[from] MigrationError),
+    SlotMove(#[from] SlotMoveError),
     /// A field of the command is missing or invalid.
     #[error("{0}")]
     Invalid(&'static str),
@@ -277,9 +277,9 @@ impl MetaState {
             Kind::BeginMove(command) => {
                 let runs: Option<Vec<SlotRange>> = command.runs.into_iter().map(range_of).collect();
                 let runs = runs.ok_or(CommandRejection::Invalid("a slot range is invalid"))?;
-                self.map.begin_migration(DatabaseId(command.database), ShardId(command.to), &runs)?;
+                self.map.begin_slot_move(DatabaseId(command.database), ShardId(command.to), &runs)?;
             }
-            Kind::EndMove(command) => self.end_migration(&command),
+            Kind::EndMove(command) => self.end_slot_move(&command),
             Kind::AddShard(command) => self.add_shard(&command)?,
             Kind::RemoveShards(command) => {
                 self.remove_shards(command.shards.into_iter().map(ShardId).collect())

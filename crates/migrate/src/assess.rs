@@ -15,7 +15,7 @@ use serde::Serialize;
 use crate::{
     MigrateReporter, SourceAccess, TargetCluster, WayBackKind,
     error::Result,
-    fence::{AclFence, ReplicaFence},
+    freeze::{AclFreeze, ReplicaFreeze},
     source::{Source, SourceNode, info_number},
     target::{DB_INDEX_COUNT, TargetKeys},
     users::SourceUsers,
@@ -58,7 +58,8 @@ pub struct Assessment {
     /// `psync`, `cluster` or `scan`.
     pub method: String,
     /// `replica`, `acl`, or `operator` if the operator must stop the writers.
-    pub fence: &'static str,
+    #[serde(rename = "fence")]
+    pub freeze: &'static str,
     /// The way back that a cutover chooses.
     pub way_back: WayBackKind,
     /// For a scanned source: the estimated pause of a cutover.
@@ -94,7 +95,7 @@ pub fn assess(
     let per_second = |count: u64| (count as f64 / elapsed.as_secs_f64()).round() as u64;
     let sample = Sample::read(&source, method, reporter)?;
     let bytes = data_bytes(&mut nodes)?.unwrap_or_else(|| sample.estimated_bytes());
-    let (fence, way_back, mut warnings) = switch(&source, method, &mut nodes[0])?;
+    let (freeze, way_back, mut warnings) = switch(&source, method, &mut nodes[0])?;
     let mut blocking = blockers(cluster, &listed, &source)?;
     blocking.extend(sample.unsupported());
     let (needed_bytes, limit) = (bytes / 100 * MEMORY_PERCENT, listed.database.limits.memory_bytes);
@@ -115,7 +116,7 @@ pub fn assess(
     }
     warnings.extend(setting_warnings(&mut nodes[0], &listed)?);
     let users = users(cluster, listed.id, &source, &mut warnings)?;
-    let passes = if fence == "operator" { 2 } else { 1 };
+    let passes = if freeze == "operator" { 2 } else { 1 };
     let obstacles =
         blocking.into_iter().map(|text| (true, text)).chain(warnings.into_iter().map(|text| (false, text)));
     Ok(Assessment {
@@ -129,7 +130,7 @@ pub fn assess(
             .map(|(now, before)| per_second(now.saturating_sub(before))),
         needed_bytes,
         method: method.to_string(),
-        fence,
+        freeze,
         way_back,
         pause_ms: (method == LiveMethod::Scan).then(|| passes * sample.pass_time().as_millis() as u64),
         commands_per_pass: (method == LiveMethod::Scan).then(|| sample.pass_commands(&source)),
@@ -185,7 +186,7 @@ pub(crate) fn way_back_obstacle(node: &mut SourceNode) -> Result<Option<String>>
     Ok((!refusal.starts_with("NOSCRIPT")).then(|| format!("it refuses scripts ({refusal})")))
 }
 
-/// The fence and the way back of a cutover, and the warnings about them.
+/// The freeze and the way back of a cutover, and the warnings about them.
 fn switch(
     source: &Source,
     method: LiveMethod,
@@ -195,10 +196,10 @@ fn switch(
     if node.has_sentinels()? {
         warnings.push("a sentinel monitors the source: stop the sentinels before the cutover".to_owned());
     }
-    if method != LiveMethod::Scan && ReplicaFence::obstacle(source, node)?.is_none() {
+    if method != LiveMethod::Scan && ReplicaFreeze::obstacle(source, node)?.is_none() {
         return Ok(("replica", WayBackKind::Replica, warnings));
     }
-    if AclFence::plan(source, node, &mut |line| warnings.push(line))?.is_ok() {
+    if AclFreeze::plan(source, node, &mut |line| warnings.push(line))?.is_ok() {
         return Ok(("acl", WayBackKind::Client, warnings));
     }
     warnings.push(

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_replication::is_bookkeeping_key;
+use meridian_feed::is_bookkeeping_key;
 use meridian_rt::clock::wall_ms;
 use meridian_transfer::server::{
     Fetched, ServerClient, ValueReader, bytes_of, contents, each_page, field_of, libraries,

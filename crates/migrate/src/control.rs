@@ -52,7 +52,7 @@ pub enum WayBackKind {
 pub struct CutoverOptions {
     /// `None` chooses the best that the source allows.
     pub way_back: Option<WayBackKind>,
-    /// The operator has stopped all writers, so the source needs no fence.
+    /// The operator has stopped all writers, so the source need not be frozen.
     pub writers_stopped: bool,
     /// The longest pause of writes, after which the source is given back. `None` is 5 seconds with PSYNC, and else unlimited.
     pub pause_max: Option<Duration>,

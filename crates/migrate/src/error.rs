@@ -3,7 +3,7 @@
 use std::{fmt, io, path::Path};
 
 use meridian_admin::AdminError;
-use meridian_replication::WayBackError;
+use meridian_feed::WayBackError;
 use meridian_transfer::{FollowError, TransferError};
 
 /// Why a step of a migration has failed.

@@ -21,7 +21,7 @@ use std::{
 
 use meridian_topology::{LiveProgress, LiveStep, LiveStream, SlotRange};
 use meridian_transfer::{
-    FollowTarget, Follower,
+    FollowTarget, FollowWriter,
     server::{ServerAddress, check_slots_at_rest, contents},
 };
 use parking_lot::Mutex;
@@ -109,13 +109,13 @@ impl Streams {
             };
             let target =
                 FollowTarget { database: record.database(), token: record.token(), source: index, slots };
-            let follower = cluster.call(Follower::open(&cluster.router, target.clone()))?;
-            let spool = StreamSpool::open(&path, spool_bytes_max / servers.len() as u64, follower.position());
+            let writer = cluster.call(FollowWriter::open(&cluster.router, target.clone()))?;
+            let spool = StreamSpool::open(&path, spool_bytes_max / servers.len() as u64, writer.position());
             let spool = spool.map_err(MigrateError::file(&path))?;
-            let applied = follower.position().and_then(|own| {
+            let applied = writer.position().and_then(|own| {
                 Some((
                     spool.generation_at(own)?,
-                    StreamPoint { history: own.history.clone(), offset: own.offset },
+                    StreamPoint { replication_id: own.replication_id.clone(), offset: own.offset },
                 ))
             });
             let stream = Arc::new(Stream {
@@ -137,7 +137,7 @@ impl Streams {
             streams.workers.spawn(move |stop| link::keep(&linked, &source, stop));
             streams
                 .workers
-                .spawn(move |stop| Applier { stream: &applied, cluster: &cluster, stop }.run(follower));
+                .spawn(move |stop| Applier { stream: &applied, cluster: &cluster, stop }.run(writer));
             streams.streams.push(stream);
         }
         streams.streams.sort_by_key(|stream| stream.slots[0].first);
@@ -217,7 +217,9 @@ impl Streams {
         let has_all = || {
             let mut pairs = self.streams.iter().zip(points);
             Ok(pairs.all(|(stream, point)| {
-                stream.applied().is_some_and(|own| own.history == point.history && own.offset >= point.offset)
+                stream.applied().is_some_and(|own| {
+                    own.replication_id == point.replication_id && own.offset >= point.offset
+                })
             }))
         };
         if wait_until(deadline, has_all)? {

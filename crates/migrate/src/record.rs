@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::{
     TargetCluster,
     error::{MigrateError, Result},
-    fence::CutoverPlan,
+    freeze::CutoverPlan,
 };
 
 /// The names of the record's details: the [id](crate::folder::FolderState::id), the runner's machine and folder, and the
@@ -176,9 +176,9 @@ fn plan_of(migration: &LiveMigration) -> Option<CutoverPlan> {
     serde_json::from_str(migration.details.get(PLAN)?).ok()
 }
 
-/// The servers that a migration has followed or fenced.
+/// The servers that a migration has followed or frozen.
 pub(crate) fn known_servers(migration: &LiveMigration) -> Vec<ServerAddress> {
     let streams = migration.streams.iter().filter(|stream| !stream.slots.is_empty());
     let followed = streams.filter_map(|stream| ServerAddress::parse(&stream.address, 0));
-    followed.chain(plan_of(migration).iter().flat_map(|plan| plan.fence.addresses())).collect()
+    followed.chain(plan_of(migration).iter().flat_map(|plan| plan.freeze.addresses())).collect()
 }

@@ -22,7 +22,7 @@ use crate::{
     compare::Comparison,
     control::{Caller, ControlListener, done_before},
     error::{MigrateError, Result},
-    fence::SourceFence,
+    freeze::SourceFreeze,
     psync::Streams,
     scan::Scanner,
     settle::{Session, check_finish, end},
@@ -163,7 +163,7 @@ impl Runner {
     /// Makes the activity fit the step. Calls to the source are made only if `is_due`.
     fn tick(&mut self, is_due: bool) -> Result<Option<RunnerEnd>> {
         let record = self.session.record.clone();
-        // A follower fails if the migration is ended elsewhere, so the record explains its failure.
+        // A `FollowWriter` fails if the migration is ended elsewhere, so the record explains its failure.
         let checked = self.check_activity();
         if (checked.is_err() || record.is_outdated()) && !record.refresh()? {
             self.set_activity(Activity::Idle);
@@ -190,7 +190,7 @@ impl Runner {
     fn check_activity(&mut self) -> Result<()> {
         let checked = match &mut self.activity {
             Activity::Idle => Ok(()),
-            // A cutover with an unknown outcome may have taken the follower's token.
+            // A cutover with an unknown outcome may have taken the token of the `FollowWriter`.
             _ if self.session.record.step().is_switching() => Ok(()),
             Activity::Streams(Streams { workers, .. }) | Activity::Scanner(Scanner { workers, .. }) => {
                 workers.check()
@@ -266,12 +266,12 @@ impl Runner {
             self.options.resyncs = false;
             self.set_activity(Activity::WayBack(task));
         }
-        if let SourceFence::Acl(fence) = &mut plan.fence
-            && fence.extend(&source, &mut |line| self.note(&line))?
+        if let SourceFreeze::Acl(freeze) = &mut plan.freeze
+            && freeze.extend(&source, &mut |line| self.note(&line))?
         {
             self.session.record.set_plan(LiveStep::CutOver, &plan)?;
         }
-        for address in plan.fence.connect_available(&source)?.restore(&self.session.state)? {
+        for address in plan.freeze.connect_available(&source)?.restore(&self.session.state)? {
             self.note(&format!("{address} has started without a fence, and may have taken writes until now"));
         }
         Ok(())

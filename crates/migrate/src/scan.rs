@@ -13,12 +13,12 @@ use std::{
 
 use bytes::{Buf, BytesMut};
 use meridian_engine::RdbItem;
-use meridian_replication::is_bookkeeping_key;
+use meridian_feed::is_bookkeeping_key;
 use meridian_resp::{decode, reply_length};
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{LiveProgress, all_slots};
 use meridian_transfer::{
-    FollowTarget, Follower,
+    FollowTarget, FollowWriter,
     server::{ServerAddress, ValueReader, bytes_of},
 };
 use parking_lot::Mutex;
@@ -64,7 +64,7 @@ struct Shared {
 
 struct Copier {
     sides: Sides,
-    follower: Follower,
+    writer: FollowWriter,
 }
 
 /// Keeps the scanner's own passes from competing with a command's.
@@ -81,12 +81,12 @@ impl Scanner {
     pub(crate) fn start(record: &Record, source: &Source, interval: Option<Duration>) -> Result<Scanner> {
         let (cluster, database) = (&record.cluster, record.database());
         let target = FollowTarget { database, token: record.token(), source: 0, slots: vec![all_slots()] };
-        let mut follower = cluster.call(Follower::open(&cluster.router, target))?;
+        let mut writer = cluster.call(FollowWriter::open(&cluster.router, target))?;
         // A pass repairs any copy, so it needs no position.
-        follower.begin_without_copy();
+        writer.begin_without_copy();
         let target = TargetKeys::new(cluster, database);
         let shared = Arc::new(Shared {
-            copier: Mutex::new(Copier { sides: Sides::open(source, target.clone())?, follower }),
+            copier: Mutex::new(Copier { sides: Sides::open(source, target.clone())?, writer }),
             source: source.clone(),
             cluster: cluster.clone(),
             target,
@@ -149,7 +149,7 @@ impl Scanner {
     /// Returns once no key is written in part, and none will be written any more.
     pub(crate) fn stop(&self) -> Result<()> {
         self.workers.stop.raise();
-        self.shared.cluster.call(self.shared.copier.lock().follower.commit())
+        self.shared.cluster.call(self.shared.copier.lock().writer.commit())
     }
 }
 
@@ -212,10 +212,10 @@ impl Shared {
 
     /// Returns the number of keys that changed while they were read.
     fn copy(&self, db: u64, names: &[&[u8]], check: &dyn Fn() -> Result<()>) -> Result<u64> {
-        let (Copier { sides, follower }, mut torn) = (&mut *self.copier.lock(), 0);
+        let (Copier { sides, writer }, mut torn) = (&mut *self.copier.lock(), 0);
         check()?;
         // After a failure, the buffer may hold keys, which must arrive before the database is read.
-        self.commit(follower, check)?;
+        self.commit(writer, check)?;
         for KeyPair { name, source, target } in sides.read(db, names)? {
             // No time counts as soon, because a lease that is about to expire may be extended after the cutover.
             match (sides.tolerance.difference(&source, &target, 0), source) {
@@ -223,34 +223,34 @@ impl Shared {
                 (_, Err(reason)) if reason == ValueReader::CHANGED => torn += 1,
                 (_, Err(reason)) => return Err(unreadable(db, &name, reason)),
                 (_, Ok(None)) => {
-                    follower.push(&[b"SELECT", db.to_string().as_bytes()], 0)?;
-                    follower.push(&[b"UNLINK", &name], 0)?;
+                    writer.push(&[b"SELECT", db.to_string().as_bytes()], 0)?;
+                    writer.push(&[b"UNLINK", &name], 0)?;
                 }
                 (_, Ok(Some(key))) => {
-                    follower.restore(&RdbItem::Database(db))?;
-                    restore_key(key)?.iter().try_for_each(|item| follower.restore(item))?;
+                    writer.restore(&RdbItem::Database(db))?;
+                    restore_key(key)?.iter().try_for_each(|item| writer.restore(item))?;
                 }
             }
         }
-        self.commit(follower, check)?;
+        self.commit(writer, check)?;
         Ok(torn)
     }
 
     fn copy_functions(&self, check: &dyn Fn() -> Result<()>) -> Result<()> {
-        let Copier { sides, follower } = &mut *self.copier.lock();
+        let Copier { sides, writer } = &mut *self.copier.lock();
         check()?;
         let Some(libraries) = sides.differing_functions()? else { return Ok(()) };
-        follower.push(&[b"FUNCTION", b"FLUSH"], 0)?;
+        writer.push(&[b"FUNCTION", b"FLUSH"], 0)?;
         for code in libraries {
-            follower.restore(&RdbItem::Library(code.into()))?;
+            writer.restore(&RdbItem::Library(code.into()))?;
         }
-        self.commit(follower, check)
+        self.commit(writer, check)
     }
 
-    /// Fails once the shards have taken no writes for [`PATIENCE`], because the source may be fenced meanwhile.
-    fn commit(&self, follower: &mut Follower, check: &dyn Fn() -> Result<()>) -> Result<()> {
+    /// Fails once the shards have taken no writes for [`PATIENCE`], because the source may be frozen meanwhile.
+    fn commit(&self, writer: &mut FollowWriter, check: &dyn Fn() -> Result<()>) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
-        self.cluster.commit(follower, &self.problem, &|| match Instant::now() < deadline {
+        self.cluster.commit(writer, &self.problem, &|| match Instant::now() < deadline {
             true => check(),
             false => Err(MigrateError::server(
                 "meridian",

@@ -5,15 +5,15 @@
 
 use std::{io, sync::Arc};
 
-use meridian_replication::{ClientOptions, ServerKind, WayBack};
+use meridian_feed::{ClientOptions, ServerKind, WayBack};
 use meridian_topology::LiveStep;
 use meridian_transfer::server::ServerAddress;
 
 use crate::{
     MigrateEvent, MigrateReporter, Outcome, WayBackKind,
     error::{MigrateError, Result},
-    fence::{CutoverPlan, Lifting, SourceFence},
     folder::{Folder, FolderState},
+    freeze::{CutoverPlan, Lifting, SourceFreeze},
     record::{Record, known_servers},
     source::{Source, master_in},
 };
@@ -56,7 +56,7 @@ impl Session {
     fn settle_step(&mut self, step: LiveStep, reporter: &MigrateReporter) -> Result<()> {
         let (lifting, next) = match step {
             LiveStep::Pausing => (Lifting::Prepared, LiveStep::Following),
-            LiveStep::Demoting => (Lifting::Raised, LiveStep::Following),
+            LiveStep::Demoting => (Lifting::Imposed, LiveStep::Following),
             LiveStep::Promoting => (Lifting::Rollback, LiveStep::RolledBack),
             _ => return self.record.set_step(LiveStep::CutOver),
         };
@@ -66,7 +66,7 @@ impl Session {
             self.may_open = false;
         }
         let (plan, source) = (self.record.plan()?, self.source()?);
-        let mut servers = plan.fence.connect_available(&source)?;
+        let mut servers = plan.freeze.connect_available(&source)?;
         if lifting == Lifting::Rollback && plan.way_back == WayBackKind::Client {
             servers.prepare(&self.state)?;
             self.end_way_back(&plan, &source)?;
@@ -78,7 +78,7 @@ impl Session {
     }
 
     fn end_way_back(&self, plan: &CutoverPlan, source: &Source) -> Result<()> {
-        let client = client_options(&plan.fence.behind(source, &self.state)?)?;
+        let client = client_options(&plan.freeze.frozen_source(source, &self.state)?)?;
         Ok(self
             .record
             .cluster
@@ -86,7 +86,7 @@ impl Session {
             .block_on(Box::pin(WayBack::end(&self.folder.way_back(), Some(&client))))?)
     }
 
-    /// Deletes the folder, and the keys and the user that the way back has at the source. The source stays fenced.
+    /// Deletes the folder, and the keys and the user that the way back has at the source. The source stays frozen.
     pub(crate) fn clean_up(&mut self, reporter: &MigrateReporter) -> Result<()> {
         if self.record.step() == LiveStep::CutOver
             && let Err(error) = self.clean_source()
@@ -104,7 +104,7 @@ impl Session {
             return Ok(());
         }
         let source = self.source()?;
-        let mut servers = plan.fence.connect_available(&source)?;
+        let mut servers = plan.freeze.connect_available(&source)?;
         if plan.way_back == WayBackKind::Client {
             servers.prepare(&self.state)?;
             self.end_way_back(&plan, &source)?;
@@ -179,9 +179,10 @@ pub(crate) fn end(record: &Record, reporter: &MigrateReporter) -> Result<Outcome
     if next != step {
         record.set_step(next)?;
     }
-    if let (LiveStep::CutOver, Ok(CutoverPlan { fence: SourceFence::Acl(fence), .. })) = (next, record.plan())
+    if let (LiveStep::CutOver, Ok(CutoverPlan { freeze: SourceFreeze::Acl(freeze), .. })) =
+        (next, record.plan())
     {
-        reporter(MigrateEvent::Note(fence.instructions()));
+        reporter(MigrateEvent::Note(freeze.instructions()));
     }
     record.end()?;
     Ok(Outcome::Finished { is_open: next == LiveStep::CutOver })

@@ -168,8 +168,8 @@ impl Source {
     /// The best method that the source allows. It starts no synchronization.
     pub(crate) fn method(&self) -> Result<LiveMethod> {
         let mut node = self.node(&self.client()?.entry)?;
-        let has_history = info_field(&node.info("replication")?, "master_replid").is_some();
-        let allows_psync = if !has_history || self.version.version < PSYNC_VERSION_MIN {
+        let has_replication_id = info_field(&node.info("replication")?, "master_replid").is_some();
+        let allows_psync = if !has_replication_id || self.version.version < PSYNC_VERSION_MIN {
             false
         } else if self.is_before_7() {
             // These versions answer a malformed PSYNC with a full sync, but check a queued one without executing it.
@@ -272,7 +272,8 @@ pub(crate) fn info_number(info: &str, name: &str) -> Option<u64> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StreamPoint {
     /// The replication id.
-    pub(crate) history: String,
+    #[serde(rename = "history")]
+    pub(crate) replication_id: String,
     /// The offset of the last byte.
     pub(crate) offset: u64,
 }
@@ -318,7 +319,10 @@ impl SourceNode {
     pub(crate) fn point(&mut self) -> Result<StreamPoint> {
         let info = self.info("replication")?;
         let point = info_field(&info, "master_replid").zip(info_number(&info, "master_repl_offset"));
-        let point = point.map(|(history, offset)| StreamPoint { history: history.to_owned(), offset });
+        let point = point.map(|(replication_id, offset)| StreamPoint {
+            replication_id: replication_id.to_owned(),
+            offset,
+        });
         point.ok_or_else(|| MigrateError::server(&self.address, "INFO has no replication offset"))
     }
 

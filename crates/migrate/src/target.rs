@@ -15,7 +15,7 @@ use meridian_router::{
 use meridian_rt::{Backoff, Retry, clock::wall_ms, retry::Expired};
 use meridian_topology::{DatabaseId, LiveMigration, all_slots};
 use meridian_transfer::{
-    DumpedKey, FollowError, FollowTarget, Follower, TransferError,
+    DumpedKey, FollowError, FollowTarget, FollowWriter, TransferError,
     server::{KeyServer, RoutedRequest, TimedReply, ValueReader, Words},
 };
 use tokio::runtime::Handle;
@@ -53,15 +53,15 @@ impl TargetCluster {
         self.runtime.block_on(async { tokio::time::timeout(limit, Box::pin(work)).await.ok() })
     }
 
-    /// Commits a follower's buffer, and retries transient failures for as long as `check` allows.
+    /// Commits a writer's buffer, and retries transient failures for as long as `check` allows.
     pub(crate) fn commit(
         &self,
-        follower: &mut Follower,
+        writer: &mut FollowWriter,
         problem: &Problem,
         check: &dyn Fn() -> Result<()>,
     ) -> Result<()> {
         let mut retry = Retry::forever(RETRY_BACKOFF);
-        let mut commit = Box::pin(follower.commit());
+        let mut commit = Box::pin(writer.commit());
         loop {
             match self.within(COMMIT_SLICE, &mut commit) {
                 Some(Ok(())) => {
@@ -72,7 +72,7 @@ impl TargetCluster {
                     problem.set(&error);
                     retry.wait_with(std::thread::sleep);
                     drop(commit);
-                    commit = Box::pin(follower.commit());
+                    commit = Box::pin(writer.commit());
                 }
                 Some(Err(error)) => return Err(error.into()),
                 None => {}
@@ -134,19 +134,19 @@ impl TargetKeys {
         }
         let target =
             FollowTarget { database: self.database, token, source: CORRECTIONS, slots: vec![all_slots()] };
-        let mut follower = self.cluster.call(Follower::open(&self.cluster.router, target))?;
-        follower.begin_without_copy();
-        follower.push(&[b"SELECT", db.to_string().as_bytes()], 0)?;
-        follower.restore(&RdbItem::Database(db))?;
+        let mut writer = self.cluster.call(FollowWriter::open(&self.cluster.router, target))?;
+        writer.begin_without_copy();
+        writer.push(&[b"SELECT", db.to_string().as_bytes()], 0)?;
+        writer.restore(&RdbItem::Database(db))?;
         for correction in corrections {
             match correction {
                 Correction::Command(words) => {
-                    follower.push(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), 0)?
+                    writer.push(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), 0)?
                 }
-                Correction::Item(item) => follower.restore(&item)?,
+                Correction::Item(item) => writer.restore(&item)?,
             }
         }
-        self.cluster.call(follower.commit())
+        self.cluster.call(writer.commit())
     }
 
     /// The reply to a command without keys.

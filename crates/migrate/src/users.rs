@@ -8,7 +8,7 @@ use meridian_topology::{ClusterMap, DEFAULT_USER, DatabaseChange, DatabaseId, To
 use crate::{
     MigrateEvent, MigrateReporter, TargetCluster,
     error::{MigrateError, Result},
-    fence::acl_users,
+    freeze::acl_users,
     source::Source,
 };
 

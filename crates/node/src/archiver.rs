@@ -277,7 +277,7 @@ impl ShardArchiver {
     /// Uploads entries that the leader lacks. A diverged replica's records are not trusted.
     async fn help(&mut self, target: &ArchiveTarget, state: &ArchiveState) -> Result<bool, StepError> {
         let first = state.archived.max(self.memory.helped) + 1;
-        if first > state.missing || self.shard.verdict().fenced.contains(&self.node.member.id) {
+        if first > state.missing || self.shard.verdict().quarantined.contains(&self.node.member.id) {
             self.shard.set_archive_error(None);
             return Ok(false);
         }

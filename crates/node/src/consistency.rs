@@ -1,8 +1,8 @@
-//! Detects diverged replicas of the shards that this node leads, and has them fenced and rebuilt.
+//! Detects diverged replicas of the shards that this node leads, and has them quarantined and rebuilt.
 //!
 //! Every second the leader compares [rolling hashes](hashes). A [full check](check) compares digests of the data:
 //! daily, after an upgrade, when a replica is new, when hashes differ, and on an administrator's request. The
-//! [verdict](judge) is written to the shard's log, so it fences replicas (no reads, no leadership) on every node, and
+//! [verdict](judge) is written to the shard's log, so it quarantines replicas (no reads, no leadership) on every node, and
 //! a [rebuild] continues after a failover. The [meta group](meta) has no verdict. A replica that does not respond
 //! counts as *not compared*, never as equal.
 
@@ -107,7 +107,7 @@ enum CheckStepKind {
 
 /// The next task of the leader of a shard.
 enum CheckStep {
-    /// The leader itself is fenced and must transfer leadership.
+    /// The leader itself is quarantined and must transfer leadership.
     HandOver,
     /// These replicas' hashes differ from the leader's, each at the given log index.
     Trace(BTreeMap<NodeId, u64>),
@@ -137,7 +137,7 @@ impl Checker {
         })
     }
 
-    /// Creates a checker for a node without a control plane, whose map never changes. It can fence replicas but not
+    /// Creates a checker for a node without a control plane, whose map never changes. It can quarantine replicas but not
     /// rebuild them.
     pub fn standalone(
         node: NodeId,
@@ -282,7 +282,7 @@ impl Checker {
             |node: NodeId| progress.equal.get(&node).copied().filter(|_| progress.term == status.term);
         let others = members(&status).into_iter().filter(|node| *node != self.node);
         Some(ConsistencyStatus {
-            diverged: numbers(&verdict.fenced),
+            diverged: numbers(&verdict.quarantined),
             repairing: verdict.is_repairing(),
             compared: numbers(&verdict.compared),
             passed_age_ms: (verdict.passed_ms > 0).then(|| shard.now_ms().saturating_sub(verdict.passed_ms)),
@@ -306,7 +306,7 @@ impl ShardChecks {
 
 fn next_step(shard: &Shard, leader: NodeId, polled: PolledHashes) -> Option<CheckStep> {
     let verdict = shard.verdict();
-    if verdict.fenced.contains(&leader) {
+    if verdict.quarantined.contains(&leader) {
         Some(CheckStep::HandOver)
     } else if !polled.differing.is_empty() {
         Some(CheckStep::Trace(polled.differing))

@@ -7,7 +7,7 @@ pub(crate) mod cluster_id;
 pub mod exec;
 pub(crate) mod export;
 pub(crate) mod guard;
-pub(crate) mod migration;
 pub(crate) mod peers;
 pub(crate) mod pubsub;
 pub(crate) mod server;
+pub(crate) mod slot_move;

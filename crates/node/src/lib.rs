@@ -15,9 +15,9 @@ mod health;
 mod hot_keys;
 mod lifecycle;
 mod member;
-mod migration;
 mod node;
 pub mod shard;
+mod slot_move;
 mod tasks;
 
 pub use archiver::ARCHIVE_INTERVAL;

@@ -48,12 +48,12 @@ use crate::{
     health::{alerts, conditions::ConditionTracker, disk, heartbeat::HeartbeatSender},
     lifecycle::{
         decommission, format,
-        membership::{MembershipFences, ShardLeaderClient},
+        membership::{MembershipLocks, ShardLeaderClient},
         reconcile::{LocalReplicas, has_other_voters},
     },
-    migration,
     node::{LogLimits, NodeOptions, StartError},
     shard::{Shards, WriteStage},
+    slot_move,
     tasks::MemberTasks,
 };
 pub use announce::ClientListeners;
@@ -155,7 +155,7 @@ impl Member {
             restarts: Arc::default(),
             unfit: Mutex::default(),
             unopened: Mutex::default(),
-            stalled_migrations: Mutex::default(),
+            stalled_slot_moves: Mutex::default(),
             unreachable: watch::Sender::new(false),
             replace_after: options.replace_after,
             rebalance_after: options.rebalance_after,
@@ -164,7 +164,7 @@ impl Member {
             log: log.clone(),
             snapshots,
             spool,
-            fences: MembershipFences::default(),
+            membership_locks: MembershipLocks::default(),
             leading: Arc::new(watch::Sender::new(BTreeMap::new())),
         });
         // The two refer to each other, so the client gets its reference last.
@@ -233,7 +233,7 @@ impl Member {
             .spawn("alerts", alerts::watch(self.local_replicas.conditions.watch(), self.current_map.watch()));
         self.tasks.spawn("handover", handover::watch(Arc::clone(self)));
         self.tasks.spawn("announcer", announce::run(Arc::clone(self), options.join.clone()));
-        self.tasks.spawn("migrations", migration::run(Arc::downgrade(self)));
+        self.tasks.spawn("migrations", slot_move::run(Arc::downgrade(self)));
         self.tasks.spawn("consistency", Arc::clone(&self.checker).run());
         let member = Arc::clone(self);
         self.tasks.spawn("decommission", async move {
@@ -301,28 +301,28 @@ impl Member {
         self.to_restart.cancelled().await;
     }
 
-    /// Starts the migration of slots of a database to another shard. This node must be the meta leader.
+    /// Starts to move slots of a database to another shard. This node must be the meta leader.
     ///
     /// # Errors
-    /// See [`Control::migrate_slots`].
-    pub async fn migrate_slots(
+    /// See [`Control::move_slots`].
+    pub async fn move_slots(
         &self,
         name: &str,
         to: ShardId,
         runs: &[SlotRange],
     ) -> Result<(), control::ControlError> {
         let control = self.control().ok_or(control::ControlError::NotLeader(None))?;
-        control.migrate_slots(name, to, runs).await.map(drop)
+        control.move_slots(name, to, runs).await.map(drop)
     }
 
-    /// Cancels the migration of a database, unless the target has already taken over. This node must be the meta
+    /// Cancels the move of a database, unless the target has already taken over. This node must be the meta
     /// leader.
     ///
     /// # Errors
-    /// See [`Control::give_up_migration`].
-    pub async fn give_up_migration(&self, name: &str) -> Result<(), control::ControlError> {
+    /// See [`Control::give_up_slot_move`].
+    pub async fn give_up_slot_move(&self, name: &str) -> Result<(), control::ControlError> {
         let control = self.control().ok_or(control::ControlError::NotLeader(None))?;
-        control.give_up_migration(name).await.map(drop)
+        control.give_up_slot_move(name).await.map(drop)
     }
 
     /// This node's replica of meta, if it has one.

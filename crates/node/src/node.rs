@@ -106,7 +106,7 @@ pub struct NodeOptions {
     pub surplus_delay: Duration,
     /// How long a node may be silent before its replicas are replaced; `None` means never.
     pub replace_after: Option<Duration>,
-    /// How long a shard may be overloaded before one of its databases is migrated to a shard of its own; `None` means
+    /// How long a shard may be overloaded before one of its databases is moved to a shard of its own; `None` means
     /// never.
     pub rebalance_after: Option<Duration>,
     /// The audit log, which records administrators' actions.
@@ -454,7 +454,7 @@ impl NodeProcess {
         let rest = Routes::new(member.raft.service())
             .add_service(exec::service(Arc::clone(&member.shards)))
             .add_service(pubsub::service(member.shards.hub()));
-        let rest = crate::grpc::migration::add_to(rest, &member);
+        let rest = crate::grpc::slot_move::add_to(rest, &member);
         let rest = member.checker.add_service_to(rest);
         let rest = export::add_to(rest, &member, self.options.audit.clone());
         self.door.open(rest, EXEC_PREFIX, cluster);

@@ -23,10 +23,10 @@ pub(crate) mod load;
 mod long_read;
 mod memory;
 mod meter;
-pub(crate) mod migration;
 mod notifications;
 mod proposer;
 mod scripts;
+pub(crate) mod slot_move;
 pub(crate) mod spooler;
 mod state;
 mod tracking;
@@ -140,7 +140,7 @@ impl Shard {
             archive_error: Mutex::default(),
             meter: meter::ReplicationMeter::default(),
         });
-        // Apply any fence before the replica serves its first read.
+        // Apply any quarantine before the replica serves its first read.
         shard.obey_verdict();
         tokio::spawn(consistency::obey_verdicts(Arc::downgrade(&shard)));
         tokio::spawn(tracking::while_leading(Arc::downgrade(&shard)));
@@ -281,7 +281,7 @@ impl Replica for Shard {
                 ReadAttempt::Answered(Err(ReadError::Malformed | ReadError::NotARead)) => {
                     LocalReadReply::Malformed
                 }
-                // A read of migrated slots is queued too, so that the log redirects commands in their order of
+                // A read of moved slots is queued too, so that the log redirects commands in their order of
                 // arrival.
                 ReadAttempt::Answered(Ok(_) | Err(ReadError::NeedsTick | ReadError::Moved))
                 | ReadAttempt::Busy

@@ -110,7 +110,7 @@ pub mod copies {
     }
 }
 
-/// Slot migration between the leaders of the source shard and the target shard.
+/// The calls of a slot move, between the leaders of the source shard and the target shard.
 pub mod slots {
     pub use v1::*;
 

@@ -34,8 +34,8 @@ pub use admission::quota::QuotaAllowance;
 pub use admission::rejection::Rejection;
 pub use cluster::router_view::{REPLICA_TIMEOUT, RouterView};
 pub use cluster::view::{
-    AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, FollowerState, FollowerView,
-    KeyspaceContents, KeyspaceTotals, LeaderCounters, MemoryUse, Replication, ScriptTotals, ShardView,
+    AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, KeyspaceContents, KeyspaceTotals,
+    LeaderCounters, ListedReplica, ListedReplicaState, MemoryUse, Replication, ScriptTotals, ShardView,
     Topology,
 };
 pub use config::{OutputLimit, OutputLimits, ProcessSettings, StoredSettings, settings_page};

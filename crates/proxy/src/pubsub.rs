@@ -42,7 +42,7 @@ pub(crate) struct PubSub {
     /// Channels are scoped to this database.
     pub(crate) database: DatabaseId,
     pub(crate) table: Arc<Subscriptions>,
-    pub(crate) follower: Arc<HubClient>,
+    pub(crate) hub_client: Arc<HubClient>,
     all: Arc<AllSubscriptions>,
 }
 
@@ -50,10 +50,10 @@ impl PubSub {
     /// Creates the pub/sub state of the default database.
     pub(crate) fn new(router: Arc<Router>, config: Arc<Config>, stats: Arc<DatabaseCounters>) -> PubSub {
         let all = Arc::new(AllSubscriptions::default());
-        let follower = HubClient::new(router, Arc::<AllSubscriptions>::clone(&all));
+        let hub_client = HubClient::new(router, Arc::<AllSubscriptions>::clone(&all));
         let table =
             Subscriptions { database_name: "default".to_owned(), names: RwLock::default(), config, stats };
-        PubSub::with(DatabaseId::DEFAULT, all, follower, table)
+        PubSub::with(DatabaseId::DEFAULT, all, hub_client, table)
     }
 
     /// Creates the pub/sub state of another database in the same process.
@@ -65,18 +65,18 @@ impl PubSub {
         stats: Arc<DatabaseCounters>,
     ) -> PubSub {
         let table = Subscriptions { database_name, names: RwLock::default(), config, stats };
-        PubSub::with(database, Arc::clone(&self.all), Arc::clone(&self.follower), table)
+        PubSub::with(database, Arc::clone(&self.all), Arc::clone(&self.hub_client), table)
     }
 
     fn with(
         database: DatabaseId,
         all: Arc<AllSubscriptions>,
-        follower: Arc<HubClient>,
+        hub_client: Arc<HubClient>,
         table: Subscriptions,
     ) -> PubSub {
         let table = Arc::new(table);
         all.0.write().insert(database, Arc::clone(&table));
-        PubSub { database, table, follower, all }
+        PubSub { database, table, hub_client, all }
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use meridian_command::ReplyError;
-use meridian_replication::{
+use meridian_feed::{
     Acks, Dialect, FeedFailure, LinkError, ReplicaConfig, ReplicaSink, ReplicaStream, ReplicationPoint,
 };
 use meridian_rt::clock::Instant;
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{DatabaseState, FollowerState, FollowerView, clients::ConnectedClient, connection::Output};
+use crate::{DatabaseState, ListedReplica, ListedReplicaState, clients::ConnectedClient, connection::Output};
 
 /// The most replicas of one database at this process.
 const DATABASE_REPLICAS_MAX: usize = 4;
@@ -121,7 +121,7 @@ impl Replicas {
     }
 
     /// The connected replicas of a database, for INFO and ROLE.
-    pub(crate) fn of(&self, database: DatabaseId) -> Vec<FollowerView> {
+    pub(crate) fn of(&self, database: DatabaseId) -> Vec<ListedReplica> {
         let places = self.places.lock();
         let links = places
             .values()
@@ -129,14 +129,14 @@ impl Replicas {
             .filter_map(|place| place.link.as_ref());
         let view = |Link { client, host, port, acks }: &Link| {
             let acknowledged = *acks.borrow();
-            FollowerView {
+            ListedReplica {
                 id: String::new(),
                 host: host.clone(),
                 port: *port,
                 state: if acknowledged.is_some() {
-                    FollowerState::Online
+                    ListedReplicaState::Online
                 } else {
-                    FollowerState::GetsSnapshot
+                    ListedReplicaState::GetsSnapshot
                 },
                 matched: acknowledged.unwrap_or(0),
                 silent_for: client.idle(Instant::now()),

@@ -93,7 +93,7 @@ impl RespServer {
         let db = Arc::new(DatabaseState::first(process, cluster));
         db.process.databases.begin(&db);
         served.add(DatabaseId::DEFAULT, Arc::new(DatabaseMeter::new(&db)));
-        db.pubsub.follower.attach(Arc::downgrade(&db) as _);
+        db.pubsub.hub_client.attach(Arc::downgrade(&db) as _);
         tokio::spawn(follow::run(Arc::downgrade(&db)));
         let client_listeners = vec![Arc::default(); listeners.len()];
         RespServer { listeners, client_listeners, db }

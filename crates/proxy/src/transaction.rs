@@ -309,7 +309,7 @@ impl Transaction {
     }
 
     /// Whether all queued commands now go to `shard`, which then becomes the transaction's shard. Slots may have
-    /// migrated since the first command was queued.
+    /// moved since the first command was queued.
     fn has_moved_to(&mut self, shard: ShardId, table: &RoutingTable, database: DatabaseId) -> bool {
         let goes_there = |queued: &QueuedCommand| match queued.command {
             Command::Engine(command) => link_of(command, queued, table, database)
@@ -360,7 +360,7 @@ impl Transaction {
         for watched in watched {
             let index = table.owner(setting.database, meridian_topology::slot_of(&watched.key));
             let index = index.ok_or(ReplyError::NO_MAP)?;
-            // If the key has migrated, its new shard has not watched it. Marker 0 matches no watch, so EXEC returns
+            // If the key has moved, its new shard has not watched it. Marker 0 matches no watch, so EXEC returns
             // nil, wherever the other keys are.
             let stays = table.link(index).shard() == watched.link.shard();
             if stays {

@@ -83,9 +83,9 @@ pub enum LeaderTransferError {
     /// The target is restoring a snapshot and could serve no requests.
     #[error("the target is restoring a snapshot")]
     Restoring,
-    /// The target is fenced: its state has diverged from the other replicas.
+    /// The target is quarantined: its state has diverged from the other replicas.
     #[error("the target is fenced: its data differs")]
-    Fenced,
+    Quarantined,
     /// No other node became the leader within the timeout.
     #[error("the target was not elected in time")]
     TimedOut,

@@ -198,7 +198,7 @@ impl Group {
     }
 
     /// An upper bound on the staleness of the state at index `applied`: it contains every write acknowledged longer
-    /// ago. Zero on the leader. `None` if no bound is known since the replica was opened, or the replica is fenced or
+    /// ago. Zero on the leader. `None` if no bound is known since the replica was opened, or the replica is quarantined or
     /// has lost data.
     ///
     /// Call it before reading the state. It also signals to the leader that this replica serves follower reads.
@@ -208,7 +208,7 @@ impl Group {
         }
         let now = Moment::now();
         self.0.age.note_read(&now);
-        self.0.age.at(applied, &now).filter(|_| self.0.is_participating() && !self.is_fenced())
+        self.0.age.at(applied, &now).filter(|_| self.0.is_participating() && !self.is_quarantined())
     }
 
     /// The staleness bound for monitoring, which does not count as a follower read. `None` also on the leader, and if
@@ -360,8 +360,8 @@ impl Group {
             if to == replica.node || !voters.iter().all(|voters| voters.contains(&to.0)) {
                 return Err(LeaderTransferError::NotAVoter);
             }
-            if replica.progress.is_fenced(to) {
-                return Err(LeaderTransferError::Fenced);
+            if replica.progress.is_quarantined(to) {
+                return Err(LeaderTransferError::Quarantined);
             }
             let has = matched(metrics).find(|(node, _)| *node == to.0).map_or(0, |(_, index)| index);
             let behind = metrics.last_log_index.unwrap_or(0).saturating_sub(has);
@@ -398,15 +398,15 @@ impl Group {
         candidates.into_iter().map(|(node, _)| NodeId(node)).find(|node| self.check_transfer(*node).is_ok())
     }
 
-    /// Fences the replicas whose state has diverged from the group's. They still vote and keep the log, but serve no
+    /// Quarantines the replicas whose state has diverged from the group's. They still vote and keep the log, but serve no
     /// follower reads, send no snapshots, are no target for a leadership transfer, and start elections last.
-    pub fn set_fenced(&self, nodes: BTreeSet<NodeId>) {
-        self.0.progress.set_fenced(nodes);
+    pub fn set_quarantined(&self, nodes: BTreeSet<NodeId>) {
+        self.0.progress.set_quarantined(nodes);
     }
 
-    /// Whether this replica is [fenced](Group::set_fenced).
-    pub fn is_fenced(&self) -> bool {
-        self.0.progress.is_fenced(self.0.node)
+    /// Whether this replica is [quarantined](Group::set_quarantined).
+    pub fn is_quarantined(&self) -> bool {
+        self.0.progress.is_quarantined(self.0.node)
     }
 
     /// Whether this replica had no entries when it was opened.

@@ -216,7 +216,7 @@ impl RaftNetworkV2<RaftTypeConfig> for ReplicaConnection {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<RaftTypeConfig>, StreamingError<RaftTypeConfig>> {
-        if self.progress.is_fenced(self.links.node) {
+        if self.progress.is_quarantined(self.links.node) {
             return Err(unreachable("a fenced replica sends no snapshots").into());
         }
         self.timeouts.voter_logs.forget(self.peer.node, vote.leader_id.term);

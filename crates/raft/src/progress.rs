@@ -37,7 +37,7 @@ pub(crate) struct ApplyProgress {
     /// A restore has failed because the snapshot is corrupt.
     pub(crate) is_damaged: AtomicBool,
     /// The replicas whose state has diverged from the group's.
-    fenced: RwLock<BTreeSet<NodeId>>,
+    quarantined: RwLock<BTreeSet<NodeId>>,
     restoring: watch::Sender<RestoreStatus>,
     /// Purge the whole log after the next snapshot, keeping no tail.
     pub(crate) without_tail: AtomicBool,
@@ -57,7 +57,7 @@ impl ApplyProgress {
             snapshot_at: AtomicU64::new(snapshot_at),
             broken: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
-            fenced: RwLock::default(),
+            quarantined: RwLock::default(),
             restoring: watch::Sender::new(RestoreStatus::Done),
             without_tail: AtomicBool::new(false),
             new_term: Notify::new(),
@@ -96,12 +96,12 @@ impl ApplyProgress {
         self.broken.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_fenced(&self, nodes: BTreeSet<NodeId>) {
-        *self.fenced.write() = nodes;
+    pub(crate) fn set_quarantined(&self, nodes: BTreeSet<NodeId>) {
+        *self.quarantined.write() = nodes;
     }
 
-    pub(crate) fn is_fenced(&self, node: NodeId) -> bool {
-        self.fenced.read().contains(&node)
+    pub(crate) fn is_quarantined(&self, node: NodeId) -> bool {
+        self.quarantined.read().contains(&node)
     }
 
     /// Requests a snapshot, followed by a purge of all entries that it covers.

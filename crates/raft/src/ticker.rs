@@ -26,8 +26,8 @@ use crate::{
 /// Added to the election timeout: a voter's lease starts when it has processed a message, slightly after we see it.
 const LEASE_SLACK: Duration = Duration::from_millis(5);
 
-/// A fenced replica waits this many extra election timeouts, so that all others try first.
-const FENCED_ELECTION_TIMEOUTS: u32 = 4;
+/// A quarantined replica waits this many extra election timeouts, so that all others try first.
+const QUARANTINE_ELECTION_TIMEOUTS: u32 = 4;
 /// Round-trip times are sampled once in this many ticks.
 const TICKS_PER_MEASUREMENT: u32 = 10;
 
@@ -115,15 +115,19 @@ fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Insta
     }
     let rank = replica.election_rank(replica.node.0);
     let alone = voters.len() == 1;
-    let fence = if replica.progress.is_fenced(replica.node) {
-        timing.election_max * FENCED_ELECTION_TIMEOUTS
+    let quarantine_delay = if replica.progress.is_quarantined(replica.node) {
+        timing.election_max * QUARANTINE_ELECTION_TIMEOUTS
     } else {
         Duration::ZERO
     };
     let first = if alone {
         leader_contact
     } else {
-        leader_contact + timing.pre_vote_after() + LEASE_SLACK + Timing::default().stagger * rank + fence
+        leader_contact
+            + timing.pre_vote_after()
+            + LEASE_SLACK
+            + Timing::default().stagger * rank
+            + quarantine_delay
     };
     let due = (first + timing.retry(voters.len()) * attempts.count).max(replica.leader_contact.quiet_until());
     if now < due {

@@ -1,8 +1,8 @@
 //! Executes commands that write on every shard: those on whole databases, scripts, functions and replicated settings.
 //!
 //! Such a command is sent only after every shard has committed a probe, which shows that it accepts writes. The probe
-//! also holds off slot migrations until the command has finished, so the command is executed exactly once for every
-//! key, even one that is about to migrate. Once started, the command is retried until every shard has executed it,
+//! also holds off slot moves until the command has finished, so the command is executed exactly once for every
+//! key, even one that is about to move. Once started, the command is retried until every shard has executed it,
 //! even if its client disconnects: a SWAPDB on only some of the shards would mix two databases.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
@@ -23,7 +23,7 @@ use crate::{
 const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(250));
 /// Timeout of a started command on one shard. In effect unlimited: it exceeds the lifetime of a process.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1 << 30);
-/// How often the hold on slot migrations is renewed while a command is in flight.
+/// How often the hold on slot moves is renewed while a command is in flight.
 const HOLD_RENEW_INTERVAL: Duration = Duration::from_secs(4);
 /// How long a hold outlasts the command timeout, which is the time that its renewal may take.
 const HOLD_GRACE: Duration = Duration::from_secs(5);
@@ -45,7 +45,7 @@ pub struct AllShardsCall {
 
 type PendingShardReply = Result<Bytes, ReplyError>;
 
-/// The target shards of a command, while their slot migrations are held off.
+/// The target shards of a command, while their slot moves are held off.
 struct HeldShards {
     /// The routing table from which the links were chosen.
     table: Arc<RoutingTable>,
@@ -65,7 +65,7 @@ impl Router {
     pub async fn call_all(self: Arc<Router>, call: AllShardsCall) -> Result<Vec<Bytes>, ReplyError> {
         let (table, links, _) = self.links_for(&call);
         if let [link] = &links[..] {
-            // A single shard needs no hold: if its slots have migrated meanwhile, it redirects the commands.
+            // A single shard needs no hold: if its slots have moved meanwhile, it redirects the commands.
             let version = table.version_on(call.database, link.shard());
             let commands = ShardCall::encoded(call.database, true, call.count, call.commands.to_vec());
             return Ok(vec![
@@ -95,7 +95,7 @@ impl Router {
         (table, links, owners)
     }
 
-    /// Commits a no-op probe on every shard, which also holds off the shard's slot migrations from then on.
+    /// Commits a no-op probe on every shard, which also holds off the shard's slot moves from then on.
     async fn hold(&self, call: &AllShardsCall) -> Result<HeldShards, ReplyError> {
         let deadline = self.deadline();
         loop {
@@ -128,7 +128,7 @@ impl Router {
             if Instant::now() >= deadline {
                 return Err(ReplyError::NOT_APPLIED_NO_LEADER);
             }
-            // Slots have migrated. Any command sent to the old owner is redirected, which updates the table.
+            // Slots have moved. Any command sent to the old owner is redirected, which updates the table.
             let dbsize = ShardCall::of(call.database, EngineCommand::Dbsize, std::iter::empty());
             self.execute(&held.links[refused], dbsize.logged(true)).await?;
         }
@@ -170,7 +170,7 @@ impl Router {
         }
     }
 
-    /// Releases the hold, so that slots may migrate again. On a shard that cannot be reached, the hold expires.
+    /// Releases the hold, so that slots may move again. On a shard that cannot be reached, the hold expires.
     async fn release(&self, database: DatabaseId, held: &HeldShards) {
         let probes = held.owners.iter().map(|link| self.probe(link, database, held, Duration::ZERO));
         for answer in join_all(probes).await {

@@ -75,7 +75,7 @@ impl ShardCall {
     }
 
     /// Sets the slot version of the table that chose the shard ([`crate::RoutingTable::version_on`]). Commands with keys need it,
-    /// so that the shard redirects them if their slots have migrated since. The default is the current table's.
+    /// so that the shard redirects them if their slots have moved since. The default is the current table's.
     #[must_use]
     pub fn planned_at(self, slot_version: u64) -> ShardCall {
         ShardCall { slot_version: Some(slot_version), ..self }

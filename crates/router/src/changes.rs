@@ -157,7 +157,7 @@ impl Router {
     /// the call.
     ///
     /// # Errors
-    /// If a shard has no leader that records, or slots are migrating. The call may be repeated.
+    /// If a shard has no leader that records, or slots are moving. The call may be repeated.
     pub async fn last_changes(&self, recorded: RecordedDatabase) -> Result<Vec<LastChange>, ChangesError> {
         let map = self.map();
         let database = map.databases.get(&recorded.database);

@@ -20,7 +20,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::Router;
 
-/// How long starting an export is retried: a shard may briefly have no leader, or the database may be migrating.
+/// How long starting an export is retried: a shard may briefly have no leader, or the database may be moving.
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of one attempt; it allows for shards in distant regions.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -115,7 +115,7 @@ impl Router {
     /// Starts an export of a database. If it is on several shards, their writes pause briefly.
     ///
     /// # Errors
-    /// Fails if a shard has no leader for several seconds, or if slots have migrated since a part was chosen.
+    /// Fails if a shard has no leader for several seconds, or if slots have moved since a part was chosen.
     pub async fn export_database(
         &self,
         database: DatabaseId,

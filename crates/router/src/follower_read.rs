@@ -34,12 +34,12 @@ impl Router {
         PeerEvents::format(self).has(Feature::ReadLevels)
     }
 
-    /// The highest slot version of a database that this process knows of. It includes the version of a migration in
+    /// The highest slot version of a database that this process knows of. It includes the version of a move in
     /// progress, because commands may already have been executed under it.
     pub fn newest_slot_version(&self, database: DatabaseId) -> u64 {
         let map = self.map();
         let known = map.databases.get(&database).map_or(0, |database| {
-            database.moving.as_ref().map_or(database.version, |migration| migration.version)
+            database.moving.as_ref().map_or(database.version, |slot_move| slot_move.version)
         });
         known.max(self.redirects.heard(database))
     }

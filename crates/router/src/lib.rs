@@ -46,6 +46,6 @@ pub use rdb_stream::RdbStream;
 pub use router::{Router, RouterOptions};
 pub use stats::activity::ActivityOutbox;
 pub use stats::usage::{ServedUsage, UsageMeter};
+pub use stats::usage_relay::{RelayedUsage, push_usage};
 pub use stats::warnings::CrossSlotWarnings;
-pub use stats::witness::{WitnessedUsage, push_usage};
 pub use table::RoutingTable;

@@ -126,7 +126,7 @@ pub trait WaitFor: Send + Sync + fmt::Debug {
         true
     }
 
-    /// For a part that has been redirected before by a slot migration: its position in the redirect queue, and the
+    /// For a part that has been redirected before by a slot move: its position in the redirect queue, and the
     /// wrapped waiter.
     fn redirect(&self) -> Option<(Vec<u64>, PartWaiter)> {
         None

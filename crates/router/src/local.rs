@@ -87,7 +87,7 @@ pub enum BatchOutcome {
     WaiterUnknown,
     /// Not read: a write that the read must not see has already been executed.
     Overtaken,
-    /// Not executed, and a resend will not be either: the database's slots have migrated, or are migrating, to the
+    /// Not executed, and a resend will not be either: the database's slots have moved, or are moving, to the
     /// given shard.
     Moved(SlotOwner),
 }

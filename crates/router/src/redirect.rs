@@ -1,4 +1,4 @@
-//! Queues commands that a shard has redirected because slots of their database have migrated, and resends them once
+//! Queues commands that a shard has redirected because slots of their database have moved, and resends them once
 //! the new owner is known.
 //!
 //! From one entry of its log on, the source shard stops serving the slots and rejects commands routed with an older
@@ -10,7 +10,7 @@
 //! commands are answered.
 //!
 //! **Order.** All redirected parts that a client has in flight go to the same shard; a part for another shard waits
-//! for them. If the slots migrate again meanwhile, the parts in flight are answered or redirected again before
+//! for them. If the slots move again meanwhile, the parts in flight are answered or redirected again before
 //! anything is sent elsewhere.
 
 mod lookup;

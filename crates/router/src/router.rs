@@ -81,7 +81,7 @@ pub struct Router {
     pub(crate) distances: Distances,
     cross_slot: Arc<CrossSlotWarnings>,
     served: Arc<ServedUsage>,
-    /// Commands whose slots have migrated.
+    /// Commands whose slots have moved.
     pub(crate) redirects: Redirects,
 }
 

@@ -5,5 +5,5 @@ mod process_reports;
 pub(crate) mod queries;
 pub(crate) mod shards;
 pub(crate) mod usage;
+pub(crate) mod usage_relay;
 pub(crate) mod warnings;
-pub(crate) mod witness;

@@ -171,7 +171,7 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     let databases: Vec<DatabaseId> = map.databases.keys().copied().collect();
     member.shards.statistics(&databases).iter().for_each(|led| shard(samples, &map, led));
     for (database, in_flight) in map.databases.values().filter_map(|one| Some((one, one.moving.as_ref()?))) {
-        // Only the leader of the target shard reports a migration, so that it is counted once.
+        // Only the leader of the target shard reports a slot move, so that it is counted once.
         if member.shards.get(in_flight.to).is_some_and(|shard| shard.leads().is_ok()) {
             let slots = slot_count(&in_flight.runs) as u64;
             samples.add(Metric::Moving, &[&database.name, &in_flight.to], slots);

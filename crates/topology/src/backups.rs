@@ -1,6 +1,6 @@
 //! Defines the backup schedule, and the state of its jobs in the cluster map. Since format 5.
 //!
-//! At most one job runs. Its number fences it: the outcome of any other job is ignored. All times are Unix milliseconds.
+//! At most one job runs. It has a number, and the outcome of any other job is ignored. All times are Unix milliseconds.
 
 use std::{collections::BTreeMap, fmt, ops::RangeInclusive, str::FromStr};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     AllowList, ClusterMap, DatabaseId, Fence, LiveMigration, LiveMigrationError, Money, Placement,
-    PlacementError, ReadLevel, ShardId, SlotMap, SlotMigration, User,
+    PlacementError, ReadLevel, ShardId, SlotMap, SlotMove, User,
 };
 
 /// A named keyspace, isolated from all other databases.
@@ -22,16 +22,16 @@ pub struct Database {
     pub reads: ReadLevel,
     /// The database is inaccessible, and its shards are freeing its data. Then it is removed from the map.
     pub dropped: bool,
-    /// The slot version. Starts at 1 and grows by one whenever a migration ends.
+    /// The slot version. Starts at 1 and grows by one whenever a move ends.
     pub version: u64,
     /// For each shard, the slot version at which it last gained or lost slots. A missing entry means the current
     /// version.
     pub changed: BTreeMap<ShardId, u64>,
     /// Set while the replicas keep the database's changes for feeds. Since format 5.
     pub recording: Option<crate::Recording>,
-    /// The migration in progress, if any.
-    pub moving: Option<SlotMigration>,
-    /// A new shard that is being set up exclusively for this database. All or some slots migrate there once it has all
+    /// The slot move in progress, if any.
+    pub moving: Option<SlotMove>,
+    /// A new shard that is being set up exclusively for this database. All or some slots move there once it has all
     /// its replicas.
     pub next: Option<ShardId>,
     /// Where the database's replicas should be.
@@ -40,7 +40,7 @@ pub struct Database {
     pub spread: u32,
     /// Grows with every change of limits, read level, placement or spread. Since format 5, like the next two fields.
     pub revision: u64,
-    /// Why the last migration was rejected, while it is being retried.
+    /// Why the last slot move was rejected, while it is being retried.
     pub refusal: Option<String>,
     /// Shards that the meta group has ordered to serve their slots, each with the slot version, because another shard
     /// was abandoned.
@@ -214,7 +214,7 @@ impl ClusterMap {
             database.users.clear();
             database.next = None;
             database.live = None;
-            // Abort any migration: the data is freed on the shard that has it now.
+            // Abort any slot move: the data is freed on the shard that has it now.
             database.moving.iter_mut().for_each(|in_flight| in_flight.given_up = true);
         });
         Ok(id)

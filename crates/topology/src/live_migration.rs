@@ -145,7 +145,7 @@ pub struct LiveStream {
     /// The slots that it holds.
     pub slots: Vec<SlotRange>,
     /// The replication id that `offset` belongs to. Empty before a cutover.
-    pub history: String,
+    pub replication_id: String,
     /// The replication offset at which the last cutover or rollback stopped the writes.
     pub offset: u64,
 }
@@ -253,7 +253,7 @@ impl LiveMigration {
             return Err(LiveMigrationError::Invalid("the URL of the source has a password"));
         }
         let runner = self.runner.iter().flat_map(|runner| [&runner.address, &runner.secret]);
-        let streams = self.streams.iter().flat_map(|stream| [&stream.address, &stream.history]);
+        let streams = self.streams.iter().flat_map(|stream| [&stream.address, &stream.replication_id]);
         let mut texts = [&self.source].into_iter().chain(runner).chain(streams).chain(self.details.keys());
         let details: usize = self.details.iter().map(|(name, value)| name.len() + value.len()).sum();
         let ranges: usize = self.streams.iter().map(|stream| stream.slots.len()).sum();

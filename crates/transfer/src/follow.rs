@@ -1,7 +1,7 @@
 //! Applies the replication stream of a Redis to a database in the mode `following`, exactly once.
 //!
-//! A [`Follower`] serves one server of the source. It buffers keys and commands without I/O, and [`Follower::commit`]
-//! sends them to all shards of the database. Each shard stores its position together with the data, so a new follower
+//! A [`FollowWriter`] serves one server of the source. It buffers keys and commands without I/O, and [`FollowWriter::commit`]
+//! sends them to all shards of the database. Each shard stores its position together with the data, so a new writer
 //! continues where the last one stopped:
 //!
 //! ```text
@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 pub use meridian_command::wire::FollowPosition;
 use meridian_command::{
     EngineCommand,
-    wire::{FollowGroup, FollowState, HISTORY_BYTES_MAX},
+    wire::{FollowGroup, FollowState, REPLICATION_ID_BYTES_MAX},
 };
 use meridian_engine::RdbItem;
 use meridian_router::Router;
@@ -30,7 +30,7 @@ use meridian_topology::{DatabaseId, SlotRange, are_valid_ranges};
 use shard::ShardWriter;
 use translate::{Translator, db_index_of};
 
-/// [`Follower::is_full`] from this many bytes on. A commit of this size takes some tens of milliseconds.
+/// [`FollowWriter::is_full`] from this many bytes on. A commit of this size takes some tens of milliseconds.
 const COMMIT_BYTES: usize = 1 << 20;
 
 /// Why a stream cannot be applied.
@@ -42,7 +42,7 @@ pub enum FollowError {
     /// The database or the node has reached its memory limit. [Transient](FollowError::is_transient).
     #[error("the database's memory is full, and nothing is evicted while it follows: raise its limit")]
     MemoryFull,
-    /// The token is no longer valid, or another follower was opened for the same server.
+    /// The token is no longer valid, or another writer was opened for the same server.
     #[error("another process has taken over the migration, or the database no longer follows")]
     Superseded,
     /// The database was dropped, or its slots are on other shards now.
@@ -52,7 +52,7 @@ pub enum FollowError {
     /// the commands before can still be committed.
     #[error("{0}")]
     Unsupported(String),
-    /// A shard has rejected a command; the text names it and its key. A new follower starts at that command, or has no
+    /// A shard has rejected a command; the text names it and its key. A new writer starts at that command, or has no
     /// position if the shard has applied a part of its transaction.
     #[error("{0}")]
     Rejected(String),
@@ -65,13 +65,13 @@ pub enum FollowError {
 }
 
 impl FollowError {
-    /// Whether the follower is still usable: calling [`Follower::commit`] again continues without loss or repetition.
+    /// Whether the writer is still usable: calling [`FollowWriter::commit`] again continues without loss or repetition.
     pub fn is_transient(&self) -> bool {
         matches!(self, FollowError::Unavailable(_) | FollowError::MemoryFull)
     }
 }
 
-/// The database that a [`Follower`] writes to, and the server that it follows.
+/// The database that a [`FollowWriter`] writes to, and the server that it follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FollowTarget {
     /// The database.
@@ -86,9 +86,9 @@ pub struct FollowTarget {
 
 /// Writes the keys and commands of one server to a database.
 ///
-/// After an error that is not [transient](FollowError::is_transient), open a new follower.
+/// After an error that is not [transient](FollowError::is_transient), open a new writer.
 #[derive(Debug)]
-pub struct Follower {
+pub struct FollowWriter {
     router: Arc<Router>,
     translator: Translator,
     /// In the order of [`Translator::records`].
@@ -105,8 +105,8 @@ pub struct Follower {
     is_in_pieces: bool,
 }
 
-impl Follower {
-    /// Reads the server's position from the shards, which refuse every earlier follower of that server from then on.
+impl FollowWriter {
+    /// Reads the server's position from the shards, which refuse every earlier writer of that server from then on.
     ///
     /// # Errors
     /// [`FollowError::Superseded`] unless the database follows with this token, or a shard is unavailable.
@@ -114,7 +114,7 @@ impl Follower {
     /// # Panics
     /// If the slots are not valid ranges.
     #[meridian_rt::boxed]
-    pub async fn open(router: &Arc<Router>, target: FollowTarget) -> Result<Follower, FollowError> {
+    pub async fn open(router: &Arc<Router>, target: FollowTarget) -> Result<FollowWriter, FollowError> {
         assert!(are_valid_ranges(&target.slots), "the slots of a source must be valid ranges");
         let (table, session) = (router.table(), random::next_u64());
         let links: Vec<usize> = table.owners(target.database).collect();
@@ -128,7 +128,7 @@ impl Follower {
                 shard.ahead = Some(state.position).filter(|own| own.offset > position.offset);
             }
         }
-        Ok(Follower {
+        Ok(FollowWriter {
             router: Arc::clone(router),
             translator: Translator::new(table, links, target),
             shards,
@@ -152,9 +152,10 @@ impl Follower {
     /// the functions if these are all slots.
     ///
     /// # Errors
-    /// If `history` is longer than 128 bytes.
-    pub fn begin_copy(&mut self, history: &str, offset: u64) -> Result<(), FollowError> {
-        self.buffered = Some(FollowPosition { history: checked(history)?, offset, db_index: 0 });
+    /// If `replication_id` is longer than 128 bytes.
+    pub fn begin_copy(&mut self, replication_id: &str, offset: u64) -> Result<(), FollowError> {
+        self.buffered =
+            Some(FollowPosition { replication_id: checked(replication_id)?, offset, db_index: 0 });
         (self.committed, self.is_copying, self.is_in_transaction, self.is_in_pieces) =
             (None, true, false, false);
         (self.stream_db, self.item_db) = (0, 0);
@@ -224,9 +225,9 @@ impl Follower {
     /// Sets the replication id of the commands that follow, as after `+CONTINUE`. The offsets go on.
     ///
     /// # Errors
-    /// [`FollowError::NeedsCopy`] without a position, or if `history` is longer than 128 bytes.
-    pub fn continue_as(&mut self, history: &str) -> Result<(), FollowError> {
-        self.buffered.as_mut().ok_or(FollowError::NeedsCopy)?.history = checked(history)?;
+    /// [`FollowError::NeedsCopy`] without a position, or if `replication_id` is longer than 128 bytes.
+    pub fn continue_as(&mut self, replication_id: &str) -> Result<(), FollowError> {
+        self.buffered.as_mut().ok_or(FollowError::NeedsCopy)?.replication_id = checked(replication_id)?;
         Ok(())
     }
 
@@ -268,7 +269,7 @@ impl Follower {
         let group = group_at(position, self.is_copying);
         let reached = Some(position).filter(|_| !self.is_copying);
         if reached != self.committed.as_ref() {
-            self.shards.iter_mut().for_each(|shard| shard.advance(&position.history, group));
+            self.shards.iter_mut().for_each(|shard| shard.advance(&position.replication_id, group));
         }
         let sent = join_all(self.shards.iter_mut().map(|shard| shard.send(&self.router))).await;
         if let Some(error) = sent.into_iter().filter_map(Result::err).min_by_key(FollowError::is_transient) {
@@ -283,14 +284,14 @@ impl Follower {
         let position = self.buffered.as_mut().ok_or(FollowError::NeedsCopy)?;
         for shard in &self.shards {
             // After a failover of the source, a shard that is ahead may have writes that the new master lacks.
-            if shard.ahead.as_ref().is_some_and(|ahead| ahead.history != position.history) {
+            if shard.ahead.as_ref().is_some_and(|ahead| ahead.replication_id != position.replication_id) {
                 return Err(FollowError::NeedsCopy);
             }
         }
         (position.offset, position.db_index) = (offset, self.stream_db);
         let group = FollowGroup { restarts, ..group_at(position, self.is_copying) };
         for (shard, records) in self.shards.iter_mut().zip(self.translator.records()) {
-            shard.add(&position.history, group, records);
+            shard.add(&position.replication_id, group, records);
         }
         self.translator.clear();
         Ok(())
@@ -298,7 +299,7 @@ impl Follower {
 }
 
 /// The position of one server that all shards of a database have committed; `None` if the database has no complete
-/// copy of it, or no longer follows. Needs no token, and does not disturb the follower.
+/// copy of it, or no longer follows. Needs no token, and does not disturb the writer.
 ///
 /// # Errors
 /// If a shard is unavailable, or the database is dropped.
@@ -329,9 +330,9 @@ pub async fn count_keys(router: &Router, database: DatabaseId) -> Result<u64, Fo
 fn earliest(states: &[FollowState]) -> Result<Option<FollowPosition>, FollowError> {
     let earliest = states.iter().map(|state| &state.position).min_by_key(|position| position.offset);
     let earliest = earliest.ok_or(FollowError::Gone)?;
-    // Offsets of different histories cannot be compared.
+    // Offsets under different replication ids cannot be compared.
     let is_usable = |state: &FollowState| {
-        state.is_complete && !state.is_damaged && state.position.history == earliest.history
+        state.is_complete && !state.is_damaged && state.position.replication_id == earliest.replication_id
     };
     Ok(states.iter().all(is_usable).then(|| earliest.clone()))
 }
@@ -340,9 +341,9 @@ fn group_at(position: &FollowPosition, is_copying: bool) -> FollowGroup {
     FollowGroup { offset: position.offset, db_index: position.db_index, is_copying, ..FollowGroup::default() }
 }
 
-fn checked(history: &str) -> Result<String, FollowError> {
-    match history.len() <= HISTORY_BYTES_MAX {
-        true => Ok(history.to_owned()),
+fn checked(replication_id: &str) -> Result<String, FollowError> {
+    match replication_id.len() <= REPLICATION_ID_BYTES_MAX {
+        true => Ok(replication_id.to_owned()),
         false => Err(FollowError::Unsupported("the source's replication id is too long".to_owned())),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! [`Import`] copies a file or a running server to a server and compares every key afterwards. [`ExportOutput`] writes a
 //! database as an RDB file or as JSON Lines. [`VerifiedSnapshot`] reads these formats and append-only files, from disk or from
-//! memory. [`Follower`] applies the replication stream of a Redis. Nothing here prints: progress and notes go to a [`TransferReporter`].
+//! memory. [`FollowWriter`] applies the replication stream of a Redis. Nothing here prints: progress and notes go to a [`TransferReporter`].
 
 mod bare_engine;
 mod error;
@@ -23,7 +23,7 @@ pub use file::{
     aof::{ReplaySetting, parse_aof_manifest},
     snapshot::{Inventory, VerifiedSnapshot},
 };
-pub use follow::{FollowError, FollowPosition, FollowTarget, Follower, count_keys, followed_position};
+pub use follow::{FollowError, FollowPosition, FollowTarget, FollowWriter, count_keys, followed_position};
 pub use import::building_commands;
 pub use import::{
     Import, ImportCounts, ImportOptions, ImportReport, ImportSource, ImportTls, RedisUrl, normalized,

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use meridian_engine::MigrationStep;
+use meridian_engine::SlotMoveStep;
 use meridian_raft::Leadership;
 use meridian_topology::{NodeId, ShardId};
 
@@ -89,8 +89,8 @@ impl Watch {
         let (mut from, mut to) = (None, None);
         for running in world.nodes.lock().values() {
             for shard in running.shards.all() {
-                match shard.migration_step(database) {
-                    Some(MigrationStep::Importing) => to = Some(shard.id()),
+                match shard.slot_move_step(database) {
+                    Some(SlotMoveStep::Importing) => to = Some(shard.id()),
                     Some(step) => from = Some((shard.id(), step)),
                     None => {}
                 }
@@ -99,12 +99,12 @@ impl Watch {
         let step = match (from.map(|(_, step)| step), to) {
             (None, None) => return None,
             (None, Some(_)) => Step::Expect,
-            (Some(MigrationStep::Migrating), _) => {
+            (Some(SlotMoveStep::Moving), _) => {
                 self.lent += 1;
                 if self.lent > COPYING { Step::Copy } else { Step::Lend }
             }
-            (Some(MigrationStep::Closed), Some(_)) => Step::Close,
-            (Some(MigrationStep::Closed), None) => Step::Open,
+            (Some(SlotMoveStep::Closed), Some(_)) => Step::Close,
+            (Some(SlotMoveStep::Closed), None) => Step::Open,
             (Some(_), _) => Step::Drop,
         };
         if !matches!(step, Step::Lend | Step::Copy) {

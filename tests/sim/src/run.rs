@@ -107,11 +107,11 @@ fn unsettled(nodes: &BTreeMap<NodeId, Running>, scenario: &Scenario) -> Option<S
     for running in nodes.values() {
         let map = running.member.as_ref()?.map().borrow().clone();
         let database = map.databases.get(&id)?;
-        if let Some(migration) = &database.moving {
-            return Some(format!("node {}: {migration:?}", running.id));
+        if let Some(slot_move) = &database.moving {
+            return Some(format!("node {}: {slot_move:?}", running.id));
         }
         for shard in running.shards.all() {
-            if let Some(step) = shard.migration_step(id) {
+            if let Some(step) = shard.slot_move_step(id) {
                 return Some(format!("shard {} on node {}: {step:?}", shard.id(), running.id));
             }
             let holds = shard.holds(id);

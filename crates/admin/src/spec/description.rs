@@ -100,7 +100,7 @@ impl DatabaseDescription {
             },
             slots: SlotsDescription {
                 shards: database.slots.shards().len(),
-                moving: database.moving.as_ref().map_or(0, |migration| slot_count(&migration.runs).into()),
+                moving: database.moving.as_ref().map_or(0, |slot_move| slot_count(&slot_move.runs).into()),
             },
             usage: UsageDescription {
                 memory_bytes: listed.memory_bytes,

@@ -73,7 +73,7 @@ struct SavedPlacement {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct SavedSlots {
-    /// Slots that were migrating.
+    /// Slots that were moving.
     moving: u64,
     shards: u64,
 }
@@ -129,7 +129,7 @@ impl SavedSettings {
             project: limits.project.clone(),
             reads: Some(database.reads.to_string()),
             slots: SavedSlots {
-                moving: database.moving.as_ref().map_or(0, |migration| slot_count(&migration.runs).into()),
+                moving: database.moving.as_ref().map_or(0, |slot_move| slot_count(&slot_move.runs).into()),
                 shards: database.slots.shards().len() as u64,
             },
         }

@@ -213,8 +213,8 @@ async fn scan(
     let mut open = 0;
     for ((database_id, time_ms, id, _), change) in parts {
         let Some((kind, keys)) = describe(&change) else {
-            // After a migration, the same slots may be flushed again on another shard. The mark that opens them is
-            // no border: it may follow the source's part of a flush that began after the migration.
+            // After a move, the same slots may be flushed again on another shard. The mark that opens them is
+            // no border: it may follow the source's part of a flush that began after the move.
             if matches!(change, ArchiveChange::Closed { .. }) {
                 open = events.len();
             }

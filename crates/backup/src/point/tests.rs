@@ -53,7 +53,7 @@ async fn count(world: &mut World, seconds: u64) {
 }
 
 #[tokio::test]
-async fn every_second_comes_back_through_a_migration_overlaps_and_passes() {
+async fn every_second_comes_back_through_a_slot_move_overlaps_and_passes() {
     for is_encrypted in [false, true] {
         let (mut world, mut history) = (World::new(is_encrypted, WEEK_MS), Vec::new());
         world.write("SET a 1;SET lease 1 PX 1500;SADD set x");
@@ -193,7 +193,7 @@ async fn the_latest_time_is_refused_behind_a_hole() {
 }
 
 #[tokio::test]
-async fn migrated_slots_need_the_segments_of_their_new_shard() {
+async fn moved_slots_need_the_segments_of_their_new_shard() {
     let mut world = counting(2).await;
     world.spread();
     world.write("SET a 1");

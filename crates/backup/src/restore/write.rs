@@ -63,7 +63,7 @@ pub(super) struct KeyWriter<'r> {
 }
 
 /// The shard of a key, and the slot version at which it was chosen. The shard needs the version to redirect keys whose slots
-/// have migrated since, so a batch never mixes versions.
+/// have moved since, so a batch never mixes versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct KeyRoute {
     shard: ShardId,

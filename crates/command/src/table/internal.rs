@@ -41,7 +41,7 @@ pub(super) const VERDICT: Row = Row::internal("VERDICT", Exactly(2)).since(Featu
 /// Changes the state of the shard's archive: `order`, the engine's `ArchiveOrder`. Proposed by the leader.
 pub(super) const ARCHIVE: Row = Row::internal("ARCHIVE", Exactly(2)).since(Feature::Archive);
 
-/// Performs one step of a slot migration: `order`, the engine's `MigrationOrder`. Proposed by the leader.
+/// Performs one step of a slot move: `order`, the engine's `SlotMoveOrder`. Proposed by the leader.
 pub(super) const MOVE_SLOTS: Row = Row::internal("MOVE-SLOTS", Exactly(2));
 
 /// Returns the shard's view of who owns the database's slots. The reply is the slot map version of the last change,

@@ -3,8 +3,8 @@
 //! A *group* is one command of the source, or one of its transactions. A shard applies a group together with the
 //! position after it. Numbers are little endian.
 
-/// The maximum length of [`FollowPosition::history`], in bytes.
-pub const HISTORY_BYTES_MAX: usize = 128;
+/// The maximum length of [`FollowPosition::replication_id`], in bytes.
+pub const REPLICATION_ID_BYTES_MAX: usize = 128;
 
 const COPYING: u8 = 1;
 const RESTARTS: u8 = 2;
@@ -14,7 +14,7 @@ const DAMAGED: u8 = 4;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FollowPosition {
     /// The replication id that the offset belongs to.
-    pub history: String,
+    pub replication_id: String,
     /// The replication offset of the last byte that is applied. `PSYNC` asks for the next one.
     pub offset: u64,
     /// The numbered database that the stream has selected there.
@@ -37,18 +37,19 @@ pub struct FollowState {
 }
 
 impl FollowState {
-    /// Encodes the state: `session u64 | groups u64 | offset u64 | db_index u8 | flags u8 | history`.
+    /// Encodes the state: `session u64 | groups u64 | offset u64 | db_index u8 | flags u8 | replication_id`.
     pub fn encode(&self) -> Vec<u8> {
         let numbers = [self.session, self.groups, self.position.offset].map(u64::to_le_bytes);
         let flags = if self.is_complete { 0 } else { COPYING } | if self.is_damaged { DAMAGED } else { 0 };
-        [numbers.as_flattened(), &[self.position.db_index, flags], self.position.history.as_bytes()].concat()
+        [numbers.as_flattened(), &[self.position.db_index, flags], self.position.replication_id.as_bytes()]
+            .concat()
     }
 
     /// Decodes the output of [`FollowState::encode`]; `None` if it is malformed.
     pub fn decode(mut bytes: &[u8]) -> Option<FollowState> {
         let (session, groups, offset) = (number(&mut bytes)?, number(&mut bytes)?, number(&mut bytes)?);
         let [db_index, flags] = take(&mut bytes)?;
-        let position = FollowPosition { history: history(bytes)?.to_owned(), offset, db_index };
+        let position = FollowPosition { replication_id: replication_id(bytes)?.to_owned(), offset, db_index };
         let (is_complete, is_damaged) = (flags & COPYING == 0, flags & DAMAGED != 0);
         Some(FollowState { session, groups, position, is_complete, is_damaged })
     }
@@ -64,21 +65,21 @@ pub struct FollowHead<'a> {
     /// The number of the session's groups before the first one of this command.
     pub from: u64,
     /// The replication id of all groups of this command.
-    pub history: &'a str,
+    pub replication_id: &'a str,
 }
 
 impl<'a> FollowHead<'a> {
-    /// Encodes the head: `source u16 | session u64 | from u64 | history`.
+    /// Encodes the head: `source u16 | session u64 | from u64 | replication_id`.
     pub fn encode(&self) -> Vec<u8> {
         let numbers = [self.session, self.from].map(u64::to_le_bytes);
-        [&self.source.to_le_bytes(), numbers.as_flattened(), self.history.as_bytes()].concat()
+        [&self.source.to_le_bytes(), numbers.as_flattened(), self.replication_id.as_bytes()].concat()
     }
 
     /// Decodes the output of [`FollowHead::encode`]; `None` if it is malformed.
     pub fn decode(mut bytes: &'a [u8]) -> Option<FollowHead<'a>> {
         let source = u16::from_le_bytes(take(&mut bytes)?);
         let (session, from) = (number(&mut bytes)?, number(&mut bytes)?);
-        Some(FollowHead { source, session, from, history: history(bytes)? })
+        Some(FollowHead { source, session, from, replication_id: replication_id(bytes)? })
     }
 }
 
@@ -134,6 +135,6 @@ fn number(bytes: &mut &[u8]) -> Option<u64> {
     take(bytes).map(u64::from_le_bytes)
 }
 
-fn history(bytes: &[u8]) -> Option<&str> {
-    std::str::from_utf8(bytes).ok().filter(|history| history.len() <= HISTORY_BYTES_MAX)
+fn replication_id(bytes: &[u8]) -> Option<&str> {
+    std::str::from_utf8(bytes).ok().filter(|replication_id| replication_id.len() <= REPLICATION_ID_BYTES_MAX)
 }

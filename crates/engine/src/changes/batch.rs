@@ -12,7 +12,7 @@ use super::short_form::is_short_form;
 use crate::{
     engine::call::name_words,
     keyspace::DB_COUNT,
-    migration::runs,
+    slot_move::runs,
     snapshot::{CorruptSnapshot, Input},
 };
 
@@ -142,16 +142,16 @@ pub enum DataChange<'a> {
     Functions(ChangeArgs<'a>),
     /// The shard has stopped serving slots.
     Closed {
-        /// The migration's slot version.
+        /// The move's slot version.
         version: u64,
-        /// The migrating slots.
+        /// The moving slots.
         slots: Vec<SlotRange>,
     },
-    /// The shard serves slots that were closed: as the migration's target, or as its source after a refusal.
+    /// The shard serves slots that were closed: as the move's target, or as its source after a refusal.
     Opened {
-        /// The migration's slot version.
+        /// The move's slot version.
         version: u64,
-        /// The migrating slots.
+        /// The moving slots.
         slots: Vec<SlotRange>,
     },
     /// The entry's records exceeded their memory limit and are lost. It is the only record of its batch.

@@ -22,7 +22,7 @@ pub enum FeedError {
     /// A value must be encoded anew for the receiver, and cannot be decoded.
     #[error("a value in the changes is damaged")]
     Payload,
-    /// A shard has changed a slot whose migration to it was not seen.
+    /// A shard has changed a slot whose move to it was not seen.
     #[error("the changes lack the migration of a slot")]
     MissingMark,
 }

@@ -85,7 +85,7 @@ impl FeedPosition {
 pub enum FeedWait {
     /// Slots are closed, and the shard that opens them may not be [followed](FeedMerger::follow) yet.
     Opening {
-        /// The migration's slot version.
+        /// The move's slot version.
         version: u64,
         /// Openings up to this slot version are merged.
         version_min: u64,

@@ -17,8 +17,8 @@ use crate::{
     archive::ArchiveScope,
     budget::Meter,
     keyspace::{Database, KeyLocation, Record},
-    migration::put_runs,
     rdb,
+    slot_move::put_runs,
     snapshot::{put_bytes, put_varint},
     value::ValueRef,
 };

@@ -6,7 +6,7 @@
 use meridian_topology::{ShardId, Slot, SlotRange, SlotRuns, are_valid_ranges, other_slots};
 
 use crate::{
-    migration::{put_runs, runs},
+    slot_move::{put_runs, runs},
     snapshot::{CorruptSnapshot, Input, put_varint},
 };
 

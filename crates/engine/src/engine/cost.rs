@@ -16,8 +16,8 @@ use crate::{
     entry::Entry,
     keyspace::{Reader, Record},
     local::Local,
-    migration::empties,
     random::Random,
+    slot_move::empties,
 };
 
 /// Iterating over a value of this many bytes takes a few milliseconds.

@@ -15,8 +15,8 @@ use crate::{
     effect::Effect,
     fence,
     keyspace::{Reader, prefetch_keys},
-    migration::Home,
     random::Random,
+    slot_move::Home,
 };
 
 /// The results of a read besides its replies.

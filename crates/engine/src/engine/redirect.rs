@@ -4,14 +4,14 @@
 use meridian_command::{EngineCommand, wire};
 use meridian_topology::{DatabaseId, Feature, Format, ShardId, SlotOwner};
 
-use crate::{entry::SectionHead, migration::Home};
+use crate::{entry::SectionHead, slot_move::Home};
 
 /// First byte of a redirect. No reply to a client begins with it.
 const MARK: u8 = 3;
 
 /// Whether commands must run on the shard that serves their database's slots, and so can be redirected. Other commands
-/// address this shard itself: its blocked clients, migrations, fences and settings. The shard's settings belong to the default
-/// database while that has slots here, and stay with the shard after it has migrated away.
+/// address this shard itself: its blocked clients, slot moves, fences and settings. The shard's settings belong to the default
+/// database while that has slots here, and stay with the shard after it has moved away.
 pub(super) fn is_bound(format: Format, database: u32, home: &Home, commands: &[u8]) -> bool {
     use EngineCommand as C;
     let has_settings = database == DatabaseId::DEFAULT.0 && home.is_gone();

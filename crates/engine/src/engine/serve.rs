@@ -111,7 +111,7 @@ pub(super) fn refuse_all(writer: &mut Writer<'_>, error: &ReplyError, late: &mut
 /// Retries a waiter's command. If it would block again, the waiter keeps its place in the queue.
 fn serve(writer: &mut Writer<'_>, number: u64, waiter: &Waiter) -> Option<LateReply> {
     let call = Records::new(&waiter.record).next()?.ok()?;
-    // Under an older format, a BLMOVE could stay blocked after its destination had migrated to another shard.
+    // Under an older format, a BLMOVE could stay blocked after its destination had moved to another shard.
     let (format, home) = (writer.format(), writer.home());
     if format.has(Feature::SlotOwnership)
         && home.lacks_some()

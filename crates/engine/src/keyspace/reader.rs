@@ -22,11 +22,11 @@ use crate::{
     budget::Meter,
     effect::{Effect, EventClass, KeyAt, is_wanted},
     local::Local,
-    migration::Home,
     random::Random,
     running::RunningScripts,
     scripts::DatabaseScripts,
     settings::EngineSettings,
+    slot_move::Home,
     value::{Collection, ValueRef},
 };
 
@@ -96,7 +96,7 @@ impl<'a> Reader<'a> {
         self.killed.set(true);
     }
 
-    /// The database's migration state, if the shard's log has ever mentioned the database.
+    /// The database's slot move state, if the shard's log has ever mentioned the database.
     pub(crate) fn home(&self) -> Option<&Home> {
         self.database.map(|database| &database.home)
     }

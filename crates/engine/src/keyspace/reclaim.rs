@@ -14,7 +14,7 @@ use super::{
 use crate::{
     changes::Recorder,
     effect::{Effect, EventClass, KeyAt},
-    migration::Change,
+    slot_move::Change,
     value::ValueRef,
 };
 

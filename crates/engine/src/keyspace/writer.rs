@@ -7,8 +7,8 @@
 mod changes;
 mod follow;
 mod key_watch;
-mod migration;
 mod replacing;
+mod slot_move;
 
 use std::sync::Arc;
 
@@ -26,10 +26,10 @@ use crate::{
     effect::{Effect, EventClass, KeyAt},
     idempotency::IdempotencyRecords,
     local::Footprint,
-    migration::Change,
     random::Random,
     scripts::DatabaseScripts,
     settings::EngineSettings,
+    slot_move::Change,
     value::{Collection, StringForm, ValueRef, Variant, stream::Stream},
     verdict::Verdict,
 };
@@ -540,7 +540,7 @@ impl<'a> Writer<'a> {
 
     /// Evicts a key, if it exists.
     pub(crate) fn evict(&mut self, key: Key<'_>) {
-        // The key's slot may have migrated away since the leader chose it, or the mode may have changed.
+        // The key's slot may have moved away since the leader chose it, or the mode may have changed.
         if self.database.home.hides(key.place.slot) || !self.database.may_evict() {
             return;
         }
@@ -688,7 +688,7 @@ impl<'a> Writer<'a> {
         self.before_recorded_write(key);
     }
 
-    /// Runs before a change whose change record is provided for. Notes the change in a migration's change log and in
+    /// Runs before a change whose change record is provided for. Notes the change in a slot move's change log and in
     /// the rolling hash, and lets snapshots in progress copy the old value if they still need it.
     fn before_recorded_write(&mut self, key: Key<'_>) {
         let db_index = self.db_index;

@@ -1,4 +1,4 @@
-//! Change records: their size, groups, limit and encoding, and replays to a point in time and across migrations. The
+//! Change records: their size, groups, limit and encoding, and replays to a point in time and across slot moves. The
 //! tests in `tests/compat` compare their results for all commands.
 
 use std::collections::BTreeSet;
@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, rdb::RdbWriter, wire};
 use meridian_engine::{
-    ChangeBatch, CorruptChanges, DataChange, Dialect, Engine, FeedError, ImportState, MigrationOrder,
-    MigrationReply, Plain, RdbFile, RdbItem, RedisFeed, Replay, ReplayBase, ReplayError, ReplayStep,
-    SectionResult,
+    ChangeBatch, CorruptChanges, DataChange, Dialect, Engine, FeedError, ImportState, Plain, RdbFile,
+    RdbItem, RedisFeed, Replay, ReplayBase, ReplayError, ReplayStep, SectionResult, SlotMoveOrder,
+    SlotMoveReply,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{DatabaseId, ShardId, SlotMap, SlotRange, all_slots, have_slot, slot_of};
@@ -48,7 +48,7 @@ impl Shard {
         self.execute(&calls(lines)).0
     }
 
-    fn order(&mut self, order: &MigrationOrder<'_>) -> Vec<u8> {
+    fn order(&mut self, order: &SlotMoveOrder<'_>) -> Vec<u8> {
         let (_, reply) = self.execute(&[internal(EngineCommand::MoveSlots, &[&order.encode()])]);
         assert!(!reply.starts_with(b"-"), "{order:?}: {}", reply.escape_ascii());
         reply
@@ -316,17 +316,17 @@ fn a_flush_or_swap_of_a_database_created_on_two_shards_spares_the_other_shard() 
 
 #[test]
 fn a_replay_follows_slots_to_a_shard_whose_clock_is_behind_or_ahead() {
-    migrate_and_replay(1000);
+    move_and_replay(1000);
     // The key `a` expires before its slot is opened, so neither shard records that.
-    migrate_and_replay(1700);
+    move_and_replay(1700);
 }
 
-fn migrate_and_replay(target_ms: u64) {
+fn move_and_replay(target_ms: u64) {
     let (mut source, mut target) = (Shard::new(), Shard::new());
     let (version, runs) = (2, vec![halves()[1]]);
     source.run("SET a old PX 500;SET {a}kept 1;SET b 1");
-    target.order(&MigrationOrder::Expect { version, from: SHARDS[0], runs: runs.clone(), joins: false });
-    source.order(&MigrationOrder::TrackChanges { version, to: SHARDS[1], runs, have: 0 });
+    target.order(&SlotMoveOrder::Expect { version, from: SHARDS[0], runs: runs.clone(), joins: false });
+    source.order(&SlotMoveOrder::TrackChanges { version, to: SHARDS[1], runs, have: 0 });
     let have = loop {
         let ImportState::Importing { position, have, is_whole } = target.engine.arrival(SHOP, version) else {
             panic!("not importing")
@@ -334,23 +334,23 @@ fn migrate_and_replay(target_ms: u64) {
         if is_whole {
             break have;
         }
-        let chunk = source.engine.migration_chunk(SHOP, version, &position, 1 << 20).unwrap().chunk;
-        target.order(&MigrationOrder::Take { version, chunk: &chunk });
+        let chunk = source.engine.slot_move_chunk(SHOP, version, &position, 1 << 20).unwrap().chunk;
+        target.order(&SlotMoveOrder::Take { version, chunk: &chunk });
     };
     source.run("APPEND {a}kept 2");
     source.time_ms = 1200;
-    let closed = source.order(&MigrationOrder::Close { version, have });
-    let MigrationReply::Rest(rest) = MigrationReply::read(&closed) else { panic!("not closed") };
+    let closed = source.order(&SlotMoveOrder::Close { version, have });
+    let SlotMoveReply::Rest(rest) = SlotMoveReply::read(&closed) else { panic!("not closed") };
     source.time_ms = 2000;
     assert_eq!(source.run(""), None, "the key that expires is hidden");
     let evict = internal(EngineCommand::Evict, &[b"{a}kept"]);
     assert_eq!(source.execute(&[evict]).0, None, "a hidden key is not evicted");
     assert_eq!(target.batches, [], "imported keys are no changes");
     target.time_ms = target_ms;
-    target.order(&MigrationOrder::Open { version, rest });
+    target.order(&SlotMoveOrder::Open { version, rest });
     assert_eq!((target.batches[0].time_ms(), target.batches[0].slot_version()), (target_ms.max(1200), 2));
-    source.order(&MigrationOrder::Drop { version, keeps: true });
-    source.order(&MigrationOrder::Free);
+    source.order(&SlotMoveOrder::Drop { version, keeps: true });
+    source.order(&SlotMoveOrder::Free);
     assert_eq!(source.batches.len(), 3, "two entries with writes and the mark; freed keys are no changes");
     let flushed = source.run("FLUSHALL;SET b 2").unwrap();
     let flush = DataChange::Flush { db_index: None, keys: 1, slots: vec![halves()[0]] };

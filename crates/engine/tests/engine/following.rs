@@ -24,7 +24,7 @@ fn internal(command: EngineCommand, args: &[&[u8]]) -> Vec<u8> {
 }
 
 fn begin(session: u64) -> Vec<u8> {
-    let head = FollowHead { source: 0, session, from: 0, history: "" }.encode();
+    let head = FollowHead { source: 0, session, from: 0, replication_id: "" }.encode();
     wire::fenced(TOKEN, &internal(EngineCommand::FollowBegin, &[&head]))
 }
 
@@ -36,7 +36,7 @@ fn follow(from: u64, groups: &[Vec<u8>]) -> Vec<u8> {
             .encode()
     };
     let described: Vec<u8> = (from + 1..).zip(groups).flat_map(describe).collect();
-    let head = FollowHead { source: 0, session: 1, from, history: "id" }.encode();
+    let head = FollowHead { source: 0, session: 1, from, replication_id: "id" }.encode();
     wire::fenced(TOKEN, &internal(EngineCommand::Follow, &[&head, &described, &groups.concat()]))
 }
 
@@ -119,7 +119,10 @@ fn every_group_is_applied_once_and_in_order() {
     assert_eq!(target.execute(&[follow(1, &all[1..])]), ":4\r\n");
     assert_eq!([target.read("GET n"), target.read("LLEN l")], ["$1 4", ":1"]);
     let state = target.state();
-    assert_eq!((state.position.history.as_str(), state.position.offset, state.is_complete), ("id", 40, true));
+    assert_eq!(
+        (state.position.replication_id.as_str(), state.position.offset, state.is_complete),
+        ("id", 40, true)
+    );
     let fenced = format!("-{}\r\n", ReplyError::FENCED.text());
     assert_eq!(target.execute(&[begin(1), follow(4, &all[..1])]), ":5\r\n", "a repeated begin");
     assert_eq!(target.execute(&[begin(2), follow(5, &all)]), fenced);

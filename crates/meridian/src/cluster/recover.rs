@@ -85,7 +85,7 @@ fn print_event(event: RecoveryEvent) -> Result<(), Failure> {
         RecoveryEvent::KeysLost(name) => {
             format!("database {name}: commands on its lost keys return errors. {}\n", data_loss_remedy(&name))
         }
-        RecoveryEvent::MigrationCancelled(name) => {
+        RecoveryEvent::SlotMoveCancelled(name) => {
             format!("database {name}: its move is cancelled; writes that only the target had are lost\n")
         }
     })

@@ -1,4 +1,4 @@
-//! `meridian db move`: migrates a database to another shard while it stays online.
+//! `meridian db move`: moves a database to another shard while it stays online.
 
 use meridian_admin::{NodeClient, convergence::ChangeScope};
 use meridian_proto::admin::MoveDatabaseRequest;
@@ -27,7 +27,7 @@ pub(super) struct MoveArguments {
     pub(super) target: ClusterTarget,
 }
 
-/// Starts or cancels a migration, and waits until it has ended.
+/// Starts or cancels a slot move, and waits until it has ended.
 pub(super) async fn run(seed: &NodeClient, arguments: &MoveArguments) -> Result<(), Failure> {
     let name = &arguments.name;
     let (to, give_up) = (arguments.to.unwrap_or_default(), arguments.give_up);

@@ -10,7 +10,7 @@ use meridian_admin::{
 };
 use meridian_command::quotes::printable;
 use meridian_topology::{
-    ClusterMap, Database, DatabaseMode, ListedDatabase, LiveStep, SLOT_COUNT, SlotMigration, slot_count,
+    ClusterMap, Database, DatabaseMode, ListedDatabase, LiveStep, SLOT_COUNT, SlotMove, slot_count,
 };
 use tabled::builder::Builder;
 
@@ -205,7 +205,7 @@ fn shards(database: &Database) -> String {
         wanted => format!(", configured to have {wanted}"),
     };
     let step = match (&database.moving, database.next) {
-        (Some(SlotMigration { runs, from, to, .. }), _) => {
+        (Some(SlotMove { runs, from, to, .. }), _) => {
             format!(
                 ", {} of {SLOT_COUNT} slots are on their way from shard {from} to shard {to}",
                 slot_count(runs)
@@ -238,7 +238,7 @@ mod tests {
         );
         let runs = SlotMap::spread(&[1, 2].map(ShardId)).runs_of(ShardId(2));
         let (from, to) = (ShardId(1), ShardId(4));
-        database.moving = Some(SlotMigration { version: 2, from, to, runs, given_up: false });
+        database.moving = Some(SlotMove { version: 2, from, to, runs, given_up: false });
         let moving = "8192 of 16384 slots are on their way from shard 1 to shard 4";
         assert_eq!(shards(&database), format!("on a shard of its own, configured to have 2, {moving}"));
         let database = Database { spread: 2, ..Database::new("shop", SlotMap::spread(&[1, 2].map(ShardId))) };

@@ -50,7 +50,7 @@ pub(super) fn run(AssessArguments { source, json }: &AssessArguments) -> Result<
 }
 
 fn text(Report { assessment, write_latency_ms }: &Report) -> String {
-    let Assessment { server, masters, keys, bytes, writes_per_second, needed_bytes, method, fence, .. } =
+    let Assessment { server, masters, keys, bytes, writes_per_second, needed_bytes, method, freeze, .. } =
         assessment;
     let masters = if *masters > 1 { format!(", {masters} masters") } else { String::new() };
     let rate = writes_per_second.map(|rate| format!(", {rate} writes/s")).unwrap_or_default();
@@ -68,7 +68,7 @@ fn text(Report { assessment, write_latency_ms }: &Report) -> String {
         }
         None => "PSYNC; writes pause for a few round trips".to_owned(),
     };
-    let fence = match *fence {
+    let freeze = match *freeze {
         "replica" => "the source becomes a read-only replica",
         "acl" => "the users of the source lose their writing commands",
         _ => "you stop the writers",
@@ -84,7 +84,7 @@ fn text(Report { assessment, write_latency_ms }: &Report) -> String {
         ("memory", format!("about {} for each copy of the database", size(*needed_bytes))),
         ("latency", format!("a write will take about {}", latencies.collect::<Vec<_>>().join(", "))),
         ("method", method),
-        ("cutover", format!("{fence}; way back: {way_back}")),
+        ("cutover", format!("{freeze}; way back: {way_back}")),
     ] {
         table.push_record([name, &value]);
     }

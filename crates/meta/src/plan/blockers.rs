@@ -43,11 +43,11 @@ pub enum Problem {
     DataLost,
     /// The database needs another shard, but the cluster is at its shard limit.
     ShardLimit { there: usize, most: usize },
-    /// Slots can migrate only once all nodes are upgraded.
+    /// Slots can move only once all nodes are upgraded.
     OldFormat,
-    /// The target of a migration has fewer working voters than the source.
+    /// The target of a slot move has fewer working voters than the source.
     SmallTarget { copies: usize, needed: usize, cause: Cause },
-    /// The last migration was rejected for this reason, and will be retried.
+    /// The last slot move was rejected for this reason, and will be retried.
     MoveRefused(String),
     /// A step keeps failing with this error.
     Stalled(String),

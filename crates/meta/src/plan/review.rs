@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_proto::admin;
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, Region, ShardId};
 
-use super::{Blocker, Cause, NextStep, Problem, Step, Subject, View, assess, next_migration_step, steps};
+use super::{Blocker, Cause, NextStep, Problem, Step, Subject, View, assess, next_slot_move_step, steps};
 
 /// How the actual state differs from the desired one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct Review {
 pub struct Stalls {
     /// Stalled membership changes, elections and leadership transfers.
     pub shards: BTreeMap<ShardId, String>,
-    /// Stalled migrations.
+    /// Stalled slot moves.
     pub moves: BTreeMap<DatabaseId, String>,
 }
 
@@ -60,7 +60,7 @@ pub fn review(view: &View<'_>, stalls: &Stalls) -> Review {
         review.blockers.extend(problem.map(|problem| Blocker { subject: Subject::Shard(*shard), problem }));
     }
     for (id, database) in view.map.databases.iter().filter(|(_, database)| !database.dropped) {
-        let problem = match next_migration_step(view, &assessment, *id) {
+        let problem = match next_slot_move_step(view, &assessment, *id) {
             NextStep::Done => None,
             NextStep::Blocked(problem) => Some(problem),
             NextStep::Step(_) | NextStep::Waiting(_) => {

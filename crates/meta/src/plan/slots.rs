@@ -1,7 +1,7 @@
 //! Plans the next step from a database's current shards to its desired number of dedicated shards. Pure.
 //!
-//! A database is spread by creating one shard at a time and migrating its share of slots there, and compacted by
-//! migrating all slots out of the surplus shards. No slot migrates twice. Only an administrator's request
+//! A database is spread by creating one shard at a time and moving its share of slots there, and compacted by
+//! moving all slots out of the surplus shards. No slot is moved twice. Only an administrator's request
 //! ([`Database::spread`]) starts this: cross-shard commands are rejected, so a database on one shard never gets more
 //! automatically.
 
@@ -16,7 +16,7 @@ use meridian_topology::{
 pub enum SlotStep {
     /// Create a shard for the database.
     AddShard,
-    /// Migrate slots to one of the database's shards, once that shard has its replicas.
+    /// Move slots to one of the database's shards, once that shard has its replicas.
     Move {
         /// The target shard.
         to: ShardId,
@@ -25,7 +25,7 @@ pub enum SlotStep {
     },
 }
 
-/// The next step; `None` if there is nothing to do or a migration of slots or from a Redis is in progress.
+/// The next step; `None` if there is nothing to do or a slot move or a live migration is in progress.
 pub fn next_slots(map: &ClusterMap, id: DatabaseId) -> Option<SlotStep> {
     let is_free =
         |database: &Database| !database.dropped && database.moving.is_none() && database.live.is_none();
@@ -115,7 +115,7 @@ mod tests {
         ShardInfo { exclusive: true, ..ShardInfo::default() }
     }
 
-    /// Executes all steps and returns the number of slots migrated.
+    /// Executes all steps and returns the number of slots moved.
     fn carry_out(map: &mut ClusterMap) -> usize {
         let mut moved = 0;
         for _ in 0..200 {
@@ -128,9 +128,9 @@ mod tests {
                 }
                 Some(SlotStep::Move { to, runs }) => {
                     moved += usize::from(slot_count(&runs));
-                    map.begin_migration(SHOP, to, &runs).expect("slots that can move");
+                    map.begin_slot_move(SHOP, to, &runs).expect("slots that can move");
                     let version = map.databases[&SHOP].version + 1;
-                    map.end_migration(SHOP, version, true);
+                    map.end_slot_move(SHOP, version, true);
                     if next_slots(map, SHOP)
                         .is_none_or(|step| !matches!(step, SlotStep::Move { to: next, .. } if next == to))
                     {
@@ -144,7 +144,7 @@ mod tests {
 
     proptest! {
         /// For any sequence of requested spreads, the steps end each time with the requested number of shards, about
-        /// equal slot counts, and hardly more slots migrated than necessary.
+        /// equal slot counts, and hardly more slots moved than necessary.
         #[test]
         fn a_database_gets_the_shards_that_are_wished(
             is_shared in any::<bool>(),

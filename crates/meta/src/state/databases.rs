@@ -1,11 +1,11 @@
-//! Applies the commands that create, alter, migrate and remove databases, and creates and removes their shards.
+//! Applies the commands that create, alter, move and remove databases, and creates and removes their shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_proto::meta;
 use meridian_topology::{
-    ChangeDatabaseError, ClusterMap, Database, DatabaseId, Feature, MigrationError, NodeId, Placement,
-    ReplicaRole, ShardId, ShardInfo, SlotMap, SlotMigration, User, UserChange, are_all_slots,
+    ChangeDatabaseError, ClusterMap, Database, DatabaseId, Feature, NodeId, Placement, ReplicaRole, ShardId,
+    ShardInfo, SlotMap, SlotMove, SlotMoveError, User, UserChange, are_all_slots,
 };
 
 use super::{CommandRejection, MetaState};
@@ -14,7 +14,7 @@ use crate::plan::{SlotStep, next_slots};
 /// The limit on data shards per node of the cluster: each shard costs memory, and its writes need entries in a
 /// separate log.
 const SHARDS_PER_NODE_MAX: usize = 16;
-/// The map keeps at most this many characters of the reason for a rejected migration.
+/// The map keeps at most this many characters of the reason for a rejected slot move.
 const REFUSAL_CHARS_MAX: usize = 200;
 
 /// The number of data shards, and its limit.
@@ -165,17 +165,15 @@ impl MetaState {
     }
 
     /// Changes a database's placement or number of shards. Dedicated shards move their replicas. A database on a
-    /// shared shard first migrates to a new dedicated one with the old placement, where copying is fast. The remaining
+    /// shared shard first moves to a new dedicated one with the old placement, where copying is fast. The remaining
     /// steps follow one by one ([`next_slots`]).
     pub(super) fn set_placement(&mut self, command: meta::SetPlacement) -> Result<(), CommandRejection> {
         let unknown = || ChangeDatabaseError::Unknown(command.name.clone());
         let (id, database) = self.map.database_named(&command.name).ok_or_else(unknown)?;
         let placement = command.placement.map(Placement::from).unwrap_or_default();
         self.map.check_placement(&placement).map_err(ChangeDatabaseError::from)?;
-        if let Some(in_flight) =
-            database.moving.as_ref().filter(|moving| is_manual_migration(database, moving))
-        {
-            return Err(MigrationError::Moving(command.name, in_flight.to).into());
+        if let Some(in_flight) = database.moving.as_ref().filter(|moving| is_manual_move(database, moving)) {
+            return Err(SlotMoveError::Moving(command.name, in_flight.to).into());
         }
         let (shards, next) = (database.slots.shards(), database.next);
         let is_shared = shards.iter().any(|shard| self.map.is_shared(id, *shard));
@@ -237,8 +235,8 @@ impl MetaState {
         Ok(self.new_shards(&placement, 1, founders)?.first().copied())
     }
 
-    /// Applies the outcome of a migration, as decided by its target shard.
-    pub(super) fn end_migration(&mut self, command: &meta::EndMove) {
+    /// Applies the outcome of a slot move, as decided by its target shard.
+    pub(super) fn end_slot_move(&mut self, command: &meta::EndMove) {
         let id = DatabaseId(command.database);
         let before = self.map.databases.get(&id);
         let over = before.and_then(|database| Some((database.moving.clone()?, database)));
@@ -247,10 +245,10 @@ impl MetaState {
         };
         let by_administrator = over.given_up && !command.arrived && !self.map.is_abandoned(over.from);
         let stays = match self.converges() {
-            true => by_administrator || is_manual_migration(before, &over) && command.arrived,
-            false => is_manual_migration(before, &over) || !command.arrived,
+            true => by_administrator || is_manual_move(before, &over) && command.arrived,
+            false => is_manual_move(before, &over) || !command.arrived,
         };
-        self.map.end_migration(id, command.version, command.arrived);
+        self.map.end_slot_move(id, command.version, command.arrived);
         if stays {
             return self.stay(id);
         }
@@ -261,13 +259,13 @@ impl MetaState {
         self.advance_resharding(id);
     }
 
-    /// Cancels a database's migration. From format 5 on, also cancels a resharding between two migrations.
+    /// Cancels a database's slot move. From format 5 on, also cancels a resharding between two moves.
     pub(super) fn give_up(&mut self, id: DatabaseId) -> Result<(), CommandRejection> {
         if self.converges() && next_slots(&self.map, id).is_some() {
             self.stay(id);
             return Ok(());
         }
-        Ok(self.map.give_up_migration(id)?)
+        Ok(self.map.give_up_slot_move(id)?)
     }
 
     /// Updates a database after a step: clears its target shard once that needs no more slots, and applies its
@@ -344,8 +342,8 @@ impl MetaState {
     }
 }
 
-/// Whether an administrator started this migration of the whole database directly, rather than the planner for its
+/// Whether an administrator started this move of the whole database directly, rather than the planner for its
 /// desired state.
-fn is_manual_migration(database: &Database, moving: &SlotMigration) -> bool {
+fn is_manual_move(database: &Database, moving: &SlotMove) -> bool {
     are_all_slots(&moving.runs) && database.next != Some(moving.to)
 }

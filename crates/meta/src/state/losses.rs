@@ -5,7 +5,7 @@
 //! answer reads wrongly.
 
 use meridian_proto::meta;
-use meridian_topology::{ChangeDatabaseError, MigrationError, ShardId, ShardInfo};
+use meridian_topology::{ChangeDatabaseError, ShardId, ShardInfo, SlotMoveError};
 
 use super::{CommandRejection, MetaState};
 
@@ -36,7 +36,7 @@ impl MetaState {
         {
             database.next.take_if(|next| *next == shard);
             match &mut database.moving {
-                Some(moving) if moving.to == shard => database.cancel_migration(),
+                Some(moving) if moving.to == shard => database.cancel_slot_move(),
                 // Only the target's log knows whether the slots have arrived.
                 Some(moving) if moving.from == shard => moving.given_up = true,
                 _ => {}
@@ -51,9 +51,9 @@ impl MetaState {
         let lost: Vec<ShardId> =
             shards.iter().copied().filter(|shard| self.map.is_abandoned(*shard)).collect();
         if let Some(moving) = database.moving.as_ref().filter(|_| !lost.is_empty()) {
-            return Err(MigrationError::Moving(name.to_owned(), moving.to).into());
+            return Err(SlotMoveError::Moving(name.to_owned(), moving.to).into());
         }
-        // A shard that ever took part in a migration of this database would reject its slots.
+        // A shard that ever took part in a move of this database would reject its slots.
         let may_share = database.spread == 0 && database.version == 1 && shards.len() == 1;
         for from in lost {
             let ShardInfo { placement, exclusive, .. } = self.map.shards[&from].clone();

@@ -1,6 +1,6 @@
 //! Carries the newest known map over into a recovered meta group. Since format 5.
 //!
-//! Nodes receive maps faster than a meta replica catches up, and act on them: they open shards and migrate slots. A
+//! Nodes receive maps faster than a meta replica catches up, and act on them: they open shards and move slots. A
 //! recovered group that continued from an older map would make them delete surviving data.
 
 use bytes::Bytes;

@@ -320,9 +320,9 @@ fn a_move_is_part_of_the_map_and_of_its_snapshots() {
     let shop = DatabaseId(1);
     let begin = |to| command(Kind::BeginMove(meta::BeginMove { database: shop.0, to, runs: Vec::new() }));
     assert!(state.apply(begin(2)).unwrap().changed);
-    assert!(matches!(state.apply(begin(3)), Err(CommandRejection::Migration(MigrationError::Moving(..)))));
+    assert!(matches!(state.apply(begin(3)), Err(CommandRejection::SlotMove(SlotMoveError::Moving(..)))));
     assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
-    // Dropped during a migration, the database ends up where the target shard decides.
+    // Dropped during a slot move, the database ends up where the target shard decides.
     state.apply(command(Kind::DropDatabase(meta::DropDatabase { name: "shop".into() }))).unwrap();
     assert!(state.map.databases[&shop].moving.as_ref().is_some_and(|in_flight| in_flight.given_up));
     let end = meta::EndMove { database: shop.0, version: 2, arrived: true, ..Default::default() };
@@ -353,7 +353,7 @@ fn a_database_leaves_the_shard_that_it_shares_before_it_lives_elsewhere() {
     assert_eq!(state.map.shards[&next].placement, Placement::default(), "beside the one that it shares");
     assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
 
-    // The migration fails, and the database keeps its old placement.
+    // The slot move fails, and the database keeps its old placement.
     let begin =
         |to: ShardId| command(Kind::BeginMove(meta::BeginMove { database: a.0, to: to.0, runs: Vec::new() }));
     let end = |version, arrived| {
@@ -492,7 +492,7 @@ fn a_database_is_spread_over_shards_of_its_own_and_made_compact_again() {
     assert_eq!(state.map.shards.len(), before + 1);
     // Exceeding the shard limit is rejected immediately.
     assert!(matches!(state.apply(wish(200)), Err(CommandRejection::TooManyShards { .. })));
-    // After a failed migration the database stays where it is, with no automatic retry.
+    // After a failed slot move the database stays where it is, with no automatic retry.
     state.apply(wish(2)).unwrap();
     let Some(SlotStep::AddShard) = next_slots(&state.map, a) else { panic!("no shard is wanted") };
     state
@@ -525,7 +525,7 @@ fn a_database_that_is_moved_by_hand_is_not_altered_meanwhile_and_lives_where_it_
     let begin = meta::BeginMove { database: a.0, to: 2, runs: Vec::new() };
     state.apply(command(Kind::BeginMove(begin))).unwrap();
     let alter = command(Kind::SetPlacement(lives_in("a", &region)));
-    assert!(matches!(state.apply(alter), Err(CommandRejection::Migration(MigrationError::Moving(..)))));
+    assert!(matches!(state.apply(alter), Err(CommandRejection::SlotMove(SlotMoveError::Moving(..)))));
     let end = meta::EndMove { database: a.0, version: 2, arrived: true, ..Default::default() };
     state.apply(command(Kind::EndMove(end))).unwrap();
     let database = &state.map.databases[&a];

@@ -10,7 +10,7 @@ use std::{
 use meridian_engine::{RdbError, RdbFile, RdbItem};
 use meridian_resp::{Progress, RequestLimits, RequestParser};
 use meridian_rt::{Backoff, Retry};
-use meridian_transfer::{FollowError, Follower};
+use meridian_transfer::{FollowError, FollowWriter};
 
 use super::{
     Stream,
@@ -43,12 +43,13 @@ pub(super) struct Applier<'a> {
 
 impl Applier<'_> {
     /// Applies the spool until it is stopped, the server's slots move, or a key or command cannot be applied.
-    pub(super) fn run(&self, follower: Follower) -> Result<()> {
-        let (spool, mut opened) = (&self.stream.spool, Some(follower));
+    pub(super) fn run(&self, writer: FollowWriter) -> Result<()> {
+        let (spool, mut opened) = (&self.stream.spool, Some(writer));
         let mut retry = Retry::forever(RETRY_BACKOFF);
         loop {
-            let open = || self.cluster.call(Follower::open(&self.cluster.router, self.stream.target.clone()));
-            match opened.take().map_or_else(open, Ok).and_then(|follower| self.follow(follower)) {
+            let open =
+                || self.cluster.call(FollowWriter::open(&self.cluster.router, self.stream.target.clone()));
+            match opened.take().map_or_else(open, Ok).and_then(|writer| self.follow(writer)) {
                 Ok(()) => {}
                 Err(MigrateError::Follow(FollowError::NeedsCopy)) => {
                     spool.clear().map_err(self.on_disk())?;
@@ -67,47 +68,47 @@ impl Applier<'_> {
     }
 
     /// Returns `Ok` once the spool was cleared.
-    fn follow(&self, mut follower: Follower) -> Result<()> {
+    fn follow(&self, mut writer: FollowWriter) -> Result<()> {
         let (start, mut reader) = loop {
             self.stop.check()?;
             if let Some(started) =
-                self.stream.spool.start(follower.position(), READ_SLICE).map_err(self.on_disk())?
+                self.stream.spool.start(writer.position(), READ_SLICE).map_err(self.on_disk())?
             {
                 break started;
             }
         };
         if let Start::Copy(point, file) = start {
-            self.load(&mut follower, &point, file, &reader)?;
+            self.load(&mut writer, &point, file, &reader)?;
         }
-        let Some(position) = follower.position().cloned() else { return Ok(()) };
+        let Some(position) = writer.position().cloned() else { return Ok(()) };
         let limits =
             RequestLimits { bulk: u32::MAX as usize, args: i32::MAX as usize, ..RequestLimits::default() };
         // `offset` is that of the byte before the buffer.
         let (mut parser, mut buffer, mut offset) = (RequestParser::new(), Vec::new(), position.offset);
-        let (mut history, mut db) = (position.history, u64::from(position.db_index));
+        let (mut replication_id, mut db) = (position.replication_id, u64::from(position.db_index));
         loop {
-            self.publish(&follower, &reader)?;
+            self.publish(&writer, &reader)?;
             self.stop.check()?;
             let Some(current) = reader.read(&mut buffer, BATCH_BYTES, READ_SLICE).map_err(self.on_disk())?
             else {
                 return Ok(());
             };
-            if current != history {
-                follower.continue_as(&current)?;
-                history = current;
+            if current != replication_id {
+                writer.continue_as(&current)?;
+                replication_id = current;
             }
             let malformed =
                 |error| MigrateError::failed(format!("the source's stream is malformed: {error}"));
             let (mut pushed, mut writes) = (Ok(()), 0);
             while pushed.is_ok() && parser.parse(&buffer, &limits).map_err(malformed)? == Progress::Command {
                 let words: Vec<&[u8]> = parser.args(&buffer).collect();
-                pushed = follower.push(&words, offset + parser.span().end as u64);
+                pushed = writer.push(&words, offset + parser.span().end as u64);
                 writes += u64::from(self.observe(&words, &mut db));
             }
             self.stream.writes.fetch_add(writes, Relaxed);
             // The commands before one that is refused are applied, so that the error comes again at once after a restart.
             if pushed.is_ok() || matches!(pushed, Err(FollowError::Unsupported(_))) {
-                self.commit(&mut follower)?;
+                self.commit(&mut writer)?;
             }
             pushed?;
             let consumed = parser.take_consumed();
@@ -138,7 +139,7 @@ impl Applier<'_> {
     /// Replaces the server's keys by those of its snapshot. Stops early if the spool is cleared.
     fn load(
         &self,
-        follower: &mut Follower,
+        writer: &mut FollowWriter,
         point: &StreamPoint,
         file: File,
         reader: &SpoolReader<'_>,
@@ -152,43 +153,43 @@ impl Applier<'_> {
         self.stream.copies.fetch_add(1, SeqCst);
         self.stop.check()?;
         self.stream.copied_keys.store(0, Relaxed);
-        follower.begin_copy(&point.history, point.offset)?;
+        writer.begin_copy(&point.replication_id, point.offset)?;
         let mut snapshot = RdbFile::open(BufReader::new(file)).map_err(damaged)?.in_pieces(true);
         let mut keys = 0;
         while let Some(item) = snapshot.next_item().map_err(damaged)? {
-            follower.restore(&item)?;
+            writer.restore(&item)?;
             keys += u64::from(matches!(item, RdbItem::Key { .. } | RdbItem::Piece { is_last: true, .. }));
-            if follower.is_full() {
-                self.commit_copy(follower)?;
+            if writer.is_full() {
+                self.commit_copy(writer)?;
                 self.stream.copied_keys.store(keys, Relaxed);
                 if !reader.is_current() {
                     return Ok(());
                 }
             }
         }
-        follower.end_copy(snapshot.stream_db().unwrap_or(0))?;
-        self.commit_copy(follower)?;
+        writer.end_copy(snapshot.stream_db().unwrap_or(0))?;
+        self.commit_copy(writer)?;
         self.stream.copied_keys.store(keys, Relaxed);
         Ok(())
     }
 
     /// As [`Applier::commit`]. A snapshot with a key that is rejected is of no use even after the operator has deleted the key.
-    fn commit_copy(&self, follower: &mut Follower) -> Result<()> {
-        let committed = self.commit(follower);
+    fn commit_copy(&self, writer: &mut FollowWriter) -> Result<()> {
+        let committed = self.commit(writer);
         if matches!(committed, Err(MigrateError::Follow(FollowError::Rejected(_)))) {
             self.stream.spool.clear().map_err(self.on_disk())?;
         }
         committed.and_then(|()| self.stop.check())
     }
 
-    fn commit(&self, follower: &mut Follower) -> Result<()> {
-        self.cluster.commit(follower, &self.stream.apply_problem, &|| self.stop.check())
+    fn commit(&self, writer: &mut FollowWriter) -> Result<()> {
+        self.cluster.commit(writer, &self.stream.apply_problem, &|| self.stop.check())
     }
 
     /// Announces the committed position, and frees the spool up to it.
-    fn publish(&self, follower: &Follower, reader: &SpoolReader<'_>) -> Result<()> {
-        let Some(position) = follower.position() else { return Ok(()) };
-        let point = StreamPoint { history: position.history.clone(), offset: position.offset };
+    fn publish(&self, writer: &FollowWriter, reader: &SpoolReader<'_>) -> Result<()> {
+        let Some(position) = writer.position() else { return Ok(()) };
+        let point = StreamPoint { replication_id: position.replication_id.clone(), offset: position.offset };
         *self.stream.applied.lock() = Some((reader.generation, point));
         reader.trim(position.offset).map_err(self.on_disk())
     }

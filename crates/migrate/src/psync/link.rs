@@ -81,21 +81,21 @@ impl<'l> Link<'l> {
     fn run(mut self) -> Result<()> {
         let (mut generation, end) = self.spool.end();
         match &end {
-            Some(end) => self.send(&["PSYNC", &end.history, &(end.offset + 1).to_string()])?,
+            Some(end) => self.send(&["PSYNC", &end.replication_id, &(end.offset + 1).to_string()])?,
             None => self.send(&["PSYNC", "?", "-1"])?,
         }
         let line = self.line()?;
         match line.split(' ').collect::<Vec<_>>()[..] {
             ["+CONTINUE"] if end.is_some() => {}
-            ["+CONTINUE", history] if end.is_some() && history.len() == ID_BYTES => {
-                self.spool.continue_as(generation, history).map_err(self.on_disk())?;
+            ["+CONTINUE", replication_id] if end.is_some() && replication_id.len() == ID_BYTES => {
+                self.spool.continue_as(generation, replication_id).map_err(self.on_disk())?;
             }
-            ["+FULLRESYNC", history, offset] if history.len() == ID_BYTES => {
+            ["+FULLRESYNC", replication_id, offset] if replication_id.len() == ID_BYTES => {
                 let offset = offset.parse().map_err(|_| self.refused(&line))?;
                 self.stream.link_problem.clear();
                 generation = self.spool.clear().map_err(self.on_disk())?;
                 self.receive_snapshot()?;
-                let point = StreamPoint { history: history.to_owned(), offset };
+                let point = StreamPoint { replication_id: replication_id.to_owned(), offset };
                 self.spool.begin(generation, &point, true).map_err(self.on_disk())?;
             }
             _ => return Err(self.refused(&line)),

@@ -35,7 +35,8 @@ const ARRIVALS_MAX: usize = 1 << 20;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Origin {
     /// The replication ids that the stream has had, the current one last. A failover of the source adds one.
-    histories: Vec<String>,
+    #[serde(rename = "histories")]
+    replication_ids: Vec<String>,
     /// The offset of the snapshot, until the database has loaded it.
     snapshot: Option<u64>,
 }
@@ -99,8 +100,12 @@ impl StreamSpool {
         };
         if !is_usable {
             let generation = spool.clear()?;
-            if let Some(FollowPosition { history, offset, .. }) = position {
-                spool.begin(generation, &StreamPoint { history: history.clone(), offset: *offset }, false)?;
+            if let Some(FollowPosition { replication_id, offset, .. }) = position {
+                spool.begin(
+                    generation,
+                    &StreamPoint { replication_id: replication_id.clone(), offset: *offset },
+                    false,
+                )?;
             }
         }
         Ok(spool)
@@ -167,7 +172,7 @@ impl StreamSpool {
         let mut state = self.state.lock();
         if state.generation == generation {
             let origin = Origin {
-                histories: vec![point.history.clone()],
+                replication_ids: vec![point.replication_id.clone()],
                 snapshot: has_snapshot.then_some(point.offset),
             };
             write_json(&self.folder.join(ORIGIN), &origin)?;
@@ -182,7 +187,10 @@ impl StreamSpool {
         let state = self.state.lock();
         (
             state.generation,
-            state.history().map(|history| StreamPoint { history: history.to_owned(), offset: state.end }),
+            state.replication_id().map(|replication_id| StreamPoint {
+                replication_id: replication_id.to_owned(),
+                offset: state.end,
+            }),
         )
     }
 
@@ -193,11 +201,11 @@ impl StreamSpool {
     }
 
     /// Records that the stream goes on under this replication id.
-    pub(super) fn continue_as(&self, generation: u64, history: &str) -> io::Result<()> {
+    pub(super) fn continue_as(&self, generation: u64, replication_id: &str) -> io::Result<()> {
         let mut state = self.state.lock();
-        let is_new = state.generation == generation && state.history() != Some(history);
+        let is_new = state.generation == generation && state.replication_id() != Some(replication_id);
         if let Some(origin) = state.origin.as_mut().filter(|_| is_new) {
-            origin.histories.push(history.to_owned());
+            origin.replication_ids.push(replication_id.to_owned());
             write_json(&self.folder.join(ORIGIN), origin)?;
         }
         Ok(())
@@ -255,7 +263,7 @@ impl StreamSpool {
         let (start, offset) = match (position.filter(|position| state.continues(position)), origin.snapshot) {
             (Some(position), _) => (Start::Continue, position.offset),
             (None, Some(offset)) => {
-                let point = StreamPoint { history: origin.histories[0].clone(), offset };
+                let point = StreamPoint { replication_id: origin.replication_ids[0].clone(), offset };
                 (Start::Copy(point, File::open(self.folder.join(SNAPSHOT))?), offset)
             }
             (None, None) => {
@@ -277,7 +285,7 @@ impl StreamSpool {
 
 impl Origin {
     fn has(&self, position: &FollowPosition) -> bool {
-        self.histories.contains(&position.history)
+        self.replication_ids.contains(&position.replication_id)
     }
 }
 
@@ -286,8 +294,8 @@ impl State {
         self.segments.front().copied().unwrap_or(self.end)
     }
 
-    fn history(&self) -> Option<&str> {
-        self.origin.as_ref()?.histories.last().map(String::as_str)
+    fn replication_id(&self) -> Option<&str> {
+        self.origin.as_ref()?.replication_ids.last().map(String::as_str)
     }
 
     fn continues(&self, position: &FollowPosition) -> bool {
@@ -343,7 +351,7 @@ impl SpoolReader<'_> {
             *at += length;
             self.offset = self.offset.max(*at);
         }
-        Ok(state.history().map(str::to_owned))
+        Ok(state.replication_id().map(str::to_owned))
     }
 
     /// Deletes the snapshot, and the segments that end at `offset` or before. The database has committed that offset.
@@ -397,8 +405,8 @@ mod tests {
 
     const STREAM: &[u8] = b"abcdefghijklmnopqrstuvwxyz0123456789";
 
-    fn position(history: &str, offset: u64) -> FollowPosition {
-        FollowPosition { history: history.to_owned(), offset, db_index: 0 }
+    fn position(replication_id: &str, offset: u64) -> FollowPosition {
+        FollowPosition { replication_id: replication_id.to_owned(), offset, db_index: 0 }
     }
 
     /// A snapshot at offset 100, and the stream in segments of 12 bytes.
@@ -406,7 +414,7 @@ mod tests {
         let spool = StreamSpool::open(folder, 40, None).unwrap();
         let generation = spool.clear().unwrap();
         spool.create_snapshot().unwrap();
-        spool.begin(generation, &StreamPoint { history: "a".to_owned(), offset: 100 }, true).unwrap();
+        spool.begin(generation, &StreamPoint { replication_id: "a".to_owned(), offset: 100 }, true).unwrap();
         STREAM.chunks(4).for_each(|bytes| assert!(spool.append(generation, bytes).unwrap()));
         spool.continue_as(generation, "b").unwrap();
         spool

@@ -165,8 +165,8 @@ fn check_same(
         let index = migration.streams.len().saturating_sub(1) as u16;
         let position = cluster.call(followed_position(&cluster.router, seen.id, index))?;
         let info = named.node(&servers[0].address)?.info("replication")?;
-        let histories = ["master_replid", "master_replid2"].map(|field| info_field(&info, field));
-        is_same = position.is_some_and(|position| histories.contains(&Some(&position.history)));
+        let replication_ids = ["master_replid", "master_replid2"].map(|field| info_field(&info, field));
+        is_same = position.is_some_and(|position| replication_ids.contains(&Some(&position.replication_id)));
     }
     match is_same {
         true => Ok(migration.method),

@@ -2,12 +2,12 @@
 //!
 //! 1. Require a comparison without differences, and a lag below a second.
 //! 2. `pausing`: pause the source's writes, wait until the database has them all, and compare the keys that kept changing.
-//! 3. `demoting`: fence the source, wait for its last writes, and begin the way back.
+//! 3. `demoting`: freeze the source, wait for its last writes, and begin the way back.
 //! 4. `cut-over`: open the database. Before this step, any failure gives the source back.
 
 use std::time::{Duration, Instant};
 
-use meridian_replication::WayBack;
+use meridian_feed::WayBack;
 use meridian_topology::LiveStep;
 
 use super::{
@@ -22,7 +22,7 @@ use crate::{
     control::Caller,
     difference::Difference,
     error::{MigrateError, Result},
-    fence::{AclFence, CutoverPlan, FencedServers, ReplicaFence, SourceFence},
+    freeze::{AclFreeze, CutoverPlan, FrozenServers, ReplicaFreeze, SourceFreeze},
     psync::Streams,
     scan::Scanner,
     source::{PATIENCE, Source, SourceNode, StreamPoint, check_link, master_in},
@@ -40,7 +40,7 @@ const LAG_MAX: Duration = Duration::from_secs(1);
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// A cutover relies on a comparison for this long.
 const COMPARISON_LIFETIME: Duration = Duration::from_secs(3600);
-/// A source without a fence must have had no write for this long.
+/// A source that is not frozen must have had no write for this long.
 const QUIET_TIME: Duration = Duration::from_millis(500);
 
 /// One attempt to cut over.
@@ -107,7 +107,7 @@ impl Runner {
         let source = self.session.source()?;
         let (plan, listener) = self.plan(&source, options, reporter)?;
         let (comparison, copies) = match (self.compared.take(), &self.activity) {
-            // The pass behind the fence compares a scanned source.
+            // The pass during the freeze compares a scanned source.
             (_, Activity::Scanner(scanner)) if scanner.is_complete() => (Comparison::default(), 0),
             (Some((comparison, at, copies)), Activity::Streams(streams))
                 if at.elapsed() < COMPARISON_LIFETIME
@@ -121,8 +121,8 @@ impl Runner {
         if !options.accepts_differences {
             refuse_differences(&comparison.report)?;
         }
-        if let SourceFence::Acl(fence) = &plan.fence {
-            self.note(&fence.instructions());
+        if let SourceFreeze::Acl(freeze) = &plan.freeze {
+            self.note(&freeze.instructions());
         }
         let way_back = plan.way_back;
         let switch = Switch { options, source, comparison, copies, caller, reporter };
@@ -144,7 +144,7 @@ impl Runner {
         Err(MigrateError::failed(format!("{error}; {state}")))
     }
 
-    /// Chooses the fence and the way back. Changes nothing at the source.
+    /// Chooses the freeze and the way back. Changes nothing at the source.
     fn plan(
         &mut self,
         source: &Source,
@@ -159,7 +159,7 @@ impl Runner {
         }
         let obstacle = match self.activity {
             Activity::Scanner(_) => Some("it is scanned"),
-            _ => ReplicaFence::obstacle(source, &mut master)?,
+            _ => ReplicaFreeze::obstacle(source, &mut master)?,
         };
         let way_back =
             options.way_back.unwrap_or(obstacle.map_or(WayBackKind::Replica, |_| WayBackKind::Client));
@@ -170,32 +170,32 @@ impl Runner {
             (WayBackKind::Replica, None) => {
                 let runtime = &self.session.record.cluster.runtime;
                 let listener = MasterListener::bind(runtime, &self.options, &master.address, None)?;
-                let (fence, masterauth) =
-                    ReplicaFence::plan(&mut master, listener.listen, listener.master.clone())?;
+                let (freeze, masterauth) =
+                    ReplicaFreeze::plan(&mut master, listener.listen, listener.master.clone())?;
                 self.session.state.masterauth = masterauth;
                 self.session.folder.save(&self.session.state)?;
                 return Ok((
-                    CutoverPlan { fence: SourceFence::Replica(fence), way_back, origin: None },
+                    CutoverPlan { freeze: SourceFreeze::Replica(freeze), way_back, origin: None },
                     Some(listener),
                 ));
             }
             _ => {}
         }
         let mut warn = |line| reporter(MigrateEvent::Note(line));
-        let fence = match options.writers_stopped {
-            true => SourceFence::Operator,
-            false => SourceFence::Acl(AclFence::plan(source, &mut master, &mut warn)?.map_err(|refusal| {
+        let freeze = match options.writers_stopped {
+            true => SourceFreeze::Operator,
+            false => SourceFreeze::Acl(AclFreeze::plan(source, &mut master, &mut warn)?.map_err(|refusal| {
                 MigrateError::invalid(format!(
                     "the source cannot be made read-only ({refusal}): stop its writers or revoke their tokens, and add --writers-stopped"
                 ))
             })?),
         };
-        if let (WayBackKind::Client, SourceFence::Operator) = (way_back, &fence)
+        if let (WayBackKind::Client, SourceFreeze::Operator) = (way_back, &freeze)
             && let Some(reason) = way_back_obstacle(&mut master)?
         {
             return Err(refused(&format!("{reason}; --way-back none cuts over without one")));
         }
-        Ok((CutoverPlan { fence, way_back, origin: None }, None))
+        Ok((CutoverPlan { freeze, way_back, origin: None }, None))
     }
 
     /// Takes the steps of a cutover. Returns the pause.
@@ -205,7 +205,7 @@ impl Runner {
         mut plan: CutoverPlan,
         listener: Option<MasterListener>,
     ) -> Result<Duration> {
-        let (record, fence) = (self.session.record.clone(), plan.fence.clone());
+        let (record, freeze) = (self.session.record.clone(), plan.freeze.clone());
         let restriction = (plan.way_back != WayBackKind::None).then_some(switch.source.version);
         if restriction.is_some() {
             record
@@ -213,10 +213,10 @@ impl Runner {
                 .runtime
                 .block_on(Box::pin(WayBack::prepare(&record.cluster.router, record.database())))?;
         }
-        let mut servers = fence.connect(&switch.source)?;
+        let mut servers = freeze.connect(&switch.source)?;
         let mut stopper = match &self.activity {
             Activity::Streams(streams) => {
-                Stopper::Streams(Box::new(StreamStopper::ready(self, streams, switch, &fence)?))
+                Stopper::Streams(Box::new(StreamStopper::ready(self, streams, switch, &freeze)?))
             }
             Activity::Scanner(scanner) => Stopper::Scanner(scanner),
             Activity::Idle | Activity::WayBack(_) => {
@@ -232,10 +232,10 @@ impl Runner {
         let (begun, is_scanned) = (Instant::now(), matches!(stopper, Stopper::Scanner(_)));
         let deadline =
             begun + switch.options.pause_max.unwrap_or(if is_scanned { UNLIMITED } else { PAUSE_MAX });
-        let mut demote = |servers: &mut FencedServers<'_>| {
+        let mut demote = |servers: &mut FrozenServers<'_>| {
             record.set_step(LiveStep::Demoting)?;
             check_deadline(deadline)?;
-            servers.raise().map(|warning| {
+            servers.impose().map(|warning| {
                 warning.into_iter().for_each(|line| (switch.reporter)(MigrateEvent::Note(line)))
             })
         };
@@ -245,7 +245,7 @@ impl Runner {
             }
             Stopper::Scanner(scanner) => {
                 demote(&mut servers)?;
-                self.pass_behind_fence(scanner, switch, &fence, deadline)?;
+                self.pass_during_freeze(scanner, switch, &freeze, deadline)?;
             }
         }
         let mut task = None;
@@ -267,12 +267,12 @@ impl Runner {
         self.session.folder.remove_streams().map(|()| pause)
     }
 
-    /// Makes the copy of a scanned source exact. Without a fence, a comparison then shows whether the writers have stopped.
-    fn pass_behind_fence(
+    /// Makes the copy of a scanned source exact. Without a freeze, a comparison then shows whether the writers have stopped.
+    fn pass_during_freeze(
         &self,
         scanner: &Scanner,
         switch: &Switch<'_>,
-        fence: &SourceFence,
+        freeze: &SourceFreeze,
         deadline: Instant,
     ) -> Result<()> {
         let _held = scanner.hold();
@@ -284,7 +284,7 @@ impl Runner {
         if scanner.pass(&progress, &check)? > 0 {
             return Err(still_written());
         }
-        if matches!(fence, SourceFence::Operator) {
+        if matches!(freeze, SourceFreeze::Operator) {
             // Two readings of a small source may both fall between two writes.
             std::thread::sleep(QUIET_TIME);
             let report = compare(&switch.source, &self.target(), &mut |_, _, _| Ok(()), &progress)?.report;
@@ -306,7 +306,7 @@ enum Stopper<'r> {
 }
 
 impl Stopper<'_> {
-    /// Makes sure that the follower changes nothing any more, and that the cutover may still go on.
+    /// Makes sure that the `FollowWriter` changes nothing any more, and that the cutover may still go on.
     fn stop_following(&mut self, deadline: Instant) -> Result<()> {
         match self {
             Stopper::Streams(stopper) => {
@@ -352,7 +352,7 @@ struct StreamStopper<'r> {
     masters: Masters<'r>,
     sides: Sides,
     token: u64,
-    /// Without a fence: the number of clients' writes, which must not grow.
+    /// Without a freeze: the number of clients' writes, which must not grow.
     quiet_writes: Option<u64>,
 }
 
@@ -362,7 +362,7 @@ impl<'r> StreamStopper<'r> {
         runner: &Runner,
         streams: &'r Streams,
         switch: &'r Switch<'r>,
-        fence: &SourceFence,
+        freeze: &SourceFreeze,
     ) -> Result<StreamStopper<'r>> {
         let mut masters = Masters::connect(&switch.source, streams)?;
         let source = if switch.source.is_cluster {
@@ -373,22 +373,22 @@ impl<'r> StreamStopper<'r> {
         let mut sides = Sides::open(&source, runner.target())?;
         sides.target.patience = switch.options.pause_max.unwrap_or(PAUSE_MAX);
         await_short_lag(|deadline| masters.catch_up(deadline).map(drop))?;
-        let quiet_writes = matches!(fence, SourceFence::Operator).then(|| streams.writes());
+        let quiet_writes = matches!(freeze, SourceFreeze::Operator).then(|| streams.writes());
         if quiet_writes.is_some() {
             std::thread::sleep(QUIET_TIME);
         }
         Ok(StreamStopper { switch, masters, sides, token: runner.session.record.token(), quiet_writes })
     }
 
-    /// Pauses and fences the source. Returns once the database has all its writes, with the last point of each master.
+    /// Pauses and freezes the source. Returns once the database has all its writes, with the last point of each master.
     fn stop_writes(
         &mut self,
-        servers: &mut FencedServers<'_>,
-        demote: &mut dyn FnMut(&mut FencedServers<'_>) -> Result<()>,
+        servers: &mut FrozenServers<'_>,
+        demote: &mut dyn FnMut(&mut FrozenServers<'_>) -> Result<()>,
         deadline: Instant,
     ) -> Result<Vec<StreamPoint>> {
         let is_paused = servers.pause(deadline.saturating_duration_since(Instant::now()) + PAUSE_MARGIN)?;
-        // Clients do not notice a failure during the pause, so as much as possible is done before the fence.
+        // Clients do not notice a failure during the pause, so as much as possible is done before the freeze.
         if is_paused {
             self.masters.catch_up(deadline)?;
             self.check_left_keys(deadline)?;

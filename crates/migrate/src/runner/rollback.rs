@@ -3,11 +3,11 @@
 //! 1. Compare, because a replica passes over a command that it cannot execute. Require a lag below a second.
 //! 2. `draining`: make the database read-only, wait until the source has all writes, and compare the keys that kept changing.
 //!    Until the next step, any failure opens the database again.
-//! 3. `promoting`: stop the way back, and lift the source's fence.
+//! 3. `promoting`: stop the way back, and lift the source's freeze.
 
 use std::time::{Duration, Instant};
 
-use meridian_replication::WayBack;
+use meridian_feed::WayBack;
 use meridian_resp::Value;
 use meridian_topology::LiveStep;
 use meridian_transfer::server::{RoutedRequest, replace_keys};
@@ -27,7 +27,7 @@ use crate::{
 };
 
 impl Runner {
-    /// The way back, and the source as it is reached behind its fence.
+    /// The way back, and the source as it is reached while it is frozen.
     fn way_back(&mut self) -> Result<(WayBack, Source)> {
         let plan = self.session.record.plan()?;
         if plan.way_back == WayBackKind::None {
@@ -39,7 +39,7 @@ impl Runner {
         let Activity::WayBack(task) = &self.activity else {
             return Err(MigrateError::failed("the way back is not running"));
         };
-        Ok((task.way.clone(), plan.fence.behind(&self.session.source()?, &self.session.state)?))
+        Ok((task.way.clone(), plan.freeze.frozen_source(&self.session.source()?, &self.session.state)?))
     }
 
     fn catch_up(&self, way: &WayBack, deadline: Instant) -> Result<()> {

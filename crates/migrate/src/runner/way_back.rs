@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use meridian_replication::{Dialect, MasterOptions, ReplicationPoint, WayBack, WayBackError, WayBackOptions};
+use meridian_feed::{Dialect, MasterOptions, ReplicationPoint, WayBack, WayBackError, WayBackOptions};
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{LiveProgress, LiveStep};
 use meridian_transfer::server::ServerAddress;
@@ -14,7 +14,7 @@ use tokio::{net::TcpListener, runtime::Handle, task::JoinHandle};
 use super::RunnerOptions;
 use crate::{
     error::{MigrateError, Result},
-    fence::{CutoverPlan, SourceFence},
+    freeze::{CutoverPlan, SourceFreeze},
     settle::{Session, client_options},
     source::{Source, master_in},
     worker::{Problem, wait_until},
@@ -106,18 +106,18 @@ impl WayBackTask {
     ) -> Result<WayBackTask> {
         let (cluster, database) = (&session.record.cluster, session.record.database());
         let mut listener = None;
-        if let SourceFence::Replica(fence) = &mut plan.fence {
-            let bound = MasterListener::bind(&cluster.runtime, options, &fence.server, Some(fence.listen))?;
-            let current = master_in(&source.node(&fence.server)?.info("replication")?);
-            (fence.listen, fence.master) = (bound.listen, bound.master.clone());
+        if let SourceFreeze::Replica(freeze) = &mut plan.freeze {
+            let bound = MasterListener::bind(&cluster.runtime, options, &freeze.server, Some(freeze.listen))?;
+            let current = master_in(&source.node(&freeze.server)?.info("replication")?);
+            (freeze.listen, freeze.master) = (bound.listen, bound.master.clone());
             if options.resyncs || current.is_some_and(|current| current != bound.master) {
                 // Without its origin, the new spool of a full sync is never taken for the continuation of the old data.
                 plan.origin.take_if(|_| options.resyncs);
                 session.record.set_plan(LiveStep::CutOver, plan)?;
-                let mut servers = plan.fence.connect(source)?;
+                let mut servers = plan.freeze.connect(source)?;
                 servers.prepare(&session.state)?;
                 // The cutover has warned of a source that cannot save its role.
-                servers.raise()?;
+                servers.impose()?;
             }
             listener = Some(bound);
         }
@@ -144,17 +144,17 @@ impl WayBackTask {
     ) -> Result<WayBackTask> {
         let (runtime, rejection) = (session.record.cluster.runtime.clone(), Problem::default());
         let (own, problem) = (way.clone(), rejection.clone());
-        let task = if let (SourceFence::Replica(fence), Some(MasterListener { listener, .. })) =
-            (&plan.fence, listener)
+        let task = if let (SourceFreeze::Replica(freeze), Some(MasterListener { listener, .. })) =
+            (&plan.freeze, listener)
         {
             let (id, offset) =
-                plan.origin.clone().map(|origin| (origin.history, origin.offset)).unwrap_or_default();
-            let password = fence.has_password.then(|| session.state.password.clone());
+                plan.origin.clone().map(|origin| (origin.replication_id, origin.offset)).unwrap_or_default();
+            let password = freeze.has_password.then(|| session.state.password.clone());
             let options =
                 MasterOptions { origin: ReplicationPoint { id, offset }, password, allows_full_sync };
             runtime.spawn(async move { Box::pin(own.serve_as_master(&listener, options)).await })
         } else {
-            let options = client_options(&plan.fence.behind(source, &session.state)?)?;
+            let options = client_options(&plan.freeze.frozen_source(source, &session.state)?)?;
             runtime.spawn(async move {
                 let mut retry = Retry::forever(REJECTED_BACKOFF);
                 loop {

@@ -85,10 +85,11 @@ impl Checker {
         let Some(mut after) = judge(&before, &round, &cause).filter(|_| before.rebuilding.is_none()) else {
             return Ok(digests);
         };
-        let is_news =
-            |node: &&NodeId| !before.fenced.contains(node) || before.recheck || after.pending.contains(node);
+        let is_news = |node: &&NodeId| {
+            !before.quarantined.contains(node) || before.recheck || after.pending.contains(node)
+        };
         let found: BTreeSet<NodeId> = after
-            .fenced
+            .quarantined
             .iter()
             .filter(is_news)
             .filter(|node| round.totals.contains_key(node))
@@ -96,12 +97,12 @@ impl Checker {
             .collect();
         if !found.is_empty() {
             self.tracked(shard.id()).progress.lock().mismatches +=
-                found.difference(&before.fenced).count() as u64;
-            // Fence without waiting for the salvage files, unless another replica is the trusted one: this leader
-            // might then be fenced and transfer leadership before they are written.
+                found.difference(&before.quarantined).count() as u64;
+            // Quarantine without waiting for the salvage files, unless another replica is the trusted one: this leader
+            // might then be quarantined and transfer leadership before they are written.
             if trusted == self.node {
-                let fence = Verdict { fenced: after.fenced.clone(), ..before.clone() };
-                shard.propose_verdict(round.term, &fence).await.map_err(not_proposed)?;
+                let quarantine = Verdict { quarantined: after.quarantined.clone(), ..before.clone() };
+                shard.propose_verdict(round.term, &quarantine).await.map_err(not_proposed)?;
             }
             let unsaved = self.save_variants(shard, &found, trusted, &digests.differing_runs(trusted)).await;
             if !matches!(cause, CheckCause::Repair { .. }) {

@@ -24,7 +24,7 @@ use crate::{
 /// The result of polling the other replicas of a shard.
 #[derive(Debug, Default)]
 pub(super) struct PolledHashes {
-    /// The unfenced replicas whose hash differs from the leader's, each with the log index that was compared.
+    /// The replicas outside quarantine whose hash differs from the leader's, each with the log index that was compared.
     pub(super) differing: BTreeMap<NodeId, u64>,
     /// Each replica's [`Shard::built_from`].
     pub(super) built_from: BTreeMap<NodeId, u64>,
@@ -42,7 +42,7 @@ impl Checker {
             if std::mem::replace(&mut progress.term, status.term) != status.term {
                 progress.equal.clear();
             }
-            let is_open = |node: &NodeId| match verdict.fenced.contains(node) {
+            let is_open = |node: &NodeId| match verdict.quarantined.contains(node) {
                 true => verdict.rebuilding == Some(*node),
                 false => *node != self.node && progress.equal.get(node).copied().unwrap_or(0) < up_to,
             };
@@ -64,7 +64,7 @@ impl Checker {
                     Some((own, other)) if own == *other => {
                         self.tracked(shard.id()).progress.lock().equal.insert(node, replica.index);
                     }
-                    Some(_) if !shard.verdict().fenced.contains(&node) => {
+                    Some(_) if !shard.verdict().quarantined.contains(&node) => {
                         polled.differing.insert(node, replica.index);
                     }
                     _ => {}
@@ -83,7 +83,7 @@ impl Checker {
         within(RPC_TIMEOUT, self.peers.consistency(node)?.hashes(request)).await
     }
 
-    /// Fences the replicas whose hashes differ, finds the first differing entry, and runs a full check for the
+    /// Quarantines the replicas whose hashes differ, finds the first differing entry, and runs a full check for the
     /// verdict.
     pub(super) async fn trace(
         &self,
@@ -92,11 +92,12 @@ impl Checker {
     ) -> Result<(), Status> {
         let (term, before) = (shard.group().status().term, shard.verdict());
         let differing: Vec<(NodeId, u64)> =
-            differing.into_iter().filter(|(node, _)| !before.fenced.contains(node)).collect();
-        let fenced = before.fenced.iter().copied().chain(differing.iter().map(|(node, _)| *node)).collect();
-        // Fence first: a full check may take minutes, during which they must neither serve reads nor become leader.
+            differing.into_iter().filter(|(node, _)| !before.quarantined.contains(node)).collect();
+        let quarantined =
+            before.quarantined.iter().copied().chain(differing.iter().map(|(node, _)| *node)).collect();
+        // Quarantine first: a full check may take minutes, during which they must neither serve reads nor become leader.
         shard
-            .propose_verdict(term, &Verdict { fenced, recheck: true, ..before })
+            .propose_verdict(term, &Verdict { quarantined, recheck: true, ..before })
             .await
             .map_err(not_proposed)?;
         let mut blamed = BTreeSet::new();

@@ -2,7 +2,7 @@
 //!
 //! A majority is no proof: two replicas restored from a snapshot agree with each other, but perhaps not with the
 //! replies that clients received. So a replica is rebuilt automatically only if the origin of its divergence is known.
-//! Otherwise it is only fenced, which keeps leadership with the data that clients currently see, and an administrator
+//! Otherwise it is only quarantined, which keeps leadership with the data that clients currently see, and an administrator
 //! decides.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,10 +57,10 @@ pub(super) fn is_due(
     if verdict.is_repairing() || following.len() < members.len().min(2) {
         return false;
     }
-    following.iter().any(|node| !verdict.compared.contains(node) && !verdict.fenced.contains(node))
-        || verdict.recheck && verdict.fenced.intersection(members).all(|node| following.contains(node))
-        || !verdict.fenced.is_subset(members)
-        || verdict.inherited && verdict.fenced.is_empty() && following == members
+    following.iter().any(|node| !verdict.compared.contains(node) && !verdict.quarantined.contains(node))
+        || verdict.recheck && verdict.quarantined.intersection(members).all(|node| following.contains(node))
+        || !verdict.quarantined.is_subset(members)
+        || verdict.inherited && verdict.quarantined.is_empty() && following == members
         || now_ms.saturating_sub(verdict.checked_ms) >= CHECK_INTERVAL_MS
 }
 
@@ -71,12 +71,12 @@ pub(super) fn judge(before: &Verdict, round: &CheckRound, cause: &CheckCause) ->
     let (agreeing, differing): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
         round.totals.keys().partition(|node| round.totals[node] == *right);
     let has_passed = agreeing == round.members;
-    // A fenced leader cannot be the reference for the other replicas.
-    if before.fenced.contains(&trusted) && !has_passed && !matches!(cause, CheckCause::Repair { .. }) {
+    // A quarantined leader cannot be the reference for the other replicas.
+    if before.quarantined.contains(&trusted) && !has_passed && !matches!(cause, CheckCause::Repair { .. }) {
         return None;
     }
     let silent: BTreeSet<NodeId> = before
-        .fenced
+        .quarantined
         .iter()
         .copied()
         .filter(|node| round.members.contains(node) && !round.totals.contains_key(node))
@@ -89,7 +89,7 @@ pub(super) fn judge(before: &Verdict, round: &CheckRound, cause: &CheckCause) ->
         checked_term: round.term,
         passed_ms: if has_passed { round.now_ms } else { before.passed_ms },
         recheck: before.recheck && !silent.is_empty(),
-        fenced: &differing | &silent,
+        quarantined: &differing | &silent,
         ..before.clone()
     };
     if !pending.is_empty() {
@@ -99,7 +99,7 @@ pub(super) fn judge(before: &Verdict, round: &CheckRound, cause: &CheckCause) ->
         // Replaying the entries up to this index could make the replicas diverge again.
         after.snapshot_index = round.index;
     }
-    after.pending.retain(|node| after.fenced.contains(node));
+    after.pending.retain(|node| after.quarantined.contains(node));
     Some(after)
 }
 
@@ -128,7 +128,9 @@ fn to_rebuild(
     // majority may itself have faulty memory.
     let has_majority = differing.len() * 2 < round.totals.len();
     let was_equal = |node: &NodeId| {
-        before.checked_term == round.term && before.compared.contains(node) && !before.fenced.contains(node)
+        before.checked_term == round.term
+            && before.compared.contains(node)
+            && !before.quarantined.contains(node)
     };
     differing.iter().copied().filter(|node| is_blamed(node) || has_majority && was_equal(node)).collect()
 }
@@ -161,18 +163,22 @@ mod tests {
         judge(&Verdict::default(), &round([5, 5, 5]), &CheckCause::Routine).unwrap()
     }
 
-    /// Returns the replicas that are fenced, and those that are to be rebuilt.
+    /// Returns the replicas that are quarantined, and those that are to be rebuilt.
     fn outcome(before: &Verdict, totals: [u128; 3], cause: &CheckCause) -> [BTreeSet<NodeId>; 2] {
         let after = judge(before, &round(totals), cause).unwrap();
-        [after.fenced, after.pending]
+        [after.quarantined, after.pending]
     }
 
     #[test]
-    fn a_silent_replica_is_neither_equal_nor_unfenced() {
-        let before = Verdict { inherited: true, fenced: nodes(&[3]), recheck: true, ..Verdict::default() };
+    fn a_silent_replica_is_neither_equal_nor_released_from_quarantine() {
+        let before =
+            Verdict { inherited: true, quarantined: nodes(&[3]), recheck: true, ..Verdict::default() };
         let after = judge(&before, &round([5, 5, 0]), &CheckCause::Routine).unwrap();
         assert!(after.inherited && after.recheck);
-        assert_eq!((after.passed_ms, &after.compared, &after.fenced), (0, &nodes(&[1, 2]), &nodes(&[3])));
+        assert_eq!(
+            (after.passed_ms, &after.compared, &after.quarantined),
+            (0, &nodes(&[1, 2]), &nodes(&[3]))
+        );
         assert!(!is_due(&after, &nodes(&[1, 2, 3]), &nodes(&[1, 2]), NOW_MS));
         assert!(is_due(&after, &nodes(&[1, 2, 3]), &nodes(&[1, 2, 3]), NOW_MS));
         let after = judge(&after, &round([5, 5, 5]), &CheckCause::Routine).unwrap();
@@ -206,7 +212,7 @@ mod tests {
         for before in [Verdict { checked_term: 6, ..passed() }, Verdict { inherited: true, ..passed() }] {
             assert_eq!(outcome(&before, [5, 5, 6], &CheckCause::Routine), [nodes(&[3]), nodes(&[])]);
         }
-        let waiting = Verdict { fenced: nodes(&[2, 3]), ..passed() };
+        let waiting = Verdict { quarantined: nodes(&[2, 3]), ..passed() };
         assert_eq!(
             outcome(&waiting, [5, 6, 6], &CheckCause::Repair { from: NodeId(2) }),
             [nodes(&[1]), nodes(&[1])]
@@ -214,8 +220,8 @@ mod tests {
     }
 
     #[test]
-    fn a_fenced_leader_issues_no_verdict() {
-        let before = Verdict { fenced: nodes(&[1]), ..passed() };
+    fn a_quarantined_leader_issues_no_verdict() {
+        let before = Verdict { quarantined: nodes(&[1]), ..passed() };
         assert_eq!(judge(&before, &round([5, 6, 6]), &CheckCause::Asked), None);
     }
 }

@@ -1,8 +1,8 @@
-//! Rebuilds fenced replicas, one at a time.
+//! Rebuilds quarantined replicas, one at a time.
 //!
 //! The verdict names the replica to rebuild. That replica reports that it has lost its state, so the control plane
 //! removes it from the group and places a new one, which receives a snapshot taken after the divergence. It stays
-//! fenced until a check finds it equal.
+//! quarantined until a check finds it equal.
 
 use std::collections::BTreeMap;
 

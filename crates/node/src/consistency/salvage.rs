@@ -12,7 +12,7 @@ use std::{
 use meridian_cipher::MasterKeys;
 use meridian_command::REDIS_VERSION;
 use meridian_command::rdb::RdbWriter;
-use meridian_engine::{MigrationOrder, RUN_SLOTS};
+use meridian_engine::{RUN_SLOTS, SlotMoveOrder};
 use meridian_rt::{blocking, disk::Disk};
 use meridian_storage::{Envelope, Keyring};
 use meridian_topology::{DatabaseId, Slot, have_slot};
@@ -160,7 +160,7 @@ impl Checker {
                 "stray keys are exported and removed: an earlier version wrote them after the shard had handed their slots over"
             );
             shard
-                .order(database, MigrationOrder::Sweep { runs })
+                .order(database, SlotMoveOrder::Sweep { runs })
                 .await
                 .map_err(|error| Status::unavailable(error.to_string()))?;
         }

@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 pub(crate) enum OnMismatch {
     /// For administration, commands and consistency checks.
     FailedPrecondition,
-    /// For migrations and exports, whose callers treat `FAILED_PRECONDITION` as a final answer from the shard's
+    /// For slot moves and exports, whose callers treat `FAILED_PRECONDITION` as a final answer from the shard's
     /// leader.
     PermissionDenied,
 }

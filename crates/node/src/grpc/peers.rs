@@ -1,4 +1,4 @@
-//! Provides gRPC clients for the admin, migration and consistency services of other nodes.
+//! Provides gRPC clients for the admin, slots and consistency services of other nodes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -53,7 +53,7 @@ impl PeerClients {
         self.current_map.map().nodes.get(&node).map(|node| node.address.clone())
     }
 
-    /// A client for the migration service of `node`.
+    /// A client for the service `Slots` of `node`.
     pub(crate) fn slots(&self, node: NodeId) -> Result<slots::Client, Status> {
         let address = self
             .address(node)

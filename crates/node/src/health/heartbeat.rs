@@ -208,7 +208,7 @@ impl HeartbeatSender {
                 stopped.push(shard.0);
             }
         }
-        let stalled = self.local_replicas.stalled_migrations.lock().clone().into_iter();
+        let stalled = self.local_replicas.stalled_slot_moves.lock().clone().into_iter();
         ReportRequest {
             cluster: bytes_of_u128(self.cluster.0),
             node: self.local_replicas.node.0,
@@ -227,7 +227,7 @@ impl HeartbeatSender {
             disk_full: self.local_replicas.conditions.is_disk_full_here(),
             clocks: None,
             served: self.local_replicas.shards.served().all(),
-            witnessed: self.local_replicas.shards.served().witnessed().live(),
+            relayed: self.local_replicas.shards.served().relayed().live(),
             held: Vec::new(),
             sync_micros: 0,
             loads: Vec::new(),

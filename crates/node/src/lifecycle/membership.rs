@@ -79,21 +79,21 @@ pub(crate) async fn change_voters(
     Ok(GroupRecord { voters, learners, only: true, ..record(node, shard, group) })
 }
 
-/// Serializes the membership changes of each group, and fences off deposed meta leaders by their term: the membership
+/// Serializes the membership changes of each group, and shuts out deposed meta leaders by their term: the membership
 /// that such a leader wants may no longer match the map.
 #[derive(Default)]
-pub(crate) struct MembershipFences {
+pub(crate) struct MembershipLocks {
     shards: Mutex<BTreeMap<ShardId, Arc<AsyncMutex<u64>>>>,
 }
 
 /// Held while a membership change is in progress.
-pub(crate) type FenceGuard = OwnedMutexGuard<u64>;
+pub(crate) type MembershipGuard = OwnedMutexGuard<u64>;
 
-impl MembershipFences {
+impl MembershipLocks {
     /// Waits for the group's previous change to finish. Fails if a meta leader of a later term has requested a change.
-    pub(crate) async fn pass(&self, shard: ShardId, meta_term: u64) -> Result<FenceGuard, Status> {
-        let fence = Arc::clone(self.shards.lock().entry(shard).or_default());
-        let mut latest = fence.lock_owned().await;
+    pub(crate) async fn pass(&self, shard: ShardId, meta_term: u64) -> Result<MembershipGuard, Status> {
+        let lock = Arc::clone(self.shards.lock().entry(shard).or_default());
+        let mut latest = lock.lock_owned().await;
         if meta_term < *latest {
             return Err(Status::failed_precondition(format!("superseded by a meta leader of term {latest}")));
         }
@@ -198,7 +198,7 @@ impl Leaders for ShardLeaderClient {
             let change = async move {
                 let local_replicas = local_replicas?;
                 let group = open_group(&local_replicas, shard)?;
-                let _passed = local_replicas.fences.pass(shard, term).await.map_err(text)?;
+                let _passed = local_replicas.membership_locks.pass(shard, term).await.map_err(text)?;
                 change_voters(leader, shard, &group, &members).await.map_err(text)
             };
             return Box::pin(async move {
@@ -311,14 +311,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_meta_leader_that_was_succeeded_changes_nothing() {
-        let fences = MembershipFences::default();
+        let locks = MembershipLocks::default();
         let shard = ShardId(3);
-        let held = fences.pass(shard, 5).await.unwrap();
-        assert!(fences.pass(ShardId(4), 1).await.is_ok());
-        let waiting = tokio::time::timeout(Duration::from_millis(20), fences.pass(shard, 6));
+        let held = locks.pass(shard, 5).await.unwrap();
+        assert!(locks.pass(ShardId(4), 1).await.is_ok());
+        let waiting = tokio::time::timeout(Duration::from_millis(20), locks.pass(shard, 6));
         assert!(waiting.await.is_err(), "one change at a time");
         drop(held);
-        drop(fences.pass(shard, 6).await.unwrap());
-        assert!(fences.pass(shard, 5).await.is_err());
+        drop(locks.pass(shard, 6).await.unwrap());
+        assert!(locks.pass(shard, 5).await.is_err());
     }
 }

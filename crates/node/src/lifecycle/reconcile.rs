@@ -30,7 +30,7 @@ use crate::{
     },
     health::conditions::ConditionTracker,
     hot_keys::HotKeysObserver,
-    lifecycle::{membership::MembershipFences, restart::ReplicaRestarts},
+    lifecycle::{membership::MembershipLocks, restart::ReplicaRestarts},
     shard::{Shard, ShardState, Shards, archive::recovery_entry, databases},
     tasks::MemberTasks,
 };
@@ -62,14 +62,14 @@ pub(crate) struct LocalReplicas {
     pub(crate) unfit: Mutex<BTreeSet<ShardId>>,
     /// Replicas that failed to open in the last attempt and will be retried.
     pub(crate) unopened: Mutex<BTreeSet<ShardId>>,
-    /// Migrations into shards led by this node whose steps keep failing, each with its last error.
-    pub(crate) stalled_migrations: Mutex<BTreeMap<DatabaseId, String>>,
+    /// Slot moves into shards led by this node whose steps keep failing, each with its last error.
+    pub(crate) stalled_slot_moves: Mutex<BTreeMap<DatabaseId, String>>,
     /// Whether the meta leader reports that it cannot reach this node.
     pub(crate) unreachable: watch::Sender<bool>,
     /// How long a node may be silent before its replicas are replaced; `None` means never. Applies while this node is
     /// the meta leader.
     pub(crate) replace_after: Option<Duration>,
-    /// How long a shard may be overloaded before one of its databases is migrated away; `None` means never.
+    /// How long a shard may be overloaded before one of its databases is moved away; `None` means never.
     pub(crate) rebalance_after: Option<Duration>,
     /// Held while replicas are opened and closed.
     pub(crate) open_close_lock: tokio::sync::Mutex<()>,
@@ -80,7 +80,7 @@ pub(crate) struct LocalReplicas {
     pub(crate) snapshots: Snapshots,
     pub(crate) spool: Spool,
     /// Serializes the membership changes of each group.
-    pub(crate) fences: MembershipFences,
+    pub(crate) membership_locks: MembershipLocks,
     /// The shards that this node leads and is ready to serve, each with its term.
     pub(crate) leading: Arc<watch::Sender<BTreeMap<ShardId, u64>>>,
 }

@@ -250,7 +250,7 @@ impl Shard {
         recording: u64,
         look: impl FnOnce(&Backlog) -> R,
     ) -> Result<R, BacklogError> {
-        if self.verdict().fenced.contains(&self.node) {
+        if self.verdict().quarantined.contains(&self.node) {
             return Err(BacklogError::Diverged);
         }
         let looked = self.state.backlogs().and_then(|backlogs| backlogs.with(database, recording, look));

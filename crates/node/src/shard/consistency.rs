@@ -187,12 +187,12 @@ impl Shard {
         self.commit(builder.finish()).await.map(drop)
     }
 
-    /// Enforces the verdict on this replica: sets the fences, and compacts the log if the verdict requires it.
+    /// Enforces the verdict on this replica: sets the quarantine, and compacts the log if the verdict requires it.
     pub(super) fn obey_verdict(&self) {
         let verdict = self.verdict();
-        let is_fenced = verdict.fenced.contains(&self.node);
-        self.group.set_fenced(verdict.fenced);
-        if !is_fenced && self.group.status().snapshot < verdict.snapshot_index {
+        let is_quarantined = verdict.quarantined.contains(&self.node);
+        self.group.set_quarantined(verdict.quarantined);
+        if !is_quarantined && self.group.status().snapshot < verdict.snapshot_index {
             self.group.shorten_log();
         }
     }

@@ -55,7 +55,7 @@ struct ReadClaims {
 #[derive(Debug)]
 struct ReadClaim {
     /// The claim is granted once this many entries have completed.
-    fence: u64,
+    granted_after: u64,
     until: Instant,
     /// The number of reads running under the claim.
     running: usize,
@@ -173,14 +173,15 @@ impl Fairness {
 
     fn claim(&self, database: DatabaseId) {
         let (mut claims, until) = (self.claims.lock(), Instant::now() + CLAIM_TTL);
-        let fence = claims.proposed;
-        claims.by_database.entry(database).or_insert(ReadClaim { fence, until, running: 0 }).until = until;
+        let granted_after = claims.proposed;
+        claims.by_database.entry(database).or_insert(ReadClaim { granted_after, until, running: 0 }).until =
+            until;
     }
 
     fn granted(&self, database: DatabaseId) -> Option<ClaimGuard<'_>> {
         let mut claims = self.claims.lock();
         let claim = claims.by_database.get_mut(&database)?;
-        if claim.fence > self.completed.load(Ordering::Acquire) {
+        if claim.granted_after > self.completed.load(Ordering::Acquire) {
             return None;
         }
         claim.running += 1;

@@ -45,10 +45,10 @@ impl Shard {
         if takes_any && age > LEADER_CONTACT_TIMEOUT { Moment::Ahead(now_ms) } else { Moment::Now(now_ms) }
     }
 
-    /// Whether this replica has applied the migration that brought the database's slots here. If they move away again
+    /// Whether this replica has applied the move that brought the database's slots here. If they move away again
     /// later, the read itself is refused.
     fn serves_since(&self, database: DatabaseId, wanted: ReadBound) -> bool {
-        // Version 1 means that the database was never migrated, so no lookup is needed.
+        // Version 1 means that the database was never moved, so no lookup is needed.
         wanted.slot_version <= 1
             || self.state.with_engine(|engine| engine.serves_since(database, wanted.slot_version))
     }

@@ -1,4 +1,4 @@
-//! Measures the load and write latencies of this node's shards. The meta leader uses the load to migrate a database
+//! Measures the load and write latencies of this node's shards. The meta leader uses the load to move a database
 //! away from an overloaded shard.
 
 use std::{collections::BTreeMap, time::Duration};

@@ -94,8 +94,8 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
 mod tests {
     use meridian_topology::{
         AdminRole, Administrator, Administrators, AllowList, Database, Limits, NodeInfo, NodeState,
-        Placement, ReadLevel, Region, RegionEndpoints, ReplicaRole, ShardInfo, SlotMap, SlotMigration,
-        Survive, Token, User, Zone, all_slots,
+        Placement, ReadLevel, Region, RegionEndpoints, ReplicaRole, ShardInfo, SlotMap, SlotMove, Survive,
+        Token, User, Zone, all_slots,
     };
 
     use super::*;
@@ -162,7 +162,7 @@ mod tests {
             budget_throttle: 6,
         };
         let (from, to, runs) = (ShardId(1), ShardId(2), vec![all_slots()]);
-        let moving = Some(SlotMigration { version: 4, from, to, runs, given_up: true });
+        let moving = Some(SlotMove { version: 4, from, to, runs, given_up: true });
         let moves = Database {
             moving,
             version: 3,

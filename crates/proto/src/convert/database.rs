@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use meridian_topology::{
     AllowList, Database, DatabaseId, DatabaseMode, Fence, Limits, Placement, ReadLevel, ShardId, Slot,
-    SlotMap, SlotMigration, SlotRange, User, UserChange,
+    SlotMap, SlotMove, SlotRange, User, UserChange,
 };
 
 use super::{InvalidField, placement::unless_default};
@@ -25,7 +25,7 @@ impl meta::Database {
             r#move: database.moving.as_ref().map(meta::Move::from),
             next: database.next.map_or(0, |shard| shard.0),
             // Encoding the initial version as 0 omits the field, so the map is unchanged for nodes that predate slot
-            // migration.
+            // moves.
             version: if database.version == FIRST_VERSION { 0 } else { database.version },
             placement: unless_default(&database.placement),
             spread: database.spread,
@@ -97,7 +97,7 @@ impl From<meta::ReadLevel> for ReadLevel {
     }
 }
 
-/// The slot version of a database that has never been migrated.
+/// The slot version of a database that has never been moved.
 const FIRST_VERSION: u64 = 1;
 
 /// Builds the message for a slot range and the shard that owns it.
@@ -116,8 +116,8 @@ pub fn range_of(run: meta::SlotRun) -> Option<SlotRange> {
     Some(SlotRange { first: slot(run.first)?, last: slot(run.last)? })
 }
 
-impl From<&SlotMigration> for meta::Move {
-    fn from(in_flight: &SlotMigration) -> Self {
+impl From<&SlotMove> for meta::Move {
+    fn from(in_flight: &SlotMove) -> Self {
         meta::Move {
             version: in_flight.version,
             runs: runs_of(&in_flight.runs, in_flight.from),
@@ -127,13 +127,13 @@ impl From<&SlotMigration> for meta::Move {
     }
 }
 
-impl TryFrom<meta::Move> for SlotMigration {
+impl TryFrom<meta::Move> for SlotMove {
     type Error = InvalidField;
 
     fn try_from(in_flight: meta::Move) -> Result<Self, InvalidField> {
         let from = in_flight.runs.first().ok_or(InvalidField::at("Move.runs"))?.shard;
         let runs: Option<Vec<SlotRange>> = in_flight.runs.into_iter().map(range_of).collect();
-        Ok(SlotMigration {
+        Ok(SlotMove {
             version: in_flight.version,
             from: ShardId(from),
             to: ShardId(in_flight.to),
@@ -261,7 +261,7 @@ impl TryFrom<meta::Database> for Database {
             reopened: versions_by_shard(&database.reopened),
             fence: database.fence.unwrap_or_default().try_into()?,
             live: database.live.map(|live| live.try_into().map(Box::new)).transpose()?,
-            moving: database.r#move.map(SlotMigration::try_from).transpose()?,
+            moving: database.r#move.map(SlotMove::try_from).transpose()?,
             next: (database.next != 0).then_some(ShardId(database.next)),
             placement: database.placement.map(Placement::from).unwrap_or_default(),
             spread: database.spread,

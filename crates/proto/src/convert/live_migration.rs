@@ -48,10 +48,10 @@ impl From<meta::LiveProgress> for LiveProgress {
 
 impl From<LiveMigration> for meta::LiveMigration {
     fn from(live: LiveMigration) -> Self {
-        let stream = |LiveStream { address, slots, history, offset }| meta::LiveStream {
+        let stream = |LiveStream { address, slots, replication_id, offset }| meta::LiveStream {
             address,
             slots: runs_of(&slots, ShardId::META),
-            history,
+            replication_id,
             offset,
         };
         meta::LiveMigration {
@@ -73,12 +73,12 @@ impl TryFrom<meta::LiveMigration> for LiveMigration {
     type Error = InvalidField;
 
     fn try_from(live: meta::LiveMigration) -> Result<Self, InvalidField> {
-        let stream = |meta::LiveStream { address, slots, history, offset }| {
+        let stream = |meta::LiveStream { address, slots, replication_id, offset }| {
             let slots: Option<_> = slots.into_iter().map(range_of).collect();
             Ok(LiveStream {
                 address,
                 slots: slots.ok_or(InvalidField::at("LiveStream.slots"))?,
-                history,
+                replication_id,
                 offset,
             })
         };
@@ -132,7 +132,7 @@ mod tests {
             let stream = LiveStream {
                 address: "a:1".into(),
                 slots: vec![all_slots()],
-                history: "h".into(),
+                replication_id: "h".into(),
                 offset: 7,
             };
             let live = LiveMigration {

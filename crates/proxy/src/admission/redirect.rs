@@ -4,7 +4,7 @@
 //! separated later. A keyless command covers only the shards that this process is advertised as serving, so a client
 //! that queries every master counts each key once.
 //!
-//! No redirect is sent while a shard has no leader or its slots are migrating: the command waits for the next leader,
+//! No redirect is sent while a shard has no leader or its slots are moving: the command waits for the next leader,
 //! as on other listeners. If the leader has no listener of the same name for clients to reach, this process forwards
 //! the command. So does a node that stops being a master, for some clients: see [`crate::cluster::departure`].
 
@@ -136,7 +136,7 @@ fn redirect_to_leader(
         return Ok(());
     }
     let map = db.process.router.map();
-    // Nodes learn of a slot migration at different times. Until this node has, others may redirect clients here, so it
+    // Nodes learn of a slot move at different times. Until this node has, others may redirect clients here, so it
     // must not send them back.
     let moving = map.databases.get(&db.id).and_then(|database| database.moving.as_ref());
     if moving.is_some_and(|moving| have_slot(&moving.runs, slot)) {

@@ -24,7 +24,7 @@ pub(crate) const OF_DATABASE: &[u8] = b"OF-DATABASE";
 /// Reaches clients that are connected to other processes.
 #[derive(Debug)]
 pub(crate) struct RemoteClients {
-    follower: Arc<HubClient>,
+    hub_client: Arc<HubClient>,
     registry: ClientRegistry,
     /// The database whose users send the requests. They can reach only that database's clients.
     database: DatabaseId,
@@ -34,11 +34,11 @@ pub(crate) struct RemoteClients {
 
 impl RemoteClients {
     pub(crate) fn new(
-        follower: Arc<HubClient>,
+        hub_client: Arc<HubClient>,
         registry: ClientRegistry,
         database: DatabaseId,
     ) -> RemoteClients {
-        RemoteClients { follower, registry, database, last: Mutex::new(None) }
+        RemoteClients { hub_client, registry, database, last: Mutex::new(None) }
     }
 
     /// Announces this process's id ranges so that other processes can find its clients, including those that connect
@@ -47,7 +47,7 @@ impl RemoteClients {
         let (first, soon) = self.registry.ranges();
         let mut last = self.last.lock();
         for range in last.map_or(first, |last| last + 1)..=soon {
-            self.follower.answer_to(&name_of(range));
+            self.hub_client.answer_to(&name_of(range));
         }
         *last = Some(soon);
     }
@@ -64,7 +64,7 @@ impl RemoteClients {
             if self.database == DatabaseId::DEFAULT { &[] } else { &[OF_DATABASE, number.as_bytes()] };
         let words: Vec<&[u8]> = of_database.iter().chain(question).copied().collect();
         write_command(&mut bytes, words.into_iter());
-        self.follower.ask(&name_of(range_of(id)), Bytes::from(bytes))
+        self.hub_client.ask(&name_of(range_of(id)), Bytes::from(bytes))
     }
 
     /// Like [`RemoteClients::ask`], but reduces the result to the answer, or `None` if the client does not exist.

@@ -295,7 +295,7 @@ fn query_name(node_id: &str) -> Bytes {
 /// Lets other nodes send [`REPLICA_READERS`] to this one.
 pub(crate) fn register(db: &DatabaseState) {
     if db.process.router.node().is_some() {
-        db.pubsub.follower.answer_to(&query_name(&db.cluster.summary().id));
+        db.pubsub.hub_client.answer_to(&query_name(&db.cluster.summary().id));
     }
 }
 
@@ -313,7 +313,7 @@ pub(crate) fn replica_readers(db: &DatabaseState) -> Bytes {
 async fn ask_for_replica_readers(db: &DatabaseState, node_id: &str) -> Option<BTreeSet<DatabaseId>> {
     let mut request = Vec::new();
     write_command(&mut request, std::iter::once(REPLICA_READERS));
-    let asked = db.pubsub.follower.ask(&query_name(node_id), request.into());
+    let asked = db.pubsub.hub_client.ask(&query_name(node_id), request.into());
     let Ok(QueryOutcome::Given(answer)) = timeout(NODE_QUERY_TIMEOUT, asked).await else { return None };
     let numbers = std::str::from_utf8(&answer).ok()?.split_ascii_whitespace();
     numbers.map(|number| number.parse().ok().map(DatabaseId)).collect()

@@ -173,7 +173,7 @@ impl ClusterNodes {
     /// clients can reach.
     pub(crate) fn address(&self, replication: &mut Replication) {
         let replicas = self.led_by(self.own).map(|group| &group.replicas[..]).unwrap_or_default();
-        replication.followers.retain_mut(|follower| {
+        replication.replicas.retain_mut(|follower| {
             let ids = [follower.id.clone(), replica_id(&follower.id)];
             let known =
                 replicas.iter().map(|place| &self.members[*place]).find(|known| ids.contains(&known.id));

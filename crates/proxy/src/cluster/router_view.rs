@@ -9,8 +9,8 @@ use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, Slot, UserChange};
 
 use crate::{
-    AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, FollowerState, FollowerView,
-    KeyspaceContents, KeyspaceTotals, LeaderCounters, MemoryUse, Replication, ScriptTotals, ShardView,
+    AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, KeyspaceContents, KeyspaceTotals,
+    LeaderCounters, ListedReplica, ListedReplicaState, MemoryUse, Replication, ScriptTotals, ShardView,
     Topology, cluster::view::host_and_port, listener::replica_listener,
 };
 
@@ -80,19 +80,19 @@ fn replication(map: &ClusterMap, shard: &ShardStatistics) -> Replication {
         // A node that serves no clients is listed with its peer address.
         let reached_at = if node.client_address.is_empty() { &node.address } else { &node.client_address };
         let (host, port) = host_and_port(reached_at);
-        (silent_for < REPLICA_TIMEOUT).then_some(FollowerView {
+        (silent_for < REPLICA_TIMEOUT).then_some(ListedReplica {
             id: member_id(map, node.id),
             host,
             port,
             state: match follower.matched < shard.log_begins_behind {
-                true => FollowerState::GetsSnapshot,
-                false => FollowerState::Online,
+                true => ListedReplicaState::GetsSnapshot,
+                false => ListedReplicaState::Online,
             },
             matched: follower.matched,
             silent_for,
         })
     });
-    Replication { last_index: shard.last_index, followers: followers.collect() }
+    Replication { last_index: shard.last_index, replicas: followers.collect() }
 }
 
 /// Restricts a shard's statistics to one database. The first database sees them all. `None` if the shard has no slots
@@ -218,7 +218,7 @@ impl ClusterView for RouterView {
             for shard in router.statistics().await.into_iter().filter(is_wanted) {
                 let Some(shard) = seen_from(database, &router, shard) else { continue };
                 let own = self::replication(&router.map(), &shard);
-                if replication.as_ref().is_none_or(|least| own.followers.len() < least.followers.len()) {
+                if replication.as_ref().is_none_or(|least| own.replicas.len() < least.replicas.len()) {
                     replication = Some(own);
                 }
                 counted.expired_keys += shard.expired_keys;

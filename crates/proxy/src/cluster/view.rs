@@ -40,41 +40,41 @@ pub struct KeyspaceContents {
 pub struct Replication {
     /// The index of the last entry in the leader's log.
     pub last_index: u64,
-    /// The followers that are in contact with the leader.
-    pub followers: Vec<FollowerView>,
+    /// The followers in contact with the leader. INFO and ROLE add the Redis replicas.
+    pub replicas: Vec<ListedReplica>,
 }
 
-/// A follower of a shard.
+/// A replica as INFO and ROLE list it: a follower of a shard, or a Redis that replicates the database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FollowerView {
-    /// The id of the follower's node, as in [`AdvertisedNode::id`].
+pub struct ListedReplica {
+    /// The id of the replica's node, as in [`AdvertisedNode::id`].
     pub id: String,
     /// The host at which clients reach the node.
     pub host: String,
     pub port: u16,
-    pub state: FollowerState,
-    /// The highest log index that the follower is known to have.
+    pub state: ListedReplicaState,
+    /// The highest log index that the replica is known to have.
     pub matched: u64,
-    /// Time since the leader last heard from the follower.
+    /// Time since the leader last heard from the replica.
     pub silent_for: Duration,
 }
 
-/// The way in which a follower receives data.
+/// The way in which a replica receives data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum FollowerState {
-    /// The follower replicates the log.
+pub enum ListedReplicaState {
+    /// The replica receives the log.
     #[default]
     Online,
-    /// The follower is so far behind that it needs a snapshot first.
+    /// The replica is so far behind that it needs a snapshot first.
     GetsSnapshot,
 }
 
-impl FollowerState {
+impl ListedReplicaState {
     /// The name of the state in INFO.
     pub(crate) const fn name(self) -> &'static str {
         match self {
-            FollowerState::Online => "online",
-            FollowerState::GetsSnapshot => "send_bulk",
+            ListedReplicaState::Online => "online",
+            ListedReplicaState::GetsSnapshot => "send_bulk",
         }
     }
 }

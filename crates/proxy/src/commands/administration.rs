@@ -89,8 +89,8 @@ pub(super) fn role(context: &HandlerContext<'_>) -> HandlerOutcome {
         if let Some(cluster_nodes) = &cluster_nodes {
             cluster_nodes.address(&mut replication);
         }
-        replication.followers.extend(db.process.replicas.of(db.id));
-        let Replication { last_index, followers } = replication;
+        replication.replicas.extend(db.process.replicas.of(db.id));
+        let Replication { last_index, replicas } = replication;
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
         if let Some(master) = cluster_nodes.as_ref().and_then(ClusterNodes::own_master) {
@@ -105,12 +105,12 @@ pub(super) fn role(context: &HandlerContext<'_>) -> HandlerOutcome {
         reply.array(3);
         reply.bulk(b"master");
         reply.integer(last_index.cast_signed());
-        reply.array(followers.len());
-        for follower in followers {
+        reply.array(replicas.len());
+        for replica in replicas {
             reply.array(3);
-            reply.bulk(follower.host.as_bytes());
-            reply.bulk(follower.port.to_string().as_bytes());
-            reply.bulk(follower.matched.to_string().as_bytes());
+            reply.bulk(replica.host.as_bytes());
+            reply.bulk(replica.port.to_string().as_bytes());
+            reply.bulk(replica.matched.to_string().as_bytes());
         }
         bytes
     }))

@@ -93,7 +93,7 @@ fn report(
     if let Some(advertised) = &advertised {
         advertised.address(&mut contents.replication);
     }
-    contents.replication.followers.extend(db.process.replicas.of(db.id));
+    contents.replication.replicas.extend(db.process.replicas.of(db.id));
     db.stats.since_reset(&mut contents.counted);
     let summary = db.cluster.summary();
     let process = match db.is_first() {

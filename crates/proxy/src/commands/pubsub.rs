@@ -85,7 +85,7 @@ pub(super) fn subscribe(
     let pubsub = Arc::clone(&context.db.pubsub);
     Ok(HandlerOutcome::Push(Box::pin(async move {
         if !new.is_empty() {
-            pubsub.follower.known().await;
+            pubsub.hub_client.known().await;
             // Messages must not overtake the confirmation.
             subscriber.output.hold();
             pubsub.table.insert(space, &new, &subscriber);
@@ -144,7 +144,7 @@ pub(super) fn publish(
         channel: Bytes::copy_from_slice(&args[0]),
         payload: Bytes::copy_from_slice(&args[1]),
     };
-    let counting = context.db.pubsub.follower.publish(message, context.session.id());
+    let counting = context.db.pubsub.hub_client.publish(message, context.session.id());
     match counting.now() {
         Some(count) => {
             reply.integer(count as i64);
@@ -165,7 +165,7 @@ fn names(context: &HandlerContext<'_>, space: ChannelSpace) -> BoxFuture<'static
     if context.session.listener().is_cluster() {
         return Box::pin(std::future::ready(pubsub.table.all_names(space)));
     }
-    Box::pin(async move { pubsub.follower.names(pubsub.database, space).await.into_iter().collect() })
+    Box::pin(async move { pubsub.hub_client.names(pubsub.database, space).await.into_iter().collect() })
 }
 
 /// PUBSUB CHANNELS and SHARDCHANNELS.
@@ -221,7 +221,8 @@ pub(super) fn subscriber_counts(
         let counts: Vec<u64> = match is_cluster {
             true => names.iter().map(|name| pubsub.table.census(space, name)).collect(),
             false => {
-                let ask = |name: &Bytes| pubsub.follower.census(pubsub.database, space, name.clone()).count();
+                let ask =
+                    |name: &Bytes| pubsub.hub_client.census(pubsub.database, space, name.clone()).count();
                 join_all(names.iter().map(ask)).await
             }
         };

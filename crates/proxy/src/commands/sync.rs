@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
-use meridian_replication::{FullSync, ReplicaConfig, ReplicationPoint};
+use meridian_feed::{FullSync, ReplicaConfig, ReplicationPoint};
 use meridian_router::{DatabasePart, ExportOptions, RdbStream};
 
 use super::{HandlerContext, HandlerOutcome, HandlerResult};

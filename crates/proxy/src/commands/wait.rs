@@ -72,7 +72,7 @@ fn until_replicated(
     }))
 }
 
-/// The shards that hold the connection's writes. If the database has migrated since, its current shards are included.
+/// The shards that hold the connection's writes. If the database has moved since, its current shards are included.
 fn written(context: &HandlerContext<'_>) -> Vec<ShardId> {
     let mut written = context.session.written();
     let table = context.db.process.router.table();

@@ -37,7 +37,7 @@ use crate::{
 /// Backpressure threshold in bytes, applied separately to unsent replies and to replies waiting for earlier ones.
 /// Beyond it, further large replies are deferred.
 pub(super) const AHEAD_BYTES: usize = 16 << 20;
-/// A part stops waiting for earlier ones after this long, because after a slot migration they may be queued behind it.
+/// A part stops waiting for earlier ones after this long, because after a slot move they may be queued behind it.
 const EARLIER_PARTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Batches with at least this many bytes of commands count against the buffers of their database.
 const UNCOUNTED_BYTES: usize = 512;

@@ -76,7 +76,7 @@ pub(super) struct BatchBuilder {
     only_reads: bool,
     /// Set while a command that is restricted to some of the shards is being added.
     part: Option<Arc<RoutingTable>>,
-    /// The newest command covers the whole keyspace. After a slot migration it is retried on all shards, so the next
+    /// The newest command covers the whole keyspace. After a slot move it is retried on all shards, so the next
     /// command must wait for its reply.
     pub(super) is_barrier: bool,
     /// The replies already obtained by follower reads.

@@ -207,7 +207,7 @@ impl Connection {
             let Some(parked) = ParkedWaiter::read(&reply) else { return Some(reply) };
             deadline = deadline.or(parked.timeout.map(|timeout| started + timeout));
             // The waiter is on the shard that executed the command, which may differ from the planned one after a
-            // migration.
+            // slot move.
             let link = self.db.process.router.link_of(parked.session);
             let link = link.unwrap_or_else(|| Arc::clone(&blocking.link));
             let mut awaited = link.await_reply(self.session.id(), parked.session, parked.sequence);

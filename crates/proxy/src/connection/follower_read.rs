@@ -72,7 +72,7 @@ impl BatchBuilder {
             let link = self.table().link(part.link);
             let slot_version = self.table().slot_version(part.database);
             let newest = db.process.router.newest_slot_version(part.database);
-            // During a migration only the leaders know where the slots are. Eventual reads can still use the old
+            // During a move only the leaders know where the slots are. Eventual reads can still use the old
             // shard's stale data.
             if seen.lock().moved(newest) > slot_version && !part.demand.is_eventual() {
                 continue;

@@ -175,7 +175,7 @@ fn take_any(
         Err(error) => (None, Err(error)),
     };
     let planned = planned.map(|plan| match (plan, context.slot) {
-        // On a cluster listener a script may access only its own slot, since other slots may migrate later.
+        // On a cluster listener a script may access only its own slot, since other slots may move later.
         (Plan::Within { link, .. }, Some(slot)) => {
             Plan::Within { link, slots: format!("{0}-{0}", slot.number()) }
         }

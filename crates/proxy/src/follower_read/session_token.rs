@@ -6,7 +6,7 @@
 //! **Invariant.** A reply is never older than the client's earlier reads and writes. A leader has applied everything
 //! that was ever acknowledged. A follower may answer only after it has applied the log up to the client's position on
 //! that shard. If there is no position and [`SessionPositions::has_more`] is set, the leader has to answer. A position
-//! refers to one shard's log, so a slot migration of the database discards all positions, and the next read goes to
+//! refers to one shard's log, so a slot move in the database discards all positions, and the next read goes to
 //! the leader.
 //!
 //! A position is the shard's log index at the time the reply was sent. It may be a few entries later than the state in
@@ -19,7 +19,7 @@ use meridian_topology::{ClusterId, DatabaseId, ShardId};
 
 /// Version of the token format, stored in the first byte.
 const VERSION: u8 = 1;
-/// The slot version of a database whose slots have never migrated.
+/// The slot version of a database whose slots have never moved.
 const FIRST_SLOT_VERSION: u64 = 1;
 /// Maximum size of a token in bytes: 256 characters in base64.
 pub const TOKEN_BYTES: usize = 192;
@@ -158,7 +158,7 @@ impl SessionPositions {
         let version = seen.extract_if(.., |(shard, _)| *shard == ShardId::META).map(|(_, version)| version);
         let version = version.max().unwrap_or(FIRST_SLOT_VERSION);
         if self.moved(version.max(scope.slot_version)) > version {
-            // Slots have migrated since the token was issued, so its positions are void.
+            // Slots have moved since the token was issued, so its positions are void.
             self.has_more = true;
             return;
         }
@@ -333,11 +333,11 @@ mod tests {
         client.advance(ShardId(2), 5);
         assert_eq!(client.of(ShardId(2)), Some(5));
         let token = client.token(moved(2), 1);
-        // Another process that has not learned of the migration yet.
+        // Another process that has not learned of the slot move yet.
         let mut other = SessionPositions::default();
         other.follow(moved(1), &token);
         assert_eq!((other.moved(1), other.of(ShardId(2)), other.of(ShardId(1))), (2, Some(5), None));
-        // A process that knows of the migration discards the positions of an older token.
+        // A process that knows of the slot move discards the positions of an older token.
         let old = seen(&[(1, 10)]).token(moved(1), 1);
         let mut other = SessionPositions::default();
         other.follow(moved(2), &old);

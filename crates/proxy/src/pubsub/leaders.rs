@@ -13,7 +13,7 @@ use crate::{DatabaseState, ProcessState};
 /// How often to poll for leader changes.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns a receiver that is notified when slots migrate or a shard's leader changes, and again at the next poll. One task
+/// Returns a receiver that is notified when slots move or a shard's leader changes, and again at the next poll. One task
 /// polls for all connections, until the last receiver is dropped.
 pub(crate) fn leader_changes(process: Arc<ProcessState>) -> watch::Receiver<()> {
     let (changed, changes) = watch::channel(());

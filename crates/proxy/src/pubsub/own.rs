@@ -83,7 +83,7 @@ impl ClientSubscriptions {
     pub(crate) fn add(&mut self, space: ChannelSpace, name: &Bytes) -> bool {
         let new = self.names[place(space)].insert(name.clone());
         if new {
-            self.pubsub.follower.want(self.pubsub.database, space, name, true);
+            self.pubsub.hub_client.want(self.pubsub.database, space, name, true);
             self.show();
         } else {
             self.lease.set(self.lease.bytes() - weight(name));
@@ -129,7 +129,7 @@ impl ClientSubscriptions {
             }
             self.lease.set(self.lease.bytes() - weight(name));
             self.pubsub.table.remove(space, name, self.subscriber.client.id);
-            self.pubsub.follower.want(self.pubsub.database, space, name, false);
+            self.pubsub.hub_client.want(self.pubsub.database, space, name, false);
             self.show();
         }
     }

@@ -114,7 +114,8 @@ impl DatabaseState {
         cluster: Arc<dyn ClusterView>,
     ) -> DatabaseState {
         let id = pubsub.database;
-        let remote_clients = Arc::new(RemoteClients::new(Arc::clone(&pubsub.follower), clients.clone(), id));
+        let remote_clients =
+            Arc::new(RemoteClients::new(Arc::clone(&pubsub.hub_client), clients.clone(), id));
         DatabaseState {
             id,
             name,

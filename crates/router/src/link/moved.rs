@@ -1,4 +1,4 @@
-//! Forwards parts that the shard has redirected because slots of their database have migrated.
+//! Forwards parts that the shard has redirected because slots of their database have moved.
 
 use meridian_topology::{ShardId, SlotOwner};
 

@@ -24,7 +24,7 @@ enum SliceOutcome {
     Answered { was_deferred: bool },
     /// The waiter has received an error for the remaining commands.
     Failed,
-    /// The slots of the remaining commands have migrated.
+    /// The slots of the remaining commands have moved.
     Moved(BatchPart),
 }
 

@@ -125,8 +125,8 @@ impl HubClient {
         if let Some(asking) = asking.filter(|asking| !asking.is_to_nobody()) {
             return Box::pin(asking.answer());
         }
-        let (follower, process) = (Arc::clone(self), process.clone());
-        Box::pin(async move { follower.ask_elsewhere(process, question).await })
+        let (client, process) = (Arc::clone(self), process.clone());
+        Box::pin(async move { client.ask_elsewhere(process, question).await })
     }
 
     /// Relays a query through the hub of another node that knows the name.

@@ -25,7 +25,7 @@ const LOOKUP_BACKOFF_MAX: Duration = Duration::from_millis(20);
 pub(super) struct SlotLookup {
     /// Shards that are being polled. Commands for them wait.
     asked: BTreeSet<ShardId>,
-    /// By shard, the slots that are migrating to it and that it does not serve yet.
+    /// By shard, the slots that are moving to it and that it does not serve yet.
     importing: BTreeMap<ShardId, Vec<SlotRange>>,
     /// The highest slot version that each shard has reported.
     reported: BTreeMap<ShardId, u64>,

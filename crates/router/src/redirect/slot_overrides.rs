@@ -14,7 +14,7 @@ pub(crate) struct SlotOverrides(BTreeMap<DatabaseId, DatabaseOverrides>);
 /// The corrections for one database.
 #[derive(Clone, Debug, Default)]
 struct DatabaseOverrides {
-    /// The new owners of slots that have migrated.
+    /// The new owners of slots that have moved.
     moved: SlotRuns<SlotOwner>,
     /// For each shard, the slot version in which its slots last changed.
     changed: BTreeMap<ShardId, u64>,
@@ -26,7 +26,7 @@ pub(crate) struct SlotReport {
     /// The slot version in which the shard's slots last changed.
     pub(crate) changed: u64,
     /// The slots that the shard does not serve, with their owners. [`ShardId::META`] stands for the shard itself: the
-    /// slots are migrating to it.
+    /// slots are moving to it.
     pub(crate) absent: Vec<(SlotRange, SlotOwner)>,
 }
 
@@ -166,7 +166,7 @@ mod tests {
             (known.slots, known.version, versions)
         };
         assert_eq!(now(&overrides, &map(1)), (halves, 2, vec![2, 1]));
-        // The slots have migrated on to a third shard, which the first shard does not know.
+        // The slots have moved on to a third shard, which the first shard does not know.
         let report = SlotReport { changed: 3, absent: vec![away(second, 3, 3)] };
         assert!(overrides.record(SHOP, ShardId(2), &report));
         let report = SlotReport { changed: 2, absent: vec![away(second, 2, 2)] };

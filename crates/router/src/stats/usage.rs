@@ -19,9 +19,7 @@ use meridian_rt::{clock::Instant, random};
 use meridian_topology::{ClusterMap, DatabaseId, Region};
 use parking_lot::Mutex;
 
-use crate::{
-    ActivityOutbox, WitnessedUsage, rate_shares::RateShares, stats::process_reports::ProcessReports,
-};
+use crate::{ActivityOutbox, RelayedUsage, rate_shares::RateShares, stats::process_reports::ProcessReports};
 
 /// How long the final counters of a dropped database are repeated in reports.
 const DROPPED_RETENTION: Duration = Duration::from_secs(30);
@@ -61,7 +59,7 @@ pub struct ServedUsage {
     process: u64,
     region: OnceLock<Region>,
     meters: Mutex<BTreeMap<DatabaseId, MeteredDatabase>>,
-    witnessed: WitnessedUsage,
+    relayed: RelayedUsage,
     activity: ActivityOutbox,
     /// The reports of processes without a node, by process id.
     others: ProcessReports<ServedDatabases>,
@@ -78,7 +76,7 @@ impl Default for ServedUsage {
             process: random::next_u64(),
             region: OnceLock::new(),
             meters: Mutex::default(),
-            witnessed: WitnessedUsage::default(),
+            relayed: RelayedUsage::default(),
             activity: ActivityOutbox::default(),
             others: ProcessReports::default(),
             loads: Mutex::default(),
@@ -106,8 +104,8 @@ impl ServedUsage {
     }
 
     /// The counters that other processes have handed to this node.
-    pub fn witnessed(&self) -> &WitnessedUsage {
-        &self.witnessed
+    pub fn relayed(&self) -> &RelayedUsage {
+        &self.relayed
     }
 
     /// The activity samples of this process's proxy.

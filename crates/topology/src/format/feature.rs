@@ -56,8 +56,8 @@ features! {
 
     /// Shards and databases have placements, and databases a spread; older formats reject both.
     Placements = 4,
-    /// Databases migrate between shards, and unused shards are removed; older formats do neither.
-    Migrations = 4,
+    /// Databases move between shards, and unused shards are removed; older formats do neither.
+    SlotMoves = 4,
     /// A command for all shards holds their slots in place; older formats send a logged `DBSIZE` instead.
     SlotHolds = 4,
     /// Followers serve reads, and a database has a default read level; in older formats leaders serve all reads.
@@ -96,18 +96,18 @@ features! {
     /// A shard executes no command for a slot that it has handed over; older formats trust the section's slot map
     /// version.
     SlotOwnership = 5,
-    /// Migrations, flushes and ranges by name depend on the data alone; in older formats a replica's memory layout can
+    /// Slot moves, flushes and ranges by name depend on the data alone; in older formats a replica's memory layout can
     /// affect them.
     LayoutIndependence = 5,
     /// Shards keep a rolling hash and the verdict of their consistency checks; older formats do not compare replicas.
     ConsistencyChecks = 5,
     /// Every command has its own random numbers; in older formats the commands of an entry share one sequence.
     RandomPerCommand = 5,
-    /// Replicas agree on the outcome of a migration, which carries scripts along; in older formats no migration begins.
-    SafeMigrations = 5,
-    /// Blocked clients have a rank that survives a migration; older formats store none.
+    /// Replicas agree on the outcome of a slot move, which carries scripts along; in older formats no move begins.
+    SafeSlotMoves = 5,
+    /// Blocked clients have a rank that survives a slot move; older formats store none.
     WaiterRanks = 5,
-    /// The idempotency records of split commands hold a result per key, and survive migrations; older formats store one
+    /// The idempotency records of split commands hold a result per key, and survive slot moves; older formats store one
     /// reply per shard.
     SplitIdempotency = 5,
     /// Idempotency records are limited per database; older formats limit them only per shard.
@@ -148,7 +148,7 @@ features! {
     AtomicAlter = 5,
     /// A new shard is bootstrapped with all its voters; in older formats the command names one founder for it.
     BootstrapWithAllVoters = 5,
-    /// The desired shards of a database survive failed migrations, and every change reconciles the map; older formats
+    /// The desired shards of a database survive failed slot moves, and every change reconciles the map; older formats
     /// give up after a failure.
     Convergence = 5,
     /// Shards can be abandoned, a loss activates the surviving nodes, and a recovered meta group adopts the map; older
@@ -195,7 +195,7 @@ mod tests {
             4,
             &[
                 Placements,
-                Migrations,
+                SlotMoves,
                 SlotHolds,
                 ReadLevels,
                 FollowerReadIndex,
@@ -220,7 +220,7 @@ mod tests {
                 LayoutIndependence,
                 ConsistencyChecks,
                 RandomPerCommand,
-                SafeMigrations,
+                SafeSlotMoves,
                 WaiterRanks,
                 SplitIdempotency,
                 IdempotencyQuota,

@@ -1,5 +1,5 @@
 use super::*;
-use crate::{MigrationError, ShardId, ShardInfo, SlotMap};
+use crate::{ShardId, ShardInfo, SlotMap, SlotMoveError};
 
 const SHOP: DatabaseId = DatabaseId(1);
 const REDIS_7: ServerVersion = ServerVersion { is_valkey: false, version: [7, 0], has_json: false };
@@ -82,13 +82,13 @@ fn a_change_needs_the_current_revision_and_a_new_runner_gets_a_new_token() {
 fn a_migration_excludes_moves_and_restores() {
     let (mut moving, mut loading, mut map) = (map(), map(), map());
     let closed = Fence::new(DatabaseMode::Loading, 9);
-    moving.begin_migration(SHOP, ShardId(2), &[]).unwrap();
+    moving.begin_slot_move(SHOP, ShardId(2), &[]).unwrap();
     assert_eq!(set(&mut moving, |_| {}), Err(LiveMigrationError::Moving("shop".into()).into()));
     loading.set_fence(SHOP, 0, closed).unwrap();
     assert_eq!(set(&mut loading, |_| {}), Err(LiveMigrationError::Loading("shop".into()).into()));
     go(&mut map, &[LiveStep::Copying]);
     let in_progress = LiveMigrationError::InProgress("shop".into());
-    assert_eq!(map.begin_migration(SHOP, ShardId(2), &[]), Err(MigrationError::Live(in_progress.clone())));
+    assert_eq!(map.begin_slot_move(SHOP, ShardId(2), &[]), Err(SlotMoveError::Live(in_progress.clone())));
     assert_eq!(map.set_fence(SHOP, 1, closed), Err(in_progress.into()));
     map.drop_database("shop").unwrap();
     assert_eq!(map.databases[&SHOP].live, None);

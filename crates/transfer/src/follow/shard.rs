@@ -1,4 +1,4 @@
-//! Sends the groups of one follower to one shard.
+//! Sends the groups of one writer to one shard.
 //!
 //! A shard skips the groups that it has applied and waits for those that it lacks, so every call can be repeated.
 
@@ -17,14 +17,14 @@ use super::{FollowError, FollowTarget, translate::DB_INDEX_COUNT};
 const CHUNK_BYTES: usize = 32 << 10;
 /// A call holds at most this many bytes, or else a single FOLLOW.
 const CALL_BYTES: usize = 4 << 20;
-/// The follower of the first server runs as this client, so that shards can defer its commands.
+/// The writer of the first server runs as this client, so that shards can defer its commands.
 const FIRST_CLIENT_ID: u64 = 1 << 16;
 
 /// The arguments of one FOLLOW.
 #[derive(Debug)]
 struct Chunk {
     from: u64,
-    history: String,
+    replication_id: String,
     groups: Vec<u8>,
     records: Vec<u8>,
 }
@@ -53,7 +53,7 @@ pub(super) struct ShardWriter {
     bytes: usize,
     /// The number of groups that were added.
     count: u64,
-    /// The shard's position, while it is beyond that of the follower. That is left by a commit that reached only some
+    /// The shard's position, while it is beyond that of the writer. That is left by a commit that reached only some
     /// shards.
     pub(super) ahead: Option<FollowPosition>,
 }
@@ -89,7 +89,7 @@ impl ShardWriter {
     }
 
     /// Buffers a group, unless the shard has it already or it has no records for the shard.
-    pub(super) fn add(&mut self, history: &str, group: FollowGroup, records: &[u8]) {
+    pub(super) fn add(&mut self, replication_id: &str, group: FollowGroup, records: &[u8]) {
         if let Some(ahead) = &self.ahead {
             let is_applied = group.offset <= ahead.offset;
             if group.offset >= ahead.offset {
@@ -100,21 +100,25 @@ impl ShardWriter {
             }
         }
         if !records.is_empty() {
-            self.append(history, group, records);
+            self.append(replication_id, group, records);
         }
     }
 
     /// Buffers a group that only moves the position.
-    pub(super) fn advance(&mut self, history: &str, group: FollowGroup) {
+    pub(super) fn advance(&mut self, replication_id: &str, group: FollowGroup) {
         if self.ahead.is_none() {
-            self.append(history, group, &[]);
+            self.append(replication_id, group, &[]);
         }
     }
 
-    fn append(&mut self, history: &str, group: FollowGroup, records: &[u8]) {
-        if self.chunks.back().is_none_or(|last| last.bytes() >= CHUNK_BYTES || last.history != history) {
-            let (from, history) = (self.count, history.to_owned());
-            self.chunks.push_back(Chunk { from, history, groups: Vec::new(), records: Vec::new() });
+    fn append(&mut self, replication_id: &str, group: FollowGroup, records: &[u8]) {
+        if self
+            .chunks
+            .back()
+            .is_none_or(|last| last.bytes() >= CHUNK_BYTES || last.replication_id != replication_id)
+        {
+            let (from, replication_id) = (self.count, replication_id.to_owned());
+            self.chunks.push_back(Chunk { from, replication_id, groups: Vec::new(), records: Vec::new() });
         }
         let chunk = self.chunks.back_mut().expect("there is one");
         let bytes = u32::try_from(records.len()).expect("the translator limits a group");
@@ -133,7 +137,7 @@ impl ShardWriter {
                     break;
                 }
                 bytes += chunk.bytes();
-                let args = [&self.head(chunk.from, &chunk.history)[..], &chunk.groups, &chunk.records];
+                let args = [&self.head(chunk.from, &chunk.replication_id)[..], &chunk.groups, &chunk.records];
                 call.push(head(EngineCommand::Follow, 0), args.into_iter());
             }
             for reply in self.execute(router, call).await?.iter() {
@@ -146,8 +150,8 @@ impl ShardWriter {
         Ok(())
     }
 
-    fn head(&self, from: u64, history: &str) -> Vec<u8> {
-        FollowHead { source: self.source, session: self.session, from, history }.encode()
+    fn head(&self, from: u64, replication_id: &str) -> Vec<u8> {
+        FollowHead { source: self.source, session: self.session, from, replication_id }.encode()
     }
 
     async fn execute(&self, router: &Router, call: ShardCall) -> Result<ShardReplies, FollowError> {

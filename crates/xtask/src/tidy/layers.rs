@@ -1,6 +1,6 @@
-//! Who may depend on whom: the layers of our own crates, and the fences around a few foreign ones.
+//! Who may depend on whom: the layers of our own crates, and the rules for a few foreign ones.
 //!
-//! Read from the manifests. What a crate needs only for its tests is free, but for the fences.
+//! Read from the manifests. What a crate needs only for its tests is free, but for those rules.
 
 use std::path::PathBuf;
 
@@ -30,7 +30,7 @@ const LAYERS: &[&[&str]] = &[
         "meridian-process",
     ],
     &["meridian-raft", "meridian-meta", "meridian-admin", "meridian-router", "meridian-security"],
-    &["meridian-transfer", "meridian-replication", "meridian-backup", "meridian-migrate", "meridian-drill"],
+    &["meridian-transfer", "meridian-feed", "meridian-backup", "meridian-migrate", "meridian-drill"],
     &["meridian-node", "meridian-proxy"],
     &["meridian-http"],
     &["meridian-telemetry", "meridian-doctor", "meridian-server", "meridian-dev"],
@@ -46,19 +46,19 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// A foreign crate (or all with this prefix, before a `*`), who may name it, and why nobody else may.
-struct Fence {
+struct DependencyRule {
     dependency: &'static str,
     users: &'static [&'static str],
     reason: &'static str,
 }
 
-const FENCES: &[Fence] = &[
-    Fence {
+const DEPENDENCY_RULES: &[DependencyRule] = &[
+    DependencyRule {
         dependency: "openraft*",
         users: &["meridian-raft"],
         reason: "its API changes with every release",
     },
-    Fence {
+    DependencyRule {
         dependency: "tonic*",
         users: &[
             "meridian-proto",
@@ -78,19 +78,23 @@ const FENCES: &[Fence] = &[
         ],
         reason: "the rest knows no transport",
     },
-    Fence {
+    DependencyRule {
         dependency: "redis-protocol",
         users: &["meridian-resp"],
         reason: "its decoder needs the guards of resp",
     },
-    Fence { dependency: "ring", users: &["meridian-cipher"], reason: "one crate chooses keys and nonces" },
-    Fence { dependency: "mlua", users: &["meridian-script"], reason: "scripts run in one sandbox" },
-    Fence {
+    DependencyRule {
+        dependency: "ring",
+        users: &["meridian-cipher"],
+        reason: "one crate chooses keys and nonces",
+    },
+    DependencyRule { dependency: "mlua", users: &["meridian-script"], reason: "scripts run in one sandbox" },
+    DependencyRule {
         dependency: "turmoil",
         users: &["meridian-rt", "meridian-tests-sim"],
         reason: "rt is the door to simulation",
     },
-    Fence {
+    DependencyRule {
         dependency: "redis",
         users: &["meridian-tests-cluster", "meridian-tests-compat"],
         reason: "a client to test with",
@@ -145,13 +149,11 @@ pub(super) fn check(metadata: &Value, findings: &mut Vec<Finding>) -> Result<()>
 /// What is wrong with `from` naming `to`.
 fn broken(from: &str, to: &str, only_tests: bool) -> Vec<String> {
     let mut found = Vec::new();
-    for fence in FENCES {
-        let names = fence
-            .dependency
-            .strip_suffix('*')
-            .map_or(fence.dependency == to, |prefix| to.starts_with(prefix));
-        if names && !fence.users.contains(&from) {
-            found.push(format!("{from} may not name {to}: {}", fence.reason));
+    for rule in DEPENDENCY_RULES {
+        let names =
+            rule.dependency.strip_suffix('*').map_or(rule.dependency == to, |prefix| to.starts_with(prefix));
+        if names && !rule.users.contains(&from) {
+            found.push(format!("{from} may not name {to}: {}", rule.reason));
         }
     }
     if only_tests {
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn fences_hold_for_tests_too() {
+    fn dependency_rules_hold_for_tests_too() {
         assert_eq!(broken("meridian-node", "openraft-rt", true).len(), 1);
         assert!(broken("meridian-raft", "openraft", false).is_empty());
         assert!(broken("meridian-engine", "tokio", true).is_empty());

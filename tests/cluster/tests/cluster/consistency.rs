@@ -1,4 +1,4 @@
-//! Replicas that differ are found, fenced and rebuilt. A debug build corrupts the replicas of a node with `CORRUPT_REPLICA`: they
+//! Replicas that differ are found, quarantined and rebuilt. A debug build corrupts the replicas of a node with `CORRUPT_REPLICA`: they
 //! apply `corrupt-mE` in place of `corrupt-me`.
 
 use std::{fs, process::Command};
@@ -96,7 +96,7 @@ fn a_replica_with_another_outcome_is_found_and_rebuilt_unasked() {
 }
 
 #[test]
-fn a_difference_of_unknown_origin_is_fenced_until_an_administrator_chooses() {
+fn a_difference_of_unknown_origin_is_quarantined_until_an_administrator_chooses() {
     let Some(setup) = corruptible() else { return };
     setup.run(|cluster| {
         let (first, follower) = with_corrupt_follower(cluster)?;

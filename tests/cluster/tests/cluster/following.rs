@@ -13,7 +13,7 @@ use meridian_topology::{
     LiveMethod, LiveMigration, LiveProgress, LiveRunner, LiveStep, ServerVersion, SlotRange, all_slots,
     other_slots, slot_of,
 };
-use meridian_transfer::{FollowError, FollowTarget, Follower, count_keys, followed_position};
+use meridian_transfer::{FollowError, FollowTarget, FollowWriter, count_keys, followed_position};
 use tokio::{runtime::Runtime, sync::watch};
 
 use crate::{WITHIN, fences::run, metrics::ask};
@@ -22,11 +22,11 @@ use crate::{WITHIN, fences::run, metrics::ask};
 const STREAM: &str = "SELECT 0;INCR a;INCR b;PING;MULTI;INCR a;SELECT 1;RPUSH l x;EXEC;MSET a 1 b 2;SELECT 0;INCR b;\
     PEXPIREAT lease 9000000000000;INCR a;PUBLISH channel text";
 
-/// Pushes the commands after the follower's position, up to the offset `last`. Each command takes one byte.
-fn push(follower: &mut Follower, lines: &str, last: u64) -> Result<(), FollowError> {
-    let done = follower.position().map_or(0, |position| position.offset);
+/// Pushes the commands after the writer's position, up to the offset `last`. Each command takes one byte.
+fn push(writer: &mut FollowWriter, lines: &str, last: u64) -> Result<(), FollowError> {
+    let done = writer.position().map_or(0, |position| position.offset);
     for (offset, line) in (1..=last).zip(lines.split(';')).filter(|(offset, _)| *offset > done) {
-        follower.push(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), offset)?;
+        writer.push(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), offset)?;
     }
     Ok(())
 }
@@ -53,13 +53,13 @@ impl Migration {
         Ok(())
     }
 
-    fn open(&self, source: u16, slots: Vec<SlotRange>) -> Result<Follower> {
+    fn open(&self, source: u16, slots: Vec<SlotRange>) -> Result<FollowWriter> {
         let target = FollowTarget { database: self.seen.id, token: self.seen.fence.token, source, slots };
-        Ok(self.runtime.block_on(Follower::open(&self.router, target))?)
+        Ok(self.runtime.block_on(FollowWriter::open(&self.router, target))?)
     }
 
-    fn commit(&self, follower: &mut Follower) -> Result<(), FollowError> {
-        self.runtime.block_on(follower.commit())
+    fn commit(&self, writer: &mut FollowWriter) -> Result<(), FollowError> {
+        self.runtime.block_on(writer.commit())
     }
 
     /// Two masters of a Redis Cluster flush only their own slots, and share their functions.
@@ -88,10 +88,10 @@ impl Migration {
     }
 
     /// Copies a key that has expired and a list in pieces, and follows the stream into a transaction.
-    fn copy(&self) -> Result<Follower> {
-        let mut follower = self.open(0, vec![all_slots()])?;
-        ensure!(follower.position().is_none() && follower.push(&[b"PING"], 1) == Err(FollowError::NeedsCopy));
-        follower.begin_copy("first", 0)?;
+    fn copy(&self) -> Result<FollowWriter> {
+        let mut writer = self.open(0, vec![all_slots()])?;
+        ensure!(writer.position().is_none() && writer.push(&[b"PING"], 1) == Err(FollowError::NeedsCopy));
+        writer.begin_copy("first", 0)?;
         let item = |key: &str, value: Plain, expires_at| RdbItem::Key {
             key: key.into(),
             payload: value.payload(Dialect::Redis),
@@ -100,14 +100,14 @@ impl Migration {
         let mut items = vec![item("lease", Plain::Text(b"held".to_vec()), Some(1))];
         item("large", Plain::List(vec![b"element".to_vec(); 20_000]), None).split_into(&mut items)?;
         ensure!(items.len() > 2);
-        items.iter().try_for_each(|item| follower.restore(item))?;
-        self.commit(&mut follower)?;
+        items.iter().try_for_each(|item| writer.restore(item))?;
+        self.commit(&mut writer)?;
         ensure!(self.runtime.block_on(followed_position(&self.router, self.seen.id, 0))?.is_none());
-        follower.end_copy(0)?;
-        push(&mut follower, STREAM, 8)?;
-        self.commit(&mut follower)?;
-        ensure!(follower.position().is_some_and(|position| (position.offset, position.db_index) == (4, 0)));
-        Ok(follower)
+        writer.end_copy(0)?;
+        push(&mut writer, STREAM, 8)?;
+        self.commit(&mut writer)?;
+        ensure!(writer.position().is_some_and(|position| (position.offset, position.db_index) == (4, 0)));
+        Ok(writer)
     }
 }
 
@@ -174,7 +174,7 @@ fn a_database_follows_exactly_once_and_switches_its_mode_with_each_step() {
         migration.commit(&mut second)?;
         let Migration { runtime, router, seen, .. } = &migration;
         let position = runtime.block_on(followed_position(router, seen.id, 0))?.context("a position")?;
-        ensure!((position.history.as_str(), position.offset) == ("second", 15), "{position:?}");
+        ensure!((position.replication_id.as_str(), position.offset) == ("second", 15), "{position:?}");
         ensure!(runtime.block_on(count_keys(router, seen.id))? == 7);
         let values = ["GET a", "GET b", "GET lease", "TTL large"].map(|line| shown(&mut client, line));
         ensure!(values.into_iter().collect::<Result<Vec<_>>>()? == ["3", "2", "held", "-1"]);

@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_replication::is_bookkeeping_key;
+use meridian_feed::is_bookkeeping_key;
 use meridian_testkit::{Client, Cluster, RedisServer, Setup, Value, until};
 
 use crate::{
@@ -168,7 +168,7 @@ impl Real {
 }
 
 /// Kills and restarts the leader of the first shard, then moves the database `shop` from there and spreads it.
-fn fail_over_and_migrate(cluster: &mut Cluster, leader: usize, writer: &Writer) -> Result<()> {
+fn fail_over_and_move_slots(cluster: &mut Cluster, leader: usize, writer: &Writer) -> Result<()> {
     cluster.node(leader).kill();
     writer.goes_on()?;
     cluster.start_node(leader)?;
@@ -184,7 +184,7 @@ fn fail_over_and_migrate(cluster: &mut Cluster, leader: usize, writer: &Writer) 
 }
 
 #[test]
-fn real_replicas_get_every_write_once_through_a_failover_and_migrations() {
+fn real_replicas_get_every_write_once_through_a_failover_and_slot_moves() {
     Setup::new(3).shards(2).setting("replication_backlog = \"4MB\"").run(|cluster| {
         db(cluster, &["create", "shop"])?;
         let (shop, leader) = (Application::new(cluster, "shop")?, cluster.leaders()?[1]);
@@ -200,7 +200,7 @@ fn real_replicas_get_every_write_once_through_a_failover_and_migrations() {
             await_info(&mut replica.client, "master_link_status", "up")?;
         }
         call(&mut cluster.client(node)?, "MSET foreign{a} 1")?;
-        fail_over_and_migrate(cluster, leader, &writer)?;
+        fail_over_and_move_slots(cluster, leader, &writer)?;
         for line in
             ["SELECT 1", "MSET a 1 b 1", "FLUSHDB", "MSET a 2 {b}c 2", "SWAPDB 1 2", "SET b 3", "SELECT 0"]
         {

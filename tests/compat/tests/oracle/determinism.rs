@@ -1,7 +1,7 @@
 //! The twin test. The state after an entry is a function of the entries: replicas that apply the same ones have the same replies,
 //! effects, digest, rolling hash and snapshot after every entry, whatever else they have done.
 //!
-//! The leaders of two shards make the entries ([`log`]) while slots move between them ([`migration`]), and each has two [`twins`].
+//! The leaders of two shards make the entries ([`log`]) while slots move between them ([`slot_move`]), and each has two [`twins`].
 //! Only twins record changes, and the records must lead from each backup of the leaders to the next ([`archive`]).
 //! `MERIDIAN_DIGESTS=FILE` writes the digests to a file, or compares them with those that another build of the same sources has
 //! left there (`cargo xtask soak` does that).
@@ -12,8 +12,8 @@ mod archive;
 pub(crate) mod calls;
 #[path = "determinism/log.rs"]
 pub(crate) mod log;
-#[path = "determinism/migration.rs"]
-mod migration;
+#[path = "determinism/slot_move.rs"]
+mod slot_move;
 #[path = "determinism/twins.rs"]
 mod twins;
 
@@ -31,7 +31,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use archive::Backup;
 use log::Log;
-use migration::Mover;
+use slot_move::Mover;
 
 const SEEDS: u64 = 5;
 const ENTRIES: usize = 2500;
@@ -106,9 +106,9 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
     }
     let backup = Backup::take(&mut logs, mover.owners);
     Backup::empty().assert_leads_to(&backup, &logs, seed);
-    let migration =
+    let slot_move =
         [("moves", mover.finished), ("moves given up", mover.given_up), ("late closes", mover.postponed)];
-    for (event, count) in logs.iter().flat_map(|log| log.seen.counts()).chain(migration) {
+    for (event, count) in logs.iter().flat_map(|log| log.seen.counts()).chain(slot_move) {
         *coverage.happened.entry(event).or_default() += count;
     }
     for log in logs {

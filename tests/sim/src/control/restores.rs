@@ -103,7 +103,7 @@ pub(super) fn scenario(seed: u64) -> Scenario {
 pub(super) struct Shared {
     plan: Plan,
     bucket: Bucket,
-    /// Orders for the meta leader: slots of [`MOVED`] go to a shard, or else its migration is cancelled.
+    /// Orders for the meta leader: slots of [`MOVED`] go to a shard, or else its move is cancelled.
     moves: broadcast::Sender<Option<(ShardId, Vec<SlotRange>)>>,
 }
 
@@ -153,10 +153,10 @@ impl Shared {
         let (member, mut moves) = (Arc::clone(member), self.moves.subscribe());
         tokio::spawn(async move {
             loop {
-                // Only the meta leader accepts an order, and only if no migration is in its way.
+                // Only the meta leader accepts an order, and only if no slot move is in its way.
                 let outcome = match moves.recv().await {
-                    Ok(Some((to, runs))) => member.migrate_slots(MOVED, to, &runs).await,
-                    Ok(None) => member.give_up_migration(MOVED).await,
+                    Ok(Some((to, runs))) => member.move_slots(MOVED, to, &runs).await,
+                    Ok(None) => member.give_up_slot_move(MOVED).await,
                     Err(_) => continue,
                 };
                 tracing::debug!(?outcome, "an order to move slots");

@@ -166,8 +166,8 @@ async fn create_database(router: &Router) {
 /// Has the database move, or stay, if this node leads the meta group.
 async fn relocate(world: Arc<World>, host: NodeId, member: Arc<Member>, order: Order) {
     let done = match order {
-        Order::Move(shard, ref runs) => member.migrate_slots(DATABASE, shard, runs).await,
-        _ => member.give_up_migration(DATABASE).await,
+        Order::Move(shard, ref runs) => member.move_slots(DATABASE, shard, runs).await,
+        _ => member.give_up_slot_move(DATABASE).await,
     };
     world.note(format!("node {host}: {order:?}: {done:?}"));
 }

@@ -10,8 +10,8 @@ use futures_util::{StreamExt, stream};
 use meridian_cipher::MasterKeys;
 use meridian_command::{Command, EngineCommand, Protocol, rdb::RdbWriter, resolve, wire};
 use meridian_engine::{
-    ArchiveSink, ArchiveTarget, ChangeRun, Engine, ImportState, MigrationOrder, MigrationReply, Plain,
-    RdbFile, RdbItem, SectionResult,
+    ArchiveSink, ArchiveTarget, ChangeRun, Engine, ImportState, Plain, RdbFile, RdbItem, SectionResult,
+    SlotMoveOrder, SlotMoveReply,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{
@@ -215,18 +215,18 @@ impl World {
         }
     }
 
-    fn order(&mut self, shard: usize, order: &MigrationOrder<'_>) -> Vec<u8> {
+    fn order(&mut self, shard: usize, order: &SlotMoveOrder<'_>) -> Vec<u8> {
         self.execute(shard, &[wire::record(EngineCommand::MoveSlots, &[&order.encode()]).to_vec()])
     }
 
-    /// Migrates the second half of the slots to the second shard, unless it is there.
+    /// Moves the second half of the slots to the second shard, unless it is there.
     pub(super) fn spread(&mut self) {
         if std::mem::replace(&mut self.is_spread, true) {
             return;
         }
         let (version, runs) = (2, vec![halves()[1]]);
-        self.order(1, &MigrationOrder::Expect { version, from: SHARDS[0], runs: runs.clone(), joins: false });
-        self.order(0, &MigrationOrder::TrackChanges { version, to: SHARDS[1], runs, have: 0 });
+        self.order(1, &SlotMoveOrder::Expect { version, from: SHARDS[0], runs: runs.clone(), joins: false });
+        self.order(0, &SlotMoveOrder::TrackChanges { version, to: SHARDS[1], runs, have: 0 });
         let have = loop {
             let ImportState::Importing { position, have, is_whole } =
                 self.shards[1].engine.arrival(self.id, version)
@@ -237,14 +237,14 @@ impl World {
                 break have;
             }
             let chunk =
-                self.shards[0].engine.migration_chunk(self.id, version, &position, 1 << 20).unwrap().chunk;
-            self.order(1, &MigrationOrder::Take { version, chunk: &chunk });
+                self.shards[0].engine.slot_move_chunk(self.id, version, &position, 1 << 20).unwrap().chunk;
+            self.order(1, &SlotMoveOrder::Take { version, chunk: &chunk });
         };
-        let closed = self.order(0, &MigrationOrder::Close { version, have });
-        let MigrationReply::Rest(rest) = MigrationReply::read(&closed) else { panic!("not closed") };
-        self.order(1, &MigrationOrder::Open { version, rest });
-        self.order(0, &MigrationOrder::Drop { version, keeps: true });
-        self.order(0, &MigrationOrder::Free);
+        let closed = self.order(0, &SlotMoveOrder::Close { version, have });
+        let SlotMoveReply::Rest(rest) = SlotMoveReply::read(&closed) else { panic!("not closed") };
+        self.order(1, &SlotMoveOrder::Open { version, rest });
+        self.order(0, &SlotMoveOrder::Drop { version, keeps: true });
+        self.order(0, &SlotMoveOrder::Free);
     }
 
     fn target(&self, shard: usize) -> ArchiveTarget {

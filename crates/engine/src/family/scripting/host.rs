@@ -273,7 +273,7 @@ impl<'k> ShardHost<'_, 'k> {
         self.call(command, args, reply)
     }
 
-    /// Finds a key whose slot the shard has migrated away or not yet imported, regardless of the slots that the router
+    /// Finds a key whose slot the shard has moved away or not yet imported, regardless of the slots that the router
     /// passed to the script.
     fn key_elsewhere<'w>(&self, spec: &CommandSpec, words: &[&'w [u8]]) -> Option<&'w [u8]> {
         let reader;

@@ -131,14 +131,14 @@ impl Writer<'_> {
         }
     }
 
-    /// Records that the migration with this version has closed slots.
+    /// Records that the move with this version has closed slots.
     pub(crate) fn record_closed(&mut self, version: u64, slots: &[SlotRange]) {
         if self.is_recording() {
             self.shared.changes.closed(version, slots);
         }
     }
 
-    /// Records that the shard serves the slots of the migration with this version.
+    /// Records that the shard serves the slots of the move with this version.
     pub(crate) fn record_opened(&mut self, version: u64, slots: &[SlotRange]) {
         if self.is_recording() {
             self.shared.changes.opened(version, slots, self.time_ms.max(self.shared.time_min_ms));

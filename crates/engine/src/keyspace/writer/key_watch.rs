@@ -9,7 +9,7 @@ use crate::{
     family::Outcome,
     key_watch::{Block, KeyWatch, Origin},
     keyspace::KeyLocation,
-    migration::Change,
+    slot_move::Change,
 };
 
 impl Writer<'_> {

@@ -46,41 +46,41 @@ impl Merged {
     }
 }
 
-/// Migrates the slots of the key `a`.
-fn migrate(shards: &mut [Shard; 2], from: usize, version: u64) {
+/// Moves the slots of the key `a`.
+fn move_slots(shards: &mut [Shard; 2], from: usize, version: u64) {
     let ([source, target], runs) = (shards.get_disjoint_mut([from, 1 - from]).unwrap(), vec![halves()[1]]);
     let joins = from == 1;
-    target.order(&MigrationOrder::Expect { version, from: SHARDS[from], runs: runs.clone(), joins });
-    source.order(&MigrationOrder::TrackChanges { version, to: SHARDS[1 - from], runs, have: 0 });
+    target.order(&SlotMoveOrder::Expect { version, from: SHARDS[from], runs: runs.clone(), joins });
+    source.order(&SlotMoveOrder::TrackChanges { version, to: SHARDS[1 - from], runs, have: 0 });
     let have = loop {
         match target.engine.arrival(SHOP, version) {
             ImportState::Importing { have, is_whole: true, .. } => break have,
             ImportState::Importing { position, .. } => {
-                let chunk = source.engine.migration_chunk(SHOP, version, &position, 1 << 20).unwrap().chunk;
-                target.order(&MigrationOrder::Take { version, chunk: &chunk });
+                let chunk = source.engine.slot_move_chunk(SHOP, version, &position, 1 << 20).unwrap().chunk;
+                target.order(&SlotMoveOrder::Take { version, chunk: &chunk });
             }
             _ => panic!("not importing"),
         }
     };
-    let closed = source.order(&MigrationOrder::Close { version, have });
-    let MigrationReply::Rest(rest) = MigrationReply::read(&closed) else { panic!("not closed") };
-    target.order(&MigrationOrder::Open { version, rest });
-    source.order(&MigrationOrder::Drop { version, keeps: !joins });
-    source.order(&MigrationOrder::Free);
+    let closed = source.order(&SlotMoveOrder::Close { version, have });
+    let SlotMoveReply::Rest(rest) = SlotMoveReply::read(&closed) else { panic!("not closed") };
+    target.order(&SlotMoveOrder::Open { version, rest });
+    source.order(&SlotMoveOrder::Drop { version, keeps: !joins });
+    source.order(&SlotMoveOrder::Free);
 }
 
 proptest! {
     #[test]
-    fn each_key_keeps_its_order_through_migrations_flushes_and_restarts(
+    fn each_key_keeps_its_order_through_slot_moves_flushes_and_restarts(
         steps in proptest::collection::vec((0_usize..2, any::<bool>()), 0..40),
     ) {
         let mut shards = [Shard::new(), Shard::new()];
         shards[0].run("SET a 1;SET b 1");
-        migrate(&mut shards, 0, 2);
+        move_slots(&mut shards, 0, 2);
         shards[0].run("SET b 2;FLUSHALL;SET b 3");
         shards[1].run("SET a 2");
         shards[1].run("FLUSHALL;SET a 3");
-        migrate(&mut shards, 1, 3);
+        move_slots(&mut shards, 1, 3);
         shards[0].run("SET a 4;FLUSHALL;SET b 4");
         let mut merged = Merged::new(&[base(0, all_slots())]);
         for (number, restarts) in steps.into_iter().chain([(0, false), (1, false)].repeat(12)) {

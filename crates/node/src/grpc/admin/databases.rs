@@ -158,15 +158,15 @@ pub(super) fn shard_fence(
     Ok(ShardFenceResponse { fence: Some(fence.into()) })
 }
 
-/// Starts the migration of a database to another shard, or cancels it.
+/// Starts to move a database to another shard, or cancels it.
 pub(super) async fn relocate(
     member: &Member,
     request: MoveDatabaseRequest,
 ) -> Result<MoveDatabaseResponse, Status> {
     check_cluster(member, &request.cluster)?;
     let result = match member.control() {
-        Some(control) if request.give_up => control.give_up_migration(&request.name).await,
-        Some(control) => control.migrate_database(&request.name, ShardId(request.to)).await,
+        Some(control) if request.give_up => control.give_up_slot_move(&request.name).await,
+        Some(control) => control.move_database(&request.name, ShardId(request.to)).await,
         None => Err(control::ControlError::NotLeader(None)),
     };
     match result {

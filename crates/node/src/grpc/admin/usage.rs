@@ -28,7 +28,7 @@ pub(super) async fn report(member: &Member, request: ReportUsageRequest) -> Resu
     known_cluster(member, &request.cluster)?;
     let usage =
         request.usage.as_ref().ok_or_else(|| Status::invalid_argument("the request has no counters"))?;
-    member.shards.served().witnessed().insert(usage);
+    member.shards.served().relayed().insert(usage);
     if !request.is_final {
         return Ok(());
     }

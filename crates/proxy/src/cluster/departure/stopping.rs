@@ -46,7 +46,7 @@ pub(super) async fn tell_other_nodes(db: &DatabaseState) {
     write_command(&mut request, [STOPPING, own.as_bytes()].into_iter());
     let members = db.cluster.topology("").members;
     let others = members.iter().filter(|node| node.id != own && !node.lost);
-    let notices = others.map(|node| db.pubsub.follower.ask(&query_name(&node.id), request.clone().into()));
+    let notices = others.map(|node| db.pubsub.hub_client.ask(&query_name(&node.id), request.clone().into()));
     if timeout(NODE_QUERY_TIMEOUT, join_all(notices)).await.is_err() {
         tracing::debug!("not all nodes confirmed the shutdown notice");
     }

@@ -8,7 +8,7 @@ use meridian_rt::clock::wall_micros;
 
 use super::{InfoReport, InfoSection, SectionVisibility};
 use crate::{
-    FollowerView, clients::ClientFlags, cluster::nodes::ClusterNodes, commands::memory::in_use,
+    ListedReplica, clients::ClientFlags, cluster::nodes::ClusterNodes, commands::memory::in_use,
     stats::counters::CommandCount,
 };
 
@@ -329,9 +329,9 @@ fn replication(report: &InfoReport, out: &mut String) {
             "replica_announced" => 1,
         );
     }
-    fields!(out, "connected_slaves" => replication.followers.len());
-    for (place, follower) in replication.followers.iter().enumerate() {
-        let FollowerView { id: _, host, port, state, matched, silent_for } = follower;
+    fields!(out, "connected_slaves" => replication.replicas.len());
+    for (place, replica) in replication.replicas.iter().enumerate() {
+        let ListedReplica { id: _, host, port, state, matched, silent_for } = replica;
         let (state, lag) = (state.name(), silent_for.as_secs());
         // Writing to a String cannot fail.
         let _ =

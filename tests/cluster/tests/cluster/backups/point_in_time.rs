@@ -97,7 +97,7 @@ fn a_flush_a_drop_and_a_rewind_are_undone() -> Result<()> {
     ensure!(dev.ask(&["db", "show", "back", "--json"])?.contains(&(64 << 20).to_string()));
     rewind_and_undo(&dev, place, text(&flush["event"])?, &mut shop)?;
 
-    // The new databases have caused further jobs, which have tested the archive across the migration.
+    // The new databases have caused further jobs, which have tested the archive across the slot move.
     let flushed = text(&flush["time"])?;
     let shown = within(WITHIN, "a later backup, and a range that begins before the flush", || {
         let begins_before =

@@ -50,15 +50,15 @@ fn all_processes_name_the_leader_and_announce_its_successor() {
                 ensure!(reply.as_array().map(<[Value]>::len) == Some(length), "{list:?}: {reply:?}");
             }
         }
-        let (mut follower, mut bystander) = (tenant(cluster, survivor)?, tenant(cluster, survivor)?);
-        follower.call(&["SUBSCRIBE", "+switch-master"])?;
+        let (mut subscriber, mut bystander) = (tenant(cluster, survivor)?, tenant(cluster, survivor)?);
+        subscriber.call(&["SUBSCRIBE", "+switch-master"])?;
         bystander.call(&["PSUBSCRIBE", "*"])?;
         let mut client = tenant(cluster, survivor)?;
         let forged = client.call(&["PUBLISH", "+switch-master", "shop 127.0.0.1 1 127.0.0.1 2"])?;
         ensure!(forged.as_integer() == Some(0), "a forged announcement is delivered");
 
         cluster.node(leader).kill();
-        let message = words(&follower.read()?);
+        let message = words(&subscriber.read()?);
         let new = master(&mut client, "shop").context("a master")?;
         ensure!(new != old);
         let payload = format!("shop {} {} {} {}", old.ip(), old.port(), new.ip(), new.port());
@@ -75,10 +75,10 @@ fn a_stopping_master_announces_its_successor_while_it_still_serves() {
         let leader = cluster.busiest()?;
         let (old, mut client) = (cluster.nodes()[leader].client_listen(), cluster.client(leader)?);
         until(WITHIN, "the leader as master", || master(&mut client, "default") == Some(old))?;
-        let mut follower = cluster.client(leader)?;
-        follower.call(&["SUBSCRIBE", "+switch-master"])?;
+        let mut subscriber = cluster.client(leader)?;
+        subscriber.call(&["SUBSCRIBE", "+switch-master"])?;
         ensure!(Command::new("kill").arg(cluster.process_ids()[leader].to_string()).status()?.success());
-        let message = words(&follower.read()?);
+        let message = words(&subscriber.read()?);
         ensure!(message[2].starts_with(&format!("default {} {} ", old.ip(), old.port())), "{message:?}");
         ensure!(master(&mut client, "default").is_some_and(|new| new != old));
         client.call(&["SET", "k", "v"])?;

@@ -137,7 +137,7 @@ fn a_redis_cluster_goes_there_and_back_through_kills_and_a_moved_slot() -> Resul
 }
 
 #[test]
-fn replicas_are_fenced_with_their_master_and_the_way_back_follows_a_failover() -> Result<()> {
+fn replicas_are_frozen_with_their_master_and_the_way_back_follows_a_failover() -> Result<()> {
     let Some((first, mut old)) = old_server("redis-server", &[])? else { return Ok(()) };
     let Some((second, mut new)) = old_server("redis-server", &[])? else { return Ok(()) };
     let Some((third, mut late)) = old_server("redis-server", &[])? else { return Ok(()) };
@@ -170,7 +170,7 @@ fn replicas_are_fenced_with_their_master_and_the_way_back_follows_a_failover() -
         drop(first);
         ensure!(new.call(&["INCR", "count"]).is_err_and(|error| error.to_string().starts_with("NOPERM")));
         shop.call(&["INCR", "count"])?;
-        // A write that has passed the fence is not undone silently.
+        // A write that has got past the freeze is not undone silently.
         new.call(&["ACL", "SETUSER", "default", "+@all"])?;
         new.call(&["SET", "stray", "x"])?;
         migration.expect("rollback shop", 1, "only the source has it")?;
@@ -252,7 +252,7 @@ fn a_source_that_forbids_psync_dump_and_config_is_scanned_there_and_back() -> Re
 }
 
 #[test]
-fn a_source_without_a_fence_is_cut_over_only_once_its_writers_have_stopped() -> Result<()> {
+fn a_source_that_cannot_be_frozen_is_cut_over_only_once_its_writers_have_stopped() -> Result<()> {
     let Some((server, mut source)) = old_server("redis-server", &[])? else { return Ok(()) };
     source.call(&[&["ACL", "SETUSER", "mover"], &MANAGED[..], &["-acl|setuser", "-client"]].concat())?;
     Setup::new(1).run(|cluster| {

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use anyhow::{Context, Result, ensure};
 use meridian_admin::ClusterClient;
 use meridian_client::RespClient;
-use meridian_replication::{
+use meridian_feed::{
     ClientOptions, Dialect, MasterOptions, ReplicationPoint, ServerKind, WayBack, WayBackError,
     WayBackOptions,
 };
@@ -16,7 +16,7 @@ use meridian_topology::DatabaseId;
 use tempfile::TempDir;
 use tokio::{net::TcpListener, runtime::Runtime, sync::watch, task::JoinHandle};
 
-use super::{Real, Writer, call, check_equal, fail_over_and_migrate, info, keys};
+use super::{Real, Writer, call, check_equal, fail_over_and_move_slots, info, keys};
 use crate::{
     WITHIN,
     databases::{Application, db},
@@ -93,8 +93,8 @@ impl Way {
 
     /// Demotes a server that has written a stream of its own. Its key in the database 9 would not survive a full sync.
     fn to_replica(target: &Target, mut real: Real) -> Result<Way> {
-        let mut follower = Client::connect(real.server.address(), WITHIN)?;
-        follower.send(&["PSYNC", "?", "-1"])?;
+        let mut psync_client = Client::connect(real.server.address(), WITHIN)?;
+        psync_client.send(&["PSYNC", "?", "-1"])?;
         super::await_info(&mut real.client, "repl_backlog_active", "1")?;
         let listener = target.runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
         let demote = format!("REPLICAOF 127.0.0.1 {}", listener.local_addr()?.port());
@@ -186,7 +186,7 @@ fn redis_cluster() -> Result<Vec<Real>> {
 }
 
 #[test]
-fn the_way_back_applies_every_write_once_through_restarts_a_failover_and_migrations() {
+fn the_way_back_applies_every_write_once_through_restarts_a_failover_and_slot_moves() {
     Setup::new(3).shards(2).setting("replication_backlog = \"4MB\"").run(|cluster| {
         let Some(mut service) = Real::start("redis-server", "")? else { return Ok(()) };
         call(&mut service.client, "ACL SETUSER default -psync -dump -restore -config")?;
@@ -203,7 +203,7 @@ fn the_way_back_applies_every_write_once_through_restarts_a_failover_and_migrati
         }
         // One of each kind sleeps through all of it.
         ways[1..3].iter_mut().try_for_each(|way| way.stop(&target))?;
-        fail_over_and_migrate(cluster, leader, &writer)?;
+        fail_over_and_move_slots(cluster, leader, &writer)?;
         let lease = "redis.call('RPUSH',KEYS[1],1);redis.call('PEXPIRE',KEYS[1],1);redis.call('PEXPIRE',KEYS[1],900000)";
         call(&mut client, &format!("EVAL {lease} 1 lease"))?;
         client.call(&[vec!["RPUSH", "long"], vec!["x"; 9000]].concat())?;

@@ -74,7 +74,7 @@ fn follow(link: &mut Link, end: &Call, context: &str) -> Engine {
     let mut bare = BareEngine { engine: Engine::new(3) };
     let time_ms = now_ms() + 86_400_000;
     let mut apply = |record: &[u8]| bare.apply(record, time_ms).expect("it is executed").reply;
-    let head = |from| FollowHead { source: 0, session: 1, from, history: "" }.encode();
+    let head = |from| FollowHead { source: 0, session: 1, from, replication_id: "" }.encode();
     apply(&wire::record(EngineCommand::SetFence, &[&encode_fence(Fence::new(DatabaseMode::Following, 1))]));
     apply(&wire::fenced(1, &wire::record(EngineCommand::FollowBegin, &[&head(0)])));
     let (mut db_index, mut applied) = (0, 0);

@@ -6,7 +6,7 @@ use meridian_topology::{DatabaseId, all_slots, have_slot, slot_of};
 
 use super::{
     log::Log,
-    migration::{SHARDS, runs},
+    slot_move::{SHARDS, runs},
 };
 use crate::changes::data::{Data, backup};
 

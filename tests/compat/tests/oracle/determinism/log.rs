@@ -9,8 +9,8 @@ use meridian_command::{
     wire::{self, FollowGroup, FollowHead, FollowState},
 };
 use meridian_engine::{
-    Applied, ArchiveOrder, ArchiveScope, ChangeBatch, Dialect, Effect, Engine, EventClass, Evictor,
-    MigrationOrder, Plain, SectionResult, Verdict, encode_fence,
+    Applied, ArchiveOrder, ArchiveScope, ChangeBatch, Dialect, Effect, Engine, EventClass, Evictor, Plain,
+    SectionResult, SlotMoveOrder, Verdict, encode_fence,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{DatabaseId, DatabaseMode, Feature, Fence, Format, NodeId, ServerVersion};
@@ -319,8 +319,8 @@ impl Log {
             20 | 21 => make(EngineCommand::Archive, &[&self.archive_order().encode()]),
             13 => make(EngineCommand::Check, &[&self.random.random::<u64>().to_le_bytes()]),
             14 => {
-                let fenced = (1..self.random.random_range(1..3)).map(NodeId).collect();
-                let verdict = Verdict { fenced, checked_ms: self.time_ms, ..Verdict::default() };
+                let quarantined = (1..self.random.random_range(1..3)).map(NodeId).collect();
+                let verdict = Verdict { quarantined, checked_ms: self.time_ms, ..Verdict::default() };
                 make(EngineCommand::Verdict, &[&verdict.encode()])
             }
             12 => make(EngineCommand::ScriptText, &[self.shas.last().map_or(&b"none"[..], Vec::as_slice)]),
@@ -330,7 +330,7 @@ impl Log {
                 make(EngineCommand::HoldSlots, &[&hold[0], &hold[1], &hold[2]])
             }
             17 => make(EngineCommand::RenewWaiters, &[&session, &[]]),
-            18 => make(EngineCommand::MoveSlots, &[&MigrationOrder::Free.encode()]),
+            18 => make(EngineCommand::MoveSlots, &[&SlotMoveOrder::Free.encode()]),
             10 if self.format == Format::NEWEST => make(
                 EngineCommand::Setting,
                 &[b"batch-max-work", if self.random.random_bool(0.2) { b"150" } else { b"5000000" }],
@@ -429,7 +429,7 @@ impl Log {
         let state = encoded.and_then(FollowState::decode).unwrap_or_default();
         let from = (state.groups + u64::from(self.random.random_bool(0.1)))
             .saturating_sub(self.random.random_range(0..2));
-        let head = FollowHead { source, session: state.session, from, history: "history" };
+        let head = FollowHead { source, session: state.session, from, replication_id: "history" };
         if state.session == 0 || self.random.random_bool(0.05) {
             let head = FollowHead { session: self.random.random_range(1..3), ..head };
             return make(EngineCommand::FollowBegin, &[&head.encode()]);

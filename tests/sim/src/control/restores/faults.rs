@@ -1,4 +1,4 @@
-//! Faults of nodes, network and bucket, and slot migrations, while the clients work.
+//! Faults of nodes, network and bucket, and slot moves, while the clients work.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{control::scenario::Action, draw::Draw};
 
 /// How long faults begin.
 const STORM: Duration = Duration::from_secs(24);
-/// How long a request to start a migration may take.
+/// How long a request to start a slot move may take.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns when all faults are over.

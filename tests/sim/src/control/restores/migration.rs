@@ -12,7 +12,7 @@ use meridian_topology::{
     DatabaseChange, DatabaseId, Limits, LiveMethod, LiveMigration, LiveRunner, LiveStep, Placement,
     ReadLevel, all_slots, slot_of,
 };
-use meridian_transfer::{FollowError, FollowTarget, Follower};
+use meridian_transfer::{FollowError, FollowTarget, FollowWriter};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Run, SETTLE_TIMEOUT};
@@ -97,14 +97,14 @@ async fn runner(
     let target =
         FollowTarget { database: seen.id, token: seen.fence.token, source: 0, slots: vec![all_slots()] };
     let failed = |error: FollowError| Violation::new(EXACT, format!("runner {number}: {error}"));
-    let mut follower = match Follower::open(&run.router, target).await {
+    let mut writer = match FollowWriter::open(&run.router, target).await {
         Err(error) if error.is_transient() => return Ok(None),
         opened => opened.map_err(failed)?,
     };
-    let resumed = follower.position().map(|position| position.offset);
+    let resumed = writer.position().map(|position| position.offset);
     run.world.note(format!("runner {number} continues at {resumed:?}"));
     if resumed.is_none() {
-        follower.begin_copy("source", 0).and_then(|()| follower.end_copy(0)).map_err(failed)?;
+        writer.begin_copy("source", 0).and_then(|()| writer.end_copy(0)).map_err(failed)?;
     }
     let mut sent = resumed.unwrap_or(0);
     loop {
@@ -114,9 +114,9 @@ async fn runner(
         while sent < end {
             sent += 1;
             let line = command(sent);
-            follower.push(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), sent).map_err(failed)?;
+            writer.push(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), sent).map_err(failed)?;
         }
-        match follower.commit().await {
+        match writer.commit().await {
             Ok(()) if last.is_some() => return Ok(Some(seen.id)),
             Err(error) if !error.is_transient() => return Err(failed(error)),
             _ => sleep(ROUND).await,

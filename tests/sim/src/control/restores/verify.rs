@@ -107,7 +107,7 @@ fn may_have_gaps(run: &Run) -> bool {
     run.has_overflowed.load(Ordering::Relaxed)
 }
 
-/// The live data. It fails while slots migrate.
+/// The live data. It fails while slots move.
 async fn export(run: &Run, id: DatabaseId) -> Result<Contents, String> {
     let mut stream = RdbStream::begin(&run.router, id).await.map_err(|error| error.to_string())?;
     let mut bytes = Vec::new();

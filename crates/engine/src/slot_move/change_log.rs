@@ -1,4 +1,4 @@
-//! Logs the changes to migrating slots since the target began to copy them.
+//! Logs the changes to moving slots since the target began to copy them.
 //!
 //! Changes are numbered in order, and a location that changes again gets a new number. A target that has read up to a
 //! number therefore lacks only the later ones, from whichever replica it resumes. The log records locations, not
@@ -32,12 +32,12 @@ impl Change {
     }
 }
 
-/// The changes to migrating slots since the target began to copy them.
+/// The changes to moving slots since the target began to copy them.
 #[derive(Debug)]
 pub(crate) struct ChangeLog {
-    /// The target shard, and the migration's slot version.
+    /// The target shard, and the move's slot version.
     pub(crate) to: SlotOwner,
-    /// The migrating slots.
+    /// The moving slots.
     pub(crate) runs: Vec<SlotRange>,
     next: u64,
     by_number: BTreeMap<u64, Change>,
@@ -49,12 +49,12 @@ impl ChangeLog {
         ChangeLog { to, runs, next: 1, by_number: BTreeMap::new(), numbers: BTreeMap::new() }
     }
 
-    /// Whether the whole database migrates.
+    /// Whether the whole database moves.
     pub(crate) fn is_all(&self) -> bool {
         are_all_slots(&self.runs)
     }
 
-    /// Logs a change under the next number, unless it is in a slot that does not migrate.
+    /// Logs a change under the next number, unless it is in a slot that does not move.
     pub(crate) fn note(&mut self, change: Change) {
         if let Change::Place { slot, .. } = change
             && !Slot::new(slot).is_some_and(|slot| have_slot(&self.runs, slot))
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_outside_the_migrating_slots_are_not_logged() {
+    fn changes_outside_the_moving_slots_are_not_logged() {
         let first = SlotRange { first: Slot::default(), last: Slot::default() };
         let mut change_log = ChangeLog::new(SlotOwner::default(), vec![first]);
         change_log.note(place(0, 1));

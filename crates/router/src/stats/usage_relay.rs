@@ -1,6 +1,6 @@
 //! Hands the usage counters of this process to a node elsewhere, so that they are billed even if the process dies.
 //!
-//! That node, the witness, repeats them in its heartbeats. Counters are cumulative, so the meta leader may get them by
+//! That node, the relay, repeats them in its heartbeats. Counters are cumulative, so the meta leader may get them by
 //! any number of ways.
 
 use std::{
@@ -18,25 +18,25 @@ use tokio::sync::watch;
 
 use crate::ServedUsage;
 
-/// A process that is killed loses the usage of at most this time, and of one trip to its witness.
+/// A process that is killed loses the usage of at most this time, and of one trip to its relay.
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a witness repeats counters: beyond a failover of the meta group and the next record.
-const WITNESS_TTL: Duration = Duration::from_secs(60);
-/// Further counters are not witnessed.
+/// How long a relay repeats counters: beyond a failover of the meta group and the next record.
+const RELAY_TTL: Duration = Duration::from_secs(60);
+/// Further counters are not relayed.
 const COUNTERS_MAX: usize = 50_000;
 
 /// The counters that other processes have handed to this node, by process and database.
 #[derive(Debug, Default)]
-pub struct WitnessedUsage(Mutex<BTreeMap<(u64, u32), (DatabaseUsage, Instant)>>);
+pub struct RelayedUsage(Mutex<BTreeMap<(u64, u32), (DatabaseUsage, Instant)>>);
 
-impl WitnessedUsage {
+impl RelayedUsage {
     /// Replaces the counters of the databases that `process` names.
     pub fn insert(&self, process: &ProcessUsage) {
         let mut counters = self.0.lock();
         for usage in &process.databases {
             let key = (process.process, usage.database);
             if counters.len() < COUNTERS_MAX || counters.contains_key(&key) {
-                counters.insert(key, (*usage, Instant::now() + WITNESS_TTL));
+                counters.insert(key, (*usage, Instant::now() + RELAY_TTL));
             }
         }
     }
@@ -53,7 +53,7 @@ impl WitnessedUsage {
     }
 }
 
-/// Sends the counters that have changed to a witness, for as long as `served` lives. `own` is this process's node.
+/// Sends the counters that have changed to a relay, for as long as `served` lives. `own` is this process's node.
 pub async fn push_usage(
     served: Weak<ServedUsage>,
     own: Option<NodeId>,
@@ -76,12 +76,12 @@ pub async fn push_usage(
         let mut others: Vec<_> = map.nodes.values().filter(|node| Some(node.id) != own).collect();
         others.sort_by_key(|node| Some(&node.region) == served.region());
         drop(served);
-        let Some(witness) = failures.checked_rem(others.len()).map(|at| others[at].id) else { continue };
-        match cluster.hand_over_usage(witness, ProcessUsage { process: all.process, databases }).await {
+        let Some(usage_relay) = failures.checked_rem(others.len()).map(|at| others[at].id) else { continue };
+        match cluster.hand_over_usage(usage_relay, ProcessUsage { process: all.process, databases }).await {
             Ok(()) => sent = all.databases.into_iter().map(|usage| (usage.database, usage)).collect(),
             Err(error) => {
-                tracing::debug!(%witness, %error, "usage counters were not handed over");
-                // The witness may have died with the counters that it had.
+                tracing::debug!(%usage_relay, %error, "usage counters were not handed over");
+                // The relay may have died with the counters that it had.
                 sent.clear();
                 failures = failures.wrapping_add(1);
             }

@@ -1,21 +1,21 @@
-//! Answers leaders' queries about slot migrations, and about the fences that migrate with slots.
+//! Answers leaders' queries about slot moves, and about the fences that move with slots.
 
 use meridian_topology::{DatabaseId, Feature, Fence, Slot, SlotOwner, SlotRange};
 
 use super::{Engine, redirect};
 use crate::{
     keyspace::DB_COUNT,
-    migration::{HostingState, MigrationChunk, NoSuchMigration},
+    slot_move::{HostingState, NoSuchSlotMove, SlotMoveChunk},
 };
 
-/// The state of a migration according to the target shard's log.
+/// The state of a move according to the target shard's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImportState {
-    /// The log has no record of the migration yet.
+    /// The log has no record of the move yet.
     Unknown,
     /// The slots are being imported.
     Importing {
-        /// The cursor to pass to [`Engine::migration_chunk`] at the source shard.
+        /// The cursor to pass to [`Engine::slot_move_chunk`] at the source shard.
         position: Vec<u8>,
         /// All changes with lower numbers have been imported.
         have: u64,
@@ -24,36 +24,36 @@ pub enum ImportState {
     },
     /// This shard serves the slots.
     Arrived,
-    /// The migration was refused, and will never bring the slots here.
+    /// The move was refused, and will never bring the slots here.
     Refused,
 }
 
-/// A shard's current step in a migration in progress.
+/// A shard's current step in a move in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MigrationStep {
+pub enum SlotMoveStep {
     /// The shard is the target, and imports the slots.
     Importing,
     /// The shard is the source, and logs the changes to the slots.
-    Migrating,
+    Moving,
     /// The shard is the source, and has closed the slots for the cutover.
     Closed,
-    /// The shard is the source, and frees the migrated keys.
+    /// The shard is the source, and frees the moved keys.
     Freeing,
 }
 
 impl Engine {
-    /// The current step of a database's migration according to this shard's log; `None` if none is in progress.
-    pub fn migration_step(&self, database: DatabaseId) -> Option<MigrationStep> {
+    /// The current step of a database's move according to this shard's log; `None` if none is in progress.
+    pub fn slot_move_step(&self, database: DatabaseId) -> Option<SlotMoveStep> {
         match &self.store.databases.get(&database.0)?.home.standing {
-            HostingState::Importing(_) => Some(MigrationStep::Importing),
-            HostingState::Migrating(_) => Some(MigrationStep::Migrating),
-            HostingState::Closed(_) => Some(MigrationStep::Closed),
-            HostingState::Freeing(_) => Some(MigrationStep::Freeing),
+            HostingState::Importing(_) => Some(SlotMoveStep::Importing),
+            HostingState::Moving(_) => Some(SlotMoveStep::Moving),
+            HostingState::Closed(_) => Some(SlotMoveStep::Closed),
+            HostingState::Freeing(_) => Some(SlotMoveStep::Freeing),
             HostingState::Here | HostingState::Gone(_) => None,
         }
     }
 
-    /// The state of the migration to this shard that has slot version `version`.
+    /// The state of the move to this shard that has slot version `version`.
     pub fn arrival(&self, database: DatabaseId, version: u64) -> ImportState {
         let Some(home) = self.store.databases.get(&database.0).map(|database| &database.home) else {
             return ImportState::Unknown;
@@ -70,20 +70,20 @@ impl Engine {
         }
     }
 
-    /// Reads about `budget` bytes of a database that this shard is migrating away, resuming from a position of
+    /// Reads about `budget` bytes of a database that this shard is moving away, resuming from a position of
     /// [`ImportState::Importing`]. Any replica may answer, because changes that it has not applied yet will get
     /// numbers that are still to be read.
     ///
     /// # Errors
-    /// Fails if the shard is not, or is no longer, the source of this migration.
-    pub fn migration_chunk(
+    /// Fails if the shard is not, or is no longer, the source of this move.
+    pub fn slot_move_chunk(
         &self,
         database: DatabaseId,
         version: u64,
         position: &[u8],
         budget: usize,
-    ) -> Result<MigrationChunk, NoSuchMigration> {
-        self.store.migration_chunk(database.0, version, position, budget)
+    ) -> Result<SlotMoveChunk, NoSuchSlotMove> {
+        self.store.slot_move_chunk(database.0, version, position, budget)
     }
 
     /// The slots that were closed for a cutover and are not dropped yet, with their database and target.
@@ -94,7 +94,7 @@ impl Engine {
         })
     }
 
-    /// The databases that still have keys to free in slots that have migrated away.
+    /// The databases that still have keys to free in slots that have moved away.
     pub fn freeing(&self) -> impl Iterator<Item = DatabaseId> {
         let databases = self.store.databases.iter();
         let freeing =
@@ -131,7 +131,7 @@ impl Engine {
     }
 
     /// Whether this shard serves a database at this slot version or a later one. A lagging replica may not know yet
-    /// that a database has migrated here, and would treat it as empty.
+    /// that a database has moved here, and would treat it as empty.
     pub fn serves_since(&self, database: DatabaseId, version: u64) -> bool {
         match self.store.databases.get(&database.0) {
             Some(database) => database.home.is_served() && database.home.changed.max(1) >= version,

@@ -1,18 +1,18 @@
-//! Records slot migrations between shards in the cluster map.
+//! Records slot moves between shards in the cluster map.
 //!
-//! A database has at most one migration in progress, and its end raises the database's slot version. It ends in one of
+//! A database has at most one move in progress, and its end raises the database's slot version. It ends in one of
 //! two ways:
 //!
-//! - The target shard decides whether it has taken over the slots, and [`ClusterMap::end_migration`] records that. An
-//!   administrator can *give up* a migration, which only asks the target to decide against it: it may be too late.
-//! - The target shard was abandoned and can never decide. The meta group then *cancels* the migration on its own
-//!   authority, with [`Database::cancel_migration`].
+//! - The target shard decides whether it has taken over the slots, and [`ClusterMap::end_slot_move`] records that. An
+//!   administrator can *give up* a move, which only asks the target to decide against it: it may be too late.
+//! - The target shard was abandoned and can never decide. The meta group then *cancels* the move on its own
+//!   authority, with [`Database::cancel_slot_move`].
 //!
 //! [`Database::changed`] holds the version at which each shard last gained or lost slots. Commands carry that version, so
-//! a migration between two shards does not invalidate the commands in flight to a third.
+//! a move between two shards does not invalidate the commands in flight to a third.
 //!
-//! [`Database::reopened`] lists the shards that must serve slots which no migration handed to them: the source of a
-//! cancelled migration, which may have closed its slots already, and the replacement of an abandoned shard.
+//! [`Database::reopened`] lists the shards that must serve slots which no move handed to them: the source of a
+//! cancelled move, which may have closed its slots already, and the replacement of an abandoned shard.
 
 use crate::{
     ClusterMap, Database, DatabaseId, LiveMigrationError, SLOT_COUNT, ShardId, Slot, SlotRange,
@@ -28,17 +28,17 @@ pub struct SlotOwner {
     pub version: u64,
 }
 
-/// A migration of slots of one database from one shard to another.
+/// A move of slots of one database from one shard to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlotMigration {
-    /// The database's slot version after the migration ends, whether it succeeds or not. Unique among the database's
-    /// migrations.
+pub struct SlotMove {
+    /// The database's slot version after the move ends, whether it succeeds or not. Unique among the database's
+    /// moves.
     pub version: u64,
     /// The source shard.
     pub from: ShardId,
     /// The target shard.
     pub to: ShardId,
-    /// The slot ranges to migrate.
+    /// The slot ranges to move.
     pub runs: Vec<SlotRange>,
     /// An abort was requested. The slots stay on the source, unless the target has already taken them over.
     pub given_up: bool,
@@ -50,13 +50,13 @@ pub fn all_slots() -> SlotRange {
     SlotRange { first: Slot::default(), last }
 }
 
-/// Why a migration cannot be started or aborted.
+/// Why a move cannot be started or aborted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MigrationError {
-    /// A migration of the database is already in progress.
+pub enum SlotMoveError {
+    /// A move of the database is already in progress.
     #[error("the database \"{0}\" is already moving to shard {1}")]
     Moving(String, ShardId),
-    /// The database spans several shards, so it cannot migrate as a whole.
+    /// The database spans several shards, so it cannot move as a whole.
     #[error("the database \"{0}\" is on several shards: only one that is on a single shard can move")]
     Spread(String),
     /// The slots are already on the target shard.
@@ -68,9 +68,9 @@ pub enum MigrationError {
     /// The database does not exist or was dropped.
     #[error("there is no database {0}")]
     Unknown(DatabaseId),
-    /// No migration of the database is in progress.
+    /// No move of the database is in progress.
     #[error("the database \"{0}\" is not being moved")]
-    NotMigrating(String),
+    NotMoving(String),
     /// The slot ranges are invalid or do not belong to a single shard.
     #[error("the slots to migrate of the database \"{0}\" must be disjoint ranges on a single shard")]
     InvalidRanges(String),
@@ -91,8 +91,8 @@ impl Database {
         self.slots.shards().into_iter().chain(self.next).chain(target)
     }
 
-    /// Whether the target of this migration already owns slots of the database.
-    pub fn joins(&self, in_flight: &SlotMigration) -> bool {
+    /// Whether the target of this move already owns slots of the database.
+    pub fn joins(&self, in_flight: &SlotMove) -> bool {
         self.slots.shards().contains(&in_flight.to)
     }
 
@@ -104,9 +104,9 @@ impl Database {
         owners.all(|owner| owner == first).then_some(first)
     }
 
-    /// Updates the slot map and the versions after a migration has ended. `arrived`: the target has taken over the
+    /// Updates the slot map and the versions after a move has ended. `arrived`: the target has taken over the
     /// slots.
-    fn settle_migration(&mut self, over: &SlotMigration, arrived: bool) {
+    fn settle_slot_move(&mut self, over: &SlotMove, arrived: bool) {
         if are_all_slots(&over.runs) {
             // A single shard is involved before and after, and a missing entry means the current version.
             self.changed.clear();
@@ -129,55 +129,55 @@ impl Database {
         self.reopened.retain(|shard, _| owners.contains(shard));
     }
 
-    /// Ends a migration whose target shard was abandoned. The source serves the slots again.
-    pub fn cancel_migration(&mut self) {
+    /// Ends a move whose target shard was abandoned. The source serves the slots again.
+    pub fn cancel_slot_move(&mut self) {
         if let Some(over) = self.moving.take() {
-            self.settle_migration(&over, false);
+            self.settle_slot_move(&over, false);
             self.reopened.insert(over.from, over.version);
         }
     }
 
-    /// Reassigns the slots of an abandoned shard to an empty one. No migration may be in progress.
+    /// Reassigns the slots of an abandoned shard to an empty one. No move may be in progress.
     pub fn replace_shard(&mut self, from: ShardId, to: ShardId) {
         let (version, runs) = (self.version + 1, self.slots.runs_of(from));
-        self.settle_migration(&SlotMigration { version, from, to, runs, given_up: false }, true);
+        self.settle_slot_move(&SlotMove { version, from, to, runs, given_up: false }, true);
         self.reopened.insert(to, version);
     }
 }
 
 impl ClusterMap {
-    /// Starts migrating the slots in `runs` to another shard, or all slots if `runs` is empty.
+    /// Starts moving the slots in `runs` to another shard, or all slots if `runs` is empty.
     ///
     /// # Errors
-    /// Fails if there is no such database, or the slots cannot migrate to that shard now.
-    pub fn begin_migration(
+    /// Fails if there is no such database, or the slots cannot move to that shard now.
+    pub fn begin_slot_move(
         &mut self,
         id: DatabaseId,
         to: ShardId,
         runs: &[SlotRange],
-    ) -> Result<(), MigrationError> {
+    ) -> Result<(), SlotMoveError> {
         if to == ShardId::META || self.shards.get(&to).is_none_or(|info| info.abandoned) {
-            return Err(MigrationError::Shard(to));
+            return Err(SlotMoveError::Shard(to));
         }
         let known = self.databases.get_mut(&id).filter(|database| !database.dropped);
-        let database = known.ok_or(MigrationError::Unknown(id))?;
+        let database = known.ok_or(SlotMoveError::Unknown(id))?;
         database.check_no_live_migration()?;
         let name = || database.name.clone();
         if let Some(in_flight) = &database.moving {
-            return Err(MigrationError::Moving(name(), in_flight.to));
+            return Err(SlotMoveError::Moving(name(), in_flight.to));
         }
         let (from, runs) = if runs.is_empty() {
-            let [from] = database.slots.shards()[..] else { return Err(MigrationError::Spread(name())) };
+            let [from] = database.slots.shards()[..] else { return Err(SlotMoveError::Spread(name())) };
             (from, vec![all_slots()])
         } else {
             let from = database.owner_of(runs).filter(|_| are_valid_ranges(runs));
-            (from.ok_or_else(|| MigrationError::InvalidRanges(name()))?, runs.to_vec())
+            (from.ok_or_else(|| SlotMoveError::InvalidRanges(name()))?, runs.to_vec())
         };
         if from == to {
-            return Err(MigrationError::AlreadyOnTarget(name(), to));
+            return Err(SlotMoveError::AlreadyOnTarget(name(), to));
         }
         let version = database.version + 1;
-        database.moving = Some(SlotMigration { version, from, to, runs, given_up: false });
+        database.moving = Some(SlotMove { version, from, to, runs, given_up: false });
         Ok(())
     }
 
@@ -187,23 +187,23 @@ impl ClusterMap {
         others.any(|(_, other)| other.uses().any(|used| used == shard))
     }
 
-    /// Requests the abort of a migration. The target shard decides whether it has already taken over the slots.
+    /// Requests the abort of a move. The target shard decides whether it has already taken over the slots.
     ///
     /// # Errors
-    /// Fails if there is no such database, or no migration of it is in progress.
-    pub fn give_up_migration(&mut self, id: DatabaseId) -> Result<(), MigrationError> {
-        let database = &mut **self.databases.get_mut(&id).ok_or(MigrationError::Unknown(id))?;
+    /// Fails if there is no such database, or no move of it is in progress.
+    pub fn give_up_slot_move(&mut self, id: DatabaseId) -> Result<(), SlotMoveError> {
+        let database = &mut **self.databases.get_mut(&id).ok_or(SlotMoveError::Unknown(id))?;
         let in_flight =
-            database.moving.as_mut().ok_or_else(|| MigrationError::NotMigrating(database.name.clone()))?;
+            database.moving.as_mut().ok_or_else(|| SlotMoveError::NotMoving(database.name.clone()))?;
         in_flight.given_up = true;
         Ok(())
     }
 
     /// Records the target shard's decision whether it has taken over the slots. Idempotent.
-    pub fn end_migration(&mut self, id: DatabaseId, version: u64, arrived: bool) {
+    pub fn end_slot_move(&mut self, id: DatabaseId, version: u64, arrived: bool) {
         let Some(database) = self.databases.get_mut(&id) else { return };
         if let Some(over) = database.moving.take_if(|in_flight| in_flight.version == version) {
-            database.settle_migration(&over, arrived);
+            database.settle_slot_move(&over, arrived);
         }
     }
 }
@@ -230,36 +230,36 @@ mod tests {
     fn a_database_moves_once_at_a_time_and_its_version_grows() {
         let mut map = map();
         let version = map.databases[&SHOP].version;
-        assert_eq!(map.begin_migration(SHOP, ShardId(2), &[]), Ok(()));
-        assert!(matches!(map.begin_migration(SHOP, ShardId(2), &[]), Err(MigrationError::Moving(..))));
-        map.end_migration(SHOP, version + 2, true);
+        assert_eq!(map.begin_slot_move(SHOP, ShardId(2), &[]), Ok(()));
+        assert!(matches!(map.begin_slot_move(SHOP, ShardId(2), &[]), Err(SlotMoveError::Moving(..))));
+        map.end_slot_move(SHOP, version + 2, true);
         assert!(map.databases[&SHOP].moving.is_some(), "that is another move");
-        map.end_migration(SHOP, version + 1, true);
+        map.end_slot_move(SHOP, version + 1, true);
         let shop = map.databases[&SHOP].clone();
         assert_eq!((shop.version, shop.slots.shards()), (version + 1, vec![ShardId(2)]));
-        map.end_migration(SHOP, version + 1, true);
+        map.end_slot_move(SHOP, version + 1, true);
         assert_eq!(map.databases[&SHOP], shop);
-        assert_eq!(map.begin_migration(SHOP, ShardId(1), &[]), Ok(()));
-        assert_eq!(map.give_up_migration(SHOP), Ok(()));
-        map.end_migration(SHOP, version + 2, false);
+        assert_eq!(map.begin_slot_move(SHOP, ShardId(1), &[]), Ok(()));
+        assert_eq!(map.give_up_slot_move(SHOP), Ok(()));
+        map.end_slot_move(SHOP, version + 2, false);
         let shop = &map.databases[&SHOP];
         assert_eq!((shop.version, shop.slots.shards()), (version + 2, vec![ShardId(2)]));
-        assert!(matches!(map.give_up_migration(SHOP), Err(MigrationError::NotMigrating(_))));
+        assert!(matches!(map.give_up_slot_move(SHOP), Err(SlotMoveError::NotMoving(_))));
     }
 
     #[test]
-    fn an_invalid_migration_is_refused_with_its_reason() {
+    fn an_invalid_slot_move_is_refused_with_its_reason() {
         let mut map = map();
         assert_eq!(
-            map.begin_migration(DatabaseId::DEFAULT, ShardId(2), &[]),
-            Err(MigrationError::Spread("default".into()))
+            map.begin_slot_move(DatabaseId::DEFAULT, ShardId(2), &[]),
+            Err(SlotMoveError::Spread("default".into()))
         );
         assert_eq!(
-            map.begin_migration(SHOP, ShardId(1), &[]),
-            Err(MigrationError::AlreadyOnTarget("shop".into(), ShardId(1)))
+            map.begin_slot_move(SHOP, ShardId(1), &[]),
+            Err(SlotMoveError::AlreadyOnTarget("shop".into(), ShardId(1)))
         );
-        assert_eq!(map.begin_migration(SHOP, ShardId::META, &[]), Err(MigrationError::Shard(ShardId::META)));
-        assert_eq!(map.begin_migration(SHOP, ShardId(9), &[]), Err(MigrationError::Shard(ShardId(9))));
+        assert_eq!(map.begin_slot_move(SHOP, ShardId::META, &[]), Err(SlotMoveError::Shard(ShardId::META)));
+        assert_eq!(map.begin_slot_move(SHOP, ShardId(9), &[]), Err(SlotMoveError::Shard(ShardId(9))));
     }
 
     #[test]
@@ -267,29 +267,29 @@ mod tests {
         let mut map = map();
         let halves = SlotMap::spread(&[ShardId(1), ShardId(2)]);
         let (second, third) = (halves.ranges()[1].0, SlotMap::spread(&[1, 2, 3].map(ShardId)).ranges()[1].0);
-        assert_eq!(map.begin_migration(SHOP, ShardId(2), &[second]), Ok(()));
-        map.end_migration(SHOP, 2, true);
+        assert_eq!(map.begin_slot_move(SHOP, ShardId(2), &[second]), Ok(()));
+        map.end_slot_move(SHOP, 2, true);
         let shop = &map.databases[&SHOP];
         assert_eq!((&shop.slots, shop.version_on(ShardId(1)), shop.version_on(ShardId(2))), (&halves, 2, 2));
         // This range spans two shards.
         assert_eq!(
-            map.begin_migration(SHOP, ShardId(2), &[third]),
-            Err(MigrationError::InvalidRanges("shop".into()))
+            map.begin_slot_move(SHOP, ShardId(2), &[third]),
+            Err(SlotMoveError::InvalidRanges("shop".into()))
         );
         assert_eq!(
-            map.begin_migration(SHOP, ShardId(1), &[second, second]),
-            Err(MigrationError::InvalidRanges("shop".into()))
+            map.begin_slot_move(SHOP, ShardId(1), &[second, second]),
+            Err(SlotMoveError::InvalidRanges("shop".into()))
         );
         map.shards.insert(ShardId(3), ShardInfo::default());
-        assert_eq!(map.begin_migration(SHOP, ShardId(3), &[second]), Ok(()));
+        assert_eq!(map.begin_slot_move(SHOP, ShardId(3), &[second]), Ok(()));
         assert!(!map.databases[&SHOP].joins(map.databases[&SHOP].moving.as_ref().expect("one")));
-        map.end_migration(SHOP, 3, true);
+        map.end_slot_move(SHOP, 3, true);
         let shop = &map.databases[&SHOP];
         let versions = [1, 3].map(|shard| shop.version_on(ShardId(shard)));
         assert_eq!((shop.slots.shards(), versions), (vec![ShardId(1), ShardId(3)], [2, 3]));
-        assert_eq!(map.begin_migration(SHOP, ShardId(1), &[second]), Ok(()));
+        assert_eq!(map.begin_slot_move(SHOP, ShardId(1), &[second]), Ok(()));
         assert!(map.databases[&SHOP].joins(map.databases[&SHOP].moving.as_ref().expect("one")));
-        map.end_migration(SHOP, 4, true);
+        map.end_slot_move(SHOP, 4, true);
         assert_eq!(map.databases[&SHOP].slots, SlotMap::spread(&[ShardId(1)]));
     }
 }

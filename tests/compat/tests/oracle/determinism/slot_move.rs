@@ -2,7 +2,7 @@
 //! failover, moves are given up, and chunks come from any replica.
 
 use meridian_command::EngineCommand;
-use meridian_engine::{Engine, ImportState, MigrationOrder, MigrationReply};
+use meridian_engine::{Engine, ImportState, SlotMoveOrder, SlotMoveReply};
 use meridian_topology::{DatabaseId, ShardId, SlotMap, SlotRange, all_slots};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
@@ -47,12 +47,12 @@ pub(super) fn runs(half: Option<usize>) -> Vec<SlotRange> {
     vec![half.map_or_else(all_slots, |half| SlotMap::spread(&SHARDS).ranges()[half].0)]
 }
 
-fn order(log: &mut Log, order: &MigrationOrder<'_>) -> Vec<u8> {
+fn order(log: &mut Log, order: &SlotMoveOrder<'_>) -> Vec<u8> {
     log.propose(&[make(EngineCommand::MoveSlots, &[&order.encode()])])
 }
 
 /// Proposes a step that cannot fail.
-fn done(log: &mut Log, step: &MigrationOrder<'_>) {
+fn done(log: &mut Log, step: &SlotMoveOrder<'_>) {
     assert_eq!(String::from_utf8_lossy(&order(log, step)), "+OK\r\n", "{step:?}");
 }
 
@@ -73,17 +73,17 @@ impl Mover {
         current.stage = match current.stage.clone() {
             Stage::Copy | Stage::Open(_) if gives_up => Stage::Refuse,
             Stage::Expect => {
-                done(target, &MigrationOrder::Expect { version, from: SHARDS[from], runs, joins });
+                done(target, &SlotMoveOrder::Expect { version, from: SHARDS[from], runs, joins });
                 Stage::Lend
             }
             Stage::Lend => {
-                done(source, &MigrationOrder::TrackChanges { version, to: SHARDS[1 - from], runs, have: 0 });
+                done(source, &SlotMoveOrder::TrackChanges { version, to: SHARDS[1 - from], runs, have: 0 });
                 Stage::Copy
             }
             Stage::Copy => self.copy(source, target),
             Stage::Close => self.close(source, target),
             Stage::Open(rest) => {
-                done(target, &MigrationOrder::Open { version, rest: &rest });
+                done(target, &SlotMoveOrder::Open { version, rest: &rest });
                 (0..2)
                     .filter(|at| half.is_none_or(|half| half == *at))
                     .for_each(|at| self.owners[at] = 1 - from);
@@ -91,23 +91,21 @@ impl Mover {
                 Stage::Drop
             }
             Stage::Drop => {
-                done(source, &MigrationOrder::Drop { version, keeps });
+                done(source, &SlotMoveOrder::Drop { version, keeps });
                 Stage::Free
             }
             Stage::Refuse => {
-                done(target, &MigrationOrder::Refuse { version, from: SHARDS[from], runs, joins });
+                done(target, &SlotMoveOrder::Refuse { version, from: SHARDS[from], runs, joins });
                 self.given_up += 1;
                 Stage::Reopen
             }
-            Stage::Reopen => {
-                match MigrationReply::read(&order(source, &MigrationOrder::Reopen { version })) {
-                    MigrationReply::Done => Stage::Free,
-                    _ => Stage::Reopen,
-                }
-            }
+            Stage::Reopen => match SlotMoveReply::read(&order(source, &SlotMoveOrder::Reopen { version })) {
+                SlotMoveReply::Done => Stage::Free,
+                _ => Stage::Reopen,
+            },
             Stage::Free | Stage::Over => {
                 let freeing = [source, target].into_iter().find(|log| log.engine.freeing().next().is_some());
-                freeing.map(|log| order(log, &MigrationOrder::Free)).map_or(Stage::Over, |_| Stage::Free)
+                freeing.map(|log| order(log, &SlotMoveOrder::Free)).map_or(Stage::Over, |_| Stage::Free)
             }
         };
         if matches!(current.stage, Stage::Drop | Stage::Free) {
@@ -140,33 +138,33 @@ impl Mover {
         let ((position, ..), version) = (self.position(target), self.version);
         let budget = 1 << self.random.random_range(8..20);
         let lend =
-            move |engine: &Engine| engine.migration_chunk(DatabaseId::DEFAULT, version, &position, budget);
-        let migration_chunk = match source.twins.get(self.random.random_range(0..3)) {
+            move |engine: &Engine| engine.slot_move_chunk(DatabaseId::DEFAULT, version, &position, budget);
+        let slot_move_chunk = match source.twins.get(self.random.random_range(0..3)) {
             Some(twin) => twin.look(lend),
             None => lend(&source.engine),
         };
-        let chunk = migration_chunk.expect("the slots are lent").chunk;
+        let chunk = slot_move_chunk.expect("the slots are lent").chunk;
         for _ in 0..self.random.random_range(1..3) {
-            done(target, &MigrationOrder::Take { version, chunk: &chunk });
+            done(target, &SlotMoveOrder::Take { version, chunk: &chunk });
         }
         if self.position(target).2 && self.random.random_bool(0.4) { Stage::Close } else { Stage::Copy }
     }
 
     fn close(&mut self, source: &mut Log, target: &Log) -> Stage {
-        let close = MigrationOrder::Close { version: self.version, have: self.position(target).1 };
+        let close = SlotMoveOrder::Close { version: self.version, have: self.position(target).1 };
         // About as many changes as may be left, in a value whose capacity depends on how it has grown.
         if self.random.random_bool(0.3) {
             source.grow_large_value(self.random.random_range(600_000..1_200_000));
         }
-        match MigrationReply::read(&order(source, &close)) {
-            MigrationReply::Rest(rest) => Stage::Open(rest.to_vec()),
-            MigrationReply::Left(_) => {
+        match SlotMoveReply::read(&order(source, &close)) {
+            SlotMoveReply::Rest(rest) => Stage::Open(rest.to_vec()),
+            SlotMoveReply::Left(_) => {
                 self.postponed += 1;
                 Stage::Copy
             }
             // A command for all shards holds the slots.
-            MigrationReply::Refused(_) => Stage::Copy,
-            MigrationReply::Done => panic!("CLOSE answers the last changes"),
+            SlotMoveReply::Refused(_) => Stage::Copy,
+            SlotMoveReply::Done => panic!("CLOSE answers the last changes"),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Keeps the source from taking writes after a cutover, and gives it back.
 //!
-//! A pause alone is no fence: it ends by itself, and the writes that have waited are then executed. Every method here can be
+//! A pause alone is not enough: it ends by itself, and the writes that have waited are then executed. Every method here can be
 //! repeated, also after one that was interrupted.
 
 mod acl;
@@ -16,13 +16,14 @@ use crate::{
     folder::FolderState,
     source::{Source, SourceNode, StreamPoint, master_in},
 };
-pub(crate) use acl::{AclFence, RUNNER_USER, acl_users};
+pub(crate) use acl::{AclFreeze, RUNNER_USER, acl_users};
 
-/// The way in which one cutover fences the source and feeds it afterwards. It is in the migration's record, so it holds no
+/// The way in which one cutover freezes the source and feeds it afterwards. It is in the migration's record, so it holds no
 /// secret.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CutoverPlan {
-    pub(crate) fence: SourceFence,
+    #[serde(rename = "fence")]
+    pub(crate) freeze: SourceFreeze,
     pub(crate) way_back: WayBackKind,
     /// The point at which a replica was demoted.
     pub(crate) origin: Option<StreamPoint>,
@@ -31,16 +32,16 @@ pub(crate) struct CutoverPlan {
 /// The means that keeps writes from the source.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum SourceFence {
-    Replica(ReplicaFence),
-    Acl(AclFence),
+pub(crate) enum SourceFreeze {
+    Replica(ReplicaFreeze),
+    Acl(AclFreeze),
     /// The operator has stopped the writers.
     Operator,
 }
 
 /// The source is a read-only replica of the runner.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ReplicaFence {
+pub(crate) struct ReplicaFreeze {
     pub(crate) server: ServerAddress,
     run_id: String,
     /// The runner's listener, and the address at which the source reaches it.
@@ -52,13 +53,13 @@ pub(crate) struct ReplicaFence {
     was_writable: bool,
 }
 
-impl ReplicaFence {
+impl ReplicaFreeze {
     /// Reads the state of a master. Also returns its `masterauth`, if it allows CONFIG.
     pub(crate) fn plan(
         node: &mut SourceNode,
         listen: SocketAddr,
         master: ServerAddress,
-    ) -> Result<(ReplicaFence, Option<String>)> {
+    ) -> Result<(ReplicaFreeze, Option<String>)> {
         let masterauth = node.setting("masterauth")?;
         let has_password = match &masterauth {
             Some(password) => node.try_call(&["CONFIG", "SET", "masterauth", password])?.is_ok(),
@@ -66,7 +67,7 @@ impl ReplicaFence {
         };
         let was_writable = node.setting("replica-read-only")?.is_some_and(|value| value == "no");
         let (server, run_id) = (node.address.clone(), node.run_id()?);
-        Ok((ReplicaFence { server, run_id, listen, master, has_password, was_writable }, masterauth))
+        Ok((ReplicaFreeze { server, run_id, listen, master, has_password, was_writable }, masterauth))
     }
 
     /// Why a master cannot become the runner's replica, if it cannot.
@@ -85,7 +86,7 @@ impl ReplicaFence {
         })
     }
 
-    fn raise(&self, node: &mut SourceNode) -> Result<()> {
+    fn impose(&self, node: &mut SourceNode) -> Result<()> {
         node.call(&["REPLICAOF", &self.master.host, &self.master.port.to_string()])?;
         let info = node.info("replication")?;
         if master_in(&info).is_none() || info_field(&info, "slave_read_only") != Some("1") {
@@ -113,36 +114,36 @@ impl ReplicaFence {
     }
 }
 
-/// The occasion on which a fence is lifted.
+/// The occasion on which a freeze is lifted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lifting {
-    /// It was prepared, but not raised.
+    /// It was prepared, but not imposed.
     Prepared,
-    /// The cutover has failed after it may have been raised.
-    Raised,
+    /// The cutover has failed after it may have been imposed.
+    Imposed,
     Rollback,
 }
 
-/// Connections to the servers of a fence. They are opened before the pause, so that it is short.
-pub(crate) struct FencedServers<'f> {
-    fence: &'f SourceFence,
-    /// Each with its place in the fence.
+/// Connections to the servers of a freeze. They are opened before the pause, so that it is short.
+pub(crate) struct FrozenServers<'f> {
+    freeze: &'f SourceFreeze,
+    /// Each with its index among the freeze's servers.
     nodes: Vec<(usize, SourceNode)>,
     /// The replicas that do not answer.
     unreachable: Vec<ServerAddress>,
 }
 
-impl SourceFence {
-    /// Connects to all servers of the fence.
-    pub(crate) fn connect(&self, source: &Source) -> Result<FencedServers<'_>> {
+impl SourceFreeze {
+    /// Connects to all servers of the freeze.
+    pub(crate) fn connect(&self, source: &Source) -> Result<FrozenServers<'_>> {
         let nodes =
             self.servers().into_iter().enumerate().map(|(at, (address, _))| Ok((at, source.node(address)?)));
-        Ok(FencedServers { fence: self, nodes: nodes.collect::<Result<_>>()?, unreachable: Vec::new() })
+        Ok(FrozenServers { freeze: self, nodes: nodes.collect::<Result<_>>()?, unreachable: Vec::new() })
     }
 
     /// Connects to the servers that answer, which must include all current masters.
-    pub(crate) fn connect_available(&self, source: &Source) -> Result<FencedServers<'_>> {
-        let mut servers = FencedServers { fence: self, nodes: Vec::new(), unreachable: Vec::new() };
+    pub(crate) fn connect_available(&self, source: &Source) -> Result<FrozenServers<'_>> {
+        let mut servers = FrozenServers { freeze: self, nodes: Vec::new(), unreachable: Vec::new() };
         let mut failure = None;
         for (at, (address, _)) in self.servers().into_iter().enumerate() {
             match source.node(address) {
@@ -178,39 +179,39 @@ impl SourceFence {
     /// The address of each server, and the id of its process at the cutover.
     fn servers(&self) -> Vec<(&ServerAddress, &str)> {
         match self {
-            SourceFence::Replica(fence) => vec![(&fence.server, &fence.run_id)],
-            SourceFence::Acl(fence) => {
-                fence.nodes.iter().map(|node| (&node.address, &node.run_id[..])).collect()
+            SourceFreeze::Replica(freeze) => vec![(&freeze.server, &freeze.run_id)],
+            SourceFreeze::Acl(freeze) => {
+                freeze.nodes.iter().map(|node| (&node.address, &node.run_id[..])).collect()
             }
-            SourceFence::Operator => Vec::new(),
+            SourceFreeze::Operator => Vec::new(),
         }
     }
 
-    /// The source as the runner reads and writes it behind the fence.
-    pub(crate) fn behind(&self, source: &Source, state: &FolderState) -> Result<Source> {
+    /// The source as the runner reads and writes it during the freeze.
+    pub(crate) fn frozen_source(&self, source: &Source, state: &FolderState) -> Result<Source> {
         Ok(match self {
-            SourceFence::Replica(fence) => source.at(&fence.server),
-            SourceFence::Acl(_) => self.at_master(source)?.with_user(RUNNER_USER, &state.password),
-            SourceFence::Operator => self.at_master(source)?,
+            SourceFreeze::Replica(freeze) => source.at(&freeze.server),
+            SourceFreeze::Acl(_) => self.at_master(source)?.with_user(RUNNER_USER, &state.password),
+            SourceFreeze::Operator => self.at_master(source)?,
         })
     }
 }
 
-impl FencedServers<'_> {
+impl FrozenServers<'_> {
     fn each(&mut self) -> impl Iterator<Item = &mut SourceNode> {
         self.nodes.iter_mut().map(|(_, node)| node)
     }
 
     /// Makes the changes that no client notices: the credentials of the way back.
     pub(crate) fn prepare(&mut self, state: &FolderState) -> Result<()> {
-        self.nodes.iter_mut().try_for_each(|(_, node)| prepare(self.fence, node, state))
+        self.nodes.iter_mut().try_for_each(|(_, node)| prepare(self.freeze, node, state))
     }
 
     /// Holds back writes for at most `time`. Returns whether every server does so.
     pub(crate) fn pause(&mut self, time: Duration) -> Result<bool> {
         let mut is_paused = !self.nodes.is_empty();
         let is_replica =
-            |at: usize| matches!(self.fence, SourceFence::Acl(fence) if fence.nodes[at].is_replica);
+            |at: usize| matches!(self.freeze, SourceFreeze::Acl(freeze) if freeze.nodes[at].is_replica);
         for (_, node) in self.nodes.iter_mut().filter(|(at, _)| !is_replica(*at)) {
             is_paused &= node.try_call(&["CLIENT", "PAUSE", &time.as_millis().to_string(), "WRITE"])?.is_ok();
         }
@@ -223,9 +224,9 @@ impl FencedServers<'_> {
     }
 
     /// Makes every server refuse writes. Returns a warning if that will not outlast a restart.
-    pub(crate) fn raise(&mut self) -> Result<Option<String>> {
+    pub(crate) fn impose(&mut self) -> Result<Option<String>> {
         for (index, node) in &mut self.nodes {
-            raise(self.fence, *index, node)?;
+            impose(self.freeze, *index, node)?;
         }
         let unsaved = self.save()?;
         Ok(unsaved.map(|reason| format!("the source will take writes again if it restarts: {reason}")))
@@ -234,23 +235,23 @@ impl FencedServers<'_> {
     /// Makes every server take writes again, and removes the credentials of the way back. Returns a warning if that will not
     /// outlast a restart.
     pub(crate) fn lift(&mut self, state: &FolderState, lifting: Lifting) -> Result<Option<String>> {
-        match self.fence {
-            SourceFence::Replica(fence) => fence.lift(&mut self.nodes[0].1, state, lifting)?,
-            SourceFence::Acl(fence) => {
+        match self.freeze {
+            SourceFreeze::Replica(freeze) => freeze.lift(&mut self.nodes[0].1, state, lifting)?,
+            SourceFreeze::Acl(freeze) => {
                 // This closes the connections of the way back, so no late write of it can replace a client's.
                 self.remove_runner()?;
                 if lifting != Lifting::Prepared {
-                    self.nodes.iter_mut().try_for_each(|(at, node)| fence.nodes[*at].lift(node))?;
+                    self.nodes.iter_mut().try_for_each(|(at, node)| freeze.nodes[*at].lift(node))?;
                 }
             }
-            SourceFence::Operator => {}
+            SourceFreeze::Operator => {}
         }
         self.unpause()?;
         let unsaved = if lifting == Lifting::Prepared { None } else { self.save()? };
-        if let (Some(address), SourceFence::Acl(fence)) = (self.unreachable.first(), self.fence) {
+        if let (Some(address), SourceFreeze::Acl(freeze)) = (self.unreachable.first(), self.freeze) {
             return Ok(Some(format!(
                 "{address} does not answer, and may keep its fence; {}",
-                fence.instructions()
+                freeze.instructions()
             )));
         }
         let unsaved = unsaved.filter(|reason| !NEVER_SAVED.iter().any(|text| reason.contains(text)));
@@ -260,7 +261,7 @@ impl FencedServers<'_> {
 
     /// Deletes the user with which the way back writes, if there is one.
     pub(crate) fn remove_runner(&mut self) -> Result<()> {
-        if let SourceFence::Acl(_) = self.fence {
+        if let SourceFreeze::Acl(_) = self.freeze {
             self.each().try_for_each(|node| node.call(&["ACL", "DELUSER", RUNNER_USER]).map(drop))?;
         }
         Ok(())
@@ -270,7 +271,7 @@ impl FencedServers<'_> {
     pub(crate) fn save(&mut self) -> Result<Option<String>> {
         let mut unsaved = None;
         for (_, node) in &mut self.nodes {
-            let is_acl = matches!(self.fence, SourceFence::Acl(_));
+            let is_acl = matches!(self.freeze, SourceFreeze::Acl(_));
             if is_acl && node.try_call(&["ACL", "SAVE"])?.is_ok() {
                 continue;
             }
@@ -281,18 +282,18 @@ impl FencedServers<'_> {
         Ok(unsaved)
     }
 
-    /// Raises the fence again at the servers that have lost it in a restart, and returns their addresses.
+    /// Imposes the freeze again at the servers that have lost it in a restart, and returns their addresses.
     ///
     /// # Errors
-    /// If somebody has lifted the fence. That may be an emergency, in which the runner must not interfere.
+    /// If somebody has lifted the freeze. That may be an emergency, in which the runner must not interfere.
     pub(crate) fn restore(&mut self, state: &FolderState) -> Result<Vec<ServerAddress>> {
-        let (mut restored, servers) = (Vec::new(), self.fence.servers());
+        let (mut restored, servers) = (Vec::new(), self.freeze.servers());
         for (index, node) in &mut self.nodes {
-            let is_fenced = match self.fence {
-                SourceFence::Acl(_) => acl::has_runner(node)?,
+            let is_frozen = match self.freeze {
+                SourceFreeze::Acl(_) => acl::has_runner(node)?,
                 _ => master_in(&node.info("replication")?).is_some(),
             };
-            if is_fenced {
+            if is_frozen {
                 continue;
             }
             if node.run_id()? == servers[*index].1 {
@@ -301,37 +302,37 @@ impl FencedServers<'_> {
                     "somebody has lifted its fence, so both sides take writes",
                 ));
             }
-            prepare(self.fence, node, state)?;
-            raise(self.fence, *index, node)?;
+            prepare(self.freeze, node, state)?;
+            impose(self.freeze, *index, node)?;
             restored.push(node.address.clone());
         }
         Ok(restored)
     }
 }
 
-/// Refusals of CONFIG REWRITE by a server that cannot have saved the fence either.
+/// Refusals of CONFIG REWRITE by a server that cannot have saved the freeze either.
 const NEVER_SAVED: [&str; 3] = ["without a config file", "NOPERM", "unknown command"];
 
-fn prepare(fence: &SourceFence, node: &mut SourceNode, state: &FolderState) -> Result<()> {
-    match fence {
-        SourceFence::Replica(fence) => {
-            if fence.has_password {
+fn prepare(freeze: &SourceFreeze, node: &mut SourceNode, state: &FolderState) -> Result<()> {
+    match freeze {
+        SourceFreeze::Replica(freeze) => {
+            if freeze.has_password {
                 node.call(&["CONFIG", "SET", "masterauth", &state.password])?;
             }
-            if fence.was_writable {
+            if freeze.was_writable {
                 node.call(&["CONFIG", "SET", "replica-read-only", "yes"])?;
             }
             Ok(())
         }
-        SourceFence::Acl(_) => acl::add_runner(node, &state.password),
-        SourceFence::Operator => Ok(()),
+        SourceFreeze::Acl(_) => acl::add_runner(node, &state.password),
+        SourceFreeze::Operator => Ok(()),
     }
 }
 
-fn raise(fence: &SourceFence, index: usize, node: &mut SourceNode) -> Result<()> {
-    match fence {
-        SourceFence::Replica(fence) => fence.raise(node),
-        SourceFence::Acl(fence) => fence.nodes[index].raise(node, &fence.writes),
-        SourceFence::Operator => Ok(()),
+fn impose(freeze: &SourceFreeze, index: usize, node: &mut SourceNode) -> Result<()> {
+    match freeze {
+        SourceFreeze::Replica(freeze) => freeze.impose(node),
+        SourceFreeze::Acl(freeze) => freeze.nodes[index].impose(node, &freeze.writes),
+        SourceFreeze::Operator => Ok(()),
     }
 }

@@ -1,10 +1,10 @@
-//! Drives the migration of a database's slots, all of them or some ranges, from a source shard to a target shard.
+//! Drives the move of a database's slots, all of them or some ranges, from a source shard to a target shard.
 //!
-//! The target shard's leader drives the migration. The next step follows only from that shard's log and the cluster
-//! map, so the migration resumes after a failover or any other failure. The source shard's leader only responds
+//! The target shard's leader drives the move. The next step follows only from that shard's log and the cluster
+//! map, so the move resumes after a failover or any other failure. The source shard's leader only responds
 //! ([`service`]), and may also change at any time.
 //!
-//! Until the source has closed the slots, the migration can be cancelled. From then on only the target's log decides:
+//! Until the source has closed the slots, the move can be cancelled. From then on only the target's log decides:
 //! it *opens* the slots or *refuses* them, whichever comes first, and the source serves them again only after a
 //! refusal.
 
@@ -16,24 +16,24 @@ use std::{
     time::Duration,
 };
 
-use meridian_engine::{ImportState, MigrationOrder};
+use meridian_engine::{ImportState, SlotMoveOrder};
 use meridian_proto::slots::{CloseRequest, EndRequest, LendRequest, Moving, ReadRequest, ReopenRequest};
 use meridian_router::local::Replica;
 use meridian_rt::{Backoff, Retry, clock::Instant};
-use meridian_topology::{ClusterMap, DatabaseId, Feature, ShardId, SlotMigration, slot_count};
+use meridian_topology::{ClusterMap, DatabaseId, Feature, ShardId, SlotMove, slot_count};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 use crate::{
-    grpc::migration as service,
+    grpc::slot_move as service,
     member::Member,
-    shard::{Shard, migration::MigrationOutcome},
+    shard::{Shard, slot_move::SlotMoveOutcome},
 };
 use source_client::SourceClient;
 
 /// Backoff after a failed step: initial and maximum delay. Kept short, because closed slots are unavailable.
 const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
-/// How often the cleanup after a migration is retried.
+/// How often the cleanup after a move is retried.
 const CLEANUP_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
 /// How long one step waits for the map to show the end of the move.
 const MAP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,12 +41,12 @@ const MAP_TIMEOUT: Duration = Duration::from_secs(1);
 const COPY_BYTES_PER_SECOND: u64 = 32 << 20;
 /// The target acknowledges changes in batches of this many, so that the source can discard them.
 const CHANGES_PER_ACK: u64 = 20_000;
-/// The migration is cancelled after this many attempts to close the slots found too many changes left.
+/// The move is cancelled after this many attempts to close the slots found too many changes left.
 const CLOSE_ATTEMPTS_MAX: u32 = 100;
-/// A migration whose steps have been failing for this long is reported as stalled.
+/// A move whose steps have been failing for this long is reported as stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 
-/// Runs the migrations that the map assigns to shards led by this node, and frees slots that have moved away. Ends
+/// Runs the moves that the map assigns to shards led by this node, and frees slots that have moved away. Ends
 /// with the member.
 pub(crate) async fn run(member: Weak<Member>) {
     let Some((mut maps, mut leading)) = member
@@ -72,7 +72,7 @@ pub(crate) async fn run(member: Weak<Member>) {
             let next = moves.find(|(_, next)| next.to == shard.id());
             if let Some((database, next)) = next.filter(|_| !busy.contains_key(&shard.id())) {
                 let (id, joins) = (shard.id(), map.databases[&database].joins(&next));
-                let task = in_flight.spawn(run_migration(Weak::clone(&member), shard, database, next, joins));
+                let task = in_flight.spawn(run_slot_move(Weak::clone(&member), shard, database, next, joins));
                 busy.insert(id, task.id());
             }
         }
@@ -98,7 +98,7 @@ async fn reopen(shard: &Shard, map: &ClusterMap, done: &mut BTreeSet<(ShardId, D
         if done.contains(&(shard.id(), *id, version)) {
             continue;
         }
-        match shard.order(*id, MigrationOrder::Reopen { version }).await {
+        match shard.order(*id, SlotMoveOrder::Reopen { version }).await {
             Ok(_) => drop(done.insert((shard.id(), *id, version))),
             Err(error) => {
                 tracing::debug!(shard = %shard.id(), database = %id, %error, "failed to reopen the slots of a database; retrying");
@@ -109,12 +109,12 @@ async fn reopen(shard: &Shard, map: &ClusterMap, done: &mut BTreeSet<(ShardId, D
     is_done
 }
 
-/// The state of a migration on the target shard's leader.
-struct MigrationTarget {
+/// The state of a move on the target shard's leader.
+struct SlotMoveTarget {
     member: Arc<Member>,
     shard: Arc<Shard>,
     database: DatabaseId,
-    in_flight: SlotMigration,
+    in_flight: SlotMove,
     /// Whether the target already has other slots of the database.
     joins: bool,
     source: SourceClient,
@@ -127,12 +127,12 @@ struct MigrationTarget {
     refusal: &'static str,
 }
 
-/// Drives a migration until the cluster map shows it as finished, or this node no longer leads the target shard.
-async fn run_migration(
+/// Drives a move until the cluster map shows it as finished, or this node no longer leads the target shard.
+async fn run_slot_move(
     member: Weak<Member>,
     shard: Arc<Shard>,
     database: DatabaseId,
-    in_flight: SlotMigration,
+    in_flight: SlotMove,
     joins: bool,
 ) {
     let Some(member) = member.upgrade() else { return };
@@ -141,7 +141,7 @@ async fn run_migration(
     tracing::info!(%database, version, %from, %to, slots, "migrating slots of a database to this shard");
     let stopped = member.tasks.stopped();
     let source = SourceClient::new(&member, from);
-    let mut target = MigrationTarget {
+    let mut target = SlotMoveTarget {
         member,
         shard,
         database,
@@ -161,12 +161,12 @@ async fn run_migration(
                 Ok(()) => {
                     retry.reset();
                     progress_at = Instant::now();
-                    local_replicas.stalled_migrations.lock().remove(&database);
+                    local_replicas.stalled_slot_moves.lock().remove(&database);
                 }
                 Err(status) => {
                     if progress_at.elapsed() >= STALLED_AFTER {
                         local_replicas
-                            .stalled_migrations
+                            .stalled_slot_moves
                             .lock()
                             .insert(database, status.message().to_owned());
                     }
@@ -180,11 +180,11 @@ async fn run_migration(
         () = stopped => {}
         () = over => {}
     }
-    local_replicas.stalled_migrations.lock().remove(&database);
+    local_replicas.stalled_slot_moves.lock().remove(&database);
 }
 
-impl MigrationTarget {
-    /// Whether the migration is still in the map and this node still leads the target. Also picks up a cancellation
+impl SlotMoveTarget {
+    /// Whether the move is still in the map and this node still leads the target. Also picks up a cancellation
     /// from the map.
     fn is_active(&mut self) -> bool {
         let map = self.member.current_map.map();
@@ -211,17 +211,17 @@ impl MigrationTarget {
 
     /// Takes the next step, as determined by the target shard's state.
     async fn step(&mut self) -> Result<(), Status> {
-        let SlotMigration { version, from, ref runs, given_up, .. } = self.in_flight;
+        let SlotMove { version, from, ref runs, given_up, .. } = self.in_flight;
         let (runs, joins) = (runs.clone(), self.joins);
         match self.shard.arrival(self.database, version) {
             ImportState::Unknown if !given_up && !self.is_memory_full() => {
-                let expected = self.order(MigrationOrder::Expect { version, from, runs, joins }).await;
-                // Stray keys may block the migration. Removing them needs a newer format, which the cluster will not
-                // adopt during a migration, so cancel it.
+                let expected = self.order(SlotMoveOrder::Expect { version, from, runs, joins }).await;
+                // Stray keys may block the move. Removing them needs a newer format, which the cluster will not
+                // adopt during a move, so cancel it.
                 let is_refused =
                     expected.as_ref().is_err_and(|status| status.code() == Code::FailedPrecondition);
                 self.in_flight.given_up |=
-                    is_refused && !self.member.format.get().has(Feature::SafeMigrations);
+                    is_refused && !self.member.format.get().has(Feature::SafeSlotMoves);
                 expected.map(drop)
             }
             ImportState::Importing { position, have, is_whole } if !given_up => {
@@ -231,7 +231,7 @@ impl MigrationTarget {
                 if !given_up {
                     self.refusal = "the node that leads the target shard has reached `maxmemory`";
                 }
-                self.order(MigrationOrder::Refuse { version, from, runs, joins }).await.map(drop)
+                self.order(SlotMoveOrder::Refuse { version, from, runs, joins }).await.map(drop)
             }
             ImportState::Refused => {
                 if !self.member.current_map.map().is_abandoned(from) {
@@ -243,7 +243,7 @@ impl MigrationTarget {
         }
     }
 
-    async fn order(&self, order: MigrationOrder<'_>) -> Result<MigrationOutcome, Status> {
+    async fn order(&self, order: SlotMoveOrder<'_>) -> Result<SlotMoveOutcome, Status> {
         self.shard.order(self.database, order).await.map_err(service::status)
     }
 
@@ -257,7 +257,7 @@ impl MigrationTarget {
         let read = match self.source.ask(request).await {
             Ok(read) => read,
             Err(status) => {
-                // The source may have a new leader that does not know of the migration yet, so repeat the `Lend`
+                // The source may have a new leader that does not know of the move yet, so repeat the `Lend`
                 // request.
                 self.acked = None;
                 return Err(status);
@@ -267,7 +267,7 @@ impl MigrationTarget {
         if read.last && is_whole && self.close(have).await? {
             return Ok(());
         }
-        self.order(MigrationOrder::Take { version, chunk: &read.chunk }).await?;
+        self.order(SlotMoveOrder::Take { version, chunk: &read.chunk }).await?;
         let share = Duration::from_secs_f64(read.chunk.len() as f64 / COPY_BYTES_PER_SECOND as f64);
         if !read.last {
             tokio::time::sleep_until(begun + share).await;
@@ -301,7 +301,7 @@ impl MigrationTarget {
             }
             return Ok(false);
         }
-        self.order(MigrationOrder::Open { version, rest: &closed.rest }).await?;
+        self.order(SlotMoveOrder::Open { version, rest: &closed.rest }).await?;
         let (shard, took) = (self.shard.id(), begun.elapsed());
         tracing::info!(database = %self.database, %shard, ?took, "slots of a database were taken over");
         Ok(true)

@@ -1,4 +1,4 @@
-//! Encodes the data that a migration transfers: whole locations, with all keys of one slot and hash, and idempotency
+//! Encodes the data that a move transfers: whole locations, with all keys of one slot and hash, and idempotency
 //! records. Keys use the snapshot encoding, which preserves more of a value than DUMP does.
 
 use meridian_topology::Slot;
@@ -9,9 +9,9 @@ use crate::{
     snapshot::{CorruptSnapshot, Input, decode_record, encode_record},
 };
 
-/// One unit of migrated data.
+/// One unit of moved data.
 #[derive(Debug)]
-pub(crate) enum MigrationItem {
+pub(crate) enum SlotMoveItem {
     /// All keys at a location. There may be none.
     Place { db_index: u8, place: KeyLocation, records: Vec<Record> },
     /// Resets a numbered database, so that it holds only the items that follow.
@@ -55,7 +55,7 @@ pub(super) fn put_answer(out: &mut Vec<u8>, name: &IdempotencyKey, answer: &Idem
 }
 
 /// Reads all items up to the end.
-pub(crate) fn items(input: &mut Input<'_>) -> Result<Vec<MigrationItem>, CorruptSnapshot> {
+pub(crate) fn items(input: &mut Input<'_>) -> Result<Vec<SlotMoveItem>, CorruptSnapshot> {
     let mut items = Vec::new();
     while !input.is_empty() {
         let item = match input.byte()? {
@@ -67,16 +67,16 @@ pub(crate) fn items(input: &mut Input<'_>) -> Result<Vec<MigrationItem>, Corrupt
                 for _ in 0..u32::from_le_bytes(input.array()?) {
                     records.push(decode_record(input)?);
                 }
-                MigrationItem::Place { db_index, place: KeyLocation { slot, hash }, records }
+                SlotMoveItem::Place { db_index, place: KeyLocation { slot, hash }, records }
             }
-            SPACE => MigrationItem::Space { db_index: input.byte()? },
+            SPACE => SlotMoveItem::Space { db_index: input.byte()? },
             IDEMPOTENCY_RECORD => {
                 let (name, answer) = idempotency::decode(input)?;
-                MigrationItem::Answer(name, answer)
+                SlotMoveItem::Answer(name, answer)
             }
             _ => return Err(CorruptSnapshot::Malformed),
         };
-        if let MigrationItem::Place { db_index, .. } | MigrationItem::Space { db_index } = &item
+        if let SlotMoveItem::Place { db_index, .. } | SlotMoveItem::Space { db_index } = &item
             && *db_index >= DB_COUNT
         {
             return Err(CorruptSnapshot::Malformed);

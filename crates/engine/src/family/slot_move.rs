@@ -1,5 +1,5 @@
-//! Handlers of the internal commands that migrate slots between shards: MOVE-SLOTS, WHERE-SLOTS, HOLD-SLOTS.
-//! [`crate::migration`] describes how the steps fit together.
+//! Handlers of the internal commands that move slots between shards: MOVE-SLOTS, WHERE-SLOTS, HOLD-SLOTS.
+//! [`crate::slot_move`] describes how the steps fit together.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, wire::HELD_WHILE_CLOSED};
 use meridian_topology::{SlotOwner, SlotRange, all_slots, are_valid_ranges};
@@ -8,8 +8,8 @@ use super::Outcome;
 use crate::{
     CorruptSnapshot,
     keyspace::{Reader, Writer},
-    migration::{
-        ChangeLog, Home, HostingState, ImportPosition, Importing, MigrationOrder, MigrationTail, SlotHold,
+    slot_move::{
+        ChangeLog, Home, HostingState, ImportPosition, Importing, SlotHold, SlotMoveOrder, SlotMoveTail,
         items,
     },
     snapshot::Input,
@@ -21,10 +21,10 @@ const CLOSE_BYTES: usize = 1 << 20;
 /// The maximum number of keys that one `Free` step removes from slots that the shard no longer owns.
 const KEYS_FREED: usize = 2000;
 
-/// The longest time for which a broadcast command can block migration without renewing its hold, in milliseconds.
+/// The longest time for which a broadcast command can block slot moves without renewing its hold, in milliseconds.
 const HELD_MS_MAX: u64 = 3_600_000;
 
-const NO_SUCH_MIGRATION: ReplyError = ReplyError::new("ERR the shard knows of no such move, or it is over");
+const NO_SUCH_SLOT_MOVE: ReplyError = ReplyError::new("ERR the shard knows of no such move, or it is over");
 const RUNS: ReplyError = ReplyError::new("ERR these are no runs of slots that can move");
 const SERVED: ReplyError = ReplyError::new("ERR the shard has keys of these slots and serves them");
 const INCOMPLETE: ReplyError = ReplyError::new("ERR the slots have not arrived yet");
@@ -32,32 +32,32 @@ const BUSY: ReplyError = ReplyError::new("ERR the shard is still busy with the s
 const HELD: ReplyError = ReplyError::new("ERR a command for all shards of the database is under way");
 const CHANGED: ReplyError = ReplyError::new("ERR the slots of the database have changed meanwhile");
 
-/// `MOVE-SLOTS order`: applies one step of a migration, encoded as a [`MigrationOrder`].
+/// `MOVE-SLOTS order`: applies one step of a move, encoded as a [`SlotMoveOrder`].
 pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    match MigrationOrder::decode(&args[0]).map_err(malformed)? {
-        MigrationOrder::Expect { version, from, runs, joins } => {
+    match SlotMoveOrder::decode(&args[0]).map_err(malformed)? {
+        SlotMoveOrder::Expect { version, from, runs, joins } => {
             check_runs(&runs)?;
             let importing = Importing { version, from, runs, joins, position: ImportPosition::beginning() };
             if joins { expect_more(writer, importing) } else { expect(writer, importing) }?;
         }
-        MigrationOrder::Take { version, chunk } => take(writer, version, chunk)?,
-        MigrationOrder::Open { version, rest } => open(writer, version, rest)?,
-        MigrationOrder::Refuse { version, from, runs, joins } => {
+        SlotMoveOrder::Take { version, chunk } => take(writer, version, chunk)?,
+        SlotMoveOrder::Open { version, rest } => open(writer, version, rest)?,
+        SlotMoveOrder::Refuse { version, from, runs, joins } => {
             let from = SlotOwner { shard: from, version };
             if joins { refuse_more(writer.home(), from) } else { refuse(writer, from, &runs) }?;
         }
-        MigrationOrder::TrackChanges { version, to, runs, have } => {
+        SlotMoveOrder::TrackChanges { version, to, runs, have } => {
             check_runs(&runs)?;
             lend(writer.home(), SlotOwner { shard: to, version }, runs, have)?;
         }
-        MigrationOrder::Close { version, have } => return close(writer, version, have, reply),
-        MigrationOrder::Reopen { version } => reopen(writer, version)?,
-        MigrationOrder::Drop { version, keeps } => drop_slots(writer, version, keeps)?,
-        MigrationOrder::Sweep { runs } if !runs.is_empty() && runs == writer.home().settled_away() => {
+        SlotMoveOrder::Close { version, have } => return close(writer, version, have, reply),
+        SlotMoveOrder::Reopen { version } => reopen(writer, version)?,
+        SlotMoveOrder::Drop { version, keeps } => drop_slots(writer, version, keeps)?,
+        SlotMoveOrder::Sweep { runs } if !runs.is_empty() && runs == writer.home().settled_away() => {
             writer.home().standing = HostingState::Freeing(runs);
         }
-        MigrationOrder::Sweep { .. } => return Err(CHANGED),
-        MigrationOrder::Free => {
+        SlotMoveOrder::Sweep { .. } => return Err(CHANGED),
+        SlotMoveOrder::Free => {
             let left = writer.free_hidden(KEYS_FREED);
             if left > 0 {
                 reply.integer(left as i64);
@@ -85,7 +85,7 @@ pub(crate) fn where_slots(reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWri
     Ok(())
 }
 
-/// `HOLD-SLOTS version token milliseconds`: blocks the cutover of a migration while a broadcast command is in flight.
+/// `HOLD-SLOTS version token milliseconds`: blocks the cutover of a move while a broadcast command is in flight.
 /// Each argument is a little-endian u64. Fails if the shard's slots have changed since `version`. A duration of 0
 /// releases the hold. The reply tells whether the database is closed to clients.
 pub(crate) fn hold(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -138,7 +138,7 @@ fn expect_more(writer: &mut Writer<'_>, importing: Importing) -> Outcome {
     if home.knows(importing.version) {
         return Ok(());
     }
-    if !matches!(home.standing, HostingState::Here | HostingState::Migrating(_)) {
+    if !matches!(home.standing, HostingState::Here | HostingState::Moving(_)) {
         return Err(BUSY);
     }
     if writer.has_keys(&importing.runs) {
@@ -148,13 +148,13 @@ fn expect_more(writer: &mut Writer<'_>, importing: Importing) -> Outcome {
     Ok(())
 }
 
-/// Returns the state of the import with this version, or `None` if that migration has already ended. Fails for an
-/// unknown migration.
+/// Returns the state of the import with this version, or `None` if that move has already ended. Fails for an
+/// unknown move.
 fn comes(home: &Home, version: u64) -> Result<Option<&Importing>, ReplyError> {
     match &home.standing {
         HostingState::Importing(importing) if importing.version == version => Ok(Some(importing)),
         _ if version <= home.last => Ok(None),
-        _ => Err(NO_SUCH_MIGRATION),
+        _ => Err(NO_SUCH_SLOT_MOVE),
     }
 }
 
@@ -181,7 +181,7 @@ fn open(writer: &mut Writer<'_>, version: u64, rest: &[u8]) -> Outcome {
         return Err(INCOMPLETE);
     }
     let (runs, joins) = (importing.runs.clone(), importing.joins);
-    let rest = MigrationTail::read(rest).map_err(malformed)?;
+    let rest = SlotMoveTail::read(rest).map_err(malformed)?;
     let items = items(&mut Input::new(rest.items)).map_err(malformed)?;
     writer.take_rest(&rest, items, joins).map_err(malformed)?;
     let home = writer.home();
@@ -225,14 +225,14 @@ fn refuse_more(home: &mut Home, from: SlotOwner) -> Outcome {
 
 fn lend(home: &mut Home, to: SlotOwner, runs: Vec<SlotRange>, have: u64) -> Outcome {
     match &mut home.standing {
-        HostingState::Migrating(change_log) | HostingState::Closed(change_log) if change_log.to == to => {
+        HostingState::Moving(change_log) | HostingState::Closed(change_log) if change_log.to == to => {
             change_log.forget_before(have)
         }
-        HostingState::Here | HostingState::Migrating(_) if to.version > home.last => {
-            home.standing = HostingState::Migrating(Box::new(ChangeLog::new(to, runs)));
+        HostingState::Here | HostingState::Moving(_) if to.version > home.last => {
+            home.standing = HostingState::Moving(Box::new(ChangeLog::new(to, runs)));
         }
         HostingState::Freeing(_) => return Err(BUSY),
-        _ => return Err(NO_SUCH_MIGRATION),
+        _ => return Err(NO_SUCH_SLOT_MOVE),
     }
     Ok(())
 }
@@ -241,13 +241,13 @@ fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWrit
     let (left, now_ms) = (writer.bytes_left(have, CLOSE_BYTES), writer.time_ms());
     let home = writer.home();
     let is_source =
-        matches!(&home.standing, HostingState::Migrating(change_log) if change_log.to.version == version);
+        matches!(&home.standing, HostingState::Moving(change_log) if change_log.to.version == version);
     if is_source && home.is_held(now_ms) {
         return Err(HELD);
     }
     let mut closed = None;
     home.standing = match std::mem::take(&mut home.standing) {
-        HostingState::Migrating(change_log) if is_source && left <= CLOSE_BYTES => {
+        HostingState::Moving(change_log) if is_source && left <= CLOSE_BYTES => {
             if !change_log.is_all() {
                 // Reject all commands planned before this version, even for the remaining slots: an earlier command of
                 // the same client may be redirected from now on, and must not be overtaken.
@@ -265,10 +265,10 @@ fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWrit
         HostingState::Closed(change_log) if change_log.to.version == version => {
             reply.bulk(&writer.rest(have))
         }
-        HostingState::Migrating(change_log) if change_log.to.version == version => {
+        HostingState::Moving(change_log) if change_log.to.version == version => {
             reply.integer(i64::try_from(left).unwrap_or(i64::MAX));
         }
-        _ => return Err(NO_SUCH_MIGRATION),
+        _ => return Err(NO_SUCH_SLOT_MOVE),
     }
     Ok(())
 }
@@ -288,14 +288,14 @@ fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
             home.since = version;
             home.standing = HostingState::Here;
         }
-        HostingState::Migrating(change_log) if change_log.to.version == version => {
+        HostingState::Moving(change_log) if change_log.to.version == version => {
             home.standing = HostingState::Here
         }
         _ if home.is_served() => {}
         _ if version <= home.last => return Ok(()),
-        _ => return Err(NO_SUCH_MIGRATION),
+        _ => return Err(NO_SUCH_SLOT_MOVE),
     }
-    // Mark the migration as ended, so that any of its steps still in flight are ignored.
+    // Mark the move as ended, so that any of its steps still in flight are ignored.
     home.last = home.last.max(version);
     home.changed = home.changed.max(version);
     if let Some(runs) = reopened {
@@ -312,7 +312,7 @@ fn drop_slots(writer: &mut Writer<'_>, version: u64, keeps: bool) -> Outcome {
         }
         HostingState::Gone(_) => return Ok(()),
         _ if version <= home.last => return Ok(()),
-        _ => return Err(NO_SUCH_MIGRATION),
+        _ => return Err(NO_SUCH_SLOT_MOVE),
     };
     if keeps {
         home.away.set(&runs, &to);

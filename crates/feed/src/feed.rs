@@ -1,4 +1,4 @@
-//! Follows the changes of one database, across its shards, their leaders and slot migrations.
+//! Follows the changes of one database, across its shards, their leaders and slot moves.
 //!
 //! The nodes keep the changes in backlogs for as long as the cluster map has a [`Recording`], which a feed extends. A feed
 //! fetches only when it is asked for more, so a slow consumer falls behind and finally has a gap, but delays nobody.
@@ -28,7 +28,7 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const HEAD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 /// How often a feed checks whether its recording must be extended.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
-/// Every this many searches for the target of a migration ask all shards, not only the database's current ones.
+/// Every this many searches for the target of a slot move ask all shards, not only the database's current ones.
 const WIDE_SEARCH_PERIOD: u32 = 20;
 /// The most commands that wait while one shard has stopped within a log entry.
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -370,14 +370,14 @@ impl Feed {
     }
 
     fn check_missing(&mut self) -> Result<(), FeedFailure> {
-        let is_migrating = || {
+        let is_moving = || {
             self.router
                 .map()
                 .databases
                 .get(&self.recorded.database)
                 .is_some_and(|database| database.moving.is_some())
         };
-        let Some(wait) = self.merger.wait().filter(|wait| *wait == FeedWait::AllShards || !is_migrating())
+        let Some(wait) = self.merger.wait().filter(|wait| *wait == FeedWait::AllShards || !is_moving())
         else {
             self.missing_since = None;
             return Ok(());

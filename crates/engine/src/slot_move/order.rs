@@ -1,16 +1,16 @@
-//! Defines the steps of a slot migration as they appear in the log, and the shards' replies to them.
+//! Defines the steps of a slot move as they appear in the log, and the shards' replies to them.
 
 use meridian_topology::{ShardId, Slot, SlotRange, all_slots, are_all_slots};
 
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
-/// One step of a migration: the argument of `MOVE-SLOTS`, which a shard's leader proposes for the migrating database.
-/// `version` identifies the migration.
+/// One step of a move: the argument of `MOVE-SLOTS`, which a shard's leader proposes for the moving database.
+/// `version` identifies the move.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MigrationOrder<'a> {
+pub enum SlotMoveOrder<'a> {
     /// Tells the target to start importing slots.
     Expect {
-        /// The migration's slot version.
+        /// The move's slot version.
         version: u64,
         /// The source shard.
         from: ShardId,
@@ -19,38 +19,38 @@ pub enum MigrationOrder<'a> {
         /// Whether the target already serves other slots of the database.
         joins: bool,
     },
-    /// Imports into the target a chunk that the source produced with [`crate::Engine::migration_chunk`].
+    /// Imports into the target a chunk that the source produced with [`crate::Engine::slot_move_chunk`].
     Take {
-        /// The migration's slot version.
+        /// The move's slot version.
         version: u64,
         /// The chunk, as the source encoded it.
         chunk: &'a [u8],
     },
     /// Imports the last changes into the target, which serves the slots from here on.
     Open {
-        /// The migration's slot version.
+        /// The move's slot version.
         version: u64,
-        /// The source's reply to [`MigrationOrder::Close`].
+        /// The source's reply to [`SlotMoveOrder::Close`].
         rest: &'a [u8],
     },
-    /// Cancels the migration at the target.
+    /// Cancels the move at the target.
     Refuse {
-        /// The migration's slot version.
+        /// The move's slot version.
         version: u64,
         /// The source shard.
         from: ShardId,
         /// The refused slots.
         runs: Vec<SlotRange>,
-        /// Whether the target serves other slots of the database, as in [`MigrationOrder::Expect`].
+        /// Whether the target serves other slots of the database, as in [`SlotMoveOrder::Expect`].
         joins: bool,
     },
     /// Tells the source to log all changes to the slots from now on.
     TrackChanges {
-        /// The migration's slot version.
+        /// The move's slot version.
         version: u64,
         /// The target shard.
         to: ShardId,
-        /// The slots that migrate.
+        /// The slots that move.
         runs: Vec<SlotRange>,
         /// Changes with lower numbers need not be kept.
         have: u64,
@@ -58,60 +58,60 @@ pub enum MigrationOrder<'a> {
     /// The cutover: the source stops serving the slots, and replies with the last changes. If too many are left for a
     /// brief pause, it keeps serving, and replies with their size.
     Close {
-        /// The migration's slot version.
+        /// The move's slot version.
         version: u64,
         /// The target has all changes with lower numbers.
         have: u64,
     },
     /// Tells the source to serve the slots again, after the target has refused them.
     Reopen {
-        /// The migration's slot version.
+        /// The move's slot version.
         version: u64,
     },
     /// Tells the source to drop the slots, because the target serves them.
     Drop {
-        /// The migration's slot version.
+        /// The move's slot version.
         version: u64,
         /// Whether the source keeps other slots of the database. If not, all of its state for the database is freed.
         keeps: bool,
     },
     /// Frees some keys of slots that the shard no longer owns. The reply is the number of keys left.
     Free,
-    /// Starts freeing stray keys, which were written to slots after those had migrated away. Since format 5.
+    /// Starts freeing stray keys, which were written to slots after those had moved away. Since format 5.
     Sweep {
         /// All slots that other shards own.
         runs: Vec<SlotRange>,
     },
 }
 
-/// A shard's reply to a migration order.
+/// A shard's reply to an order of a slot move.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MigrationReply<'a> {
+pub enum SlotMoveReply<'a> {
     /// The order was executed, now or earlier.
     Done,
     /// The slots are closed, and these are the last changes.
     Rest(&'a [u8]),
     /// The order is incomplete: this many bytes of changes are left to copy, or this many keys are left to free.
     Left(u64),
-    /// The shard is not, or is no longer, part of this migration.
+    /// The shard is not, or is no longer, part of this move.
     Refused(&'a [u8]),
 }
 
-impl<'a> MigrationReply<'a> {
+impl<'a> SlotMoveReply<'a> {
     /// Parses a RESP reply.
-    pub fn read(reply: &'a [u8]) -> MigrationReply<'a> {
+    pub fn read(reply: &'a [u8]) -> SlotMoveReply<'a> {
         let line = |reply: &'a [u8]| reply.strip_suffix(b"\r\n");
         match reply.split_first() {
-            Some((b'+', _)) => MigrationReply::Done,
+            Some((b'+', _)) => SlotMoveReply::Done,
             Some((b'$', rest)) => {
                 let behind = rest.iter().position(|byte| *byte == b'\n').map(|end| &rest[end + 1..]);
-                MigrationReply::Rest(behind.and_then(line).unwrap_or_default())
+                SlotMoveReply::Rest(behind.and_then(line).unwrap_or_default())
             }
             Some((b':', rest)) => {
                 let number = line(rest).and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
-                MigrationReply::Left(number.unwrap_or(u64::MAX))
+                SlotMoveReply::Left(number.unwrap_or(u64::MAX))
             }
-            _ => MigrationReply::Refused(line(reply).unwrap_or(reply)),
+            _ => SlotMoveReply::Refused(line(reply).unwrap_or(reply)),
         }
     }
 }
@@ -130,7 +130,7 @@ const DROP_SOME: u8 = 11;
 const FREE: u8 = 12;
 const SWEEP: u8 = 13;
 
-impl<'a> MigrationOrder<'a> {
+impl<'a> SlotMoveOrder<'a> {
     /// Encodes the order as `kind u8 | version`, followed by its other fields.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -139,20 +139,20 @@ impl<'a> MigrationOrder<'a> {
             put_varint(&mut out, version);
         };
         match self {
-            MigrationOrder::Expect { version, from, runs, joins } => {
+            SlotMoveOrder::Expect { version, from, runs, joins } => {
                 begin(if *joins { EXPECT_MORE } else { EXPECT }, *version);
                 put_varint(&mut out, from.0.into());
                 put_runs(&mut out, runs);
             }
-            MigrationOrder::Take { version, chunk } => {
+            SlotMoveOrder::Take { version, chunk } => {
                 begin(TAKE, *version);
                 put_bytes(&mut out, chunk);
             }
-            MigrationOrder::Open { version, rest } => {
+            SlotMoveOrder::Open { version, rest } => {
                 begin(OPEN, *version);
                 put_bytes(&mut out, rest);
             }
-            MigrationOrder::Refuse { version, from, runs, joins } => {
+            SlotMoveOrder::Refuse { version, from, runs, joins } => {
                 let is_whole = are_all_slots(runs) && !joins;
                 begin(if is_whole { REFUSE } else { REFUSE_SOME }, *version);
                 put_varint(&mut out, from.0.into());
@@ -161,20 +161,20 @@ impl<'a> MigrationOrder<'a> {
                     put_runs(&mut out, runs);
                 }
             }
-            MigrationOrder::TrackChanges { version, to, runs, have } => {
+            SlotMoveOrder::TrackChanges { version, to, runs, have } => {
                 begin(LEND, *version);
                 put_varint(&mut out, to.0.into());
                 put_runs(&mut out, runs);
                 put_varint(&mut out, *have);
             }
-            MigrationOrder::Close { version, have } => {
+            SlotMoveOrder::Close { version, have } => {
                 begin(CLOSE, *version);
                 put_varint(&mut out, *have);
             }
-            MigrationOrder::Reopen { version } => begin(REOPEN, *version),
-            MigrationOrder::Drop { version, keeps } => begin(if *keeps { DROP_SOME } else { DROP }, *version),
-            MigrationOrder::Free => begin(FREE, 0),
-            MigrationOrder::Sweep { runs } => {
+            SlotMoveOrder::Reopen { version } => begin(REOPEN, *version),
+            SlotMoveOrder::Drop { version, keeps } => begin(if *keeps { DROP_SOME } else { DROP }, *version),
+            SlotMoveOrder::Free => begin(FREE, 0),
+            SlotMoveOrder::Sweep { runs } => {
                 begin(SWEEP, 0);
                 put_runs(&mut out, runs);
             }
@@ -182,33 +182,33 @@ impl<'a> MigrationOrder<'a> {
         out
     }
 
-    pub(crate) fn decode(bytes: &'a [u8]) -> Result<MigrationOrder<'a>, CorruptSnapshot> {
+    pub(crate) fn decode(bytes: &'a [u8]) -> Result<SlotMoveOrder<'a>, CorruptSnapshot> {
         let mut input = Input::new(bytes);
         let (what, version) = (input.byte()?, input.varint()?);
         let order = match what {
             EXPECT | EXPECT_MORE => {
                 let (from, runs) = (shard(&mut input)?, runs(&mut input)?);
-                MigrationOrder::Expect { version, from, runs, joins: what == EXPECT_MORE }
+                SlotMoveOrder::Expect { version, from, runs, joins: what == EXPECT_MORE }
             }
-            TAKE => MigrationOrder::Take { version, chunk: input.bytes()? },
-            OPEN => MigrationOrder::Open { version, rest: input.bytes()? },
+            TAKE => SlotMoveOrder::Take { version, chunk: input.bytes()? },
+            OPEN => SlotMoveOrder::Open { version, rest: input.bytes()? },
             REFUSE => {
                 let (from, runs) = (shard(&mut input)?, vec![all_slots()]);
-                MigrationOrder::Refuse { version, from, runs, joins: false }
+                SlotMoveOrder::Refuse { version, from, runs, joins: false }
             }
             REFUSE_SOME => {
                 let (from, joins) = (shard(&mut input)?, input.byte()? != 0);
-                MigrationOrder::Refuse { version, from, runs: runs(&mut input)?, joins }
+                SlotMoveOrder::Refuse { version, from, runs: runs(&mut input)?, joins }
             }
             LEND => {
                 let (to, runs) = (shard(&mut input)?, runs(&mut input)?);
-                MigrationOrder::TrackChanges { version, to, runs, have: input.varint()? }
+                SlotMoveOrder::TrackChanges { version, to, runs, have: input.varint()? }
             }
-            CLOSE => MigrationOrder::Close { version, have: input.varint()? },
-            REOPEN => MigrationOrder::Reopen { version },
-            DROP | DROP_SOME => MigrationOrder::Drop { version, keeps: what == DROP_SOME },
-            FREE => MigrationOrder::Free,
-            SWEEP => MigrationOrder::Sweep { runs: runs(&mut input)? },
+            CLOSE => SlotMoveOrder::Close { version, have: input.varint()? },
+            REOPEN => SlotMoveOrder::Reopen { version },
+            DROP | DROP_SOME => SlotMoveOrder::Drop { version, keeps: what == DROP_SOME },
+            FREE => SlotMoveOrder::Free,
+            SWEEP => SlotMoveOrder::Sweep { runs: runs(&mut input)? },
             _ => return Err(CorruptSnapshot::Malformed),
         };
         if input.is_empty() { Ok(order) } else { Err(CorruptSnapshot::Malformed) }
@@ -249,31 +249,31 @@ mod tests {
     fn orders_read_back_and_cut_ones_are_refused() {
         let (version, shard, runs) = (300, ShardId(7), vec![all_slots()]);
         let orders = [
-            MigrationOrder::Expect { version, from: shard, runs: runs.clone(), joins: false },
-            MigrationOrder::Expect { version, from: shard, runs: runs.clone(), joins: true },
-            MigrationOrder::Take { version, chunk: b"abc" },
-            MigrationOrder::Open { version, rest: b"" },
-            MigrationOrder::Refuse { version, from: shard, runs: runs.clone(), joins: false },
-            MigrationOrder::Refuse { version, from: shard, runs: runs.clone(), joins: true },
-            MigrationOrder::TrackChanges { version, to: shard, runs, have: 9 },
-            MigrationOrder::Close { version, have: 1 << 40 },
-            MigrationOrder::Reopen { version },
-            MigrationOrder::Drop { version, keeps: false },
-            MigrationOrder::Drop { version, keeps: true },
-            MigrationOrder::Free,
+            SlotMoveOrder::Expect { version, from: shard, runs: runs.clone(), joins: false },
+            SlotMoveOrder::Expect { version, from: shard, runs: runs.clone(), joins: true },
+            SlotMoveOrder::Take { version, chunk: b"abc" },
+            SlotMoveOrder::Open { version, rest: b"" },
+            SlotMoveOrder::Refuse { version, from: shard, runs: runs.clone(), joins: false },
+            SlotMoveOrder::Refuse { version, from: shard, runs: runs.clone(), joins: true },
+            SlotMoveOrder::TrackChanges { version, to: shard, runs, have: 9 },
+            SlotMoveOrder::Close { version, have: 1 << 40 },
+            SlotMoveOrder::Reopen { version },
+            SlotMoveOrder::Drop { version, keeps: false },
+            SlotMoveOrder::Drop { version, keeps: true },
+            SlotMoveOrder::Free,
         ];
         for order in orders {
             let bytes = order.encode();
-            assert_eq!(MigrationOrder::decode(&bytes), Ok(order));
-            assert!((0..bytes.len()).all(|cut| MigrationOrder::decode(&bytes[..cut]).is_err()));
+            assert_eq!(SlotMoveOrder::decode(&bytes), Ok(order));
+            assert!((0..bytes.len()).all(|cut| SlotMoveOrder::decode(&bytes[..cut]).is_err()));
         }
     }
 
     #[test]
     fn replies_are_answers() {
-        assert_eq!(MigrationReply::read(b"+OK\r\n"), MigrationReply::Done);
-        assert_eq!(MigrationReply::read(b"$4\r\na\r\nb\r\n"), MigrationReply::Rest(b"a\r\nb"));
-        assert_eq!(MigrationReply::read(b":17\r\n"), MigrationReply::Left(17));
-        assert_eq!(MigrationReply::read(b"-ERR no\r\n"), MigrationReply::Refused(b"-ERR no"));
+        assert_eq!(SlotMoveReply::read(b"+OK\r\n"), SlotMoveReply::Done);
+        assert_eq!(SlotMoveReply::read(b"$4\r\na\r\nb\r\n"), SlotMoveReply::Rest(b"a\r\nb"));
+        assert_eq!(SlotMoveReply::read(b":17\r\n"), SlotMoveReply::Left(17));
+        assert_eq!(SlotMoveReply::read(b"-ERR no\r\n"), SlotMoveReply::Refused(b"-ERR no"));
     }
 }

@@ -1,6 +1,6 @@
-//! Fences a source by taking the writing commands from all its users. The way back writes as a user of its own.
+//! Freezes a source by taking the writing commands from all its users. The way back writes as a user of its own.
 //!
-//! Users are not replicated, so replicas are fenced too: one may be promoted.
+//! Users are not replicated, so replicas are frozen too: one may be promoted.
 
 use meridian_command::{Flags, lookup};
 use meridian_resp::Value;
@@ -19,11 +19,11 @@ const SERVERS_MAX: usize = 64;
 
 /// The permissions from before the cutover.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct AclFence {
+pub(crate) struct AclFreeze {
     pub(super) nodes: Vec<NodeRules>,
     /// The rules that deny all writes: the category, and the commands of modules that are not in it.
     pub(super) writes: Vec<String>,
-    /// The replicas that could not be fenced. A service may hide them, so they are not tried again.
+    /// The replicas that could not be frozen. A service may hide them, so they are not tried again.
     hidden: Vec<ServerAddress>,
 }
 
@@ -37,13 +37,13 @@ pub(super) struct NodeRules {
     users: Vec<(String, Vec<String>)>,
 }
 
-impl AclFence {
-    /// Reads the users of all servers, and warns of those that stay without a fence. Returns the refusal if the source does not let its users be changed.
+impl AclFreeze {
+    /// Reads the users of all servers, and warns of those that cannot be frozen. Returns the refusal if the source does not let its users be changed.
     pub(crate) fn plan(
         source: &Source,
         master: &mut SourceNode,
         warn: &mut dyn FnMut(String),
-    ) -> Result<std::result::Result<AclFence, String>> {
+    ) -> Result<std::result::Result<AclFreeze, String>> {
         // The rule is invalid, so the command changes nothing even if it is allowed.
         let refusal = master.try_call(&["ACL", "SETUSER", RUNNER_USER, "+@probe"])?.err().unwrap_or_default();
         if !refusal.contains("modifier") {
@@ -77,13 +77,13 @@ impl AclFence {
                 .then_some(format!("-{}", command.as_array()?[0].as_str()?))
         });
         let writes = std::iter::once("-@write".to_owned()).chain(uncategorized).collect();
-        let mut fence = AclFence { nodes, writes, hidden: Vec::new() };
-        fence.add_servers(source, master, warn)?;
-        Ok(Ok(fence))
+        let mut freeze = AclFreeze { nodes, writes, hidden: Vec::new() };
+        freeze.add_servers(source, master, warn)?;
+        Ok(Ok(freeze))
     }
 
-    /// Adds the servers that have joined or returned since the cutover. They count as restarted, and so get their fence.
-    /// Returns whether the fence has changed.
+    /// Adds the servers that have joined or returned since the cutover. They count as restarted, and so are frozen.
+    /// Returns whether the freeze has changed.
     pub(crate) fn extend(&mut self, source: &Source, warn: &mut dyn FnMut(String)) -> Result<bool> {
         let (count, hidden) = (self.nodes.len(), self.hidden.len());
         let entry = source.at_master(self.nodes.iter().map(|node| node.address.clone()))?.client()?.entry;
@@ -133,7 +133,7 @@ impl AclFence {
         if self.nodes.iter().any(|known| known.run_id == rules.run_id) {
             return Ok(Vec::new());
         }
-        // Its users are a copy of fenced ones.
+        // Its users are a copy of frozen ones.
         if has_runner(&mut node)? {
             rules.users.clone_from(&self.nodes[0].users);
         }
@@ -142,7 +142,7 @@ impl AclFence {
         Ok(replicas)
     }
 
-    /// Tells an operator how to lift the fence without a rollback. Only the migration's record has the earlier rules.
+    /// Tells an operator how to lift the freeze without a rollback. Only the migration's record has the earlier rules.
     pub(crate) fn instructions(&self) -> String {
         let users = self.nodes.iter().take(1).flat_map(|node| &node.users);
         let commands =
@@ -164,7 +164,7 @@ impl NodeRules {
         }))
     }
 
-    pub(super) fn raise(&self, node: &mut SourceNode, writes: &[String]) -> Result<()> {
+    pub(super) fn impose(&self, node: &mut SourceNode, writes: &[String]) -> Result<()> {
         for (name, rules) in &self.users {
             set_user(node, name, &without_writes(rules, writes))?;
         }
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_are_fenced_and_failed_nodes_are_not() {
+    fn replicas_are_frozen_and_failed_nodes_are_not() {
         let text = "a :7000@17000 myself,master - 0 0 1 connected 0-9\n\
                     b ::1:7001@17001,name slave a 0 0 1 connected\n\
                     c 10.0.0.3:7002@17002 slave,fail a 0 0 1 disconnected\n";

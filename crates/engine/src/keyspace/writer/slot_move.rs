@@ -1,4 +1,4 @@
-//! Implements the writer's operations for slots that migrate to or from another shard. They raise no events or
+//! Implements the writer's operations for slots that move to or from another shard. They raise no events or
 //! effects, because the database is unchanged for clients.
 
 use meridian_topology::{DatabaseId, Feature, Fence, SlotRange, have_slot, slot_of};
@@ -7,14 +7,14 @@ use super::{KeyLocation, Record, Writer, dues};
 use crate::{
     idempotency::{IdempotencyKey, IdempotencyRecord},
     keyspace::{DB_COUNT, Keyspace, OwnSettings},
-    migration::{
-        Change, Home, HostingState, MigrationItem, MigrationTail, bytes_left, encode_changes, memory_left,
+    slot_move::{
+        Change, Home, HostingState, SlotMoveItem, SlotMoveTail, bytes_left, encode_changes, memory_left,
     },
     snapshot::{CorruptSnapshot, Input},
 };
 
 impl Writer<'_> {
-    /// The database's migration state.
+    /// The database's slot move state.
     pub(crate) fn home(&mut self) -> &mut Home {
         &mut self.database.home
     }
@@ -38,7 +38,7 @@ impl Writer<'_> {
             .any(|keyspace| keyspace.keys_in(runs) > 0)
     }
 
-    /// Frees about `count` keys of slots that have migrated away. Returns how many are left.
+    /// Frees about `count` keys of slots that have moved away. Returns how many are left.
     pub(crate) fn free_hidden(&mut self, count: usize) -> usize {
         let HostingState::Freeing(runs) = &self.database.home.standing else { return 0 };
         let runs = runs.clone();
@@ -79,10 +79,10 @@ impl Writer<'_> {
     }
 
     /// Imports items from the source shard, replacing any existing data at their locations.
-    pub(crate) fn take_over(&mut self, items: Vec<MigrationItem>) {
+    pub(crate) fn take_over(&mut self, items: Vec<SlotMoveItem>) {
         for item in items {
             match item {
-                MigrationItem::Space { db_index } => {
+                SlotMoveItem::Space { db_index } => {
                     self.select(db_index);
                     match &self.database.home.standing {
                         HostingState::Importing(importing) if importing.joins => {
@@ -92,11 +92,11 @@ impl Writer<'_> {
                         _ => self.empty(),
                     }
                 }
-                MigrationItem::Place { db_index, place, records } => {
+                SlotMoveItem::Place { db_index, place, records } => {
                     self.select(db_index);
                     self.put_place(place, records);
                 }
-                MigrationItem::Answer(name, answer) => {
+                SlotMoveItem::Answer(name, answer) => {
                     let name = IdempotencyKey::new(self.database.id, name.key());
                     match self.format().has(Feature::SplitIdempotency) {
                         true => self.shared.answers.merge(name, answer, self.time_ms),
@@ -168,10 +168,10 @@ impl Writer<'_> {
     /// the database's slots are being copied to another shard.
     pub(crate) fn bytes_left(&self, have: u64, enough: usize) -> usize {
         match &self.database.home.standing {
-            HostingState::Migrating(change_log) if !self.format().has(Feature::LayoutIndependence) => {
+            HostingState::Moving(change_log) if !self.format().has(Feature::LayoutIndependence) => {
                 memory_left(self.database, change_log, have)
             }
-            HostingState::Migrating(change_log) => {
+            HostingState::Moving(change_log) => {
                 bytes_left(self.database, &self.shared.answers, change_log, have, enough)
             }
             _ => 0,
@@ -195,7 +195,7 @@ impl Writer<'_> {
         let items = encode_changes(self.database, &self.shared.answers, change_log, have);
         let moment = self.shared.key_watch.watched.moment();
         let (time_ms, fence) = (self.time_ms, self.fence());
-        MigrationTail { time_ms, moment, settings: &settings, scripts: &scripts, items: &items, fence }
+        SlotMoveTail { time_ms, moment, settings: &settings, scripts: &scripts, items: &items, fence }
             .encode()
     }
 
@@ -203,14 +203,14 @@ impl Writer<'_> {
     /// has the settings and functions, because they are the same on all shards.
     pub(crate) fn take_rest(
         &mut self,
-        rest: &MigrationTail<'_>,
-        items: Vec<MigrationItem>,
+        rest: &SlotMoveTail<'_>,
+        items: Vec<SlotMoveItem>,
         joins: bool,
     ) -> Result<(), CorruptSnapshot> {
         let id = self.database.id;
         self.raise_fence(rest.fence);
         if joins {
-            if self.format().has(Feature::SafeMigrations) {
+            if self.format().has(Feature::SafeSlotMoves) {
                 self.shared.scripts.merge_of(id, &mut Input::new(rest.scripts))?;
             }
             self.take_over(items);

@@ -1,4 +1,4 @@
-//! The backoff between retries of a rejected migration.
+//! The backoff between retries of a rejected move.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,31 +6,31 @@ use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::{ClusterMap, DatabaseId};
 
 /// Initial and maximum delay. They are long because an attempt may copy the whole database.
-const MIGRATION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
+const SLOT_MOVE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
 
-/// The databases whose last migration was rejected.
+/// The databases whose last move was rejected.
 #[derive(Default)]
-pub(super) struct RefusedMigrations(BTreeMap<DatabaseId, RefusedMigration>);
+pub(super) struct RefusedSlotMoves(BTreeMap<DatabaseId, RefusedSlotMove>);
 
-struct RefusedMigration {
+struct RefusedSlotMove {
     /// The database's version at the rejection; a different one means another attempt.
     version: u64,
     backoff: Backoff,
     retry_at: Instant,
 }
 
-impl RefusedMigrations {
-    /// The databases that must not migrate now, each with the end of its backoff.
+impl RefusedSlotMoves {
+    /// The databases that must not move now, each with the end of its backoff.
     pub(super) fn backoffs(&mut self, map: &ClusterMap, now: Instant) -> BTreeMap<DatabaseId, Instant> {
         let refused = map.databases.iter().filter(|(_, database)| database.refusal.is_some());
         let refusals = refused.map(|(id, database)| {
             let mut backoff = match self.0.remove(id) {
                 Some(known) if known.version == database.version => return (*id, known),
                 Some(earlier) => earlier.backoff,
-                None => MIGRATION_BACKOFF,
+                None => SLOT_MOVE_BACKOFF,
             };
             let retry_at = now + backoff.next_delay();
-            (*id, RefusedMigration { version: database.version, backoff, retry_at })
+            (*id, RefusedSlotMove { version: database.version, backoff, retry_at })
         });
         self.0 = refusals.collect();
         self.0.iter().map(|(id, refusal)| (*id, refusal.retry_at)).filter(|(_, at)| *at > now).collect()

@@ -1,12 +1,12 @@
-//! Writes the steps of a slot migration (*orders*) to a shard's log, and reads the data to be copied.
+//! Writes the steps of a slot move (*orders*) to a shard's log, and reads the data to be copied.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{
-    ImportState, MigrationChunk, MigrationOrder, MigrationReply, MigrationStep, NoSuchMigration,
-    SectionResult, entry::SectionHead,
+    ImportState, NoSuchSlotMove, SectionResult, SlotMoveChunk, SlotMoveOrder, SlotMoveReply, SlotMoveStep,
+    entry::SectionHead,
 };
 use meridian_raft::ProposeError;
 use meridian_router::limits::PART_BYTES;
@@ -14,12 +14,12 @@ use meridian_topology::{ClusterMap, DatabaseId, Slot, SlotOwner, SlotRange};
 
 use super::Shard;
 
-/// Delay between two steps of freeing migrated keys.
+/// Delay between two steps of freeing moved keys.
 const CLEANUP_STEP_DELAY: Duration = Duration::from_millis(5);
 
 /// The result of an order that was applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MigrationOutcome {
+pub(crate) enum SlotMoveOutcome {
     /// The order has no result.
     Nothing,
     /// The slots are closed; these are the last changes.
@@ -30,7 +30,7 @@ pub(crate) enum MigrationOutcome {
 
 /// Why an order was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum MigrationOrderError {
+pub(crate) enum SlotMoveOrderError {
     /// The outcome is unknown: the order may have been applied, or may be yet. Orders are idempotent, so a retry is
     /// safe.
     #[error("this node does not lead the shard, or cannot confirm that it does")]
@@ -41,42 +41,42 @@ pub(crate) enum MigrationOrderError {
 }
 
 impl Shard {
-    /// Proposes a migration step, and waits until it is applied.
+    /// Proposes a step of a slot move, and waits until it is applied.
     pub(crate) async fn order(
         &self,
         database: DatabaseId,
-        order: MigrationOrder<'_>,
-    ) -> Result<MigrationOutcome, MigrationOrderError> {
+        order: SlotMoveOrder<'_>,
+    ) -> Result<SlotMoveOutcome, SlotMoveOrderError> {
         if !self.group.can_propose() {
-            return Err(MigrationOrderError::Unsure);
+            return Err(SlotMoveOrderError::Unsure);
         }
         let mut commands = Vec::new();
         let head = wire::Head { command: EngineCommand::MoveSlots, protocol: Protocol::Resp2, db_index: 0 };
         wire::encode(&mut commands, head, std::iter::once(&order.encode()[..]));
         if commands.len() > PART_BYTES {
-            return Err(MigrationOrderError::Wrong(
+            return Err(SlotMoveOrderError::Wrong(
                 "a value exceeds the maximum size of a log entry".to_owned(),
             ));
         }
         let mut builder = super::proposer::own_entry(self.format.get(), &self.state);
         builder.section(SectionHead { database, count: 1, ..SectionHead::default() }, &commands);
         let applied =
-            self.commit(builder.finish()).await.map_err(|_: ProposeError| MigrationOrderError::Unsure)?;
+            self.commit(builder.finish()).await.map_err(|_: ProposeError| SlotMoveOrderError::Unsure)?;
         let Some(SectionResult::Done(reply)) = applied.sections.into_iter().next() else {
-            return Err(MigrationOrderError::Wrong("the migration command was not applied".to_owned()));
+            return Err(SlotMoveOrderError::Wrong("the migration command was not applied".to_owned()));
         };
         let reply = reply.slice(4.min(reply.len())..);
-        match MigrationReply::read(&reply) {
-            MigrationReply::Done => Ok(MigrationOutcome::Nothing),
-            MigrationReply::Rest(rest) => Ok(MigrationOutcome::Rest(reply.slice_ref(rest))),
-            MigrationReply::Left(bytes) => Ok(MigrationOutcome::Left(bytes)),
-            MigrationReply::Refused(why) => {
-                Err(MigrationOrderError::Wrong(String::from_utf8_lossy(why).into_owned()))
+        match SlotMoveReply::read(&reply) {
+            SlotMoveReply::Done => Ok(SlotMoveOutcome::Nothing),
+            SlotMoveReply::Rest(rest) => Ok(SlotMoveOutcome::Rest(reply.slice_ref(rest))),
+            SlotMoveReply::Left(bytes) => Ok(SlotMoveOutcome::Left(bytes)),
+            SlotMoveReply::Refused(why) => {
+                Err(SlotMoveOrderError::Wrong(String::from_utf8_lossy(why).into_owned()))
             }
         }
     }
 
-    /// Whether this replica holds any data of `database`, including data that is still being migrated here.
+    /// Whether this replica holds any data of `database`, including data that is still being moved here.
     pub fn holds(&self, database: DatabaseId) -> bool {
         self.state.with_engine(|engine| engine.holds(database))
     }
@@ -86,25 +86,25 @@ impl Shard {
         self.state.with_engine(|engine| engine.holds(database) && engine.serves(database, slot))
     }
 
-    /// The current step of a migration of the database's slots, according to this replica's applied state.
-    pub fn migration_step(&self, database: DatabaseId) -> Option<MigrationStep> {
-        self.state.with_engine(|engine| engine.migration_step(database))
+    /// The current step of a move of the database's slots, according to this replica's applied state.
+    pub fn slot_move_step(&self, database: DatabaseId) -> Option<SlotMoveStep> {
+        self.state.with_engine(|engine| engine.slot_move_step(database))
     }
 
-    /// The state of a migration into this shard.
+    /// The state of a move into this shard.
     pub(crate) fn arrival(&self, database: DatabaseId, version: u64) -> ImportState {
         self.state.with_engine(|engine| engine.arrival(database, version))
     }
 
-    /// Reads the chunk after `position` from a database that is being migrated away from this shard.
-    pub(crate) fn migration_chunk(
+    /// Reads the chunk after `position` from a database that is being moved away from this shard.
+    pub(crate) fn slot_move_chunk(
         &self,
         database: DatabaseId,
         version: u64,
         position: &[u8],
         budget: usize,
-    ) -> Result<MigrationChunk, NoSuchMigration> {
-        self.state.with_engine(|engine| engine.migration_chunk(database, version, position, budget))
+    ) -> Result<SlotMoveChunk, NoSuchSlotMove> {
+        self.state.with_engine(|engine| engine.slot_move_chunk(database, version, position, budget))
     }
 
     /// The databases with stray keys, each with the slots that this shard's log and the map both give to other shards.
@@ -125,7 +125,7 @@ impl Shard {
         });
         let mut done = true;
         for (database, to, keeps) in closed {
-            let dropped = self.order(database, MigrationOrder::Drop { version: to.version, keeps }).await;
+            let dropped = self.order(database, SlotMoveOrder::Drop { version: to.version, keeps }).await;
             match &dropped {
                 Ok(_) => {
                     let (shard, to) = (self.id, to.shard);
@@ -142,7 +142,7 @@ impl Shard {
     pub(crate) async fn free_moved(&self) -> bool {
         let freeing: Vec<DatabaseId> = self.state.with_engine(|engine| engine.freeing().collect());
         for database in freeing {
-            while let MigrationOutcome::Left(_) = match self.order(database, MigrationOrder::Free).await {
+            while let SlotMoveOutcome::Left(_) = match self.order(database, SlotMoveOrder::Free).await {
                 Ok(outcome) => outcome,
                 Err(_) => return false,
             } {

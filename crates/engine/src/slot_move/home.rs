@@ -22,7 +22,7 @@ use crate::{
 
 /// The ownership of a database's slots, according to this shard's log.
 ///
-/// A database without any migration in the log is served, because the cluster map names this shard.
+/// A database without any move in the log is served, because the cluster map names this shard.
 #[derive(Debug, Default)]
 pub(crate) struct Home {
     /// Commands planned with a slot version below this are redirected, because commands sent before them may have been
@@ -31,7 +31,7 @@ pub(crate) struct Home {
     /// The slot version at which the shard last gained or lost slots. Whole-keyspace commands planned before it are
     /// rejected, because other shards may have executed them with or without these slots.
     pub(crate) changed: u64,
-    /// The version of the last migration that has ended on this shard. It is never resumed, however late one of its
+    /// The version of the last move that has ended on this shard. It is never resumed, however late one of its
     /// orders arrives.
     pub(crate) last: u64,
     /// The slots that other shards own, as far as this shard has been involved with them.
@@ -59,9 +59,9 @@ pub(crate) enum HostingState {
     /// The shard serves the database.
     #[default]
     Here,
-    /// The shard serves the database, and logs the changes to slots that are migrating away.
-    Migrating(Box<ChangeLog>),
-    /// The shard has stopped serving the migrating slots, but reopens them if the target refuses.
+    /// The shard serves the database, and logs the changes to slots that are moving away.
+    Moving(Box<ChangeLog>),
+    /// The shard has stopped serving the moving slots, but reopens them if the target refuses.
     Closed(Box<ChangeLog>),
     /// The shard is importing slots: additional ones, or its first of this database.
     Importing(Box<Importing>),
@@ -77,12 +77,12 @@ const CLOSED: u8 = 2;
 const COMING: u8 = 3;
 const GONE: u8 = 4;
 const FREEING: u8 = 5;
-/// Flag in the encoded state byte: per-range data follows, which databases that have only migrated as a whole do not
+/// Flag in the encoded state byte: per-range data follows, which databases that have only moved as a whole do not
 /// need.
 const IN_RUNS: u8 = 16;
 
 impl Home {
-    /// The state after a database's first slots, `runs`, have migrated here.
+    /// The state after a database's first slots, `runs`, have moved here.
     pub(crate) fn arrived(version: u64, runs: &[SlotRange]) -> Home {
         let mut away = SlotRuns::default();
         away.set(&other_slots(runs), &SlotOwner::default());
@@ -102,7 +102,7 @@ impl Home {
         }
     }
 
-    /// Whether the log has already started or decided the incoming migration with this version.
+    /// Whether the log has already started or decided the incoming move with this version.
     pub(crate) fn knows(&self, version: u64) -> bool {
         let is_importing =
             matches!(&self.standing, HostingState::Importing(importing) if importing.version == version);
@@ -112,7 +112,7 @@ impl Home {
     /// Whether the shard serves slots of the database.
     pub(crate) fn is_served(&self) -> bool {
         match &self.standing {
-            HostingState::Here | HostingState::Migrating(_) | HostingState::Freeing(_) => true,
+            HostingState::Here | HostingState::Moving(_) | HostingState::Freeing(_) => true,
             HostingState::Closed(change_log) => !change_log.is_all(),
             HostingState::Importing(importing) => importing.joins,
             HostingState::Gone(_) => false,
@@ -208,22 +208,22 @@ impl Home {
                 let known: Vec<SlotRange> = absent.iter().map(|(run, _)| run).collect();
                 absent.set(&other_slots(&known), to);
             }
-            HostingState::Here | HostingState::Migrating(_) | HostingState::Freeing(_) => {}
+            HostingState::Here | HostingState::Moving(_) | HostingState::Freeing(_) => {}
         }
         absent
     }
 
-    /// The slots that other shards own; empty while a migration is in progress.
+    /// The slots that other shards own; empty while a move is in progress.
     pub(crate) fn settled_away(&self) -> Vec<SlotRange> {
         let away = self.away.iter().filter(|_| matches!(self.standing, HostingState::Here));
         away.map(|(run, _)| run).collect()
     }
 
-    /// A number for the rolling hash that changes with every step of a migration.
+    /// A number for the rolling hash that changes with every step of a move.
     pub(crate) fn progress(&self) -> u64 {
         let (standing, changes) = match &self.standing {
             HostingState::Here => (HERE, 0),
-            HostingState::Migrating(change_log) => (LENT, change_log.next()),
+            HostingState::Moving(change_log) => (LENT, change_log.next()),
             HostingState::Closed(change_log) => (CLOSED, change_log.next()),
             HostingState::Importing(importing) => (COMING, importing.position.changes),
             HostingState::Gone(_) => (GONE, 0),
@@ -232,9 +232,9 @@ impl Home {
         changes << 3 | u64::from(standing)
     }
 
-    /// Records a change in the change log, if slots of the database are migrating away.
+    /// Records a change in the change log, if slots of the database are moving away.
     pub(crate) fn note(&mut self, change: impl FnOnce() -> Change) {
-        if let HostingState::Migrating(change_log) | HostingState::Closed(change_log) = &mut self.standing {
+        if let HostingState::Moving(change_log) | HostingState::Closed(change_log) = &mut self.standing {
             change_log.note(change());
         }
     }
@@ -267,11 +267,11 @@ impl Home {
             && matches!(self.standing, HostingState::Here)
     }
 
-    /// Whether the state fits the short encoding for databases that only migrate as a whole.
+    /// Whether the state fits the short encoding for databases that only move as a whole.
     fn is_whole(&self) -> bool {
         let is_whole = match &self.standing {
             HostingState::Here | HostingState::Gone(_) => true,
-            HostingState::Migrating(change_log) | HostingState::Closed(change_log) => change_log.is_all(),
+            HostingState::Moving(change_log) | HostingState::Closed(change_log) => change_log.is_all(),
             HostingState::Importing(importing) => importing.is_all(),
             HostingState::Freeing(_) => false,
         };
@@ -284,7 +284,7 @@ impl Home {
         let in_runs = if self.is_whole() { 0 } else { IN_RUNS };
         let (number, runs) = match &self.standing {
             HostingState::Here => (HERE, None),
-            HostingState::Migrating(change_log) => (LENT, Some(&change_log.runs)),
+            HostingState::Moving(change_log) => (LENT, Some(&change_log.runs)),
             HostingState::Closed(change_log) => (CLOSED, Some(&change_log.runs)),
             HostingState::Importing(importing) => (COMING, Some(&importing.runs)),
             HostingState::Gone(_) => (GONE, None),
@@ -296,7 +296,7 @@ impl Home {
         }
         match &self.standing {
             HostingState::Here | HostingState::Freeing(_) => {}
-            HostingState::Migrating(change_log) | HostingState::Closed(change_log) => change_log.encode(out),
+            HostingState::Moving(change_log) | HostingState::Closed(change_log) => change_log.encode(out),
             HostingState::Importing(importing) => importing.encode(out),
             HostingState::Gone(to) => put_slot_owner(out, *to),
         }
@@ -339,7 +339,7 @@ impl Home {
         }
         home.standing = match number & !IN_RUNS {
             HERE => HostingState::Here,
-            LENT => HostingState::Migrating(Box::new(ChangeLog::decode(in_runs, input)?)),
+            LENT => HostingState::Moving(Box::new(ChangeLog::decode(in_runs, input)?)),
             CLOSED => HostingState::Closed(Box::new(ChangeLog::decode(in_runs, input)?)),
             COMING => HostingState::Importing(Box::new(Importing::decode(joins, in_runs, input)?)),
             GONE => HostingState::Gone(read_slot_owner(input)?),
@@ -368,7 +368,7 @@ fn read_slot_owner(input: &mut Input<'_>) -> Result<SlotOwner, CorruptSnapshot> 
 }
 
 impl Store {
-    /// Appends the migration state of the databases that have any: a count, then each database's id and [`Home`].
+    /// Appends the slot move state of the databases that have any: a count, then each database's id and [`Home`].
     /// Appends nothing if there are none.
     pub(crate) fn encode_homes(databases: &BTreeMap<u32, Database>, out: &mut Vec<u8>) {
         let moved = || databases.iter().filter(|(_, database)| !database.home.is_pristine());

@@ -1,4 +1,4 @@
-//! Decides whether the next step of a database's slot migration ([`next_slots`]) can be taken now.
+//! Decides whether the next step of a database's slot move ([`next_slots`]) can be taken now.
 
 use meridian_topology::{DatabaseId, Feature};
 
@@ -7,14 +7,14 @@ use crate::state::shard_limit;
 
 /// The planner's verdict on a database's slots. A shard without a quorum only makes it wait, since that shard has its
 /// own blocker.
-pub fn next_migration_step(view: &View<'_>, shards: &Assessment, id: DatabaseId) -> NextStep<SlotStep> {
+pub fn next_slot_move_step(view: &View<'_>, shards: &Assessment, id: DatabaseId) -> NextStep<SlotStep> {
     let Some(database) = view.map.databases.get(&id) else { return NextStep::Done };
     if database.moving.is_some() {
         return NextStep::Waiting("a move");
     }
     let Some(step) = next_slots(view.map, id) else { return NextStep::Done };
-    // In earlier formats, replicas may disagree about the outcome of a migration.
-    if !view.map.format.has(Feature::SafeMigrations) {
+    // In earlier formats, replicas may disagree about the outcome of a move.
+    if !view.map.format.has(Feature::SafeSlotMoves) {
         return NextStep::Blocked(Problem::OldFormat);
     }
     let SlotStep::Move { to, runs } = &step else {
@@ -32,7 +32,7 @@ pub fn next_migration_step(view: &View<'_>, shards: &Assessment, id: DatabaseId)
     if !is_led || [from, *to].into_iter().any(|shard| quorum_problem(view, shard).is_some()) {
         return NextStep::Waiting("its shards");
     }
-    // The target acknowledges writes as soon as the migration ends, so it needs its replicas beforehand.
+    // The target acknowledges writes as soon as the move ends, so it needs its replicas beforehand.
     let (copies, needed) = (view.copies(*to).count(), view.copies(from).count());
     let needed = needed.min(view.map.requested_voters(&target.placement));
     if copies < needed {

@@ -1,4 +1,4 @@
-//! Reads migrating data on the source shard: in chunks while it still serves the slots, and the remainder at the
+//! Reads the data of moving slots on the source shard: in chunks while it still serves the slots, and the remainder at the
 //! cutover.
 
 use bytes::Bytes;
@@ -13,23 +13,23 @@ use crate::{
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
-/// The next chunk of migrating data for the target.
+/// The next chunk of the moving slots for the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MigrationChunk {
-    /// The payload for [`super::MigrationOrder::Take`].
+pub struct SlotMoveChunk {
+    /// The payload for [`super::SlotMoveOrder::Take`].
     pub chunk: Vec<u8>,
     /// Whether this chunk includes all changes so far.
     pub is_last: bool,
 }
 
-/// The shard is not the source of a migration of the database with that version.
+/// The shard is not the source of a move of the database with that version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the shard knows of no such move, or it is over")]
-pub struct NoSuchMigration;
+pub struct NoSuchSlotMove;
 
 /// The final state that the source hands over at the cutover.
 #[derive(Debug)]
-pub(crate) struct MigrationTail<'a> {
+pub(crate) struct SlotMoveTail<'a> {
     /// The source's log time at the cutover. Keys that had expired by then stay expired.
     pub(crate) time_ms: u64,
     /// The source's latest WATCH moment. No watch that began on the source is valid on the target.
@@ -44,10 +44,10 @@ pub(crate) struct MigrationTail<'a> {
     pub(crate) fence: Fence,
 }
 
-impl<'a> MigrationTail<'a> {
-    pub(crate) fn read(bytes: &'a [u8]) -> Result<MigrationTail<'a>, CorruptSnapshot> {
+impl<'a> SlotMoveTail<'a> {
+    pub(crate) fn read(bytes: &'a [u8]) -> Result<SlotMoveTail<'a>, CorruptSnapshot> {
         let mut input = Input::new(bytes);
-        let rest = MigrationTail {
+        let rest = SlotMoveTail {
             time_ms: input.u64()?,
             moment: input.varint()?,
             settings: input.bytes()?,
@@ -211,24 +211,23 @@ fn put_from(
 }
 
 impl Store {
-    /// Reads the next chunk of migrating data, for [`crate::Engine::migration_chunk`].
-    pub(crate) fn migration_chunk(
+    /// Reads the next chunk of the moving slots, for [`crate::Engine::slot_move_chunk`].
+    pub(crate) fn slot_move_chunk(
         &self,
         id: u32,
         version: u64,
         position: &[u8],
         budget: usize,
-    ) -> Result<MigrationChunk, NoSuchMigration> {
-        let database = self.databases.get(&id).ok_or(NoSuchMigration)?;
-        let (HostingState::Migrating(change_log) | HostingState::Closed(change_log)) =
-            &database.home.standing
+    ) -> Result<SlotMoveChunk, NoSuchSlotMove> {
+        let database = self.databases.get(&id).ok_or(NoSuchSlotMove)?;
+        let (HostingState::Moving(change_log) | HostingState::Closed(change_log)) = &database.home.standing
         else {
-            return Err(NoSuchMigration);
+            return Err(NoSuchSlotMove);
         };
         if change_log.to.version != version {
-            return Err(NoSuchMigration);
+            return Err(NoSuchSlotMove);
         }
-        let mut next = ImportPosition::decode(position).map_err(|_| NoSuchMigration)?;
+        let mut next = ImportPosition::decode(position).map_err(|_| NoSuchSlotMove)?;
         let (mut found, mut is_last) = (Vec::new(), false);
         while found.len() < budget && !is_last {
             if let Some((db_index, from)) = next.spaces.pop_first() {
@@ -264,6 +263,6 @@ impl Store {
         put_bytes(&mut chunk, position);
         put_bytes(&mut chunk, &next.encode());
         put_bytes(&mut chunk, &found);
-        Ok(MigrationChunk { chunk, is_last })
+        Ok(SlotMoveChunk { chunk, is_last })
     }
 }

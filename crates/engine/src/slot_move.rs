@@ -1,13 +1,13 @@
-//! Tracks slot migration: which slots of a database the shard serves, imports and exports.
+//! Tracks slot moves: which slots of a database the shard serves, imports and exports.
 //!
 //! The shard's log is authoritative, not the cluster map: a command for slots that another shard serves is rejected
-//! when it is applied ([`Home::refusal`]). A migration is a sequence of [`MigrationOrder`]s in the logs of two shards.
+//! when it is applied ([`Home::refusal`]). A move is a sequence of [`SlotMoveOrder`]s in the logs of two shards.
 //! The target *expects* the slots and *takes* them chunk by chunk. The source *lends* them, which starts a
 //! [`ChangeLog`], then *closes* them, and finally *drops* them. Between close and drop only the target's log decides:
 //! it *opens* or *refuses* the slots, whichever comes first, and the source may *reopen* them only after a refusal.
 //! Every order is idempotent, because it may be delivered twice.
 //!
-//! A migration covers all slots of a database, or ranges of them. With ranges, both shards keep serving their other
+//! A move covers all slots of a database, or ranges of them. With ranges, both shards keep serving their other
 //! slots of the database. Keys of closed or incoming slots are stored alongside those, but hidden ([`Home::hides`]). A
 //! shard frees hidden keys incrementally if it does not keep them.
 //!
@@ -23,8 +23,8 @@ mod source;
 pub(crate) use change_log::{Change, ChangeLog};
 pub(crate) use home::{Home, HostingState, SlotHold};
 pub(crate) use importing::{ImportPosition, Importing};
-pub(crate) use items::{MigrationItem, items};
-pub use order::{MigrationOrder, MigrationReply};
+pub(crate) use items::{SlotMoveItem, items};
+pub use order::{SlotMoveOrder, SlotMoveReply};
 pub(crate) use order::{empties, put_runs, runs};
-pub use source::{MigrationChunk, NoSuchMigration};
-pub(crate) use source::{MigrationTail, bytes_left, encode_changes, memory_left};
+pub use source::{NoSuchSlotMove, SlotMoveChunk};
+pub(crate) use source::{SlotMoveTail, bytes_left, encode_changes, memory_left};

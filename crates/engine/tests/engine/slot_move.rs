@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{
-    Engine, ImportState, MigrationOrder, MigrationReply, ReadError, SectionResult, Waiting,
+    Engine, ImportState, ReadError, SectionResult, SlotMoveOrder, SlotMoveReply, Waiting,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{
@@ -37,15 +37,15 @@ fn internal(command: EngineCommand, args: &[&[u8]]) -> Vec<u8> {
     record
 }
 
-fn order(engine: &mut Engine, time_ms: u64, order: &MigrationOrder<'_>) -> Said {
+fn order(engine: &mut Engine, time_ms: u64, order: &SlotMoveOrder<'_>) -> Said {
     let record = internal(EngineCommand::MoveSlots, &[&order.encode()]);
     let applied = apply(engine, &entry(time_ms, 1, SHOP, &[record]));
     let [SectionResult::Done(replies)] = &applied.sections[..] else { panic!("{applied:?}") };
-    match MigrationReply::read(&unframed(replies)[0]) {
-        MigrationReply::Done => Said::Done,
-        MigrationReply::Rest(rest) => Said::Rest(rest.to_vec()),
-        MigrationReply::Left(bytes) => Said::Left(bytes),
-        MigrationReply::Refused(_) => Said::Refused,
+    match SlotMoveReply::read(&unframed(replies)[0]) {
+        SlotMoveReply::Done => Said::Done,
+        SlotMoveReply::Rest(rest) => Said::Rest(rest.to_vec()),
+        SlotMoveReply::Left(bytes) => Said::Left(bytes),
+        SlotMoveReply::Refused(_) => Said::Refused,
     }
 }
 
@@ -67,9 +67,9 @@ impl Shards {
 
     fn begin(&mut self, time_ms: u64) {
         let (version, runs, joins) = (self.version, self.runs.clone(), self.joins);
-        let expect = MigrationOrder::Expect { version, from: FROM, runs: runs.clone(), joins };
+        let expect = SlotMoveOrder::Expect { version, from: FROM, runs: runs.clone(), joins };
         assert_eq!(order(&mut self.to, time_ms, &expect), Said::Done);
-        let track = MigrationOrder::TrackChanges { version, to: TO, runs, have: 0 };
+        let track = SlotMoveOrder::TrackChanges { version, to: TO, runs, have: 0 };
         assert_eq!(order(&mut self.from, time_ms, &track), Said::Done);
     }
 
@@ -83,18 +83,18 @@ impl Shards {
     /// Copies one chunk; whether nothing else had changed.
     fn copy(&mut self, time_ms: u64, budget: usize) -> bool {
         let (position, ..) = self.position();
-        let migration_chunk =
-            self.from.migration_chunk(DatabaseId(SHOP), self.version, &position, budget).unwrap();
-        let take = MigrationOrder::Take { version: self.version, chunk: &migration_chunk.chunk };
+        let slot_move_chunk =
+            self.from.slot_move_chunk(DatabaseId(SHOP), self.version, &position, budget).unwrap();
+        let take = SlotMoveOrder::Take { version: self.version, chunk: &slot_move_chunk.chunk };
         assert_eq!(order(&mut self.to, time_ms, &take), Said::Done);
         // Once more, as after a change of leader: it has come already.
         assert_eq!(order(&mut self.to, time_ms, &take), Said::Done);
-        migration_chunk.is_last
+        slot_move_chunk.is_last
     }
 
     fn close(&mut self, time_ms: u64) -> Said {
         let (_, have, _) = self.position();
-        order(&mut self.from, time_ms, &MigrationOrder::Close { version: self.version, have })
+        order(&mut self.from, time_ms, &SlotMoveOrder::Close { version: self.version, have })
     }
 
     /// Hands the database over.
@@ -103,14 +103,14 @@ impl Shards {
         let Said::Rest(rest) = self.close(time_ms) else { panic!("not closed") };
         // Asked again, by another leader, it says the same.
         assert_eq!(self.close(time_ms), Said::Rest(rest.clone()));
-        let open = MigrationOrder::Open { version: self.version, rest: &rest };
+        let open = SlotMoveOrder::Open { version: self.version, rest: &rest };
         assert_eq!(order(&mut self.to, time_ms, &open), Said::Done);
         assert_eq!(self.to.arrival(DatabaseId(SHOP), self.version), ImportState::Arrived);
         let keeps = self.runs != [all_slots()];
-        let drop = MigrationOrder::Drop { version: self.version, keeps };
+        let drop = SlotMoveOrder::Drop { version: self.version, keeps };
         assert_eq!(order(&mut self.from, time_ms, &drop), Said::Done);
         while self.from.freeing().next().is_some() {
-            order(&mut self.from, time_ms, &MigrationOrder::Free);
+            order(&mut self.from, time_ms, &SlotMoveOrder::Free);
         }
         assert!(keeps || !self.from.holds(DatabaseId(SHOP)));
     }
@@ -208,10 +208,10 @@ fn commands_are_refused_where_the_database_is_not_and_sent_again_get_the_same_an
     let refused = [SectionResult::Moved(there)];
     assert_eq!(apply(&mut shards.from, &section(1, 1)).sections, refused);
     // The other shard does not want it: it is served again, but not to those who were sent away.
-    let refuse = MigrationOrder::Refuse { version: 2, from: FROM, runs: vec![all_slots()], joins: false };
+    let refuse = SlotMoveOrder::Refuse { version: 2, from: FROM, runs: vec![all_slots()], joins: false };
     assert_eq!(order(&mut shards.to, 1, &refuse), Said::Done);
     assert_eq!(shards.to.arrival(DatabaseId(SHOP), 2), ImportState::Refused);
-    assert_eq!(order(&mut shards.from, 1, &MigrationOrder::Reopen { version: 2 }), Said::Done);
+    assert_eq!(order(&mut shards.from, 1, &SlotMoveOrder::Reopen { version: 2 }), Said::Done);
     assert_eq!(apply(&mut shards.from, &section(1, 1)).sections, refused);
     assert_eq!(apply(&mut shards.from, &section(3, 1)).sections, [SectionResult::Moved(here)]);
     let done = apply(&mut shards.from, &section(5, 2)).sections;
@@ -219,11 +219,11 @@ fn commands_are_refused_where_the_database_is_not_and_sent_again_get_the_same_an
     // Nothing that is still on its way of the move has any effect.
     let (version, runs) = (2, vec![all_slots()]);
     assert_eq!(
-        order(&mut shards.from, 1, &MigrationOrder::TrackChanges { version, to: TO, runs, have: 0 }),
+        order(&mut shards.from, 1, &SlotMoveOrder::TrackChanges { version, to: TO, runs, have: 0 }),
         Said::Refused
     );
-    assert_eq!(order(&mut shards.from, 1, &MigrationOrder::Close { version, have: 0 }), Said::Refused);
-    assert_eq!(order(&mut shards.to, 1, &MigrationOrder::Open { version, rest: b"" }), Said::Done);
+    assert_eq!(order(&mut shards.from, 1, &SlotMoveOrder::Close { version, have: 0 }), Said::Refused);
+    assert_eq!(order(&mut shards.to, 1, &SlotMoveOrder::Open { version, rest: b"" }), Said::Done);
     assert_eq!(shards.to.arrival(DatabaseId(SHOP), 2), ImportState::Refused);
     assert_eq!(run(&mut shards.to, 1, 1, 0, &[b"GET", b"n"]), Err(SlotOwner { shard: FROM, version: 2 }));
     assert!(!shards.to.holds(DatabaseId(SHOP)));
@@ -237,7 +237,7 @@ fn expired_keys_stay_expired_on_a_target_whose_clock_is_behind() {
     while !shards.copy(500, 100) {}
     assert_eq!(say(&mut shards.from, 1050, "GET k"), "$-1\r\n");
     let Said::Rest(rest) = shards.close(1060) else { panic!("not closed") };
-    assert_eq!(order(&mut shards.to, 510, &MigrationOrder::Open { version: 2, rest: &rest }), Said::Done);
+    assert_eq!(order(&mut shards.to, 510, &SlotMoveOrder::Open { version: 2, rest: &rest }), Said::Done);
     assert_eq!(shards.to.time_ms(), 1060);
     assert_eq!(say(&mut shards.to, 520, "GET k"), "$-1\r\n");
 }
@@ -408,16 +408,16 @@ fn slots_that_are_refused_are_freed_and_the_others_stay() {
     while !shards.copy(1, 50) {}
     assert_eq!(say(&mut shards.to, 1, "DBSIZE"), has, "what is coming is not there yet");
     assert!(matches!(shards.close(1), Said::Rest(_)));
-    let refuse = MigrationOrder::Refuse { version: 5, from: FROM, runs: shards.runs.clone(), joins: true };
+    let refuse = SlotMoveOrder::Refuse { version: 5, from: FROM, runs: shards.runs.clone(), joins: true };
     assert_eq!(order(&mut shards.to, 1, &refuse), Said::Done);
     assert_eq!(shards.to.arrival(DatabaseId(SHOP), 5), ImportState::Refused);
     let replica = restored(&mut shards.to);
     assert_eq!(replica.digest(), shards.to.digest());
     while shards.to.freeing().next().is_some() {
-        order(&mut shards.to, 1, &MigrationOrder::Free);
+        order(&mut shards.to, 1, &SlotMoveOrder::Free);
     }
     assert_eq!(format!(":{}\r\n", shards.to.key_counts().0), has);
-    assert_eq!(order(&mut shards.from, 1, &MigrationOrder::Reopen { version: 5 }), Said::Done);
+    assert_eq!(order(&mut shards.from, 1, &SlotMoveOrder::Reopen { version: 5 }), Said::Done);
     let all = say(&mut shards.from, 1, "DBSIZE");
     let count = |size: &str| size[1..].trim().parse::<usize>().unwrap();
     assert_eq!(count(&all) + count(&has), 40);
@@ -438,7 +438,7 @@ fn a_command_for_all_shards_keeps_slots_where_they_are() {
     };
     assert!(hold(&mut shards.from, 1, 100));
     assert_eq!(shards.close(50), Said::Refused);
-    let reopen = MigrationOrder::Reopen { version: 2 };
+    let reopen = SlotMoveOrder::Reopen { version: 2 };
     assert_eq!(order(&mut shards.from, 50, &reopen), Said::Refused, "it would send the command away");
     let replica = restored(&mut shards.from);
     assert_eq!(replica.digest(), shards.from.digest());
@@ -490,7 +490,7 @@ proptest! {
     /// Whatever is done while a database moves: the other shard ends with what a shard has where it stays, and replicas that
     /// come in by snapshots in the middle have the same state as the others.
     #[test]
-    fn a_migrated_database_equals_an_unmigrated_one(
+    fn a_moved_database_equals_an_unmoved_one(
         steps in prop::collection::vec((line(), 0..8_u64, 0..3_u8), 1..80),
         begin in 0..40_usize,
         budget in 1..200_usize,
@@ -527,7 +527,7 @@ proptest! {
     /// The same where half of the slots move, to a shard that has others or has none yet: both together have what one would
     /// have. Commands about all keys are executed by both.
     #[test]
-    fn migrated_slots_equal_unmigrated_ones(
+    fn moved_slots_equal_unmoved_ones(
         steps in prop::collection::vec((line(), 0..8_u64, 0..3_u8), 1..80),
         joins in any::<bool>(),
         begin in 0..40_usize,
@@ -665,15 +665,15 @@ fn stray_keys_of_an_earlier_format_are_found_and_swept() {
     builder.section(head, &call(&words("SET {a}goes astray")));
     apply(&mut shards.from, &builder.finish());
     assert_eq!(shards.from.strays().collect::<Vec<_>>(), [(DatabaseId(SHOP), shards.runs.clone())]);
-    assert_eq!(order(&mut shards.from, 3, &MigrationOrder::Sweep { runs: shards.runs.clone() }), Said::Done);
+    assert_eq!(order(&mut shards.from, 3, &SlotMoveOrder::Sweep { runs: shards.runs.clone() }), Said::Done);
     while shards.from.freeing().next().is_some() {
-        order(&mut shards.from, 3, &MigrationOrder::Free);
+        order(&mut shards.from, 3, &SlotMoveOrder::Free);
     }
     assert_eq!((shards.from.strays().count(), shards.from.key_counts().0), (0, 1));
 }
 
 #[test]
-fn replicas_close_a_migration_identically_regardless_of_value_capacity() {
+fn replicas_close_a_slot_move_identically_regardless_of_value_capacity() {
     let mut grown = Engine::new(SEED);
     say(&mut grown, 1, &format!("SET {{a}}goes {}", "x".repeat(600_000)));
     say(&mut grown, 1, "APPEND {a}goes y");

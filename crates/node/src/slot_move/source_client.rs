@@ -1,4 +1,4 @@
-//! Sends migration requests to the leader of the source shard, on this node or remote.
+//! Sends the requests of a slot move to the leader of the source shard, on this node or remote.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use meridian_topology::{NodeId, ShardId};
 use tonic::{Code, Response, Status};
 
 use crate::{
-    grpc::{migration as service, peers::within},
+    grpc::{peers::within, slot_move as service},
     member::Member,
 };
 
@@ -71,7 +71,7 @@ impl SourceClient {
     /// Sends a request to the leader. Tries the node that served the last request, then the map's leader hint, then
     /// all other replicas.
     pub(super) async fn ask<R: SourceRequest>(&mut self, request: R) -> Result<R::Reply, Status> {
-        // Migration orders are idempotent, and only the leader answers with `FailedPrecondition`.
+        // Orders are idempotent, and only the leader answers with `FailedPrecondition`.
         let is_final = |status: &Status| status.code() == Code::FailedPrecondition;
         let policy = RetryPolicy { is_final, ..RetryPolicy::new(Resend::Always) };
         let member = &*self.member;

@@ -1,9 +1,9 @@
-//! Serves the source side of a slot migration: the target shard's leader calls it on the node that leads the source
+//! Serves the source side of a slot move: the target shard's leader calls it on the node that leads the source
 //! shard.
 
 use std::sync::{Arc, Weak};
 
-use meridian_engine::MigrationOrder;
+use meridian_engine::SlotMoveOrder;
 use meridian_meta::control;
 use meridian_proto::{
     MessageLimits,
@@ -14,7 +14,7 @@ use meridian_proto::{
     },
 };
 use meridian_router::{limits::MESSAGE_BYTES, local::Replica};
-use meridian_topology::{DatabaseId, ShardId, SlotMigration};
+use meridian_topology::{DatabaseId, ShardId, SlotMove};
 use tonic::{Request, Response, Status, service::Routes};
 
 use crate::{
@@ -22,32 +22,28 @@ use crate::{
     member::Member,
     shard::{
         Shard,
-        migration::{MigrationOrderError, MigrationOutcome},
+        slot_move::{SlotMoveOrderError, SlotMoveOutcome},
     },
 };
 
-/// The approximate size of one chunk of migrated data.
+/// The approximate size of one chunk of moved data.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Adds the migration service of a member.
+/// Adds the move service of a member.
 pub(crate) fn add_to(routes: Routes, member: &Arc<Member>) -> Routes {
-    add_service(
-        routes,
-        Box::new(MigrationHandler(Arc::downgrade(member))),
-        MessageLimits::both(MESSAGE_BYTES),
-    )
+    add_service(routes, Box::new(SlotMoveHandler(Arc::downgrade(member))), MessageLimits::both(MESSAGE_BYTES))
 }
 
-struct MigrationHandler(Weak<Member>);
+struct SlotMoveHandler(Weak<Member>);
 
-impl MigrationHandler {
+impl SlotMoveHandler {
     fn member(&self) -> Result<Arc<Member>, Status> {
         self.0.upgrade().ok_or_else(|| Status::unavailable("this process is stopping"))
     }
 }
 
 #[tonic::async_trait]
-impl Slots for MigrationHandler {
+impl Slots for SlotMoveHandler {
     async fn lend(&self, request: Request<LendRequest>) -> Result<Response<LendResponse>, Status> {
         lend(&*self.member()?, request.into_inner()).await.map(Response::new)
     }
@@ -69,15 +65,15 @@ impl Slots for MigrationHandler {
     }
 }
 
-/// Converts a refused migration order into a status for a remote caller.
-pub(crate) fn status(refused: MigrationOrderError) -> Status {
+/// Converts a refused order into a status for a remote caller.
+pub(crate) fn status(refused: SlotMoveOrderError) -> Status {
     match refused {
-        MigrationOrderError::Unsure => Status::unavailable(refused.to_string()),
-        MigrationOrderError::Wrong(why) => Status::failed_precondition(why),
+        SlotMoveOrderError::Unsure => Status::unavailable(refused.to_string()),
+        SlotMoveOrderError::Wrong(why) => Status::failed_precondition(why),
     }
 }
 
-/// The source shard, database and version of a migration. Fails unless this node leads that shard.
+/// The source shard, database and version of a move. Fails unless this node leads that shard.
 fn led(member: &Member, moving: Option<Moving>) -> Result<(Arc<Shard>, DatabaseId, u64), Status> {
     let moving = moving.ok_or_else(|| Status::invalid_argument("the request names no move"))?;
     cluster_id::check(member.cluster, &moving.cluster, OnMismatch::PermissionDenied)?;
@@ -88,32 +84,31 @@ fn led(member: &Member, moving: Option<Moving>) -> Result<(Arc<Shard>, DatabaseI
 
 pub(crate) async fn lend(member: &Member, request: LendRequest) -> Result<LendResponse, Status> {
     let (shard, database, version) = led(member, request.r#move)?;
-    if shard.migration_step(database).is_none() && shard.verdict().is_suspect() {
+    if shard.slot_move_step(database).is_none() && shard.verdict().is_suspect() {
         return Err(Status::failed_precondition("the replicas of the shard have not been found equal"));
     }
     let (to, runs) = (request.to, request.runs);
-    let in_flight = SlotMigration::try_from(meta::Move { version, runs, to, given_up: false });
-    let SlotMigration { to, runs, .. } =
-        in_flight.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let order = MigrationOrder::TrackChanges { version, to, runs, have: request.have };
+    let in_flight = SlotMove::try_from(meta::Move { version, runs, to, given_up: false });
+    let SlotMove { to, runs, .. } = in_flight.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let order = SlotMoveOrder::TrackChanges { version, to, runs, have: request.have };
     shard.order(database, order).await.map_err(status)?;
     Ok(LendResponse {})
 }
 
 pub(crate) async fn read(member: &Member, request: ReadRequest) -> Result<ReadResponse, Status> {
     let (shard, database, version) = led(member, request.r#move)?;
-    let lent = shard.migration_chunk(database, version, &request.position, CHUNK_BYTES);
+    let lent = shard.slot_move_chunk(database, version, &request.position, CHUNK_BYTES);
     let lent = lent.map_err(|error| Status::failed_precondition(error.to_string()))?;
     Ok(ReadResponse { chunk: lent.chunk.into(), last: lent.is_last })
 }
 
 pub(crate) async fn close(member: &Member, request: CloseRequest) -> Result<CloseResponse, Status> {
     let (shard, database, version) = led(member, request.r#move)?;
-    let order = MigrationOrder::Close { version, have: request.have };
+    let order = SlotMoveOrder::Close { version, have: request.have };
     match shard.order(database, order).await.map_err(status)? {
-        MigrationOutcome::Rest(rest) => Ok(CloseResponse { rest, left_bytes: 0 }),
-        MigrationOutcome::Left(left_bytes) => Ok(CloseResponse { left_bytes, ..CloseResponse::default() }),
-        MigrationOutcome::Nothing => {
+        SlotMoveOutcome::Rest(rest) => Ok(CloseResponse { rest, left_bytes: 0 }),
+        SlotMoveOutcome::Left(left_bytes) => Ok(CloseResponse { left_bytes, ..CloseResponse::default() }),
+        SlotMoveOutcome::Nothing => {
             Err(Status::internal("the shard returned no result for closing the slots"))
         }
     }
@@ -121,11 +116,11 @@ pub(crate) async fn close(member: &Member, request: CloseRequest) -> Result<Clos
 
 pub(crate) async fn reopen(member: &Member, request: ReopenRequest) -> Result<ReopenResponse, Status> {
     let (shard, database, version) = led(member, request.r#move)?;
-    shard.order(database, MigrationOrder::Reopen { version }).await.map_err(status)?;
+    shard.order(database, SlotMoveOrder::Reopen { version }).await.map_err(status)?;
     Ok(ReopenResponse {})
 }
 
-/// Records the outcome of a migration in the cluster map, forwarding to the meta leader if necessary.
+/// Records the outcome of a move in the cluster map, forwarding to the meta leader if necessary.
 pub(crate) async fn end(member: &Member, request: EndRequest) -> Result<EndResponse, Status> {
     let moving =
         request.r#move.as_ref().ok_or_else(|| Status::invalid_argument("the request names no move"))?;
