@@ -124,8 +124,8 @@ pub struct Credential {
 impl Credential {
     /// Generates a credential with a random name and password.
     pub fn generate(database: &str, access: TokenAccess) -> Credential {
-        let (name, password) =
-            (format!("{database}-{:06x}", random::next_u64() & 0xff_ffff), generate_password());
+        let name = format!("{database}-{:06x}", random::next_u64() & 0xff_ffff);
+        let password = generate_password();
         Credential { name, password, access, details: Token::default() }
     }
 

@@ -54,7 +54,8 @@ impl AdminError {
 
     /// The error of a call to the process at `address`, which the user has named.
     pub fn from_node(address: &str, status: &Status) -> AdminError {
-        let (kind, text) = (ErrorKind::of(status), status.message());
+        let kind = ErrorKind::of(status);
+        let text = status.message();
         let message = match TransportFault::of(status) {
             Some(TransportFault::NoListener) => format!("nobody answers at {address}"),
             Some(TransportFault::Handshake) => return AdminError::Tls(format!("{address}: {text}")),
@@ -83,7 +84,8 @@ impl AdminError {
 
     /// The error of a call that any node of the cluster could have answered.
     pub(crate) fn from_cluster(status: &Status) -> AdminError {
-        let (kind, text) = (ErrorKind::of(status), status.message());
+        let kind = ErrorKind::of(status);
+        let text = status.message();
         match kind.is_refusal() {
             true => AdminError::of_kind(kind, text.to_owned()),
             false => AdminError::of_kind(kind, format!("the request to the cluster timed out: {text}")),

@@ -171,7 +171,8 @@ impl<'a> PlacementModel<'a> {
             };
             self.shards.iter().map(count).max().unwrap_or(0) as u64
         };
-        let (copies, remote_copies) = (most(|_, _| true), most(|home, region| home != region));
+        let copies = most(|_, _| true);
+        let remote_copies = most(|home, region| home != region);
         let prices = self.map.prices.as_ref();
         let times = |price: u64, count: u64| Amount(Money(price.saturating_mul(count)));
         PlacementCost {
@@ -279,7 +280,9 @@ impl ClusterClient {
         spread: u32,
     ) -> Result<Vec<ShardLayout>, AdminError> {
         let call = |mut stub: AdminStub| {
-            let (cluster, name, placement) = (self.cluster_id(), name.to_owned(), Some(placement.into()));
+            let cluster = self.cluster_id();
+            let name = name.to_owned();
+            let placement = Some(placement.into());
             async move {
                 stub.predict_placement(PredictPlacementRequest { cluster, name, placement, spread }).await
             }

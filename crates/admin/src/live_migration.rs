@@ -30,7 +30,9 @@ impl ClusterClient {
     #[meridian_rt::boxed]
     pub async fn live_migration(&self, name: &str) -> Result<Option<MigratedDatabase>, AdminError> {
         let listed = self.database(name).await?;
-        let (name, id, fence) = (name.to_owned(), listed.id, listed.database.fence);
+        let name = name.to_owned();
+        let id = listed.id;
+        let fence = listed.database.fence;
         Ok(listed.database.live.map(|live| MigratedDatabase { name, id, fence, migration: *live }))
     }
 

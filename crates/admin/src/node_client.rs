@@ -143,7 +143,8 @@ impl NodeClient {
             ..change_policy(format, CHANGE_RETRY_DEADLINE)
         };
         let attempt = |_| {
-            let (mut stub, request) = (self.stub(), request.clone());
+            let mut stub = self.stub();
+            let request = request.clone();
             async move { stub.change_database(request).await }
         };
         let attempts = leader::call(policy, || vec![self.address.clone()], attempt);

@@ -49,7 +49,8 @@ impl ClusterClient {
         };
         let nodes = map.nodes.keys().copied().filter(|node| !map.is_decommissioned(*node));
         let calls = nodes.map(|node| {
-            let (stub, request) = (self.stub_of(map, node), request.clone());
+            let stub = self.stub_of(map, node);
+            let request = request.clone();
             async move {
                 let Ok(mut stub) = stub else { return (node, None) };
                 match tokio::time::timeout(timeout + RESPONSE_MARGIN, stub.await_epoch(request)).await {
@@ -61,7 +62,8 @@ impl ClusterClient {
                 }
             }
         });
-        let (mut names, mut proxies) = (Vec::new(), BTreeMap::new());
+        let mut names = Vec::new();
+        let mut proxies = BTreeMap::new();
         for (node, answer) in join_all(calls).await {
             let answer = answer.unwrap_or_default();
             if answer.epoch < epoch {

@@ -132,7 +132,8 @@ impl ClusterClient {
     #[meridian_rt::boxed]
     pub async fn regions(&self) -> Result<Vec<RegionDescription>, AdminError> {
         let map = self.map().await?;
-        let (regions, times) = (all_regions(&map), RoundTrips::measured(&self.pool, &map).await);
+        let regions = all_regions(&map);
+        let times = RoundTrips::measured(&self.pool, &map).await;
         let millis = |time: Duration| (time.as_secs_f64() * 1000.0).round() as u64;
         let describe = |region: &Region| RegionDescription {
             name: region.to_string(),

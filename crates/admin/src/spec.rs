@@ -75,7 +75,8 @@ impl DatabaseSpec {
         let limits = Some(self.limits).filter(|limits| *limits != before.limits);
         let reads = Some(self.reads).filter(|reads| *reads != before.reads);
         let differs = limits.is_some() || reads.is_some() || placement.is_some();
-        let (name, seen) = (before.name.clone(), (id, before.revision));
+        let name = before.name.clone();
+        let seen = (id, before.revision);
         differs.then_some(DatabaseChange::Alter { name, seen, limits, reads, placement })
     }
 }

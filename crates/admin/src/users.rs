@@ -76,7 +76,8 @@ impl ClusterClient {
             ..RetryPolicy::new(Resend::Always)
         };
         let attempt = |node| {
-            let (call, map) = (&call, map());
+            let call = &call;
+            let map = map();
             async move { call.attempt(&map, node).await }
         };
         let answer = leader::call(policy, || meta_voters(&map()), attempt).await;

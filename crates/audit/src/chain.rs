@@ -145,7 +145,8 @@ mod tests {
             allowed: true,
             ..Event::default()
         };
-        let (mut link, mut text) = (ChainLink::default(), Vec::new());
+        let mut link = ChainLink::default();
+        let mut text = Vec::new();
         let mut links = vec![link.clone()];
         for what in
             [LineKind::Event(event), LineKind::Cut { cut_bytes: 7 }, LineKind::Refused { more_refused: 2 }]

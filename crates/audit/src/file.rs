@@ -184,7 +184,8 @@ impl Current {
     }
 
     fn encode(&self, records: &[LineKind], masters: Option<&MasterKeys>) -> io::Result<Encoded> {
-        let (mut last, mut bytes) = (self.last.clone(), Vec::new());
+        let mut last = self.last.clone();
+        let mut bytes = Vec::new();
         let key = match (masters, &self.key) {
             (None, _) => None,
             (Some(_), Some(key)) => Some(key.clone()),

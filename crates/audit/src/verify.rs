@@ -73,10 +73,13 @@ pub fn verify_each<E: From<ChainError>>(
     }
     files.sort();
     files.dedup();
-    let (mut whole, mut last) = (VerifiedChain { first: 0, last: 0, is_torn: false }, None);
+    let mut whole = VerifiedChain { first: 0, last: 0, is_torn: false };
+    let mut last = None;
     let count = files.len();
     for (place, (_, path)) in files.into_iter().enumerate() {
-        let (mut reader, mut line, mut number) = (open(&path)?, Vec::new(), 0);
+        let mut reader = open(&path)?;
+        let mut line = Vec::new();
+        let mut number = 0;
         while reader.read_until(b'\n', &mut line).map_err(failed(&path))? > 0 {
             number += 1;
             if !line.ends_with(b"\n") && place + 1 == count {

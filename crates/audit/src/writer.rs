@@ -115,7 +115,9 @@ impl AuditWriter {
         let mut more: Vec<LineKind> =
             counted.map(|more_refused| LineKind::Refused { more_refused }).into_iter().collect();
         while !self.waiting.is_empty() || !more.is_empty() {
-            let (mut records, mut items, mut bytes) = (std::mem::take(&mut more), Vec::new(), 0);
+            let mut records = std::mem::take(&mut more);
+            let mut items = Vec::new();
+            let mut bytes = 0;
             while bytes < BATCH_BYTES
                 && let Some(item) = self.waiting.pop_front()
             {

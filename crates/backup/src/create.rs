@@ -119,7 +119,8 @@ impl DatabaseCopier<'_> {
         listed: &ListedDatabase,
         label: &str,
     ) -> Result<(SavedDatabase, u64), BackupError> {
-        let (database, users) = (&listed.database, SavedUser::of(&listed.database));
+        let database = &listed.database;
+        let users = SavedUser::of(&listed.database);
         let key = match &self.keys {
             Some(keys) => Some(interruptible(self.stop, keys.key_of(&database.name)).await?),
             None => None,
@@ -160,7 +161,9 @@ impl DatabaseCopier<'_> {
         upload: &mut FileUpload,
         saved: &mut SavedDatabase,
     ) -> Result<u64, BackupError> {
-        let (store, stop, path) = (self.store, self.stop, format!("{}/{}", self.backup, saved.file));
+        let store = self.store;
+        let stop = self.stop;
+        let path = format!("{}/{}", self.backup, saved.file);
         let store_failed = |error| store.failed(&path, &error);
         let mut encryptor = key.map(|key| Encryptor::new(&key.key, DATA)).transpose()?;
         let Snapshot { shards, mut chunks } =

@@ -79,7 +79,8 @@ impl<R: Read> Decryptor<R> {
     pub(crate) fn new(mut from: R, bytes: u64, key: &DataKey, purpose: &str) -> io::Result<Decryptor<R>> {
         let mut salt = Salt([0; Salt::BYTES]);
         from.read_exact(&mut salt.0)?;
-        let (key, left) = (key.file_key(&salt, purpose), bytes.saturating_sub(Salt::BYTES as u64));
+        let key = key.file_key(&salt, purpose);
+        let left = bytes.saturating_sub(Salt::BYTES as u64);
         let mut decryptor = Decryptor { from, key, left, plain: Bytes::new(), chunks: 0 };
         decryptor.next_chunk().map(|()| decryptor)
     }

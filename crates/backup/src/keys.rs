@@ -52,7 +52,8 @@ impl<'k> KeyRing<'k> {
 
     /// The database's key. Creates one if it has none under the current master key.
     pub(crate) async fn key_of(&self, database: &str) -> Result<NamedKey, BackupError> {
-        let (store, masters) = (self.store, self.store.masters()?);
+        let store = self.store;
+        let masters = self.store.masters()?;
         let start = format!("{database}.{}.", masters.current());
         for name in self.names.iter().filter(|name| name.starts_with(&start)) {
             match store.unwrap_key(name).await? {
@@ -63,7 +64,8 @@ impl<'k> KeyRing<'k> {
                 Err(error) => store.reporter.note(&format!("the data key {name} is not used again: {error}")),
             }
         }
-        let (name, key) = (format!("{start}{:016x}", random::next_u64()), DataKey::generate()?);
+        let name = format!("{start}{:016x}", random::next_u64());
+        let key = DataKey::generate()?;
         store.put_key(&name, &key).await?;
         Ok(NamedKey { name, key })
     }
@@ -153,7 +155,8 @@ impl BackupStore {
             return Ok(saved.users.clone());
         };
         let decrypt = || {
-            let (sealed, mut json) = (BASE64.decode(encryption.users.as_bytes()).ok()?, Vec::new());
+            let sealed = BASE64.decode(encryption.users.as_bytes()).ok()?;
+            let mut json = Vec::new();
             Decryptor::new(&sealed[..], sealed.len() as u64, &key, USERS)
                 .ok()?
                 .read_to_end(&mut json)

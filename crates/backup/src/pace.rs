@@ -36,7 +36,8 @@ impl Pace {
 
     /// Returns a function for the time since now, less the rests. A restore does not rest, so it would take that long.
     pub(crate) fn stopwatch(&self) -> impl Fn() -> Duration {
-        let (begun, rested) = (clock::Instant::now(), self.rested());
+        let begun = clock::Instant::now();
+        let rested = self.rested();
         move || begun.elapsed().saturating_sub(self.rested().saturating_sub(rested))
     }
 
@@ -85,7 +86,8 @@ mod tests {
             while begun.elapsed() < BURST {}
             burst.rest_if_due();
         };
-        let (foreground, background) = (Pace::default(), Pace::background());
+        let foreground = Pace::default();
+        let background = Pace::background();
         foreground.compute(true, work).await.unwrap();
         background.compute(false, work).await.unwrap();
         assert_eq!([foreground.rested(), background.rested()], [Duration::ZERO; 2]);

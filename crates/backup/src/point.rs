@@ -154,7 +154,8 @@ impl RestorePoint {
     /// If the base or a segment is damaged, or the store fails.
     #[meridian_rt::boxed(?Send)]
     pub async fn items(&mut self, store: &BackupStore) -> Result<Vec<RdbItem>, BackupError> {
-        let (mut all, mut throttle) = (Vec::new(), ByteThrottle::new(0));
+        let mut all = Vec::new();
+        let mut throttle = ByteThrottle::new(0);
         let collect = async |items| {
             all.extend(items);
             Ok(())
@@ -195,7 +196,8 @@ impl RestorePoint {
         store: &BackupStore,
         throttle: &mut ByteThrottle,
     ) -> Result<u64, BackupError> {
-        let (mut passes, mut bytes) = (Passes::new(&self.chain, self.memory_bytes_max), 0);
+        let mut passes = Passes::new(&self.chain, self.memory_bytes_max);
+        let mut bytes = 0;
         while let Some((slots, mut replay)) = passes.next(store, &self.chain, throttle).await? {
             bytes += replay.data_bytes() as u64;
             self.whole = (slots == all_slots()).then_some(replay);
@@ -229,7 +231,8 @@ impl RestorePoint {
         in_pieces: bool,
         consume: &mut impl AsyncFnMut(Vec<RdbItem>) -> Result<(), BackupError>,
     ) -> Result<(), BackupError> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for item in replay::items(slots, replay, self.time_ms()) {
             if let RdbItem::Key { payload, .. } = &item {
                 bytes += payload.len();

@@ -122,7 +122,8 @@ fn candidate(
 
 /// The backups that restores are reading, and the markers that have expired.
 async fn markers(store: &BackupStore) -> Result<(BTreeSet<String>, Vec<String>), BackupError> {
-    let (mut protected, mut stale) = (BTreeSet::new(), Vec::new());
+    let mut protected = BTreeSet::new();
+    let mut stale = Vec::new();
     for marker in store.objects_in(&[]).await? {
         let parts = marker.strip_prefix(MARKER_PREFIX).and_then(|rest| rest.split_once('.'));
         match parts.and_then(|(backup, expiry)| Some((backup, expiry.parse::<u64>().ok()?))) {

@@ -56,10 +56,11 @@ impl FileReader<'_> {
         if bytes != saved.bytes {
             return Err(damaged(format!("it has {bytes} bytes instead of {}", saved.bytes)).into());
         }
-        let (parser, mut chunks) = (FileParser { bytes, key, in_pieces, copy_to }, std::pin::pin!(chunks));
+        let parser = FileParser { bytes, key, in_pieces, copy_to };
+        let mut chunks = std::pin::pin!(chunks);
         let parsed = if bytes <= IN_PLACE_BYTES_MAX {
-            let (whole, mut batches) =
-                (chunks.try_collect::<Vec<Bytes>>().await.map_err(failed)?, Vec::new());
+            let whole = chunks.try_collect::<Vec<Bytes>>().await.map_err(failed)?;
+            let mut batches = Vec::new();
             throttle.wait(bytes as usize).await;
             let parsed = parser.run(HashingReader::new(whole.into_iter()), &mut |batch| {
                 batches.push(batch);
@@ -168,7 +169,8 @@ impl<R: Read> Read for Tee<R> {
 fn parse(mut chunks: impl Read, in_pieces: bool, emit: Emit<'_>) -> Result<u64, String> {
     let mut keys = 0;
     let mut file = RdbFile::open(&mut chunks).map_err(|error| error.to_string())?.in_pieces(in_pieces);
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     while let Some(item) = file.next_item().map_err(|error| error.to_string())? {
         if let RdbItem::Key { payload, .. } | RdbItem::Piece { payload, .. } = &item {
             keys += u64::from(!matches!(item, RdbItem::Piece { is_last: false, .. }));

@@ -68,7 +68,8 @@ impl Restore<'_> {
         stop: &CancellationToken,
     ) -> Result<RestoredDatabase, BackupError> {
         let time = self.point.as_ref().map(|point| format!(" to {}", format_time(point.time_ms())));
-        let (backup, database) = (self.backup.name.clone() + &time.unwrap_or_default(), task.name.clone());
+        let backup = self.backup.name.clone() + &time.unwrap_or_default();
+        let database = task.name.clone();
         let record = RecordRestoreRequest { backup, database, ..Default::default() };
         self.audit(record.clone()).await?;
         let restored = interruptible(stop, Box::pin(self.restore_database(task))).await;
@@ -103,7 +104,9 @@ impl Restore<'_> {
 
     async fn restore_database(&mut self, task: &RestoreTask) -> Result<RestoredDatabase, BackupError> {
         let RestoreTask { saved, name, .. } = task;
-        let (store, cluster, backup) = (self.store, self.cluster, self.backup);
+        let store = self.store;
+        let cluster = self.cluster;
+        let backup = self.backup;
         let created = self.apply_settings(task).await?;
         let map = cluster.router.map();
         let (id, _) = map.database_named(name).ok_or(BackupError::DatabaseDropped)?;
@@ -153,8 +156,10 @@ impl Restore<'_> {
     /// Creates the database if it is missing, and returns whether it was. An existing one gets the saved limits and read level
     /// only where its own are still the defaults, as those of `default` are in a new cluster.
     async fn apply_settings(&self, task: &RestoreTask) -> Result<bool, BackupError> {
-        let (BackupCluster { router, admin }, name) = (self.cluster, &task.name);
-        let (map, mut settings) = (router.map(), task.saved.settings.check()?);
+        let BackupCluster { router, admin } = self.cluster;
+        let name = &task.name;
+        let map = router.map();
+        let mut settings = task.saved.settings.check()?;
         let existing = map.database_named(name).map(|(_, database)| database);
         if let Some(existing) = existing {
             if existing.slots.shards().into_iter().any(|shard| map.is_abandoned(shard)) {

@@ -415,7 +415,8 @@ impl BackupStore {
         let bytes = self.objects.head(&path).await?.size;
         let objects = Arc::clone(&self.objects);
         let chunks = (0..bytes.div_ceil(READ_BYTES)).map(move |chunk| {
-            let (objects, path) = (Arc::clone(&objects), path.clone());
+            let objects = Arc::clone(&objects);
+            let path = path.clone();
             let range = chunk * READ_BYTES..bytes.min((chunk + 1) * READ_BYTES);
             async move { objects.get_range(&path, range).await }
         });

@@ -37,13 +37,15 @@ mod tests {
 
     #[tokio::test]
     async fn the_rate_is_kept() {
-        let (begun, mut throttle) = (Instant::now(), ByteThrottle::new(1_000_000));
+        let begun = Instant::now();
+        let mut throttle = ByteThrottle::new(1_000_000);
         for _ in 0..6 {
             throttle.wait(20_000).await;
         }
         // The last chunk waits for the time of the five before it.
         assert!(begun.elapsed() >= Duration::from_millis(99), "{:?}", begun.elapsed());
-        let (begun, mut throttle) = (Instant::now(), ByteThrottle::new(0));
+        let begun = Instant::now();
+        let mut throttle = ByteThrottle::new(0);
         throttle.wait(usize::MAX).await;
         throttle.wait(usize::MAX).await;
         assert!(begun.elapsed() < Duration::from_secs(10));

@@ -45,7 +45,8 @@ fn number(digits: &str) -> Option<u64> {
 /// The inverse of [`rfc3339`], which also rejects dates that do not exist.
 fn local_ms(text: &str) -> Option<u64> {
     let field = |at: usize, digits: usize| number(text.get(at..at + digits)?);
-    let (month, day) = (field(5, 2)?, field(8, 2)?);
+    let month = field(5, 2)?;
+    let day = field(8, 2)?;
     // Years count from March, so that the leap day comes last.
     let year = field(0, 4)?.checked_sub(u64::from(month <= 2))?;
     let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * ((month + 9) % 12) + 2) / 5 + day;
@@ -63,8 +64,8 @@ fn offset_ms(zone: &str) -> Option<i64> {
     };
     let (hours, minutes) =
         rest.split_once(':').filter(|(hours, minutes)| hours.len() == 2 && minutes.len() == 2)?;
-    let (hours, minutes) =
-        (number(hours).filter(|hours| *hours < 24)?, number(minutes).filter(|minutes| *minutes < 60)?);
+    let hours = number(hours).filter(|hours| *hours < 24)?;
+    let minutes = number(minutes).filter(|minutes| *minutes < 60)?;
     Some(sign * i64::try_from((hours * 60 + minutes) * 60_000).ok()?)
 }
 

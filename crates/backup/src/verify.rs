@@ -16,7 +16,9 @@ pub async fn verify(
     backup: &StoredBackup,
     throttle: &mut ByteThrottle,
 ) -> Result<Vec<Option<String>>, BackupError> {
-    let (mut damage, mut keys, total) = (Vec::new(), 0, backup.manifest.keys());
+    let mut damage = Vec::new();
+    let mut keys = 0;
+    let total = backup.manifest.keys();
     for saved in &backup.manifest.databases {
         let reader = FileReader { store, backup: &backup.name, saved, in_pieces: true, copy_to: None };
         let read = reader.read(throttle, async |items| {

@@ -90,7 +90,8 @@ mod tests {
 
     #[test]
     fn a_wrapped_key_opens_with_its_master_key_in_any_line_and_with_its_context() {
-        let (old, new) = (MasterKeys::generate_line().unwrap(), MasterKeys::generate_line().unwrap());
+        let old = MasterKeys::generate_line().unwrap();
+        let new = MasterKeys::generate_line().unwrap();
         let masters = |text: &str| MasterKeys::parse(text.as_bytes()).unwrap();
         let key = DataKey::generate().unwrap();
         let wrapped = key.wrap(&masters(&old), b"1").unwrap();

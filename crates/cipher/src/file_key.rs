@@ -20,8 +20,8 @@ pub struct FileKey(LessSafeKey);
 
 impl FileKey {
     pub(crate) fn derive(secret: &[u8], salt: &[u8], purpose: &str) -> FileKey {
-        let (extracted, info) =
-            (hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(secret), [purpose.as_bytes()]);
+        let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(secret);
+        let info = [purpose.as_bytes()];
         let expanded = extracted.expand(&info, &AES_256_GCM).expect("HKDF yields up to 8,160 bytes");
         FileKey(LessSafeKey::new(UnboundKey::from(expanded)))
     }
@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn a_chunk_has_its_own_nonce_and_fails_when_changed_or_cut() {
-        let (mut first, mut second) = (Vec::new(), Vec::new());
+        let mut first = Vec::new();
+        let mut second = Vec::new();
         key().seal_chunk(b"1", b"value", &mut first).unwrap();
         key().seal_chunk(b"1", b"value", &mut second).unwrap();
         assert_ne!(first, second);

@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn a_key_is_the_same_however_its_file_was_saved() {
-        let (hex, base64) = (HEXLOWER.encode(&[0xab; 32]), BASE64.encode(&[0xab; 32]));
+        let hex = HEXLOWER.encode(&[0xab; 32]);
+        let base64 = BASE64.encode(&[0xab; 32]);
         let id = MasterKeys::parse(hex.as_bytes()).unwrap().current();
         for text in
             [format!("\u{feff}{hex}\r\n"), format!("# new\n\n  {} # 2026\n", hex.to_uppercase()), base64]

@@ -173,7 +173,8 @@ mod tests {
 
     #[test]
     fn a_quadratic_match_stops_at_the_limit() {
-        let (pattern, text) = (format!("*{}b", "a".repeat(200_000)), "a".repeat(400_000));
+        let pattern = format!("*{}b", "a".repeat(200_000));
+        let text = "a".repeat(400_000);
         let mut steps = Steps::default();
         assert!(!steps.glob(pattern.as_bytes(), text.as_bytes(), false) && steps.is_exhausted());
         let mut steps = Steps(10);

@@ -33,7 +33,8 @@ mod tests {
 
     #[test]
     fn a_token_is_read_in_every_spelling_of_base64() {
-        let (user, password) = ("bob", "a:b?>~\u{ff}");
+        let user = "bob";
+        let password = "a:b?>~\u{ff}";
         let expected = [(user, password), ("bob:a", &password[2..])]
             .map(|(user, password)| (user.into(), password.into()));
         let own = encode(user, password);

@@ -303,7 +303,8 @@ mod tests {
             encode(&mut batch, head, args.iter().copied());
             batch
         };
-        let (old, new) = (batch(EngineCommand::Get, &[b"k"]), batch(EngineCommand::Arget, &[b"k", b"0"]));
+        let old = batch(EngineCommand::Get, &[b"k"]);
+        let new = batch(EngineCommand::Arget, &[b"k", b"0"]);
         let newest = EngineCommand::Arget.spec().format;
         assert_eq!(
             [format(b""), format(&old), format(&[&old[..], &new].concat())],

@@ -101,7 +101,8 @@ impl DevMachine {
         let cuts = Partitions::default();
         self.dialer = self.place.dialer.clone().with_cuts(cuts.clone());
         let disk = Arc::new(SlowDisk::new(Arc::new(RealDisk)));
-        let (ordered, severed) = (self.ordered.clone(), cuts.clone());
+        let ordered = self.ordered.clone();
+        let severed = cuts.clone();
         let stop = move |order: StopOrder| {
             if !order.graceful {
                 severed.sever();

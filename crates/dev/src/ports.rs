@@ -49,7 +49,8 @@ impl PortAllocator {
     /// # Errors
     /// Fails if the port given with `--cluster-port` is in use.
     pub(super) async fn cluster(&mut self) -> Result<NamedAddresses, DevError> {
-        let (asked, number) = (self.cluster, self.cluster_listeners);
+        let asked = self.cluster;
+        let number = self.cluster_listeners;
         self.cluster_listeners += 1;
         let usual = if self.redis[0].port() == 0 { 0 } else { CLUSTER_PORT };
         let port = following(asked.unwrap_or(usual), number);

@@ -60,8 +60,8 @@ impl ApplicationUrl {
                 let token = token
                     .or(in_url)
                     .or_else(|| TOKEN_VARIABLES.iter().find_map(|name| std::env::var(name).ok()));
-                let (host, port) =
-                    (http_client::host(&url).to_owned(), url.port_or_known_default().unwrap_or_default());
+                let host = http_client::host(&url).to_owned();
+                let port = url.port_or_known_default().unwrap_or_default();
                 (host, port, url.scheme() == "https", Protocol::Http { url, token, client })
             }
             Err(_) => {
@@ -128,7 +128,8 @@ impl ApplicationClient<'_> {
                     .bearer_auth(token.unwrap_or_default().trim())
                     .body(serde_json::json!(words).to_string());
                 let failed = |error| broken(http_client::cause(error));
-                let (mut response, mut body) = (request.send().await.map_err(failed)?, Vec::new());
+                let mut response = request.send().await.map_err(failed)?;
+                let mut body = Vec::new();
                 while let Some(chunk) =
                     response.chunk().await.map_err(failed)?.filter(|_| body.len() < RESPONSE_BYTES_MAX)
                 {

@@ -98,14 +98,16 @@ impl WayCheck<'_> {
 
     async fn resolve(&mut self) -> Option<Vec<SocketAddr>> {
         const REMEDY: &str = "check the host name in the URL, and this machine's DNS servers";
-        let (begun, host) = (Instant::now(), self.url.host.as_str());
+        let begun = Instant::now();
+        let host = self.url.host.as_str();
         let addresses: Vec<SocketAddr> = match timeout(STEP_TIMEOUT, lookup_host((host, self.url.port))).await
         {
             Ok(Ok(addresses)) => addresses.collect(),
             Ok(Err(error)) => return self.fail("name_resolution", format!("{host}: {error}"), REMEDY),
             Err(_) => return self.fail("name_resolution", format!("the lookup of {host} timed out"), REMEDY),
         };
-        let (took, ips) = (begun.elapsed(), addresses.iter().map(|address| address.ip().to_string()));
+        let took = begun.elapsed();
+        let ips = addresses.iter().map(|address| address.ip().to_string());
         self.pass("name resolution", format!("{} in {}", ips.collect::<Vec<_>>().join(", "), millis(took)));
         if took >= SLOW_LOOKUP {
             self.find(
@@ -197,7 +199,8 @@ impl WayCheck<'_> {
         let mut shortest = [Duration::MAX; 2];
         for (command, shortest) in [PING, READ].into_iter().zip(&mut shortest) {
             for _ in 0..SAMPLES {
-                let (begun, result) = (Instant::now(), client.call(command).await);
+                let begun = Instant::now();
+                let result = client.call(command).await;
                 // The refusal of a PING measures the way as well.
                 if command == READ || matches!(result, Err(CallFailure::Broken(_))) {
                     self.judge(result)?;
@@ -205,7 +208,8 @@ impl WayCheck<'_> {
                 *shortest = begun.elapsed().min(*shortest);
             }
         }
-        let (endpoint, leader) = (shortest[0], shortest[1].saturating_sub(shortest[0]));
+        let endpoint = shortest[0];
+        let leader = shortest[1].saturating_sub(shortest[0]);
         let text = format!("{} to the endpoint, and {} more to the leader", millis(endpoint), millis(leader));
         if leader >= FAR {
             let remedy = "move the database's home near its clients (`meridian db alter NAME --home REGION`), or use follower reads";

@@ -103,7 +103,8 @@ impl Webhook {
     }
 
     async fn follow(self, admin: ClusterClient, cluster: ClusterId, node: NodeId) {
-        let (mut known, mut is_heard) = (Notifications::default(), true);
+        let mut known = Notifications::default();
+        let mut is_heard = true;
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let diagnosis = match admin.diagnose().await {
@@ -176,8 +177,8 @@ mod tests {
         is_sender: bool,
     ) -> Vec<(&'static str, bool)> {
         let findings = checks.iter().map(|check| Finding::new(check, Severity::Warning, "node 2", "", ""));
-        let (now, mut sent): (Findings, _) =
-            (findings.map(|finding| (key_of(&finding), finding)).collect(), Vec::new());
+        let now: Findings = findings.map(|finding| (key_of(&finding), finding)).collect();
+        let mut sent = Vec::new();
         for (finding, is_firing) in known.changes(&now, is_sender) {
             sent.extend(known.sends(&finding, is_firing, is_sender).then_some((finding.check, is_firing)));
             known.note(finding, is_firing, is_sender);

@@ -84,7 +84,8 @@ impl Drill {
         let faults = FaultInjector::new(&health.map, seed.pool())?;
         faults.check(kind, &target.nodes()).await?;
         let default = if kind == DrillKind::RollingRestart { Duration::ZERO } else { DEFAULT_FAULT_DURATION };
-        let (duration, proxies) = (options.duration.unwrap_or(default), find_proxies(&health).await);
+        let duration = options.duration.unwrap_or(default);
+        let proxies = find_proxies(&health).await;
         let drill = Drill { kind, target, duration, map: health.map, proxies, seed, faults };
         let leaves_proxy =
             |step: &BTreeSet<NodeId>| drill.proxies.iter().any(|proxy| !drill.takes_down(step, proxy));
@@ -129,7 +130,8 @@ impl Drill {
     ) -> Result<FaultTimes, DrillError> {
         let progress = StepReporter { report, traffic };
         progress.during("traffic begins", traffic.wait_steady()).await;
-        let (mut times, name) = (FaultTimes::default(), self.kind.name());
+        let mut times = FaultTimes::default();
+        let name = self.kind.name();
         for (number, nodes) in self.target.steps.iter().enumerate() {
             let down = if self.kind == DrillKind::SlowDisk { BTreeSet::new() } else { nodes.clone() };
             traffic.avoid(&down).await;

@@ -38,7 +38,8 @@ impl ClusterHealth {
         // New connections, because a fault may have left the old ones hanging.
         let seed = NodeClient::new(seed.address(), &Pool::new(seed.pool().dialer().clone()))?;
         let poll = StatusPoll::run(&seed, fallbacks).await?;
-        let (status, shards) = (poll.status(), || poll.map.shards.keys().copied());
+        let status = poll.status();
+        let shards = || poll.map.shards.keys().copied();
         let leaders = shards().filter_map(|shard| Some((shard, status.leader(shard)?))).collect();
         let open_voters = shards().map(|shard| (shard, status.open_voters(shard))).collect();
         let fault = status.fault(MAX_REPLICA_LAG);

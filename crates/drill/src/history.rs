@@ -172,7 +172,8 @@ mod tests {
     const MILLIS: fn(u64) -> Duration = Duration::from_millis;
 
     fn operation(worker: usize, kind: OperationKind, [sent, answered]: [u64; 2]) -> TrafficOperation {
-        let (sent, answered) = (MILLIS(sent), MILLIS(answered));
+        let sent = MILLIS(sent);
+        let answered = MILLIS(answered);
         TrafficOperation { worker, shard: ShardId(1), kind, sent, answered, failure: None }
     }
 

@@ -30,13 +30,15 @@ impl StepReporter<'_> {
     /// Runs `work`, and reports it as a step.
     pub(crate) async fn during<T>(&self, step: &str, work: impl Future<Output = T>) -> T {
         (self.report)(DrillEvent::Step(step));
-        let (began, mut ticks) = (Instant::now(), interval(TICK_INTERVAL));
+        let began = Instant::now();
+        let mut ticks = interval(TICK_INTERVAL);
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
                 output = &mut work => return output,
                 _ = ticks.tick() => {
-                    let (elapsed, answered) = (began.elapsed(), self.traffic.answered());
+                    let elapsed = began.elapsed();
+                    let answered = self.traffic.answered();
                     (self.report)(DrillEvent::Tick { step, elapsed, answered });
                 }
             }

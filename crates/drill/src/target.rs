@@ -183,7 +183,8 @@ mod tests {
             shards: [(shard, ShardInfo { replicas, ..ShardInfo::default() })].into(),
             ..ClusterMap::default()
         };
-        let (leaders, open_voters) = ([(shard, NodeId(2))].into(), [(shard, ids().take(3).collect())].into());
+        let leaders = [(shard, NodeId(2))].into();
+        let open_voters = [(shard, ids().take(3).collect())].into();
         ClusterHealth { map, leaders, open_voters, ..ClusterHealth::default() }
     }
 

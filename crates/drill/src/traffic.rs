@@ -239,7 +239,8 @@ impl TrafficContext {
     }
 
     fn failed(&self, failure: &CommandFailure) -> DrillError {
-        let (user, reason) = (self.login.user.clone(), failure.text().to_owned());
+        let user = self.login.user.clone();
+        let reason = failure.text().to_owned();
         match failure.kind() {
             "NOAUTH" | "WRONGPASS" => DrillError::Login { user, reason },
             _ => DrillError::Traffic { user, reason },

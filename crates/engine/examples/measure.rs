@@ -91,7 +91,8 @@ fn resident_bytes() -> usize {
 /// Keys of a thousand databases (`databases`), or of one.
 fn memory(value_bytes: usize, how: Option<&str>) {
     const KEYS: usize = 1_000_000;
-    let (expiring, databases) = (how == Some("expiring"), if how == Some("databases") { 1000 } else { 1 });
+    let expiring = how == Some("expiring");
+    let databases = if how == Some("databases") { 1000 } else { 1 };
     let mut engine = Engine::new(7);
     let mut sequence = 1;
     let value = vec![b'v'; value_bytes];

@@ -59,7 +59,8 @@ impl CommandLimits {
     /// The limits of a database with a memory limit of `quota` bytes; 0 means no limit.
     pub(crate) fn of(settings: &Settings, quota: i64) -> CommandLimits {
         let bytes = |value: i64| usize::try_from(value).ok().filter(|bytes| *bytes > 0);
-        let (quota, node) = (bytes(quota), bytes(settings.maxmemory));
+        let quota = bytes(quota);
+        let node = bytes(settings.maxmemory);
         let memory = (bytes(settings.command_max_memory).unwrap_or(usize::MAX))
             .min(quota.map_or(usize::MAX, |quota| quota.saturating_mul(2)))
             .min(node.map_or(usize::MAX, |node| node / 2))

@@ -151,7 +151,8 @@ impl Digest {
     }
 
     fn add(&mut self, database: u32, db_index: u8, slot: Slot, key: &[u8], hasher: &SipHasher13) {
-        let (database, first) = (DatabaseId(database), slot.number() / RUN_SLOTS * RUN_SLOTS);
+        let database = DatabaseId(database);
+        let first = slot.number() / RUN_SLOTS * RUN_SLOTS;
         let hash = hasher.finish128().as_u128();
         let sum = self.sums.entry(DigestPart::Slots { database, first }).or_default();
         *sum = sum.wrapping_add(hash);
@@ -171,7 +172,8 @@ impl Digest {
 
 /// Computes the [total](Digest::total) in one pass.
 pub(crate) fn digest(store: &Store, sessions: &Sessions, time_ms: u64) -> u128 {
-    let (mut sum, mut bytes) = (0_u128, Vec::new());
+    let mut sum = 0_u128;
+    let mut bytes = Vec::new();
     other_parts(store, sessions, time_ms, |_, bytes| sum = sum.wrapping_add(hasher().hash(bytes).as_u128()));
     for (database, db_index, keyspace) in store.keyspaces() {
         for (_, record) in keyspace.tables().flat_map(|(_, table)| table.iter()) {
@@ -187,7 +189,8 @@ pub(crate) fn digest(store: &Store, sessions: &Sessions, time_ms: u64) -> u128 {
 
 /// Calls `each` with the name and the encoding of every part of the state other than keys. Empty parts are skipped.
 fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl FnMut(&'static str, &[u8])) {
-    let (shared, mut bytes) = (&store.shared, Vec::new());
+    let shared = &store.shared;
+    let mut bytes = Vec::new();
     let mut part = |name: &'static str, encode: &dyn Fn(&mut Vec<u8>)| {
         bytes.clear();
         encode(&mut bytes);

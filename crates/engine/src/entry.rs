@@ -171,7 +171,8 @@ pub fn seed(entry: &[u8]) -> Option<u64> {
 pub fn describe(entry: &[u8]) -> String {
     const NAMED: usize = 8;
     let Ok(entry) = Entry::parse(entry) else { return String::new() };
-    let (mut sections, mut names) = (entry.sections(), Vec::new());
+    let mut sections = entry.sections();
+    let mut names = Vec::new();
     while let Ok(Some((head, commands))) = sections.next() {
         for call in Records::new(commands).flatten() {
             let name = format!("database {}: {}", head.database.0, call.head.command.spec().name);

@@ -52,7 +52,8 @@ fn positive(text: &[u8]) -> Result<usize, ReplyError> {
 fn index_range(start: i64, end: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let from_front = |index: i64| if index < 0 { index + len } else { index };
-    let (start, end) = (from_front(start).max(0), from_front(end).min(len - 1));
+    let start = from_front(start).max(0);
+    let end = from_front(end).min(len - 1);
     if start > end { 0..0 } else { start as usize..end as usize + 1 }
 }
 

@@ -39,7 +39,8 @@ pub(crate) fn decode(input: &mut Input<'_>) -> Result<Fence, CorruptSnapshot> {
     let mode = DatabaseMode::from_number(first & !RESTRICTED).ok_or(CorruptSnapshot::Malformed)?;
     let mut fence = Fence::new(mode, input.varint()?);
     if first & RESTRICTED != 0 {
-        let (is_valkey, version) = (input.byte()? != 0, [input.byte()?, input.byte()?]);
+        let is_valkey = input.byte()? != 0;
+        let version = [input.byte()?, input.byte()?];
         fence.restriction = Some(ServerVersion { is_valkey, version, has_json: input.byte()? != 0 });
     }
     Ok(fence)

@@ -136,7 +136,8 @@ impl FollowRun<'_> {
 fn check(writer: &mut Writer<'_>, records: &[u8]) -> Outcome {
     for call in Records::new(records) {
         let call = call.map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
-        let (command, spec) = (call.head.command, call.head.command.spec());
+        let command = call.head.command;
+        let spec = call.head.command.spec();
         if spec.is_internal() && !matches!(command, EngineCommand::RestorePiece | EngineCommand::FlushSlots) {
             return Err(ReplyError::INTERNAL_MALFORMED);
         }

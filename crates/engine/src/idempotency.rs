@@ -147,7 +147,8 @@ impl IdempotencyRecords {
     pub(crate) fn keep(&mut self, name: IdempotencyKey, answer: IdempotencyRecord) {
         // An expired record may still exist under this key.
         self.remove(&name);
-        let (bytes, share) = (answer.bytes(&name), self.shares.entry(name.database).or_default());
+        let bytes = answer.bytes(&name);
+        let share = self.shares.entry(name.database).or_default();
         self.bytes += bytes;
         share.bytes += bytes;
         share.order.insert(self.next);
@@ -271,7 +272,8 @@ pub(crate) fn decode(input: &mut Input<'_>) -> Result<(IdempotencyKey, Idempoten
     let database = u32::from_le_bytes(input.array()?);
     let name = IdempotencyKey::new(database, input.bytes()?);
     let fingerprint = u128::from_le_bytes(input.array()?);
-    let (since_ms, until_ms) = (input.u64()?, input.u64()?);
+    let since_ms = input.u64()?;
+    let until_ms = input.u64()?;
     let protocol = match input.byte()? {
         2 => Protocol::Resp2,
         3 => Protocol::Resp3,
@@ -318,7 +320,8 @@ impl RecordsSnapshot {
 
     /// Appends a count (LEB128) and that many records, at least one, until `out` has about `budget` bytes.
     pub(crate) fn chunk(&mut self, out: &mut Vec<u8>, budget: usize) {
-        let (mut run, mut count) = (Vec::new(), 0);
+        let mut run = Vec::new();
+        let mut count = 0;
         while (count == 0 || out.len() + run.len() < budget)
             && let Some((name, answer)) = self.rest.next()
         {
@@ -387,7 +390,8 @@ mod tests {
         answers.keep(name(9), answer(1, 2, b"+OK\r\n"));
         answers
             .keep(name(3), IdempotencyRecord { protocol: Protocol::Resp3, reply: None, ..answer(3, 4, b"") });
-        let (mut written, mut restored) = (RecordsSnapshot::begin(&answers), IdempotencyRecords::default());
+        let mut written = RecordsSnapshot::begin(&answers);
+        let mut restored = IdempotencyRecords::default();
         while !written.is_empty() {
             let mut chunk = Vec::new();
             written.chunk(&mut chunk, 1);

@@ -320,7 +320,8 @@ impl Database {
 
     /// Number of keys of a numbered database in hidden slots, which this shard does not serve.
     pub(crate) fn hidden_keys(&self, db_index: u8) -> usize {
-        let (keyspace, hidden) = (self.keyspace(db_index), self.home.hidden());
+        let keyspace = self.keyspace(db_index);
+        let hidden = self.home.hidden();
         // Fast path: hidden slots are rare.
         if hidden.is_empty() { 0 } else { keyspace.map_or(0, |keyspace| keyspace.keys_in(hidden)) }
     }
@@ -492,7 +493,8 @@ impl Keyspace {
         for (n, leaf) in self.leaves.iter().enumerate() {
             let Some(leaf) = leaf else { continue };
             let slot = |at: usize| Slot::new((n * LEAF_SLOTS + at) as u16).unwrap_or_default();
-            let (first, last) = (slot(0), slot(LEAF_SLOTS - 1));
+            let first = slot(0);
+            let last = slot(LEAF_SLOTS - 1);
             if runs.iter().any(|run| run.first <= first && last <= run.last) {
                 keys += leaf.keys;
             } else if runs.iter().any(|run| run.first <= last && first <= run.last) {

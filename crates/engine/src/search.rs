@@ -13,7 +13,8 @@ pub(crate) fn first_from(start: usize, is_reached: impl Fn(usize) -> bool) -> us
     if let Some(near) = (start..start + LINEAR_PROBES).find(|at| is_reached(*at)) {
         return near;
     }
-    let (mut from, mut step) = (start + LINEAR_PROBES, LINEAR_PROBES);
+    let mut from = start + LINEAR_PROBES;
+    let mut step = LINEAR_PROBES;
     while !is_reached(from + step) {
         from += step + 1;
         step *= 2;

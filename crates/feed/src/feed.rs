@@ -253,7 +253,8 @@ impl Feed {
                 None => return Err(gap("all shards wait for a change that none of them has")),
             };
             let bytes = self.take(answer)?;
-            let (Feed { merger, held, .. }, mut highest) = (&mut *self, 0);
+            let Feed { merger, held, .. } = &mut *self;
+            let mut highest = 0;
             let mut merge = || {
                 merger.merge(|words| {
                     highest = highest.max(highest_database(words));
@@ -301,7 +302,9 @@ impl Feed {
             if std::mem::replace(&mut reading.is_asked, true) {
                 continue;
             }
-            let (router, node, is_behind) = (Arc::clone(&self.router), reading.node, reading.is_behind);
+            let router = Arc::clone(&self.router);
+            let node = reading.node;
+            let is_behind = reading.is_behind;
             self.requests.spawn(async move {
                 if is_behind {
                     sleep(RETRY_DELAY).await;
@@ -318,7 +321,9 @@ impl Feed {
 
     /// Looks for the shard that has opened slots, among those that are not followed.
     fn search(&mut self, version: u64, version_min: u64) {
-        let (router, recorded, map) = (Arc::clone(&self.router), self.recorded, self.router.map());
+        let router = Arc::clone(&self.router);
+        let recorded = self.recorded;
+        let map = self.router.map();
         let used: BTreeSet<ShardId> =
             map.databases.get(&recorded.database).iter().flat_map(|one| one.uses()).collect();
         self.searches = self.searches.wrapping_add(1);

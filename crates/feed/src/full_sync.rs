@@ -98,7 +98,8 @@ impl FullSync {
 
 /// Sends all of a snapshot in Valkey's encoding. Another thread converts it, one key at a time.
 async fn send_to_valkey(snapshot: &mut RdbStream, sink: &mut impl ReplicaSink) -> Result<(), LinkError> {
-    let ((to_thread, pieces), (from_thread, mut converted)) = (mpsc::channel(1), mpsc::channel(1));
+    let (to_thread, pieces) = mpsc::channel(1);
+    let (from_thread, mut converted) = mpsc::channel(1);
     let thread = tokio::task::spawn_blocking(move || {
         let emit = |piece| from_thread.blocking_send(piece).map_err(|_| io::ErrorKind::BrokenPipe.into());
         convert(Pieces { pieces, current: Bytes::new() }, emit)
@@ -139,16 +140,18 @@ impl Read for Pieces {
 }
 
 fn convert(from: impl Read, mut emit: impl FnMut(Vec<u8>) -> io::Result<()>) -> io::Result<()> {
-    let (mut file, mut writer) =
-        (RdbFile::open(from).map_err(io::Error::other)?, RdbWriter::new(VERSION_VALKEY));
+    let mut file = RdbFile::open(from).map_err(io::Error::other)?;
+    let mut writer = RdbWriter::new(VERSION_VALKEY);
     let mut next = || file.next_item().map_err(io::Error::other);
-    let (mut item, mut libraries) = (next()?, Vec::new());
+    let mut item = next()?;
+    let mut libraries = Vec::new();
     while let Some(RdbItem::Library(text)) = item {
         libraries.push(text.into());
         item = next()?;
     }
     emit(writer.begin(wall_ms() / 1000, REDIS_VERSION, &libraries))?;
-    let (mut db_index, mut out) = (0, Vec::new());
+    let mut db_index = 0;
+    let mut out = Vec::new();
     while let Some(current) = item {
         match current {
             RdbItem::Database(number) => db_index = number,

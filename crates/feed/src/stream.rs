@@ -80,7 +80,8 @@ impl ReplicaStream {
     ) -> Result<ReplicaStream, FeedFailure> {
         let (snapshot, position) = FullSync::begin(&router, database, dialect, KEEP).await?;
         let feed = Feed::resume(Arc::clone(&router), database, position.clone(), dialect, KEEP);
-        let (id, full_sync) = (random_id(), Some((snapshot, feed)));
+        let id = random_id();
+        let full_sync = Some((snapshot, feed));
         Ok(ReplicaStream { id, router, database, dialect, position, full_sync, backlog: Backlog::default() })
     }
 
@@ -137,7 +138,9 @@ impl ReplicaStream {
         for piece in &self.backlog.pieces {
             send(sink, piece).await?;
         }
-        let (mut heard, mut pings, mut asked_at) = (Instant::now(), interval(PING_INTERVAL), 0);
+        let mut heard = Instant::now();
+        let mut pings = interval(PING_INTERVAL);
+        let mut asked_at = 0;
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let unacknowledged = self.backlog.end - self.backlog.start;

@@ -387,7 +387,8 @@ impl WayBack {
         let mut feed =
             Feed::resume(Arc::clone(router), *database, self.state().position, options.dialect, KEEP);
         feed.limit_databases(options.db_count);
-        let (mut ticks, mut has_room) = (interval(PING_INTERVAL), true);
+        let mut ticks = interval(PING_INTERVAL);
+        let mut has_room = true;
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let commands = tokio::select! {
@@ -407,7 +408,8 @@ impl WayBack {
                     commands => commands,
                 },
             };
-            let (position, confirmed) = (feed.position().clone(), self.state().confirmed);
+            let position = feed.position().clone();
+            let confirmed = self.state().confirmed;
             let append = move |spool: &mut Spool| {
                 spool.append(&commands, Some(position), confirmed)?;
                 Ok((spool.state().clone(), spool.has_room()))

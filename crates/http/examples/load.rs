@@ -131,7 +131,8 @@ struct Run {
 
 impl Run {
     async fn load(self, connections: usize) -> Result<(), Failure> {
-        let (run, began) = (Arc::new(self), Instant::now());
+        let run = Arc::new(self);
+        let began = Instant::now();
         let mut clients = JoinSet::new();
         for _ in 0..connections {
             clients.spawn(Arc::clone(&run).client());
@@ -151,7 +152,8 @@ impl Run {
     async fn client(self: Arc<Run>) -> Result<Vec<Duration>, Failure> {
         let mut stream = TcpStream::connect(self.address).await?;
         stream.set_nodelay(true)?;
-        let (mut latencies, mut buffer) = (Vec::new(), Vec::new());
+        let mut latencies = Vec::new();
+        let mut buffer = Vec::new();
         while Instant::now() < self.until {
             let sent = Instant::now();
             stream.write_all(&self.request).await?;

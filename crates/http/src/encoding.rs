@@ -54,7 +54,8 @@ fn gunzip(
     mut reserve: impl FnMut(usize) -> Result<(), ReplyError>,
 ) -> Result<Bytes, Box<Response<Body>>> {
     let refuse = |status, line: String| Box::new(answer::error_as(status, line.as_bytes()));
-    let (mut decoder, mut whole) = (MultiGzDecoder::new(body), Vec::new());
+    let mut decoder = MultiGzDecoder::new(body);
+    let mut whole = Vec::new();
     loop {
         let read = decoder.by_ref().take(STEP).read_to_end(&mut whole);
         let read = read.map_err(|error| {

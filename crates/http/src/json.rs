@@ -408,7 +408,8 @@ mod tests {
                 let text = [&b"xyz"[..shift], &text.repeat(3 * STRING_BYTES / text.len())].concat();
                 let reply = [format!("*2\r\n${}\r\n", text.len()).as_bytes(), &text, b"\r\n:1\r\n"].concat();
                 let mut results = JsonResults::one(Bytes::from(reply), StringEncoding::Text);
-                let (mut whole, mut pieces) = (Vec::new(), 0);
+                let mut whole = Vec::new();
+                let mut pieces = 0;
                 loop {
                     let mut piece = Vec::new();
                     let more = results.write(&mut piece, 1 << 10).expect("a whole reply");

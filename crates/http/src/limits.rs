@@ -62,7 +62,8 @@ fn check(words: &mut [Cow<'_, [u8]>], largest_word: u64) -> Result<(), ReplyErro
     let call: SmallVec<[&[u8]; 8]> = words.iter().map(|word| &**word).collect();
     let Ok((command, _)) = resolve(&call) else { return Ok(()) };
     let spec = command.spec();
-    let (waits, times) = (spec.may_block(&call), spec.waits_at(&call));
+    let waits = spec.may_block(&call);
+    let times = spec.waits_at(&call);
     drop(call);
     if needs_connection(command) || waits && spec.group != Group::Stream {
         let name = spec.name.replace('|', " ");

@@ -71,7 +71,8 @@ async fn answer(
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let (head, _) = request.into_parts();
-    let (method, path) = (&head.method, head.uri.path());
+    let method = &head.method;
+    let path = head.uri.path();
     if let Some(question) = HealthProbe::of(method, path) {
         return Ok(question.answer(operated.ready()).await);
     }

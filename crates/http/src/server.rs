@@ -62,7 +62,8 @@ impl HttpServer {
             let mut tick = interval(SWEEP_INTERVAL);
             tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
             for listener in &listeners {
-                let (address, tls) = (listener.address(), listener.tls().is_some());
+                let address = listener.address();
+                let tls = listener.tls().is_some();
                 tracing::info!(%address, tls, "listening for HTTP clients");
             }
             let trusted = db.process().settings().trusted_proxies.clone();
@@ -153,7 +154,8 @@ async fn refuse(accepted: Accepted) {
 
 /// Answers the requests of one connection.
 async fn serve(accepted: Accepted, peer: Arc<HttpConnection>, drain: CancellationToken) {
-    let (address, leaves) = (peer.address, peer.leaves.clone());
+    let address = peer.address;
+    let leaves = peer.leaves.clone();
     let opening =
         async { open(without_proxy_header(accepted, bad_request).await?, ApplicationProtocol::Http).await };
     let opened = tokio::select! {

@@ -117,7 +117,8 @@ impl HttpConnection {
         self: Arc<HttpConnection>,
         request: Request<Incoming>,
     ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        let (in_flight, version) = (self.begin(), request.version());
+        let in_flight = self.begin();
+        let version = request.version();
         self.streams_events.store(false, Ordering::Relaxed);
         let is_command = matches!(*request.method(), Method::GET | Method::HEAD | Method::POST | Method::PUT)
             && HealthProbe::of(request.method(), request.uri().path()).is_none()
@@ -181,7 +182,8 @@ impl HttpConnection {
             Err(error) => Err(refuse(format!("ERR {error}").as_bytes())),
         };
         let token = URL_SAFE_NO_PAD.encode(caller.token());
-        let (allowance, lease) = (caller.allowance(), caller.lease_replies());
+        let allowance = caller.allowance();
+        let lease = caller.lease_replies();
         let mut response = match answered {
             Ok(RequestOutcome::Events(begun)) => {
                 self.streams_events.store(head.version < Version::HTTP_2, Ordering::Relaxed);
@@ -482,7 +484,8 @@ async fn pipeline(caller: &mut Caller, mut commands: RequestCommands, format: Re
 
 /// If all `count` commands were rejected by exhausted limits, returns the error with the longest `Retry-After`.
 fn longest_limit_error(replies: &[u8], count: usize) -> Option<&[u8]> {
-    let (mut rest, mut longest) = (replies, None);
+    let mut rest = replies;
+    let mut longest = None;
     for _ in 0..count {
         let (line, behind) = json::line(rest.strip_prefix(b"-")?)?;
         longest = longest.max(Some((answer::retry_after_seconds(line)?, line)));
@@ -509,7 +512,8 @@ fn merge_local_replies(replies: Vec<u8>, commands: &RequestCommands) -> Vec<u8> 
     if others.is_empty() {
         return replies;
     }
-    let (mut whole, mut copied) = (Vec::with_capacity(replies.len() + others.len() * 64), 0);
+    let mut whole = Vec::with_capacity(replies.len() + others.len() * 64);
+    let mut copied = 0;
     for (at, answered) in others {
         whole.extend_from_slice(&replies[copied..at]);
         whole.extend_from_slice(answered.reply());

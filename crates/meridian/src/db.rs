@@ -278,7 +278,8 @@ async fn create(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Fa
 }
 
 async fn alter(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Failure> {
-    let (name, patch) = (&arguments.name, arguments.patch()?);
+    let name = &arguments.name;
+    let patch = arguments.patch()?;
     let found = find(seed, name).await?;
     if arguments.dry_run {
         return explain::dry_run(seed, name, &DatabaseSpec::of(&found.database).apply(&patch)?).await;

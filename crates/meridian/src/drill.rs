@@ -92,7 +92,8 @@ async fn run_drill(arguments: &DrillArguments) -> Result<DrillReport, Failure> {
     };
     let drill = Drill::prepare(&options, seed).await?;
     let password = std::env::var("REDISCLI_AUTH").unwrap_or_default();
-    let (login, progress) = (DrillLogin { user: arguments.user.clone(), password }, ProgressDisplay::new());
+    let login = DrillLogin { user: arguments.user.clone(), password };
+    let progress = ProgressDisplay::new();
     Ok(drill.run(login, &|event| show(&progress, event), &stop).await?)
 }
 

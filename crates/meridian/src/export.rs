@@ -94,7 +94,8 @@ pub(crate) fn run(arguments: &ExportArguments) -> Result<(), Failure> {
         "-" => ExportOutput::stream(to, Box::new(io::stdout().lock())),
         _ => ExportOutput::create(Path::new(to))?,
     };
-    let (is_stream, progress) = (out.is_stream(), Arc::new(ProgressDisplay::new()));
+    let is_stream = out.is_stream();
+    let progress = Arc::new(ProgressDisplay::new());
     let data = process::run_client(fetch(arguments, &reporter(&progress)))?;
     progress.clear();
     let ExportReport { keys, omissions } = out.write(&data, format, is_gzip, reporter(&progress))?;

@@ -192,7 +192,8 @@ fn with_cluster<T>(
     let runtime = runtime.map_err(Failure::running)?;
     let outcome =
         runtime.block_on(ClusterConnection::open(target, AdminRole::Admin)).and_then(|connection| {
-            let (router, admin) = (Arc::clone(&connection.cluster.router), connection.cluster.admin.clone());
+            let router = Arc::clone(&connection.cluster.router);
+            let admin = connection.cluster.admin.clone();
             work(&TargetCluster { router, admin, runtime: runtime.handle().clone() }, &connection)
         });
     // As in `process::run_client`, a DNS lookup may still be running.

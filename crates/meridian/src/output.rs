@@ -80,7 +80,9 @@ pub(crate) fn abbreviate_list<S: std::borrow::Borrow<str>>(names: &[S]) -> Strin
 /// Formats a duration with its two largest units.
 pub(crate) fn age(age: Duration) -> String {
     let seconds = age.as_secs();
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
+    let days = seconds / 86_400;
+    let hours = seconds / 3600 % 24;
+    let minutes = seconds / 60 % 60;
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{seconds}s"),
         (0, 0, _) => format!("{minutes}m{}s", seconds % 60),

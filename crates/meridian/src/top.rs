@@ -40,7 +40,8 @@ pub(crate) fn run(arguments: &TopArguments) -> Result<(), Failure> {
         (false, false) => output::print(&text(load, usize::MAX)),
     };
     process::run_client(async {
-        let (stop, seed) = (signals::watch().map_err(Failure::running)?, arguments.target.connect()?);
+        let stop = signals::watch().map_err(Failure::running)?;
+        let seed = arguments.target.connect()?;
         let cluster = ClusterClient::from(seed.clone());
         show(&cluster.load().await?)?;
         if !is_live {

@@ -47,7 +47,9 @@ mod tests {
 
     #[test]
     fn a_shard_stays_until_its_leader_has_just_reported_no_lag() {
-        let (shard, now, mut reports) = (ShardId(1), Instant::now(), ArchiveReports::default());
+        let shard = ShardId(1);
+        let now = Instant::now();
+        let mut reports = ArchiveReports::default();
         let info = ShardInfo { replicas: [(NodeId(1), ReplicaRole::Voter)].into(), ..ShardInfo::default() };
         let mut map = ClusterMap { shards: [(shard, info)].into(), ..ClusterMap::default() };
         assert!(reports.may_remove(&map, shard, now), "there is no archive");

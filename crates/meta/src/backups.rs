@@ -22,7 +22,8 @@ pub(crate) enum BackupStep {
 
 /// The next action at the Unix time `now_ms`, given the nodes that are alive. `None` without a schedule.
 pub(crate) fn next_step(map: &ClusterMap, present: &BTreeSet<NodeId>, now_ms: u64) -> Option<BackupStep> {
-    let (backups, every_ms) = (&map.backups, map.backups.schedule.as_ref()?.every_ms);
+    let backups = &map.backups;
+    let every_ms = map.backups.schedule.as_ref()?.every_ms;
     let wait = |ms: u64| Some(BackupStep::Wait(Duration::from_millis(ms.min(WAIT_MS_MAX))));
     if let Some(job) = backups.running {
         let is_same_process = map.nodes.get(&job.node).is_some_and(|node| node.generation == job.generation);

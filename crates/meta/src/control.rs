@@ -189,7 +189,8 @@ impl Control {
         if !self.shared.group.can_propose() {
             return Err(ControlError::NotLeader(None));
         }
-        let (node, nodes) = (NodeId(report.node), self.shared.machine.map().borrow().nodes.len());
+        let node = NodeId(report.node);
+        let nodes = self.shared.machine.map().borrow().nodes.len();
         let is_overloaded = self.shared.loads.lock().note(&report, Instant::now());
         let map = Arc::clone(&self.shared.machine.map().borrow());
         self.shared.archives.lock().note(&report.archives, &map, Instant::now());
@@ -216,7 +217,8 @@ impl Control {
                 .collect(),
         };
         let is_news = {
-            let (mut liveness, now) = (self.shared.liveness.lock(), Instant::now());
+            let mut liveness = self.shared.liveness.lock();
+            let now = Instant::now();
             // Zero means that the node has not synced since its last report, so there is no sample.
             let sync = Duration::from_micros(report.sync_micros);
             let judged = !sync.is_zero() && liveness.note_sync(node, sync, now);

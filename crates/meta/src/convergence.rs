@@ -163,7 +163,8 @@ impl ClusterModel {
 
     fn join(&mut self, region: &str) {
         self.joined += 1;
-        let (node, token) = (Some(node(region, self.joined)), bytes_of_u128(self.joined));
+        let node = Some(node(region, self.joined));
+        let token = bytes_of_u128(self.joined);
         assert!(self.apply(Kind::AddNode(meta::AddNode { node, token })));
     }
 
@@ -203,9 +204,12 @@ impl ClusterModel {
     /// The commands that the driver, elections and slot moves would propose now. Assumes that the meta group is
     /// available.
     fn due(&self) -> Vec<Kind> {
-        let (map, present, busy) = (self.map(), self.present(), BTreeMap::new());
+        let map = self.map();
+        let present = self.present();
+        let busy = BTreeMap::new();
         let view = present.view(map, &busy);
-        let (assessment, mut due) = (plan::assess(&view), Vec::new());
+        let assessment = plan::assess(&view);
+        let mut due = Vec::new();
         for (shard, info) in &map.shards {
             let is_led = info.leader_hint.is_some_and(|leader| self.is_up(leader));
             if let Some(heir) =
@@ -256,7 +260,8 @@ impl ClusterModel {
 
     /// The command that records a step, if it can succeed.
     fn outcome(&self, step: Step) -> Option<Kind> {
-        let (shard, info) = (step.shard(), &self.map().shards[&step.shard()]);
+        let shard = step.shard();
+        let info = &self.map().shards[&step.shard()];
         let placings = |nodes: Vec<u64>| vec![meta::Placing { shard: shard.0, nodes }];
         match step {
             Step::Bootstrap { voters, .. } => {
@@ -277,7 +282,8 @@ impl ClusterModel {
                     2 * voters.iter().filter(|node| self.is_up(**node)).count() > voters.len(),
                     "{voters:?} have no quorum"
                 );
-                let (voters, learners) = (numbers(voters), numbers(readers));
+                let voters = numbers(voters);
+                let learners = numbers(readers);
                 Some(record(meta::GroupRecord {
                     shard: shard.0,
                     leader: leader.0,
@@ -322,7 +328,9 @@ impl ClusterModel {
                 .filter(|_| shard == ShardId::META);
             assert!(self.apply(match survivor.or(any) {
                 Some(node) => {
-                    let (shard, leader, term) = (shard.0, node.0, info.leader_term + 1);
+                    let shard = shard.0;
+                    let leader = node.0;
+                    let term = info.leader_term + 1;
                     record(meta::GroupRecord {
                         shard,
                         leader,
@@ -363,7 +371,8 @@ impl ClusterModel {
             }
             ClusterEvent::Create(name, ref placement, spread)
             | ClusterEvent::Alter(name, ref placement, spread) => {
-                let (text, placement_message) = (NAMES[name].to_owned(), Some(placement.into()));
+                let text = NAMES[name].to_owned();
+                let placement_message = Some(placement.into());
                 let kind = match event {
                     ClusterEvent::Create(..) => Kind::CreateDatabase(meta::CreateDatabase {
                         name: text,
@@ -389,9 +398,11 @@ impl ClusterModel {
             }
             ClusterEvent::Fence { name, closes, is_stale } => {
                 let Some((id, database)) = self.map().database_named(NAMES[name]) else { return };
-                let (current, is_refused) = (database.fence.token, is_stale || database.live.is_some());
+                let current = database.fence.token;
+                let is_refused = is_stale || database.live.is_some();
                 let mode = if closes { DatabaseMode::Loading } else { DatabaseMode::Open };
-                let (seen, fence) = (current.wrapping_sub(is_stale.into()), Fence::new(mode, current + 1));
+                let seen = current.wrapping_sub(is_stale.into());
+                let fence = Fence::new(mode, current + 1);
                 let change = meta::SetFence { database: id.0, seen, fence: Some(fence.into()) };
                 assert_eq!(self.apply(Kind::SetFence(change)), !is_refused);
                 self.fences.extend((!is_refused).then_some((NAMES[name], fence)));
@@ -420,7 +431,8 @@ impl ClusterModel {
 
     /// The requirement of a placement that a shard misses, computed independently of the planner.
     fn shortfall(&self, shard: ShardId, placement: &Placement) -> Option<&'static str> {
-        let (map, info) = (self.map(), &self.map().shards[&shard]);
+        let map = self.map();
+        let info = &self.map().shards[&shard];
         let region = |node: NodeId| &map.nodes[&node].region;
         let up = || info.voters().filter(|node| self.is_up(*node));
         let survives =
@@ -451,7 +463,8 @@ impl ClusterModel {
 
     /// Asserts that every desired state is preserved, and is either reached or explained by a blocker.
     fn check(&self) {
-        let (map, blockers) = (self.map(), self.blockers());
+        let map = self.map();
+        let blockers = self.blockers();
         let is_blocked = |subject| blockers.iter().any(|blocker| blocker.subject == subject);
         for (shard, info) in &map.shards {
             let shortfall =
@@ -543,7 +556,8 @@ fn asked(placement: &Placement) -> usize {
 }
 
 fn node(region: &str, number: u128) -> meta::Node {
-    let (address, zone) = (format!("h{number}:1"), number.to_string());
+    let address = format!("h{number}:1");
+    let zone = number.to_string();
     meta::Node { address, zone, region: region.into(), format: Format::NEWEST.number(), ..Default::default() }
 }
 
@@ -561,7 +575,8 @@ fn elected(shard: ShardId, info: &ShardInfo, leader: NodeId) -> Kind {
         .iter()
         .filter(|(_, role)| **role == meridian_topology::ReplicaRole::Learner)
         .map(|(node, _)| *node);
-    let (voters, learners) = (numbers(info.voters()), numbers(learners));
+    let voters = numbers(info.voters());
+    let learners = numbers(learners);
     record(meta::GroupRecord {
         shard: shard.0,
         leader: leader.0,

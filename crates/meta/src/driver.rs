@@ -188,7 +188,8 @@ impl PlanDriver<'_> {
     }
 
     async fn take_steps(&mut self, steps: Vec<Step>) -> Result<(), ControlError> {
-        let (mut bootstraps, mut placings) = (Vec::new(), Vec::new());
+        let mut bootstraps = Vec::new();
+        let mut placings = Vec::new();
         for step in steps {
             match step {
                 Step::Bootstrap { shard, voters } => {
@@ -204,7 +205,8 @@ impl PlanDriver<'_> {
                     });
                 }
                 Step::ChangeVoters { shard, leader, voters, readers } => {
-                    let (term, members) = (self.term, Members { voters, readers });
+                    let term = self.term;
+                    let members = Members { voters, readers };
                     self.begin(shard, None, |leaders| leaders.change_voters(term, leader, shard, &members));
                 }
                 Step::MoveLeader { shard, leader, target } => {

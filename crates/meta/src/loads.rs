@@ -185,8 +185,8 @@ impl DatabaseLoads {
     fn size(&self, map: &ClusterMap, id: DatabaseId, database: &Database) -> Option<DatabaseSize> {
         let mut size = DatabaseSize { database: id.0, ..DatabaseSize::default() };
         for shard in database.slots.shards().into_iter().filter(|shard| !map.is_abandoned(*shard)) {
-            let (held, copies) =
-                (self.held.get(&(id.0, shard.0))?, map.shards.get(&shard)?.replicas.len() as u64);
+            let held = self.held.get(&(id.0, shard.0))?;
+            let copies = map.shards.get(&shard)?.replicas.len() as u64;
             size.memory_bytes += held.memory_bytes * copies;
             size.storage_bytes += held.storage_bytes * copies;
         }
@@ -328,7 +328,9 @@ mod tests {
             .into(),
             ..ClusterMap::default()
         };
-        let (mut loads, usage, start) = (DatabaseLoads::default(), UsageLedger::default(), Instant::now());
+        let mut loads = DatabaseLoads::default();
+        let usage = UsageLedger::default();
+        let start = Instant::now();
         loads.note(&report(1, 100), start);
         // Two nodes may report the same process.
         loads.note(&report(1, 100), start);

@@ -136,7 +136,8 @@ mod tests {
 
     #[test]
     fn a_shard_has_too_much_to_do_once_it_has_lasted() {
-        let (mut overload, mut now) = (OverloadTracker::default(), Instant::now());
+        let mut overload = OverloadTracker::default();
+        let mut now = Instant::now();
         assert_eq!(lasting(&mut overload, strain(599, 249), &mut now, 400), []);
         assert_eq!(lasting(&mut overload, strain(600, 0), &mut now, 300), []);
         // A slightly lower load does not end the overload.

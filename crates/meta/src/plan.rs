@@ -330,7 +330,8 @@ fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Memb
         None if wanted.voters.is_empty() => NextStep::Blocked(Problem::CannotChange(view.shortage(shard, 1))),
         None => NextStep::Waiting("a replica to be opened"),
     };
-    let (mut voters, mut readers) = (wanted.voters.clone(), wanted.readers.clone());
+    let mut voters = wanted.voters.clone();
+    let mut readers = wanted.readers.clone();
     let late: BTreeSet<NodeId> =
         voters.iter().copied().filter(|node| !votes(node) && !is_open(node)).collect();
     if !late.is_empty() {

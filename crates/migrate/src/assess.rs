@@ -89,16 +89,19 @@ pub fn assess(
     let servers = source.servers()?;
     let mut nodes =
         servers.iter().map(|server| source.master_of(&server.address)).collect::<Result<Vec<_>>>()?;
-    let (begun, before) = (Instant::now(), CommandCounts::read(&mut nodes)?);
+    let begun = Instant::now();
+    let before = CommandCounts::read(&mut nodes)?;
     std::thread::sleep(RATE_INTERVAL);
-    let (counts, elapsed) = (CommandCounts::read(&mut nodes)?, begun.elapsed());
+    let counts = CommandCounts::read(&mut nodes)?;
+    let elapsed = begun.elapsed();
     let per_second = |count: u64| (count as f64 / elapsed.as_secs_f64()).round() as u64;
     let sample = Sample::read(&source, method, reporter)?;
     let bytes = data_bytes(&mut nodes)?.unwrap_or_else(|| sample.estimated_bytes());
     let (freeze, way_back, mut warnings) = switch(&source, method, &mut nodes[0])?;
     let mut blocking = blockers(cluster, &listed, &source)?;
     blocking.extend(sample.unsupported());
-    let (needed_bytes, limit) = (bytes / 100 * MEMORY_PERCENT, listed.database.limits.memory_bytes);
+    let needed_bytes = bytes / 100 * MEMORY_PERCENT;
+    let limit = listed.database.limits.memory_bytes;
     if limit > 0 && needed_bytes > limit {
         blocking.push(format!("the data needs more memory than {name} may use: raise it with `meridian db alter {name} --memory`"));
     }
@@ -145,7 +148,9 @@ pub(crate) fn blockers(
     listed: &ListedDatabase,
     source: &Source,
 ) -> Result<Vec<String>> {
-    let (mut found, mut client, name) = (Vec::new(), source.client()?, &listed.database.name);
+    let mut found = Vec::new();
+    let mut client = source.client()?;
+    let name = &listed.database.name;
     if listed.database.live.is_some() {
         found.push(format!("{name} has a migration already: see `meridian migrate status {name}`"));
     } else if listed.database.fence.mode == DatabaseMode::Loading {
@@ -247,7 +252,9 @@ fn buffer_warnings(node: &mut SourceNode, stream_rate: u64) -> Result<Vec<String
 }
 
 fn setting_warnings(node: &mut SourceNode, listed: &ListedDatabase) -> Result<Vec<String>> {
-    let (info, mut warnings, name) = (node.info("memory")?, Vec::new(), &listed.database.name);
+    let info = node.info("memory")?;
+    let mut warnings = Vec::new();
+    let name = &listed.database.name;
     let policy = info_field(&info, "maxmemory_policy").filter(|policy| *policy != "noeviction");
     if let Some(policy) = policy.filter(|policy| *policy != listed.database.limits.eviction)
         && info_number(&info, "maxmemory").is_some_and(|limit| limit > 0)

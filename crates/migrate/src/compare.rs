@@ -219,7 +219,8 @@ impl KeyWalk {
     /// Calls `each` with the names of the source's keys, and then with those that only the database has. It keeps 8 bytes
     /// for each key, which spares the source a command for each.
     pub(crate) fn run(mut self, mut each: impl FnMut(u64, &[&[u8]]) -> Result<()>) -> Result<()> {
-        let (hasher, slots) = (RandomState::new(), self.source.slots.clone());
+        let hasher = RandomState::new();
+        let slots = self.source.slots.clone();
         for db in 0..DB_INDEX_COUNT {
             let mut seen = Vec::new();
             if self.databases.contains_key(&db) {
@@ -231,7 +232,8 @@ impl KeyWalk {
                 })?;
             }
             seen.sort_unstable();
-            let (mut cursor, count) = (b"0".to_vec(), PAGE_KEYS.to_string());
+            let mut cursor = b"0".to_vec();
+            let count = PAGE_KEYS.to_string();
             loop {
                 let page = self.target.call(db, &[b"SCAN", &cursor, b"COUNT", count.as_bytes()])?;
                 let Some([next, names]) = page.as_array() else {
@@ -274,7 +276,8 @@ pub(crate) fn compare(
     let sides = Sides::open(source, target.clone())?;
     let mut comparer =
         Comparer { sides, catch_up, result: Comparison::default(), db: 0, suspects: Vec::new() };
-    let (total, mut done) = (walk.total(), 0);
+    let total = walk.total();
+    let mut done = 0;
     let walked = walk.run(|db, names| {
         done += names.len() as u64;
         progress(done, total)?;

@@ -185,7 +185,8 @@ impl Caller {
 
     /// A reporter that gives notes to the caller as well.
     pub(crate) fn reporter(&self, own: &MigrateReporter) -> MigrateReporter {
-        let (socket, own) = (Arc::clone(&self.socket), Arc::clone(own));
+        let socket = Arc::clone(&self.socket);
+        let own = Arc::clone(own);
         Arc::new(move |event| {
             if let MigrateEvent::Note(line) = &event {
                 // The runner's own output has the note in any case.

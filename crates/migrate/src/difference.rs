@@ -170,7 +170,8 @@ mod tests {
             key(&Plain::Stream(PlainStream { last_id: (1, 1), groups, ..PlainStream::default() }), None)
         };
         let entry = PlainPending { id: (1, 1), delivered_ms: 1, deliveries: 1, consumer: 0 };
-        let (kept, dropped) = (stream(vec![entry]), stream(Vec::new()));
+        let kept = stream(vec![entry]);
+        let dropped = stream(Vec::new());
         let old = Tolerance { has_stream_counters: false, ..EXACT };
         assert_eq!(old.difference(&kept, &dropped, 0), Some(Difference::GroupState));
         assert_eq!(EXACT.difference(&kept, &dropped, 0), Some(Difference::Value));
@@ -200,7 +201,8 @@ mod tests {
             let stream = PlainStream { groups, last_id: (9, 0), entries_added: 9, ..PlainStream::default() };
             key(&Plain::Stream(stream), None)
         };
-        let (own, uncounted) = (stream(Some(3), (3, 0)), stream(None, (3, 0)));
+        let own = stream(Some(3), (3, 0));
+        let uncounted = stream(None, (3, 0));
         assert_eq!(EXACT.difference(&own, &uncounted, 0), Some(Difference::GroupState));
         assert_eq!(EXACT.difference(&own, &stream(None, (2, 0)), 0), Some(Difference::Value));
         assert_eq!(Tolerance { has_stream_counters: false, ..EXACT }.difference(&own, &uncounted, 0), None);

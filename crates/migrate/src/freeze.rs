@@ -66,7 +66,8 @@ impl ReplicaFreeze {
             None => false,
         };
         let was_writable = node.setting("replica-read-only")?.is_some_and(|value| value == "no");
-        let (server, run_id) = (node.address.clone(), node.run_id()?);
+        let server = node.address.clone();
+        let run_id = node.run_id()?;
         Ok((ReplicaFreeze { server, run_id, listen, master, has_password, was_writable }, masterauth))
     }
 
@@ -287,7 +288,8 @@ impl FrozenServers<'_> {
     /// # Errors
     /// If somebody has lifted the freeze. That may be an emergency, in which the runner must not interfere.
     pub(crate) fn restore(&mut self, state: &FolderState) -> Result<Vec<ServerAddress>> {
-        let (mut restored, servers) = (Vec::new(), self.freeze.servers());
+        let mut restored = Vec::new();
+        let servers = self.freeze.servers();
         for (index, node) in &mut self.nodes {
             let is_frozen = match self.freeze {
                 SourceFreeze::Acl(_) => acl::has_runner(node)?,

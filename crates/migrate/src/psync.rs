@@ -89,7 +89,8 @@ impl Streams {
         spool_bytes_max: u64,
         displaced: &[u16],
     ) -> Result<Streams> {
-        let (cluster, servers) = (&record.cluster, source.servers()?);
+        let cluster = &record.cluster;
+        let servers = source.servers()?;
         let before = record.seen().migration.streams;
         let recorded = assign(&before, &servers, displaced)?;
         if recorded != before {
@@ -132,8 +133,10 @@ impl Streams {
                 link_problem: Problem::default(),
                 apply_problem: Problem::default(),
             });
-            let (linked, applied) = (Arc::clone(&stream), Arc::clone(&stream));
-            let (source, cluster) = (source.clone(), cluster.clone());
+            let linked = Arc::clone(&stream);
+            let applied = Arc::clone(&stream);
+            let source = source.clone();
+            let cluster = cluster.clone();
             streams.workers.spawn(move |stop| link::keep(&linked, &source, stop));
             streams
                 .workers
@@ -175,7 +178,8 @@ impl Streams {
 
     /// Returns the source of the progress.
     pub(crate) fn progress(&self) -> impl Fn() -> LiveProgress + Send + use<> {
-        let (streams, source_keys) = (self.streams.clone(), Arc::clone(&self.source_keys));
+        let streams = self.streams.clone();
+        let source_keys = Arc::clone(&self.source_keys);
         move || {
             let mut progress =
                 LiveProgress { source_keys: source_keys.load(Relaxed), ..LiveProgress::default() };

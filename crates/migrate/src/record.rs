@@ -97,7 +97,8 @@ impl Record {
 
     /// Whether the router's map shows a change that this process has not made.
     pub(crate) fn is_outdated(&self) -> bool {
-        let (map, seen) = (self.cluster.router.map(), self.seen.lock());
+        let map = self.cluster.router.map();
+        let seen = self.seen.lock();
         match map
             .databases
             .get(&seen.id)
@@ -115,7 +116,8 @@ impl Record {
     /// If the change is refused, or the cluster stays unavailable. It may then still take effect, until the next change.
     pub(crate) fn change(&self, change: impl Fn(&mut LiveMigration)) -> Result<()> {
         let mut retry = Retry::within(CHANGE_BACKOFF, CHANGE_TIMEOUT);
-        let (TargetCluster { admin, runtime, .. }, mut is_retry) = (&self.cluster, false);
+        let TargetCluster { admin, runtime, .. } = &self.cluster;
+        let mut is_retry = false;
         loop {
             let seen = self.seen();
             match runtime.block_on(Box::pin(admin.change_live_migration(&seen, &change))) {

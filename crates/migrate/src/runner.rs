@@ -224,12 +224,14 @@ impl Runner {
     }
 
     fn follow(&mut self, is_due: bool) -> Result<()> {
-        let (record, source) = (self.session.record.clone(), self.session.source()?);
+        let record = self.session.record.clone();
+        let source = self.session.source()?;
         if is_due && matches!(self.activity, Activity::Idle) {
             let activity = match record.seen().migration.method {
                 LiveMethod::Scan => Activity::Scanner(Scanner::start(&record, &source, self.options.rescan)?),
                 LiveMethod::Psync | LiveMethod::Cluster => {
-                    let (folder, limit) = (&self.session.folder, self.options.spool_bytes_max);
+                    let folder = &self.session.folder;
+                    let limit = self.options.spool_bytes_max;
                     Activity::Streams(Streams::start(&record, &source, folder, limit, &self.displaced)?)
                 }
             };
@@ -257,7 +259,8 @@ impl Runner {
     }
 
     fn keep_way_back(&mut self) -> Result<()> {
-        let (mut plan, source) = (self.session.record.plan()?, self.session.source()?);
+        let mut plan = self.session.record.plan()?;
+        let source = self.session.source()?;
         if !matches!(self.activity, Activity::WayBack(_)) {
             self.session.folder.remove_streams()?;
         }

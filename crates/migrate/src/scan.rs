@@ -79,7 +79,8 @@ impl Drop for ScanHold<'_> {
 impl Scanner {
     /// Begins the first pass. `interval` is the time between passes, if there are more.
     pub(crate) fn start(record: &Record, source: &Source, interval: Option<Duration>) -> Result<Scanner> {
-        let (cluster, database) = (&record.cluster, record.database());
+        let cluster = &record.cluster;
+        let database = record.database();
         let target = FollowTarget { database, token: record.token(), source: 0, slots: vec![all_slots()] };
         let mut writer = cluster.call(FollowWriter::open(&cluster.router, target))?;
         // A pass repairs any copy, so it needs no position.
@@ -190,10 +191,13 @@ impl Shared {
 
     fn pass(&self, progress: &dyn Fn(u64, u64) -> Result<()>, check: &dyn Fn() -> Result<()>) -> Result<u64> {
         check()?;
-        let (begun, walk) = (Instant::now(), KeyWalk::open(&self.source, self.target.clone())?);
+        let begun = Instant::now();
+        let walk = KeyWalk::open(&self.source, self.target.clone())?;
         // The servers of the source may have changed since the last pass.
         self.copier.lock().sides = Sides::open(&self.source, self.target.clone())?;
-        let (total, mut done, mut torn) = (walk.total(), 0, 0);
+        let total = walk.total();
+        let mut done = 0;
+        let mut torn = 0;
         walk.run(|db, names| {
             done += names.len() as u64;
             progress(done, total)?;
@@ -212,7 +216,8 @@ impl Shared {
 
     /// Returns the number of keys that changed while they were read.
     fn copy(&self, db: u64, names: &[&[u8]], check: &dyn Fn() -> Result<()>) -> Result<u64> {
-        let (Copier { sides, writer }, mut torn) = (&mut *self.copier.lock(), 0);
+        let Copier { sides, writer } = &mut *self.copier.lock();
+        let mut torn = 0;
         check()?;
         // After a failure, the buffer may hold keys, which must arrive before the database is read.
         self.commit(writer, check)?;

@@ -65,7 +65,8 @@ impl Session {
             self.record.set_step(step)?;
             self.may_open = false;
         }
-        let (plan, source) = (self.record.plan()?, self.source()?);
+        let plan = self.record.plan()?;
+        let source = self.source()?;
         let mut servers = plan.freeze.connect_available(&source)?;
         if lifting == Lifting::Rollback && plan.way_back == WayBackKind::Client {
             servers.prepare(&self.state)?;
@@ -117,7 +118,8 @@ impl Session {
 
 /// The connections of a way back that writes as a client.
 pub(crate) fn client_options(source: &Source) -> Result<ClientOptions> {
-    let (login, client) = (source.login.clone(), source.client()?);
+    let login = source.login.clone();
+    let client = source.client()?;
     let seeds: Vec<ServerAddress> = std::iter::once(client.entry).chain(source.addresses()).collect();
     let is_cluster = source.is_cluster;
     let connect = move |address: Option<(String, u16)>| {

@@ -165,7 +165,8 @@ impl TargetKeys {
         db_index: u8,
         (index, request): (usize, &RoutedRequest),
     ) -> Option<()> {
-        let (mut parser, bytes) = (RequestParser::new(), request.bytes());
+        let mut parser = RequestParser::new();
+        let bytes = request.bytes();
         parser.parse(bytes, &RequestLimits { bulk: bytes.len(), ..RequestLimits::default() }).ok()?;
         let words: Vec<&[u8]> = parser.args(bytes).collect();
         let (Command::Engine(command), name) = resolve(&words).ok()? else { return None };
@@ -186,8 +187,10 @@ impl TargetKeys {
     }
 
     async fn attempt(&self, db: u64, requests: &[RoutedRequest]) -> std::result::Result<Vec<Value>, String> {
-        let (router, mut calls) = (&self.cluster.router, BTreeMap::new());
-        let (table, db_index) = (router.table(), u8::try_from(db).map_err(|error| error.to_string())?);
+        let router = &self.cluster.router;
+        let mut calls = BTreeMap::new();
+        let table = router.table();
+        let db_index = u8::try_from(db).map_err(|error| error.to_string())?;
         for request in requests.iter().enumerate() {
             self.add(&mut calls, &table, db_index, request).ok_or("the database is gone")?;
         }

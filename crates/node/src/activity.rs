@@ -37,7 +37,8 @@ impl Shards {
     pub(crate) fn add_activity(&self, ProxyActivity { source, samples }: ProxyActivity) {
         let (Some(source), now_ms) = (source, self.clock().now_ms()) else { return };
         for one in samples {
-            let (at_ms, sample) = (now_ms.saturating_sub(one.age_ms), one.sample.unwrap_or_default());
+            let at_ms = now_ms.saturating_sub(one.age_ms);
+            let sample = one.sample.unwrap_or_default();
             if self.activity().history.lock().add(&source, one.sequence, at_ms, &sample) {
                 self.activity().slow_log.lock().add(&source, at_ms, one.slow);
             }
@@ -66,7 +67,8 @@ impl Shards {
         shows_keys: bool,
     ) -> InspectResponse {
         self.collect_own_activity(node);
-        let (activity, now_ms) = (self.activity(), self.clock().now_ms());
+        let activity = self.activity();
+        let now_ms = self.clock().now_ms();
         let stored = activity.history.lock().select(request, now_ms);
         let mut response = InspectResponse {
             node: node.0,

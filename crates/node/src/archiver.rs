@@ -83,7 +83,8 @@ pub(crate) async fn run(member: Arc<Member>, sink: Arc<dyn ArchiveSink>, interva
             for shard in node.member.shards.all() {
                 let Some(spooler) = shard.spooler().cloned() else { continue };
                 running.entry(shard.id()).or_insert_with(|| {
-                    let (node, own) = (Arc::clone(&node), Arc::clone(&shard));
+                    let node = Arc::clone(&node);
+                    let own = Arc::clone(&shard);
                     let archiver = ShardArchiver { node, shard: own, spooler, memory: Memory::default() };
                     (shard, tasks.spawn(archiver.run()))
                 });
@@ -124,7 +125,8 @@ struct Memory {
 
 impl ShardArchiver {
     async fn run(mut self) {
-        let (shard, interval) = (self.shard.id(), self.node.interval);
+        let shard = self.shard.id();
+        let interval = self.node.interval;
         let mut retry = Retry::forever(Backoff::new(interval / POLLS_PER_INTERVAL, interval / 2));
         self.shard.set_archive_error(None);
         loop {
@@ -149,7 +151,8 @@ impl ShardArchiver {
 
     /// Returns whether the archive has advanced.
     async fn step(&mut self) -> Result<bool, StepError> {
-        let (map, progress) = (self.node.member.current_map.map(), self.spooler.progress());
+        let map = self.node.member.current_map.map();
+        let progress = self.spooler.progress();
         let state = &progress.state;
         if !state.is_on() || state.scope.generation != map.backups.archive_generation {
             return Ok(false);
@@ -169,7 +172,8 @@ impl ShardArchiver {
     }
 
     fn is_due(&mut self, ArchiveTarget { map, shard, .. }: &ArchiveTarget, progress: &SpoolProgress) -> bool {
-        let (memory, idle) = (&mut self.memory, self.node.interval * IDLE_INTERVALS);
+        let memory = &mut self.memory;
+        let idle = self.node.interval * IDLE_INTERVALS;
         memory.changed.take_if(|(index, _)| *index != progress.changed);
         let (_, changed_at) = *memory.changed.get_or_insert_with(|| (progress.changed, Instant::now()));
         let Some((caught_up_at, epoch)) = memory.caught_up else { return true };
@@ -206,7 +210,9 @@ impl ShardArchiver {
                 return self.fill(target, state, lacking).await;
             }
         };
-        let (index, time_ms, bytes) = (run.last, run.time_ms, run.bytes() as u64);
+        let index = run.last;
+        let time_ms = run.time_ms;
+        let bytes = run.bytes() as u64;
         let has_gap =
             node.sink.upload(target, run, self.shard.clock_ahead_ms()).await.map_err(StepError::Sink)?;
         drop(permit);
@@ -226,7 +232,8 @@ impl ShardArchiver {
         state: &ArchiveState,
         lacking: u64,
     ) -> Result<bool, StepError> {
-        let (node, first) = (Arc::clone(&self.node), state.archived + 1);
+        let node = Arc::clone(&self.node);
+        let first = state.archived + 1;
         if let Some((index, time_ms)) =
             node.sink.stored_after(target, state.archived).await.map_err(StepError::Sink)?
         {
@@ -296,7 +303,8 @@ impl ShardArchiver {
     }
 
     async fn read(&self, target: &ArchiveTarget, first: u64) -> std::io::Result<Option<ChangeRun>> {
-        let (spooler, timeline) = (Arc::clone(&self.spooler), target.timeline);
+        let spooler = Arc::clone(&self.spooler);
+        let timeline = target.timeline;
         offload(move || spooler.read(timeline, first, SEGMENT_BYTES)).await
     }
 }

@@ -146,7 +146,8 @@ impl Checker {
         disk: Arc<dyn Disk>,
         data: &Path,
     ) -> Arc<Checker> {
-        let (cluster, current_map) = (map.cluster, Arc::new(CurrentMap::new(map)));
+        let cluster = map.cluster;
+        let current_map = Arc::new(CurrentMap::new(map));
         Arc::new(Checker {
             cluster,
             node,
@@ -211,7 +212,8 @@ impl Checker {
             return;
         }
         drop(progress);
-        let (this, shard) = (Arc::clone(self), Arc::clone(shard));
+        let this = Arc::clone(self);
+        let shard = Arc::clone(shard);
         tasks.spawn(async move {
             let done = Box::pin(this.take(&shard, &tracked, step)).await;
             let mut progress = tracked.progress.lock();
@@ -277,7 +279,8 @@ impl Checker {
             return Some(progress.meta.status(progress.mismatches));
         }
         let shard = self.shards.get(id).filter(|shard| shard.is_checked())?;
-        let (verdict, status) = (shard.verdict(), shard.group().status());
+        let verdict = shard.verdict();
+        let status = shard.group().status();
         let equal =
             |node: NodeId| progress.equal.get(&node).copied().filter(|_| progress.term == status.term);
         let others = members(&status).into_iter().filter(|node| *node != self.node);

@@ -101,7 +101,8 @@ async fn pass(member: &Member) -> Result<(), String> {
 /// # Errors
 /// If a file cannot be inspected.
 pub(crate) fn status(options: &NodeOptions, member: &Member) -> io::Result<KeyStatusResponse> {
-    let (disk, state) = (&*options.disk, options.keys.state());
+    let disk = &*options.disk;
+    let state = options.keys.state();
     let wanted = options.keys.wrapping().map(|masters| masters.current());
     let map = member.local_replicas.cache.master()?.filter(|(_, master)| *master != wanted);
     let is_rewriting = map.is_some() || !state.older.is_empty();

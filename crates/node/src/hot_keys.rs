@@ -100,7 +100,8 @@ const MEASURES: [(IsMeasureEnabled, UsageMeasure); 3] = [
 impl HotKeys {
     /// Executes a `HOTKEYS` subcommand, and returns the report from before it took effect.
     pub(crate) fn order(&self, request: HotKeysRequest) -> HotKeysResponse {
-        let (database, order) = (DatabaseId(request.database), request.order());
+        let database = DatabaseId(request.database);
+        let order = request.order();
         let mut databases = self.databases.lock();
         let report = databases.get_mut(&database).map(|counted| {
             counted.end_in_time();
@@ -238,7 +239,8 @@ impl std::fmt::Debug for HotKeysObserver {
 
 impl Observer for HotKeysObserver {
     fn begin(&self, database: DatabaseId, logged: bool) -> Option<Box<dyn Observed + '_>> {
-        let (hot_keys, wanted) = (&self.hot_keys, self.hot_keys.wanted(database));
+        let hot_keys = &self.hot_keys;
+        let wanted = self.hot_keys.wanted(database);
         if wanted.is_none() && !hot_keys.sampler.is_due()
             || logged && self.leadership.borrow().leader != Some(self.node)
         {
@@ -349,7 +351,8 @@ mod tests {
             let key = report.keys.iter().find(|key| key.key == name.as_bytes());
             key.and_then(|key| key.used).map(|used| (used.bytes, used.calls))
         };
-        let (often, large) = (4 * KEYS_MAX as u64 / 100 + 1, 4 * KEYS_MAX as u64 / 5000 + 1);
+        let often = 4 * KEYS_MAX as u64 / 100 + 1;
+        let large = 4 * KEYS_MAX as u64 / 5000 + 1;
         assert_eq!(used("often"), Some((often, often)));
         assert_eq!(used("large"), Some((large * 100_000, large)));
         assert_eq!(report.all.map(|all| all.calls), Some(4 * KEYS_MAX as u64 + often + large));

@@ -217,7 +217,9 @@ impl Member {
         self.tasks.spawn("heartbeat", heartbeats.run());
         // The watcher streams the map from one source. The poller asks all nodes, in case that source is partitioned.
         self.tasks.spawn("map watcher", follow_map(Arc::clone(self), options.join.clone()));
-        let (current_map, peers, this) = (Arc::clone(&self.current_map), Arc::clone(&self.peers), self.id);
+        let current_map = Arc::clone(&self.current_map);
+        let peers = Arc::clone(&self.peers);
+        let this = self.id;
         self.tasks.spawn("map poller", async move {
             poll::follow(&current_map, &peers, MapPoller::Node(this)).await
         });
@@ -419,7 +421,9 @@ async fn open_storage(
     map: &ClusterMap,
     id: NodeId,
 ) -> Result<(Log, Snapshots, Spool), StartError> {
-    let (disk, data, keys) = (Arc::clone(&options.disk), options.data.clone(), options.keys.clone());
+    let disk = Arc::clone(&options.disk);
+    let data = options.data.clone();
+    let keys = options.keys.clone();
     // Before format 5 a node may be downgraded to a version that does not record which segments exist.
     let is_only_copy =
         map.format.has(Feature::RecordedSegments) && map.shards.values().any(|info| info.voters().eq([id]));
@@ -436,9 +440,11 @@ async fn open_storage(
 
 /// Opens the archive's spool, without the files of replicas that the saved map does not place here.
 async fn open_spool(options: &NodeOptions, map: &ClusterMap, id: NodeId) -> Result<Spool, StartError> {
-    let (disk, folder, keys) =
-        (Arc::clone(&options.disk), options.data.join(SPOOL_FOLDER), options.keys.clone());
-    let (map, bytes_max) = (map.clone(), options.limits.spool_bytes);
+    let disk = Arc::clone(&options.disk);
+    let folder = options.data.join(SPOOL_FOLDER);
+    let keys = options.keys.clone();
+    let map = map.clone();
+    let bytes_max = options.limits.spool_bytes;
     let is_placed =
         move |group| map.shards.get(&ShardId(group)).is_some_and(|info| info.replicas.contains_key(&id));
     blocking::offload(move || Spool::open(disk, &folder, keys, bytes_max, is_placed)).await.map_err(|error| {

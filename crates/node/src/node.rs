@@ -274,7 +274,8 @@ impl Node {
                 tokio::spawn(async move { stop.run_until_cancelled(joining.join()).await });
             }
             if process.is_reachable {
-                let (process, stop) = (Arc::clone(&process), stop.clone());
+                let process = Arc::clone(&process);
+                let stop = stop.clone();
                 tokio::spawn(async move { stop.run_until_cancelled(process.warn_while_unprotected()).await });
             }
             let dialer = process.options.dialer.clone();
@@ -516,7 +517,8 @@ impl NodeProcess {
         let answer = within(JOIN_TIMEOUT, peers.at(address)?.join(request)).await?;
         let map = answer.map.ok_or_else(|| internal(&"the join response has no cluster map"))?;
         let map = ClusterMap::try_from(map).map_err(|error| internal(&error))?;
-        let (cluster, node) = (map.cluster, NodeId(answer.node));
+        let cluster = map.cluster;
+        let node = NodeId(answer.node);
         // Save the map first, so that a directory with an identity always has its cluster's map.
         MapFile::of(&self.options).save(&map).map_err(|error| internal(&error))?;
         self.claim(cluster, node).map_err(|error| internal(&error))?;
@@ -526,7 +528,8 @@ impl NodeProcess {
 
     /// The join token, generated once per directory. It makes joining idempotent: retries yield the same node.
     fn token(&self) -> io::Result<u128> {
-        let (disk, data) = (&*self.options.disk, &self.options.data);
+        let disk = &*self.options.disk;
+        let data = &self.options.data;
         if let Some(token) = durable::read(disk, data, TOKEN_FILE)?.and_then(|bytes| u128_of_bytes(&bytes)) {
             return Ok(token);
         }

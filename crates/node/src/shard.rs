@@ -346,7 +346,8 @@ impl Replica for Shard {
         if batch.session != 0 {
             self.check_room(&batch.commands)?;
         }
-        let (database, bytes) = (batch.database, batch.commands.len());
+        let database = batch.database;
+        let bytes = batch.commands.len();
         self.proposer.push(batch).map_err(|_| BatchOutcome::Busy)?;
         self.meter.proposed(database, bytes);
         Ok(())
@@ -357,7 +358,8 @@ impl Replica for Shard {
             let leader = self.leadership.borrow().leader;
             return Err(BatchOutcome::NotLeader(leader.filter(|leader| *leader != self.node)));
         }
-        let (origin, group) = ((session, sequence), self.group.clone());
+        let origin = (session, sequence);
+        let group = self.group.clone();
         let checked = move |outcome| match outcome {
             // A replica without the lease may be stale, and miss a blocked client that the leader has.
             BatchOutcome::WaiterUnknown if !group.can_read() => BatchOutcome::NotLeader(None),

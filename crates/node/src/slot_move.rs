@@ -71,7 +71,8 @@ pub(crate) async fn run(member: Weak<Member>) {
                 map.databases.iter().filter_map(|(id, database)| Some((*id, database.moving.clone()?)));
             let next = moves.find(|(_, next)| next.to == shard.id());
             if let Some((database, next)) = next.filter(|_| !busy.contains_key(&shard.id())) {
-                let (id, joins) = (shard.id(), map.databases[&database].joins(&next));
+                let id = shard.id();
+                let joins = map.databases[&database].joins(&next);
                 let task = in_flight.spawn(run_slot_move(Weak::clone(&member), shard, database, next, joins));
                 busy.insert(id, task.id());
             }
@@ -136,7 +137,9 @@ async fn run_slot_move(
     joins: bool,
 ) {
     let Some(member) = member.upgrade() else { return };
-    let (version, from, to) = (in_flight.version, in_flight.from, in_flight.to);
+    let version = in_flight.version;
+    let from = in_flight.from;
+    let to = in_flight.to;
     let slots = slot_count(&in_flight.runs);
     tracing::info!(%database, version, %from, %to, slots, "migrating slots of a database to this shard");
     let stopped = member.tasks.stopped();
@@ -212,7 +215,8 @@ impl SlotMoveTarget {
     /// Takes the next step, as determined by the target shard's state.
     async fn step(&mut self) -> Result<(), Status> {
         let SlotMove { version, from, ref runs, given_up, .. } = self.in_flight;
-        let (runs, joins) = (runs.clone(), self.joins);
+        let runs = runs.clone();
+        let joins = self.joins;
         match self.shard.arrival(self.database, version) {
             ImportState::Unknown if !given_up && !self.is_memory_full() => {
                 let expected = self.order(SlotMoveOrder::Expect { version, from, runs, joins }).await;
@@ -277,7 +281,8 @@ impl SlotMoveTarget {
 
     async fn lend(&mut self, have: u64) -> Result<(), Status> {
         let runs = meridian_proto::meta::Move::from(&self.in_flight).runs;
-        let (r#move, to) = (Some(self.moving()), self.in_flight.to.0);
+        let r#move = Some(self.moving());
+        let to = self.in_flight.to.0;
         self.source.ask(LendRequest { r#move, to, runs, have }).await?;
         self.acked = Some(have);
         Ok(())
@@ -302,7 +307,8 @@ impl SlotMoveTarget {
             return Ok(false);
         }
         self.order(SlotMoveOrder::Open { version, rest: &closed.rest }).await?;
-        let (shard, took) = (self.shard.id(), begun.elapsed());
+        let shard = self.shard.id();
+        let took = begun.elapsed();
         tracing::info!(database = %self.database, %shard, ?took, "slots of a database were taken over");
         Ok(true)
     }
@@ -313,7 +319,8 @@ impl SlotMoveTarget {
         service::end(&self.member, EndRequest { r#move: Some(self.moving()), arrived, refusal }).await?;
         // There is nothing left to do but wait for the updated map.
         let mut maps = self.member.current_map.watch();
-        let (database, version) = (self.database, self.in_flight.version);
+        let database = self.database;
+        let version = self.in_flight.version;
         let is_over = |map: &Arc<ClusterMap>| {
             map.databases.get(&database).is_none_or(|database| database.version >= version)
         };

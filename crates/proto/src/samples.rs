@@ -49,7 +49,8 @@ impl DatabaseSample {
         let mut rank = self.latency.iter().map(|count| *count as f64).sum::<f64>() * share;
         let mut lower = 0;
         for (bucket, count) in self.latency.iter().enumerate() {
-            let (upper, count) = (LATENCY_LIMITS.get(bucket).copied().unwrap_or(lower), *count as f64);
+            let upper = LATENCY_LIMITS.get(bucket).copied().unwrap_or(lower);
+            let count = *count as f64;
             if count > 0.0 && rank <= count {
                 return Some((lower as f64 + (upper - lower) as f64 * rank / count) / 1e3);
             }

@@ -208,7 +208,8 @@ impl<'a> EncodedMessage<'a> {
     }
 
     fn bytes(&mut self, protocol: Protocol) -> &[u8] {
-        let (message, pattern) = (self.message, self.pattern);
+        let message = self.message;
+        let pattern = self.pattern;
         let buffer = match protocol {
             Protocol::Resp2 => &mut self.resp2,
             Protocol::Resp3 => &mut self.resp3,

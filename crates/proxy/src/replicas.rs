@@ -108,7 +108,8 @@ impl Replicas {
                 Place { database, id: String::new(), stream: Arc::default(), link: None }
             }
         };
-        let ((acknowledge, acks), disconnected) = (watch::channel(None), CancellationToken::new());
+        let (acknowledge, acks) = watch::channel(None);
+        let disconnected = CancellationToken::new();
         let host = config.host.clone().unwrap_or_else(|| client.address.ip().to_string());
         let link = Link { client: Arc::clone(client), host, port: config.port, acks: acks.clone() };
         // The replica may have noticed the end of its last connection first.
@@ -196,7 +197,8 @@ impl Claim {
         let claimed = self
             .with_place(|place| Some((Arc::clone(&place.stream), Arc::clone(&place.link.as_ref()?.client))));
         let (kept, client) = claimed.flatten().ok_or_else(replaced)?;
-        let (mut kept, totals) = (kept.lock_owned().await, &db.stats.totals);
+        let mut kept = kept.lock_owned().await;
+        let totals = &db.stats.totals;
         let continued =
             kept.take().and_then(|mut stream| stream.continue_at(point.as_ref()?).then_some(stream));
         let mut stream = match continued {
@@ -212,7 +214,8 @@ impl Claim {
             }
         };
         self.with_place(|place| stream.id().clone_into(&mut place.id)).ok_or_else(replaced)?;
-        let (reply, database) = (stream.reply(), db.name.clone());
+        let reply = stream.reply();
+        let database = db.name.clone();
         tracing::info!(
             database,
             client = client.id,

@@ -108,7 +108,8 @@ async fn write_partial(router: &Router, partial: &Path, path: &Path) -> Result<u
     let on_disk = |error: io::Error| format!("{}: {error}", path.display());
     let mut snapshot =
         RdbStream::begin(router, DatabaseId::DEFAULT).await.map_err(|error| error.to_string())?;
-    let (partial, target) = (partial.to_owned(), path.to_owned());
+    let partial = partial.to_owned();
+    let target = path.to_owned();
     let created = partial.clone();
     // Not `RealDisk::open`, which makes files private: backup jobs of other users read this one, so the umask decides.
     let mut file = offload(move || File::create(created)).await.map_err(on_disk)?;

@@ -79,7 +79,8 @@ impl ScriptCall<'_> {
             let others = self.table.owners(self.database).filter(|link| *link != self.link);
             let asked =
                 others.map(|link| fetch_script(router, self.table.link(link), self.database, self.sha));
-            let (mut found, mut failed) = (None, None);
+            let mut found = None;
+            let mut failed = None;
             for answer in join_all(asked).await {
                 match answer {
                     Ok(Some(reported)) => found = Some(reported),

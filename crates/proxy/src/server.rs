@@ -132,7 +132,8 @@ impl RespServer {
             for (listener, Listener { name, kind }) in
                 listeners.iter().zip(client_listeners.iter().map(|one| &**one))
             {
-                let (address, tls) = (listener.address(), listener.tls().is_some());
+                let address = listener.address();
+                let tls = listener.tls().is_some();
                 match name.as_str() {
                     "" => tracing::info!(%address, tls, "listening for clients"),
                     name => tracing::info!(%address, tls, name, ?kind, "listening for clients"),
@@ -250,7 +251,8 @@ fn accept(
     let account = Arc::clone(db.users.load().default_account());
     let registration = db.clients.register(peer, local, descriptor(socket), account);
     registration.client().set(ClientFlags::TLS, accepted.is_tls());
-    let (listener, db) = (Arc::clone(listener), Arc::clone(db));
+    let listener = Arc::clone(listener);
+    let db = Arc::clone(db);
     if listener.is_cluster() {
         let served = connection::run(accepted, registration, listener, leaders, db);
         connections.spawn(cluster_clients.connections.track_future(served));

@@ -64,7 +64,8 @@ impl KeepaliveSchedule {
 /// Fails if the connection is already closed.
 pub fn prepare(stream: &TcpStream, process: &ProcessState) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let (settings, peer) = (process.config.load(), stream.peer_addr()?.ip());
+    let settings = process.config.load();
+    let peer = stream.peer_addr()?.ip();
     let trusted = &settings.trusted_proxies;
     let schedule = if trusted.sends_proxy_header(peer) || trusted.sends_forwarded_for(peer) {
         Some(KeepaliveSchedule::of_balancer(process.router.command_timeout()))

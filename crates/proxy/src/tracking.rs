@@ -106,7 +106,8 @@ impl Tracking {
         remote_clients: Arc<RemoteClients>,
         stats: Arc<DatabaseCounters>,
     ) -> Arc<Tracking> {
-        let (caches, router) = (Arc::clone(&process.caches), Arc::clone(&process.router));
+        let caches = Arc::clone(&process.caches);
+        let router = Arc::clone(&process.router);
         let config = Arc::clone(&process.config);
         Arc::new_cyclic(|this| Tracking {
             this: Weak::clone(this),

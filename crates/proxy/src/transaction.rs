@@ -153,7 +153,8 @@ impl PreparedTransaction {
     pub(crate) fn reads(&self, tracked: Option<&TrackedClient>) -> (Vec<Bytes>, bool) {
         let mode = tracked.map_or(TrackingMode::ON, |tracked| tracked.mode());
         let mut remembers = tracked.is_none_or(TrackedClient::remembers);
-        let (mut reads, mut scripts) = (Vec::new(), false);
+        let mut reads = Vec::new();
+        let mut scripts = false;
         for queued in &self.queued {
             match queued.command {
                 Command::Proxy(ProxyCommand::ClientCaching) => {
@@ -368,7 +369,9 @@ impl Transaction {
             }
             watched.encode_condition(stays, &mut conditions);
         }
-        let (mut records, mut scripts, mut anywhere) = (Vec::new(), Vec::new(), false);
+        let mut records = Vec::new();
+        let mut scripts = Vec::new();
+        let mut anywhere = false;
         self.check(account);
         for queued in self.queued.iter().filter(|queued| queued.denied.is_none()) {
             let command = match queued.command {
@@ -405,7 +408,8 @@ impl Transaction {
         }
         scripts.sort_unstable();
         scripts.dedup();
-        let (queued, _lease) = (self.queued, self.lease);
+        let queued = self.queued;
+        let _lease = self.lease;
         Ok(PreparedTransaction {
             link,
             conditions,
@@ -483,7 +487,8 @@ impl WaitFor for DiscardReply {
 pub(crate) fn unwatch(watched: Vec<WatchedKey>, db: &DatabaseState) {
     let mut rest = watched;
     while let Some(first) = rest.first() {
-        let (shard, db_index) = (first.link.shard(), first.db_index);
+        let shard = first.link.shard();
+        let db_index = first.db_index;
         let same = |one: &WatchedKey| one.link.shard() == shard && one.db_index == db_index;
         let (group, others): (Vec<_>, Vec<_>) = rest.into_iter().partition(same);
         rest = others;

@@ -87,7 +87,8 @@ mod tests {
         let trusted =
             TrustedProxies { forwarded_for: AllowList::parse(["10.0.0.0/24"]).ok(), proxy_protocol: None };
         let client = |peer: &str, headers: &[&str]| {
-            let (peer, local) = (SocketAddr::new(peer.parse().unwrap(), 9), "10.0.1.1:80".parse().unwrap());
+            let peer = SocketAddr::new(peer.parse().unwrap(), 9);
+            let local = "10.0.1.1:80".parse().unwrap();
             let headers = headers.iter().map(|header| header.as_bytes());
             trusted.forwarded_client(peer, local, headers).ok().map(|client| client.ip().to_string())
         };

@@ -212,7 +212,8 @@ async fn propose(group: Group, mut commands: mpsc::UnboundedReceiver<Command>, p
         }
         in_flight.fetch_add(1, Ordering::AcqRel);
         proposed.fetch_add(1, Ordering::Relaxed);
-        let (in_flight, landed) = (in_flight.clone(), landed.clone());
+        let in_flight = in_flight.clone();
+        let landed = landed.clone();
         let done = move |outcome: Result<ProposalReply, ProposeError>| {
             for reply in replies {
                 let _ = reply.send(outcome.as_ref().map(drop).map_err(|error| *error));
@@ -248,11 +249,14 @@ async fn load(cluster: &Cluster, groups: u32, clients: u64, window: Duration) {
         tokio::spawn(propose(cluster.leader(group).await, receiver, proposed.clone()));
         queues.push(sender);
     }
-    let (counting, stop) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let counting = Arc::new(AtomicBool::new(false));
+    let stop = Arc::new(AtomicBool::new(false));
     let refused = Arc::new(AtomicU64::new(0));
     let mut running = Vec::new();
     for client in 1..=clients {
-        let (queues, counting, stop) = (queues.clone(), counting.clone(), stop.clone());
+        let queues = queues.clone();
+        let counting = counting.clone();
+        let stop = stop.clone();
         let refused = refused.clone();
         running.push(tokio::spawn(async move {
             let mut random = client.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
@@ -282,11 +286,14 @@ async fn load(cluster: &Cluster, groups: u32, clients: u64, window: Duration) {
         }));
     }
     tokio::time::sleep(Duration::from_millis(400)).await;
-    let (before, start, entries) = (cpu(), Instant::now(), proposed.load(Ordering::Relaxed));
+    let before = cpu();
+    let start = Instant::now();
+    let entries = proposed.load(Ordering::Relaxed);
     counting.store(true, Ordering::Relaxed);
     tokio::time::sleep(window).await;
     counting.store(false, Ordering::Relaxed);
-    let (used, elapsed) = (cpu() - before, start.elapsed().as_secs_f64());
+    let used = cpu() - before;
+    let elapsed = start.elapsed().as_secs_f64();
     let entries = proposed.load(Ordering::Relaxed) - entries;
     stop.store(true, Ordering::Relaxed);
     let mut latencies = Vec::new();
@@ -308,7 +315,8 @@ async fn load(cluster: &Cluster, groups: u32, clients: u64, window: Duration) {
 }
 
 async fn idle(groups: u32, window: Duration) {
-    let (before, start) = (cpu(), Instant::now());
+    let before = cpu();
+    let start = Instant::now();
     tokio::time::sleep(window).await;
     let share = (cpu() - before) / start.elapsed().as_secs_f64();
     println!(

@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn followers_take_their_times_from_the_lease() {
-        let (leader, follower) = (timeouts(Timing::default()), timeouts(Timing::for_round_trip(MS(200))));
+        let leader = timeouts(Timing::default());
+        let follower = timeouts(Timing::for_round_trip(MS(200)));
         for round_trip in [0, 80, 215] {
             leader.measured(MS(round_trip));
             follower.follow(MS(leader.timing().lease_ms()));

@@ -78,7 +78,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let open = || Applying::open(&RealDisk, &directory.path().join("applying")).unwrap();
         let (applying, _) = open();
-        let (first, second) = (applying.mark(ShardId(3)), applying.mark(ShardId(4)));
+        let first = applying.mark(ShardId(3));
+        let second = applying.mark(ShardId(4));
         first.during(8, || ());
         assert_eq!(second.during(9, || open().1), [(ShardId(4), 9)]);
         assert_eq!(open().1, []);

@@ -273,7 +273,8 @@ impl RaftHost {
         let store =
             LogStore::new(log.clone(), Arc::clone(&machine), Arc::clone(&record), Arc::clone(&timeouts));
         // Skip only entries that are already logged: the proposer of a new entry waits for its reply.
-        let (last, mark) = (log.state().last.map_or(0, |last| last.index), self.applying.mark(shard));
+        let last = log.state().last.map_or(0, |last| last.index);
+        let mark = self.applying.mark(shard);
         let skipped = self.skipped.range((shard, 0)..=(shard, last)).map(|(_, index)| *index).collect();
         let applier = Applier::new(machine, snapshots.clone(), Arc::clone(&progress), skipped, mark);
         let opened = Raft::new(self.node.0, Arc::clone(&self.config), network, store, applier).await;
@@ -324,8 +325,8 @@ impl RaftHost {
         shard: ShardId,
         snapshots: &SnapshotStore,
     ) -> Result<(Option<Vote>, VoteRecord), OpenReplicaError> {
-        let (log, failed) =
-            (self.log.group(shard.0), |error: std::io::Error| OpenReplicaError::Restore(error.to_string()));
+        let log = self.log.group(shard.0);
+        let failed = |error: std::io::Error| OpenReplicaError::Restore(error.to_string());
         if VoteRecord::load(&log).map_err(failed)?.1.has_leftovers {
             // The process ended in the middle of removing an earlier replica.
             tombstone::write_tombstone(&self.log, snapshots, shard.0).await.map_err(failed)?;
@@ -514,8 +515,8 @@ async fn wait_for_target(group: &Group) -> Option<NodeId> {
 fn config() -> Config {
     let timing = Timing::for_round_trip(Timing::ROUND_TRIP_MAX);
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1);
-    let (election_min, election_max) =
-        (millis(timing.election_min), millis(timing.election_min + timing.election_max));
+    let election_min = millis(timing.election_min);
+    let election_max = millis(timing.election_min + timing.election_max);
     let config = Config {
         cluster_name: "meridian".to_owned(),
         // The ticker sends the heartbeats; openraft only logs a response that takes longer than this.

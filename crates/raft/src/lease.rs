@@ -183,7 +183,9 @@ mod tests {
 
     #[test]
     fn a_lease_holds_as_long_as_it_was_asked_for() {
-        let (lease, start, sets) = (LeaderLease::default(), Moment::now(), [set(&[1, 2, 3])]);
+        let lease = LeaderLease::default();
+        let start = Moment::now();
+        let sets = [set(&[1, 2, 3])];
         let holds = |ms| lease.holds(1, &sets, 1, &(start + Duration::from_millis(ms)));
         assert!(!holds(0));
         lease.acknowledge(1, 2, start, Duration::from_millis(1000));

@@ -435,7 +435,8 @@ async fn carry(
 ) -> &'static str {
     let address = peer.channel.lock().as_ref().map(|(address, _)| address.clone());
     let mut check = tokio::time::interval(links.timing.receipt / 2);
-    let (mut stalled_at, mut stalls) = (None, 0);
+    let mut stalled_at = None;
+    let mut stalls = 0;
     loop {
         tokio::select! {
             biased;

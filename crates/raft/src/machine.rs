@@ -196,8 +196,9 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
         self.restored().await?;
         let store = self.snapshots.clone();
         let kept = offload(move || store.keep(data)).await?;
-        let (machine, progress, last) =
-            (Arc::clone(&self.machine), Arc::clone(&self.progress), meta.last_log_id);
+        let machine = Arc::clone(&self.machine);
+        let progress = Arc::clone(&self.progress);
+        let last = meta.last_log_id;
         progress.restoring(RestoreStatus::InFlight);
         tokio::spawn(async move {
             let restored = offload(move || {

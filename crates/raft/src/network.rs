@@ -93,8 +93,9 @@ pub(crate) struct ReplicaConnection {
 
 impl ReplicaConnection {
     fn session<S: Stream<Item = AppendRequest> + Unpin>(&self, requests: S) -> ReplicationSession<S> {
-        let (peer, lease, timeouts) =
-            (Arc::clone(&self.peer), Arc::clone(&self.lease), Arc::clone(&self.timeouts));
+        let peer = Arc::clone(&self.peer);
+        let lease = Arc::clone(&self.lease);
+        let timeouts = Arc::clone(&self.timeouts);
         ReplicationSession::new(peer, lease, self.shard, timeouts, self.heartbeat, requests)
     }
 
@@ -103,7 +104,8 @@ impl ReplicaConnection {
     /// openraft keeps one heartbeat in flight. A distant follower of an idle group would then hear nothing for a round
     /// trip, plus the delays in both directions.
     async fn pipelined_heartbeat(&self, request: AppendRequest) -> Option<Result<AppendResult, RpcError>> {
-        let (timing, interval) = (self.timeouts.timing(), Timing::default().heartbeat);
+        let timing = self.timeouts.timing();
+        let interval = Timing::default().heartbeat;
         let mut first = self.session(stream::iter([request.clone()]));
         for _ in 0..timing.election_max.as_millis() / interval.as_millis() {
             if let Ok(result) = timeout(interval, first.next()).await {

@@ -76,7 +76,8 @@ impl ApplyProgress {
     }
 
     pub(crate) fn applied(&self, id: &LogId) {
-        let (term, index) = (wire::term_of(id), id.index());
+        let term = wire::term_of(id);
+        let index = id.index();
         self.index.store(index, Ordering::Release);
         if self.term.load(Ordering::Relaxed) != term {
             self.term.store(term, Ordering::Release);

@@ -68,7 +68,8 @@ impl Staleness {
     /// Records a sample on the leader itself, so that it has a staleness bound if it is partitioned.
     pub(crate) fn note_own(replica: &RaftReplica) {
         // Read the index before checking the lease, as in `reached`.
-        let (now, index) = (Moment::now(), replica.progress.shown());
+        let now = Moment::now();
+        let index = replica.progress.shown();
         if replica.can_read() {
             replica.age.observe(index, now);
         }
@@ -184,7 +185,8 @@ mod tests {
 
     #[test]
     fn an_answer_counts_once_the_replica_is_so_far() {
-        let (age, start) = (Staleness::default(), Moment::now());
+        let age = Staleness::default();
+        let start = Moment::now();
         assert_eq!(age.at(100, &start), None, "nobody has told");
         age.observe(5, start);
         age.observe(5, start + 10 * MS);
@@ -198,7 +200,8 @@ mod tests {
 
     #[test]
     fn a_replica_that_lags_far_behind_gets_younger_all_the_same() {
-        let (age, start) = (Staleness::default(), Moment::now());
+        let age = Staleness::default();
+        let start = Moment::now();
         for answer in 0..1000 {
             age.observe(answer, start + MS * u32::try_from(answer).expect("small"));
         }
@@ -209,7 +212,8 @@ mod tests {
 
     #[test]
     fn only_answers_to_own_questions_count() {
-        let (groups, mut questions) = (OpenReplicas::default(), StalenessProbes::default());
+        let groups = OpenReplicas::default();
+        let mut questions = StalenessProbes::default();
         assert_eq!((questions.ask(), questions.ask()), (1, 0), "not twice at once");
         questions.answered(7, &[pb::Reached { shard: 1, index: 1 }], &groups);
         assert!(questions.asked.is_empty());

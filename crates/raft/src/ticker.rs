@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn candidates_at_home_stand_first() {
-        let (voters, home) = ([1, 2, 3, 4, 5].into(), [3, 5].into());
+        let voters = [1, 2, 3, 4, 5].into();
+        let home = [3, 5].into();
         let ranks = |leader| [1, 2, 3, 4, 5].map(|node| rank(&voters, &home, leader, node, 0));
         assert_eq!(ranks(None), [2, 3, 0, 4, 1]);
         assert_eq!(ranks(Some(3)), [1, 2, 4, 3, 0]);

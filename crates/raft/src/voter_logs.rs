@@ -85,7 +85,8 @@ mod tests {
 
     /// The state of a candidate in term 3 with 90 entries, after voter 2 has granted its vote.
     fn after_vote(last: LogId) -> VoterLogs {
-        let (logs, vote) = (VoterLogs::default(), Vote::new(3, 1));
+        let logs = VoterLogs::default();
+        let vote = Vote::new(3, 1);
         logs.voted(2, &VoteRequest::new(vote, Some(id(2, 90))), &VoteResponse::new(vote, Some(last), true));
         logs
     }

@@ -84,7 +84,8 @@ pub(crate) fn membership_from_wire(membership: &pb::Membership) -> Result<Member
 
 /// Converts an entry for sending. The proposal's bytes are shared, not copied.
 pub(crate) fn entry_to_wire(entry: Entry) -> pb::Entry {
-    let (term, index) = (term_of(&entry.log_id), entry.log_id.index());
+    let term = term_of(&entry.log_id);
+    let index = entry.log_id.index();
     let (kind, data) = match entry.payload {
         EntryPayload::Blank => (pb::EntryKind::Blank, Bytes::new()),
         EntryPayload::Normal(proposal) => (pb::EntryKind::Normal, proposal.0),

@@ -214,7 +214,8 @@ async fn carry_out(
         answers = answers => answers,
         never = router.renew(call.database, &held) => match never {},
     };
-    let (router, database) = (Arc::clone(&router), call.database);
+    let router = Arc::clone(&router);
+    let database = call.database;
     tokio::spawn(async move { router.release(database, &held).await });
     if Instant::now() > deadline {
         tracing::info!("a command for all shards finished after its deadline");

@@ -70,7 +70,8 @@ impl Router {
 /// Renews the lease for as long as the router lives.
 pub(crate) async fn keep_renewed(router: Weak<Router>) {
     while let Some(held) = router.upgrade() {
-        let (map, this) = (held.map(), held.node());
+        let map = held.map();
+        let this = held.node();
         if needs_others(&map, this) {
             for node in map.nodes.keys().filter(|node| Some(**node) != this && !map.is_decommissioned(**node))
             {

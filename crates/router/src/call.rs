@@ -110,7 +110,8 @@ impl Router {
         let ShardCall { database, logged, client, slot_version, count, records } = call;
         let slot_version = slot_version.unwrap_or_else(|| self.table().version_on(database, link.shard()));
         let (waiter, receiver) = CallWaiter::new();
-        let (commands, deadline) = (Bytes::from(records), self.deadline());
+        let commands = Bytes::from(records);
+        let deadline = self.deadline();
         link.submit(BatchPart {
             database,
             logged,

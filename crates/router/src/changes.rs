@@ -121,7 +121,9 @@ impl Router {
     ) -> Result<ShardChanges, ChangesError> {
         let request =
             ChangesRequest { shard: Some(self.recorded_shard(recorded, shard)), start: Some(start) };
-        let (mut furthest, mut is_lacking, mut failure) = (None::<ShardChanges>, false, None);
+        let mut furthest = None::<ShardChanges>;
+        let mut is_lacking = false;
+        let mut failure = None;
         for node in self.replicas_by_preference(shard, preferred) {
             match self.ask_for_changes(node, request.clone()).await {
                 Ok(changes) if changes.is_current || !changes.batches.is_empty() => return Ok(changes),
@@ -189,7 +191,8 @@ impl Router {
                 .await
             {
                 Ok(last) => {
-                    let (applied, changed) = (last.get_ref().applied, last.get_ref().changed);
+                    let applied = last.get_ref().applied;
+                    let changed = last.get_ref().changed;
                     return Ok(LastChange { shard, applied, changed, slot_version, slots });
                 }
                 Err(status) => failure = failure.or(Some(status)),
@@ -219,10 +222,8 @@ impl Router {
     fn replicas_by_preference(&self, shard: ShardId, preferred: Option<NodeId>) -> Vec<NodeId> {
         let map = self.map();
         let Some(info) = map.shards.get(&shard) else { return Vec::new() };
-        let (likely, mut nodes) = (
-            [preferred, self.leader(shard), info.leader_hint],
-            Vec::from_iter(info.replicas.keys().copied()),
-        );
+        let likely = [preferred, self.leader(shard), info.leader_hint];
+        let mut nodes = Vec::from_iter(info.replicas.keys().copied());
         nodes.sort_by_key(|node| likely.iter().position(|one| *one == Some(*node)).unwrap_or(likely.len()));
         nodes
     }

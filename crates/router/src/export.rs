@@ -179,8 +179,8 @@ impl Router {
     async fn begin_export(&self, shard: ShardId, request: CopyRequest) -> Result<PausedShard, Status> {
         let channel = self.leader(shard).and_then(|leader| self.channel(leader));
         let channel = channel.ok_or_else(|| Status::unavailable(format!("shard {shard} has no leader")))?;
-        let (slot_version, slots) =
-            (request.slot_version, request.runs.iter().copied().filter_map(range_of).collect());
+        let slot_version = request.slot_version;
+        let slots = request.runs.iter().copied().filter_map(range_of).collect();
         let (go_on, requests) = mpsc::channel(2);
         // Cannot fail: the channel has capacity for both requests.
         let _ = go_on.try_send(request);

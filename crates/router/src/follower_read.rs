@@ -121,7 +121,8 @@ impl Router {
     /// The remote replica to read from and its round-trip time: one in this node's zone if possible, then the fastest.
     /// `None` if that is the leader, or if none is usable.
     fn nearest(&self, link: &Link) -> Option<(NodeId, Duration)> {
-        let (shard, leader) = (link.shard(), link.target());
+        let shard = link.shard();
+        let leader = link.target();
         let map = self.map();
         let nodes: Vec<NodeId> = map.shards.get(&shard)?.replicas.keys().copied().collect();
         if self.distances.are_old(&nodes) {

@@ -81,8 +81,10 @@ async fn search(
     mut hint: Option<NodeId>,
     is_needed: impl Fn() -> bool,
 ) {
-    let (shard, current) = (link.shard(), link.target());
-    let (mut probes, mut probed) = (FuturesUnordered::new(), BTreeSet::from_iter(current));
+    let shard = link.shard();
+    let current = link.target();
+    let mut probes = FuturesUnordered::new();
+    let mut probed = BTreeSet::from_iter(current);
     let mut answer = None;
     while is_needed() {
         let Some(held) = router.upgrade() else { return };

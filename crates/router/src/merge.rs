@@ -169,8 +169,9 @@ mod tests {
 
     #[test]
     fn nothing_was_applied_only_if_every_share_says_so() {
-        let (down, full, unknown) =
-            (ReplyError::NOT_APPLIED_NO_LEADER, ReplyError::DISK_FULL, ReplyError::OUTCOME_UNKNOWN);
+        let down = ReplyError::NOT_APPLIED_NO_LEADER;
+        let full = ReplyError::DISK_FULL;
+        let unknown = ReplyError::OUTCOME_UNKNOWN;
         let refused = b"-OOM no room\r\n";
         let writes = |answers: &[ShareReply<'_>]| failure(true, answers);
         assert_eq!(writes(&[Ok(b"+OK\r\n"), Ok(b"+OK\r\n")]), None);

@@ -103,7 +103,8 @@ impl RateShares {
 
     /// Records the demands of a process and returns its shares.
     pub fn share(&self, request: &ShareRatesRequest) -> ShareRatesResponse {
-        let (mut all, now) = (self.demands.lock(), Instant::now());
+        let mut all = self.demands.lock();
+        let now = Instant::now();
         all.retain(|_, (_, reported_at)| now < *reported_at + DEMAND_TTL);
         let shares = request.demands.iter().map(|RateDemand { database, demand }| {
             all.remove(&(*database, request.process));
@@ -130,7 +131,8 @@ fn fair_share(own: f64, others: Vec<f64>) -> LimitShare {
     let mut all = others;
     all.push(own);
     all.sort_by(f64::total_cmp);
-    let (mut left, count) = (1.0, all.len() as f64);
+    let mut left = 1.0;
+    let count = all.len() as f64;
     for (served, demand) in all.iter().enumerate() {
         let level = left / (count - served as f64);
         if *demand >= level {
@@ -145,7 +147,8 @@ fn fair_share(own: f64, others: Vec<f64>) -> LimitShare {
 
 /// Keeps the shares of this process up to date for as long as the router lives.
 pub(crate) async fn follow(router: Weak<Router>) {
-    let (process, mut measured) = (random::next_u64(), Instant::now());
+    let process = random::next_u64();
+    let mut measured = Instant::now();
     loop {
         tokio::time::sleep(REBALANCE_INTERVAL).await;
         let Some(router) = router.upgrade() else { return };

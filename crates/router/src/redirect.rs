@@ -114,7 +114,8 @@ impl RedirectQueue {
         table: &RoutingTable,
         database: DatabaseId,
     ) -> Vec<(QueuePosition, BatchPart, PlannedRedirect)> {
-        let (mut ready, mut held_up) = (Vec::new(), BTreeSet::new());
+        let mut ready = Vec::new();
+        let mut held_up = BTreeSet::new();
         let mut waiting = std::mem::take(&mut self.waiting);
         while let Some((place, part)) = waiting.pop_first() {
             let may_go = !held_up.contains(&part.client);
@@ -290,7 +291,8 @@ impl Router {
             (0..count).map(|at| RedirectWaiter::wrap(self, part, within(place, at), gather.waiter(at)));
         let mut waiters = waiters.collect::<Vec<_>>().into_iter();
         for (piece, waiter) in pieces.into_iter().zip(&mut waiters) {
-            let (count, commands) = (piece.count, piece.commands.into());
+            let count = piece.count;
+            let commands = piece.commands.into();
             self.send_part(table, piece.link, BatchPart { count, commands, waiter, ..part.clone() });
         }
         for ((head, record), waiter) in for_all.into_iter().zip(waiters) {

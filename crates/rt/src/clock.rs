@@ -80,19 +80,24 @@ pub fn wall_micros() -> u64 {
 
 /// Formats a Unix time in microseconds as RFC 3339: `2026-03-01T12:00:00.000000Z`.
 pub fn rfc3339(micros: u64) -> String {
-    let (seconds, micros) = (micros / 1_000_000, micros % 1_000_000);
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
+    let seconds = micros / 1_000_000;
+    let micros = micros % 1_000_000;
+    let days = seconds / 86_400;
+    let second = seconds % 86_400;
     // Counts years from March, so that the leap day comes last. Year 0 then began 719,468 days before 1970, and 400
     // years have 146,097 days.
     let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
+    let era = days / 146_097;
+    let day = days % 146_097;
     let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;
     let day = day - (153 * month + 2) / 5 + 1;
     let month = if month < 10 { month + 3 } else { month - 9 };
     let year = era * 400 + year + u64::from(month <= 2);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
+    let hour = second / 3600;
+    let minute = second / 60 % 60;
+    let second = second % 60;
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z")
 }
 

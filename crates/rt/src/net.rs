@@ -89,7 +89,8 @@ fn accept_all(
             let Ok(hold) = cuts.as_ref().map(|cuts| cuts.hold(None)).transpose() else { return };
             match (stream, &tls) {
                 (Ok(stream), Some(tls)) => {
-                    let (sender, tls) = (sender.clone(), tls.clone());
+                    let sender = sender.clone();
+                    let tls = tls.clone();
                     tokio::spawn(async move {
                         if let Some(stream) = tls.accept(stream, hold).await {
                             // The server may have stopped during the handshake.

@@ -335,7 +335,8 @@ mod tests {
         }
         open.send(()).unwrap();
         assert_eq!(rounds.recv().unwrap(), [3, 4, 5]);
-        let (forever, soon) = (Duration::from_secs(3600), Duration::from_millis(1));
+        let forever = Duration::from_secs(3600);
+        let soon = Duration::from_millis(1);
         sender.push_within(6, forever).unwrap();
         open.send(()).unwrap();
         open.send(()).unwrap();
@@ -411,7 +412,8 @@ mod simulated_tests {
 
     #[test]
     fn in_a_simulation_it_takes_simulated_time_and_dies_with_its_host() {
-        let (begun, finished) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
+        let begun = Arc::new(AtomicU32::new(0));
+        let finished = Arc::new(AtomicU32::new(0));
         crate::simulation::enter(0);
         let mut sim = turmoil::Builder::new().build();
         let counts = (begun.clone(), finished.clone());

@@ -168,7 +168,10 @@ fn made(
 
 fn named(lua: &Lua, table: &Table) -> Result<Registered, Vec<u8>> {
     let keys = sorted_keys(table).ok().flatten().unwrap_or_default();
-    let (mut name, mut description, mut flags, mut callback) = (None, None, ScriptFlags::empty(), None);
+    let mut name = None;
+    let mut description = None;
+    let mut flags = ScriptFlags::empty();
+    let mut callback = None;
     for key in &keys {
         let OrderedKey::Text(key_text) = key else {
             return Err(b"named argument key given to redis.register_function is not a string".to_vec());

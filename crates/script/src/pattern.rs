@@ -41,7 +41,8 @@ pub(crate) fn guarded(lua: &Lua, budget: &Budget, strings: &Table) -> mlua::Resu
         repeat.call(args)
     })?;
     let search = |name: &'static str| {
-        let (search, own): (Function, Budget) = (strings.raw_get(name)?, budget.clone());
+        let search: Function = strings.raw_get(name)?;
+        let own: Budget = budget.clone();
         lua.create_function(move |lua, args: MultiValue| {
             weigh(lua, &own, name, &args)?;
             search.call::<MultiValue>(args)
@@ -83,7 +84,8 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
         Some(value) => lua.coerce_number(value.clone())?.map(Some).ok_or_else(|| wrong(position, "number")),
     };
     let (text, pattern) = (text(1)?, text(2)?);
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     let search = match name {
         "gmatch" => PatternSearch::EveryPlain,
         "gsub" => {
@@ -315,7 +317,8 @@ impl Matching<'_> {
     }
 
     fn balanced(&mut self, at: usize, item: usize) -> CaptureEnd {
-        let (open, close) = (self.item(item), self.item(item + 1));
+        let open = self.item(item);
+        let close = self.item(item + 1);
         if open == 0 || close == 0 {
             return Err(Refusal::Pattern("unbalanced pattern"));
         }
@@ -344,7 +347,8 @@ impl Matching<'_> {
         }
         let behind = self.class_end(item)?;
         let byte = |at: Option<usize>| at.and_then(|at| self.text.get(at)).copied().unwrap_or(0);
-        let (before, here) = (byte(at.checked_sub(1)), byte(Some(at)));
+        let before = byte(at.checked_sub(1));
+        let here = byte(Some(at));
         let is_here = !self.in_set(before, item, behind - 1) && self.in_set(here, item, behind - 1);
         Ok(is_here.then_some(behind))
     }

@@ -42,7 +42,8 @@ impl<'a> Scalar<'a> {
             return None;
         }
         let end = resp.iter().position(|byte| *byte == b'\r')?;
-        let (line, mut rest) = (&resp[1..end], resp.get(end + 2..)?);
+        let line = &resp[1..end];
+        let mut rest = resp.get(end + 2..)?;
         let scalar = match kind {
             b'+' => Scalar::Status(line),
             b':' => Scalar::Number(number(line)?),
@@ -76,7 +77,8 @@ pub(crate) fn to_lua(lua: &Lua, resp: &mut &[u8], protocol: Protocol) -> mlua::R
     }
     let Some(end) = resp.windows(2).position(|pair| pair == b"\r\n") else { return Ok(None) };
     let Some((kind, line)) = resp[..end].split_first() else { return Ok(None) };
-    let (kind, line) = (*kind, line);
+    let kind = *kind;
+    let line = line;
     *resp = &resp[end + 2..];
     let value = match kind {
         b'-' => raise::error_table(lua, lua.create_string(line)?)?,

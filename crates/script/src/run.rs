@@ -69,7 +69,8 @@ pub fn eval(
     out: &mut ReplyWriter<'_>,
 ) -> Result<(), ReplyError> {
     work::begin();
-    let (sha, code) = (call.program.sha(), call.program.code()?);
+    let sha = call.program.sha();
+    let code = call.program.code()?;
     run(host, terms, call, out, |sandbox| sandbox.run_script(sha, code, call.keys, call.args).map(Ok))
 }
 

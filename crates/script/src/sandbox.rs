@@ -196,7 +196,8 @@ impl Sandbox {
         lua.gc_set_step_multiplier(0);
         let budget = Budget::default();
         let gate = Rc::new(Gate::new(&budget));
-        let (random, json) = (Rc::<Random>::default(), json::SharedConfig::default());
+        let random = Rc::<Random>::default();
+        let json = json::SharedConfig::default();
         budget.watch(&lua)?;
         let native = native(&lua, &budget, &random, &json)?;
         native.raw_set("redis", api::table(&lua, &gate)?)?;
@@ -511,7 +512,8 @@ fn maths(lua: &Lua, random: &Rc<Random>) -> mlua::Result<Table> {
                 _ => Err(positioned(lua, "bad argument #1 to 'random' (interval is empty)")),
             },
             2 => {
-                let (lower, upper) = (bound(0)?, bound(1)?);
+                let lower = bound(0)?;
+                let upper = bound(1)?;
                 if lower > upper {
                     return Err(positioned(lua, "bad argument #2 to 'random' (interval is empty)"));
                 }
@@ -545,7 +547,8 @@ mod tests {
 
     fn run(text: &str) -> String {
         let terms = RunOptions { instructions: 1_000_000, memory_bytes: 4 << 20, ..crate::tests::terms() };
-        let (program, mut sandbox) = (Program::script(text.as_bytes()), Sandbox::ready(&terms).unwrap());
+        let program = Program::script(text.as_bytes());
+        let mut sandbox = Sandbox::ready(&terms).unwrap();
         let answer = match sandbox.run_script(program.sha(), program.code().unwrap(), &[b"key"], &[]).unwrap()
         {
             Ok(value) => format!("{value:?}"),

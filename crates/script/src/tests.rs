@@ -355,7 +355,8 @@ fn a_command_gets_as_many_words_as_lua_can_hand_over() {
             let text = format!("{MANY} return redis.{call}('del', unpack(t, 1, {count}))");
             let program = Program::script(text.as_bytes());
             let call = Call { program: &program, name: "s", keys: &[], args: &[], read_only: false };
-            let (mut host, mut reply) = (Counts::default(), Vec::new());
+            let mut host = Counts::default();
+            let mut reply = Vec::new();
             eval(&mut host, &terms(), &call, &mut ReplyWriter::new(&mut reply, Protocol::Resp2))
                 .expect("executed");
             assert_eq!(host.0, [count + 1]);

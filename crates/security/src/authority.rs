@@ -148,7 +148,8 @@ fn new_key() -> Result<KeyPair, CertError> {
 /// # Errors
 /// Fails if a file exists or cannot be written.
 pub fn make_authority(place: CertDirectory<'_>, days: u32) -> Result<NewAuthority, CertError> {
-    let (certificate, private) = (place.dir.join("ca.crt"), place.dir.join("ca.key"));
+    let certificate = place.dir.join("ca.crt");
+    let private = place.dir.join("ca.key");
     place.check(&[&certificate, &private])?;
     // The random suffix keeps the CAs of different clusters from being mistaken for each other.
     let name = format!("meridian CA {:08x}", meridian_rt::random::next_u64() as u32);
@@ -173,7 +174,8 @@ fn make(
     let authority = CertAuthority::read(place.dir)?;
     let directory = place.dir.join(name);
     let file = |name: String| directory.join(name);
-    let (certificate, private) = (file(format!("{kind}.crt")), file(format!("{kind}.key")));
+    let certificate = file(format!("{kind}.crt"));
+    let private = file(format!("{kind}.key"));
     place.check(&[&certificate, &private])?;
     let key = new_key()?;
     let (made, validity) = authority.sign(&mut params, &key).map_err(CertError::Sign)?;
@@ -210,13 +212,15 @@ impl CertAuthority {
     /// # Errors
     /// Fails if it is missing, malformed or expired, or if its key does not match its certificate.
     pub fn read(directory: &Path) -> Result<CertAuthority, CertError> {
-        let (file, private) = (directory.join("ca.crt"), directory.join("ca.key"));
+        let file = directory.join("ca.crt");
+        let private = directory.join("ca.key");
         let read = |path: &Path| {
             fs::read(path)
                 .map(|text| without_byte_order_marks(&text))
                 .map_err(|error| unusable(path, &format!("{error}; `meridian cert ca` creates a CA")))
         };
-        let (text, key) = (read(&file)?, read(&private)?);
+        let text = read(&file)?;
+        let key = read(&private)?;
         let wrong = |path: &Path, why: &str| unusable(path, &why);
         let key = KeyPair::from_pem(&key).map_err(|_| {
             let why = "expected an unencrypted RSA, P-256, P-384 or Ed25519 key in PKCS #8 format: \
@@ -382,7 +386,8 @@ mod tests {
     #[test]
     fn a_renewed_certificate_has_the_same_names_and_key() {
         let folder = tempfile::tempdir().unwrap();
-        let (ours, theirs) = (folder.path().join("ours"), folder.path().join("theirs"));
+        let ours = folder.path().join("ours");
+        let theirs = folder.path().join("theirs");
         make_authority(place(&ours), 3650).unwrap();
         make_authority(place(&theirs), 3650).unwrap();
         make_node(place(&ours), "db.example", &["10.0.0.1", "fd00::1"].map(str::to_owned), 10).unwrap();
@@ -412,11 +417,13 @@ mod tests {
         assert!(make_node(place(folder), "db", &[], 365).unwrap().is_capped);
         let made = serial_and_end(&file);
         CertAuthority::read(folder).unwrap().renew(&file, 365).unwrap();
-        let (renewed, authority) = (serial_and_end(&file), serial_and_end(&folder.join("ca.crt")));
+        let renewed = serial_and_end(&file);
+        let authority = serial_and_end(&folder.join("ca.crt"));
         assert_ne!(made.0, renewed.0);
         assert_eq!([made.1, renewed.1], [authority.1; 2]);
 
-        let (mut expired, key) = (params("old", Vec::new(), 1).unwrap(), new_key().unwrap());
+        let mut expired = params("old", Vec::new(), 1).unwrap();
+        let key = new_key().unwrap();
         expired.not_after = expired.not_before;
         fs::write(folder.join("ca.crt"), expired.self_signed(&key).unwrap().pem()).unwrap();
         assert!(

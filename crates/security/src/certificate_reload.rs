@@ -44,7 +44,8 @@ impl WatchedCredentials {
     /// A certificate and a key may mismatch briefly while they are being replaced. A failure is therefore logged only
     /// on the second attempt, unless the operator `asked` for the reload with SIGHUP.
     async fn look(&mut self, asked: bool) {
-        let (credentials, seen_by) = (Arc::clone(&self.credentials), self.seen_by);
+        let credentials = Arc::clone(&self.credentials);
+        let seen_by = self.seen_by;
         match blocking::offload(move || credentials.reload()).await {
             Ok(false) => self.failure = None,
             Ok(true) => {
@@ -79,7 +80,8 @@ fn remind(watched: &[WatchedCredentials], reminded: &mut BTreeMap<Expiry, Instan
         if !expiry.is_near() || reminded.contains_key(&expiry) {
             continue;
         }
-        let (Expiry { file, subject, .. }, role) = (&expiry, expiry.role.as_str());
+        let Expiry { file, subject, .. } = &expiry;
+        let role = expiry.role.as_str();
         match expiry.days_left() {
             ..0 => tracing::warn!(%file, role, subject, "the certificate has expired: peers reject it"),
             days => tracing::warn!(%file, role, subject, days, "the certificate expires soon"),
@@ -89,7 +91,8 @@ fn remind(watched: &[WatchedCredentials], reminded: &mut BTreeMap<Expiry, Instan
 }
 
 async fn reload(mut watched: Vec<WatchedCredentials>, mut hangups: Signal) {
-    let (mut looks, mut reminded) = (interval(RELOAD_INTERVAL), BTreeMap::new());
+    let mut looks = interval(RELOAD_INTERVAL);
+    let mut reminded = BTreeMap::new();
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let asked = tokio::select! {

@@ -11,10 +11,12 @@ use crate::key_source::KeySource;
 
 /// Spawns the task that reloads the master keys. The data directory and the audit log must be open.
 pub fn follow(source: KeySource, keys: &Keyring, audit: &Audit, mut hangups: Signal) {
-    let (keys, audit) = (keys.clone(), audit.clone());
+    let keys = keys.clone();
+    let audit = audit.clone();
     tokio::spawn(async move {
         while hangups.recv().await.is_some() {
-            let (source, keys) = (source.clone(), keys.clone());
+            let source = source.clone();
+            let keys = keys.clone();
             let reloaded = offload(move || {
                 let masters = source.load()?;
                 let id = masters.current();
@@ -23,7 +25,8 @@ pub fn follow(source: KeySource, keys: &Keyring, audit: &Audit, mut hangups: Sig
             match reloaded.await {
                 Ok((master_key, true)) => {
                     tracing::info!(%master_key, "using a new master key");
-                    let (command, names) = ("key rotate master".to_owned(), vec![master_key.to_string()]);
+                    let command = "key rotate master".to_owned();
+                    let names = vec![master_key.to_string()];
                     audit.conclude(
                         Event { via: "signal", command, names, allowed: true, ..Event::default() }
                             .ended(None),

@@ -78,7 +78,8 @@ struct Worker {
 impl Worker {
     async fn run(self, map: Arc<ClusterMap>, job: BackupJob, stop: CancellationToken) -> BackupOutcome {
         tracing::info!(job = job.number, "making a scheduled backup");
-        let (worker, assigning) = (self, Arc::clone(&map));
+        let worker = self;
+        let assigning = Arc::clone(&map);
         let outcome = on_own_thread(async move || worker.back_up(&assigning, job, &stop).await).await;
         let failed =
             |error| BackupOutcome { job: job.number, error: Some(error), ..BackupOutcome::default() };

@@ -74,7 +74,8 @@ pub fn resolve<'a>(
 /// Fails if any address is in use, or if none can be bound.
 pub fn available(addresses: &[SocketAddr]) -> BoxFuture<'_, Result<Vec<SocketAddr>, ListenError>> {
     Box::pin(async move {
-        let (mut available, mut missing) = (Vec::new(), None);
+        let mut available = Vec::new();
+        let mut missing = None;
         for address in addresses {
             match TcpListener::bind(*address).await {
                 Ok(_) => available.push(*address),

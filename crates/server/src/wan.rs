@@ -59,7 +59,8 @@ const MILLISECONDS: [&[u64]; 8] = [
 fn well_known(one: &str, other: &str) -> Option<Duration> {
     let place =
         |name: &str| REGIONS.iter().position(|(region, aliases)| *region == name || aliases.contains(&name));
-    let (one, other) = (place(one)?, place(other)?);
+    let one = place(one)?;
+    let other = place(other)?;
     match one == other {
         true => Some(Duration::ZERO),
         false => Some(Duration::from_millis(MILLISECONDS[one.max(other)][one.min(other)])),
@@ -102,7 +103,8 @@ impl Wan {
 
     /// A dialer with the latencies of a process in `region`. `regions` maps each address to its region.
     pub fn dialer(&self, region: &str, regions: BTreeMap<String, String>) -> Dialer {
-        let (wan, from) = (self.clone(), region.to_owned());
+        let wan = self.clone();
+        let from = region.to_owned();
         Dialer::direct().emulating(Arc::new(move |address: &str| {
             let to = regions.get(address).unwrap_or(&from);
             wan.round_trip(&from, to).unwrap_or_default()

@@ -55,10 +55,12 @@ fn run(group: &GroupLog, per_append: u64, stop: &AtomicBool) -> io::Result<u64> 
 fn measure(directory: PathBuf, groups: u32, per_append: u64, time: Duration) -> io::Result<String> {
     let log = open(&directory).map_err(io::Error::other)?;
     let stop = Arc::new(AtomicBool::new(false));
-    let (begun, processor) = (Instant::now(), processor_time()?);
+    let begun = Instant::now();
+    let processor = processor_time()?;
     let threads: Vec<_> = (0..groups)
         .map(|group| {
-            let (group, stop) = (log.group(group), stop.clone());
+            let group = log.group(group);
+            let stop = stop.clone();
             thread::spawn(move || run(&group, per_append, &stop))
         })
         .collect();

@@ -57,7 +57,8 @@ impl ChunkHeader {
     /// Decodes the header at the start of `bytes`. Returns `None` if they are too few, or mark the trailer.
     pub(crate) fn decode(bytes: &[u8], key: Option<&FileKey>) -> Option<ChunkHeader> {
         let (length, rest) = bytes.split_first_chunk()?;
-        let (length, crc) = (u32::from_le_bytes(*length), u32::from_le_bytes(*rest.first_chunk()?));
+        let length = u32::from_le_bytes(*length);
+        let crc = u32::from_le_bytes(*rest.first_chunk()?);
         let stored = length as usize + key.map_or(0, |_| CHUNK_OVERHEAD);
         (length != NO_CHUNK).then_some(ChunkHeader { length: length as usize, stored, crc })
     }

@@ -91,7 +91,8 @@ impl Envelope {
         let wrapped = wrapped(&read(Envelope::HEADER_BYTES)?).ok_or_else(foreign)?;
         let masters = OpenError::require_master(path, wrapped.master(), masters)?;
         let key = file_key(&wrapped.open(masters, MAGIC).map_err(|_| foreign())?);
-        let (mut offset, mut number) = (Envelope::HEADER_BYTES as u64, 0);
+        let mut offset = Envelope::HEADER_BYTES as u64;
+        let mut number = 0;
         loop {
             let damaged = || OpenError::corrupt(path, offset, format!("not chunk {number}"));
             let header = ChunkHeader::decode(&read(CHUNK_HEADER)?, Some(&key));

@@ -91,7 +91,8 @@ impl KeyHeader {
     /// Decodes the start of `bytes`. Returns `None` if they are too few, or name no data key.
     pub(crate) fn decode(bytes: &[u8]) -> Option<KeyHeader> {
         let (number, rest) = bytes.split_first_chunk()?;
-        let (number, salt) = (u32::from_le_bytes(*number), Salt(*rest.first_chunk()?));
+        let number = u32::from_le_bytes(*number);
+        let salt = Salt(*rest.first_chunk()?);
         (number != PLAIN).then_some(KeyHeader { number, salt })
     }
 }
@@ -153,7 +154,8 @@ impl Keyring {
             file: None,
             is_saved: true,
         });
-        let (current, changed) = (AtomicU32::new(PLAIN), watch::Sender::new(()));
+        let current = AtomicU32::new(PLAIN);
+        let changed = watch::Sender::new(());
         Keyring(Arc::new(Shared { has_master, current, state, changed }))
     }
 

@@ -33,7 +33,8 @@ pub enum ReencryptError {
 /// If the disk is full or fails, or a snapshot is damaged. It is safe to retry.
 pub async fn reencrypt(keys: &Keyring, log: &Log, snapshots: &Snapshots) -> Result<(), ReencryptError> {
     loop {
-        let (begun, spares) = (Instant::now(), log.clone());
+        let begun = Instant::now();
+        let spares = log.clone();
         offload(move || spares.discard_older_spares()).await?;
         if !log.rewrite_older_records().await? {
             break;
@@ -41,7 +42,8 @@ pub async fn reencrypt(keys: &Keyring, log: &Log, snapshots: &Snapshots) -> Resu
         // Leaves the log to clients at least half of the time.
         tokio::time::sleep(begun.elapsed()).await;
     }
-    let (keys, snapshots) = (keys.clone(), snapshots.clone());
+    let keys = keys.clone();
+    let snapshots = snapshots.clone();
     offload(move || {
         snapshots.discard_older_partials()?;
         let mut outcome = Ok(());

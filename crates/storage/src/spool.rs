@@ -156,8 +156,10 @@ impl Spool {
         indexes: RangeInclusive<u64>,
         payload: Vec<u8>,
     ) -> io::Result<()> {
-        let ((first, last), files) = (indexes.into_inner(), &mut *self.0.files.lock());
-        let (mut id, mut open) = (FileId { group, timeline, first }, None);
+        let (first, last) = indexes.into_inner();
+        let files = &mut *self.0.files.lock();
+        let mut id = FileId { group, timeline, first };
+        let mut open = None;
         if let Some((newest, file)) = files.range_mut(of_group(group)).next_back() {
             if (newest.timeline, file.last) >= (timeline, last) {
                 return Ok(());
@@ -180,7 +182,8 @@ impl Spool {
                 (Encoder::new(&self.0.keys, id)?, 0)
             }
         };
-        let (bytes, path) = (encoder.next(last, payload)?, self.0.folder.join(id.name(None)));
+        let bytes = encoder.next(last, payload)?;
+        let path = self.0.folder.join(id.name(None));
         if let Err(error) =
             self.0.disk.open(&path, offset == 0).and_then(|file| file.write_at(&bytes, offset))
         {
@@ -190,7 +193,8 @@ impl Spool {
             return Err(error);
         }
         self.0.bytes.fetch_add(bytes.len() as u64, Relaxed);
-        let (bytes, key) = (offset + bytes.len() as u64, encoder.cipher.number());
+        let bytes = offset + bytes.len() as u64;
+        let key = encoder.cipher.number();
         files.insert(id, SpoolFile { last, bytes, key, is_synced: false, encoder: Some(encoder) });
         self.keep_limit(files)
     }
@@ -267,7 +271,8 @@ impl Spool {
 
     /// Reads a file. Deletes it and returns `None` if its contents are lost.
     fn load(&self, files: &mut Files, id: FileId) -> io::Result<Option<Chunks>> {
-        let (path, last) = (self.path(id, &files[&id]), files[&id].last);
+        let path = self.path(id, &files[&id]);
+        let last = files[&id].last;
         let mut bytes = vec![0; files[&id].bytes as usize];
         let filled = match self.0.disk.open(&path, false) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -314,11 +319,13 @@ impl Spool {
                 return Ok(());
             };
             let Some(chunks) = self.load(files, id)? else { continue };
-            let (mut encoder, mut bytes) = (Encoder::new(&self.0.keys, id)?, Vec::new());
+            let mut encoder = Encoder::new(&self.0.keys, id)?;
+            let mut bytes = Vec::new();
             for (last, payload) in chunks {
                 bytes.extend(encoder.next(last, payload.to_vec())?);
             }
-            let (copy, file) = (self.0.folder.join(REWRITTEN), files.get_mut(&id).expect("it was just read"));
+            let copy = self.0.folder.join(REWRITTEN);
+            let file = files.get_mut(&id).expect("it was just read");
             let written = self.0.disk.open(&copy, true).and_then(|copy| {
                 copy.set_len(0)?;
                 copy.write_at(&bytes, 0)?;

@@ -282,7 +282,8 @@ impl Collector for Samples {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         for (metric, all) in &self.0 {
             let description = metric.description();
-            let (name, kind) = (description.name, description.kind);
+            let name = description.name;
+            let kind = description.kind;
             // The library appends `_total` to the names of counters.
             let stem = if kind == MetricType::Counter { name.trim_end_matches("_total") } else { name };
             let mut described = encoder.encode_descriptor(stem, description.help(), None, kind)?;

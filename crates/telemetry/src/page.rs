@@ -25,7 +25,8 @@ fn page() -> String {
     for metric in Metric::ALL {
         let description = metric.description();
         let labels: Vec<String> = description.labels.iter().map(|label| format!("`{label}`")).collect();
-        let (name, kind) = (description.name, description.kind.as_str());
+        let name = description.name;
+        let kind = description.kind.as_str();
         writeln!(page, "| `{name}` | {kind} | {} | {} |", labels.join(", "), description.help()).unwrap();
     }
     page

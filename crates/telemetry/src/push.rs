@@ -31,13 +31,15 @@ pub fn start(options: &ExportOptions, telemetry: &Arc<Telemetry>) -> Result<(), 
         return Ok(());
     }
     let mut client = MetricsServiceClient::new(otlp::channel("metrics_push", &options.metrics_push)?);
-    let (resource, interval) = (otlp::resource(options, telemetry), options.metrics_push_interval);
+    let resource = otlp::resource(options, telemetry);
+    let interval = options.metrics_push_interval;
     let telemetry = Arc::clone(telemetry);
     tokio::spawn(async move {
         let mut is_heard = true;
         loop {
             tokio::time::sleep(interval).await;
-            let (source, mut failure) = (Arc::clone(&telemetry), None);
+            let source = Arc::clone(&telemetry);
+            let mut failure = None;
             for metrics in blocking::offload(move || batches(&source)).await {
                 let scope_metrics =
                     vec![ScopeMetrics { scope: Some(otlp::scope()), metrics, ..Default::default() }];
@@ -64,7 +66,9 @@ pub fn start(options: &ExportOptions, telemetry: &Arc<Telemetry>) -> Result<(), 
 /// The current metrics, split into requests.
 fn batches(telemetry: &Telemetry) -> Vec<Vec<WireMetric>> {
     let times = ((telemetry.started * 1e9) as u64, wall_micros() * 1000);
-    let (mut batches, mut batch, mut count) = (Vec::new(), Vec::new(), 0);
+    let mut batches = Vec::new();
+    let mut batch = Vec::new();
+    let mut count = 0;
     for (metric, all) in telemetry.samples().0 {
         for series in all.chunks(SERIES_PER_REQUEST) {
             if count + series.len() > SERIES_PER_REQUEST {
@@ -84,7 +88,8 @@ fn on_the_wire(
     all: &[Series],
     (start_time_unix_nano, time_unix_nano): (u64, u64),
 ) -> WireMetric {
-    let (mut numbers, mut histograms) = (Vec::new(), Vec::new());
+    let mut numbers = Vec::new();
+    let mut histograms = Vec::new();
     for Series { labels, value } in all {
         let attributes = labels
             .iter()
@@ -121,8 +126,8 @@ fn on_the_wire(
             ..Default::default()
         });
     }
-    let (description, aggregation_temporality) =
-        (metric.description(), AggregationTemporality::Cumulative.into());
+    let description = metric.description();
+    let aggregation_temporality = AggregationTemporality::Cumulative.into();
     let data = match description.kind {
         MetricType::Counter => {
             Data::Sum(Sum { data_points: numbers, aggregation_temporality, is_monotonic: true })

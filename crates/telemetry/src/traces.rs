@@ -74,7 +74,8 @@ async fn run(
     closing: CancellationToken,
 ) {
     let mut client = TraceServiceClient::new(channel);
-    let (mut taken, mut is_heard) = (Vec::new(), true);
+    let mut taken = Vec::new();
+    let mut is_heard = true;
     loop {
         if closing.run_until_cancelled(spans.recv_many(&mut taken, BATCH_SPANS)).await.is_some() {
             closing.run_until_cancelled(tokio::time::sleep(BATCH_DELAY)).await;

@@ -57,7 +57,8 @@ impl External {
             let _ = child.kill();
         }
         let Output { status, stdout, stderr } = child.wait_with_output()?;
-        let (said, complained) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
+        let said = String::from_utf8_lossy(&stdout);
+        let complained = String::from_utf8_lossy(&stderr);
         ensure!(
             waited.is_ok() && status.success(),
             "{}: {status}, within {limit:?}\n{said}{complained}",

@@ -199,7 +199,8 @@ impl LoadWriter {
         let client = match &mut self.client {
             Some(client) => client,
             None => {
-                let (address, timeout) = (self.options.targets[self.target], self.options.timeout);
+                let address = self.options.targets[self.target];
+                let timeout = self.options.timeout;
                 let client = match &self.options.authority {
                     Some(authority) => Client::connect_with_tls(address, authority, timeout),
                     None => Client::connect(address, timeout),

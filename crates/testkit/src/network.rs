@@ -51,7 +51,8 @@ impl Network {
     }
 
     fn wire(mut self, hosts: usize) -> Result<Network> {
-        let (hub, outside) = (self.hub(), format!("mt{}", self.number));
+        let hub = self.hub();
+        let outside = format!("mt{}", self.number);
         ip(&format!("-n {hub} link add hub type bridge"))?;
         ip(&format!("-n {hub} link set hub up"))?;
         ip(&format!("link add {outside} type veth peer name outside netns {hub}"))?;
@@ -103,7 +104,8 @@ impl Network {
     }
 
     fn neighbour(&self, from: usize, to: usize, hardware: &str) -> Result<()> {
-        let (name, address) = (self.name(from), self.address(to));
+        let name = self.name(from);
+        let address = self.address(to);
         ip(&format!("-n {name} neigh replace {address} lladdr {hardware} dev {LINE} nud permanent"))
     }
 

@@ -13,7 +13,8 @@ use anyhow::{Context, Result, ensure};
 /// # Errors
 /// If there is no C compiler, or the folder cannot be written to.
 pub(crate) fn compile(folder: &Path, name: &str, source: &str) -> Result<PathBuf> {
-    let (library, file) = (folder.join(format!("{name}.so")), folder.join(format!("{name}.c")));
+    let library = folder.join(format!("{name}.so"));
+    let file = folder.join(format!("{name}.c"));
     fs::write(&file, source)?;
     let mut compiler = Command::new("cc");
     compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&file);

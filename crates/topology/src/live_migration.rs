@@ -354,7 +354,8 @@ impl ClusterMap {
         let database = self.databases.get_mut(&id).filter(|database| !database.dropped);
         let database = database.ok_or_else(|| ChangeDatabaseError::Unknown(id.to_string()))?;
         let changed = ChangeDatabaseError::Changed(database.name.clone());
-        let (before, used) = (database.live.as_deref(), seen.max(database.fence.token));
+        let before = database.live.as_deref();
+        let used = seen.max(database.fence.token);
         if before.map_or(0, |live| live.revision) != seen {
             return Err(changed);
         }

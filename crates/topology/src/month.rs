@@ -38,7 +38,8 @@ impl Month {
     pub fn first_hour(self) -> u32 {
         // Years count from March, so that the leap day comes last.
         let from_march = self.0 + 1970 * 12 - 2;
-        let (year, month) = (from_march / 12, from_march % 12);
+        let year = from_march / 12;
+        let month = from_march % 12;
         (365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 - 719_468) * 24
     }
 

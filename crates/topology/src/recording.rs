@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn a_recording_keeps_its_id_while_it_is_extended_and_ends_with_its_time_or_its_database() {
-        let (id, mut map) = (DatabaseId(1), ClusterMap { epoch: Epoch(6), ..ClusterMap::default() });
+        let id = DatabaseId(1);
+        let mut map = ClusterMap { epoch: Epoch(6), ..ClusterMap::default() };
         assert!(map.record(id, 1, 0).is_err());
         map.databases.insert(id, Database::new("shop", SlotMap::spread(&[ShardId(1)])).into());
         map.record(id, 10, 1000).unwrap();

@@ -124,7 +124,8 @@ mod tests {
         fn runs_hold_the_last_value_set_for_each_slot(
             steps in prop::collection::vec((0..40_u16, 0..10_u16, prop::option::of(0..3_u8)), 0..20),
         ) {
-            let (mut runs, mut slots) = (SlotRuns::default(), [None; 60]);
+            let mut runs = SlotRuns::default();
+            let mut slots = [None; 60];
             for (first, length, said) in steps {
                 let last = first + length;
                 match said {

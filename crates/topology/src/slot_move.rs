@@ -139,7 +139,8 @@ impl Database {
 
     /// Reassigns the slots of an abandoned shard to an empty one. No move may be in progress.
     pub fn replace_shard(&mut self, from: ShardId, to: ShardId) {
-        let (version, runs) = (self.version + 1, self.slots.runs_of(from));
+        let version = self.version + 1;
+        let runs = self.slots.runs_of(from);
         self.settle_slot_move(&SlotMove { version, from, to, runs, given_up: false }, true);
         self.reopened.insert(to, version);
     }
@@ -266,7 +267,8 @@ mod tests {
     fn runs_of_slots_move_from_one_shard_and_others_keep_their_version() {
         let mut map = map();
         let halves = SlotMap::spread(&[ShardId(1), ShardId(2)]);
-        let (second, third) = (halves.ranges()[1].0, SlotMap::spread(&[1, 2, 3].map(ShardId)).ranges()[1].0);
+        let second = halves.ranges()[1].0;
+        let third = SlotMap::spread(&[1, 2, 3].map(ShardId)).ranges()[1].0;
         assert_eq!(map.begin_slot_move(SHOP, ShardId(2), &[second]), Ok(()));
         map.end_slot_move(SHOP, 2, true);
         let shop = &map.databases[&SHOP];

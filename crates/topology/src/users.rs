@@ -108,7 +108,8 @@ impl ClusterMap {
     pub fn check_users(&self, id: DatabaseId, changes: &[UserChange]) -> Result<(), ChangeUsersError> {
         let database = self.databases.get(&id).filter(|database| !database.dropped);
         let database = database.ok_or(ChangeUsersError::UnknownDatabase)?;
-        let (is_first, before) = (id == DatabaseId::DEFAULT, database.user_bytes());
+        let is_first = id == DatabaseId::DEFAULT;
+        let before = database.user_bytes();
         let mut after = before;
         for UserChange { name, rules, .. } in changes {
             let known = database.users.get(name);

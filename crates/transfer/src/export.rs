@@ -152,7 +152,8 @@ struct ExportEncoder<'a> {
 
 impl ExportEncoder<'_> {
     fn write(&mut self, out: &mut dyn Write) -> Result<(), TransferError> {
-        let (name, libraries) = (self.name, &self.data.contents.libraries);
+        let name = self.name;
+        let libraries = &self.data.contents.libraries;
         let failed = |cause| TransferError::Output { name: name.to_owned(), cause };
         let ExportFormat::Rdb { consumer, .. } = self.format else {
             jsonl::begin(out, libraries).map_err(failed)?;

@@ -116,7 +116,8 @@ impl FollowWriter {
     #[meridian_rt::boxed]
     pub async fn open(router: &Arc<Router>, target: FollowTarget) -> Result<FollowWriter, FollowError> {
         assert!(are_valid_ranges(&target.slots), "the slots of a source must be valid ranges");
-        let (table, session) = (router.table(), random::next_u64());
+        let table = router.table();
+        let session = random::next_u64();
         let links: Vec<usize> = table.owners(target.database).collect();
         let writer = |link: &usize| ShardWriter::new(&table, *link, &target, session);
         let mut shards: Vec<ShardWriter> = links.iter().map(writer).collect();
@@ -180,7 +181,8 @@ impl FollowWriter {
     /// [`FollowError::Unsupported`] for a numbered database above 15, or [`FollowError::NeedsCopy`].
     pub fn restore(&mut self, item: &RdbItem) -> Result<(), FollowError> {
         let offset = self.buffered.as_ref().ok_or(FollowError::NeedsCopy)?.offset;
-        let (db_index, was_in_pieces) = (self.item_db, self.is_in_pieces);
+        let db_index = self.item_db;
+        let was_in_pieces = self.is_in_pieces;
         self.is_in_pieces = matches!(item, RdbItem::Piece { is_last: false, .. });
         let translator = &mut self.translator;
         match item {
@@ -320,7 +322,8 @@ pub async fn followed_position(
 /// If a shard is unavailable.
 #[meridian_rt::boxed]
 pub async fn count_keys(router: &Router, database: DatabaseId) -> Result<u64, FollowError> {
-    let (table, mut keys) = (router.table(), 0);
+    let table = router.table();
+    let mut keys = 0;
     for link in table.owners(database) {
         keys += shard::count_keys(router, table.link(link), database).await?;
     }

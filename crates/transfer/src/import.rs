@@ -83,7 +83,8 @@ impl Import {
                 "--source-db and the URL of the source name different databases",
             ));
         }
-        let (only, into) = (source_db.or(db_in_url), target.db);
+        let only = source_db.or(db_in_url);
+        let into = target.db;
         let mut source = SourceReader::open(source, &tls, &reporter)?;
         let mut target = ServerClient::connect(target, &tls, Arc::clone(&reporter))?;
         reporter(TransferEvent::Note(format!("target: {target}")));
@@ -257,7 +258,8 @@ impl KeyCopier {
     }
 
     fn write(&mut self, keys: &[DumpedKey], omissions: &mut Omissions) -> Result<(), TransferError> {
-        let (db, live) = (self.into.unwrap_or(keys[0].db), self.unexpired(keys));
+        let db = self.into.unwrap_or(keys[0].db);
+        let live = self.unexpired(keys);
         self.counts.expired += (keys.len() - live.len()) as u64;
         for (key, outcome) in live.iter().zip(self.writer.write(&mut self.target, db, &live)?) {
             match outcome {
@@ -275,7 +277,8 @@ impl KeyCopier {
         is_live: bool,
         omissions: &mut Omissions,
     ) -> Result<(), TransferError> {
-        let (db, live) = (self.into.unwrap_or(keys[0].db), self.unexpired(keys));
+        let db = self.into.unwrap_or(keys[0].db);
+        let live = self.unexpired(keys);
         let cause = match (self.replace, is_live) {
             (false, false) => "; --replace overwrites it",
             (false, true) => "; it was there before or has changed meanwhile, and --replace overwrites it",

@@ -7,7 +7,8 @@ use meridian_topology::{Slot, slot_of};
 
 /// For each slot, the smallest number whose digits hash to it.
 static HASH_TAGS: LazyLock<BTreeMap<Slot, u32>> = LazyLock::new(|| {
-    let (mut tags, slots) = (BTreeMap::new(), Slot::all().count());
+    let mut tags = BTreeMap::new();
+    let slots = Slot::all().count();
     for number in 0_u32.. {
         tags.entry(slot_of(number.to_string().as_bytes())).or_insert(number);
         if tags.len() == slots {

@@ -48,7 +48,8 @@ fn parse(text: &str, units: &[UnitNames]) -> Option<u64> {
     if text == "0" {
         return Some(0);
     }
-    let (mut rest, mut total) = (text, 0_u64);
+    let mut rest = text;
+    let mut total = 0_u64;
     while !rest.is_empty() {
         let end = rest.find(|character: char| !character.is_ascii_digit() && character != '.')?;
         let (number, tail) = rest.split_at(end);

@@ -123,7 +123,8 @@ fn count(binary: &Path, with_writes: bool) -> Result<Counts> {
     let mut counter = Counter::new(&cluster, dumps)?;
     let mut client = cluster.client(0)?;
     let mut counts = Counts::new();
-    let (ok, value) = (Value::Simple("OK".into()), Value::Bulk(VALUE.into()));
+    let ok = Value::Simple("OK".into());
+    let value = Value::Bulk(VALUE.into());
     let workloads = [
         ("SET", &["SET", "key", VALUE][..], 1, &ok),
         ("SET ×16", &["SET", "key", VALUE], 16, &ok),

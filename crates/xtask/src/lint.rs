@@ -41,8 +41,10 @@ struct SourceFile {
 /// # Errors
 /// If a tool is not installed or has findings.
 pub(crate) fn run() -> Result<()> {
-    let (root, target) = (root()?, target_directory()?);
-    let (linters, clients) = (target.join("linters"), target.join("clients"));
+    let root = root()?;
+    let target = target_directory()?;
+    let linters = target.join("linters");
+    let clients = target.join("clients");
     let console = target.join("console/node");
     let is_installed = linters.join("node").exists() && console.exists();
     ensure!(is_installed, "the linters are not installed: run scripts/setup");

@@ -47,7 +47,8 @@ pub(crate) fn run(options: &ReleaseOptions) -> Result<()> {
 /// If it does not build, or fails under load.
 pub(crate) fn build(is_static: bool) -> Result<PathBuf> {
     let folder = target_directory()?.join("tuned");
-    let (counts, profile) = (folder.join("counts"), folder.join("meridian.profdata"));
+    let counts = folder.join("counts");
+    let profile = folder.join("meridian.profdata");
     let tuned = [folder.join("build"), folder.join("static")];
     let host = rustc(&["--print", "host-tuple"])?;
     let static_flag = is_static.then(|| STATIC.to_owned());

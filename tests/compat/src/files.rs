@@ -82,7 +82,8 @@ pub fn difference(path: &Path, wanted: &str, came: &str) -> Option<String> {
     let at = differing.unwrap_or_else(|| wanted.lines().count().min(came.lines().count()));
     let line = |text: &str, at: usize| text.lines().nth(at).unwrap_or_default().to_owned();
     let before = line(wanted, at.saturating_sub(1));
-    let (wanted, came) = (line(wanted, at), line(came, at));
+    let wanted = line(wanted, at);
+    let came = line(came, at);
     Some(format!("{}:{}: after {before}\nwanted: {wanted}\ncame:   {came}", path.display(), at + 1))
 }
 

@@ -86,7 +86,8 @@ impl Watch {
     /// The step of the move that is under way, and the shards that have the slots and are to have them, as far as they are known.
     fn step(&mut self, world: &World) -> Option<(Step, Option<ShardId>, Option<ShardId>)> {
         let database = world.scenario.database();
-        let (mut from, mut to) = (None, None);
+        let mut from = None;
+        let mut to = None;
         for running in world.nodes.lock().values() {
             for shard in running.shards.all() {
                 match shard.slot_move_step(database) {
@@ -136,7 +137,8 @@ impl Watch {
             }
             Blow::Cut => {
                 let [Some(one), Some(other)] = leaders else { return Some(Default::default()) };
-                let (one, other) = (node_name(one), node_name(other));
+                let one = node_name(one);
+                let other = node_name(other);
                 if one == other {
                     return Some(Default::default());
                 }

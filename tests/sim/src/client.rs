@@ -107,7 +107,8 @@ impl Client {
 
     /// Sends a command; its first argument is a key.
     pub(crate) async fn call(&self, command: EngineCommand, args: &[&[u8]]) -> Result<Value, NoReply> {
-        let (called, mut words) = (now(), call(command.spec().name.split('|')));
+        let called = now();
+        let mut words = call(command.spec().name.split('|'));
         words.extend(args.iter().map(|arg| Bytes::copy_from_slice(arg)));
         let outcome = self.pipeline(&[words]).await.remove(0);
         if outcome.is_ok() {
@@ -180,7 +181,8 @@ impl Client {
             return Ok((number(&value), ReadPoint { index: link.index(), age: Duration::ZERO }));
         };
         let value = single(&replies).ok_or(NoReply::Unknown)?;
-        let (host, id) = (&self.host, self.number);
+        let host = &self.host;
+        let id = self.number;
         self.world.note(format!(
             "{host} client {id} near {} {wanted:?} -> {value:?} {shown:?}",
             key.escape_ascii()

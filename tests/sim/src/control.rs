@@ -59,7 +59,9 @@ impl Outcome {
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seed, seconds, hash) = (self.scenario.seed, self.elapsed.as_secs_f32(), self.trace.hash());
+        let seed = self.scenario.seed;
+        let seconds = self.elapsed.as_secs_f32();
+        let hash = self.trace.hash();
         match &self.violation {
             Some(violation) => {
                 write!(f, "seed {seed}: {violation}\nagain: cargo xtask sim --first {seed} --seeds 1")
@@ -115,7 +117,8 @@ impl Driver {
             Some(shared) => sim.client(OPERATOR, restores::work(Arc::clone(&world), Arc::clone(shared))),
             None => sim.client(OPERATOR, operator::work(Arc::clone(&world))),
         }
-        let (due, strikes) = (scenario.actions.clone(), Strikes::new(scenario));
+        let due = scenario.actions.clone();
+        let strikes = Strikes::new(scenario);
         Driver { world, sim, due, strikes, one_leader: OneLeader::default() }
     }
 

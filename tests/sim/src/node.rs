@@ -99,7 +99,8 @@ fn obey(world: &Arc<World>, node: NodeId, shards: &Shards, order: Order) {
         return;
     };
     let Some(group) = shards.get(*shard).map(|shard| shard.group().clone()) else { return };
-    let (world, shard) = (Arc::clone(world), *shard);
+    let world = Arc::clone(world);
+    let shard = *shard;
     tokio::spawn(async move {
         let result = match &order {
             Order::Transfer(_, to) => format!("{:?}", group.transfer(*to).await),

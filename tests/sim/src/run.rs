@@ -176,7 +176,8 @@ impl Driver {
             sim.client(client_name(client), workload::client_host(Arc::clone(&world), client));
         }
         let blows = world.scenario.blows.clone().into();
-        let (move_watch, mends) = (Watch::default(), Vec::new());
+        let move_watch = Watch::default();
+        let mends = Vec::new();
         Driver { world, sim, torn: BTreeMap::new(), blows, move_watch, mends, steps: 0 }
     }
 
@@ -209,7 +210,8 @@ impl Driver {
 
     /// Has the leaders compare their replicas, as `meridian check` does.
     fn check(&mut self) -> Result<(), Violation> {
-        let (world, deadline) = (Arc::clone(&self.world), self.sim.elapsed() + CONVERGENCE_TIMEOUT);
+        let world = Arc::clone(&self.world);
+        let deadline = self.sim.elapsed() + CONVERGENCE_TIMEOUT;
         for shard in world.scenario.groups() {
             let mut retry_at = Duration::ZERO;
             while !world.checked.lock().contains(&shard) {
@@ -429,7 +431,8 @@ impl Driver {
     }
 
     fn make_progress(&mut self) -> Result<(), Violation> {
-        let (hosts, shards) = (self.world.scenario.hosts(), self.world.scenario.shards.clone());
+        let hosts = self.world.scenario.hosts();
+        let shards = self.world.scenario.shards.clone();
         let since = self.sim.elapsed();
         loop {
             let missing = self.world.progress.lock().missing(&hosts, &shards, since.as_micros() as u64);

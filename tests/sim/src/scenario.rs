@@ -368,7 +368,8 @@ impl Schedule<'_> {
             }
             Kind::Skew => {
                 // Never most of them: after a moment in which all nodes are down the cluster believes these.
-                let (drawn, few) = (self.node().0, (self.scenario.nodes - 1) / 2);
+                let drawn = self.node().0;
+                let few = (self.scenario.nodes - 1) / 2;
                 let node = NodeId((self.scenario.seed + drawn % few) % self.scenario.nodes + 1);
                 let size = *self.draw.pick(&[50, 3000, 3_600_000]);
                 let skew = self.draw.between(0, 2 * size) as i64 - size as i64;
@@ -385,12 +386,14 @@ impl Schedule<'_> {
                 self.push(end, Fault::Loss(0));
             }
             Kind::Transfer => {
-                let (shard, node) = (self.shard(), self.node());
+                let shard = self.shard();
+                let node = self.node();
                 self.push(at, Fault::Transfer(shard, node));
             }
             Kind::Voters => self.voters(at),
             Kind::Snapshot => {
-                let (shard, node) = (self.shard(), self.node());
+                let shard = self.shard();
+                let node = self.node();
                 self.push(at, Fault::Snapshot(shard, node));
             }
         }
@@ -427,7 +430,8 @@ impl Schedule<'_> {
     /// The hosts fall into two halves.
     fn split(&mut self, at: Duration, end: Duration) {
         let kind = if self.draw.percent(70) { Kind::Cut } else { Kind::Hold };
-        let (mut left, mut right) = (Vec::new(), Vec::new());
+        let mut left = Vec::new();
+        let mut right = Vec::new();
         for host in self.scenario.hosts() {
             let side = if self.draw.percent(50) { &mut left } else { &mut right };
             side.push(host);

@@ -234,7 +234,8 @@ pub(crate) async fn pairs(mut client: Client) {
     while !client.world.finishing() {
         client.think().await;
         let (first, second) = *client.draw.pick(&PAIRS);
-        let (first, second) = (first.as_bytes(), second.as_bytes());
+        let first = first.as_bytes();
+        let second = second.as_bytes();
         if client.draw.percent(50) {
             let value = client.unique();
             // Whether it is applied does not matter here.
@@ -262,7 +263,8 @@ pub(crate) async fn expiring(mut client: Client) {
         if set.is_err() {
             continue;
         }
-        let (answered, slack) = (now(), client.world.scenario.clock_slack());
+        let answered = now();
+        let slack = client.world.scenario.clock_slack();
         let mut seen = Expiring { key, called, answered, ttl: ttl * 1000, slack, gone_at: None };
         let until = answered + ttl * 1000 + client.draw.between(0, 1_500_000);
         while now() < until && !client.world.finishing() {

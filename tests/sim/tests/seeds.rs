@@ -105,7 +105,8 @@ fn hold(seed: u64) -> Result<(), String> {
 }
 
 fn hold_and_repeat(seed: u64) -> Result<(), String> {
-    let (first, second) = (trace_path(seed, "-first"), trace_path(seed, "-second"));
+    let first = trace_path(seed, "-first");
+    let second = trace_path(seed, "-second");
     let said = simulate(seed, &first)?;
     let said_again = simulate(seed, &second)?;
     if said != said_again {

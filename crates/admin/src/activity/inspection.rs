@@ -64,7 +64,8 @@ impl Inspection {
             let (_, known) = self.sources.entry(source.id).or_insert((source, BTreeMap::new()));
             for Step { start_ms, sample } in steps {
                 // A proxy without a node reports to all nodes. The most complete copy counts.
-                let (sample, known) = (sample.unwrap_or_default(), known.entry(start_ms).or_default());
+                let sample = sample.unwrap_or_default();
+                let known = known.entry(start_ms).or_default();
                 if sample.span_ms > known.span_ms {
                     *known = sample;
                 }

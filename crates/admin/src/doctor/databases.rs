@@ -28,7 +28,8 @@ const BIG_ELEMENTS: u64 = 100_000;
 
 /// `usage` is `None` if no database has a budget.
 pub(super) fn check(evidence: &Evidence, usage: Option<Result<UsageReport, AdminError>>) -> Vec<Finding> {
-    let (mut findings, slow_log) = (Vec::new(), evidence.recent.slow_log(false));
+    let mut findings = Vec::new();
+    let slow_log = evidence.recent.slow_log(false);
     for sample in evidence.recent.by_database() {
         let known =
             evidence.map.databases.get(&DatabaseId(sample.database)).filter(|database| !database.dropped);
@@ -187,7 +188,8 @@ fn keys(evidence: &Evidence) -> Vec<Finding> {
 }
 
 fn budget(evidence: &Evidence, used: &DatabaseUsage) -> Option<Finding> {
-    let (name, budget) = (&used.name, used.budget.filter(|_| !used.dropped)?.0);
+    let name = &used.name;
+    let budget = used.budget.filter(|_| !used.dropped)?.0;
     let Some(currency) = evidence.map.prices.as_ref().map(|prices| &prices.currency) else {
         let text = "it has a budget, which has no effect without a price list";
         return Some(Finding::of_database(
@@ -198,7 +200,8 @@ fn budget(evidence: &Evidence, used: &DatabaseUsage) -> Option<Finding> {
             "set prices with `meridian prices set`",
         ));
     };
-    let (cost, projected) = (used.total.cost?.0, used.projected?.cost?.0);
+    let cost = used.total.cost?.0;
+    let projected = used.projected?.cost?.0;
     let (check, severity, text) = match (cost >= budget, projected > budget) {
         (true, _) => {
             ("over_budget", Warning, format!("it has cost {:.2} {currency} this month", cost.units()))

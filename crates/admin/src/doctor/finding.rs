@@ -59,7 +59,9 @@ impl Finding {
         evidence: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Finding {
-        let (subject, evidence, remedy) = (subject.into(), evidence.into(), remedy.into());
+        let subject = subject.into();
+        let evidence = evidence.into();
+        let remedy = remedy.into();
         Finding { check, severity, subject, database: None, evidence, remedy, key: None }
     }
 

@@ -74,8 +74,8 @@ fn slow_links(evidence: &Evidence, slow_disks: &BTreeSet<NodeId>) -> Vec<Finding
         *shortest = *time.min(shortest);
     }
     let findings = links.into_iter().filter_map(|(link, time)| {
-        let (one, other) =
-            (&evidence.map.nodes.get(&link.0)?.region, &evidence.map.nodes.get(&link.1)?.region);
+        let one = &evidence.map.nodes.get(&link.0)?.region;
+        let other = &evidence.map.nodes.get(&link.1)?.region;
         let (limit, place, remedy) = match one == other {
             true => (
                 SLOW_IN_REGION,
@@ -147,7 +147,8 @@ fn clocks(evidence: &Evidence) -> impl Iterator<Item = Finding> {
 
 fn memory(evidence: &Evidence) -> impl Iterator<Item = Finding> {
     evidence.recent.answers.iter().filter_map(|(node, answer)| {
-        let (used, limit) = (answer.data_bytes, answer.memory_limit_bytes);
+        let used = answer.data_bytes;
+        let limit = answer.memory_limit_bytes;
         let percent = (used * 100).checked_div(limit).filter(|percent| *percent >= 90)?;
         let text = format!("its replicas take {} of {} ({percent} %)", size(used), size(limit));
         let remedy = "add nodes or memory, raise maxmemory, or delete data";

@@ -46,10 +46,13 @@ impl ClientMix {
     }
 
     fn estimate(&self, model: &PlacementModel<'_>, follower_reads: bool) -> Option<Estimate> {
-        let (mut total_ms, mut region_bytes, cost) = (0.0, 0.0, model.cost());
+        let mut total_ms = 0.0;
+        let mut region_bytes = 0.0;
+        let cost = model.cost();
         for (region, sample) in &self.regions {
             let read = if follower_reads { model.follower_read(region) } else { model.read(region) };
-            let (reads, writes) = (sample.reads as f64, sample.writes as f64);
+            let reads = sample.reads as f64;
+            let writes = sample.writes as f64;
             total_ms += (reads * read?.as_secs_f64() + writes * model.write(region)?.as_secs_f64()) * 1e3;
             // Requests are mostly the bytes of writes, and replies those of reads.
             let written = sample.input_bytes as f64 * writes / (reads + writes);
@@ -128,7 +131,8 @@ async fn advise_one(
     database: &Database,
     mix: &ClientMix,
 ) -> Option<Finding> {
-    let (name, shards) = (&database.name, current_layout(&evidence.map, database));
+    let name = &database.name;
+    let shards = current_layout(&evidence.map, database);
     let current = PlacementModel { map: &evidence.map, distances: &evidence.distances, shards: &shards };
     let follower_reads = database.reads != ReadLevel::Linearizable;
     let now = mix.estimate(&current, follower_reads)?;

@@ -69,7 +69,8 @@ impl DatabaseDescription {
     /// Describes a database. Its settings have the form of a patch, so a client can send them back unchanged.
     pub fn of(listed: &ListedDatabase) -> DatabaseDescription {
         let database = &listed.database;
-        let (limits, placement) = (&database.limits, &database.placement);
+        let limits = &database.limits;
+        let placement = &database.placement;
         DatabaseDescription {
             name: database.name.clone(),
             project: limits.project.clone(),

@@ -284,9 +284,12 @@ impl ClusterStatus {
                 replicas: data(node.id).count() as u64,
             }
         });
-        let (cluster, epoch, format) = (map.cluster.to_string(), map.epoch.0, map.format.number());
+        let cluster = map.cluster.to_string();
+        let epoch = map.epoch.0;
+        let format = map.format.number();
         let nodes = nodes.collect();
-        let (crossslot, open_processes) = (cross_slot_counts(statuses), count_open_processes(statuses));
+        let crossslot = cross_slot_counts(statuses);
+        let open_processes = count_open_processes(statuses);
         let leader = shards.iter().find(|shard| shard.id == ShardId::META.0).and_then(|meta| meta.leader);
         let review = leader.and_then(|leader| statuses.get(&NodeId(leader))?.as_ref()?.review.as_ref());
         let blockers = review.map(|review| review.blockers.iter().map(BlockerSummary::from).collect());
@@ -467,10 +470,8 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuse
     let works = |replica: &&ReplicaSummary| {
         replica.voter && replica.state == ReplicaHealth::Open && is_whole(replica.node)
     };
-    let (copies, wanted) = (
-        replicas.iter().filter(works).count(),
-        info.voters().count().max(map.requested_voters(&info.placement)),
-    );
+    let copies = replicas.iter().filter(works).count();
+    let wanted = info.voters().count().max(map.requested_voters(&info.placement));
     let active = map.nodes.keys().filter(|node| map.is_active(**node)).count();
     let possible = info.voters().count().max(map.group_size_for(wanted.min(active)));
     let checked = leader.and_then(|(_, replica)| replica.consistency.clone()).unwrap_or_default();

@@ -26,7 +26,8 @@ fn read(disk: &dyn Disk, path: &Path) -> Vec<u8> {
 
 /// Copies the files of a simulated disk to a real one, for [`verify`].
 fn copied(disk: &SimDisk) -> tempfile::TempDir {
-    let (folder, disk) = (tempfile::tempdir().unwrap(), disk.mount());
+    let folder = tempfile::tempdir().unwrap();
+    let disk = disk.mount();
     for name in disk.list(Path::new("/data")).unwrap() {
         fs::write(folder.path().join(&name), read(&*disk, &Path::new("/data").join(&name))).unwrap();
     }
@@ -56,7 +57,8 @@ async fn acknowledged_records_and_the_hash_chain_survive_crashes() {
             disk.crash();
         }
         drop(open(&disk, 2000).unwrap());
-        let (folder, mut text) = (copied(&disk), String::new());
+        let folder = copied(&disk);
+        let mut text = String::new();
         for entry in fs::read_dir(folder.path()).unwrap() {
             text += &fs::read_to_string(entry.unwrap().path()).unwrap();
         }
@@ -71,10 +73,12 @@ async fn acknowledged_records_and_the_hash_chain_survive_crashes() {
 #[tokio::test]
 async fn encrypted_records_survive_crashes_and_changes_of_the_master_key() {
     let masters = |text: &str| MasterKeys::parse(text.as_bytes()).ok();
-    let (old, new) = ("a".repeat(64), "b".repeat(64));
+    let old = "a".repeat(64);
+    let new = "b".repeat(64);
     let both = format!("{new}\n{old}");
     for seed in 0..20 {
-        let (disk, mut answered) = (SimDisk::new(seed), Vec::new());
+        let disk = SimDisk::new(seed);
+        let mut answered = Vec::new();
         for (life, key_file) in ["", &old, &old, &both, ""].into_iter().enumerate() {
             let audit = Audit::with_keys(Scope::All, Keyring::new(masters(key_file)));
             audit
@@ -92,7 +96,9 @@ async fn encrypted_records_survive_crashes_and_changes_of_the_master_key() {
             disk.crash();
         }
         let audit = open(&disk, 2000).unwrap();
-        let (folder, mut decryptor, mut shown) = (copied(&disk), Decryptor::new(masters(&both)), Vec::new());
+        let folder = copied(&disk);
+        let mut decryptor = Decryptor::new(masters(&both));
+        let mut shown = Vec::new();
         let each = |_: &Path, line: &[u8]| {
             assert!(!String::from_utf8_lossy(line).contains("secret "));
             let record: serde_json::Value = serde_json::from_slice(&decryptor.plain(line).unwrap()).unwrap();
@@ -107,7 +113,8 @@ async fn encrypted_records_survive_crashes_and_changes_of_the_master_key() {
                 .into_iter()
                 .filter_map(|key| masters(key))
                 .find(|keys| Some(keys.current()) == master);
-            let (mut decryptor, text) = (Decryptor::new(keys), read(&*disk.mount(), &path));
+            let mut decryptor = Decryptor::new(keys);
+            let text = read(&*disk.mount(), &path);
             assert!(
                 text.trim_ascii_end().split(|byte| *byte == b'\n').all(|line| decryptor.plain(line).is_ok())
             );

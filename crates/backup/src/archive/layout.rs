@@ -114,7 +114,8 @@ impl BackupStore {
         folder: &str,
         after: Option<String>,
     ) -> Result<Vec<ListedObject>, BackupError> {
-        let (root, path) = (format!("{}/", self.path(&[ARCHIVE_FOLDER, cluster])), self.archive_path(folder));
+        let root = format!("{}/", self.path(&[ARCHIVE_FOLDER, cluster]));
+        let path = self.archive_path(folder);
         let objects = match after {
             Some(after) => self.objects.list_with_offset(Some(&path), &self.archive_path(&after)),
             None => self.objects.list(Some(&path)),
@@ -180,7 +181,9 @@ impl BackupStore {
     ) -> Result<Vec<ChangeBatch>, BackupError> {
         let Some(block) = blocks.changes else { return Ok(Vec::new()) };
         let (path, stored) = self.read_block(index, block).await?;
-        let (name, blocks, key) = (index.name(), blocks.clone(), key.cloned());
+        let name = index.name();
+        let blocks = blocks.clone();
+        let key = key.cloned();
         let batches = offload(move || blocks.decode_changes(name, stored, key.as_ref())).await;
         batches.map_err(|cause| BackupError::Segment { path, cause })
     }

@@ -244,7 +244,8 @@ impl DatabaseBlocks {
         key: Option<&DataKey>,
     ) -> Result<Vec<ChangeBatch>, SegmentError> {
         let mut rest = self.open(segment, CHANGES, self.changes, stored, key)?;
-        let (mut batches, mut before) = (Vec::new(), segment.first.saturating_sub(1));
+        let mut batches = Vec::new();
+        let mut before = segment.first.saturating_sub(1);
         while !rest.is_empty() {
             let length = rest.try_get_u32_le().ok().map(|length| length as usize);
             let length = length.filter(|length| *length <= rest.len()).ok_or(CorruptChanges::Malformed)?;
@@ -292,8 +293,8 @@ impl DatabaseBlocks {
         if self.key.is_none() {
             return Ok(stored);
         }
-        let (wrong_key, mut plain) =
-            (|| meridian_cipher::Error::Authentication, Vec::with_capacity(stored.len()));
+        let wrong_key = || meridian_cipher::Error::Authentication;
+        let mut plain = Vec::with_capacity(stored.len());
         Decryptor::new(
             &stored[..],
             stored.len() as u64,
@@ -310,7 +311,8 @@ impl DatabaseBlocks {
         let pairs =
             |slots: Vec<SlotRange>| slots.iter().map(|run| [run.first.number(), run.last.number()]).collect();
         for (number, record) in (0..).zip(batch.records()) {
-            let (time_ms, [earliest, latest]) = (record.time_ms, self.times_ms.unwrap_or([u64::MAX, 0]));
+            let time_ms = record.time_ms;
+            let [earliest, latest] = self.times_ms.unwrap_or([u64::MAX, 0]);
             (self.records, self.times_ms) =
                 (self.records + 1, Some([earliest.min(time_ms), latest.max(time_ms)]));
             let change = match record.change {
@@ -396,7 +398,9 @@ impl SegmentDraft {
     /// Returns the object's name and contents.
     pub(crate) fn finish(self) -> Result<(ArchiveObject, PutPayload), SegmentError> {
         let SegmentDraft { mut index, parts } = self;
-        let (segment, mut stored, mut end) = (index.name(), Vec::new(), 0);
+        let segment = index.name();
+        let mut stored = Vec::new();
+        let mut end = 0;
         for (id, DraftPart { name, description, key, mut blocks, batches }) in parts {
             (blocks.id, blocks.name, blocks.key) = (id.0, name, key.as_ref().map(|key| key.name.clone()));
             let mut store = |purpose: String, mut pieces: Vec<Bytes>| -> Result<Block, SegmentError> {
@@ -407,7 +411,8 @@ impl SegmentDraft {
                     }
                     pieces.push(encryptor.finish()?.into());
                 }
-                let (mut crc, offset) = (crc32fast::Hasher::new(), end);
+                let mut crc = crc32fast::Hasher::new();
+                let offset = end;
                 for piece in pieces.into_iter().filter(|piece| !piece.is_empty()) {
                     crc.update(&piece);
                     end += piece.len() as u64;
@@ -434,7 +439,8 @@ impl SegmentDraft {
 /// Puts each batch behind its length. Only small batches are copied, because fresh memory for a whole segment is slow.
 fn with_lengths(batches: Vec<Bytes>) -> Vec<Bytes> {
     const COPIED_BYTES_MAX: usize = 4 << 10;
-    let (mut pieces, mut copied) = (Vec::new(), Vec::new());
+    let mut pieces = Vec::new();
+    let mut copied = Vec::new();
     for batch in batches {
         copied.extend_from_slice(&(batch.len() as u32).to_le_bytes());
         if batch.len() <= COPIED_BYTES_MAX {

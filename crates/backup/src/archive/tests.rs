@@ -29,7 +29,8 @@ fn target(key: Option<String>) -> ArchiveTarget {
     let mut shop = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
     shop.users.insert(SECRET.into(), User::default());
     let mut map = ClusterMap { databases: [(SHOP, shop.into())].into(), ..ClusterMap::default() };
-    let (destination, keep) = ("s3://b/p".to_owned(), Retention([1, 0, 0, 0]));
+    let destination = "s3://b/p".to_owned();
+    let keep = Retention([1, 0, 0, 0]);
     map.backups.schedule =
         Some(BackupSchedule { destination, every_ms: 1000, at_ms: None, keep, key, archive_ms: Some(1000) });
     ArchiveTarget { map: Arc::new(map), shard: ShardId(1), timeline: 4 }
@@ -37,8 +38,8 @@ fn target(key: Option<String>) -> ArchiveTarget {
 
 /// The entries 1 to 3: a write to each database, and a flush of the first. An entry's time is its index in seconds.
 fn run() -> ChangeRun {
-    let (mut engine, mut run) =
-        (Engine::new(7), ChangeRun { first: 1, last: 3, time_ms: 3000, ..ChangeRun::default() });
+    let mut engine = Engine::new(7);
+    let mut run = ChangeRun { first: 1, last: 3, time_ms: 3000, ..ChangeRun::default() };
     let set = wire::record(EngineCommand::Set, &[SECRET, SECRET]);
     let entries = [(SHOP, set.clone()), (FORGOTTEN, set), (SHOP, wire::record(EngineCommand::Flushall, &[]))];
     for (index, (database, record)) in (1..).zip(entries) {
@@ -54,7 +55,8 @@ fn run() -> ChangeRun {
 async fn a_segment_is_read_by_database_and_no_damage_passes() {
     for is_encrypted in [false, true] {
         let bucket = Arc::new(InMemory::new());
-        let (reader, own) = (store(&bucket, is_encrypted), Arc::clone(&bucket));
+        let reader = store(&bucket, is_encrypted);
+        let own = Arc::clone(&bucket);
         let writer = ArchiveWriter::new(move |_| Ok(store(&own, is_encrypted)));
         let target = target(reader.master_keys.as_ref().map(|keys| keys.current().to_string()));
         let cluster = target.map.cluster.to_string();
@@ -72,7 +74,8 @@ async fn a_segment_is_read_by_database_and_no_damage_passes() {
         let second = reader.segment_index(&cluster, &listed[1]).await.unwrap().databases.remove(0);
         assert_eq!((&second.events[0].change, second.description), (&ArchiveChange::Dropped, None));
         let read = async |object: &ListedObject| -> Result<_, BackupError> {
-            let (index, mut all) = (reader.segment_index(&cluster, object).await?, Vec::new());
+            let index = reader.segment_index(&cluster, object).await?;
+            let mut all = Vec::new();
             for blocks in &index.databases {
                 let key = reader.block_key(blocks).await?;
                 let batches = reader.segment_changes(&index, blocks, key.as_ref()).await?;
@@ -109,8 +112,8 @@ async fn a_segment_is_read_by_database_and_no_damage_passes() {
 async fn an_encrypting_schedule_uploads_nothing_without_its_key() {
     let bucket = Arc::new(InMemory::new());
     let reader = store(&bucket, false);
-    let (writer, target) =
-        (ArchiveWriter::new(move |_| Ok(store(&bucket, true))), target(Some("other".to_owned())));
+    let writer = ArchiveWriter::new(move |_| Ok(store(&bucket, true)));
+    let target = target(Some("other".to_owned()));
     assert!(
         writer.upload(&target, run(), 0).await.unwrap_err().contains("lacks the schedule's master key other")
     );

@@ -57,7 +57,8 @@ impl ArchiveWriter {
 
     async fn session(&self, map: &ClusterMap) -> Result<Arc<Session>, BackupError> {
         let unscheduled = || BackupError::Invalid("no backups are scheduled".to_owned());
-        let (schedule, job) = (map.backups.schedule.clone().ok_or_else(unscheduled)?, map.backups.last_job);
+        let schedule = map.backups.schedule.clone().ok_or_else(unscheduled)?;
+        let job = map.backups.last_job;
         let known = self.session.lock().clone();
         if let Some(known) = known.filter(|known| known.schedule == schedule && known.job == job) {
             return Ok(known);
@@ -106,7 +107,10 @@ impl ArchiveWriter {
         run: ChangeRun,
         clock_ahead_ms: u64,
     ) -> Result<bool, BackupError> {
-        let (map, shard, timeline, first) = (&target.map, target.shard, target.timeline, run.first);
+        let map = &target.map;
+        let shard = target.shard;
+        let timeline = target.timeline;
+        let first = run.first;
         let cluster = map.cluster.to_string();
         let failed =
             |cause| BackupError::Segment { path: format!("{ARCHIVE_FOLDER}/{cluster}/{}", shard.0), cause };

@@ -205,7 +205,8 @@ async fn the_test_finds_damage_and_values_that_do_not_restore() {
     let mut world = World::new(None);
     let members = |range: std::ops::Range<u32>| range.map(|number| number.to_string().into_bytes()).collect();
     // Large enough for pieces, in an order that is not the engine's.
-    let (large, text) = (item(&Plain::Set(members(0..9000))), item(&Plain::Text(Vec::new())));
+    let large = item(&Plain::Set(members(0..9000)));
+    let text = item(&Plain::Text(Vec::new()));
     world.files.0.insert(SHOP, (large, 1));
     assert_eq!(is_good(&world.next_day().await), [true, true]);
     for (body, keys, fault, complaint) in [
@@ -230,7 +231,8 @@ async fn the_test_finds_damage_and_values_that_do_not_restore() {
 async fn a_node_that_has_lost_its_job_harms_nothing() {
     for is_told in [false, true] {
         let mut world = World::new(None);
-        let (old, new) = (world.assign(), world.assign());
+        let old = world.assign();
+        let new = world.assign();
         world.bucket.inject(|request| {
             (request.starts_with("PUT") && request.ends_with("-1/shop.rdb"))
                 .then_some(Fault::Delay(Duration::from_secs(3600)))
@@ -264,7 +266,8 @@ async fn pruning_spares_a_restore_whenever_it_begins() {
         world
             .bucket
             .inject(|request| request.starts_with("DELETE").then_some(Fault::Delay(Duration::from_secs(2))));
-        let (job, reader) = (world.assign(), world.sound());
+        let job = world.assign();
+        let reader = world.sound();
         let pause = |seconds| tokio::time::sleep(Duration::from_secs(seconds));
         let restore = async {
             pause(delay_s).await;
@@ -321,7 +324,8 @@ async fn a_cluster_whose_disks_were_rolled_back_keeps_its_new_backups() {
 
 #[tokio::test]
 async fn a_probe_finds_a_destination_that_is_not_shared_and_leaves_nothing() {
-    let (world, elsewhere) = (World::new(None), World::new(None));
+    let world = World::new(None);
+    let elsewhere = World::new(None);
     let step = async |store: &BackupStore, node, step: ProbeStep| {
         let request = ProbeBackupsRequest {
             node,
@@ -358,7 +362,8 @@ async fn encrypted_backups_reveal_nothing_and_survive_a_new_master_key() {
     let objects = world.objects().await;
     assert!(!objects.iter().any(|(_, bytes)| bytes.windows(SECRET.len()).any(|window| window == SECRET)));
 
-    let (new, mut throttle) = (with(&world, "b"), ByteThrottle::new(0));
+    let new = with(&world, "b");
+    let mut throttle = ByteThrottle::new(0);
     for store in [&new, &world.sound().with_keys(None)] {
         assert!(matches!(verify(store, &first, &mut throttle).await, Err(BackupError::Invalid(_))));
     }
@@ -397,7 +402,8 @@ proptest! {
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         runtime.block_on(async {
-            let (mut world, mut faults) = (World::new(encrypt.then(|| masters("a"))), faults.into_iter());
+            let mut world = World::new(encrypt.then(|| masters("a")));
+            let mut faults = faults.into_iter();
             // A damaged manifest is never pruned, which would spoil the count below.
             world.bucket.inject(move |request| faults.next()?.filter(|fault| *fault != Fault::Damage || !request.ends_with(".json")));
             for _ in 0..8 {

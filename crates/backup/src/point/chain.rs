@@ -188,7 +188,9 @@ impl Tracer<'_> {
     }
 
     async fn follow(&mut self, mut leg: Leg) -> Result<(), BackupError> {
-        let (shard, timeline, first) = (leg.shard, leg.timeline, leg.next);
+        let shard = leg.shard;
+        let timeline = leg.timeline;
+        let first = leg.next;
         if self.chain.shards.entry(shard).or_insert(ShardChain { timeline, ..ShardChain::default() }).timeline
             != timeline
         {
@@ -197,7 +199,8 @@ impl Tracer<'_> {
         }
         let end = self.chain.cut.ends.get(&shard).copied().filter(|end| end.timeline == timeline);
         let objects = self.catalog.timeline(shard, timeline);
-        let (mut rest, mut begun) = (objects, Vec::new());
+        let mut rest = objects;
+        let mut begun = Vec::new();
         while !leg.slots.is_empty()
             && leg.resolved_ms < self.chain.cut.time_ms
             && end.is_none_or(|end| leg.next <= end.index)
@@ -266,7 +269,9 @@ impl Tracer<'_> {
 
     /// Takes a leg through one segment. A leg that has ended has no slots left.
     fn pass(&mut self, leg: &mut Leg, segment: ListedObject, summary: &Summary, end: Option<LogPosition>) {
-        let (id, shard, time_ms) = (self.chain.base.id, leg.shard, self.chain.cut.time_ms);
+        let id = self.chain.base.id;
+        let shard = leg.shard;
+        let time_ms = self.chain.cut.time_ms;
         if summary.unrecorded.contains(&id) {
             self.give_up(
                 leg.resolved_ms,
@@ -303,7 +308,8 @@ impl Tracer<'_> {
     fn obey(&mut self, leg: &mut Leg, ArchiveEvent { index, time_ms, change, .. }: &ArchiveEvent) {
         match change {
             ArchiveChange::Closed { version, slots } if *version > leg.slot_version => {
-                let (closed, others) = (slot_ranges(slots), other_slots(&leg.slots));
+                let closed = slot_ranges(slots);
+                let others = other_slots(&leg.slots);
                 let moving = other_slots(&[other_slots(&closed), others.clone()].concat());
                 leg.slots = other_slots(&[closed, others].concat());
                 if !moving.is_empty() {
@@ -339,7 +345,9 @@ impl Tracer<'_> {
             };
             let opens = |event: &&ArchiveEvent| matches!(event.change, ArchiveChange::Opened { version: opened, .. } if opened == version);
             if let Some(event) = summary.events_of(self.chain.base.id).iter().find(opens) {
-                let (shard, timeline, next) = (segment.name.shard, segment.name.timeline, event.index.max(1));
+                let shard = segment.name.shard;
+                let timeline = segment.name.timeline;
+                let next = event.index.max(1);
                 let resolved_ms = event.time_ms.saturating_sub(1);
                 return Ok(Some(Leg { shard, timeline, next, resolved_ms, slot_version: version, slots }));
             }

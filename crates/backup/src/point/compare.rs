@@ -42,8 +42,8 @@ pub(crate) async fn test_archives(
     if map.backups.archive_generation == 0 {
         return Ok(());
     }
-    let (cluster, job_of) =
-        (map.cluster.to_string(), |name: &str| BackupName::parse(name)?.job_of(map.cluster));
+    let cluster = map.cluster.to_string();
+    let job_of = |name: &str| BackupName::parse(name)?.job_of(map.cluster);
     let mut names = store.names().await?;
     names.retain(|other| job_of(other).is_some() && job_of(other) < job_of(name));
     names.sort_by_key(|name| job_of(name));
@@ -51,7 +51,8 @@ pub(crate) async fn test_archives(
     let previous: BTreeMap<u32, Base> = earlier.map(|base| (base.id, base)).collect();
     let written = store.find(Some(name)).await?.manifest;
     let mut tester = ArchiveTester { store, catalog: Catalog::list(store, &cluster).await?, retry: None };
-    let (mut manifest, mut outcome) = (written.clone(), Ok(()));
+    let mut manifest = written.clone();
+    let mut outcome = Ok(());
     for saved in &mut manifest.databases {
         let Some(new) = Base::new(name, &written, saved) else { continue };
         let (Some(previous), Some(BackupResult::Tested(tested))) =
@@ -114,7 +115,8 @@ impl ArchiveTester<'_> {
     }
 
     async fn compare(&mut self, previous: &Base, new: &Base) -> Result<ArchiveTest, BackupError> {
-        let (store, mut wanted) = (self.store, None);
+        let store = self.store;
+        let mut wanted = None;
         loop {
             let chain = Chain::trace(store, &self.catalog, previous, Cut::of(new)).await?;
             let broken = chain.broken.clone().map(|broken| (broken.kind, broken.reason));
@@ -215,7 +217,9 @@ impl Digester {
 }
 
 async fn digest_of_file(store: &BackupStore, backup: &Base) -> Result<DataDigest, BackupError> {
-    let (mut digester, saved, mut throttle) = (Digester::new(backup), backup.saved(), ByteThrottle::new(0));
+    let mut digester = Digester::new(backup);
+    let saved = backup.saved();
+    let mut throttle = ByteThrottle::new(0);
     let reader = FileReader { store, backup: &backup.backup.name, saved, in_pieces: false, copy_to: None };
     let add = async |items: Vec<RdbItem>| {
         let before = digester;
@@ -232,7 +236,8 @@ async fn digest_of_replay(
     chain: &Chain,
     backup: &Base,
 ) -> Result<DataDigest, BackupError> {
-    let (mut digester, mut throttle) = (Digester::new(backup), ByteThrottle::new(0));
+    let mut digester = Digester::new(backup);
+    let mut throttle = ByteThrottle::new(0);
     let mut passes = Passes::new(chain, MEMORY_BYTES.max(backup.saved().bytes / 4));
     while let Some((slots, replay)) = passes.next(store, chain, &mut throttle).await? {
         let add =

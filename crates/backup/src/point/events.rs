@@ -193,7 +193,9 @@ async fn scan(
         names.extend(summary.names.clone());
         for (database, events) in &summary.events {
             for entry in events.chunk_by(|one, next| one.index == next.index) {
-                let (shard, timeline, mut earlier) = (segment.name.shard, segment.name.timeline, 0);
+                let shard = segment.name.shard;
+                let timeline = segment.name.timeline;
+                let mut earlier = 0;
                 for event in entry {
                     let id = EventId { shard, timeline, index: event.index, earlier };
                     // A mark gets no number, and must not take that of the next event.
@@ -204,7 +206,8 @@ async fn scan(
             }
         }
         for (database, count) in &summary.omitted {
-            let (name, time) = (name_of(&names, *database), format_time(segment.name.resolved_ms));
+            let name = name_of(&names, *database);
+            let time = format_time(segment.name.resolved_ms);
             store.reporter.note(&format!("{count} further events of {name} up to {time} are not listed"));
         }
     }

@@ -66,7 +66,8 @@ impl Passes {
         throttle: &mut ByteThrottle,
     ) -> Result<Option<(SlotRange, Replay)>, BackupError> {
         while let Some(slots) = self.left.pop() {
-            let (database, total) = (&chain.base.saved().name, SLOT_COUNT.into());
+            let database = &chain.base.saved().name;
+            let total = SLOT_COUNT.into();
             store.reporter.report(BackupEvent::Replayed {
                 database,
                 slots: slots.first.number().into(),
@@ -144,8 +145,8 @@ impl Pass<'_> {
         memory_bytes_max: u64,
         throttle: &mut ByteThrottle,
     ) -> Result<Replay, Abort> {
-        let (base, seed) =
-            (&chain.base, u128::from(random::next_u64()) << 64 | u128::from(random::next_u64()));
+        let base = &chain.base;
+        let seed = u128::from(random::next_u64()) << 64 | u128::from(random::next_u64());
         let replay =
             Replay::new(DatabaseId(base.id), &[slots], &base.replay_bases(), chain.cut.time_ms, seed)?;
         let is_large = chain.is_large();
@@ -170,7 +171,8 @@ impl Pass<'_> {
             batches: VecDeque::new(),
             segments: needed.segments.iter().copied().collect(),
         });
-        let (mut backlogs, mut stalled): (VecDeque<Backlog>, _) = (backlogs.collect(), 0);
+        let mut backlogs: VecDeque<Backlog> = backlogs.collect();
+        let mut stalled = 0;
         while let Some(mut backlog) = backlogs.pop_front() {
             let has_advanced = pass.advance(&mut backlog, throttle).await?;
             // A batch that waits may have closed slots for another one, so each shard gets a second turn.
@@ -201,7 +203,8 @@ impl Pass<'_> {
 
     /// Applies a shard's batches until none is left, or one waits for another shard. Returns whether any is done.
     async fn advance(&mut self, backlog: &mut Backlog, throttle: &mut ByteThrottle) -> Result<bool, Abort> {
-        let (shard, mut has_advanced) = (backlog.shard, false);
+        let shard = backlog.shard;
+        let mut has_advanced = false;
         loop {
             let mut batches = std::mem::take(&mut backlog.batches);
             let count = batches.len();
@@ -219,7 +222,8 @@ impl Pass<'_> {
             if !backlog.batches.is_empty() || backlog.segments.is_empty() {
                 return Ok(has_advanced);
             }
-            let (mut group, mut bytes) = (Vec::new(), 0);
+            let mut group = Vec::new();
+            let mut bytes = 0;
             while bytes < GROUP_BYTES
                 && group.len() < INDEXES_IN_FLIGHT
                 && let Some(segment) = backlog.segments.pop_front()
@@ -235,7 +239,8 @@ impl Pass<'_> {
 
     /// Reads the database's batches in these segments.
     async fn read(&mut self, segments: &[ListedObject]) -> Result<Vec<ChangeBatch>, BackupError> {
-        let (store, base) = (self.store, &self.chain.base);
+        let store = self.store;
+        let base = &self.chain.base;
         let indexes =
             try_join_all(segments.iter().map(|segment| store.segment_index(base.cluster(), segment))).await?;
         let parts: Vec<(&SegmentIndex, _)> =

@@ -57,7 +57,8 @@ impl Search<'_> {
         // The last base before the time, for each database that has had the name.
         let begun = self.bases.iter().filter(|base| base.start_ms() <= time_ms);
         let last: BTreeMap<_, _> = begun.map(|base| ((base.cluster(), base.id), *base)).collect();
-        let (mut found, mut ended): (Option<Chain>, Option<Chain>) = (None, None);
+        let mut found: Option<Chain> = None;
+        let mut ended: Option<Chain> = None;
         for base in last.into_values() {
             let chain = self.trace(base, Cut::at(time_ms)).await?;
             match &found {
@@ -148,7 +149,8 @@ impl Search<'_> {
         let mut bases = self.bases.clone();
         bases.sort_by_key(|base| base.start_ms());
         let (before, after) = bases.split_at(bases.partition_point(|base| base.start_ms() <= time_ms));
-        let (mut earlier_ms, mut later_ms) = (None, None);
+        let mut earlier_ms = None;
+        let mut later_ms = None;
         // A later base takes over from its start, even if its own chain is shorter.
         let mut limit_ms = time_ms;
         for base in before.iter().rev() {

@@ -55,7 +55,8 @@ async fn count(world: &mut World, seconds: u64) {
 #[tokio::test]
 async fn every_second_comes_back_through_a_slot_move_overlaps_and_passes() {
     for is_encrypted in [false, true] {
-        let (mut world, mut history) = (World::new(is_encrypted, WEEK_MS), Vec::new());
+        let mut world = World::new(is_encrypted, WEEK_MS);
+        let mut history = Vec::new();
         world.write("SET a 1;SET lease 1 PX 1500;SADD set x");
         world.back_up().await;
         world.execute(0, &[wire::record(EngineCommand::FunctionLoad, &[LIBRARY]).to_vec()]);
@@ -76,7 +77,8 @@ async fn every_second_comes_back_through_a_slot_move_overlaps_and_passes() {
                 _ => {}
             }
             // A deposed leader uploads a shorter segment with the same start.
-            let (earlier, mut late) = (world.take_run(0), world.shards[0].run.clone());
+            let earlier = world.take_run(0);
+            let mut late = world.shards[0].run.clone();
             (late.first, late.batches) = (earlier.first, earlier.batches.clone());
             world.shards[0].run = late;
             world.upload_run(0, earlier).await;
@@ -234,7 +236,8 @@ async fn a_restore_before_an_event_loses_nothing_that_the_event_has_deleted() {
     let events = list_events(&world.store, Some("shop"), 0).await.unwrap();
     let found: Vec<_> =
         events.iter().map(|event| (event.kind, event.keys.unwrap(), event.time_ms - START_MS)).collect();
-    let (all, swap) = (EventKind::FlushAll, EventKind::SwapDb([0, 3]));
+    let all = EventKind::FlushAll;
+    let swap = EventKind::SwapDb([0, 3]);
     assert_eq!(found, [(all, 2, 0), (EventKind::FlushDb(0), 1, 0), (all, 4, 1), (swap, 1, 1052)]);
     assert_eq!((events[1].id().to_string(), events[2].id()), ("e1.1.2.2".to_owned(), partial));
     for (event, wanted) in events.iter().zip(["a b", "c", "a b d", "{b}after"]) {
@@ -290,7 +293,8 @@ async fn a_dropped_database_comes_back_beside_its_successor_without_revoked_user
 #[tokio::test]
 async fn clusters_that_share_a_destination_are_told_apart_by_a_backup() {
     let mut world = World::new(false, WEEK_MS);
-    let (own, other) = (world.map.cluster, ClusterId(8 << 120));
+    let own = world.map.cluster;
+    let other = ClusterId(8 << 120);
     let name = world.back_up().await;
     world.map.cluster = other;
     world.back_up().await;
@@ -313,16 +317,21 @@ async fn a_file_has_the_matching_keys_and_a_cluster_gets_large_ones_in_pieces() 
         " x".repeat(9000)
     ));
     let (time_ms, mut wanted) = world.next_second().await;
-    let (mut point, mut throttle) =
-        (find(&world, PointInTime::At(time_ms)).await.unwrap(), ByteThrottle::new(0));
-    let (store, base, mut file, mut pieces) = (&world.store, point.base().clone(), Vec::new(), 0);
+    let mut point = find(&world, PointInTime::At(time_ms)).await.unwrap();
+    let mut throttle = ByteThrottle::new(0);
+    let store = &world.store;
+    let base = point.base().clone();
+    let mut file = Vec::new();
+    let mut pieces = 0;
     let count = async |items: Vec<RdbItem>| {
         pieces += items.iter().filter(|item| matches!(item, RdbItem::Piece { .. })).count();
         Ok(())
     };
     point.read(store, true, &mut throttle, count).await.unwrap();
     assert_eq!(pieces, 2);
-    let (saved, point, pattern) = (&base.manifest.databases[0], Some(&mut point), Some(&b"user:*"[..]));
+    let saved = &base.manifest.databases[0];
+    let point = Some(&mut point);
+    let pattern = Some(&b"user:*"[..]);
     let source = KeySource { store, backup: &base.name, saved, point, pattern, throttle: &mut throttle };
     assert_eq!(source.write_file(&mut file).await.unwrap(), 2);
     assert!(file.starts_with(b"REDIS0012"), "a field has an expiry");

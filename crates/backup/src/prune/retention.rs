@@ -30,7 +30,8 @@ pub(super) struct Candidate {
 
 /// The hour, day, week and month of a time, in UTC. Weeks begin on Monday.
 fn periods(time_ms: u64) -> [String; 4] {
-    let (hour, day) = (time_ms / HOUR_MS, time_ms / (24 * HOUR_MS));
+    let hour = time_ms / HOUR_MS;
+    let day = time_ms / (24 * HOUR_MS);
     [
         hour.to_string(),
         day.to_string(),
@@ -49,11 +50,12 @@ pub(super) fn expired<'c>(
     newest_first.sort_by_key(|backup| Reverse((backup.job, backup.time_ms)));
     let newest_ms = newest_first.iter().find(|backup| backup.is_complete).map_or(0, |backup| backup.time_ms);
     let mut needed = BTreeSet::new();
-    let (mut copied, mut last_good) = (BTreeSet::new(), BTreeMap::new());
+    let mut copied = BTreeSet::new();
+    let mut last_good = BTreeMap::new();
     let mut kept_periods: BTreeMap<DatabaseId, [BTreeSet<String>; 4]> = BTreeMap::new();
     for backup in newest_first {
-        let (periods, is_recent) =
-            (periods(backup.time_ms), newest_ms.saturating_sub(backup.time_ms) <= keep.finest_span_ms());
+        let periods = periods(backup.time_ms);
+        let is_recent = newest_ms.saturating_sub(backup.time_ms) <= keep.finest_span_ms();
         for (&id, &is_good) in &backup.copies {
             let is_last_good = is_good && !last_good.contains_key(&id);
             if is_last_good {
@@ -114,7 +116,8 @@ mod tests {
 
     #[test]
     fn a_year_of_daily_backups_thins_out_and_a_dropped_database_stays_for_a_week() {
-        let (keep, existing) = ("7d,4w,3m".parse().unwrap(), BTreeSet::from([DatabaseId::DEFAULT]));
+        let keep = "7d,4w,3m".parse().unwrap();
+        let existing = BTreeSet::from([DatabaseId::DEFAULT]);
         let mut backups = Vec::new();
         // Day 364 is Thursday, 31 December 1970.
         for day in 0..365 {
@@ -141,7 +144,9 @@ mod tests {
             keep in [0_u32..3, 0..3, 0..3, 1..3].prop_map(Retention),
         ) {
             let existing = BTreeSet::from([DatabaseId::DEFAULT, SHOP]);
-            let (mut all, mut kept, mut time_ms) = (Vec::new(), Vec::new(), 20_000 * DAY_MS);
+            let mut all = Vec::new();
+            let mut kept = Vec::new();
+            let mut time_ms = 20_000 * DAY_MS;
             let good = |backups: &[Candidate], id| -> Vec<(u64, u64)> {
                 let good = backups.iter().rev().filter(|backup| backup.copies.get(&id) == Some(&true));
                 good.map(|backup| (backup.job, backup.time_ms)).collect()

@@ -95,7 +95,8 @@ impl Window {
         let (Some(first), Some(last)) = (bases.first(), bases.last()) else { return Ok(None) };
         self.need(first);
         // The range stops at the first link that waits for a segment.
-        let (mut from_ms, mut until_ms) = (first.start_ms(), None);
+        let mut from_ms = first.start_ms();
+        let mut until_ms = None;
         for (previous, base) in bases.iter().zip(&bases[1..]) {
             let broken = Chain::trace(store, &self.catalog, previous, Cut::of(base)).await?.broken;
             let has_failed = base.saved().archive_error.is_some();

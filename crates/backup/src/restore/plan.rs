@@ -84,7 +84,8 @@ impl Restore<'_> {
         {
             return Err(BackupError::Invalid("a rewind needs all nodes to run this version".to_owned()));
         }
-        let (mut tasks, mut replayed_bytes) = (Vec::new(), None);
+        let mut tasks = Vec::new();
+        let mut replayed_bytes = None;
         for saved in &backup.manifest.databases {
             let name = options.name_of(saved);
             if options.users && self.point.is_some() && self.has_database(saved) {
@@ -101,7 +102,8 @@ impl Restore<'_> {
                 }
             };
             saved.settings.validate()?;
-            let (existing, pattern) = (options.existing, options.pattern.clone());
+            let existing = options.existing;
+            let pattern = options.pattern.clone();
             tasks.push(RestoreTask { saved, name: name.to_owned(), with_users, existing, pattern });
         }
         if let Some(point) = self.point.as_mut().filter(|_| !options.unchecked) {
@@ -124,10 +126,11 @@ impl Restore<'_> {
 
     /// Refuses a rewind that would empty a database and then fail at its memory limit, and warns of evictions.
     async fn check_memory(&self, task: &RestoreTask, replayed_bytes: Option<u64>) -> Result<(), BackupError> {
-        let (map, name) = (self.cluster.router.map(), &task.name);
+        let map = self.cluster.router.map();
+        let name = &task.name;
         let Some((_, database)) = map.database_named(name) else { return Ok(()) };
-        let (limit, evicts) =
-            (database.limits.memory_bytes, !["", "noeviction"].contains(&database.limits.eviction.as_str()));
+        let limit = database.limits.memory_bytes;
+        let evicts = !["", "noeviction"].contains(&database.limits.eviction.as_str());
         let kept_bytes = match task.existing {
             ExistingKeys::Rewind if limit > 0 => 0,
             ExistingKeys::Keep if limit > 0 && evicts => {
@@ -161,7 +164,8 @@ impl Restore<'_> {
     /// Checks that the database `name` may be written. Returns whether it is new to the cluster, so that none of its saved
     /// users can have been revoked here.
     async fn check_target(&self, name: &str, existing: ExistingKeys) -> Result<bool, BackupError> {
-        let (map, may_have_keys) = (self.cluster.router.map(), existing != ExistingKeys::Refuse);
+        let map = self.cluster.router.map();
+        let may_have_keys = existing != ExistingKeys::Refuse;
         let Some((id, database)) = map.database_named(name) else {
             let checked = map.check_new_database(name, std::iter::empty());
             return checked.map(|()| true).map_err(|error| BackupError::Invalid(error.to_string()));

@@ -31,7 +31,10 @@ impl KeySource<'_> {
         in_pieces: bool,
         mut consume: impl AsyncFnMut(Vec<RdbItem>) -> Result<(), BackupError>,
     ) -> Result<(), BackupError> {
-        let (store, backup, saved, pattern) = (self.store, self.backup, self.saved, self.pattern);
+        let store = self.store;
+        let backup = self.backup;
+        let saved = self.saved;
+        let pattern = self.pattern;
         let selected = async |mut items: Vec<RdbItem>| {
             let is_pause = items.is_empty();
             items.retain(|item| pattern.is_none_or(|pattern| is_selected(item, pattern)));
@@ -53,7 +56,9 @@ impl KeySource<'_> {
     /// If the backup or the archive is damaged, or the store or `out` fails.
     #[meridian_rt::boxed(?Send)]
     pub async fn write_file(mut self, out: &mut dyn Write) -> Result<u64, BackupError> {
-        let (mut version, backup, saved) = (0, self.backup, self.saved);
+        let mut version = 0;
+        let backup = self.backup;
+        let saved = self.saved;
         let versions = self.read(false, async |items| {
             for item in items {
                 let RdbItem::Key { key, payload, .. } = item else { continue };
@@ -65,7 +70,8 @@ impl KeySource<'_> {
             Ok(())
         });
         versions.await?;
-        let (mut writer, mut keys) = (RdbWriter::new(version.into()), 0);
+        let mut writer = RdbWriter::new(version.into());
+        let mut keys = 0;
         out.write_all(&writer.begin(wall_ms() / 1000, REDIS_VERSION, &[])).map_err(BackupError::Output)?;
         let written = self.read(false, async |items| {
             let mut bytes = Vec::new();

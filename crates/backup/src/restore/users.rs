@@ -24,7 +24,8 @@ pub(super) async fn restore(
     task: &RestoreTask,
     database: DatabaseId,
 ) -> Result<RestoredUsers, BackupError> {
-    let (map, saved) = (cluster.router.map(), &task.saved);
+    let map = cluster.router.map();
+    let saved = &task.saved;
     let present = map.database_named(&saved.name).map(|(_, found)| SavedUser::of(found)).unwrap_or_default();
     let unchanged: Vec<_> =
         saved.users.iter().filter(|user| present.contains(user)).map(SavedUser::change).collect();

@@ -293,7 +293,8 @@ impl<'r> KeyWriter<'r> {
         let record = Bytes::from(self.token.map(|token| fenced(token, &record)).unwrap_or(record));
         let mut retry = Retry::within(WRITE_BACKOFF, RETRY_TIMEOUT);
         let frames = loop {
-            let (database, commands) = (self.database, record.clone());
+            let database = self.database;
+            let commands = record.clone();
             let call = AllShardsCall { database, everywhere: false, client: 0, count: 1, commands };
             match Arc::clone(self.router).call_all(call).await {
                 Ok(frames) => break frames,
@@ -313,7 +314,8 @@ async fn write_batch(router: &Router, batch: KeyBatch) -> Result<(u64, u64), Bac
             Err(error) => retry.wait().await.map_err(|Expired| unavailable(&error))?,
         }
     };
-    let (mut written, mut kept) = (0, 0);
+    let mut written = 0;
+    let mut kept = 0;
     for (key, reply) in batch.keys.iter().zip(replies.iter()) {
         match error_text(reply) {
             None => written += 1,

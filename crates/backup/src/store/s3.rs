@@ -142,8 +142,8 @@ impl S3Settings {
     fn check_credentials(&self) -> Result<(), String> {
         let is_set = |(key, _): &(Key, &str)| self.get(*key).is_some();
         let half = |pair: &[(Key, &str); 2]| {
-            let (set, missing) =
-                (pair.iter().find(|one| is_set(one))?, pair.iter().find(|one| !is_set(one))?);
+            let set = pair.iter().find(|one| is_set(one))?;
+            let missing = pair.iter().find(|one| !is_set(one))?;
             Some(format!("{} is set, but {} is not: set both", set.1, missing.1))
         };
         // Half of a key pair hides all other sources.
@@ -182,7 +182,8 @@ impl S3Settings {
 
     /// Why the client cannot be built, with the variable whose value the error quotes.
     fn explain(&self, error: &Error) -> String {
-        let (whole, reason) = (error.to_string(), root_cause(error));
+        let whole = error.to_string();
+        let reason = root_cause(error);
         if reason.contains("No CA certificates") {
             return format!(
                 "this system has no root certificates: install ca-certificates, or set {CA_BUNDLE}"

@@ -164,7 +164,8 @@ impl Selector {
             self.note(entry.spec().name, true);
             return Ok(());
         };
-        let (command, argument) = (&name[..bar], &name[bar + 1..]);
+        let command = &name[..bar];
+        let argument = &name[bar + 1..];
         let entry = find(command).ok_or(RuleError::Unknown)?;
         let spec = entry.spec();
         if spec.parent().is_some() {

@@ -125,7 +125,8 @@ impl ScriptReport {
         let mut report = ScriptReport { user: take(&mut body)?.to_vec(), ..ScriptReport::default() };
         while !body.is_empty() {
             let kind = take_byte(&mut body)?;
-            let (count, mut object) = (take_count(&mut body)?, take(&mut body)?);
+            let count = take_count(&mut body)?;
+            let mut object = take(&mut body)?;
             let reason = match kind {
                 0 => AclDenial::Command,
                 1 => AclDenial::Key,

@@ -317,7 +317,8 @@ pub(super) fn reads_all_keys<'a>(
     name: usize,
 ) -> bool {
     let mut keys = Keys::new(CallOrigin::Client);
-    let (mut selectors, mut steps) = (selectors, Steps::for_call(words.len()));
+    let mut selectors = selectors;
+    let mut steps = Steps::for_call(words.len());
     selectors.any(|selector| {
         selector.reads_all_keys() && selector.check(command, words, name, &mut keys, &mut steps).is_ok()
     })

@@ -15,7 +15,8 @@ impl ReplyError {
     pub fn follow_failed(command: &str, key: Option<&[u8]>, reason: &[u8], is_damaged: bool) -> ReplyError {
         let shown =
             |key: &[u8]| format!(" for the key \"{}\"", key[..key.len().min(KEY_BYTES_SHOWN)].escape_ascii());
-        let (command, key) = (command.replace('|', " "), key.map(shown).unwrap_or_default());
+        let command = command.replace('|', " ");
+        let key = key.map(shown).unwrap_or_default();
         let state = match is_damaged {
             true => "a part of its transaction is applied, so the source must be copied again",
             false => "nothing of it is applied",

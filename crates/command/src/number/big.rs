@@ -63,7 +63,8 @@ impl Big {
     /// those is set.
     pub(super) fn top(&self) -> (u128, usize, bool) {
         let shift = self.bits().saturating_sub(128);
-        let (skipped, offset) = (shift / 32, shift % 32);
+        let skipped = shift / 32;
+        let offset = shift % 32;
         let mut lost = self.words.iter().take(skipped).any(|word| *word != 0);
         let mut top = 0_u128;
         for (index, word) in self.words.iter().skip(skipped).enumerate() {

@@ -120,7 +120,8 @@ impl Extended {
         };
         // Put the operand with the larger exponent first, so that the other one is shifted right.
         let (big, small) = if p >= q { ((self, a, p), (other, b, q)) } else { ((other, b, q), (self, a, p)) };
-        let ((left, a, exponent), (right, b, q)) = (big, small);
+        let (left, a, exponent) = big;
+        let (right, b, q) = small;
         let a = u128::from(a) << 62;
         let b = shift_right_sticky(u128::from(b) << 62, exponent.abs_diff(q));
         let (negative, magnitude) = match (left.negative == right.negative, a >= b) {

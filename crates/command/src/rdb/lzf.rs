@@ -8,7 +8,8 @@ pub fn unpack(packed: &[u8], length: usize) -> Option<Vec<u8>> {
     if length > packed.len().saturating_mul(REFERENCE_BYTES_MAX) {
         return None;
     }
-    let (mut text, mut rest) = (Vec::new(), packed);
+    let mut text = Vec::new();
+    let mut rest = packed;
     while let Some(&control) = rest.split_off_first() {
         if control < 0x20 {
             text.extend_from_slice(rest.split_off(..=usize::from(control))?);

@@ -61,7 +61,8 @@ const fn table() -> [Row; COUNT] {
             Some(bar) => (number_of(name.split_at(bar).0), name.split_at(bar + 1).1),
             None => (NONE, name),
         };
-        let (has_subcommands, is_internal) = (spec.is_container(), spec.flags.contains(Flags::INTERNAL));
+        let has_subcommands = spec.is_container();
+        let is_internal = spec.flags.contains(Flags::INTERNAL);
         rows[at] = Row { word, parent, has_subcommands, is_internal, entry };
         at += 1;
     }

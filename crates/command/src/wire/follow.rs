@@ -47,10 +47,13 @@ impl FollowState {
 
     /// Decodes the output of [`FollowState::encode`]; `None` if it is malformed.
     pub fn decode(mut bytes: &[u8]) -> Option<FollowState> {
-        let (session, groups, offset) = (number(&mut bytes)?, number(&mut bytes)?, number(&mut bytes)?);
+        let session = number(&mut bytes)?;
+        let groups = number(&mut bytes)?;
+        let offset = number(&mut bytes)?;
         let [db_index, flags] = take(&mut bytes)?;
         let position = FollowPosition { replication_id: replication_id(bytes)?.to_owned(), offset, db_index };
-        let (is_complete, is_damaged) = (flags & COPYING == 0, flags & DAMAGED != 0);
+        let is_complete = flags & COPYING == 0;
+        let is_damaged = flags & DAMAGED != 0;
         Some(FollowState { session, groups, position, is_complete, is_damaged })
     }
 }
@@ -78,7 +81,8 @@ impl<'a> FollowHead<'a> {
     /// Decodes the output of [`FollowHead::encode`]; `None` if it is malformed.
     pub fn decode(mut bytes: &'a [u8]) -> Option<FollowHead<'a>> {
         let source = u16::from_le_bytes(take(&mut bytes)?);
-        let (session, from) = (number(&mut bytes)?, number(&mut bytes)?);
+        let session = number(&mut bytes)?;
+        let from = number(&mut bytes)?;
         Some(FollowHead { source, session, from, replication_id: replication_id(bytes)? })
     }
 }

@@ -56,7 +56,8 @@ impl TrafficWorker {
     }
 
     async fn write(&mut self, turn: usize) -> (ShardId, OperationKind, Result<(), CommandFailure>) {
-        let (context, writer) = (Arc::clone(&self.context), self.number / 2);
+        let context = Arc::clone(&self.context);
+        let writer = self.number / 2;
         if turn % INCREMENT_EVERY == INCREMENT_EVERY - 1 {
             let (shard, key) = context.counter(writer);
             let reply = self.call(&["INCR", &key]).await;
@@ -68,7 +69,8 @@ impl TrafficWorker {
             return (shard, OperationKind::Increment { key }, result);
         }
         let (shard, prefix) = &context.prefixes[(turn + writer) % context.prefixes.len()];
-        let (key, value) = (format!("{prefix}:{writer}:{turn}"), turn.to_string());
+        let key = format!("{prefix}:{writer}:{turn}");
+        let value = turn.to_string();
         let result = self.call(&["SET", &key, &value, "EX", KEY_TTL_SECONDS]).await.map(|_| {
             context.writers[writer].lock().last =
                 Some(AcknowledgedKey { shard: *shard, key: key.clone(), value: value.clone() });
@@ -101,7 +103,8 @@ impl TrafficWorker {
     /// Sends a command on the current connection, or else on a new one.
     async fn call(&mut self, command: &[&str]) -> Result<Value, CommandFailure> {
         let context = Arc::clone(&self.context);
-        let (avoided, proxies) = (context.state.borrow().avoided.clone(), &context.proxies);
+        let avoided = context.state.borrow().avoided.clone();
+        let proxies = &context.proxies;
         if avoided.contains(&proxies[self.next % proxies.len()].node) {
             self.use_node(None);
             let usable = (self.next..self.next + proxies.len())

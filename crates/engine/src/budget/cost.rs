@@ -300,8 +300,8 @@ fn of_stream(reader: &Reader<'_>, command: C, args: Args<'_>) -> usize {
         C::Xpending if args.iter().any(|word| word.eq_ignore_ascii_case(b"IDLE")) => pending() * 2,
         C::Xpending => group().map_or(0, |group| group.consumers().len()) * 2,
         C::Xautoclaim => {
-            let (start, count) =
-                (args.get(4).and_then(id).unwrap_or(StreamId::MIN), option(args, b"COUNT").unwrap_or(100));
+            let start = args.get(4).and_then(id).unwrap_or(StreamId::MIN);
+            let count = option(args, b"COUNT").unwrap_or(100);
             let claimed = group().into_iter().flat_map(|group| group.pending_from(start)).take(count);
             count.saturating_mul(10).min(pending()) * ELEMENT + claimed.map(|(id, _)| walk(id)).sum::<usize>()
         }
@@ -421,7 +421,8 @@ pub(crate) fn room(meter: &Meter, command: C) -> usize {
     if !meter.is_enforced() {
         return REPLY_BYTES_MAX;
     }
-    let (spec, limits) = (command.spec(), meter.limits());
+    let spec = command.spec();
+    let limits = meter.limits();
     match reply_of(command) {
         // Each inner command is bounded separately, and the sum of their replies by twice the maximum reply size.
         _ if matches!(command, C::ExecuteAll | C::ExecuteOnce) => 3 * REPLY_BYTES_MAX,
@@ -454,7 +455,8 @@ pub(crate) fn replied(meter: &Meter, command: C, reply: &[u8], is_kept: bool) {
 
 #[inline]
 fn of_reply(command: C, reply: &[u8], is_kept: bool) -> usize {
-    let (group, bytes) = (command.spec().group, reply.len());
+    let group = command.spec().group;
+    let bytes = reply.len();
     let is_bulk = reply.first() == Some(&b'$') || command == C::Mget;
     let written = match group {
         // Some errors quote a float with all its digits.

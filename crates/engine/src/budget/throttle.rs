@@ -131,7 +131,8 @@ impl Throttle {
             throttle.overruns.insert(small(input.varint()?)?, input.varint()?);
         }
         for _ in 0..input.varint()? {
-            let (session, last) = (input.varint()?, input.varint()?);
+            let session = input.varint()?;
+            let last = input.varint()?;
             let section = Section { last, deferred: small(input.varint()?)?, reply_bytes: input.varint()? };
             throttle.unacknowledged.entry(session).or_default().push_back(section);
         }

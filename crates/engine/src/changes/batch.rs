@@ -198,7 +198,8 @@ pub struct ChangeArgs<'a> {
 impl<'a> ChangeArgs<'a> {
     /// Reads past a list, and returns it with its length.
     fn read(input: &mut Input<'a>) -> Result<(ChangeArgs<'a>, usize), CorruptChanges> {
-        let (args, mut count) = (ChangeArgs { rest: input.rest() }, 0);
+        let args = ChangeArgs { rest: input.rest() };
+        let mut count = 0;
         while let Some(length) = input.varint()?.checked_sub(1) {
             input.take(length)?;
             count += 1;
@@ -300,7 +301,8 @@ impl<'a> Decoder<'a> {
             return Err(CorruptChanges::Version(version));
         }
         let database = u32::try_from(input.varint()?).map_err(|_| CorruptChanges::Malformed)?;
-        let (index, stamp) = (input.varint()?, Stamp::read(&mut input)?);
+        let index = input.varint()?;
+        let stamp = Stamp::read(&mut input)?;
         Ok((DatabaseId(database), index, Decoder { input, stamp }))
     }
 

@@ -79,7 +79,8 @@ impl RedisFeed {
         mut emit: impl FnMut(&[&[u8]]),
     ) -> Result<(), FeedError> {
         let mut payloads = self.prepare(&records)?.into_iter();
-        let (mut records, mut is_in_multi) = (records.into_iter().peekable(), false);
+        let mut records = records.into_iter().peekable();
+        let mut is_in_multi = false;
         while let Some(record) = records.next() {
             let is_continued = records.peek().is_some_and(|next| next.continues_group);
             let takes_several = matches!(
@@ -168,7 +169,8 @@ fn convert_key(
             emit(&[b"SET", key, value, b"PXAT", digits.format(signed(at_ms)).as_bytes()]);
         }
         KeyChange::Value { payload, expires_at } => {
-            let (at_ms, converted) = (digits.format(expires_at.map_or(0, signed)), payloads.next());
+            let at_ms = digits.format(expires_at.map_or(0, signed));
+            let converted = payloads.next();
             emit(&[
                 b"RESTORE",
                 key,

@@ -71,7 +71,9 @@ impl FeedPosition {
         if version != VERSION {
             return Err(CorruptChanges::Version(version));
         }
-        let (recording, tenures, mut indexes) = (input.varint()?, Tenures::decode(input)?, BTreeMap::new());
+        let recording = input.varint()?;
+        let tenures = Tenures::decode(input)?;
+        let mut indexes = BTreeMap::new();
         while !input.is_empty() {
             let shard = u32::try_from(input.varint()?).map_err(|_| CorruptChanges::Malformed)?;
             indexes.insert(ShardId(shard), input.varint()?);
@@ -216,7 +218,8 @@ impl FeedMerger {
             indexes.insert(shard, queue.through);
             return Ok(false);
         };
-        let (source, mut admitted) = (Source { shard, index: batch.index() }, Vec::new());
+        let source = Source { shard, index: batch.index() };
+        let mut admitted = Vec::new();
         queue.stop = None;
         for record in batch.records().skip(queue.merged) {
             let is_closing = matches!(record.change, DataChange::Closed { .. }) && tenures.has_slots(shard);
@@ -247,7 +250,9 @@ impl FeedMerger {
 
     /// Emits a flush or swap at which the shards of all slots have stopped. Returns whether there was one.
     fn merge_whole_change(&mut self, emit: &mut impl FnMut(&[&[u8]])) -> Result<bool, FeedError> {
-        let (mut agreed, mut served, mut stopped) = (None, 0, Vec::new());
+        let mut agreed = None;
+        let mut served = 0;
+        let mut stopped = Vec::new();
         for (shard, queue) in &mut self.queues {
             let (Some(Stop::Whole(change, slots)), Some(batch)) = (&queue.stop, queue.batches.front()) else {
                 continue;

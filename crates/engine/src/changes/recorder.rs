@@ -182,7 +182,8 @@ impl Recorder {
         if self.unrecorded.key.len() > SPARE_BYTES {
             self.unrecorded = Unrecorded::default();
         }
-        let (index, current) = (self.index, mem::take(&mut self.current));
+        let index = self.index;
+        let current = mem::take(&mut self.current);
         let drafts = self.others.drain(..).chain([current]);
         let batches: Vec<ChangeBatch> = drafts.filter_map(|draft| draft.finish(index)).collect();
         self.last_bytes = batches.last().map_or(self.last_bytes, |batch| batch.bytes.len());
@@ -326,7 +327,8 @@ impl Recorder {
     /// Records the value or the deletion of the unrecorded key, if there is one.
     fn record_value(&mut self, database: &Database, meter: &Meter) {
         let Some(place) = self.unrecorded.place.filter(|_| self.has_unrecorded()) else { return };
-        let (db_index, key) = (self.unrecorded.db_index, mem::take(&mut self.unrecorded.key));
+        let db_index = self.unrecorded.db_index;
+        let key = mem::take(&mut self.unrecorded.key);
         self.unrecorded.writes = 0;
         match database.stored(db_index, place, &key) {
             Some(record) => self.put_record(db_index, record, meter),
@@ -336,7 +338,8 @@ impl Recorder {
     }
 
     fn put_record(&mut self, db_index: u8, record: &Record, meter: &Meter) {
-        let (key, value) = (record.key(), record.value());
+        let key = record.key();
+        let value = record.value();
         if let ValueRef::Str { bytes, .. } = value {
             return self.put_value(kind::STRING, db_index, key, bytes, record.expiry());
         }
@@ -443,7 +446,8 @@ impl Recorder {
     }
 
     fn put_stamp(&mut self) {
-        let (draft, stamp) = (&mut self.current, self.stamp);
+        let draft = &mut self.current;
+        let stamp = self.stamp;
         if draft.last.replace(stamp).is_none() {
             draft.first = Some(stamp);
             if self.others.is_empty() {

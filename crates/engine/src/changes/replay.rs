@@ -194,7 +194,8 @@ impl Replay {
         if batch.database() != self.database {
             return Err(ReplayError::Database(batch.database()));
         }
-        let (index, progress) = (batch.index(), self.shards.entry(shard).or_default());
+        let index = batch.index();
+        let progress = self.shards.entry(shard).or_default();
         let done = match progress.waiting {
             _ if index <= progress.index => return Ok(ReplayStep::Done),
             Some((waiting, done)) if waiting == index => done,
@@ -321,7 +322,8 @@ impl Target<'_> {
         writer: &mut Writer<'_>,
         record: ChangeRecord<'_>,
     ) -> Result<ReplayStep, ReplayError> {
-        let (source @ Source { shard, index }, time_ms) = (self.source, record.time_ms);
+        let source @ Source { shard, index } = self.source;
+        let time_ms = record.time_ms;
         let missing = |NotServed| ReplayError::Missing { shard, index };
         match record.change {
             DataChange::Key { db_index, key, change } => {

@@ -98,8 +98,10 @@ impl<'a> ShortForm<'a> {
     }
 
     pub(crate) fn id(&mut self, id: StreamId) -> &mut Self {
-        let (mut ms, mut seq) = (itoa::Buffer::new(), itoa::Buffer::new());
-        let (mut text, mut length) = ([0; 2 * 20 + 1], 0);
+        let mut ms = itoa::Buffer::new();
+        let mut seq = itoa::Buffer::new();
+        let mut text = [0; 2 * 20 + 1];
+        let mut length = 0;
         for part in [ms.format(id.ms), "-", seq.format(id.seq)] {
             text[length..length + part.len()].copy_from_slice(part.as_bytes());
             length += part.len();

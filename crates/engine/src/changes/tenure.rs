@@ -162,13 +162,15 @@ impl Tenures {
 
     /// Decodes the tenures of all slots.
     pub(super) fn decode(input: &mut Input<'_>) -> Result<Tenures, CorruptSnapshot> {
-        let (runs, mut tenures) = (runs(input)?, SlotRuns::default());
+        let runs = runs(input)?;
+        let mut tenures = SlotRuns::default();
         if !are_valid_ranges(&runs) || !other_slots(&runs).is_empty() {
             return Err(CorruptSnapshot::Malformed);
         }
         for run in runs {
             let shard = ShardId(u32::try_from(input.varint()?).map_err(|_| CorruptSnapshot::Malformed)?);
-            let (after_index, version) = (input.varint()?, input.varint()?);
+            let after_index = input.varint()?;
+            let version = input.varint()?;
             tenures.set(&[run], &Tenure { shard, after_index, version, is_closed: input.varint()? != 0 });
         }
         Ok(Tenures(tenures))

@@ -80,7 +80,8 @@ fn handle(
     is_nested: bool,
     reply: &mut ReplyWriter<'_>,
 ) -> Result<(), ReplyError> {
-    let (command, args) = (call.head.command, call.args());
+    let command = call.head.command;
+    let args = call.args();
     writer.select(call.head.db_index);
     writer.leave_untouched(untouched(call));
     // Older versions have no lenient mode, and must get the same results from entries of older formats.
@@ -150,7 +151,8 @@ pub(super) fn framed(
 ) {
     let start = replies.len() + 4;
     replies.extend_from_slice(&[0; 4]);
-    let (command, protocol) = (call.head.command, call.head.protocol);
+    let command = call.head.command;
+    let protocol = call.head.protocol;
     bounded(meter, command, protocol, replies, |reply| check(call).and_then(|()| answer(reply)));
     cost::replied(meter, command, &replies[start..], true);
     let length = u32::try_from(replies.len() - start).expect("replies are bounded");
@@ -166,7 +168,8 @@ pub(crate) fn bounded(
     replies: &mut Vec<u8>,
     answer: impl FnOnce(&mut ReplyWriter<'_>) -> Result<(), ReplyError>,
 ) {
-    let (start, room) = (replies.len(), cost::room(meter, command));
+    let start = replies.len();
+    let room = cost::room(meter, command);
     let mut reply = ReplyWriter::bounded(replies, protocol, room);
     if let Some(on_long) = meter.on_long() {
         reply.warn_after(BATCH_REPLY_BYTES, on_long);

@@ -40,7 +40,8 @@ impl Engine {
     /// The expected cost of an entry's most expensive command.
     pub fn effort_of_entry(&self, entry: &[u8]) -> ExpectedCost {
         let Ok(entry) = Entry::parse(entry) else { return ExpectedCost::Short };
-        let (mut sections, mut effort) = (entry.sections(), ExpectedCost::Short);
+        let mut sections = entry.sections();
+        let mut effort = ExpectedCost::Short;
         while let Ok(Some((head, commands))) = sections.next() {
             effort = effort.max(self.effort(head.database, commands));
         }
@@ -61,8 +62,10 @@ impl Engine {
         if !wire::commands(commands).any(grows) {
             return ExpectedCost::Short;
         }
-        let (random, meter) = (Random::new(0), Meter::unlimited());
-        let (id, database) = (database.0, self.store.databases.get(&database.0));
+        let random = Random::new(0);
+        let meter = Meter::unlimited();
+        let id = database.0;
+        let database = self.store.databases.get(&database.0);
         let mut reader =
             Reader::new(id, database, &self.store.shared, &random, &meter, self.time_ms, self.time_ms);
         most(Local::of(&self.store), &mut reader, commands)

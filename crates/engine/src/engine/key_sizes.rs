@@ -43,7 +43,8 @@ impl Engine {
         count: usize,
         bytes_min: usize,
     ) -> (Vec<KeySize>, Option<SizeCursor>) {
-        let (mut found, mut left) = (Vec::new(), count);
+        let mut found = Vec::new();
+        let mut left = count;
         for (id, db_index, keyspace) in
             self.store.keyspaces().filter(|(id, index, _)| (*id, *index) >= from.keyspace)
         {
@@ -66,7 +67,8 @@ impl Engine {
 
     /// The current size of a key that was found earlier; `None` if it is gone or smaller than `bytes_min`.
     pub fn resized(&self, known: &KeySize, bytes_min: usize) -> Option<KeySize> {
-        let (id, place) = (known.database.0, self.store.shared.placing.of(&known.key));
+        let id = known.database.0;
+        let place = self.store.shared.placing.of(&known.key);
         let record = self.store.databases.get(&id)?.stored(known.db_index, place, &known.key)?;
         self.size_of(id, known.db_index, record, bytes_min)
     }

@@ -135,7 +135,8 @@ impl Engine {
         let located = prefetch_keys(&self.store.shared.placing, keys_of(database, commands));
         let mut located = located.iter().copied().peekable();
         let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(DatabaseId(id), false));
-        let (mut spent, mut rest) = (Spent::default(), commands);
+        let mut spent = Spent::default();
+        let mut rest = commands;
         for call in Records::new(commands) {
             let call = call.map_err(|_| ReadError::Malformed)?;
             if mode.may_defer && spent.fills_batch(&limits) {

@@ -129,14 +129,18 @@ impl Engine {
         replies: &mut Vec<u8>,
         late: &mut Vec<LateReply>,
     ) -> Result<(), CorruptEntry> {
-        let (id, format, shared) = (head.database.0, run.format, &mut self.store.shared);
+        let id = head.database.0;
+        let format = run.format;
+        let shared = &mut self.store.shared;
         let database = self.store.databases.entry(id).or_insert_with(|| Database::new(id));
         database.storage.log(commands.len());
-        let (limits, account) = (run.enter(database, shared), run.account(id));
+        let limits = run.enter(database, shared);
+        let account = run.account(id);
         let may_defer = format.has(Feature::Budgets) && head.lane != 0;
         let mut defers = shared.throttle.holds_back(head) && may_defer;
         let is_throttled = shared.throttle.is_throttled(id);
-        let (account, mut reply_bytes) = (&mut run.databases[account], 0);
+        let account = &mut run.databases[account];
+        let mut reply_bytes = 0;
         let mut writer = Writer::new(database, shared, &run.random, &run.meter, self.time_ms);
         let elsewhere = redirect::target(format, head, writer.home(), commands).filter(|_| !defers);
         let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(head.database, true));

@@ -20,7 +20,9 @@ use crate::{
 /// If the current command asked to block, registers its client as a waiter, and writes an internal "parked" reply
 /// instead of a real one.
 pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWriter<'_>) {
-    let (database, now_ms, format) = (writer.database(), writer.time_ms(), writer.format());
+    let database = writer.database();
+    let now_ms = writer.time_ms();
+    let format = writer.format();
     let waiters = &mut writer.key_watch().waiters;
     let (Some(parking), Some(origin)) = (waiters.parking.take(), waiters.may_park) else { return };
     let look_ms = parking.look_after_ms.map(|after_ms| now_ms.saturating_add(after_ms));
@@ -95,10 +97,13 @@ pub(super) fn all(store: &mut Store, run: &EntryRun, time_ms: u64, late: &mut Ve
 
 /// Answers all blocked clients of the writer's database with an error.
 pub(super) fn refuse_all(writer: &mut Writer<'_>, error: &ReplyError, late: &mut Vec<LateReply>) {
-    let (mut line, mut reply) = (Vec::new(), Vec::new());
+    let mut line = Vec::new();
+    let mut reply = Vec::new();
     error.write(&mut line);
     Replies::put(&mut reply, &line);
-    let (database, now_ms, reply) = (writer.database(), writer.time_ms(), Bytes::from(reply));
+    let database = writer.database();
+    let now_ms = writer.time_ms();
+    let reply = Bytes::from(reply);
     let waiters = &mut writer.key_watch().waiters;
     let blocked = waiters.iter().filter(|waiter| waiter.database == database);
     for origin in blocked.map(|waiter| waiter.origin).collect::<Vec<_>>() {
@@ -112,7 +117,8 @@ pub(super) fn refuse_all(writer: &mut Writer<'_>, error: &ReplyError, late: &mut
 fn serve(writer: &mut Writer<'_>, number: u64, waiter: &Waiter) -> Option<LateReply> {
     let call = Records::new(&waiter.record).next()?.ok()?;
     // Under an older format, a BLMOVE could stay blocked after its destination had moved to another shard.
-    let (format, home) = (writer.format(), writer.home());
+    let format = writer.format();
+    let home = writer.home();
     if format.has(Feature::SlotOwnership)
         && home.lacks_some()
         && waiter.names_any(|key| home.lacks(slot_of(key)))

@@ -86,7 +86,8 @@ pub(crate) fn sample<'a, T: 'a, I: Iterator<Item = T>>(
         elements.truncate(wanted);
         return Ok(Sample::Different(elements));
     }
-    let (mut taken, mut elements) = (BTreeSet::new(), Vec::with_capacity(wanted));
+    let mut taken = BTreeSet::new();
+    let mut elements = Vec::with_capacity(wanted);
     while elements.len() < wanted {
         let Some(element) = draw() else { break };
         if taken.insert(identity(&element)) {

@@ -180,7 +180,8 @@ fn open(writer: &mut Writer<'_>, version: u64, rest: &[u8]) -> Outcome {
     if !importing.position.is_whole() {
         return Err(INCOMPLETE);
     }
-    let (runs, joins) = (importing.runs.clone(), importing.joins);
+    let runs = importing.runs.clone();
+    let joins = importing.joins;
     let rest = SlotMoveTail::read(rest).map_err(malformed)?;
     let items = items(&mut Input::new(rest.items)).map_err(malformed)?;
     writer.take_rest(&rest, items, joins).map_err(malformed)?;
@@ -238,7 +239,8 @@ fn lend(home: &mut Home, to: SlotOwner, runs: Vec<SlotRange>, have: u64) -> Outc
 }
 
 fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (left, now_ms) = (writer.bytes_left(have, CLOSE_BYTES), writer.time_ms());
+    let left = writer.bytes_left(have, CLOSE_BYTES);
+    let now_ms = writer.time_ms();
     let home = writer.home();
     let is_source =
         matches!(&home.standing, HostingState::Moving(change_log) if change_log.to.version == version);

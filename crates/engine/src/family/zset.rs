@@ -83,7 +83,8 @@ pub(super) fn store(
     reply: &mut ReplyWriter<'_>,
 ) -> super::Outcome {
     writer.meter().grow(result.amount().stored_bytes())?;
-    let (existed, len) = (writer.exists(key), result.len());
+    let existed = writer.exists(key);
+    let len = result.len();
     let replaced = writer.replaced(key);
     writer.put_collection(key, result, None);
     if len > 0 {

@@ -21,7 +21,8 @@ pub(crate) struct Rank {
 impl Rank {
     /// Wraps the record of a blocking command together with this rank.
     pub(crate) fn wrap(self, head: Head, record: &[u8]) -> Vec<u8> {
-        let (mut wrapped, rank) = (Vec::new(), [self.since_ms, self.number].map(u64::to_le_bytes));
+        let mut wrapped = Vec::new();
+        let rank = [self.since_ms, self.number].map(u64::to_le_bytes);
         let head = Head { command: EngineCommand::ExecuteOnce, ..head };
         wire::encode(&mut wrapped, head, [&[], rank.as_flattened(), record].into_iter());
         wrapped

@@ -253,7 +253,9 @@ impl Waiters {
         for number in due.map(|(_, number)| *number).collect::<Vec<_>>() {
             self.set_look(number, None);
             let Some(waiter) = self.known.get(&number) else { continue };
-            let (database, db_index, keys) = (waiter.database, waiter.db_index, waiter.keys.clone());
+            let database = waiter.database;
+            let db_index = waiter.db_index;
+            let keys = waiter.keys.clone();
             for key in &keys {
                 self.touched(database, db_index, key);
             }

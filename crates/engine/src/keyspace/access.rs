@@ -99,7 +99,8 @@ impl Access {
     }
 
     fn decayed(&self, used: u32, now_ms: u64) -> u8 {
-        let (count, then) = (used as u8, (used >> 8) as u16);
+        let count = used as u8;
+        let then = (used >> 8) as u16;
         let elapsed = u64::from(minutes(now_ms).wrapping_sub(then));
         let periods = elapsed.checked_div(self.decay_minutes).unwrap_or(0);
         count.saturating_sub(u8::try_from(periods).unwrap_or(u8::MAX))
@@ -156,7 +157,8 @@ mod tests {
 
     #[test]
     fn an_idle_time_is_that_since_the_last_use_even_when_the_clock_wraps() {
-        let (access, record) = (Access::new(1), record());
+        let access = Access::new(1);
+        let record = record();
         let wrap_ms = (1_u64 << 24) * 1000;
         access.put_in(&record, wrap_ms - 5000);
         assert_eq!(access.idle_s(local(), &record, wrap_ms + 4000), Some(9));
@@ -171,7 +173,8 @@ mod tests {
 
     #[test]
     fn a_count_grows_with_the_logarithm_of_the_uses() {
-        let (access, record) = (counting(&[]), record());
+        let access = counting(&[]);
+        let record = record();
         access.put_in(&record, 7 * MINUTE_MS);
         assert_eq!(access.frequency(local(), &record, 7 * MINUTE_MS), Some(NEW_KEY_USES));
         let mut last = NEW_KEY_USES;
@@ -191,8 +194,9 @@ mod tests {
     #[test]
     fn a_count_falls_by_one_in_each_decay_time() {
         let record = record();
-        let (minutely, slow, never) =
-            (counting(&[]), counting(&[("lfu-decay-time", "10")]), counting(&[("lfu-decay-time", "0")]));
+        let minutely = counting(&[]);
+        let slow = counting(&[("lfu-decay-time", "10")]);
+        let never = counting(&[("lfu-decay-time", "0")]);
         // The 16-bit minute clock wraps between setting and reading the counter.
         let then = (65_536 * 3 - 5) * MINUTE_MS;
         minutely.set_frequency(&record, 100, then);
@@ -207,7 +211,8 @@ mod tests {
 
     #[test]
     fn without_a_factor_every_use_counts_up_to_the_end() {
-        let (access, record) = (counting(&[("lfu-log-factor", "0")]), record());
+        let access = counting(&[("lfu-log-factor", "0")]);
+        let record = record();
         access.put_in(&record, 0);
         for _ in 0..300 {
             access.touch(&record, 0);

@@ -72,7 +72,8 @@ pub(super) fn drop_due(
     if !database.home.hides(due.place.slot) {
         return take_due(database, shared, kind, due, now_ms, parts_max);
     }
-    let (expired, expired_parts) = (database.counts.expired, database.counts.expired_parts);
+    let expired = database.counts.expired;
+    let expired_parts = database.counts.expired_parts;
     shared.effects.mute(true);
     let done = take_due(database, shared, kind, due, now_ms, parts_max);
     shared.effects.mute(false);
@@ -124,7 +125,8 @@ fn take_due(
 
 fn drop_key(keyspace: &mut Keyspace, shared: &mut StoreContext, due: Due, position: Position) {
     let Some(record) = keyspace.take(due.place.slot, position) else { return };
-    let (table, left) = (keyspace.table(due.place.slot), [None, record.part_due()]);
+    let table = keyspace.table(due.place.slot);
+    let left = [None, record.part_due()];
     shared.reindex(table, left, [None; 2], |at_ms| Due { at_ms, ..due });
     let at =
         || KeyAt { database: DatabaseId(due.database), db_index: due.db_index, key: record.key().into() };
@@ -150,7 +152,8 @@ fn drop_parts(
 ) -> (usize, bool) {
     let Some(table) = keyspace.table_mut(due.place.slot) else { return (0, true) };
     let record = table.at_mut(position);
-    let (size, old) = (record.heap_size(), dues(record));
+    let size = record.heap_size();
+    let old = dues(record);
     if shared.changes.is_on() {
         record_parts(&mut shared.changes, due.db_index, record, now_ms, parts_max);
     }
@@ -162,7 +165,8 @@ fn drop_parts(
         (1, true, stored_parts(record))
     };
     counts.expired_parts += expired as u64;
-    let (grown, new) = (record.heap_size(), dues(record));
+    let grown = record.heap_size();
+    let new = dues(record);
     let key: Box<[u8]> = record.key().into();
     keyspace.resized(size, grown);
     keyspace.dues_changed(old, new);
@@ -173,7 +177,8 @@ fn drop_parts(
         if let Some(record) = keyspace.take(due.place.slot, position) {
             shared.lazy_free.add(record);
         }
-        let (table, left) = (keyspace.table(due.place.slot), [old[KEYS], None]);
+        let table = keyspace.table(due.place.slot);
+        let left = [old[KEYS], None];
         shared.reindex(table, left, [None; 2], |at_ms| Due { at_ms, ..due });
         shared.effects.push(|| Effect::Removed(at()));
         shared.effects.event(EventClass::Generic, "del", at);

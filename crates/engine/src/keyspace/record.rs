@@ -467,10 +467,8 @@ impl Record {
                     (true, Some(at_ms)) => bytes[at.key_end..at.value].copy_from_slice(&at_ms.to_le_bytes()),
                     _ => {
                         let key = &bytes[at.key..at.key_end];
-                        let (shape, rebuilt) = (
-                            BlobShape::new(key, shape.form(), expiry),
-                            blob(key, expiry, &[&bytes[at.value..]]),
-                        );
+                        let shape = BlobShape::new(key, shape.form(), expiry);
+                        let rebuilt = blob(key, expiry, &[&bytes[at.value..]]);
                         self.set_blob(shape, rebuilt);
                     }
                 }
@@ -517,7 +515,8 @@ impl Record {
         let expiry = self.expiry();
         match &self.body {
             RecordBody::Blob(bytes) => {
-                let (shape, mut copy) = (self.shape(), Record::vacant());
+                let shape = self.shape();
+                let mut copy = Record::vacant();
                 let value = &bytes[shape.layout(bytes).value..];
                 copy.set_blob(BlobShape::new(key, shape.form(), expiry), blob(key, expiry, &[value]));
                 copy
@@ -532,8 +531,10 @@ impl Record {
         if let RecordBody::Blob(bytes) = &self.body
             && self.shape().is_string()
         {
-            let (at, expiry) = (self.shape().layout(bytes), self.expiry());
-            let (key, value) = (&bytes[at.key..at.key_end], &bytes[at.value..]);
+            let at = self.shape().layout(bytes);
+            let expiry = self.expiry();
+            let key = &bytes[at.key..at.key_end];
+            let value = &bytes[at.value..];
             let length = value.len() + tail.len();
             if length <= GROWING_STRING_BYTES {
                 self.set_blob(
@@ -554,8 +555,10 @@ impl Record {
         if let RecordBody::Blob(bytes) = &self.body
             && self.shape().is_string()
         {
-            let (at, expiry) = (self.shape().layout(bytes), self.expiry());
-            let (key, value) = (&bytes[at.key..at.key_end], &bytes[at.value..]);
+            let at = self.shape().layout(bytes);
+            let expiry = self.expiry();
+            let key = &bytes[at.key..at.key_end];
+            let value = &bytes[at.value..];
             let shape = BlobShape::new(key, StringForm::Raw.number(), expiry);
             if value.len() >= length_min {
                 self.set_shape(shape);

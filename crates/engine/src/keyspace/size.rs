@@ -20,7 +20,8 @@ pub struct Size {
 
 impl Size {
     fn of(database: &Database, shared: &StoreContext, local: Local) -> Size {
-        let (mut size, expiries) = (Size::default(), &shared.expiries);
+        let mut size = Size::default();
+        let expiries = &shared.expiries;
         // The default database has no limit of its own, and the node's `maxmemory` counts only its keys.
         if database.id != DatabaseId::DEFAULT.0 {
             let scripts = shared.scripts.of(database.id).map_or(0, DatabaseScripts::bytes);

@@ -316,12 +316,16 @@ impl<'a> Writer<'a> {
         let keyspace = self.database.keyspace_or_new(self.db_index);
         let Some(table) = keyspace.table_mut(key.place.slot) else { return Err(ReplyError::WRONG_TYPE) };
         let record = table.at_mut(position);
-        let (size, old, was_newest) = (record.heap_size(), dues(record), record.needs_redis_8());
+        let size = record.heap_size();
+        let old = dues(record);
+        let was_newest = record.needs_redis_8();
         let settings = &self.shared.settings;
         let ((outcome, changed), empty) = record
             .change_collection(|collection| change(collection, settings))
             .ok_or(ReplyError::WRONG_TYPE)?;
-        let (grown, new, is_newest) = (record.heap_size(), dues(record), record.needs_redis_8());
+        let grown = record.heap_size();
+        let new = dues(record);
+        let is_newest = record.needs_redis_8();
         keyspace.of_redis_8 = keyspace.of_redis_8 + usize::from(is_newest) - usize::from(was_newest);
         keyspace.resized(size, grown);
         keyspace.dues_changed(old, new);
@@ -387,7 +391,8 @@ impl<'a> Writer<'a> {
 
     /// Raises a keyspace event. Every handler that changes data must raise the events that Redis would.
     pub(crate) fn event(&mut self, class: EventClass, name: &'static str, key: Key<'_>) {
-        let (database, db_index) = (DatabaseId(self.database.id), self.db_index);
+        let database = DatabaseId(self.database.id);
+        let db_index = self.db_index;
         let at = || KeyAt { database, db_index, key: key.bytes.into() };
         self.shared.effects.event(class, name, at);
     }
@@ -414,7 +419,9 @@ impl<'a> Writer<'a> {
                 if self.uses.count(key.place) || !access.counts() {
                     access.touch(record, now_ms);
                 }
-                let (size, old, was_newest) = (record.heap_size(), dues(record), record.needs_redis_8());
+                let size = record.heap_size();
+                let old = dues(record);
+                let was_newest = record.needs_redis_8();
                 self.shared.lazy_free.add_value_of(record);
                 record.set_string(value, form, expiry);
                 let grown = record.heap_size();
@@ -630,7 +637,8 @@ impl<'a> Writer<'a> {
     /// Drops all keys of the numbered database.
     pub(crate) fn flush(&mut self) {
         self.record_flush(Some(self.db_index));
-        let (id, db_index) = (self.database.id, self.db_index);
+        let id = self.database.id;
+        let db_index = self.db_index;
         let Some(place) = self.database.keyspaces.get_mut(usize::from(db_index)) else { return };
         self.shared.effects.push(|| Effect::Flushed { database: DatabaseId(id), db_index });
         self.database.home.begin_again(db_index);
@@ -709,7 +717,8 @@ impl<'a> Writer<'a> {
         if old == new {
             return;
         }
-        let (database, db_index) = (self.database.id, self.db_index);
+        let database = self.database.id;
+        let db_index = self.db_index;
         let table = self.database.keyspace(db_index).and_then(|keyspace| keyspace.table(place.slot));
         self.shared.reindex(table, old, new, |at_ms| Due { at_ms, database, db_index, place });
     }
@@ -741,7 +750,8 @@ impl<'a> Writer<'a> {
 
     fn effect(&mut self, key: Key<'_>, kind: fn(KeyAt) -> Effect) {
         self.shared.changed = true;
-        let (database, db_index) = (DatabaseId(self.database.id), self.db_index);
+        let database = DatabaseId(self.database.id);
+        let db_index = self.db_index;
         self.shared.key_changed(self.database.id, db_index, key.bytes);
         self.shared.effects.push(|| kind(KeyAt { database, db_index, key: key.bytes.into() }));
     }

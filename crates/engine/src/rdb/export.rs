@@ -13,7 +13,9 @@ pub(crate) fn items(
     time_ms: u64,
     is_wanted: impl Fn(Slot) -> bool,
 ) -> Result<(Vec<u8>, u64), CorruptSnapshot> {
-    let (mut out, mut count, mut selected) = (Vec::with_capacity(chunk.len()), 0, None);
+    let mut out = Vec::with_capacity(chunk.len());
+    let mut count = 0;
+    let mut selected = None;
     let mut input = Input::new(chunk);
     while !input.is_empty() {
         let Some(run) = RunHead::next(&mut input)? else { break };

@@ -132,7 +132,8 @@ impl<'p> Input<'p> {
             Length::Encoded(1) => Ok(decimal(i64::from(i16::from_le_bytes(self.array()?)))),
             Length::Encoded(2) => Ok(decimal(i64::from(i32::from_le_bytes(self.array()?)))),
             Length::Encoded(3) => {
-                let (packed, length) = (size(self.length()?)?, size(self.length()?)?);
+                let packed = size(self.length()?)?;
+                let length = size(self.length()?)?;
                 self.unpacked_left = self.unpacked_left.checked_sub(length).ok_or(Corrupt::Value)?;
                 self.charge(0, length)?;
                 lzf::unpack(self.take(packed)?, length).ok_or(Corrupt::Value)

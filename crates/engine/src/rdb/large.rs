@@ -59,7 +59,8 @@ impl LargeKeyExport {
     /// Scans the value, and returns its RDB type and its number of elements (of nodes, for a stream).
     fn survey(&mut self) -> Option<(u8, u64)> {
         if let Some(entries) = self.value.stream() {
-            let (mut nodes, mut next) = (0, Some(StreamId::MIN));
+            let mut nodes = 0;
+            let mut next = Some(StreamId::MIN);
             while let Some(from) = next {
                 let piece;
                 (piece, next) = plain_entries(entries, from, self.value.piece);
@@ -68,7 +69,9 @@ impl LargeKeyExport {
             self.next = Some(ExportCursor::Entry(StreamId::MIN));
             return Some((stream::kind_of(entries.needs_redis_8()), nodes));
         }
-        let (mut found, mut count, mut next) = (None, 0, Some(Cursor::default()));
+        let mut found = None;
+        let mut count = 0;
+        let mut next = Some(Cursor::default());
         while let Some(cursor) = next {
             next = self.value.visit(cursor, |element| {
                 found = Some(match element {

@@ -181,14 +181,16 @@ pub(super) fn read(kind: u8, input: &mut Input<'_>, may_overcount: bool) -> Resu
 }
 
 fn read_producers(input: &mut Input<'_>) -> Result<PlainProducers, Corrupt> {
-    let (duration_s, size_max) = (input.length()?, input.length()?);
+    let duration_s = input.length()?;
+    let size_max = input.length()?;
     let is_within = |value: u64, most: i64| (1..=most.cast_unsigned()).contains(&value);
     if !is_within(duration_s, IDMP_DURATION_MAX) || !is_within(size_max, IDMP_SIZE_MAX) {
         return Err(Corrupt::Value);
     }
     let mut ids = Vec::new();
     for _ in 0..input.length()? {
-        let (producer, mut messages) = (input.text()?, Vec::new());
+        let producer = input.text()?;
+        let mut messages = Vec::new();
         for _ in 0..input.length()? {
             messages.push((input.text()?, (input.length()?, input.length()?)));
         }
@@ -263,7 +265,8 @@ fn read_node(
     shared_left: &mut usize,
 ) -> Result<(), Corrupt> {
     let mut elements = Elements { rest: elements.iter() };
-    let (count, deleted) = (elements.count()?, elements.count()?);
+    let count = elements.count()?;
+    let deleted = elements.count()?;
     let mut master_fields = Vec::new();
     for _ in 0..elements.count()? {
         master_fields.push(elements.text()?.to_vec());

@@ -43,7 +43,8 @@ fn stream() -> impl Strategy<Value = PlainStream> {
                 consumers: vec![consumer(b"one"), consumer(b"two")],
                 released: Vec::new(),
             };
-            let (last_id, max_deleted_id) = ((99, u64::MAX), (50, 1));
+            let last_id = (99, u64::MAX);
+            let max_deleted_id = (50, 1);
             let entries_added = entries.len() as u64 + 9;
             PlainStream {
                 entries,

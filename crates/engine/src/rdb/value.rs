@@ -212,7 +212,8 @@ fn plain_group(name: &[u8], group: &ConsumerGroup) -> PlainGroup {
         .pending_from(StreamId::MIN)
         .filter_map(|(id, pending)| {
             let consumer = *places.get(group.name_of(pending.owner)).filter(|_| !pending.is_released())?;
-            let (delivered_ms, deliveries) = (pending.delivered_ms, pending.deliveries);
+            let delivered_ms = pending.delivered_ms;
+            let deliveries = pending.deliveries;
             Some(PlainPending { id: pair(id), delivered_ms, deliveries, consumer })
         })
         .collect();
@@ -248,7 +249,8 @@ fn extend_stream(
         }
         for pending in &plain.pending {
             let owner = Owner::Consumer(*ids.get(pending.consumer).ok_or(NotRestored::Corrupt)?);
-            let (delivered_ms, deliveries) = (pending.delivered_ms, pending.deliveries);
+            let delivered_ms = pending.delivered_ms;
+            let deliveries = pending.deliveries;
             group.deliver(id(pending.id), Pending { delivered_ms, deliveries, owner });
         }
         plain.released.iter().for_each(|(entry, deliveries)| group.release(id(*entry), *deliveries));

@@ -320,10 +320,12 @@ impl Home {
     }
 
     fn decode(input: &mut Input<'_>) -> Result<Home, CorruptSnapshot> {
-        let (since, last) = (input.varint()?, input.varint()?);
+        let since = input.varint()?;
+        let last = input.varint()?;
         let number = input.byte()?;
         let mut home = Home { since, last, changed: since.max(last), ..Home::default() };
-        let (mut joins, mut in_runs) = (false, vec![all_slots()]);
+        let mut joins = false;
+        let mut in_runs = vec![all_slots()];
         if number & IN_RUNS != 0 {
             home.changed = input.varint()?;
             for _ in 0..input.varint()? {
@@ -331,7 +333,8 @@ impl Home {
                 home.away.set(&run, &read_slot_owner(input)?);
             }
             for _ in 0..input.varint()? {
-                let (token, until) = (input.varint()?, input.varint()?);
+                let token = input.varint()?;
+                let until = input.varint()?;
                 home.held.insert(token, SlotHold { until_ms: until >> 1, is_last: until & 1 != 0 });
             }
             joins = input.byte()? != 0;
@@ -354,7 +357,8 @@ impl Home {
 fn scanned(call: &Record<'_>) -> Option<SlotRange> {
     let number = |at: usize| str::from_utf8(call.args().get(at)?).ok()?.parse::<u64>().ok();
     let slot = |number: u64| u16::try_from(number).ok().filter(|slot| *slot < SLOT_COUNT).and_then(Slot::new);
-    let (first, last) = (slot(number(1)? >> CURSOR_HASH_BITS)?, slot(number(0)?)?);
+    let first = slot(number(1)? >> CURSOR_HASH_BITS)?;
+    let last = slot(number(0)?)?;
     (first <= last).then_some(SlotRange { first, last })
 }
 

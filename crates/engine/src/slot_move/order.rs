@@ -184,24 +184,29 @@ impl<'a> SlotMoveOrder<'a> {
 
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<SlotMoveOrder<'a>, CorruptSnapshot> {
         let mut input = Input::new(bytes);
-        let (what, version) = (input.byte()?, input.varint()?);
+        let what = input.byte()?;
+        let version = input.varint()?;
         let order = match what {
             EXPECT | EXPECT_MORE => {
-                let (from, runs) = (shard(&mut input)?, runs(&mut input)?);
+                let from = shard(&mut input)?;
+                let runs = runs(&mut input)?;
                 SlotMoveOrder::Expect { version, from, runs, joins: what == EXPECT_MORE }
             }
             TAKE => SlotMoveOrder::Take { version, chunk: input.bytes()? },
             OPEN => SlotMoveOrder::Open { version, rest: input.bytes()? },
             REFUSE => {
-                let (from, runs) = (shard(&mut input)?, vec![all_slots()]);
+                let from = shard(&mut input)?;
+                let runs = vec![all_slots()];
                 SlotMoveOrder::Refuse { version, from, runs, joins: false }
             }
             REFUSE_SOME => {
-                let (from, joins) = (shard(&mut input)?, input.byte()? != 0);
+                let from = shard(&mut input)?;
+                let joins = input.byte()? != 0;
                 SlotMoveOrder::Refuse { version, from, runs: runs(&mut input)?, joins }
             }
             LEND => {
-                let (to, runs) = (shard(&mut input)?, runs(&mut input)?);
+                let to = shard(&mut input)?;
+                let runs = runs(&mut input)?;
                 SlotMoveOrder::TrackChanges { version, to, runs, have: input.varint()? }
             }
             CLOSE => SlotMoveOrder::Close { version, have: input.varint()? },
@@ -247,7 +252,9 @@ mod tests {
 
     #[test]
     fn orders_read_back_and_cut_ones_are_refused() {
-        let (version, shard, runs) = (300, ShardId(7), vec![all_slots()]);
+        let version = 300;
+        let shard = ShardId(7);
+        let runs = vec![all_slots()];
         let orders = [
             SlotMoveOrder::Expect { version, from: shard, runs: runs.clone(), joins: false },
             SlotMoveOrder::Expect { version, from: shard, runs: runs.clone(), joins: true },

@@ -103,7 +103,8 @@ pub(crate) fn bytes_left(
     have: u64,
     enough: usize,
 ) -> usize {
-    let (mut left, mut encoded) = (0, Vec::new());
+    let mut left = 0;
+    let mut encoded = Vec::new();
     for (_, change) in change_log.since(have) {
         encoded.clear();
         match change {
@@ -228,7 +229,8 @@ impl Store {
             return Err(NoSuchSlotMove);
         }
         let mut next = ImportPosition::decode(position).map_err(|_| NoSuchSlotMove)?;
-        let (mut found, mut is_last) = (Vec::new(), false);
+        let mut found = Vec::new();
+        let mut is_last = false;
         while found.len() < budget && !is_last {
             if let Some((db_index, from)) = next.spaces.pop_first() {
                 if from == (0, 0) {

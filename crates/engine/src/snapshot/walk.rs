@@ -324,7 +324,8 @@ impl Walk {
     fn piece(&mut self, chunk: &mut Vec<u8>) -> bool {
         let Some(large) = self.large.as_mut().filter(|_| !self.is_copy) else { return false };
         let Some(LargeRecord { at, key, expiry, value }) = large.front() else { return false };
-        let (mut piece, database) = (Vec::new(), at.database);
+        let mut piece = Vec::new();
+        let database = at.database;
         if self.cursor.is_none() {
             let mut run = SlotRecords::begin(&mut piece, *at);
             codec::encode_record_head(run.buffer, value.kind, key, *expiry);

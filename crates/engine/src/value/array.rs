@@ -57,7 +57,8 @@ impl Array {
             put_varint(out, self.next);
             put_varint(out, self.count);
         }
-        let (mut expected, mut elements) = (first, self.range(first, INDEX_MAX));
+        let mut expected = first;
+        let mut elements = self.range(first, INDEX_MAX);
         for (index, item) in elements.by_ref().take(count) {
             put_varint(out, index - expected);
             put_bytes(out, &item.text());
@@ -100,7 +101,8 @@ impl Array {
 
     /// Iterates over the elements in `first..=last` in index order. Requires `first <= last`.
     pub(crate) fn range(&self, first: u64, last: u64) -> impl DoubleEndedIterator<Item = (u64, Item<'_>)> {
-        let ((from, start), (to, end)) = (place(first), place(last));
+        let (from, start) = place(first);
+        let (to, end) = place(last);
         self.slices.range(from..=to).flat_map(move |(id, slice)| {
             let start = if *id == from { start } else { 0 };
             let end = if *id == to { end } else { SLICE_END };
@@ -128,7 +130,8 @@ impl Array {
 
     /// Removes the elements in `first..=last`, and returns how many there were. Requires `first <= last`.
     pub(crate) fn remove_range(&mut self, first: u64, last: u64) -> u64 {
-        let ((from, start), (to, end)) = (place(first), place(last));
+        let (from, start) = place(first);
+        let (to, end) = place(last);
         let ids: Vec<u64> = self.slices.range(from..=to).map(|(id, _)| *id).collect();
         let mut removed = 0;
         for id in ids {

@@ -175,7 +175,8 @@ impl Dictionary {
     pub(crate) fn decode(input: &mut Input<'_>) -> Result<Dictionary, CorruptSnapshot> {
         let mut dictionary = Dictionary::new(input.u64()?);
         for _ in 0..input.varint()? {
-            let (key, value) = (input.bytes()?, input.bytes()?);
+            let key = input.bytes()?;
+            let value = input.bytes()?;
             let expiry = Some(input.varint()?).filter(|at_ms| *at_ms != 0);
             if !dictionary.set(key, value, expiry) {
                 return Err(CorruptSnapshot::Malformed);
@@ -224,7 +225,8 @@ mod tests {
         for n in 0..1000_u32 {
             dictionary.set(&n.to_le_bytes(), b"x", None);
         }
-        let (mut found, mut cursor) = (std::collections::BTreeSet::new(), 0);
+        let mut found = std::collections::BTreeSet::new();
+        let mut cursor = 0;
         loop {
             let (some, next) = dictionary.scan(cursor, 10);
             found.extend(some.iter().map(|record| record.key().to_vec()));

@@ -64,7 +64,8 @@ impl Frozen {
             return None;
         }
         let value = record.value();
-        let (kind, piece) = (value.kind(), (value.amount().elements / (bytes / PIECE_BYTES)).max(1));
+        let kind = value.kind();
+        let piece = (value.amount().elements / (bytes / PIECE_BYTES)).max(1);
         let body = match &value {
             ValueRef::Set(set) => set.table().map(|(form, table)| FrozenBody::Set(form, table.clone()))?,
             ValueRef::Hash(hash) => {

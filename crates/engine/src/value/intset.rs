@@ -73,7 +73,8 @@ impl IntSet {
 
     /// Finds the index of a number, or its insertion point if it is absent.
     fn search(&self, number: i64) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low.midpoint(high);
             match self.get(middle) {
@@ -98,7 +99,8 @@ impl IntSet {
         } else {
             std::mem::take(&mut self.bytes).into_vec()
         };
-        let (width, length) = (usize::from(width), bytes.len());
+        let width = usize::from(width);
+        let length = bytes.len();
         let at = 1 + index * width;
         bytes.reserve_exact(width);
         bytes.resize(length + width, 0);
@@ -165,7 +167,8 @@ mod tests {
                 1..80,
             ),
         ) {
-            let (mut set, mut model) = (IntSet::default(), BTreeSet::new());
+            let mut set = IntSet::default();
+            let mut model = BTreeSet::new();
             for (insert, number) in steps {
                 if insert {
                     prop_assert_eq!(set.insert(number), model.insert(number));

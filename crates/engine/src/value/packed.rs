@@ -159,7 +159,8 @@ pub(super) fn equal(one: &[u8], other: &[u8]) -> bool {
 pub(super) fn splice(bytes: &mut Box<[u8]>, range: Range<usize>, new: &[u8]) {
     // Converting between a boxed slice and a vector without spare capacity does not reallocate.
     let mut vec = std::mem::take(bytes).into_vec();
-    let (old, length) = (range.len(), vec.len());
+    let old = range.len();
+    let length = vec.len();
     if new.len() > old {
         let more = new.len() - old;
         vec.reserve_exact(more);
@@ -255,7 +256,8 @@ impl Packed {
 
     /// Counts the entries, in linear time.
     pub(crate) fn count(&self) -> usize {
-        let (mut rest, mut count) = (&self.bytes[..], 0);
+        let mut rest = &self.bytes[..];
+        let mut count = 0;
         while let Some(size) = size(rest) {
             rest = &rest[size..];
             count += 1;
@@ -325,7 +327,9 @@ impl Packed {
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&mut Items<'_>) -> bool) {
         let mut bytes = std::mem::take(&mut self.bytes).into_vec();
         // Each run of kept groups is moved with a single copy.
-        let (mut kept, mut run, mut at) = (0, 0, 0);
+        let mut kept = 0;
+        let mut run = 0;
+        let mut at = 0;
         while at < bytes.len() {
             let mut items = Items { bytes: &bytes, at };
             let stays = keep(&mut items);
@@ -399,7 +403,8 @@ mod tests {
         fn a_packed_list_is_a_list(
             steps in prop::collection::vec((0..6_u8, any::<prop::sample::Index>(), texts()), 1..60),
         ) {
-            let (mut packed, mut model) = (Packed::default(), Vec::<Vec<u8>>::new());
+            let mut packed = Packed::default();
+            let mut model = Vec::<Vec<u8>>::new();
             for (what, at, text) in steps {
                 let index = at.index(model.len() + 1);
                 let position = packed.position(index);

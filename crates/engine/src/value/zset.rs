@@ -145,7 +145,8 @@ impl SortedSet {
             }
             open.start
         };
-        let (start, end) = (first_not(&is_low), first_not(&|score, member| !is_high(score, member)));
+        let start = first_not(&is_low);
+        let end = first_not(&|score, member| !is_high(score, member));
         Some(start..end.max(start))
     }
 
@@ -306,7 +307,8 @@ impl Collection for SortedSet {
         };
         let mut last: Option<(f64, &[u8])> = None;
         for _ in 0..input.varint()? {
-            let (member, score) = (input.bytes()?, f64::from_bits(input.u64()?));
+            let member = input.bytes()?;
+            let score = f64::from_bits(input.u64()?);
             // Members must be in order, so a small set can append them without searching.
             let rises = last.is_none_or(|last| order(last, (score, member)) == Ordering::Less);
             if score.is_nan() || !rises {

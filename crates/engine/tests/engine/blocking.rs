@@ -63,7 +63,8 @@ impl Shard {
     }
 
     fn cancel(&mut self, sequence: u64, reason: &str) -> String {
-        let (session, sequence) = (SESSION.to_le_bytes(), sequence.to_le_bytes());
+        let session = SESSION.to_le_bytes();
+        let sequence = sequence.to_le_bytes();
         self.internal(EngineCommand::CancelWaiter, &[&session, &sequence, reason.as_bytes()])
     }
 

@@ -71,7 +71,8 @@ fn internal(command: EngineCommand, args: &[&[u8]]) -> Vec<u8> {
 
 /// The commands for a Redis, without the first SELECT.
 fn commands(batch: Option<ChangeBatch>) -> String {
-    let (mut feed, mut lines) = (RedisFeed::new(Dialect::Redis), Vec::new());
+    let mut feed = RedisFeed::new(Dialect::Redis);
+    let mut lines = Vec::new();
     let emit = |words: &[&[u8]]| lines.push(words.join(&b' ').escape_ascii().to_string());
     feed.convert(&batch.unwrap(), false, emit).unwrap();
     lines.retain(|line| line != "SELECT 0");
@@ -88,7 +89,8 @@ fn replay_until(until_ms: u64) -> Replay {
 
 /// The strings of a replay, sorted, each as `numbered database:key=value`.
 fn strings(replay: &Replay, time_ms: u64) -> String {
-    let (mut found, mut selected) = (BTreeSet::new(), 0);
+    let mut found = BTreeSet::new();
+    let mut selected = 0;
     for item in replay.items(time_ms) {
         match item {
             RdbItem::Database(number) => selected = number,
@@ -305,7 +307,8 @@ fn a_dropped_database_is_replayed_up_to_its_drop() {
 /// The logs of such shards say nothing about slots.
 #[test]
 fn a_flush_or_swap_of_a_database_created_on_two_shards_spares_the_other_shard() {
-    let (mut one, mut other) = (Shard::new(), Shard::new());
+    let mut one = Shard::new();
+    let mut other = Shard::new();
     one.run("SET b 1;SWAPDB 0 1;SET b 2;FLUSHDB");
     other.run("SET a 1;SWAPDB 0 1;SET a 2;FLUSHDB;SET a 3");
     let bases = [0, 1].map(|shard| base(shard, halves()[shard]));
@@ -322,8 +325,10 @@ fn a_replay_follows_slots_to_a_shard_whose_clock_is_behind_or_ahead() {
 }
 
 fn move_and_replay(target_ms: u64) {
-    let (mut source, mut target) = (Shard::new(), Shard::new());
-    let (version, runs) = (2, vec![halves()[1]]);
+    let mut source = Shard::new();
+    let mut target = Shard::new();
+    let version = 2;
+    let runs = vec![halves()[1]];
     source.run("SET a old PX 500;SET {a}kept 1;SET b 1");
     target.order(&SlotMoveOrder::Expect { version, from: SHARDS[0], runs: runs.clone(), joins: false });
     source.order(&SlotMoveOrder::TrackChanges { version, to: SHARDS[1], runs, have: 0 });

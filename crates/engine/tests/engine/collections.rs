@@ -68,7 +68,8 @@ proptest! {
     ) {
         let entries = entries(&steps);
         let begin = begin.min(entries.len());
-        let (mut one, mut other) = (engine(), engine());
+        let mut one = engine();
+        let mut other = engine();
         for entry in &entries[..begin] {
             apply(&mut one, entry);
             apply(&mut other, entry);

@@ -21,7 +21,8 @@ fn bytes_per_key(engine: &mut Engine, database: u32, keys: usize) -> f64 {
 #[test]
 fn a_key_of_a_small_database_takes_hardly_more_memory_than_one_of_a_large_one() {
     let mut engine = Engine::new(7);
-    let (small, large) = (bytes_per_key(&mut engine, 1, 1000), bytes_per_key(&mut engine, 2, 500_000));
+    let small = bytes_per_key(&mut engine, 1, 1000);
+    let large = bytes_per_key(&mut engine, 2, 500_000);
     assert!(small <= 1.2 * large, "{small} and {large} bytes a key");
 }
 
@@ -37,7 +38,8 @@ fn storage_is_the_last_snapshot_and_the_log_behind_it() {
     let [one, two] = storage(&engine);
     assert!((10_000..11_000).contains(&one) && (10..100).contains(&two), "{one} and {two}");
 
-    let (mut chunks, mut restorer) = (Vec::new(), Restorer::new(7));
+    let mut chunks = Vec::new();
+    let mut restorer = Restorer::new(7);
     engine.begin_snapshot();
     set(&mut engine, 1, &[b'v'; 500]);
     assert!(storage(&engine)[0] > one + 500, "the snapshot is not whole yet");

@@ -34,7 +34,8 @@ fn walk(engine: &mut Engine, mut between: impl FnMut(&mut Engine)) -> Digest {
 #[test]
 fn a_digest_is_of_the_entry_at_which_it_began() {
     let mut engine = filled();
-    let (wanted, mut step) = (engine.digest(), 0);
+    let wanted = engine.digest();
+    let mut step = 0;
     assert_eq!(walk(&mut restored(&mut engine), |_| {}).total(), wanted);
     let digest = walk(&mut engine, |engine| {
         step += 1;

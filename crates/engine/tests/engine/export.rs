@@ -53,7 +53,9 @@ type Keys = BTreeMap<(u64, Vec<u8>), (Vec<u8>, Option<u64>)>;
 
 /// The keys of a file.
 fn read(file: &[u8]) -> Keys {
-    let (mut rdb, mut db_index, mut keys) = (RdbFile::open(file).unwrap(), 0, BTreeMap::new());
+    let mut rdb = RdbFile::open(file).unwrap();
+    let mut db_index = 0;
+    let mut keys = BTreeMap::new();
     while let Some(item) = rdb.next_item().unwrap() {
         match item {
             RdbItem::Database(number) => db_index = number,
@@ -90,7 +92,8 @@ fn a_copy_is_of_one_moment_and_one_database() {
         };
         let mut expected = Keys::new();
         for number in 0..50 {
-            let (text, list) = (format!("k{number}"), format!("l{number}"));
+            let text = format!("k{number}");
+            let list = format!("l{number}");
             expected.insert((0, text.clone().into_bytes()), (dumped(&mut engine, 0, &text), None));
             expected.insert((3, list.clone().into_bytes()), (dumped(&mut engine, 3, &list), None));
         }

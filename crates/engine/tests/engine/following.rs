@@ -76,7 +76,8 @@ impl Target {
     }
 
     fn state(&self) -> FollowState {
-        let (mut replies, record) = (Vec::new(), internal(EngineCommand::FollowState, &[&[0, 0]]));
+        let mut replies = Vec::new();
+        let record = internal(EngineCommand::FollowState, &[&[0, 0]]);
         self.engine.read(DatabaseId::DEFAULT, NOW_MS, &record, &mut replies).unwrap();
         let reply = unframed(&replies).remove(0);
         let start = reply.iter().position(|byte| *byte == b'\n').unwrap() + 1;
@@ -239,7 +240,8 @@ fn clients_read_and_cannot_write() {
         let mut target = Target::new();
         target.next(&groups("SET k 1;PFADD p a"));
         target.execute(&[set_fence(mode, TOKEN + 1)]);
-        let (counter, mut once) = (read_bytes(&target.engine, "GET p"), call(&words("DEL k")));
+        let counter = read_bytes(&target.engine, "GET p");
+        let mut once = call(&words("DEL k"));
         wire::put_under_key(&mut once, 0, b"key", 1000);
         let transaction = internal(EngineCommand::ExecuteAll, &[b"", &groups("GET k,DEL k").concat()]);
         let is_write = |command: &&EngineCommand| {

@@ -121,7 +121,8 @@ mod timed {
             };
             let mut best = (0.0, f64::INFINITY, f64::INFINITY);
             for _ in 0..TRIES {
-                let (small, large) = (cost(case, SMALL), cost(case, big));
+                let small = cost(case, SMALL);
+                let large = cost(case, big);
                 if large / small < best.2 {
                     best = (small, large, large / small);
                 }

@@ -124,7 +124,8 @@ proptest! {
 
     #[test]
     fn a_log_applied_twice_gives_the_same_replies_and_state(steps in history()) {
-        let (mut one, mut other) = (Engine::new(SEED), Engine::new(SEED));
+        let mut one = Engine::new(SEED);
+        let mut other = Engine::new(SEED);
         for entry in entries(&steps) {
             prop_assert_eq!(apply(&mut one, &entry).sections, apply(&mut other, &entry).sections);
         }

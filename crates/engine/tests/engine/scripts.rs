@@ -111,7 +111,8 @@ fn the_script_that_was_run_longest_ago_is_forgotten() {
 /// Replicas of an earlier release run the script where others are only told of it, and must come to the same state.
 #[test]
 fn the_log_substitute_for_a_read_only_script_yields_the_same_state() {
-    let (mut runs, mut learns) = (Engine::new(7), Engine::new(7));
+    let mut runs = Engine::new(7);
+    let mut learns = Engine::new(7);
     for line in [
         "EVAL_RO 0-16383 return\t1 0",
         "EVAL_RO 0-16383 return\t2 7",

@@ -66,7 +66,9 @@ impl Shards {
     }
 
     fn begin(&mut self, time_ms: u64) {
-        let (version, runs, joins) = (self.version, self.runs.clone(), self.joins);
+        let version = self.version;
+        let runs = self.runs.clone();
+        let joins = self.joins;
         let expect = SlotMoveOrder::Expect { version, from: FROM, runs: runs.clone(), joins };
         assert_eq!(order(&mut self.to, time_ms, &expect), Said::Done);
         let track = SlotMoveOrder::TrackChanges { version, to: TO, runs, have: 0 };
@@ -195,7 +197,8 @@ fn commands_are_refused_where_the_database_is_not_and_sent_again_get_the_same_an
     let there = SlotOwner { shard: TO, version: 2 };
     let section = |sequence: u64, version: u64| {
         let mut builder = Builder::new(Header { time_ms: 1, seed: 5 });
-        let (database, session) = (DatabaseId(SHOP), 9);
+        let database = DatabaseId(SHOP);
+        let session = 9;
         let head = SectionHead {
             first_sequence: sequence,
             count: 2,
@@ -217,7 +220,8 @@ fn commands_are_refused_where_the_database_is_not_and_sent_again_get_the_same_an
     let done = apply(&mut shards.from, &section(5, 2)).sections;
     assert_eq!(done, [SectionResult::Done(Bytes::from_static(b"\x04\0\0\0:2\r\n\x04\0\0\0:3\r\n"))]);
     // Nothing that is still on its way of the move has any effect.
-    let (version, runs) = (2, vec![all_slots()]);
+    let version = 2;
+    let runs = vec![all_slots()];
     assert_eq!(
         order(&mut shards.from, 1, &SlotMoveOrder::TrackChanges { version, to: TO, runs, have: 0 }),
         Said::Refused
@@ -396,7 +400,8 @@ fn slots_that_are_refused_are_freed_and_the_others_stay() {
         say(&mut shards.from, 1, &format!("SET key{key} 1"));
     }
     // The other one has a part already.
-    let (quarters, keeps) = (SlotMap::spread(&[1, 2, 3, 4].map(ShardId)), shards.runs[0]);
+    let quarters = SlotMap::spread(&[1, 2, 3, 4].map(ShardId));
+    let keeps = shards.runs[0];
     shards.runs = quarters.runs_of(ShardId(4));
     shards.begin(1);
     shards.finish(1, 1000);
@@ -476,7 +481,8 @@ fn contents(engine: &mut Engine, time_ms: u64) -> Vec<String> {
         let keys = ask(&[b"KEYS", b"*"]);
         let names = keys.split("\r\n").skip(2).step_by(2).filter(|name| !name.is_empty());
         for name in names {
-            let (value, expiry) = (ask(&[b"DUMP", name.as_bytes()]), ask(&[b"PEXPIRETIME", name.as_bytes()]));
+            let value = ask(&[b"DUMP", name.as_bytes()]);
+            let expiry = ask(&[b"PEXPIRETIME", name.as_bytes()]);
             all.push(format!("{db_index} {name} {value:?} {expiry:?}"));
         }
     }
@@ -496,7 +502,8 @@ proptest! {
         budget in 1..200_usize,
         cut in 0..80_usize,
     ) {
-        let (mut stays, mut shards) = (Engine::new(SEED), Shards::new(Engine::new(SEED)));
+        let mut stays = Engine::new(SEED);
+        let mut shards = Shards::new(Engine::new(SEED));
         let mut time_ms = 10_000;
         for (n, (line, elapsed_ms, chunks)) in steps.iter().enumerate() {
             time_ms += elapsed_ms;
@@ -534,7 +541,8 @@ proptest! {
         budget in 20..200_usize,
         cut in 0..80_usize,
     ) {
-        let (mut stays, mut shards) = (Engine::new(SEED), Shards::new(Engine::new(SEED)));
+        let mut stays = Engine::new(SEED);
+        let mut shards = Shards::new(Engine::new(SEED));
         // The first quarter is at the other shard from the beginning, or comes along.
         let quarters = SlotMap::spread(&[1, 2, 3, 4].map(ShardId));
         let first = quarters.runs_of(ShardId(1));
@@ -590,7 +598,8 @@ proptest! {
             shards.begin(time_ms);
         }
         shards.finish(time_ms, budget);
-        let (moved, kept) = (contents(&mut shards.to, time_ms), contents(&mut shards.from, time_ms));
+        let moved = contents(&mut shards.to, time_ms);
+        let kept = contents(&mut shards.from, time_ms);
         let is_moved = |line: &String| moving(line.split(' ').nth(1).unwrap_or_default());
         prop_assert!(moved.iter().all(is_moved) && !kept.iter().any(is_moved));
         let mut all = [moved, kept].concat();

@@ -84,7 +84,8 @@ pub(crate) fn read(engine: &Engine, now_ms: u64, line: &str) -> Result<String, R
 
 /// A replica that begins with a snapshot of this one.
 pub(crate) fn restored(engine: &mut Engine) -> Engine {
-    let (mut chunks, mut restorer) = (Vec::new(), Restorer::new(engine.hash_seed()));
+    let mut chunks = Vec::new();
+    let mut restorer = Restorer::new(engine.hash_seed());
     engine.begin_snapshot();
     rest_of_snapshot(engine, 64, &mut chunks);
     chunks.iter().for_each(|chunk| restorer.feed(chunk).unwrap());

@@ -57,7 +57,8 @@ fn a_watched_key_that_changes_ends_the_transaction() {
         let mut engine = Engine::new(7);
         run(&mut engine, 1, "SET a 1");
         run(&mut engine, 1, "SET b 1");
-        let (other, moment) = (watch(&mut engine, 1, "b"), watch(&mut engine, 1, "a"));
+        let other = watch(&mut engine, 1, "b");
+        let moment = watch(&mut engine, 1, "a");
         for line in lines {
             run(&mut engine, 2, line);
         }

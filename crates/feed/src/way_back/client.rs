@@ -62,7 +62,8 @@ fn checked(reply: Value) -> Result<Value, WayBackError> {
 
 /// Sends commands in one write, and returns their replies.
 async fn pipeline(client: &mut RespClient, commands: &[Words]) -> Result<Vec<Value>, WayBackError> {
-    let (mut bytes, mut replies) = (Vec::new(), Vec::with_capacity(commands.len()));
+    let mut bytes = Vec::new();
+    let mut replies = Vec::with_capacity(commands.len());
     commands.iter().for_each(|words| write_command(&mut bytes, words.iter().map(|word| &word[..])));
     client.write(&bytes).await?;
     for _ in commands {
@@ -87,11 +88,13 @@ struct Masters {
 
 impl Masters {
     async fn connect(options: &ClientOptions) -> Result<Masters, WayBackError> {
-        let (mut seed, mut owners) = (connect(options, None).await?, SlotRuns::default());
+        let mut seed = connect(options, None).await?;
+        let mut owners = SlotRuns::default();
         if !options.server.is_cluster {
             return Ok(Masters { clients: vec![seed], owners });
         }
-        let (listed, mut addresses) = (checked(seed.call(&[b"CLUSTER", b"SLOTS"]).await?)?, Vec::new());
+        let listed = checked(seed.call(&[b"CLUSTER", b"SLOTS"]).await?)?;
+        let mut addresses = Vec::new();
         for entry in listed.as_array().unwrap_or_default() {
             let malformed = || WayBackError::Rejected("the other server's CLUSTER SLOTS is malformed".into());
             let (run, address) = slots_entry(entry).ok_or_else(malformed)?;
@@ -179,11 +182,13 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     async fn write(&mut self, options: &ClientOptions) -> Result<Infallible, WayBackError> {
-        let (way, mut masters) = (self.way, Masters::connect(options).await?);
+        let way = self.way;
+        let mut masters = Masters::connect(options).await?;
         let loaded = masters.send_to_all(&[words([b"SCRIPT", b"LOAD", SCRIPT.as_bytes()])]).await?;
         let script = loaded.first().and_then(Value::as_str).unwrap_or_default().to_owned();
         let state = way.state();
-        let (_connected, mut cursor) = (way.connected(state.confirmed), Cursor::at(state.confirmed));
+        let _connected = way.connected(state.confirmed);
+        let mut cursor = Cursor::at(state.confirmed);
         loop {
             let confirmed = cursor.offset();
             let (start, commands) = way.read_spool(&mut cursor).await?;
@@ -217,7 +222,8 @@ impl Writer<'_> {
         id: &str,
         slots: BTreeMap<Slot, Vec<Call>>,
     ) -> Result<(), WayBackError> {
-        let (mut commands, mut ends) = (Vec::new(), BTreeMap::new());
+        let mut commands = Vec::new();
+        let mut ends = BTreeMap::new();
         for (slot, calls) in slots {
             for Call { end, keys, args, .. } in calls {
                 let least = ends.insert(slot, end).or_else(|| self.markers.get(&slot).copied()).unwrap_or(0);
@@ -259,7 +265,8 @@ pub(super) async fn repair(way: &WayBack, options: &ClientOptions) -> Result<(),
         if !masters.select(db_index).await? {
             break;
         }
-        let (listed, mut stale) = (masters.slots().into_iter(), Vec::new());
+        let listed = masters.slots().into_iter();
+        let mut stale = Vec::new();
         for (slot, reply) in
             masters.send(listed.map(|slot| (slot, words([b"SMEMBERS", &stale_key(slot)])))).await?
         {
@@ -285,7 +292,8 @@ pub(super) async fn repair(way: &WayBack, options: &ClientOptions) -> Result<(),
 
 /// A key's value in the database, with its expiry as for [`replacing_commands`].
 async fn read_key(way: &WayBack, db_index: u8, key: &Bytes) -> Result<Option<(Plain, Bytes)>, WayBackError> {
-    let (router, database) = (&way.0.router, way.0.database);
+    let router = &way.0.router;
+    let database = way.0.database;
     let failed =
         |reason: &str| WayBackError::Unavailable(format!("the key {key:?} cannot be read: {reason}"));
     let table = router.table();

@@ -83,7 +83,8 @@ async fn handshake(socket: TcpStream, password: Option<&str>) -> io::Result<Repl
     socket.set_nodelay(true)?;
     let (socket, mut sink) = socket.into_split();
     let mut requests = Requests { socket, parser: RequestParser::new(), input: BytesMut::new() };
-    let (mut config, mut is_admitted) = (ReplicaConfig::default(), password.is_none());
+    let mut config = ReplicaConfig::default();
+    let mut is_admitted = password.is_none();
     loop {
         let words = requests.next().await?;
         let args: Vec<&[u8]> = words[1..].iter().map(Vec::as_slice).collect();
@@ -205,7 +206,8 @@ impl Master<'_> {
 
     /// Answers a replica's PSYNC. Returns the reason if it is refused.
     async fn admit(&mut self, mut replica: Replica) -> Result<Option<String>, WayBackError> {
-        let (way, MasterOptions { origin, password, allows_full_sync }) = (self.way, self.options);
+        let way = self.way;
+        let MasterOptions { origin, password, allows_full_sync } = self.options;
         let state = way.state();
         let base = if state.is_from_full_sync { 0 } else { origin.offset };
         let known = replica.point.as_ref().filter(|point| point.id == state.id || point.id == origin.id);
@@ -233,7 +235,8 @@ impl Master<'_> {
             }
             None => match known {
                 Some(point) => {
-                    let (first, last) = (base + state.start, base + state.end);
+                    let first = base + state.start;
+                    let last = base + state.end;
                     return Err(WayBackError::Gap(format!(
                         "the replica is at offset {} of {}, but the spool has {first} to {last} of {}",
                         point.offset, point.id, state.id

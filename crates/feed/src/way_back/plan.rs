@@ -76,8 +76,10 @@ pub(super) fn plan(
     confirmed: u64,
     server: ServerKind,
 ) -> Result<Vec<(Step, u64)>, WayBackError> {
-    let (mut planner, mut offset) = (Planner { server, ..Planner::default() }, start);
-    let (mut is_in_multi, mut deleted) = (false, None);
+    let mut planner = Planner { server, ..Planner::default() };
+    let mut offset = start;
+    let mut is_in_multi = false;
+    let mut deleted = None;
     while !rest.is_empty() {
         let (words, length) =
             next_command(&rest).ok_or_else(|| WayBackError::Spool("a command is malformed".into()))?;
@@ -172,7 +174,8 @@ impl Planner {
         let Some((Step::Calls(slots), end)) = self.steps.last_mut() else {
             unreachable!("it was just added")
         };
-        let (calls, group) = (slots.entry(slot).or_default(), self.group);
+        let calls = slots.entry(slot).or_default();
+        let group = self.group;
         let is_full =
             |call: &Call| call.group != group && (call.commands >= CALL_COMMANDS || call.bytes >= CALL_BYTES);
         if calls.last().is_none_or(is_full) {
@@ -240,7 +243,8 @@ mod tests {
 
     /// The steps for commands, each on one line, with `@` for an offset.
     fn planned(commands: &[&str], confirmed: usize, is_cluster: bool) -> Result<Vec<String>, WayBackError> {
-        let (mut bytes, mut offsets) = (Vec::new(), vec![100]);
+        let mut bytes = Vec::new();
+        let mut offsets = vec![100];
         for command in commands {
             write_command(&mut bytes, command.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
             offsets.push(100 + bytes.len() as u64);

@@ -86,7 +86,8 @@ fn damaged() -> io::Error {
 }
 
 fn encode(state: &SpoolState, commands: &[u8]) -> Vec<u8> {
-    let (position, mut frame) = (state.position.encode(), vec![0; HEAD_BYTES]);
+    let position = state.position.encode();
+    let mut frame = vec![0; HEAD_BYTES];
     frame.push(VERSION);
     frame.extend(state.id.as_bytes());
     frame.push(state.is_from_full_sync.into());
@@ -114,7 +115,8 @@ fn decode_body(mut body: Bytes) -> Option<(SpoolState, Bytes)> {
     let id = String::from_utf8(body.get(..ID_BYTES)?.to_vec()).ok()?;
     body.advance(ID_BYTES);
     let is_from_full_sync = body.try_get_u8().ok()? != 0;
-    let (end, confirmed) = (body.try_get_u64_le().ok()?, body.try_get_u64_le().ok()?);
+    let end = body.try_get_u64_le().ok()?;
+    let confirmed = body.try_get_u64_le().ok()?;
     let length = body.try_get_u32_le().ok()? as usize;
     let position = FeedPosition::decode(body.get(..length)?).ok()?;
     Some((SpoolState { id, is_from_full_sync, start: 0, end, confirmed, position }, body.slice(length..)))
@@ -122,7 +124,8 @@ fn decode_body(mut body: Bytes) -> Option<(SpoolState, Bytes)> {
 
 /// Reads the frame at `place` of a file of `bytes`, and advances `place`. `None` if it is cut off or fails its checksum.
 fn read_frame(file: &File, place: &mut u64, bytes: u64) -> io::Result<Option<(SpoolState, Bytes)>> {
-    let (mut head, body_place) = ([0; HEAD_BYTES], *place + HEAD_BYTES as u64);
+    let mut head = [0; HEAD_BYTES];
+    let body_place = *place + HEAD_BYTES as u64;
     let Some(room) = bytes.checked_sub(body_place) else { return Ok(None) };
     file.read_exact_at(&mut head, *place)?;
     let Some((length, sum)) = decode_head(&head).filter(|(length, _)| *length <= room) else {
@@ -185,11 +188,14 @@ impl Spool {
 
     /// Opens a spool, and cuts off a last frame that a crash has torn.
     pub(super) fn open(folder: &Path, bytes_max: u64) -> io::Result<Spool> {
-        let (_lock, numbers) = (lock(folder)?, numbers(folder)?);
+        let _lock = lock(folder)?;
+        let numbers = numbers(folder)?;
         let newest =
             numbers.last().ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "there is no spool"))?;
         let last = OpenOptions::new().read(true).append(true).open(path(folder, *newest))?;
-        let (bytes, mut place, mut state) = (last.metadata()?.len(), 0, None);
+        let bytes = last.metadata()?.len();
+        let mut place = 0;
+        let mut state = None;
         while let Some((after, _)) = read_frame(&last, &mut place, bytes)? {
             state = Some(after);
         }
@@ -290,8 +296,8 @@ impl Spool {
             return Ok(());
         }
         let mut file = self.last.take().ok_or_else(|| io::Error::other("an earlier write has failed"))?;
-        let (frame, (&number, last)) =
-            (encode(&state, commands), self.files.iter_mut().next_back().ok_or_else(damaged)?);
+        let frame = encode(&state, commands);
+        let (&number, last) = self.files.iter_mut().next_back().ok_or_else(damaged)?;
         if last.bytes >= FILE_BYTES.min(self.bytes_max / 8) {
             self.begin_file(number + 1, self.state.end, &frame)?;
         } else {
@@ -320,7 +326,9 @@ impl Spool {
             found.ok_or_else(|| io::Error::other("the commands are deleted"))?;
         let mut place =
             cursor.frame.filter(|(of_frame, _)| *of_frame == number).map_or(0, |(_, place)| place);
-        let (file, mut out, mut end) = (File::open(path(&self.folder, number))?, Vec::new(), cursor.offset);
+        let file = File::open(path(&self.folder, number))?;
+        let mut out = Vec::new();
+        let mut end = cursor.offset;
         while place < bytes && out.len() < READ_BYTES {
             let (state, commands) = read_frame(&file, &mut place, bytes)?.ok_or_else(damaged)?;
             if state.end > cursor.offset {
@@ -352,7 +360,8 @@ mod tests {
     }
 
     fn read_all(spool: &Spool, offset: u64) -> Vec<u8> {
-        let (mut cursor, mut all) = (Cursor::at(offset), Vec::new());
+        let mut cursor = Cursor::at(offset);
+        let mut all = Vec::new();
         while cursor.offset() < spool.state().end {
             all.extend_from_slice(&spool.read(&mut cursor).unwrap().1);
         }
@@ -365,10 +374,12 @@ mod tests {
         let mut spool = Spool::create(folder.path(), 1 << 20, first_state(position(0), false)).unwrap();
         assert!(Spool::open(folder.path(), 1 << 20).unwrap_err().to_string().contains("another process"));
         spool.append(b"first", Some(position(1)), 0).unwrap();
-        let (state, whole) = (spool.state().clone(), spool.bytes() as usize);
+        let state = spool.state().clone();
+        let whole = spool.bytes() as usize;
         spool.append(b"second", Some(position(2)), 5).unwrap();
         drop(spool);
-        let (file, bytes) = (path(folder.path(), 1), fs::read(path(folder.path(), 1)).unwrap());
+        let file = path(folder.path(), 1);
+        let bytes = fs::read(path(folder.path(), 1)).unwrap();
         for length in (whole..bytes.len()).step_by(13) {
             fs::write(&file, &bytes[..length]).unwrap();
             let mut spool = Spool::open(folder.path(), 1 << 20).unwrap();

@@ -69,7 +69,8 @@ impl Principal {
             return Principal::of_administrator(peer, headers, name, role);
         }
         let caller = peer.authenticate(headers, query).await?;
-        let (event, (id, database)) = (caller.audit_event(), caller.database());
+        let event = caller.audit_event();
+        let (id, database) = caller.database();
         let role = caller.is_administrator().then_some(AdminRole::Admin);
         let principal = Principal {
             name: event.user.clone(),
@@ -91,7 +92,8 @@ impl Principal {
         name: &str,
         role: AdminRole,
     ) -> Result<(Principal, Event), Box<Response<Body>>> {
-        let (address, map) = (peer.client_address(headers)?, peer.db.process().map());
+        let address = peer.client_address(headers)?;
+        let map = peer.db.process().map();
         // This port may be public, so the allow-list that guards its other administrators applies.
         if map
             .databases

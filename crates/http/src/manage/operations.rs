@@ -126,9 +126,12 @@ pub(super) struct Environment {
 
 /// Returns the body of the response.
 pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, ManageFailure> {
-    let (admin, matched, body) = (&request.process.admin(), &request.matched, &request.body[..]);
+    let admin = &request.process.admin();
+    let matched = &request.matched;
+    let body = &request.body[..];
     let parameter = |at: usize| matched.parameters.get(at).map_or("", String::as_str);
-    let (name, token_id) = (parameter(0), parameter(1));
+    let name = parameter(0);
+    let token_id = parameter(1);
     Ok(ManageOutput::Json(match matched.route.operation {
         ManageOperation::Session => json!(request.principal),
         ManageOperation::Cluster => json!(reports::cluster(admin).await?),
@@ -156,7 +159,8 @@ pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, Man
             Value::Null
         }
         ManageOperation::List => {
-            let (listed, map) = (admin.list_databases(None).await?, admin.map().await?);
+            let listed = admin.list_databases(None).await?;
+            let map = admin.map().await?;
             json!(DatabaseList(listed.iter().map(|listed| ReachableDatabase::of(&map, listed)).collect()))
         }
         ManageOperation::Create => {
@@ -178,7 +182,8 @@ pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, Man
         }
         ManageOperation::CreateToken => {
             let credential = NewToken::parse(body)?.generate(name)?;
-            let (database, changes) = (admin.database(name).await?.id, vec![new_user(&credential)?]);
+            let database = admin.database(name).await?.id;
+            let changes = vec![new_user(&credential)?];
             admin.change_database(DatabaseChange::Users { database, changes }).await?;
             json!(CreatedToken::from(&credential))
         }
@@ -199,7 +204,8 @@ pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, Man
 /// Creates a full and a read-only credential, as `meridian db env` does.
 async fn create_environment(request: &ManageRequest, name: &str) -> Result<Environment, ManageFailure> {
     let admin = request.process.admin();
-    let (listed, map) = (admin.database(name).await?, admin.map().await?);
+    let listed = admin.database(name).await?;
+    let map = admin.map().await?;
     let seed = admin.node_client(request.process.node())?;
     let mut endpoints =
         ClientAddresses::of(&seed, &map, map.client_region(&listed.database)).await?.endpoints;
@@ -216,7 +222,8 @@ async fn create_environment(request: &ManageRequest, name: &str) -> Result<Envir
     let changes = vec![new_user(&full)?, new_user(&read_only)?];
     admin.change_database(DatabaseChange::Users { database: listed.id, changes }).await?;
     let redis_url = endpoints.redis.map(|redis| redis.url(&full.userinfo()));
-    let (rest_url, tokens) = (endpoints.http.map(|http| http.to_string()), [full.token(), read_only.token()]);
+    let rest_url = endpoints.http.map(|http| http.to_string());
+    let tokens = [full.token(), read_only.token()];
     let environment = ClientEnvironment {
         redis_url: redis_url.as_deref(),
         rest_url: rest_url.as_deref(),

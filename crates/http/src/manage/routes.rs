@@ -82,7 +82,8 @@ impl ManageRoute {
         summary: &'static str,
     ) -> ManageRoute {
         let response = Some(SchemaGenerator::subschema_for::<T> as SchemaFn);
-        let (method, success) = (Method::GET, StatusCode::OK);
+        let method = Method::GET;
+        let success = StatusCode::OK;
         ManageRoute { method, path, operation, summary, success, request: None, response, access, query: &[] }
     }
 
@@ -93,7 +94,8 @@ impl ManageRoute {
         operation: ManageOperation,
         summary: &'static str,
     ) -> ManageRoute {
-        let (success, access) = (StatusCode::NO_CONTENT, RouteAccess::Admin);
+        let success = StatusCode::NO_CONTENT;
+        let access = RouteAccess::Admin;
         ManageRoute {
             method,
             path,
@@ -299,7 +301,8 @@ pub(super) fn matching(path: &str) -> Vec<RouteMatch> {
 
 /// The parameters of a path; `None` if it does not match the template.
 fn parameters(template: &str, path: &str) -> Option<Vec<String>> {
-    let (expected, given) = (template.split('/'), path.trim_end_matches('/').split('/'));
+    let expected = template.split('/');
+    let given = path.trim_end_matches('/').split('/');
     if expected.clone().count() != given.clone().count() {
         return None;
     }

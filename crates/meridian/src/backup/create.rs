@@ -66,12 +66,14 @@ pub(super) async fn run(
         }),
     )
     .await?;
-    let (router, throttle) = (&connection.cluster.router, throttle(arguments.rate));
+    let router = &connection.cluster.router;
+    let throttle = throttle(arguments.rate);
     let backup =
         Box::pin(meridian_backup::create(&store, router, &databases, arguments.encrypt, throttle, stop))
             .await?;
     progress.clear();
-    let (name, manifest) = (&backup.name, &backup.manifest);
+    let name = &backup.name;
+    let manifest = &backup.manifest;
     if arguments.json {
         return output::print(&format!("{}\n", manifest_json(name, manifest)));
     }

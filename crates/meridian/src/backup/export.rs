@@ -29,7 +29,8 @@ pub(super) struct BackupExportArguments {
 }
 
 pub(super) async fn run(arguments: &BackupExportArguments, reporter: BackupReporter) -> Result<(), Failure> {
-    let (to, names) = (&arguments.to, std::slice::from_ref(&arguments.database));
+    let to = &arguments.to;
+    let names = std::slice::from_ref(&arguments.database);
     check_output("--to", to)?;
     let store = arguments.store.open(&arguments.key, reporter)?;
     let backup = store.find(arguments.backup.as_deref()).await?;

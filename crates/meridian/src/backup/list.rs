@@ -40,7 +40,8 @@ pub(super) async fn run(arguments: &BackupListArguments, reporter: BackupReporte
         let unknown = || "-".to_owned();
         let row = match state {
             BackupState::Complete(manifest) => {
-                let (keys, bytes) = (manifest.keys(), manifest.bytes());
+                let keys = manifest.keys();
+                let bytes = manifest.bytes();
                 let names: Vec<&str> = manifest.databases.iter().map(|saved| saved.name.as_str()).collect();
                 let mut names = names.join(" ");
                 if !manifest.missing.is_empty() {

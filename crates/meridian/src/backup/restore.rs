@@ -192,8 +192,10 @@ async fn write_file(
     to: &Path,
     progress: &ProgressDisplay,
 ) -> Result<(), Failure> {
-    let (saved, pattern) = (&backup.manifest.databases[0], arguments.options().pattern);
-    let (mut throttle, mut summary) = (throttle(arguments.rate), summary_json(backup, point.as_ref()));
+    let saved = &backup.manifest.databases[0];
+    let pattern = arguments.options().pattern;
+    let mut throttle = throttle(arguments.rate);
+    let mut summary = summary_json(backup, point.as_ref());
     let source = KeySource {
         store,
         backup: &backup.name,
@@ -219,7 +221,8 @@ async fn restore(
     progress: &ProgressDisplay,
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
-    let (options, mut summary) = (arguments.options(), summary_json(backup, point.as_ref()));
+    let options = arguments.options();
+    let mut summary = summary_json(backup, point.as_ref());
     let connection = interruptible(stop, async {
         let connection = ClusterConnection::open(&arguments.target, AdminRole::Admin).await?;
         let names: Vec<&str> = backup.manifest.databases.iter().map(|saved| options.name_of(saved)).collect();
@@ -282,7 +285,8 @@ async fn find_point(
     if let Some(memory) = arguments.memory {
         point.limit_memory(memory.0);
     }
-    let (base, time) = (&point.base().name, format_time(point.time_ms()));
+    let base = &point.base().name;
+    let time = format_time(point.time_ms());
     let end = match wanted {
         PointInTime::Before(event) => format!("{event} at {time}"),
         PointInTime::At(_) | PointInTime::Latest => time,

@@ -120,7 +120,8 @@ async fn probe(
         on_all(ProbeStep::Read).await
     };
     // The probes are deleted after a failure too.
-    let (keys, deleted) = (checked.await, on_all(ProbeStep::Delete).await);
+    let keys = checked.await;
+    let deleted = on_all(ProbeStep::Delete).await;
     let keys: Vec<String> = keys.and_then(|keys| deleted.map(|_| keys))?.into_iter().flatten().collect();
     if keys.len() > 1 {
         return Err(Failure::running(format!(

@@ -107,7 +107,8 @@ async fn wait_until_usable(
     nodes_up: u32,
 ) -> Result<(), Failure> {
     const UNFINISHED: &str = "the cluster is created, but";
-    let (mut formed, joins_until) = (ClusterMap::default(), Instant::now() + JOIN_TIMEOUT);
+    let mut formed = ClusterMap::default();
+    let joins_until = Instant::now() + JOIN_TIMEOUT;
     let usable =
         until_converged(seed, UNFINISHED, Some(arguments.wait.0.max(2 * JOIN_TIMEOUT)), |map, review| {
             let scope = ChangeScope { shards: map.shards.keys().copied().collect(), database: None };

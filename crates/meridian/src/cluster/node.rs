@@ -109,7 +109,8 @@ async fn list(seed: &NodeClient, arguments: &NodeListArguments) -> Result<(), Fa
     let mut table = Builder::default();
     table.push_record(["NODE", "REGION", "ZONE", "ADDRESS", "VERSION", "REPLICAS", "STATE"]);
     for row in rows {
-        let (id, replicas) = (row.id.to_string(), row.replicas.to_string());
+        let id = row.id.to_string();
+        let replicas = row.replicas.to_string();
         table.push_record([id, row.region, row.zone, row.address, row.version, replicas, row.state]);
     }
     output::print(&output::columns(table))
@@ -205,10 +206,12 @@ fn loss(before: &ClusterMap, after: &ClusterMap) -> Option<String> {
             map.nodes.keys().copied().filter(|node| map.is_active(*node)).collect();
         plan::with_view(map, &active, plan::wanted)
     };
-    let (old, new) = (planned(before), planned(after));
+    let old = planned(before);
+    let new = planned(after);
     // Reverse order puts data shards before the meta group, as they matter more to the user.
     let mut losses = new.iter().rev().filter_map(|(shard, new)| {
-        let (old, placement) = (&old.get(shard)?.voters, &before.shards.get(shard)?.placement);
+        let old = &old.get(shard)?.voters;
+        let placement = &before.shards.get(shard)?.placement;
         let critical = after.critical_region(new.voters.iter().copied());
         let was_safe =
             placement.survive == Survive::Region && before.critical_region(old.iter().copied()).is_none();

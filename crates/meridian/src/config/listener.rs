@@ -43,8 +43,11 @@ impl FromStr for NamedListener {
     type Err = String;
 
     fn from_str(text: &str) -> Result<NamedListener, String> {
-        let (mut name, mut kind, mut listen) = (None, None, None);
-        let (mut advertise, mut tls) = (String::new(), false);
+        let mut name = None;
+        let mut kind = None;
+        let mut listen = None;
+        let mut advertise = String::new();
+        let mut tls = false;
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let (key, value) = part
                 .split_once('=')

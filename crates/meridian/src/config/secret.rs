@@ -146,7 +146,8 @@ pub(crate) fn move_secret_to_environment(
     } else {
         return None;
     };
-    let (mut rest, mut skips) = (Vec::new(), false);
+    let mut rest = Vec::new();
+    let mut skips = false;
     for argument in &arguments {
         if std::mem::take(&mut skips) {
             continue;

@@ -67,8 +67,8 @@ pub(super) async fn run(seed: &NodeClient, arguments: &EnvArguments, alone: bool
     let regions = all_regions(&map).into_iter().filter(|_| arguments.json);
     let regions = try_join_all(regions.map(|region| ClientAddresses::of(seed, &map, Some(region)))).await?;
 
-    let (full, read_only) =
-        (arguments.details.generate(&found, false)?, arguments.details.generate(&found, true)?);
+    let full = arguments.details.generate(&found, false)?;
+    let read_only = arguments.details.generate(&found, true)?;
     // The user `default` of the default database holds the cluster's password, so rotation keeps it.
     let stays = |name: &[u8]| found.id == DatabaseId::DEFAULT && name == DEFAULT_USER;
     let others = found.database.users.iter().filter(|(name, _)| alone && !stays(name));
@@ -76,7 +76,9 @@ pub(super) async fn run(seed: &NodeClient, arguments: &EnvArguments, alone: bool
     add(seed, &found, &[&full, &read_only], revoked.collect()).await?;
 
     note_limits(&map, &addresses);
-    let (urls, token, read_only_token) = (ClientUrls::of(&addresses, &full), full.token(), read_only.token());
+    let urls = ClientUrls::of(&addresses, &full);
+    let token = full.token();
+    let read_only_token = read_only.token();
     let environment = ClientEnvironment {
         redis_url: urls.redis.as_deref(),
         rest_url: urls.rest.as_deref(),

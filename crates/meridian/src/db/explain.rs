@@ -52,8 +52,10 @@ pub(crate) async fn write_latencies(
 
 /// Prints the explanation for a database with `spec`, without changing the cluster.
 pub(super) async fn dry_run(seed: &NodeClient, name: &str, spec: &DatabaseSpec) -> Result<(), Failure> {
-    let (leader_view, placement) = (seed.leader_view(RPC_TIMEOUT).await?, &spec.placement);
-    let (present, map) = (leader_view.present(), leader_view.map);
+    let leader_view = seed.leader_view(RPC_TIMEOUT).await?;
+    let placement = &spec.placement;
+    let present = leader_view.present();
+    let map = leader_view.map;
     let shards = plan::predict(&map, &present, name, placement, spec.spread).map_err(Failure::running)?;
     let place = match shards.len() {
         1 => placement.to_string(),
@@ -107,7 +109,8 @@ fn costs(cost: &PlacementCost) -> Builder {
         (Some(amount), Some(currency)) => format!(", {} {currency}{period}", amount.0),
         _ => String::new(),
     };
-    let (stored, written) = (price(cost.per_gb_stored, " per month"), price(cost.per_gb_written, ""));
+    let stored = price(cost.per_gb_stored, " per month");
+    let written = price(cost.per_gb_written, "");
     let mut table = Builder::default();
     table.push_record(["1 GB", "COSTS"]);
     table.push_record([

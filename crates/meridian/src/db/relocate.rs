@@ -30,7 +30,8 @@ pub(super) struct MoveArguments {
 /// Starts or cancels a slot move, and waits until it has ended.
 pub(super) async fn run(seed: &NodeClient, arguments: &MoveArguments) -> Result<(), Failure> {
     let name = &arguments.name;
-    let (to, give_up) = (arguments.to.unwrap_or_default(), arguments.give_up);
+    let to = arguments.to.unwrap_or_default();
+    let give_up = arguments.give_up;
     let request = MoveDatabaseRequest { name: name.clone(), to, give_up, ..Default::default() };
     let begun = seed.call(RPC_TIMEOUT, |mut stub| async move { stub.move_database(request).await }).await?;
     let mut shards = Vec::new();

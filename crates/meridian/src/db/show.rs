@@ -123,7 +123,8 @@ pub(super) fn one(listed: &ListedDatabase, leader_view: &LeaderView, json: bool)
         shown["blockers"] = blockers.into();
         return Ok(shown.to_string() + "\n");
     }
-    let (limits, number) = (&listed.database.limits, |number: u64| number.to_string());
+    let limits = &listed.database.limits;
+    let number = |number: u64| number.to_string();
     let policy = eviction_name(limits);
     let mut table = Builder::default();
     table.push_record(["", "USED", "LIMIT"]);
@@ -237,7 +238,8 @@ mod tests {
             "on a shard of its own, configured to have 2, shard 4 is being made for it"
         );
         let runs = SlotMap::spread(&[1, 2].map(ShardId)).runs_of(ShardId(2));
-        let (from, to) = (ShardId(1), ShardId(4));
+        let from = ShardId(1);
+        let to = ShardId(4);
         database.moving = Some(SlotMove { version: 2, from, to, runs, given_up: false });
         let moving = "8192 of 16384 slots are on their way from shard 1 to shard 4";
         assert_eq!(shards(&database), format!("on a shard of its own, configured to have 2, {moving}"));

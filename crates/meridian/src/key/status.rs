@@ -49,7 +49,8 @@ fn to_json((node, status): &NodeStatus) -> Value {
 }
 
 fn to_text(nodes: &[NodeStatus]) -> String {
-    let (mut table, mut notes) = (Builder::new(), Vec::new());
+    let mut table = Builder::new();
+    let mut notes = Vec::new();
     table.push_record(["NODE", "MASTER KEY", "DATA KEY", "OLDER KEYS", "NOT ENCRYPTED"]);
     for (node, status) in nodes {
         let Ok(status) = status else {

@@ -61,7 +61,8 @@ fn server_address(text: &str) -> Result<ServerAddress, &'static str> {
 }
 
 pub(super) fn run(arguments: &StartArguments) -> Result<(), Failure> {
-    let (source, display) = (&arguments.source, Arc::new(ProgressDisplay::new()));
+    let source = &arguments.source;
+    let display = Arc::new(ProgressDisplay::new());
     if arguments.spool.0 < SPOOL_BYTES_MIN {
         return Err(Failure::usage("--spool must be at least 1MB"));
     }
@@ -80,8 +81,10 @@ pub(super) fn run(arguments: &StartArguments) -> Result<(), Failure> {
             listen: arguments.listen,
             advertise: arguments.advertise.clone(),
         };
-        let (stop, signal) = (StopSignal::default(), cluster.runtime.block_on(async { signals::watch() }));
-        let (raised, signal) = (stop.clone(), signal.map_err(Failure::running)?);
+        let stop = StopSignal::default();
+        let signal = cluster.runtime.block_on(async { signals::watch() });
+        let raised = stop.clone();
+        let signal = signal.map_err(Failure::running)?;
         cluster.runtime.spawn(async move {
             signal.cancelled().await;
             raised.raise();
@@ -117,7 +120,8 @@ fn host_name() -> String {
 
 /// Writes a permanent line for every new step or problem, and shows the figures in between.
 fn reporter(display: &Arc<ProgressDisplay>, database: &str, json: bool) -> MigrateReporter {
-    let (display, database) = (Arc::clone(display), database.to_owned());
+    let display = Arc::clone(display);
+    let database = database.to_owned();
     let shown = Mutex::new((None::<(LiveStep, Option<String>)>, Instant::now()));
     Arc::new(move |event| {
         let (step, progress) = match event {

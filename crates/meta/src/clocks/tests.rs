@@ -33,7 +33,8 @@ impl Cluster {
     }
 
     fn report(&mut self, node: usize) {
-        let (now, nodes) = (self.now(node), self.nodes.len());
+        let now = self.now(node);
+        let nodes = self.nodes.len();
         let time_us = self.nodes[node].1.map_or(0, |ahead| now.steady.saturating_add_signed(ahead));
         let readings = NodeClocks { wall_us: now.wall, time_us };
         let leader = self.now(0);

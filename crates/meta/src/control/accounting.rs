@@ -41,7 +41,8 @@ impl Control {
         }
         let now_ms = self.shared.time_ms().unwrap_or_else(clock::wall_ms);
         let month = request.month.map_or(Month::at(now_ms), Month).min(Month::LAST);
-        let (name, loads) = (Some(&*request.name).filter(|name| !name.is_empty()), self.shared.loads.lock());
+        let name = Some(&*request.name).filter(|name| !name.is_empty());
+        let loads = self.shared.loads.lock();
         let periods = (month, request.period_hours);
         let databases =
             self.shared.machine.with_usage(|usage| loads.history(usage, &map, periods, name, now_ms));

@@ -42,8 +42,8 @@ impl ClusterModel {
         let billed =
             |world: &ClusterModel| world.state.usage().history().of_month(id, Month::at(at_ms)).commands;
         let mut record = |commands| {
-            let (before, databases) =
-                (billed(self), vec![DatabaseUsage { database, commands, ..Default::default() }]);
+            let before = billed(self);
+            let databases = vec![DatabaseUsage { database, commands, ..Default::default() }];
             assert!(self.apply(Kind::RecordUsage(meta::RecordUsage {
                 processes: vec![ProcessUsage { process, databases }],
                 sizes: vec![DatabaseSize { database, memory_bytes: commands << 20, storage_bytes: 1 << 20 }],

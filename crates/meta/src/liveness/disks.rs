@@ -53,7 +53,8 @@ impl SlowDiskDetector {
         }
         (disk.slow, disk.changing) = (!disk.slow, None);
         if disk.slow {
-            let (took, others) = (sync.as_millis(), usual.as_millis());
+            let took = sync.as_millis();
+            let others = usual.as_millis();
             tracing::warn!(%node, sync_ms = took, others_ms = others, "the disk of a node is slow: its leaderships move to other voters that are as close to the home region");
         } else {
             tracing::info!(%node, "the disk of a node is as fast as the others again");
@@ -102,7 +103,8 @@ mod tests {
 
     #[test]
     fn a_disk_is_slow_when_it_has_been_so_for_seconds_and_fine_when_it_has_been_so_for_longer() {
-        let (mut disks, start) = (SlowDiskDetector::default(), Instant::now());
+        let mut disks = SlowDiskDetector::default();
+        let start = Instant::now();
         let (slow, now) = judged(&mut disks, start, [SLOW_SYNC_MIN; 5]);
         assert!(!slow, "too early");
         let (slow, now) = judged(
@@ -120,7 +122,8 @@ mod tests {
 
     #[test]
     fn no_disk_is_flagged_as_slow_when_all_are_slow() {
-        let (mut disks, mut now) = (SlowDiskDetector::default(), Instant::now());
+        let mut disks = SlowDiskDetector::default();
+        let mut now = Instant::now();
         for _ in 0..20 {
             now += Duration::from_secs(1);
             for node in 1..=3 {

@@ -51,7 +51,8 @@ fn hear(liveness: &mut Liveness, node: u64, heartbeat: NodeHeartbeat, now: Insta
 fn a_replica_that_is_still_to_be_removed_is_not_counted_on() {
     let mut map = map([info(2, 1, 1)]);
     map.shards.get_mut(&SHARD).unwrap().placed_at = Epoch(7);
-    let (mut liveness, now) = (Liveness::default(), Instant::now());
+    let mut liveness = Liveness::default();
+    let now = Instant::now();
     // The replica was placed by an earlier map, removed in epoch 6, and placed again in epoch 7.
     for (epoch, counted) in [(5, false), (6, false), (7, true), (9, true)] {
         assert!(hear(&mut liveness, 2, heartbeat(epoch), now));
@@ -63,7 +64,8 @@ fn a_replica_that_is_still_to_be_removed_is_not_counted_on() {
 
 #[test]
 fn the_common_format_is_that_of_the_oldest_program() {
-    let (mut liveness, now) = (Liveness::default(), Instant::now());
+    let mut liveness = Liveness::default();
+    let now = Instant::now();
     assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 5, 1)])), Format::from(1));
     // A node's own report takes precedence over the map, unless the node has restarted since.
     liveness.note(NODE, NodeHeartbeat { generation: 5, format: Format::from(2), ..heartbeat(1) }, now);
@@ -75,7 +77,8 @@ fn the_common_format_is_that_of_the_oldest_program() {
 
 #[test]
 fn silent_and_stopping_nodes_are_not_live() {
-    let (mut liveness, now) = (Liveness::default(), Instant::now());
+    let mut liveness = Liveness::default();
+    let now = Instant::now();
     let map = map([info(2, 1, 1)]);
     assert!(hear(&mut liveness, 2, heartbeat(1), now));
     assert!(!hear(&mut liveness, 2, heartbeat(1), now));
@@ -90,7 +93,8 @@ fn silent_and_stopping_nodes_are_not_live() {
 #[test]
 fn a_node_unreachable_at_its_address_is_not_live() {
     let map = map([info(1, 1, 1), info(2, 1, 1)]);
-    let (mut liveness, now) = (Liveness::default(), Instant::now());
+    let mut liveness = Liveness::default();
+    let now = Instant::now();
     liveness.note(NODE, heartbeat(1), now);
     assert_eq!(liveness.nodes_to_probe(&map, now), [NODE]);
     assert_eq!(liveness.nodes_to_probe(&map, now), []);
@@ -119,7 +123,8 @@ fn hear_all(liveness: &mut Liveness, nodes: &[u64], from: Instant, until: Instan
 #[test]
 fn a_node_is_lost_when_it_was_silent_towards_this_leader_for_long() {
     let map = map([info(1, 1, 1), info(2, 1, 1), info(3, 1, 1)]);
-    let (mut liveness, now) = (Liveness::new(Some(AFTER)), Instant::now());
+    let mut liveness = Liveness::new(Some(AFTER));
+    let now = Instant::now();
     hear_all(&mut liveness, &[1, 2, 3], now, now);
     // This replica received no reports for an hour, because it was not the leader.
     let elected = now + Duration::from_secs(3600);
@@ -137,7 +142,8 @@ fn a_node_is_lost_when_it_was_silent_towards_this_leader_for_long() {
 #[test]
 fn a_leader_without_heartbeats_from_a_majority_declares_no_node_lost() {
     let mut map = map((1..=4).map(|id| info(id, 1, 1)));
-    let (mut liveness, now) = (Liveness::new(Some(AFTER)), Instant::now());
+    let mut liveness = Liveness::new(Some(AFTER));
+    let now = Instant::now();
     liveness.begin_to_lead(now);
     let late = now + AFTER * 2;
     hear_all(&mut liveness, &[1, 2], now, late);

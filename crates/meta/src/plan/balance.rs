@@ -97,7 +97,8 @@ fn best_transfers(
     counts: &BTreeMap<NodeId, usize>,
     movable: &BTreeSet<ShardId>,
 ) -> Vec<Transfer> {
-    let (mut best, mut best_gain) = (Vec::new(), GAIN_MIN);
+    let mut best = Vec::new();
+    let mut best_gain = GAIN_MIN;
     for (shard, leader) in
         leads.iter().filter(|(shard, leader)| movable.contains(shard) && view.present.contains(leader))
     {

@@ -39,7 +39,8 @@ impl Review {
 
 /// Compares every shard and every database with its desired state.
 pub fn review(view: &View<'_>, stalls: &Stalls) -> Review {
-    let (assessment, mut review) = (assess(view), Review::default());
+    let assessment = assess(view);
+    let mut review = Review::default();
     review.pending.extend(steps(view, &assessment).iter().map(Step::shard));
     for (shard, next) in &assessment {
         let problem = match (quorum_problem(view, *shard), next) {
@@ -122,7 +123,8 @@ fn unmet_placement(view: &View<'_>, shard: ShardId) -> Option<Problem> {
     if let Some(home) = info.placement.home.as_ref().filter(lacks) {
         return Some(empty(home, true));
     }
-    let (copies, asked) = (view.copies(shard).count(), view.map.requested_voters(&info.placement));
+    let copies = view.copies(shard).count();
+    let asked = view.map.requested_voters(&info.placement);
     let region_loss = view.map.region_not_survived(info).map(|(region, there)| Problem::RegionLoss {
         region: region.clone(),
         there,

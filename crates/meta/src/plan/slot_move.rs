@@ -33,7 +33,8 @@ pub fn next_slot_move_step(view: &View<'_>, shards: &Assessment, id: DatabaseId)
         return NextStep::Waiting("its shards");
     }
     // The target acknowledges writes as soon as the move ends, so it needs its replicas beforehand.
-    let (copies, needed) = (view.copies(*to).count(), view.copies(from).count());
+    let copies = view.copies(*to).count();
+    let needed = view.copies(from).count();
     let needed = needed.min(view.map.requested_voters(&target.placement));
     if copies < needed {
         return NextStep::Blocked(Problem::SmallTarget { copies, needed, cause: view.shortage(*to, needed) });

@@ -47,7 +47,8 @@ pub fn next_slots(map: &ClusterMap, id: DatabaseId) -> Option<SlotStep> {
     let leaving =
         held.keys().copied().filter(|shard| !keep.contains(shard)).max_by_key(|shard| count(*shard));
     let share = usize::from(SLOT_COUNT) / wanted;
-    let (share, most) = (share as u16, usize::from(SLOT_COUNT).div_ceil(wanted) as u16);
+    let share = share as u16;
+    let most = usize::from(SLOT_COUNT).div_ceil(wanted) as u16;
     if next.is_none() && keep.len() < wanted {
         return Some(SlotStep::AddShard);
     }
@@ -165,9 +166,11 @@ mod tests {
                 let database = &map.databases[&SHOP];
                 let counts: Vec<u16> = held(database).into_values().collect();
                 prop_assert_eq!(counts.len(), wish as usize);
-                let (least, most) = (counts.iter().min().unwrap(), counts.iter().max().unwrap());
+                let least = counts.iter().min().unwrap();
+                let most = counts.iter().max().unwrap();
                 prop_assert!(most - least <= 2 * wish as u16, "{:?}", counts);
-                let (fewer, more) = (before.min(wish as usize), before.max(wish as usize));
+                let fewer = before.min(wish as usize);
+                let more = before.max(wish as usize);
                 let needed = usize::from(SLOT_COUNT) * (more - fewer) / more;
                 prop_assert!(leaves || moved <= needed + 8 * more, "{moved} of {needed}");
             }

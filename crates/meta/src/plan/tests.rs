@@ -92,7 +92,8 @@ fn perform(map: &mut ClusterMap, step: &Step) {
         }
         Step::Place { shard, nodes } => {
             let info = map.shards.get_mut(shard).unwrap();
-            let (placed, replicas) = (info.role_of_placed(), &mut info.replicas);
+            let placed = info.role_of_placed();
+            let replicas = &mut info.replicas;
             for node in nodes {
                 assert_eq!(replicas.insert(*node, placed), None);
             }

@@ -175,7 +175,8 @@ impl MetaState {
         if let Some(in_flight) = database.moving.as_ref().filter(|moving| is_manual_move(database, moving)) {
             return Err(SlotMoveError::Moving(command.name, in_flight.to).into());
         }
-        let (shards, next) = (database.slots.shards(), database.next);
+        let shards = database.slots.shards();
+        let next = database.next;
         let is_shared = shards.iter().any(|shard| self.map.is_shared(id, *shard));
         // The replicas of dedicated shards may move, but no slots.
         if is_shared || command.spread != database.spread {

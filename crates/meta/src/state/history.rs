@@ -258,7 +258,8 @@ mod tests {
 
     /// One command in every hour from the start of `DECEMBER` to that of `until`.
     fn hourly(until: Month) -> UsageHistory {
-        let (mut history, map) = (UsageHistory::default(), map());
+        let mut history = UsageHistory::default();
+        let map = map();
         for hour in DECEMBER.first_hour()..=until.first_hour() {
             history.advance(u64::from(hour) * HOUR_MS, &[], &map);
             history.add(SHOP, Consumption { commands: 1, ..Consumption::default() });
@@ -268,7 +269,8 @@ mod tests {
 
     #[test]
     fn sizes_are_charged_to_the_hours_in_which_they_held() {
-        let (mut history, midnight) = (UsageHistory::default(), DECEMBER.next().start_ms());
+        let mut history = UsageHistory::default();
+        let midnight = DECEMBER.next().start_ms();
         let size = DatabaseSize { database: SHOP.0, memory_bytes: 1024, storage_bytes: 2048 };
         history.advance(midnight - 4000, &[size], &map());
         history.advance(midnight + 6000, &[], &map());

@@ -345,7 +345,8 @@ fn a_database_leaves_the_shard_that_it_shares_before_it_lives_elsewhere() {
         let create = meta::CreateDatabase { name: name.into(), ..Default::default() };
         state.apply(command(Kind::CreateDatabase(create))).unwrap();
     }
-    let (a, region) = (DatabaseId(1), state.map.nodes[&NodeId(1)].region.to_string());
+    let a = DatabaseId(1);
+    let region = state.map.nodes[&NodeId(1)].region.to_string();
     let before = state.map.shards.clone();
     state.apply(command(Kind::SetPlacement(lives_in("a", &region)))).unwrap();
     let next = state.map.databases[&a].next.expect("a shard is made for it");
@@ -386,7 +387,8 @@ fn a_database_leaves_a_shard_that_has_too_much_to_do_unless_something_else_is_wi
         let create = meta::CreateDatabase { name: name.into(), ..Default::default() };
         state.apply(command(Kind::CreateDatabase(create))).unwrap();
     }
-    let (a, b) = (DatabaseId(1), DatabaseId(2));
+    let a = DatabaseId(1);
+    let b = DatabaseId(2);
     let shared = state.map.databases[&a].slots.shards()[0];
     let leave = |id: DatabaseId, leaves: ShardId| {
         command(Kind::AddShard(meta::AddShard { database: id.0, founders: vec![1], leaves: leaves.0 }))
@@ -521,7 +523,8 @@ fn a_database_that_is_moved_by_hand_is_not_altered_meanwhile_and_lives_where_it_
     state.map.format = Feature::Placements.format();
     let create = meta::CreateDatabase { name: "a".into(), ..Default::default() };
     state.apply(command(Kind::CreateDatabase(create))).unwrap();
-    let (a, region) = (DatabaseId(1), state.map.nodes[&NodeId(1)].region.to_string());
+    let a = DatabaseId(1);
+    let region = state.map.nodes[&NodeId(1)].region.to_string();
     let begin = meta::BeginMove { database: a.0, to: 2, runs: Vec::new() };
     state.apply(command(Kind::BeginMove(begin))).unwrap();
     let alter = command(Kind::SetPlacement(lives_in("a", &region)));
@@ -538,7 +541,8 @@ fn a_recovered_group_adopts_a_newer_map_and_reuses_none_of_its_ids() {
     let mut lagging = three_nodes();
     let raise = meta::RaiseFormat { format: Format::NEWEST.number(), epoch: lagging.map().epoch.0 };
     lagging.apply(command(Kind::RaiseFormat(raise))).unwrap();
-    let (older, mut newest) = (lagging.map().clone(), lagging.clone());
+    let older = lagging.map().clone();
+    let mut newest = lagging.clone();
     let create = meta::CreateDatabase { name: "shop".into(), spread: 2, ..Default::default() };
     let joins = Some(meta::Node { format: Format::NEWEST.number(), ..node("d:1", 1) });
     newest.apply(command(Kind::CreateDatabase(create))).unwrap();

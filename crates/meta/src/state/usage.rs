@@ -156,7 +156,8 @@ impl UsageLedger {
             let (seen, at_ms) = self.seen.entry(process.process).or_default();
             *at_ms = now_ms;
             for usage in &process.databases {
-                let (id, now) = (DatabaseId(usage.database), UsageCounters::from(usage));
+                let id = DatabaseId(usage.database);
+                let now = UsageCounters::from(usage);
                 if has_history && !self.history.is_open(id) {
                     continue;
                 }
@@ -380,10 +381,8 @@ mod tests {
 
     #[test]
     fn a_wrong_clock_counts_nothing_twice() {
-        let (mut usage, map) = (
-            UsageLedger::default(),
-            ClusterMap { databases: [(SHOP, shop().into())].into(), ..ClusterMap::default() },
-        );
+        let mut usage = UsageLedger::default();
+        let map = ClusterMap { databases: [(SHOP, shop().into())].into(), ..ClusterMap::default() };
         record(&mut usage, &[(1, 5)], DAY_MS);
         // The leader's own clock, and then the cluster time.
         usage.record(command(&[], DAY_MS + 1), &map, 500 * DAY_MS);

@@ -45,7 +45,8 @@ pub(super) struct Sample {
 impl Sample {
     /// Reads the types of all keys if the source has modules and is not scanned: a hosted service may bill every command.
     pub(super) fn read(source: &Source, method: LiveMethod, reporter: &MigrateReporter) -> Result<Sample> {
-        let (mut client, mut scanning) = (source.client()?, source.client()?);
+        let mut client = source.client()?;
+        let mut scanning = source.client()?;
         let inventory = contents(&mut client)?;
         let modules = client
             .info

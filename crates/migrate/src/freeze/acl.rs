@@ -85,7 +85,8 @@ impl AclFreeze {
     /// Adds the servers that have joined or returned since the cutover. They count as restarted, and so are frozen.
     /// Returns whether the freeze has changed.
     pub(crate) fn extend(&mut self, source: &Source, warn: &mut dyn FnMut(String)) -> Result<bool> {
-        let (count, hidden) = (self.nodes.len(), self.hidden.len());
+        let count = self.nodes.len();
+        let hidden = self.hidden.len();
         let entry = source.at_master(self.nodes.iter().map(|node| node.address.clone()))?.client()?.entry;
         self.add_servers(source, &mut source.node(&entry)?, warn)?;
         self.nodes[count..].iter_mut().for_each(|node| node.run_id.clear());
@@ -157,7 +158,8 @@ impl AclFreeze {
 impl NodeRules {
     /// Reads a server's users, or its refusal to list them.
     fn read(node: &mut SourceNode) -> Result<std::result::Result<NodeRules, String>> {
-        let (is_replica, run_id) = (master_in(&node.info("replication")?).is_some(), node.run_id()?);
+        let is_replica = master_in(&node.info("replication")?).is_some();
+        let run_id = node.run_id()?;
         Ok(acl_users(node)?.map(|mut users| {
             users.iter_mut().for_each(|(_, rules)| rules.retain(|rule| rule.starts_with(['+', '-', '('])));
             NodeRules { address: node.address.clone(), run_id, is_replica, users }
@@ -245,7 +247,8 @@ pub(crate) fn acl_users(node: &mut SourceNode) -> Result<std::result::Result<Acl
 
 fn parse_user(line: &str) -> Option<(String, Vec<String>)> {
     let mut words = line.strip_prefix("user ")?.split(' ').filter(|word| !word.is_empty());
-    let (name, mut rules) = (words.next()?.to_owned(), Vec::<String>::new());
+    let name = words.next()?.to_owned();
+    let mut rules = Vec::<String>::new();
     for word in words {
         match rules.last_mut().filter(|last| last.starts_with('(') && !last.ends_with(')')) {
             Some(selector) => *selector = format!("{selector} {word}"),
@@ -265,7 +268,8 @@ fn cluster_nodes(text: &str, asked: &ServerAddress) -> (Vec<ServerAddress>, Vec<
         let is_member = !has("noaddr") && !has("handshake");
         is_member.then_some((ServerAddress { host, port: port.parse().ok()? }, has("fail")))
     });
-    let (mut working, mut failed) = (Vec::new(), Vec::new());
+    let mut working = Vec::new();
+    let mut failed = Vec::new();
     nodes.for_each(|(address, has_failed)| if has_failed { &mut failed } else { &mut working }.push(address));
     (working, failed)
 }

@@ -44,7 +44,8 @@ pub(super) struct Applier<'a> {
 impl Applier<'_> {
     /// Applies the spool until it is stopped, the server's slots move, or a key or command cannot be applied.
     pub(super) fn run(&self, writer: FollowWriter) -> Result<()> {
-        let (spool, mut opened) = (&self.stream.spool, Some(writer));
+        let spool = &self.stream.spool;
+        let mut opened = Some(writer);
         let mut retry = Retry::forever(RETRY_BACKOFF);
         loop {
             let open =
@@ -84,8 +85,11 @@ impl Applier<'_> {
         let limits =
             RequestLimits { bulk: u32::MAX as usize, args: i32::MAX as usize, ..RequestLimits::default() };
         // `offset` is that of the byte before the buffer.
-        let (mut parser, mut buffer, mut offset) = (RequestParser::new(), Vec::new(), position.offset);
-        let (mut replication_id, mut db) = (position.replication_id, u64::from(position.db_index));
+        let mut parser = RequestParser::new();
+        let mut buffer = Vec::new();
+        let mut offset = position.offset;
+        let mut replication_id = position.replication_id;
+        let mut db = u64::from(position.db_index);
         loop {
             self.publish(&writer, &reader)?;
             self.stop.check()?;
@@ -99,7 +103,8 @@ impl Applier<'_> {
             }
             let malformed =
                 |error| MigrateError::failed(format!("the source's stream is malformed: {error}"));
-            let (mut pushed, mut writes) = (Ok(()), 0);
+            let mut pushed = Ok(());
+            let mut writes = 0;
             while pushed.is_ok() && parser.parse(&buffer, &limits).map_err(malformed)? == Progress::Command {
                 let words: Vec<&[u8]> = parser.args(&buffer).collect();
                 pushed = writer.push(&words, offset + parser.span().end as u64);

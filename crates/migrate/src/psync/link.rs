@@ -105,7 +105,8 @@ impl<'l> Link<'l> {
     }
 
     fn receive_snapshot(&mut self) -> Result<()> {
-        let (line, mut file) = (self.line()?, self.spool.create_snapshot().map_err(self.on_disk())?);
+        let line = self.line()?;
+        let mut file = self.spool.create_snapshot().map_err(self.on_disk())?;
         if let Some(mark) = line.strip_prefix("$EOF:").filter(|mark| mark.len() == ID_BYTES) {
             // The master sends nothing after the mark until the replica has acknowledged.
             while !self.unread.ends_with(mark.as_bytes()) {

@@ -129,7 +129,9 @@ impl StreamSpool {
                 fs::remove_file(path)?;
                 continue;
             }
-            let (mut file, mut frame, mut valid) = (BufReader::new(File::open(&path)?), Vec::new(), 0);
+            let mut file = BufReader::new(File::open(&path)?);
+            let mut frame = Vec::new();
+            let mut valid = 0;
             while read_frame(&mut file, &mut frame)? {
                 state.end += frame.len() as u64;
                 valid += 8 + frame.len() as u64;
@@ -356,7 +358,8 @@ impl SpoolReader<'_> {
 
     /// Deletes the snapshot, and the segments that end at `offset` or before. The database has committed that offset.
     pub(super) fn trim(&self, offset: u64) -> io::Result<()> {
-        let (folder, state) = (&self.spool.folder, &mut *self.spool.state.lock());
+        let folder = &self.spool.folder;
+        let state = &mut *self.spool.state.lock();
         if state.generation != self.generation {
             return Ok(());
         }
@@ -386,7 +389,8 @@ fn read_frame(file: &mut impl Read, out: &mut Vec<u8>) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(false),
         read => read?,
     }
-    let ([length, sum], before) = (head.map(u32::from_le_bytes), out.len());
+    let [length, sum] = head.map(u32::from_le_bytes);
+    let before = out.len();
     if length == 0 || length as usize > FRAME_BYTES_MAX {
         return Ok(false);
     }

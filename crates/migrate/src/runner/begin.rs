@@ -127,7 +127,8 @@ fn own_state(
         }
         _ => {
             folder.clear()?;
-            let (id, source) = (format!("{:032x}", random::next_u128()), options.source.clone());
+            let id = format!("{:032x}", random::next_u128());
+            let source = options.source.clone();
             FolderState { id, owner, source, password: generate_password(), masterauth: None }
         }
     };
@@ -150,7 +151,8 @@ fn check_same(
     source: &Source,
     options: &RunnerOptions,
 ) -> Result<LiveMethod> {
-    let (migration, name) = (&seen.migration, &seen.name);
+    let migration = &seen.migration;
+    let name = &seen.name;
     if options.scans && migration.method != LiveMethod::Scan {
         return Err(MigrateError::invalid(format!("the migration of {name} has begun without --scan")));
     }
@@ -159,7 +161,8 @@ fn check_same(
     }
     // The recorded servers must not stand in for a URL that does not answer.
     let named = Source::open(&options.source, Vec::new())?;
-    let (known, servers) = (known_servers(migration), named.servers()?);
+    let known = known_servers(migration);
+    let servers = named.servers()?;
     let mut is_same = servers.iter().any(|server| known.contains(&server.address));
     if !is_same && migration.method == LiveMethod::Psync {
         let index = migration.streams.len().saturating_sub(1) as u16;

@@ -38,7 +38,9 @@ pub(super) fn correct_groups(
     let [length_max, mut budget] = COPIED_ENTRIES_MAX;
     each_page_of(streams, |db, names| {
         let requests: Vec<_> = names.iter().map(|name| RoutedRequest::keyed(&[b"XLEN", name])).collect();
-        let (mut short, mut long, mut corrections) = (Vec::new(), Vec::new(), Vec::new());
+        let mut short = Vec::new();
+        let mut long = Vec::new();
+        let mut corrections = Vec::new();
         for (name, reply) in names.iter().zip(sides.source.run(db, &requests)?) {
             match reply.value.as_integer().filter(|length| *length <= length_max.min(budget)) {
                 Some(length) => {

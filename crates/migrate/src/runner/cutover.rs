@@ -68,14 +68,17 @@ impl Runner {
     }
 
     fn compare_with_source(&mut self, caller: &Caller) -> Result<(Comparison, u64)> {
-        let (source, target, token) = (self.session.source()?, self.target(), self.session.record.token());
+        let source = self.session.source()?;
+        let target = self.target();
+        let token = self.session.record.token();
         let progress = |done, total| {
             caller.show(done, total);
             caller.check()
         };
         match &self.activity {
             Activity::Streams(streams) if streams.is_complete() => {
-                let (copies, mut masters) = (streams.copies(), Masters::connect(&source, streams)?);
+                let copies = streams.copies();
+                let mut masters = Masters::connect(&source, streams)?;
                 masters.catch_up(Instant::now() + CATCH_UP_TIMEOUT)?;
                 let mut catch_up = |sides: &Sides, db, pairs: &[&KeyPair]| {
                     if source.is_before_7() {
@@ -205,7 +208,8 @@ impl Runner {
         mut plan: CutoverPlan,
         listener: Option<MasterListener>,
     ) -> Result<Duration> {
-        let (record, freeze) = (self.session.record.clone(), plan.freeze.clone());
+        let record = self.session.record.clone();
+        let freeze = plan.freeze.clone();
         let restriction = (plan.way_back != WayBackKind::None).then_some(switch.source.version);
         if restriction.is_some() {
             record
@@ -229,7 +233,8 @@ impl Runner {
         record.set_plan(LiveStep::Pausing, &plan)?;
         servers.prepare(&self.session.state)?;
 
-        let (begun, is_scanned) = (Instant::now(), matches!(stopper, Stopper::Scanner(_)));
+        let begun = Instant::now();
+        let is_scanned = matches!(stopper, Stopper::Scanner(_));
         let deadline =
             begun + switch.options.pause_max.unwrap_or(if is_scanned { UNLIMITED } else { PAUSE_MAX });
         let mut demote = |servers: &mut FrozenServers<'_>| {

@@ -32,16 +32,21 @@ pub(super) struct ProgressBoard {
 
 impl ProgressBoard {
     pub(super) fn start(record: &Record, reporter: &MigrateReporter) -> ProgressBoard {
-        let (gauge, problem) = (Arc::<Mutex<Option<Gauge>>>::default(), Problem::default());
+        let gauge = Arc::<Mutex<Option<Gauge>>>::default();
+        let problem = Problem::default();
         let read = {
-            let (record, gauge, problem) = (record.clone(), Arc::clone(&gauge), problem.clone());
+            let record = record.clone();
+            let gauge = Arc::clone(&gauge);
+            let problem = problem.clone();
             move || -> (LiveStep, LiveProgress) {
                 let progress = gauge.lock().as_mut().map(|gauge| gauge()).unwrap_or_default();
                 (record.step(), LiveProgress { error: problem.get().or(progress.error.clone()), ..progress })
             }
         };
-        let (mut workers, shown, reporter, own) =
-            (Workers::default(), read.clone(), reporter.clone(), record.clone());
+        let mut workers = Workers::default();
+        let shown = read.clone();
+        let reporter = reporter.clone();
+        let own = record.clone();
         workers.spawn(move |stop| {
             loop {
                 let (step, progress) = shown();
@@ -50,7 +55,8 @@ impl ProgressBoard {
             }
         });
         workers.spawn(move |stop| {
-            let (mut published, mut at) = (None, Instant::now());
+            let mut published = None;
+            let mut at = Instant::now();
             loop {
                 let (step, progress) = read();
                 let state = Some((step, progress.error.is_some()));

@@ -64,7 +64,8 @@ impl Runner {
         caller: &Caller,
         reporter: &MigrateReporter,
     ) -> Result<Outcome> {
-        let (mut comparison, record) = (self.compare_way_back(caller)?, self.session.record.clone());
+        let mut comparison = self.compare_way_back(caller)?;
+        let record = self.session.record.clone();
         // A source that is written to as a client expires keys by its own clock. Such keys can be copied to it again.
         let repairs = record.plan()?.way_back == WayBackKind::Client;
         if !(options.accepts_differences || repairs && comparison.is_repairable()) {
@@ -116,7 +117,8 @@ fn check_keys(
     repairs: bool,
     accepts_differences: bool,
 ) -> Result<()> {
-    let (mut values, mut deletions) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut deletions = Vec::new();
     for pair in sides.read(db, names)? {
         match (sides.difference(&pair.source, &pair.target), pair.target) {
             (None | Some(Difference::GroupState), _) => {}

@@ -91,7 +91,8 @@ impl WayBackTask {
         listener: Option<MasterListener>,
         allows_full_sync: bool,
     ) -> Result<WayBackTask> {
-        let (cluster, database) = (&session.record.cluster, session.record.database());
+        let cluster = &session.record.cluster;
+        let database = session.record.database();
         let begin = WayBack::begin(cluster.router.clone(), database, way_options(session, source, options));
         let way = cluster.runtime.block_on(Box::pin(begin))?;
         WayBackTask::spawn(session, source, plan, way, listener, allows_full_sync)
@@ -104,7 +105,8 @@ impl WayBackTask {
         plan: &mut CutoverPlan,
         options: &RunnerOptions,
     ) -> Result<WayBackTask> {
-        let (cluster, database) = (&session.record.cluster, session.record.database());
+        let cluster = &session.record.cluster;
+        let database = session.record.database();
         let mut listener = None;
         if let SourceFreeze::Replica(freeze) = &mut plan.freeze {
             let bound = MasterListener::bind(&cluster.runtime, options, &freeze.server, Some(freeze.listen))?;
@@ -142,8 +144,10 @@ impl WayBackTask {
         listener: Option<MasterListener>,
         allows_full_sync: bool,
     ) -> Result<WayBackTask> {
-        let (runtime, rejection) = (session.record.cluster.runtime.clone(), Problem::default());
-        let (own, problem) = (way.clone(), rejection.clone());
+        let runtime = session.record.cluster.runtime.clone();
+        let rejection = Problem::default();
+        let own = way.clone();
+        let problem = rejection.clone();
         let task = if let (SourceFreeze::Replica(freeze), Some(MasterListener { listener, .. })) =
             (&plan.freeze, listener)
         {
@@ -197,7 +201,9 @@ impl WayBackTask {
 
     /// Returns the source of the progress.
     pub(super) fn progress(&self) -> impl FnMut() -> LiveProgress + Send + use<> {
-        let (way, rejection, mut oldest) = (self.way.clone(), self.rejection.clone(), (0, Instant::now()));
+        let way = self.way.clone();
+        let rejection = self.rejection.clone();
+        let mut oldest = (0, Instant::now());
         move || {
             let status = way.status();
             // The lag is the age of a byte that is not confirmed, and the next one is marked once it is.
@@ -231,7 +237,8 @@ impl Drop for WayBackTask {
 
 fn way_options(session: &Session, source: &Source, options: &RunnerOptions) -> WayBackOptions {
     let dialect = if source.version.is_valkey { Dialect::Valkey } else { Dialect::Redis };
-    let (folder, spool_bytes_max) = (session.folder.way_back(), options.spool_bytes_max);
+    let folder = session.folder.way_back();
+    let spool_bytes_max = options.spool_bytes_max;
     WayBackOptions { folder, dialect, db_count: source.db_count, spool_bytes_max }
 }
 

@@ -159,7 +159,8 @@ mod tests {
 
     #[test]
     fn seconds_and_minutes_count_every_sample_once() {
-        let (mut history, source) = (ActivityHistory::default(), Source { id: 7, ..Source::default() });
+        let mut history = ActivityHistory::default();
+        let source = Source { id: 7, ..Source::default() };
         let mut sample = Sample { span_ms: 1000, ..Sample::default() };
         sample.database(3).commands = 2;
         for second in 0..630 {

@@ -35,8 +35,10 @@ pub(crate) async fn run(member: Arc<Member>) {
     let name = format!("node {}", member.id);
     let source =
         Source { id: random::next_u64(), node: member.id.0, region: region.unwrap_or_default(), name };
-    let (mut sampler, mut last) = (NodeSampler::default(), Instant::now());
-    let (shards, activity) = (&member.shards, member.shards.activity());
+    let mut sampler = NodeSampler::default();
+    let mut last = Instant::now();
+    let shards = &member.shards;
+    let activity = member.shards.activity();
     for sequence in 1.. {
         for tick in 1..=TICKS_PER_SAMPLE {
             tokio::time::sleep_until(last + TICK * tick).await;
@@ -44,7 +46,8 @@ pub(crate) async fn run(member: Arc<Member>) {
         }
         let span = std::mem::replace(&mut last, Instant::now()).elapsed();
         let led: Vec<Arc<Shard>> = shards.all().into_iter().filter(|shard| shard.leads().is_ok()).collect();
-        let (sample, now_ms) = (sampler.sample(&member, &led, span), shards.clock().now_ms());
+        let sample = sampler.sample(&member, &led, span);
+        let now_ms = shards.clock().now_ms();
         shards.collect_own_activity(member.id);
         {
             let mut history = activity.history.lock();
@@ -72,7 +75,8 @@ impl NodeSampler {
         // A shard that is busy with a long command has not answered, and keeps the last sizes of the databases that it still has.
         let answered: std::collections::BTreeSet<u32> = held.iter().map(|held| held.shard).collect();
         self.held.retain(|old| {
-            let (shard, database) = (ShardId(old.shard), map.databases.get(&DatabaseId(old.database)));
+            let shard = ShardId(old.shard);
+            let database = map.databases.get(&DatabaseId(old.database));
             !answered.contains(&old.shard)
                 && led.iter().any(|led| led.id() == shard)
                 && database.is_some_and(|database| database.slots.shards().contains(&shard))

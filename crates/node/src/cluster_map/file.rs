@@ -89,7 +89,8 @@ impl MapFile {
         if Envelope::master(&bytes).is_none() {
             return Ok(bytes);
         }
-        let (path, mut message) = (self.directory.join(MAP_FILE), Vec::new());
+        let path = self.directory.join(MAP_FILE);
+        let mut message = Vec::new();
         let opened = Envelope::open(&path, self.keys.masters().as_deref(), bytes.as_slice(), &mut message);
         opened.map(|()| message).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }

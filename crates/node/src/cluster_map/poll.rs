@@ -100,7 +100,8 @@ async fn ask(
     asker: &MapPoller,
     address: &str,
 ) -> Result<(), Status> {
-    let (mut maps, map) = (current_map.watch(), current_map.map());
+    let mut maps = current_map.watch();
+    let map = current_map.map();
     let request = AwaitEpochRequest {
         cluster: bytes_of_u128(map.cluster.0),
         epoch: map.epoch.0 + 1,

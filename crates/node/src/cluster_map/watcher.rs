@@ -59,7 +59,8 @@ impl MapWatcher {
     ) -> BoxFuture<'_, Result<MapWatcher, StartError>> {
         async move {
             let cache = MapFile::new(Arc::clone(&disk), data.to_owned(), keys.clone());
-            let (opened, directory) = (cache.clone(), data.to_owned());
+            let opened = cache.clone();
+            let directory = data.to_owned();
             let map = blocking::offload(move || {
                 disk.create_dir_all(&directory)?;
                 meridian_storage::make_private(&*disk, &directory);
@@ -70,7 +71,8 @@ impl MapWatcher {
             let (asker, askers) = watch::channel(MapPoller::Other);
             let nodes = Arc::clone(&peers);
             let stop = CancellationToken::new();
-            let (following, saving) = (Arc::clone(&current_map), current_map.watch());
+            let following = Arc::clone(&current_map);
+            let saving = current_map.watch();
             let stopped = stop.clone();
             tokio::spawn(async move {
                 stopped
@@ -156,7 +158,8 @@ async fn save(mut maps: watch::Receiver<Arc<ClusterMap>>, cache: MapFile) {
         let urgency = SaveUrgency::of(&saved, &map);
         let is_deferred = urgency == SaveUrgency::Soon && Instant::now() < next_batch;
         if urgency != SaveUrgency::Nothing && !is_deferred {
-            let (cache, next) = (cache.clone(), Arc::clone(&map));
+            let cache = cache.clone();
+            let next = Arc::clone(&map);
             if let Err(error) = blocking::offload(move || cache.save(&next)).await {
                 tracing::warn!(%error, "the cluster map cannot be saved");
                 retry.wait().await;
@@ -182,7 +185,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn urgent_changes_are_saved_at_once_and_others_in_batches() {
-        let (disk, directory) = (SimDisk::new(1), Path::new("/data"));
+        let disk = SimDisk::new(1);
+        let directory = Path::new("/data");
         disk.mount().create_dir_all(directory).unwrap();
         let (sender, maps) = watch::channel(Arc::new(ClusterMap::default()));
         tokio::spawn(save(maps, MapFile::new(disk.mount(), directory.to_owned(), Keyring::default())));

@@ -31,8 +31,8 @@ impl Checker {
     /// # Errors
     /// If this node does not lead the shard, the cluster is not upgraded yet, or the requested repair is not possible.
     pub async fn check_now(&self, request: &CheckRequest) -> Result<CheckResponse, Status> {
-        let (id, from) =
-            (ShardId(request.shard), Some(NodeId(request.repair_from)).filter(|node| node.0 != 0));
+        let id = ShardId(request.shard);
+        let from = Some(NodeId(request.repair_from)).filter(|node| node.0 != 0);
         let tracked = self.tracked(id);
         let _turn = tracked.urgent_turn().await;
         if id == ShardId::META {

@@ -81,7 +81,8 @@ pub(super) fn reason(status: &Status) -> String {
 }
 
 async fn read_digest(mut stream: Streaming<DigestResponse>) -> Result<Digest, Status> {
-    let (mut digest, broken) = (Digest::default(), || Status::unavailable("the digest stream ended early"));
+    let mut digest = Digest::default();
+    let broken = || Status::unavailable("the digest stream ended early");
     loop {
         let message = tokio::time::timeout(DIGEST_KEEPALIVE_TIMEOUT, stream.message())
             .await

@@ -36,8 +36,10 @@ impl Checker {
     pub(super) async fn poll(&self, led: &[Arc<Shard>]) -> BTreeMap<ShardId, PolledHashes> {
         let mut wanted: BTreeMap<NodeId, Vec<HashesWanted>> = BTreeMap::new();
         for shard in led {
-            let (status, up_to) = (shard.group().status(), shard.hashes(0, u64::MAX).index);
-            let (tracked, verdict) = (self.tracked(shard.id()), shard.verdict());
+            let status = shard.group().status();
+            let up_to = shard.hashes(0, u64::MAX).index;
+            let tracked = self.tracked(shard.id());
+            let verdict = shard.verdict();
             let mut progress = tracked.progress.lock();
             if std::mem::replace(&mut progress.term, status.term) != status.term {
                 progress.equal.clear();
@@ -90,7 +92,8 @@ impl Checker {
         shard: &Arc<Shard>,
         differing: BTreeMap<NodeId, u64>,
     ) -> Result<(), Status> {
-        let (term, before) = (shard.group().status().term, shard.verdict());
+        let term = shard.group().status().term;
+        let before = shard.verdict();
         let differing: Vec<(NodeId, u64)> =
             differing.into_iter().filter(|(node, _)| !before.quarantined.contains(node)).collect();
         let quarantined =

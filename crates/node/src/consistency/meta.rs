@@ -98,8 +98,11 @@ impl Checker {
     }
 
     async fn compare_meta(&self, control: &Control) -> Option<(u64, MetaHashes)> {
-        let (status, own) = (control.group().status(), self.meta_hash()?);
-        let (index, own, following) = (own.index, own.hashes[0], following(&status, self.node));
+        let status = control.group().status();
+        let own = self.meta_hash()?;
+        let index = own.index;
+        let own = own.hashes[0];
+        let following = following(&status, self.node);
         let hash = async |node: NodeId| {
             if node == self.node {
                 return Ok(own);
@@ -180,7 +183,8 @@ impl Checker {
         hashes: &MetaHashes,
         from: NodeId,
     ) -> Result<bool, Status> {
-        let (group, status) = (control.group(), control.group().status());
+        let group = control.group();
+        let status = control.group().status();
         let totals = hashes
             .iter()
             .filter_map(|(node, hash)| Some((*node, u128::from(*hash.as_ref().ok()?))))

@@ -16,7 +16,8 @@ use crate::Shard;
 /// Advances the rebuild by one step, if the group is ready for it. `built_from` holds each replica's
 /// [`Shard::built_from`].
 pub(super) async fn step(shard: &Shard, built_from: &BTreeMap<NodeId, u64>) -> Result<(), Status> {
-    let (status, mut verdict) = (shard.group().status(), shard.verdict());
+    let status = shard.group().status();
+    let mut verdict = shard.verdict();
     let members = members(&status);
     let is_complete = status.voters.len() as u64 >= verdict.voters && !status.changing;
     let Some(leader) = status.leader.filter(|_| is_complete) else { return Ok(()) };

@@ -88,7 +88,8 @@ impl SalvageFolder {
             self.folder.join(format!("{kind}-shard-{}-database-{database}-{now_ms}.{extension}", shard.id()));
         let export = ReplicaExport::begin(Arc::clone(shard), database, slots)
             .map_err(|error| Status::aborted(error.to_string()))?;
-        let (this, name) = (self.clone(), path.display().to_string());
+        let this = self.clone();
+        let name = path.display().to_string();
         let written = blocking::offload(move || {
             let partial = path.with_extension("partial");
             let keys = this.write(&partial, masters.as_deref(), export, now_ms / 1000).inspect_err(|_| {
@@ -111,8 +112,10 @@ impl SalvageFolder {
         now_s: u64,
     ) -> io::Result<u64> {
         self.disk.create_dir_all(&self.folder)?;
-        let (file, mut rdb) = (self.disk.open(path, true)?, RdbWriter::new(export.rdb_version().into()));
-        let (mut offset, mut keys) = (0, 0);
+        let file = self.disk.open(path, true)?;
+        let mut rdb = RdbWriter::new(export.rdb_version().into());
+        let mut offset = 0;
+        let mut keys = 0;
         let mut store = |bytes: &[u8]| {
             let space = self.disk.space(&self.folder)?;
             if space.free < FREE_BYTES_MIN.min(space.total / 4) + bytes.len() as u64 {
@@ -149,8 +152,8 @@ impl Checker {
     pub(super) async fn sweep(&self, shard: &Arc<Shard>) -> Result<(), Status> {
         let map = self.current_map.map();
         for (database, runs) in shard.strays(&map) {
-            let (id, name) =
-                (shard.id(), map.databases.get(&database).map(|database| database.name.as_str()));
+            let id = shard.id();
+            let name = map.databases.get(&database).map(|database| database.name.as_str());
             let slots = Slot::all().filter(|slot| have_slot(&runs, *slot)).collect();
             let (file, keys) = self.salvage.save(shard, "stray", database, slots).await.inspect_err(|status| {
                 tracing::warn!(shard = %id, database = name, reason = status.message(), "stray keys are kept because they cannot be exported");

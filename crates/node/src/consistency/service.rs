@@ -111,7 +111,8 @@ impl Consistency for ConsistencyHandler {
 
     async fn save(&self, request: Request<SaveRequest>) -> Result<Response<SaveResponse>, Status> {
         let SaveRequest { cluster, shard, runs } = request.into_inner();
-        let (checker, runs) = (self.checker(&cluster)?, runs.into_iter().filter_map(run_from_wire).collect());
+        let checker = self.checker(&cluster)?;
+        let runs = runs.into_iter().filter_map(run_from_wire).collect();
         let files = checker.salvage.save_runs(&checker.replica(shard)?, &runs).await?;
         Ok(Response::new(SaveResponse { files }))
     }
@@ -130,7 +131,8 @@ impl Consistency for ConsistencyHandler {
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
         let checker = self.checker(&request.get_ref().cluster)?;
         let checked = checker.check_now(request.get_ref());
-        let (shard, from) = (request.get_ref().shard, request.get_ref().repair_from);
+        let shard = request.get_ref().shard;
+        let from = request.get_ref().repair_from;
         let names =
             [format!("shard {shard}")].into_iter().chain((from != 0).then(|| format!("from node {from}")));
         let event = GrpcCaller::of(&request).event(

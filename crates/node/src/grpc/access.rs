@@ -264,7 +264,8 @@ mod tests {
 
     #[test]
     fn every_credential_opens_the_calls_of_its_rank_and_no_others() {
-        let (secrets, mut map) = (Secrets::new(&["secret"], false), map(&[]));
+        let secrets = Secrets::new(&["secret"], false);
+        let mut map = map(&[]);
         for (role, expires_ms) in
             [(AdminRole::View, None), (AdminRole::Backup, None), (AdminRole::Admin, Some(10))]
         {

@@ -247,7 +247,8 @@ impl AdminService for AdminHandler {
         decommission::check(&member.current_map.map(), NodeId(request.node))?;
         match member.control() {
             Some(control) => {
-                let (clock, conditions) = (member.shards.clock(), &member.local_replicas.conditions);
+                let clock = member.shards.clock();
+                let conditions = &member.local_replicas.conditions;
                 heartbeat::answer(&control, clock, conditions, request).await
             }
             None => Ok(heartbeat::not_here(member.meta_leader(), member.shards.clock())),
@@ -286,7 +287,8 @@ impl AdminService for AdminHandler {
         request: Request<AwaitEpochRequest>,
     ) -> Result<Response<AwaitEpochResponse>, Status> {
         let member = self.member()?;
-        let (caller, request) = (GrpcCaller::of(&request), request.into_inner());
+        let caller = GrpcCaller::of(&request);
+        let request = request.into_inner();
         known_cluster(&member, &request.cluster)?;
         if let Some(proxy) = request.proxy.filter(|_| caller.may_change()) {
             member.proxies.record_poll(proxy, caller.remote().address);
@@ -326,7 +328,8 @@ impl AdminService for AdminHandler {
         request: Request<ProbeBackupsRequest>,
     ) -> Result<Response<ProbeBackupsResponse>, Status> {
         let member = self.member()?;
-        let (caller, request) = (GrpcCaller::of(&request), request.into_inner());
+        let caller = GrpcCaller::of(&request);
+        let request = request.into_inner();
         known_cluster(&member, &request.cluster)?;
         if request.node != member.id.0 {
             return Err(Status::failed_precondition(format!("this is node {}", member.id)));

@@ -68,7 +68,8 @@ pub(super) async fn read(
 
 /// Joins small batches and splits large ones, each behind its length. There is at least one piece.
 fn pieces(batches: Vec<Bytes>) -> Vec<Bytes> {
-    let (mut pieces, mut joined) = (Vec::new(), Vec::new());
+    let mut pieces = Vec::new();
+    let mut joined = Vec::new();
     for mut batch in batches {
         joined.extend((batch.len() as u64).to_le_bytes());
         if joined.len() + batch.len() > PIECE_BYTES {

@@ -186,7 +186,8 @@ pub(crate) fn statistics_of_led(shards: &Shards, databases: &[DatabaseId]) -> Ve
 
 /// The statistics of a shard in wire format, for the default database and `databases`.
 pub fn statistics(shard: &Shard, databases: &[DatabaseId]) -> ShardStatistics {
-    let (stats, now_ms) = (shard.stats(), shard.now_ms());
+    let stats = shard.stats();
+    let now_ms = shard.now_ms();
     let is_wanted = |database: DatabaseId| database == DatabaseId::DEFAULT || databases.contains(&database);
     let keyspaces = stats.keyspaces.iter().filter(|keyspace| is_wanted(keyspace.database));
     let keyspaces = keyspaces.map(|keyspace| KeyspaceStatistics {
@@ -316,7 +317,8 @@ impl Stream for Execution {
             bytes += this.tracked.taken(&response);
             bytes += this.large.sort(response, &mut responses);
         }
-        let (mut begun, mut is_tired) = (None, false);
+        let mut begun = None;
+        let mut is_tired = false;
         while bytes < RESPONSE_BYTES && this.large.bytes < LARGE_RESPONSES_BYTES_MAX && !is_tired {
             let Some(request) = this.next_request(cx) else { break };
             if this.probes_only && (request.count > 0 || request.awaits || request.tracking != 0) {
@@ -328,7 +330,8 @@ impl Stream for Execution {
                 bytes += request.commands.len();
             }
             let Some(request) = this.arriving.join(request) else { continue };
-            let (begun, reads) = (*begun.get_or_insert_with(clock::Instant::now), request.session == 0);
+            let begun = *begun.get_or_insert_with(clock::Instant::now);
+            let reads = request.session == 0;
             let answer = match request.tracking() {
                 TrackingAsked::Unspecified => execute(&this.shards, &this.sink, request),
                 asked => this.tracked.asked(&this.shards, &this.sink.sender, asked, &request),

@@ -67,7 +67,8 @@ impl Copies for ExportHandler {
         request: Request<Streaming<CopyRequest>>,
     ) -> Result<Response<Self::CopyStream>, Status> {
         let member = self.member()?;
-        let (caller, mut requests) = (GrpcCaller::of(&request), request.into_inner());
+        let caller = GrpcCaller::of(&request);
+        let mut requests = request.into_inner();
         let first = requests.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("the request names no database"))?;
         let names = vec![format!("database {}", first.database), format!("shard {}", first.shard)];

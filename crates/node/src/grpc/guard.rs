@@ -74,7 +74,8 @@ impl AccessGuard {
 
     fn log_refusal(&self, caller: &GrpcCaller, path: &str, reason: &str) {
         let call: String = path.rsplit('/').next().unwrap_or_default().chars().take(64).collect();
-        let (from, now) = (caller.remote().address.map(|address| address.ip()), Instant::now());
+        let from = caller.remote().address.map(|address| address.ip());
+        let now = Instant::now();
         let mut refusals = self.refusals.lock();
         refusals.retain(|_, logged_at| now < *logged_at + REFUSAL_LOG_INTERVAL);
         let refusal = (from, format!("{call} {reason}"));

@@ -48,7 +48,8 @@ impl PubSubService for PubSubHandler {
         let counting = match message.census {
             true => self.hub.census(database, space, &message.channel),
             false => {
-                let (channel, payload) = (message.channel, message.payload);
+                let channel = message.channel;
+                let payload = message.payload;
                 self.hub.publish(&Message { database, space, channel, payload }, 0)
             }
         };
@@ -58,7 +59,8 @@ impl PubSubService for PubSubHandler {
 
     async fn names(&self, request: Request<NamesRequest>) -> Result<Response<NamesResponse>, Status> {
         let request = request.into_inner();
-        let (database, space) = (DatabaseId(request.database), request.space());
+        let database = DatabaseId(request.database);
+        let space = request.space();
         if space == WireSpace::Processes {
             return Ok(Response::new(NamesResponse { names: self.hub.processes() }));
         }

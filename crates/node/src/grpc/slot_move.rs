@@ -87,7 +87,8 @@ pub(crate) async fn lend(member: &Member, request: LendRequest) -> Result<LendRe
     if shard.slot_move_step(database).is_none() && shard.verdict().is_suspect() {
         return Err(Status::failed_precondition("the replicas of the shard have not been found equal"));
     }
-    let (to, runs) = (request.to, request.runs);
+    let to = request.to;
+    let runs = request.runs;
     let in_flight = SlotMove::try_from(meta::Move { version, runs, to, given_up: false });
     let SlotMove { to, runs, .. } = in_flight.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let order = SlotMoveOrder::TrackChanges { version, to, runs, have: request.have };
@@ -125,7 +126,8 @@ pub(crate) async fn end(member: &Member, request: EndRequest) -> Result<EndRespo
     let moving =
         request.r#move.as_ref().ok_or_else(|| Status::invalid_argument("the request names no move"))?;
     cluster_id::check(member.cluster, &moving.cluster, OnMismatch::PermissionDenied)?;
-    let (database, version) = (moving.database, moving.version);
+    let database = moving.database;
+    let version = moving.version;
     let over =
         meta::EndMove { database, version, arrived: request.arrived, refusal: request.refusal.clone() };
     let written = match member.control() {

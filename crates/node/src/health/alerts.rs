@@ -139,7 +139,8 @@ pub(crate) mod tests {
     #[test]
     fn everything_is_said_once_and_once_more_when_it_is_over() {
         let map = map(4, &[&[1, 2, 3], &[2, 3, 4], &[1]]);
-        let (mut missing, start) = (ActiveAlerts::default(), Instant::now());
+        let mut missing = ActiveAlerts::default();
+        let start = Instant::now();
         let mut update = |silent: &[u64], seconds| {
             let silent = silent.iter().copied().map(NodeId).collect();
             missing.update(&map, &silent, start + Duration::from_secs(seconds))
@@ -164,7 +165,8 @@ pub(crate) mod tests {
 
     #[test]
     fn two_voters_are_both_needed_for_quorum_and_a_removed_node_raises_no_alert() {
-        let (mut missing, now) = (ActiveAlerts::default(), Instant::now());
+        let mut missing = ActiveAlerts::default();
+        let now = Instant::now();
         let silent = [NodeId(2)].into();
         let changes = missing.update(&map(2, &[&[1, 2]]), &silent, now);
         assert_eq!(changes.without_majority, [ShardId(1)]);

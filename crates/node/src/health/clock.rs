@@ -157,8 +157,10 @@ impl NodeClock {
         }
         // Assume that the time was read halfway through the round trip; the error is at most half the round trip.
         let way = now.saturating_sub(sent).saturating_sub(answer.held_us);
-        let (middle, error) = (ahead(answer.time_us.saturating_add(way / 2), now), way / 2);
-        let (least, most) = (middle.saturating_sub_unsigned(error), middle.saturating_add_unsigned(error));
+        let middle = ahead(answer.time_us.saturating_add(way / 2), now);
+        let error = way / 2;
+        let least = middle.saturating_sub_unsigned(error);
+        let most = middle.saturating_add_unsigned(error);
         let mut source = self.source.lock();
         let next = match (*source, self.ahead()) {
             (TimeSource::Cluster { error: last, at }, Some(known)) => {

@@ -173,8 +173,10 @@ mod tests {
 
     #[test]
     fn a_leader_reports_silent_nodes_and_full_disks() {
-        let (conditions, grown) = (ConditionTracker::new(NodeId(1)), map(4, &[]));
-        let (map, start) = (map(3, &[]), Instant::now());
+        let conditions = ConditionTracker::new(NodeId(1));
+        let grown = map(4, &[]);
+        let map = map(3, &[]);
+        let start = Instant::now();
         conditions.note(5, &report(1, false), start);
         conditions.note(5, &report(2, true), start);
         assert_eq!(conditions.to_wire(&map, start), NodeConditions { silent: vec![], disk_full: vec![2] });
@@ -190,8 +192,10 @@ mod tests {
 
     #[test]
     fn without_a_leader_nodes_count_as_silent_after_the_heartbeat_timeout() {
-        let (conditions, map) = (ConditionTracker::new(NodeId(1)), map(3, &[]));
-        let (known, start) = (conditions.watch(), Instant::now());
+        let conditions = ConditionTracker::new(NodeId(1));
+        let map = map(3, &[]);
+        let known = conditions.watch();
+        let start = Instant::now();
         let silent = || known.borrow().silent.iter().map(|node| node.0).collect::<Vec<_>>();
         let reported = NodeConditions { silent: vec![3], disk_full: vec![2] };
         conditions.take(Some(reported), &map, start + HEARTBEAT_TIMEOUT);

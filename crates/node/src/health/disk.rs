@@ -41,11 +41,13 @@ const ELECTION_RESERVE_BYTES: u64 = 64 << 10;
 /// Watches the disk for as long as the node runs.
 pub(crate) async fn watch(member: Arc<Member>) {
     let mut compactor = LogCompactor::default();
-    let (mut full, mut cramped) = (false, false);
+    let mut full = false;
+    let mut cramped = false;
     let mut handed_over_at: Option<Instant> = None;
     loop {
         tokio::time::sleep(if cramped { LOW_SPACE_POLL_INTERVAL } else { DISK_POLL_INTERVAL }).await;
-        let (was_full, has_failed) = (full, member.log.has_failed());
+        let was_full = full;
+        let has_failed = member.log.has_failed();
         full = !member.log.has_room();
         if full != was_full {
             report_disk_full(&member, full);
@@ -130,7 +132,8 @@ fn limit_log_space(member: &Member, full: bool, cramped: bool) {
     }
     let all = member.log.left_bytes().saturating_sub(ELECTION_RESERVE_BYTES);
     let left = all / FREE_SPACE_DIVISOR;
-    let (map, shards) = (member.current_map.map(), member.shards.all());
+    let map = member.current_map.map();
+    let shards = member.shards.all();
     for shard in &shards {
         let voters: BTreeSet<NodeId> =
             map.shards.get(&shard.id()).into_iter().flat_map(|info| info.voters()).collect();

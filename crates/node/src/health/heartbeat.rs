@@ -100,10 +100,8 @@ impl HeartbeatSender {
     /// Sends one heartbeat. Returns the meta leader that accepted it.
     async fn report(&self, last: Option<NodeId>) -> Option<NodeId> {
         let report = self.build();
-        let (held, syncs) = (
-            self.local_replicas.shards.held(&self.local_replicas.current_map.map()),
-            self.local_replicas.log.sync_latency(),
-        );
+        let held = self.local_replicas.shards.held(&self.local_replicas.current_map.map());
+        let syncs = self.local_replicas.log.sync_latency();
         let sync = syncs.since(&self.reported.lock().syncs).quantile(0.5).unwrap_or_default();
         let report = ReportRequest {
             sync_micros: u64::try_from(sync.as_micros()).unwrap_or(u64::MAX),
@@ -111,7 +109,8 @@ impl HeartbeatSender {
             memory_limit_bytes: self.local_replicas.shards.memory_limit(),
             ..report
         };
-        let (mut asked, mut answered) = (Vec::new(), Vec::new());
+        let mut asked = Vec::new();
+        let mut answered = Vec::new();
         let mut next = self.local_leader().or(last).or_else(|| self.leader_in_map());
         // Follow leader hints; without one, try the remaining nodes in turn.
         loop {
@@ -180,10 +179,12 @@ impl HeartbeatSender {
         let leading = self.local_replicas.leading.borrow().clone();
         let groups = leading.keys().filter_map(|shard| Some((*shard, self.local_replicas.group(*shard)?)));
         // A replica that has stopped is not reported as open.
-        let (mut open, mut stopped, unfit) =
-            (Vec::new(), Vec::new(), self.local_replicas.unfit.lock().clone());
+        let mut open = Vec::new();
+        let mut stopped = Vec::new();
+        let unfit = self.local_replicas.unfit.lock().clone();
         let mut lost_acked_data: Vec<u32> = unfit.iter().map(|shard| shard.0).collect();
-        let (map, mut logged_voters) = (self.local_replicas.current_map.map(), Vec::new());
+        let map = self.local_replicas.current_map.map();
+        let mut logged_voters = Vec::new();
         for (shard, group) in &*self.local_replicas.groups.read() {
             let status = group.status();
             if unfit.contains(shard) {
@@ -284,7 +285,8 @@ pub(crate) async fn answer(
     conditions: &ConditionTracker,
     report: ReportRequest,
 ) -> Result<Response<ReportResponse>, Status> {
-    let (epoch, unreachable) = (report.epoch, control.is_unreachable(NodeId(report.node)));
+    let epoch = report.epoch;
+    let unreachable = control.is_unreachable(NodeId(report.node));
     let leadership = *control.group().leadership().borrow();
     if leadership.ready {
         conditions.note(leadership.term, &report, Instant::now());

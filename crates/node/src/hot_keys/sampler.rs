@@ -97,7 +97,8 @@ impl KeySampler {
             let sum = keys.entry(*database).or_default().entry(key).or_default();
             *sum = (sum.0 + calls, sum.1 + samples);
         }
-        let (mut hot, mut all) = (Vec::new(), Vec::new());
+        let mut hot = Vec::new();
+        let mut all = Vec::new();
         for (database, keys) in keys.into_iter().filter(|(database, _)| is_wanted(database.0)) {
             let mut keys: Vec<_> =
                 keys.into_iter().filter(|(_, (_, samples))| *samples >= SAMPLES_MIN).collect();
@@ -125,7 +126,8 @@ impl Observed for SampledBatch<'_> {
 
     fn end(self: Box<Self>) {
         let SampledBatch { sampler, database, used } = *self;
-        let (weight, count) = (sampler.weight(), used.len() as u64);
+        let weight = sampler.weight();
+        let count = used.len() as u64;
         // A sudden load must not be sampled densely for a whole second.
         if sampler.sampled.fetch_add(count, Ordering::Relaxed) + count > 4 * SAMPLES_PER_SECOND {
             sampler.sampled.store(2 * SAMPLES_PER_SECOND, Ordering::Relaxed);

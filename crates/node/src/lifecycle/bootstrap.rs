@@ -92,7 +92,9 @@ pub(crate) async fn begin(process: &NodeProcess) -> Result<BootstrapGuard<'_>, I
 /// Whether this process may create the cluster. `false` means that a competitor has yet to back off, and the caller
 /// should poll again.
 fn judge(own: u128, answers: &[(&str, Option<StatusResponse>)]) -> Result<bool, InitError> {
-    let (mut others, mut silent, mut is_contested) = (0, Vec::new(), false);
+    let mut others = 0;
+    let mut silent = Vec::new();
+    let mut is_contested = false;
     for (address, answer) in answers {
         let Some(status) = answer else {
             others += 1;
@@ -126,7 +128,8 @@ fn judge(own: u128, answers: &[(&str, Option<StatusResponse>)]) -> Result<bool, 
             None => {}
         }
     }
-    let (answered, nodes) = (others - silent.len() + 1, others + 1);
+    let answered = others - silent.len() + 1;
+    let nodes = others + 1;
     if answered <= nodes / 2 {
         return Err(InitError::Undecided(format!(
             "no answer from {}. The majority of the nodes in `join` has to run, as they may have a cluster already",

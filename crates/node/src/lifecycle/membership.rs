@@ -75,7 +75,8 @@ pub(crate) async fn change_voters(
     tracing::info!(%shard, ?voters, ?readers, "members changed");
     // Report the committed membership; this replica's status may lag behind it.
     let numbers = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect();
-    let (voters, learners) = (numbers(voters), numbers(readers));
+    let voters = numbers(voters);
+    let learners = numbers(readers);
     Ok(GroupRecord { voters, learners, only: true, ..record(node, shard, group) })
 }
 
@@ -194,7 +195,8 @@ fn group_of(record: Option<GroupRecord>) -> Result<GroupRecord, String> {
 impl Leaders for ShardLeaderClient {
     fn change_voters(&self, term: u64, leader: NodeId, shard: ShardId, members: &Members) -> StepFuture {
         if leader == self.node {
-            let (local_replicas, members) = (self.local_replicas(), members.clone());
+            let local_replicas = self.local_replicas();
+            let members = members.clone();
             let change = async move {
                 let local_replicas = local_replicas?;
                 let group = open_group(&local_replicas, shard)?;

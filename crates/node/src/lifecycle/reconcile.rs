@@ -120,7 +120,8 @@ impl LocalReplicas {
 
     async fn take_over(self: &Arc<Self>, map: &Arc<ClusterMap>, saved: &mut SavedMap) -> bool {
         let fallback;
-        let (mut done, mut map) = (true, map);
+        let mut done = true;
+        let mut map = map;
         let is_due = match SaveUrgency::of(&saved.map, map) {
             SaveUrgency::Now => true,
             SaveUrgency::Soon => Instant::now() >= saved.next,
@@ -128,7 +129,8 @@ impl LocalReplicas {
         };
         if is_due {
             saved.next = Instant::now() + SAVE_DELAY_MAX;
-            let (cache, next) = (self.cache.clone(), Arc::clone(map));
+            let cache = self.cache.clone();
+            let next = Arc::clone(map);
             match blocking::offload(move || cache.save(&next)).await {
                 Ok(()) => saved.map = Arc::clone(map),
                 Err(error) => {
@@ -200,7 +202,8 @@ impl LocalReplicas {
             missing.map(|shard| (self.bytes_to_replay(shard), shard)).collect();
         missing.sort_unstable();
         let opened = stream::iter(missing).map(|(_, shard)| {
-            let (this, map) = (Arc::clone(self), Arc::clone(map));
+            let this = Arc::clone(self);
+            let map = Arc::clone(map);
             blocking::drive(async move {
                 this.open(&map, shard, &map.shards[&shard]).await.map_err(|error| (shard, error))
             })
@@ -231,16 +234,19 @@ impl LocalReplicas {
         if shard == ShardId::META {
             self.open_meta().await?;
         } else {
-            let (memory, clock) = (Arc::clone(self.shards.memory()), Arc::clone(self.shards.clock()));
+            let memory = Arc::clone(self.shards.memory());
+            let clock = Arc::clone(self.shards.clock());
             let state = ShardState::new(shard, map.hash_seed, memory, clock);
             state.spool_to(self.spool.clone(), Arc::clone(self.shards.spool_memory()));
             state.keep_changes_in(self.shards.backlogs());
             // Before the log is replayed, which then fills the backlogs again.
             state.follow_recordings(map);
             let group = self.host.open(shard, Arc::<ShardState>::clone(&state)).await?;
-            let (hot_keys, leadership) = (Arc::clone(self.shards.hot_keys()), group.leadership());
+            let hot_keys = Arc::clone(self.shards.hot_keys());
+            let leadership = group.leadership();
             state.observe(Arc::new(HotKeysObserver { hot_keys, node: self.node, leadership }));
-            let (hub, format) = (self.shards.hub(), self.shards.format().clone());
+            let hub = self.shards.hub();
+            let format = self.shards.format().clone();
             let started = Shard::start(shard, self.node, state, group.clone(), hub, format);
             started.meter.attach(self.shards.served());
             tokio::spawn(databases::follow(Arc::downgrade(&started), self.current_map.watch()));
@@ -333,7 +339,8 @@ impl LocalReplicas {
 
     /// Closes a replica and deletes its data.
     async fn delete(&self, shard: ShardId) -> io::Result<()> {
-        let (closed, spool) = (self.host.close(shard, true).await, self.spool.clone());
+        let closed = self.host.close(shard, true).await;
+        let spool = self.spool.clone();
         closed.and(blocking::offload(move || spool.remove_group(shard.0)).await)
     }
 

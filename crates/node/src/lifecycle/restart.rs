@@ -32,7 +32,9 @@ pub(crate) struct ReplicaRestarts {
 impl ReplicaRestarts {
     /// Watches a replica until it is closed. If it fails instead, schedules its reopening.
     pub(crate) fn supervise(self: &Arc<Self>, group: &Group) {
-        let (this, shard, stopped) = (Arc::clone(self), group.shard(), group.stopped());
+        let this = Arc::clone(self);
+        let shard = group.shard();
+        let stopped = group.stopped();
         let opened_at = Instant::now();
         tokio::spawn(async move {
             if stopped.await.is_none() {

@@ -86,7 +86,8 @@ fn serves_alike(one: &NodeInfo, other: &NodeInfo) -> bool {
 pub(super) async fn run(member: Arc<Member>, seeds: Vec<String>) {
     let own = |member: &Member| member.current_map.map().nodes.get(&member.id).cloned();
     until_recorded(&member, &seeds, || Some(own(&member))).await;
-    let (mut maps, mut listeners) = (member.current_map.watch(), member.client_listeners.subscribe());
+    let mut maps = member.current_map.watch();
+    let mut listeners = member.client_listeners.subscribe();
     loop {
         maps.mark_unchanged();
         listeners.mark_unchanged();

@@ -48,7 +48,8 @@ impl Member {
 
     /// The counters for the archive.
     pub fn spool_usage(&self) -> SpoolUsage {
-        let (spool, gaps) = (&self.local_replicas.spool, self.archive_gaps.load(Ordering::Relaxed));
+        let spool = &self.local_replicas.spool;
+        let gaps = self.archive_gaps.load(Ordering::Relaxed);
         SpoolUsage { bytes: spool.bytes(), dropped_bytes: spool.dropped_bytes(), gaps }
     }
 
@@ -89,7 +90,8 @@ impl Member {
 
     /// Never returns, so that the job is not run again before the map shows its outcome.
     async fn report_backup(&self, outcome: BackupOutcome) {
-        let (job, admin) = (outcome.job, ClusterClient::from_map(self.map(), Pool::new(self.dialer.clone())));
+        let job = outcome.job;
+        let admin = ClusterClient::from_map(self.map(), Pool::new(self.dialer.clone()));
         let change = DatabaseChange::Backups(BackupChange::End(outcome));
         let mut retry = Retry::forever(REPORT_BACKOFF);
         while let Err(error) = admin.change_database(change.clone()).await {

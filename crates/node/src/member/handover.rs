@@ -11,8 +11,8 @@ use super::{HAND_OVER_INTERVAL, Member};
 
 /// Transfers leaderships whenever the node is unfit, for as long as it runs.
 pub(super) async fn watch(member: Arc<Member>) {
-    let (mut standing, mut unreachable) =
-        (member.shards.clock().standing(), member.local_replicas.unreachable.subscribe());
+    let mut standing = member.shards.clock().standing();
+    let mut unreachable = member.local_replicas.unreachable.subscribe();
     loop {
         // Neither wait can fail: the member keeps both senders alive.
         tokio::select! {

@@ -51,7 +51,8 @@ impl Shard {
 
     /// Proposes the scope that the map asks for. Returns `true` if the shard has it, or another node is responsible.
     pub(super) async fn configure_archive(&self, map: &ClusterMap) -> bool {
-        let (state, scope) = (self.spool_progress().state, wanted_scope(map, self.id));
+        let state = self.spool_progress().state;
+        let scope = wanted_scope(map, self.id);
         if scope == state.scope || map.epoch.0 < state.epoch {
             return true;
         }

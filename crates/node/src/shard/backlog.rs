@@ -109,8 +109,8 @@ impl Backlog {
             }
         };
         let after = after.ok_or(BacklogError::Lacks)?;
-        let (mut read, mut bytes) =
-            (BacklogRead { after, through: after, batches: Vec::new(), is_all: false }, 0);
+        let mut read = BacklogRead { after, through: after, batches: Vec::new(), is_all: false };
+        let mut bytes = 0;
         for (index, batch) in self.batches.range(self.batches.partition_point(|(index, _)| *index <= after)..)
         {
             if bytes >= READ_BYTES {

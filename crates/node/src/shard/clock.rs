@@ -33,7 +33,8 @@ pub(super) struct ShardClock {
 
 impl ShardClock {
     pub(super) fn new(node: Arc<NodeClock>) -> ShardClock {
-        let (looked, last_ms) = (AtomicU64::new(0), AtomicU64::new(0));
+        let looked = AtomicU64::new(0);
+        let last_ms = AtomicU64::new(0);
         ShardClock { node, ahead: AtomicI64::new(i64::MIN), looked, last_ms }
     }
 

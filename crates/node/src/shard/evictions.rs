@@ -84,7 +84,8 @@ impl Evictions {
     fn of_node(&mut self, state: &ShardState, evictor: &mut Evictor, count_max: usize) {
         let Some(limit) = state.memory_limit() else { return };
         let memory = state.memory();
-        let (own, total) = (memory.bytes(), memory.node().bytes());
+        let own = memory.bytes();
+        let total = memory.node().bytes();
         if total <= limit {
             return;
         }
@@ -255,7 +256,8 @@ mod tests {
 
     #[test]
     fn without_a_policy_what_needs_memory_is_refused_before_it_changes_anything() {
-        let (mut leader, follower) = (Leader::new(&Arc::default()), follower());
+        let mut leader = Leader::new(&Arc::default());
+        let follower = follower();
         assert_eq!(leader.call(&follower, EngineCommand::Set, &[b"key", b"value"]), "+OK\r\n");
         leader.setting(&follower, "maxmemory", "1");
         assert_eq!(leader.call(&follower, EngineCommand::Set, &[b"key", b"other"]), OOM);
@@ -271,7 +273,8 @@ mod tests {
         for policy in
             ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-lru", "volatile-lfu", "volatile-ttl"]
         {
-            let (mut leader, follower) = (Leader::new(&Arc::default()), follower());
+            let mut leader = Leader::new(&Arc::default());
+            let follower = follower();
             leader.setting(&follower, "maxmemory-policy", policy);
             let limit = leader.state.memory().bytes() + 60_000;
             leader.setting(&follower, "maxmemory", &limit.to_string());
@@ -290,7 +293,8 @@ mod tests {
 
     #[test]
     fn a_volatile_policy_leaves_other_keys_alone_and_then_refuses() {
-        let (mut leader, follower) = (Leader::new(&Arc::default()), follower());
+        let mut leader = Leader::new(&Arc::default());
+        let follower = follower();
         for n in 0..100 {
             leader.call(&follower, EngineCommand::Set, &[format!("kept:{n}").as_bytes(), b"value"]);
         }
@@ -328,7 +332,8 @@ mod tests {
         assert_eq!(share(7, 0, 1000), 0);
         assert_eq!(share(usize::MAX, usize::MAX, usize::MAX), usize::MAX);
         let memory = Arc::new(NodeMemory::default());
-        let (mut leader, follower) = (Leader::new(&memory), follower());
+        let mut leader = Leader::new(&memory);
+        let follower = follower();
         let mut other = Leader::new(&memory);
         let nobody = self::follower();
         leader.setting(&follower, "maxmemory-policy", "allkeys-lru");

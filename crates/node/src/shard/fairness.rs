@@ -70,7 +70,8 @@ struct ClaimGuard<'f> {
 
 impl Drop for ClaimGuard<'_> {
     fn drop(&mut self) {
-        let (now, took) = (Instant::now(), self.begun.elapsed());
+        let now = Instant::now();
+        let took = self.begun.elapsed();
         if took > LONG_WORK_THRESHOLD {
             self.fairness
                 .with_readers(self.database, |readers| readers.rests_until = now + took / REST_DIVISOR);
@@ -96,7 +97,8 @@ impl Fairness {
     /// Records an applied entry. `overrun` is its duration, if a database overran its budget in it.
     pub(super) fn applied(&self, index: u64, overrun: Option<Duration>) {
         if let Some(took) = overrun.filter(|took| *took > LONG_WORK_THRESHOLD) {
-            let (now, mut overruns) = (Instant::now(), self.overruns.lock());
+            let now = Instant::now();
+            let mut overruns = self.overruns.lock();
             overruns.retain(|(_, until)| *until > now);
             overruns.push_back((index, now + took / REST_DIVISOR));
         }
@@ -172,7 +174,8 @@ impl Fairness {
     }
 
     fn claim(&self, database: DatabaseId) {
-        let (mut claims, until) = (self.claims.lock(), Instant::now() + CLAIM_TTL);
+        let mut claims = self.claims.lock();
+        let until = Instant::now() + CLAIM_TTL;
         let granted_after = claims.proposed;
         claims.by_database.entry(database).or_insert(ReadClaim { granted_after, until, running: 0 }).until =
             until;
@@ -213,7 +216,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_read_waits_for_the_entries_that_do_not_throttle_its_database() {
-        let (fairness, database) = (Fairness::default(), DatabaseId(1));
+        let fairness = Fairness::default();
+        let database = DatabaseId(1);
         let long = |mode: ReadMode| match mode.allowance {
             Allowance::Full => Ok(fairness.begin_entry()),
             _ => Err(ReadError::Long),

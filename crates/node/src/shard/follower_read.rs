@@ -112,10 +112,12 @@ impl Shard {
         let age = self.fresh(wanted).filter(|_| self.serves_since(database, wanted))?;
         let guard = self.state.read_blocking()?;
         // No entry is applied while the read guard is held.
-        let (index, moment) = (self.state.index(), self.moment(wanted, age));
+        let index = self.state.index();
+        let moment = self.moment(wanted, age);
         let state = Arc::clone(&self.state);
         let read = tokio::task::spawn_blocking(move || {
-            let (mut replies, _permit) = (Vec::new(), permit);
+            let mut replies = Vec::new();
+            let _permit = permit;
             let read =
                 |mode| guard.read(database, wanted.slot_version, moment, mode, &commands, &mut replies);
             let looked = state.fairness().read(database, true, read).ok()?;

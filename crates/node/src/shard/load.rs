@@ -28,7 +28,8 @@ impl Shards {
     pub(crate) fn write_parts(&self) -> Vec<WriteStage> {
         let shards = self.all();
         let sum = |name: &'static str, part: fn(&WriteTimes) -> &Times| {
-            let (mut all, mut took) = (Latency::default(), Duration::ZERO);
+            let mut all = Latency::default();
+            let mut took = Duration::ZERO;
             for times in shards.iter().map(|shard| part(shard.proposer.times())) {
                 all.0.iter_mut().zip(times.latency().0).for_each(|(sum, count)| *sum += count);
                 took += times.sum();

@@ -117,7 +117,8 @@ mod tests {
     fn parts_add_up_and_wake_when_there_is_too_much() {
         let node = Arc::new(NodeMemory::default());
         let pressure = node.pressure();
-        let (one, other) = (ReplicaMemory::new(Arc::clone(&node)), ReplicaMemory::new(Arc::clone(&node)));
+        let one = ReplicaMemory::new(Arc::clone(&node));
+        let other = ReplicaMemory::new(Arc::clone(&node));
         one.set(100, 5, 2, Some(150));
         other.set(50, 1, 1, Some(150));
         assert_eq!((node.bytes(), node.keys(false), node.keys(true)), (150, 6, 3));

@@ -534,7 +534,8 @@ impl ProposalQueue {
         if waiting.is_held() {
             return None;
         }
-        let (now, commands) = (clock::Instant::now(), waiting.commands);
+        let now = clock::Instant::now();
+        let commands = waiting.commands;
         let is_time = match in_flight {
             _ if waiting.held_back => true,
             0 => !waiting.linger.waits(commands, now),
@@ -554,7 +555,8 @@ impl ProposalQueue {
             waiting.commands = 0;
             return Some(mem::take(&mut waiting.batches).into());
         }
-        let (mut taken, mut lanes) = (Vec::new(), ScriptLanes::default());
+        let mut taken = Vec::new();
+        let mut lanes = ScriptLanes::default();
         let mut bytes = 0;
         while let Some(batch) = waiting.batches.pop_front() {
             bytes += batch.commands.len();
@@ -566,7 +568,8 @@ impl ProposalQueue {
             }
             taken.push(batch);
             let Some(next) = waiting.batches.front() else { break };
-            let (held_back, next) = (lanes.hold_back(next), next.commands.len());
+            let held_back = lanes.hold_back(next);
+            let next = next.commands.len();
             waiting.held_back = held_back;
             if held_back || bytes + next > ENTRY_TARGET_BYTES {
                 break;
@@ -678,7 +681,8 @@ fn propose_with(
         builder.section(head, &batch.commands);
     }
     queue.in_flight.fetch_add(1, Ordering::AcqRel);
-    let (queue, state) = (Arc::clone(queue), Arc::clone(state));
+    let queue = Arc::clone(queue);
+    let state = Arc::clone(state);
     let proposed_at = clock::Instant::now();
     let traced = queue.take_traced(&batches);
     let tickets: Vec<BatchTicket> = batches.into_iter().map(|batch| batch.ticket).collect();

@@ -158,7 +158,8 @@ impl ReadOnlyScripts {
                 applied.read.push((section, all_deferred(count)));
                 continue;
             }
-            let (mut replies, begun) = (Vec::new(), Instant::now());
+            let mut replies = Vec::new();
+            let begun = Instant::now();
             let read =
                 |mode| state.read(database, slot_version, Moment::LastEntry, mode, &commands, &mut replies);
             let read = AssertUnwindSafe(|| fairness.read(database, may_defer, read));
@@ -329,7 +330,8 @@ mod tests {
 
     #[test]
     fn a_script_reads_what_its_entry_has_left_and_only_where_that_was_proposed() {
-        let (leader, follower) = (replica(), replica());
+        let leader = replica();
+        let follower = replica();
         let reads_k = b"return redis.call('GET', 'k')";
         let (first, reads) = entry(5, vec![set(1, 1, b"before"), script(1, reads_k)]);
         let (second, _) = entry(6, vec![set(2, 1, b"behind")]);

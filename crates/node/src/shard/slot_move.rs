@@ -128,7 +128,8 @@ impl Shard {
             let dropped = self.order(database, SlotMoveOrder::Drop { version: to.version, keeps }).await;
             match &dropped {
                 Ok(_) => {
-                    let (shard, to) = (self.id, to.shard);
+                    let shard = self.id;
+                    let to = to.shard;
                     tracing::info!(%shard, %database, %to, keeps, "slots of a database have migrated to another shard");
                 }
                 Err(error) => tracing::debug!(shard = %self.id, %database, %error, "failed to drop slots"),

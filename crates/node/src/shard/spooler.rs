@@ -125,7 +125,8 @@ impl Buffer {
             let unrecorded = self.progress.state.scope.unrecorded.clone();
             self.runs.push(ChangeRun { first, unrecorded, ..ChangeRun::default() });
         }
-        let (run, mut added) = (self.runs.last_mut().expect("a run is open"), 0);
+        let run = self.runs.last_mut().expect("a run is open");
+        let mut added = 0;
         (run.last, run.time_ms) = (self.progress.index, time_ms);
         for batch in batches {
             // Such a database is recorded only for a feed.
@@ -166,7 +167,8 @@ impl Spooler {
 
     /// Takes the batches of the entry that `engine` has just applied.
     pub(super) fn applied(&self, engine: &Engine, batches: Vec<ChangeBatch>) {
-        let (buffer, state) = (&mut *self.buffer.lock(), engine.archive());
+        let buffer = &mut *self.buffer.lock();
+        let state = engine.archive();
         let first = mem::replace(&mut buffer.progress.index, engine.index()) + 1;
         let before = &buffer.progress.state;
         let position = |state: &ArchiveState| (state.scope_index, state.archived, state.missing);
@@ -213,7 +215,8 @@ impl Spooler {
     fn write(&self, is_wanted: impl FnOnce(&Buffer) -> bool) {
         let mut has_failed = self.writing.lock();
         let (runs, state, may_trim) = {
-            let (buffer, mut runs) = (&mut *self.buffer.lock(), Vec::new());
+            let buffer = &mut *self.buffer.lock();
+            let mut runs = Vec::new();
             if is_wanted(buffer) {
                 (runs, buffer.is_open) = (mem::take(&mut buffer.runs), false);
                 buffer.set_bytes(0);
@@ -267,7 +270,8 @@ impl Spooler {
 
     /// Reads from the buffer. Returns false, and reads nothing, if that lacks the first entry or belongs on the disk.
     fn read_buffer(&self, timeline: u64, reading: &mut Reading) -> bool {
-        let (buffer, first) = (self.buffer.lock(), reading.next);
+        let buffer = self.buffer.lock();
+        let first = reading.next;
         let mut runs = buffer.runs.iter().skip_while(|run| run.last < first).peekable();
         let has_first = buffer.progress.state.timeline == timeline
             && !buffer.memory.is_full()

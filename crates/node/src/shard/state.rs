@@ -479,7 +479,8 @@ impl StateMachine for ShardState {
     fn apply(&self, index: u64, payload: &Bytes) -> ProposalReply {
         let corrupted = corrupted(payload);
         let payload = corrupted.as_ref().unwrap_or(payload);
-        let (begun, mut spooler) = (Instant::now(), None);
+        let begun = Instant::now();
+        let mut spooler = None;
         let reads = self.scripts.due(payload, &self.engine);
         let (mut outcome, late, lazy_free, next_due) = {
             let mut state = self.engine.write();
@@ -489,7 +490,8 @@ impl StateMachine for ShardState {
             // A tracker added after this point needs no invalidations for this entry: its reads already see the
             // effects.
             engine.collect_effects(self.trackers.any());
-            let (effort, mut long) = (engine.effort_of_entry(payload), None);
+            let effort = engine.effort_of_entry(payload);
+            let mut long = None;
             let applied = match effort {
                 ExpectedCost::Short => engine.apply(index, payload),
                 ExpectedCost::Script | ExpectedCost::Long => {
@@ -525,7 +527,8 @@ impl StateMachine for ShardState {
             self.note_memory(&state.engine);
             self.fairness.applied(index, applied.overrun.then(|| begun.elapsed()));
             self.questions.note(&state.engine);
-            let (sections, effects) = (applied.sections, applied.effects);
+            let sections = applied.sections;
+            let effects = applied.effects;
             let outcome = AppliedEntry { sections, read: Vec::new(), effects, took: Duration::ZERO };
             (outcome, applied.late, applied.lazy_free, state.engine.next_due_ms())
         };
@@ -546,7 +549,8 @@ impl StateMachine for ShardState {
         let took = u64::try_from(outcome.took.as_nanos()).unwrap_or(u64::MAX);
         self.busy_nanos.fetch_add(took, Ordering::Relaxed);
         if outcome.took > SLOW_ENTRY_THRESHOLD {
-            let (shard, commands) = (self.shard, entry::describe(payload));
+            let shard = self.shard;
+            let commands = entry::describe(payload);
             tracing::warn!(%shard, index, took = ?outcome.took, commands, "slow log entry");
         }
         Box::new(outcome)

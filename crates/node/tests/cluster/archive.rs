@@ -68,7 +68,8 @@ impl ArchiveSink for Bucket {
 
 /// Commits `count` entries of 100 KB, at whichever node leads. Returns the number of attempts, which is at least `count`.
 async fn write(members: &[Arc<Member>], count: usize) -> usize {
-    let (mut done, mut attempts) = (0, 0);
+    let mut done = 0;
+    let mut attempts = 0;
     until("the writes are committed", async || {
         let mut shards = members.iter().filter_map(|member| member.shards.get(SHARD));
         let Some(shard) = shards.find(|shard| shard.group().can_propose()) else { return false };
@@ -101,7 +102,8 @@ async fn followers_upload_for_a_leader_that_lacks_changes_and_an_overflow_of_all
     nodes.spool_bytes = vec![1 << 20, 4 << 20, 4 << 20];
     nodes.form(3, 1).await;
     nodes.settled(3).await;
-    let (bucket, mut members) = (Arc::new(Bucket::default()), Vec::new());
+    let bucket = Arc::new(Bucket::default());
+    let mut members = Vec::new();
     for index in 0..3 {
         members.push(nodes.node(index).member().await);
         members[index].attach_archive(Arc::<Bucket>::clone(&bucket), INTERVAL);

@@ -98,7 +98,8 @@ async fn a_replica_whose_core_panics_is_opened_again_and_no_other_is_touched() {
     nodes.settled(3).await;
     let member = nodes.node(0).member().await;
     let replica = |shard| member.shards.all().into_iter().find(|replica| replica.id() == ShardId(shard));
-    let (broken, sound) = (replica(1).unwrap(), replica(2).unwrap());
+    let broken = replica(1).unwrap();
+    let sound = replica(2).unwrap();
     broken.group().panic();
     until("it has stopped", async || broken.group().status().failure.is_some()).await;
     until("it follows or leads again", async || {

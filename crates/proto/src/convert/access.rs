@@ -26,7 +26,8 @@ impl meta::Administrator {
             AdminRole::Backup => meta::AdminRole::Backup,
             AdminRole::Admin => meta::AdminRole::Admin,
         };
-        let (hash, token) = (administrator.hash.clone(), meta::Token::of(&administrator.token));
+        let hash = administrator.hash.clone();
+        let token = meta::Token::of(&administrator.token);
         meta::Administrator { name: name.to_owned(), role: role.into(), hash, token }
     }
 

@@ -35,8 +35,9 @@ impl From<Backups> for meta::Backups {
                 restorable: restorable.map(Into::into),
             }
         });
-        let (schedule, running, databases) =
-            (schedule.map(Into::into), running.map(Into::into), databases.collect());
+        let schedule = schedule.map(Into::into);
+        let running = running.map(Into::into);
+        let databases = databases.collect();
         meta::Backups {
             schedule,
             last_job,
@@ -93,7 +94,8 @@ impl TryFrom<meta::Backups> for Backups {
             )
         });
         let schedule = schedule.map(TryInto::try_into).transpose()?;
-        let (running, databases) = (running.map(Into::into), databases.collect());
+        let running = running.map(Into::into);
+        let databases = databases.collect();
         Ok(Backups {
             schedule,
             last_job,

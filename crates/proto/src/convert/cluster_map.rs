@@ -161,7 +161,9 @@ mod tests {
             budget: meridian_topology::Money(5),
             budget_throttle: 6,
         };
-        let (from, to, runs) = (ShardId(1), ShardId(2), vec![all_slots()]);
+        let from = ShardId(1);
+        let to = ShardId(2);
+        let runs = vec![all_slots()];
         let moving = Some(SlotMove { version: 4, from, to, runs, given_up: true });
         let moves = Database {
             moving,

@@ -28,7 +28,8 @@ impl From<DatabaseChange> for Change {
                     spread,
                     ..Default::default()
                 });
-                let (limits, reads) = (limits.map(Into::into), reads.map(Into::into));
+                let limits = limits.map(Into::into);
+                let reads = reads.map(Into::into);
                 Change::Alter(meta::AlterDatabase {
                     name,
                     database: database.0,
@@ -90,7 +91,8 @@ impl TryFrom<ListDatabasesResponse> for Vec<ListedDatabase> {
     type Error = InvalidField;
 
     fn try_from(listed: ListDatabasesResponse) -> Result<Vec<ListedDatabase>, InvalidField> {
-        let (loads, uses) = (listed.loads, listed.uses);
+        let loads = listed.loads;
+        let uses = listed.uses;
         let databases = listed.databases.into_iter().map(|database| {
             let id = DatabaseId(database.id);
             let load = loads.iter().find(|load| load.database == id.0).copied().unwrap_or_default();

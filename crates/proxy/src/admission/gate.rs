@@ -96,7 +96,8 @@ fn permitted(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError
     if account.is_unrestricted() {
         return Ok(());
     }
-    let (command, words) = (call.command, call.words);
+    let command = call.command;
+    let words = call.words;
     let name = words.len() - call.args.len();
     account.rules.check(command, words, name).map_err(|denial| GateError {
         error: denial.error(&account.name, command.spec()),

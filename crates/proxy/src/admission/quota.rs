@@ -153,7 +153,8 @@ impl QuotaLimiter {
     /// process.
     pub(crate) fn set(&self, limits: &Limits, load: Option<&DatabaseLoad>, connections: u64) {
         let set = |what: &AtomicU64, value| what.store(value, Ordering::Relaxed);
-        let (mut limit, mut burst) = (limits.commands_per_second, limits.burst);
+        let mut limit = limits.commands_per_second;
+        let mut burst = limits.burst;
         let is_spent = limits.is_over_budget(Money(load.map_or(0, |load| load.month_cost)));
         if is_spent && limits.budget_throttle > 0 && (limit == 0 || limits.budget_throttle < limit) {
             (limit, burst) = (limits.budget_throttle, 0);

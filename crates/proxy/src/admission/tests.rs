@@ -39,7 +39,8 @@ impl Fixture {
         );
         let db = DatabaseState::first(process, Arc::new(RouterView::new(router)));
         assert!(db.users.add_own(b"bob", User::all_powerful(Some(b"secret"))));
-        let (address, accounts) = ("127.0.0.1:1".parse().expect("an address"), db.users.load());
+        let address = "127.0.0.1:1".parse().expect("an address");
+        let accounts = db.users.load();
         let client = db.clients.register(address, address, -1, Arc::clone(accounts.default_account()));
         let mut session = Session::new(client, &accounts);
         session.set_listener(Arc::new(Listener { name: String::new(), kind: ListenerKind::Cluster }));
@@ -55,7 +56,8 @@ impl Fixture {
     #[track_caller]
     fn assert_decides(&mut self, call: &str, expected: &str) {
         let words: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
-        let (attempt, table) = (self.admission.next_attempt(&self.db), self.db.process.router.table());
+        let attempt = self.admission.next_attempt(&self.db);
+        let table = self.db.process.router.table();
         let decided =
             match attempt.decide(&mut self.session, &self.db, &table, ReadLevel::Linearizable, &words) {
                 AdmissionDecision::Admit(..) => "admitted".to_owned(),

@@ -84,7 +84,8 @@ pub(crate) fn hold_back(
         return None;
     }
     let events = if failed { vec![failed_login(client, db, user, called)] } else { Vec::new() };
-    let (audit, deadline) = (db.process.audit.clone(), db.process.router.deadline());
+    let audit = db.process.audit.clone();
+    let deadline = db.process.router.deadline();
     Some(Box::pin(async move {
         if !events.is_empty() {
             // The login is refused whether or not the record reaches the disk now. If it does not, it is written
@@ -105,7 +106,8 @@ impl LoginThrottle {
         is_right: bool,
         now: Instant,
     ) -> Duration {
-        let (attempt, user) = (self.hasher.hash_one((user, password)), self.hasher.hash_one(user));
+        let attempt = self.hasher.hash_one((user, password));
+        let user = self.hasher.hash_one(user);
         let address = self.hasher.hash_one(network(address));
         let mut failures = self.failures.lock();
         let LoginFailures { addresses, users } = &mut *failures;
@@ -232,7 +234,8 @@ mod tests {
 
     #[test]
     fn guesses_are_slowed_more_and_more_and_forgotten_with_time() {
-        let (login_throttle, now) = (LoginThrottle::default(), Instant::now());
+        let login_throttle = LoginThrottle::default();
+        let now = Instant::now();
         assert_eq!(guess(&login_throttle, BAD, "a", 10, now), [0, 0, 0, 50, 100, 200, 400, 800, 1000, 1000]);
         assert_eq!(
             login_throttle.note(BAD, b"a", b"right", true, now),
@@ -248,7 +251,8 @@ mod tests {
 
     #[test]
     fn a_valid_login_is_not_throttled_by_failures_from_other_addresses() {
-        let (login_throttle, now) = (LoginThrottle::default(), Instant::now());
+        let login_throttle = LoginThrottle::default();
+        let now = Instant::now();
         guess(&login_throttle, BAD, "a", 20, now);
         assert_eq!(login_throttle.note(GOOD, b"a", b"right", true, now), Duration::ZERO);
         // From an address's second guess on, the user's failures count too, so spreading guesses over addresses does
@@ -259,7 +263,8 @@ mod tests {
 
     #[test]
     fn an_outdated_password_is_no_guess() {
-        let (login_throttle, now) = (LoginThrottle::default(), Instant::now());
+        let login_throttle = LoginThrottle::default();
+        let now = Instant::now();
         for _ in 0..100 {
             assert_eq!(login_throttle.note(BAD, b"a", b"old", false, now), Duration::ZERO);
         }
@@ -271,7 +276,8 @@ mod tests {
         assert_eq!(address("2001:db8::1"), address("2001:db8::ffff:1:2:3"));
         assert_ne!(address("2001:db8::1"), address("2001:db8:0:1::1"));
         assert_eq!(address("::ffff:192.0.2.1"), BAD);
-        let (login_throttle, now) = (LoginThrottle::default(), Instant::now());
+        let login_throttle = LoginThrottle::default();
+        let now = Instant::now();
         for number in 0..5 * TRACKED_MIN as u32 {
             login_throttle.note(IpAddr::V4(number.into()), b"a", b"b", false, now);
         }

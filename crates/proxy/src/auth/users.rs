@@ -60,7 +60,8 @@ impl UserAccount {
         let unrestricted = rules.is_unrestricted();
         // An unknown level is ignored: it may come from a newer version.
         let reads = rules.reads().and_then(|level| level.parse().ok());
-        let (name, grant) = (name.to_vec(), OnceLock::new());
+        let name = name.to_vec();
+        let grant = OnceLock::new();
         let (has_expired, is_used, use_reported_ms) = Default::default();
         UserAccount {
             name,
@@ -189,7 +190,8 @@ impl Users {
         let initial = UserAccount::new(DEFAULT_USER, 0, 0, User::all_powerful(password));
         let by_name = [(DEFAULT_USER.to_vec(), Arc::clone(&initial))].into();
         let accounts = RwLock::new(Arc::new(Accounts { by_name, ..Accounts::default() }));
-        let (version, epoch) = (AtomicU64::new(0), watch::Sender::new(0));
+        let version = AtomicU64::new(0);
+        let epoch = watch::Sender::new(0);
         Users { accounts, version, epoch, initial: Some(initial), database: DatabaseId::DEFAULT }
     }
 
@@ -231,7 +233,8 @@ impl Users {
     /// cluster has a user of that name, which takes precedence.
     pub(crate) fn add_own(&self, name: &[u8], rules: User) -> bool {
         let mut accounts = self.accounts.write();
-        let (mut own, version) = (accounts.own.clone(), accounts.version + 1);
+        let mut own = accounts.own.clone();
+        let version = accounts.version + 1;
         own.insert(name.to_vec(), UserAccount::new(name, 0, 0, rules));
         let is_free = !accounts.by_name.contains_key(name);
         *accounts = Arc::new(Accounts {

@@ -40,8 +40,10 @@ impl ConnectedClient {
         out.extend_from_slice(head.as_bytes());
         out.extend_from_slice(&labels.name);
         head.clear();
-        let (query, query_free) = (load(&buffers.query), load(&buffers.query_free));
-        let (argv, unsent) = (load(&buffers.argv), load(&buffers.unsent));
+        let query = load(&buffers.query);
+        let query_free = load(&buffers.query_free);
+        let argv = load(&buffers.argv);
+        let unsent = load(&buffers.unsent);
         let reply_capacity = load(&buffers.reply_capacity);
         let age = self.age(now).as_secs();
         let command =

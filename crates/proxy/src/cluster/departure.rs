@@ -210,7 +210,8 @@ fn shards(db: &DatabaseState) -> Vec<ShardId> {
 
 /// Whether this process handles the commands for at least one slot of the database.
 fn is_master(db: &DatabaseState) -> bool {
-    let (router, shards) = (&db.process.router, shards(db));
+    let router = &db.process.router;
+    let shards = shards(db);
     router
         .data_links()
         .iter()

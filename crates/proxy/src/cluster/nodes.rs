@@ -68,7 +68,8 @@ impl ClusterNodes {
         listener: &Listener,
         client: &ConnectedClient,
     ) -> ReachableTopology {
-        let (address, tls) = (client.local_address, client.flags().contains(ClientFlags::TLS));
+        let address = client.local_address;
+        let tls = client.flags().contains(ClientFlags::TLS);
         let Topology { mut members, own, shards } = db.cluster.topology(&listener.name);
         let own = own.unwrap_or_else(|| {
             members.push(AdvertisedNode { id: db.cluster.summary().id, ..AdvertisedNode::default() });
@@ -91,7 +92,8 @@ impl ClusterNodes {
 
     /// The topology for a client of the given listener.
     pub(crate) fn of(db: &DatabaseState, listener: &Listener, client: &ConnectedClient) -> ClusterNodes {
-        let (address, tls) = (client.local_address, client.flags().contains(ClientFlags::TLS));
+        let address = client.local_address;
+        let tls = client.flags().contains(ClientFlags::TLS);
         let ReachableTopology { members, own, shards } =
             ClusterNodes::reachable_topology(db, listener, client);
         let is_single = !listener.is_cluster()
@@ -265,7 +267,8 @@ mod tests {
     }
 
     fn shard(id: u32, run: AdvertisedRange, leader: Option<usize>, followers: &[usize]) -> ShardView {
-        let (name, followers) = (id.to_string(), followers.to_vec());
+        let name = id.to_string();
+        let followers = followers.to_vec();
         ShardView { shard: ShardId(id), id: name, runs: vec![run], leader, followers }
     }
 

@@ -205,11 +205,13 @@ impl ClusterView for RouterView {
     }
 
     fn contents(&self, only: Option<Vec<ShardId>>) -> BoxFuture<'static, KeyspaceContents> {
-        let (router, database) = (Arc::clone(&self.router), self.database);
+        let router = Arc::clone(&self.router);
+        let database = self.database;
         Box::pin(async move {
             let mut sums: BTreeMap<u8, KeyspaceTotals> = BTreeMap::new();
             let mut counted = LeaderCounters::default();
-            let (mut scripts, mut loaded) = (ScriptTotals::default(), 0);
+            let mut scripts = ScriptTotals::default();
+            let mut loaded = 0;
             let mut memory = MemoryUse { policy: "noeviction".to_owned(), ..MemoryUse::default() };
             let mut replication: Option<Replication> = None;
             let is_wanted = |shard: &ShardStatistics| {
@@ -283,7 +285,8 @@ impl ClusterView for RouterView {
     }
 
     fn change_users(&self, changes: Vec<UserChange>) -> BoxFuture<'static, UsersChanged> {
-        let (router, database) = (Arc::clone(&self.router), self.database);
+        let router = Arc::clone(&self.router);
+        let database = self.database;
         Box::pin(async move { router.admin().change_users(database, changes, router.deadline()).await })
     }
 

@@ -28,7 +28,8 @@ pub(crate) struct SentinelView {
 impl SentinelView {
     pub(crate) fn of(db: &DatabaseState, session: &Session) -> SentinelView {
         let topology = ClusterNodes::reachable_topology(db, session.listener(), session.client());
-        let (members, own) = (&topology.members, topology.own);
+        let members = &topology.members;
+        let own = topology.own;
         let shard =
             topology.shards.iter().min_by_key(|shard| shard.runs.first()).cloned().unwrap_or_default();
         let master = master(members, own, &shard);
@@ -54,8 +55,8 @@ pub(crate) fn announce_switch(session: &mut Session, db: &DatabaseState) -> Vec<
     if session.subscriptions_by_leader().is_none_or(|own| own.sentinel_master.is_none()) {
         return bytes;
     }
-    let (SentinelView { master: new, is_settled, .. }, protocol) =
-        (SentinelView::of(db, session), session.protocol());
+    let SentinelView { master: new, is_settled, .. } = SentinelView::of(db, session);
+    let protocol = session.protocol();
     let Some(own) = session.subscriptions_by_leader().filter(|_| is_settled) else { return bytes };
     let old = own.sentinel_master.replace(new.clone());
     let Some(old) = old.filter(|old| (&old.host, old.port) != (&new.host, new.port)) else { return bytes };

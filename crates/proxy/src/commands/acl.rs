@@ -115,7 +115,8 @@ pub(super) fn dry_run(
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> HandlerResult {
-    let (name, call) = (&args[0], args.from(1));
+    let name = &args[0];
+    let call = args.from(1);
     let account = context.db.users.load().get(name).map(Arc::clone);
     let account =
         account.ok_or_else(|| ReplyError::from_bytes([b"ERR User '", name, b"' not found"].concat()))?;
@@ -160,7 +161,8 @@ pub(super) fn rest_token(
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> HandlerResult {
-    let (user, password) = (&args[0], &args[1]);
+    let user = &args[0];
+    let password = &args[1];
     // A user without a password has no token.
     let has_token =
         |account: &Arc<UserAccount>| !account.rules.takes_any_password() && account.rules.admits(password);

@@ -81,7 +81,8 @@ pub(super) fn rewrite_log(reply: &mut ReplyWriter<'_>) -> HandlerResult {
 
 /// ROLE. Offsets are Raft log indexes, except those of Redis replicas, as in the `replication` section of INFO.
 pub(super) fn role(context: &HandlerContext<'_>) -> HandlerOutcome {
-    let (db, protocol) = (Arc::clone(context.db), context.session.protocol());
+    let db = Arc::clone(context.db);
+    let protocol = context.session.protocol();
     let cluster_nodes = ClusterNodes::of_cluster(&db, context.session);
     HandlerOutcome::Async(Box::pin(async move {
         let only = cluster_nodes.as_ref().map(ClusterNodes::own_shards);
@@ -122,7 +123,8 @@ pub(super) fn lolwut(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) 
     let mut text = String::new();
     for y in -RADIUS..=RADIUS {
         for x in -2 * RADIUS..=2 * RADIUS {
-            let (across, down) = (f64::from(x) / 2.0, f64::from(y));
+            let across = f64::from(x) / 2.0;
+            let down = f64::from(y);
             let distance = across.hypot(down);
             let hours = down.atan2(across) * 12.0 / std::f64::consts::PI;
             let on_meridian = (hours / 2.0 - (hours / 2.0).round()).abs() * distance < 0.45;
@@ -150,7 +152,8 @@ pub(super) fn monitor(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome
     if context.session.executes() {
         return Err(ReplyError::new("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
-    let (db, output) = (Arc::clone(context.db), Arc::clone(context.output));
+    let db = Arc::clone(context.db);
+    let output = Arc::clone(context.output);
     let id = context.session.id();
     // Monitor lines must not overtake the reply.
     output.hold();

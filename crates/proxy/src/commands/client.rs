@@ -69,7 +69,8 @@ fn list_everywhere(context: &HandlerContext<'_>, ids: &[u64], reply: &ReplyWrite
         Some(client) => Either::Left(ready(Ok(Some(Bytes::from(line(&client)))))),
         None => Either::Right(context.db.remote_clients.inquire(*id, &[b"LIST", id.to_string().as_bytes()])),
     });
-    let (lines, protocol) = (join_all(lines), reply.protocol());
+    let lines = join_all(lines);
+    let protocol = reply.protocol();
     HandlerOutcome::Async(Box::pin(async move {
         let lines: Result<Vec<Option<Bytes>>, ReplyError> = lines.await.into_iter().collect();
         let mut bytes = Vec::new();
@@ -110,7 +111,8 @@ pub(super) fn set_info(
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> HandlerResult {
-    let (attribute, value) = (&args[0], &args[1]);
+    let attribute = &args[0];
+    let value = &args[1];
     let (label, library) = if attribute.eq_ignore_ascii_case(b"lib-name") {
         ("lib-name", true)
     } else if attribute.eq_ignore_ascii_case(b"lib-ver") {

@@ -28,7 +28,8 @@ pub(super) fn my_id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -
 }
 
 pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
-    let (summary, nodes) = (context.db.cluster.summary(), cluster_nodes(context));
+    let summary = context.db.cluster.summary();
+    let nodes = cluster_nodes(context);
     let state = if summary.slots_served == u64::from(SLOT_COUNT) { "ok" } else { "fail" };
     let unserved = summary.slots_assigned.saturating_sub(summary.slots_served);
     let text = format!(
@@ -95,7 +96,8 @@ impl ClusterNodes {
 pub(super) fn nodes(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     // Read first: if slots move in between, a snapshot is refused rather than incomplete.
     let slot_version = context.db.process.router.table().slot_version(context.db.id);
-    let (nodes, epoch) = (cluster_nodes(context), context.db.cluster.summary().epoch);
+    let nodes = cluster_nodes(context);
+    let epoch = context.db.cluster.summary().epoch;
     if context.session.listener().is_cluster() {
         context
             .session
@@ -109,14 +111,17 @@ pub(super) fn nodes(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_
 
 /// CLUSTER SLOTS. The reply may be delayed while a master departs: see [`crate::cluster::departure`].
 pub(super) fn slots(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerOutcome {
-    let (listener, client) = (context.session.listener(), context.session.client());
+    let listener = context.session.listener();
+    let client = context.session.client();
     // node-redis loads the topology over a separate connection, which does not subscribe.
     let may_wait = listener.is_cluster() && context.session.maintenance() == MaintenanceSubscription::Off;
     if !may_wait || !departure::delays_topology(context.db) {
         write_slots(&cluster_nodes(context), reply);
         return HandlerOutcome::Done;
     }
-    let (db, listener, client) = (Arc::clone(context.db), Arc::clone(listener), Arc::clone(client));
+    let db = Arc::clone(context.db);
+    let listener = Arc::clone(listener);
+    let client = Arc::clone(client);
     let protocol = reply.protocol();
     HandlerOutcome::Async(Box::pin(async move {
         departure::await_departures(&db).await;

@@ -71,7 +71,8 @@ pub(super) fn get(
         write_pairs(&found, reply);
         return HandlerOutcome::Done;
     }
-    let (db, protocol) = (Arc::clone(context.db), reply.protocol());
+    let db = Arc::clone(context.db);
+    let protocol = reply.protocol();
     HandlerOutcome::Async(Box::pin(async move {
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
@@ -198,7 +199,8 @@ pub(super) fn set(
     if let Some([name, _]) = pairs.iter().find(|[name, _]| !context.db.is_first() && !is_own(name)) {
         return Err(ReplyError::setting_refused(name, "only users of the database default may set it"));
     }
-    let (mut own, mut replicated) = (Vec::new(), Vec::<(&'static Setting, &[u8])>::new());
+    let mut own = Vec::new();
+    let mut replicated = Vec::<(&'static Setting, &[u8])>::new();
     let mut checked = settings::Settings::default();
     let mut names = Vec::<Vec<u8>>::new();
     for [name, value] in pairs {
@@ -237,8 +239,10 @@ pub(super) fn set(
     for (setting, value) in &replicated {
         calls.extend_from_slice(&wire::record(EngineCommand::Setting, &[setting.name.as_bytes(), value]));
     }
-    let (calls, count) = (Bytes::from(calls), replicated.len() as u32);
-    let (db, protocol) = (Arc::clone(context.db), reply.protocol());
+    let calls = Bytes::from(calls);
+    let count = replicated.len() as u32;
+    let db = Arc::clone(context.db);
+    let protocol = reply.protocol();
     Ok(HandlerOutcome::Async(Box::pin(async move {
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
@@ -329,7 +333,8 @@ pub(crate) async fn copy_settings(db: Arc<DatabaseState>, links: Vec<Arc<Link>>)
 
 /// Sends a shard the settings that differ. Returns `true` if none did.
 async fn copy_settings_to(db: &Arc<DatabaseState>, link: &Link) -> Result<bool, ReplyError> {
-    let (wanted, there) = (values_of_any_shard(db).await?, values_of_shard(db, link).await?);
+    let wanted = values_of_any_shard(db).await?;
+    let there = values_of_shard(db, link).await?;
     let missing: Vec<_> = wanted.into_iter().filter(|pair| !there.contains(pair)).collect();
     if missing.is_empty() {
         return Ok(true);

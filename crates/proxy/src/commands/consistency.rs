@@ -97,7 +97,9 @@ fn seen(context: &mut HandlerContext<'_>) -> SharedPositions {
 
 /// CLIENT CONSISTENCY GET. Runs after all earlier commands are answered, so that the session token covers them.
 fn show(context: &mut HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
-    let (scope, seen, client) = (scope(context), seen(context), context.session.id());
+    let scope = scope(context);
+    let seen = seen(context);
+    let client = context.session.id();
     let level = context.session.read_level(context.db.read_level());
     let protocol = reply.protocol();
     HandlerOutcome::Async(Box::pin(async move {

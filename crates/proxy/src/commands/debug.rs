@@ -57,7 +57,8 @@ pub(super) fn debug(
             })))
         }
         [key] if sub.eq_ignore_ascii_case(b"OBJECT") => {
-            let (router, db_index) = (Arc::clone(&context.db.process.router), context.session.db_index());
+            let router = Arc::clone(&context.db.process.router);
+            let db_index = context.session.db_index();
             let key = key.to_vec();
             Ok(HandlerOutcome::Async(Box::pin(async move {
                 let mut bytes = Vec::new();

@@ -131,7 +131,8 @@ fn authenticate(context: &mut HandlerContext<'_>, user: &[u8], password: &[u8]) 
     };
     tracing::info!(client = context.session.id(), "authentication failed");
     let place = if context.session.executes() { AclLogContext::Multi } else { AclLogContext::TopLevel };
-    let (object, user) = (context.called.to_vec(), user.to_vec());
+    let object = context.called.to_vec();
+    let user = user.to_vec();
     let subject = AclLogKey { reason: AclLogReason::Auth, place, object, user };
     let settings = context.db.process.config.load();
     context.db.acl_log.add(&settings, context.session.client(), subject, 1);

@@ -66,7 +66,8 @@ const GRAPH_ROWS: u64 = 4;
 /// Draws one column per sample. Its height is the latency, and its age is printed below.
 fn draw(event: &str, series: &LatencySeries) -> String {
     let latencies = series.samples.iter().map(|(_, millis)| *millis);
-    let (low, high) = (latencies.clone().min().unwrap_or(0), latencies.max().unwrap_or(0));
+    let low = latencies.clone().min().unwrap_or(0);
+    let high = latencies.max().unwrap_or(0);
     let mut text = format!("{event} - high {high} ms, low {low} ms (all time high {} ms)\n", series.longest);
     text.push_str(&"-".repeat(80));
     text.push('\n');
@@ -104,7 +105,9 @@ fn age(seconds: u64) -> String {
 /// Replies with the findings of `meridian doctor`, followed by the latency spikes of this process. A client that does
 /// not administer the cluster gets only the findings about its database.
 pub(super) fn doctor(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
-    let (db, protocol, spikes) = (Arc::clone(context.db), reply.protocol(), spikes(context));
+    let db = Arc::clone(context.db);
+    let protocol = reply.protocol();
+    let spikes = spikes(context);
     let only = (!db.is_administrator(context.session)).then(|| db.name.clone());
     let shows_keys = context.session.may_call(&[b"SLOWLOG", b"GET"]);
     HandlerOutcome::Async(Box::pin(async move {

@@ -46,7 +46,8 @@ pub(super) fn allocator(reply: &mut ReplyWriter<'_>) -> HandlerResult {
 
 /// MEMORY STATS. Memory figures are those of the node with the most data; key counts cover the cluster, each key once.
 pub(super) fn stats(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
-    let (db, protocol) = (Arc::clone(context.db), reply.protocol());
+    let db = Arc::clone(context.db);
+    let protocol = reply.protocol();
     let only = ClusterNodes::of_cluster(&db, context.session).map(|cluster_nodes| cluster_nodes.own_shards());
     HandlerOutcome::Async(Box::pin(async move {
         let KeyspaceContents { keyspaces, memory, scripts, .. } = db.cluster.contents(only).await;

@@ -16,7 +16,8 @@ use crate::{
 };
 
 fn own<'c>(context: &'c mut HandlerContext<'_>) -> &'c mut ClientSubscriptions {
-    let (db, output) = (context.db, context.output);
+    let db = context.db;
+    let output = context.output;
     context.session.subscriptions(|client| {
         ClientSubscriptions::new(
             Arc::clone(&db.pubsub),
@@ -59,7 +60,8 @@ pub(super) fn subscribe(
         return Err(ReplyError::new("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
     let protocol = context.session.protocol();
-    let (db, listener) = (context.db, context.session.listener());
+    let db = context.db;
+    let listener = context.session.listener();
     let cluster_listener =
         (space == ChannelSpace::ShardChannels && listener.is_cluster()).then(|| listener.name.clone());
     let is_sentinel_client = space != ChannelSpace::ShardChannels
@@ -69,7 +71,8 @@ pub(super) fn subscribe(
     let own = own(context);
     own.reserve(args)?;
     own.sentinel_master = own.sentinel_master.take().or(master);
-    let (mut bytes, mut new) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut new = Vec::new();
     let mut reply = ReplyWriter::new(&mut bytes, protocol);
     for name in args.iter() {
         let name = Bytes::copy_from_slice(name);
@@ -121,8 +124,10 @@ pub(super) fn unsubscribe(
 /// Ends the subscriptions to shard channels whose slot another node has taken over. Returns the notifications to send
 /// to the client.
 pub(crate) fn unsubscribe_moved(session: &mut Session, db: &DatabaseState) -> Vec<u8> {
-    let (protocol, listener) = (session.protocol(), session.listener().name.clone());
-    let (space, mut bytes) = (ChannelSpace::ShardChannels, Vec::new());
+    let protocol = session.protocol();
+    let listener = session.listener().name.clone();
+    let space = ChannelSpace::ShardChannels;
+    let mut bytes = Vec::new();
     let Some(own) = session.subscriptions_by_leader() else { return bytes };
     let mut reply = ReplyWriter::new(&mut bytes, protocol);
     for name in own.moved(|name| other_leader(db, &listener, name)) {
@@ -184,7 +189,8 @@ pub(super) fn channels(
             return Err(ReplyError::subcommand_syntax(name, "PUBSUB"));
         }
     };
-    let (names, protocol) = (names(context, space), reply.protocol());
+    let names = names(context, space);
+    let protocol = reply.protocol();
     Ok(HandlerOutcome::Async(Box::pin(async move {
         let names = names.await;
         let mut steps = Steps::for_patterns(names.len());
@@ -215,7 +221,8 @@ pub(super) fn subscriber_counts(
     reply: &ReplyWriter<'_>,
 ) -> HandlerOutcome {
     let names: Vec<Bytes> = args.iter().map(Bytes::copy_from_slice).collect();
-    let (pubsub, protocol) = (Arc::clone(&context.db.pubsub), reply.protocol());
+    let pubsub = Arc::clone(&context.db.pubsub);
+    let protocol = reply.protocol();
     let is_cluster = context.session.listener().is_cluster();
     HandlerOutcome::Async(Box::pin(async move {
         let counts: Vec<u64> = match is_cluster {

@@ -47,7 +47,8 @@ impl SlotStatsQuery {
         match words {
             [filter, first, last] if filter.eq_ignore_ascii_case(b"SLOTSRANGE") => {
                 let slot = |word| number_in(word, 0..=SLOT_COUNT - 1).ok_or(INVALID_SLOT);
-                let (first, last) = (slot(first)?, slot(last)?);
+                let first = slot(first)?;
+                let last = slot(last)?;
                 if first > last {
                     let line =
                         format!("ERR Start slot number {first} is greater than end slot number {last}");
@@ -66,7 +67,9 @@ impl SlotStatsQuery {
     }
 
     fn ordered(options: &[&[u8]]) -> Result<SlotStatsQuery, ReplyError> {
-        let (mut options, mut order, mut limit) = (options.iter(), None, None);
+        let mut options = options.iter();
+        let mut order = None;
+        let mut limit = None;
         while let Some(option) = options.next() {
             let is_repeated = match option.to_ascii_uppercase().as_slice() {
                 b"ASC" => order.replace(SlotOrder::Ascending).is_some(),
@@ -81,7 +84,8 @@ impl SlotStatsQuery {
                 return Err(REPEATED);
             }
         }
-        let (order, limit) = (order.unwrap_or(SlotOrder::Descending), limit.map_or(usize::MAX, usize::from));
+        let order = order.unwrap_or(SlotOrder::Descending);
+        let limit = limit.map_or(usize::MAX, usize::from);
         Ok(SlotStatsQuery { slots: 0..=SLOT_COUNT - 1, order, limit })
     }
 
@@ -112,7 +116,8 @@ pub(super) fn slot_stats(
     let only =
         ClusterNodes::of_cluster(context.db, context.session).map(|cluster_nodes| cluster_nodes.own_shards());
     let db = Arc::clone(context.db);
-    let (protocol, db_index) = (context.session.protocol(), context.session.db_index());
+    let protocol = context.session.protocol();
+    let db_index = context.session.db_index();
     Ok(HandlerOutcome::Async(Box::pin(async move {
         let head = wire::Head {
             command: EngineCommand::ClusterCountkeysinslot,
@@ -136,7 +141,8 @@ async fn count(
     range: RangeInclusive<u16>,
     only: Option<Vec<ShardId>>,
 ) -> Result<Vec<SlotKeyCount>, ReplyError> {
-    let (table, database) = (db.process.router.table(), db.id);
+    let table = db.process.router.table();
+    let database = db.id;
     let mut by_link: BTreeMap<usize, Vec<u16>> = BTreeMap::new();
     for slot in range.filter_map(Slot::new) {
         by_link

@@ -52,7 +52,8 @@ pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, R
             "ERR SYNC requires REPLCONF capa eof first, which redis-cli sends since 6.2",
         ));
     }
-    let (db, output) = (Arc::clone(context.db), Arc::clone(context.output));
+    let db = Arc::clone(context.db);
+    let output = Arc::clone(context.output);
     let client = Arc::clone(context.session.client());
     // The snapshot data must not overtake the replies to earlier commands.
     output.hold();
@@ -88,7 +89,8 @@ pub(super) fn psync(context: &mut HandlerContext<'_>, args: &Args<'_>) -> Result
     if !config.takes_mark {
         return Err(ReplyError::new("ERR PSYNC requires REPLCONF capa eof first"));
     }
-    let (db, output) = (Arc::clone(context.db), Arc::clone(context.output));
+    let db = Arc::clone(context.db);
+    let output = Arc::clone(context.output);
     let (claim, link) =
         db.process.replicas.claim(db.id, context.session.client(), &config, point.as_ref())?;
     context.session.become_replica(link);

@@ -158,7 +158,8 @@ pub(super) fn tracking(
     let target =
         remote_target.map(|id| context.db.remote_clients.inquire(id, &[b"LIST", id.to_string().as_bytes()]));
     let tracking = Arc::clone(&context.db.tracking);
-    let (own, output) = (Arc::clone(&tracking), Arc::clone(context.output));
+    let own = Arc::clone(&tracking);
+    let output = Arc::clone(context.output);
     let tracked =
         Arc::clone(context.session.begin_tracking(|client| TrackingGuard::new(own, client, output)));
     let switched = async move {

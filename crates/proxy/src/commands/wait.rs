@@ -41,7 +41,8 @@ fn until_replicated(
         }
         _ => (0, Some(Duration::ZERO)),
     };
-    let (cluster, written) = (Arc::clone(&context.db.cluster), written(context));
+    let cluster = Arc::clone(&context.db.cluster);
+    let written = written(context);
     let protocol = context.session.protocol();
     let client = Arc::clone(context.session.client());
     client.set_blocked();

@@ -47,7 +47,8 @@ const PASSWORD: &str = "requirepass";
 
 /// Renders the whole page as Markdown.
 pub fn page() -> String {
-    let (own, listens) = (ProcessSettings::default(), ListenInfo::USUAL);
+    let own = ProcessSettings::default();
+    let listens = ListenInfo::USUAL;
     let shown = |setting: &ProxySetting| setting.value(&own, listens);
     let mut page = String::from(HEADER);
     let mut cluster_rows = BTreeMap::new();

@@ -104,7 +104,8 @@ pub(super) fn write(
     out: &mut Vec<u8>,
 ) {
     let CompletedCommands { slots, here, took, taken_over } = commands;
-    let (stats, mut tally) = (&db.stats, BatchTally::default());
+    let stats = &db.stats;
+    let mut tally = BatchTally::default();
     for slot in slots {
         let start = if taken_over { 0 } else { out.len() };
         match &slot.source {

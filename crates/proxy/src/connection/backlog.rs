@@ -57,7 +57,9 @@ impl Backlog {
 
     /// Decides whether more replies may be produced for a client now. Closes the client if it has stalled.
     pub(super) fn check(&mut self, output: &Output, db: &DatabaseState) -> BacklogVerdict {
-        let (pool, waiting, now) = (&db.stats.pools.replies, output.waiting_bytes(), Instant::now());
+        let pool = &db.stats.pools.replies;
+        let waiting = output.waiting_bytes();
+        let now = Instant::now();
         let limit = match db.process.config.load().output_limits.normal.hard {
             0 => BACKLOG_BYTES_MAX.min(pool.bound()),
             hard => hard,
@@ -129,7 +131,8 @@ mod tests {
         for (limit, most) in [(0, BACKLOG_BYTES_MAX), (5 << 20, 5 << 20)] {
             let mut backlog = Backlog::new();
             let mut now = Instant::now();
-            let (mut waiting, mut pauses) = (0, 0);
+            let mut waiting = 0;
+            let mut pauses = 0;
             loop {
                 match backlog.judge(waiting, 0, limit, now) {
                     BacklogVerdict::Execute => waiting += 100_000,

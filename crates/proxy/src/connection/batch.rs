@@ -113,7 +113,8 @@ impl PendingReply {
 /// A bit mask of the letters in a command name that the client sent in upper case, from which its spelling can be
 /// restored. One bit position separates the words of a name.
 pub(super) fn capitals<'a>(name: impl Iterator<Item = &'a [u8]>) -> u64 {
-    let (mut capitals, mut at) = (0, 0_u32);
+    let mut capitals = 0;
+    let mut at = 0_u32;
     for word in name {
         for letter in word {
             capitals |= u64::from(letter.is_ascii_uppercase()).checked_shl(at).unwrap_or(0);
@@ -339,12 +340,14 @@ impl ReadBatch {
     }
 
     fn stream_to(&self, out: &mut Vec<u8>) -> bool {
-        let (mut results, mut stream) = (self.results.lock(), self.stream.lock());
+        let mut results = self.results.lock();
+        let mut stream = self.stream.lock();
         stream.early.resize(results.len(), Bytes::new());
         let readers =
             stream.early.iter().zip(&*results).map(|(early, result)| PartReader::new(early, result));
         let mut readers: Vec<PartReader<'_>> = readers.collect();
-        let (slots, mut ahead) = (&self.slots[stream.written..], readers.clone());
+        let slots = &self.slots[stream.written..];
+        let mut ahead = readers.clone();
         let ready = slots.iter().take_while(|slot| {
             let is_missing =
                 |part: &&usize| results[**part].is_none() && ahead[**part].early.rest().is_empty();
@@ -396,7 +399,9 @@ impl ReadBatch {
         // Start streaming: the batch's own completed parts may hold all the parked bytes.
         self.streams.store(true, Ordering::Release);
         self.output.batch_done();
-        let (output, mut backlog, mut idle_since) = (&self.output, Backlog::new(), (Instant::now(), 0));
+        let output = &self.output;
+        let mut backlog = Backlog::new();
+        let mut idle_since = (Instant::now(), 0);
         while !output.is_broken() {
             let then = match backlog.check(output, &self.db) {
                 BacklogVerdict::Close => return,
@@ -429,7 +434,8 @@ impl WaitFor for ReadBatch {
     fn part_advanced(&self, part: usize, replies: Bytes) {
         self.note_seen(self.parts[part].link);
         {
-            let (_results, mut stream) = (self.results.lock(), self.stream.lock());
+            let _results = self.results.lock();
+            let mut stream = self.stream.lock();
             self.park(replies.len());
             stream.early.resize(self.parts.len(), Bytes::new());
             let early = &mut stream.early[part];
@@ -528,7 +534,8 @@ impl ReadBatch {
         let mut found = Vec::new();
         for (part, (result, text)) in results.iter().zip(&self.texts).enumerate() {
             let Some(Ok(replies)) = result else { continue };
-            let (mut start, mut frames) = (0, Replies::new(replies));
+            let mut start = 0;
+            let mut frames = Replies::new(replies);
             for (record, call) in Records::new(text).enumerate() {
                 let Some(reply) = frames.next() else { break };
                 let end = replies.len() - frames.rest().len();
@@ -559,7 +566,8 @@ impl ReadBatch {
                 sha: args.get(1).unwrap_or_default(),
             };
             let record = call.bytes.to_vec();
-            let (router, known) = (&self.db.process.router, &self.db.known_scripts);
+            let router = &self.db.process.router;
+            let known = &self.db.known_scripts;
             let reply = script_sync::call_script(router, known, self.client.id, by_sha, logged, record).await;
             self.note_seen(link);
             let mut results = self.results.lock();

@@ -413,7 +413,9 @@ impl BatchBuilder {
             once.put(&mut open.commands, start);
         }
         let Some(record) = open.take_excess(start, PART_BYTES) else { return part };
-        let (by_sha, placed, demand) = (open.by_sha, open.placed, open.demand);
+        let by_sha = open.by_sha;
+        let placed = open.placed;
+        let demand = open.demand;
         let part = self.open(PartRoute { link, logged }, context.database, placed);
         let open = &mut self.parts[part];
         (open.count, open.commands, open.by_sha, open.scripts) = (1, record, by_sha, script);
@@ -454,21 +456,24 @@ impl BatchBuilder {
         }
         let FollowerReplies { since, parts: answered } = std::mem::take(&mut self.answered);
         let started = since.unwrap_or_else(Instant::now);
-        let (slots, here) = (std::mem::take(&mut self.slots), std::mem::take(&mut self.here));
+        let slots = std::mem::take(&mut self.slots);
+        let here = std::mem::take(&mut self.here);
         let mut parts = std::mem::take(&mut self.parts);
         self.newest.fill(None);
         let bytes = parts.first().map_or(0, |part| part.commands.len());
         self.expected = BatchSize { commands: slots.len(), part_bytes: bytes.min(EXPECTED_BYTES_MAX) };
         // Tracking must begin before any key is read.
         let flight = session.begin_flight(std::mem::take(&mut self.reads), std::mem::take(&mut self.scripts));
-        let (seen, mut answered) = (session.reads().seen(), answered.into_iter());
+        let seen = session.reads().seen();
+        let mut answered = answered.into_iter();
         // Without buffer space, skip local reads: the link applies backpressure to large replies.
         let has_room = !db.stats.pools.replies.is_crowded(output.leased_bytes()) && !output.is_behind();
         let read = |part| has_room.then(|| self.read_here(part, seen)).flatten();
         let results = parts.iter().map(|part| answered.next().flatten().or_else(|| read(part)));
         let mut results: PartResults = results.collect();
         if output.unfinished() == 0 && results.iter().all(Option::is_some) {
-            let (client, took) = (session.client(), share_of(started, slots.len()));
+            let client = session.client();
+            let took = share_of(started, slots.len());
             output.write(flight, |out| assemble(&slots, &here, &mut results, db, client, took, out));
             db.diagnostics.monitors.show_scripts();
             note_slow(&slots, &|part| &parts[part].commands[..], db, client, took);
@@ -500,7 +505,8 @@ impl BatchBuilder {
         let deadline = deadline.unwrap_or_else(|| db.process.router.deadline());
         for index in pending {
             let (head, commands) = &mut parts[index];
-            let (OpenPartHead { of, database, count, placed }, commands) = (*head, std::mem::take(commands));
+            let OpenPartHead { of, database, count, placed } = *head;
+            let commands = std::mem::take(commands);
             let waiter = PartWaiter { target: Arc::clone(&batch) as _, part: index };
             let link = self.table.link(of.link);
             link.submit(BatchPart {
@@ -565,7 +571,8 @@ fn merged(
     parts: SmallVec<[usize; 4]>,
     by_key: ByKey,
 ) -> ReplySource {
-    let (how, writes) = (command.spec().merge, command.spec().is_write());
+    let how = command.spec().merge;
+    let writes = command.spec().is_write();
     ReplySource::Merged(Box::new(MergedReply { how, writes, protocol: context.protocol, parts, by_key }))
 }
 

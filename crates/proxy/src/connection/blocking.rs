@@ -353,7 +353,8 @@ fn call(
     slot_version: u64,
     record: Vec<u8>,
 ) -> BoxFuture<'static, Result<Vec<u8>, ReplyError>> {
-    let (db, link) = (Arc::clone(db), Arc::clone(link));
+    let db = Arc::clone(db);
+    let link = Arc::clone(link);
     Box::pin(async move {
         let call = ShardCall::encoded(db.id, true, 1, record).for_client(client).planned_at(slot_version);
         db.process.router.execute(&link, call).await?.first().map(<[u8]>::to_vec)

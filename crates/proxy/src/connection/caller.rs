@@ -46,7 +46,8 @@ pub struct Calls {
 impl Calls {
     /// An empty list that holds a few commands of `bytes` bytes in all without growing.
     pub fn with_capacity(bytes: usize) -> Calls {
-        let (words, commands) = (Vec::with_capacity(8), Vec::with_capacity(4));
+        let words = Vec::with_capacity(8);
+        let commands = Vec::with_capacity(4);
         Calls { text: Vec::with_capacity(bytes), words, commands, ..Calls::default() }
     }
 
@@ -199,7 +200,8 @@ impl Caller {
     /// Returns a session token for [`Caller::follow`] that covers all replies so far. It has at most
     /// [`TOKEN_BYTES`](crate::TOKEN_BYTES) bytes, and every token is unique.
     pub fn token(&mut self) -> Vec<u8> {
-        let (scope, client) = (self.scope(), self.connection.session.id());
+        let scope = self.scope();
+        let client = self.connection.session.id();
         let seen = self.connection.session.reads().seen();
         seen.map(|seen| seen.lock().token(scope, client)).unwrap_or_default()
     }

@@ -71,7 +71,8 @@ impl Connection {
         if self.is_revoked() {
             return CommandStep::Close;
         }
-        let (limits, mut context) = (self.limits(), self.context());
+        let limits = self.limits();
+        let mut context = self.context();
         if attempt.may_be_put_back() {
             reader.mark();
         }
@@ -265,9 +266,11 @@ fn local(
         HandlerOutcome::Push(reply) => (Some(reply), true),
         HandlerOutcome::Done if late.is_some() => (None, false),
         HandlerOutcome::Done | HandlerOutcome::Close => {
-            let (took, settings) = (started.elapsed(), handler.db.process.config.load());
+            let took = started.elapsed();
+            let settings = handler.db.process.config.load();
             if Diagnostics::is_slow(&settings, took) {
-                let (diagnostics, client) = (&handler.db.diagnostics, handler.session.client());
+                let diagnostics = &handler.db.diagnostics;
+                let client = handler.session.client();
                 diagnostics.note_slow(&settings, client, called, took, words.iter().copied());
             }
             if matches!(outcome, HandlerOutcome::Close) {

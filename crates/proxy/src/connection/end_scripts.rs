@@ -23,7 +23,8 @@ pub(super) fn step(
     words: &[&[u8]],
 ) -> CommandStep {
     let reply = Box::pin(call(Arc::clone(router), context, command));
-    let (command, words) = (Command::Engine(command), owned(words));
+    let command = Command::Engine(command);
+    let words = owned(words);
     CommandStep::Pending { command, reply, push: false, words, reads: Vec::new() }
 }
 

@@ -152,7 +152,8 @@ fn note_denied(session: &Session, db: &DatabaseState, prepared: &PreparedTransac
     for queued in &prepared.queued {
         let Some(denial) = queued.denied else { continue };
         let object = denial.object(queued.command.spec(), &queued.words());
-        let (reason, user) = (AclLogReason::Denied(denial.reason), session.account().name.clone());
+        let reason = AclLogReason::Denied(denial.reason);
+        let user = session.account().name.clone();
         let subject = AclLogKey { reason, place: AclLogContext::Multi, object, user };
         db.acl_log.add(&db.process.config.load(), session.client(), subject, 1);
     }

@@ -31,7 +31,8 @@ pub(super) struct FollowerReplies {
 impl Connection {
     /// The read consistency level of the next command.
     pub(super) fn read_level(&self) -> ReadLevel {
-        let (session, db) = (&self.session, &self.db);
+        let session = &self.session;
+        let db = &self.db;
         let level = session.read_level(db.read_level());
         // A tracking client would cache a stale value forever, and a watching client would overwrite a newer one.
         let needs_newest = || session.tracked().is_some() || !session.watched().is_empty();
@@ -58,7 +59,8 @@ impl BatchBuilder {
     async fn read_from_followers(&self, seen: &SharedPositions, db: &Arc<DatabaseState>) -> FollowerReplies {
         let since = Instant::now();
         let mut parts: Vec<Option<PartResult>> = Vec::new();
-        let (mut later, mut age) = (Vec::new(), Duration::ZERO);
+        let mut later = Vec::new();
+        let mut age = Duration::ZERO;
         let counted = &db.stats.follower_reads;
         let mut note = |part: FollowerReadPart<'_>, shown: ReadPoint| {
             counted.note_age(shown.age, part.count);
@@ -90,7 +92,8 @@ impl BatchBuilder {
             }
         }
         let later = later.into_iter().map(|(at, part, wanted)| async move {
-            let (link, commands) = (self.table().link(part.link), Bytes::copy_from_slice(part.commands));
+            let link = self.table().link(part.link);
+            let commands = Bytes::copy_from_slice(part.commands);
             let answer =
                 db.process.router.read_nearest_replica(link, part.database, wanted, part.count, commands);
             (at, part, answer.await)

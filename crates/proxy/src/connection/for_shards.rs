@@ -73,10 +73,12 @@ fn on_all_shards(
     if let Some(once) = once {
         once.put(&mut record, 0);
     }
-    let (client, commands) = (session.id(), Bytes::from(record));
+    let client = session.id();
+    let commands = Bytes::from(record);
     let call = AllShardsCall { database: context.database, everywhere: false, client, count: 1, commands };
     let reply = Box::pin(all_shards::call(Arc::clone(&db.process.router), head, call));
-    let (command, words) = (Command::Engine(command), owned(words));
+    let command = Command::Engine(command);
+    let words = owned(words);
     CommandStep::Pending { command, reply, push: false, words, reads: Vec::new() }
 }
 
@@ -103,17 +105,20 @@ fn script(
     // A caching client learns through the Raft log which keys the script has read.
     let logged = command.spec().is_write() || context.remembers;
     session.note_write(table.link(link).shard());
-    let (db, table) = (Arc::clone(db), Arc::clone(table));
+    let db = Arc::clone(db);
+    let table = Arc::clone(table);
     let sha = words[name].to_vec();
     let client = session.id();
     // The declared keys may be more than the script actually reads.
     let reads = if context.remembers { keys_named(command, words) } else { Vec::new() };
     let reply = Box::pin(async move {
         let by_sha = ScriptCall { table: &table, database: context.database, link, sha: &sha };
-        let (router, known) = (&db.process.router, &db.known_scripts);
+        let router = &db.process.router;
+        let known = &db.known_scripts;
         script_sync::call_script(router, known, client, by_sha, logged, record).await
     });
-    let (command, words) = (Command::Engine(command), owned(words));
+    let command = Command::Engine(command);
+    let words = owned(words);
     CommandStep::Pending { command, reply, push: false, words, reads }
 }
 
@@ -212,7 +217,8 @@ fn execute(
             let head = Head { command, protocol: context.protocol, db_index: context.db_index };
             let router = Arc::clone(&db.process.router);
             let reply = Box::pin(random_key::draw(router, Arc::clone(table), context.database, head));
-            let (command, words) = (Command::Engine(command), owned(words));
+            let command = Command::Engine(command);
+            let words = owned(words);
             CommandStep::Pending { command, reply, push: false, words, reads: Vec::new() }
         }
         Ok(_) if end_scripts::is_one(command, &db.process.router) => {

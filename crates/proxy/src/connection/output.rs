@@ -370,7 +370,8 @@ impl Output {
     fn account(&self, state: &mut OutputState) -> usize {
         let kept = if let Some(OutputSink::Kept { replies, .. }) = &state.way { replies.len() } else { 0 };
         let held = state.held.as_ref().map_or(0, Vec::len) + state.behind_scripts.len();
-        let (before, bytes) = (state.lease.bytes(), state.buffer.len() - state.written + kept + held);
+        let before = state.lease.bytes();
+        let bytes = state.buffer.len() - state.written + kept + held;
         state.lease.set(bytes);
         if bytes > before.max(NOTABLE_BYTES) && state.way.is_some() && state.lease.overflows() {
             state.stats.totals.output_limit_closed.fetch_add(1, Ordering::Relaxed);

@@ -40,7 +40,8 @@ pub(super) fn begin(
         manner: context.manner,
         call: words.iter().map(|word| word.to_vec()).collect(),
     };
-    let (command, words) = (Command::Engine(command), owned(words));
+    let command = Command::Engine(command);
+    let words = owned(words);
     CommandStep::Pending { command, reply: Box::pin(scan.page()), push: false, words, reads: Vec::new() }
 }
 
@@ -133,7 +134,8 @@ impl Scan {
     /// Returns the requested number of keys, and the number of reply elements per key. The arguments are validated by
     /// the shard.
     fn wanted(&self) -> (usize, usize) {
-        let (mut count, mut elements) = (DEFAULT_COUNT, 1);
+        let mut count = DEFAULT_COUNT;
+        let mut elements = 1;
         let mut options = self.call.iter().skip(2);
         while let Some(option) = options.next() {
             if option.eq_ignore_ascii_case(b"WITHTYPE") {

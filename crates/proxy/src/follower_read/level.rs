@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn a_batch_gets_the_strictest_read_level_of_its_commands() {
-        let (seen, shard) = (SharedPositions::default(), ShardId(1));
+        let seen = SharedPositions::default();
+        let shard = ShardId(1);
         seen.lock().advance(shard, 7);
         let mut demand = ReadRequirement::default();
         let wanted = |demand: &ReadRequirement| demand.of(shard, 1, &seen);

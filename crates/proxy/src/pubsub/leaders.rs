@@ -18,7 +18,9 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) fn leader_changes(process: Arc<ProcessState>) -> watch::Receiver<()> {
     let (changed, changes) = watch::channel(());
     tokio::spawn(async move {
-        let (router, mut before, mut had_changed) = (&process.router, None, false);
+        let router = &process.router;
+        let mut before = None;
+        let mut had_changed = false;
         while tokio::time::timeout(LEADER_POLL_INTERVAL, changed.closed()).await.is_err() {
             process.departure.note_leaders(router);
             let version = router.version();

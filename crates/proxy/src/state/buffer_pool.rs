@@ -138,7 +138,8 @@ mod tests {
     fn connections_share_the_bound_and_give_it_back() {
         let pools = BufferPools::default();
         pools.bound_by(1 << 20);
-        let (mut first, mut second) = (pools.requests.lease(), pools.requests.lease());
+        let mut first = pools.requests.lease();
+        let mut second = pools.requests.lease();
         first.grow(BOUND_MIN).unwrap();
         assert!(second.grow(1).is_err());
         drop(first);

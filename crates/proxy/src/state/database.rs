@@ -73,7 +73,8 @@ impl DatabaseState {
 
     /// Creates the state of the default database, without connections.
     pub(crate) fn first(process: Arc<ProcessState>, cluster: Arc<dyn ClusterView>) -> DatabaseState {
-        let (router, users) = (&process.router, Users::new(&process.config.load().password));
+        let router = &process.router;
+        let users = Users::new(&process.config.load().password);
         // Load the users before the first client connects, so that a configured password is enforced from the start.
         users.take(&router.map(), router.wall_ms());
         let stats = Arc::new(DatabaseCounters::new());
@@ -91,8 +92,10 @@ impl DatabaseState {
 
     /// Creates the state of another database in the same process.
     pub(crate) fn of_database(&self, id: DatabaseId) -> DatabaseState {
-        let (process, stats) = (Arc::clone(&self.process), Arc::new(DatabaseCounters::new()));
-        let (users, map) = (Users::of(id), process.router.map());
+        let process = Arc::clone(&self.process);
+        let stats = Arc::new(DatabaseCounters::new());
+        let users = Users::of(id);
+        let map = process.router.map();
         users.take(&map, process.router.wall_ms());
         users.arrived(&map);
         let name = map.databases.get(&id).map(|known| known.name.clone()).unwrap_or_default();

@@ -100,7 +100,8 @@ pub(crate) struct DatabaseMeter {
 
 impl DatabaseMeter {
     pub(crate) fn new(db: &DatabaseState) -> DatabaseMeter {
-        let (stats, clients) = (Arc::clone(&db.stats), db.clients.clone());
+        let stats = Arc::clone(&db.stats);
+        let clients = db.clients.clone();
         DatabaseMeter { database: db.id, stats, clients }
     }
 }

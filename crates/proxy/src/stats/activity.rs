@@ -36,7 +36,8 @@ impl ActivitySampler {
     /// Hands the activity since the last call to the router, which delivers it.
     pub(crate) fn sample(&mut self, process: &ProcessState, now: Instant) {
         let span_ms = now.saturating_duration_since(std::mem::replace(&mut self.at, now)).as_millis() as u64;
-        let (mut sample, mut slow) = (Sample { span_ms, ..Sample::default() }, Vec::new());
+        let mut sample = Sample { span_ms, ..Sample::default() };
+        let mut slow = Vec::new();
         let mut earlier = std::mem::take(&mut self.databases);
         for db in process.databases.all() {
             let SampledCounters { totals: before, next_slow } = earlier.remove(&db.id).unwrap_or_default();
@@ -60,7 +61,8 @@ impl ActivitySampler {
         }
         slow.sort_by_key(|entry| std::cmp::Reverse(entry.micros));
         slow.truncate(SLOW_MAX);
-        let (served, node) = (process.router.served(), process.router.node());
+        let served = process.router.served();
+        let node = process.router.node();
         let source = Source {
             id: served.process(),
             node: node.map_or(0, |node| node.0),
@@ -74,7 +76,8 @@ impl ActivitySampler {
 
 /// The current counters of a database. Those per command are read only if there were commands since `before`.
 fn totals(db: &DatabaseState, before: &DatabaseSample) -> DatabaseSample {
-    let (usage, counters) = (db.stats.load(), &db.stats.totals);
+    let usage = db.stats.load();
+    let counters = &db.stats.totals;
     let mut totals = DatabaseSample {
         commands: usage.commands,
         input_bytes: usage.input_bytes,

@@ -118,7 +118,8 @@ impl ProcessState {
 impl DatabaseState {
     fn own_metrics(&self, name: String) -> DatabaseMetrics {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let (clients, totals) = (self.clients.list(), &self.stats.totals);
+        let clients = self.clients.list();
+        let totals = &self.stats.totals;
         DatabaseMetrics {
             name,
             clients: clients.len() as u64,

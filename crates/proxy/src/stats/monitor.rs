@@ -150,9 +150,10 @@ mod tests {
 
     #[test]
     fn monitoring_ends_with_the_last_monitor() {
-        let (monitors, output) =
-            (Monitors::default(), Output::kept(1 << 10, Arc::new(DatabaseCounters::new())));
-        let (first, second) = (monitors.add(1, &output), monitors.add(2, &output));
+        let monitors = Monitors::default();
+        let output = Output::kept(1 << 10, Arc::new(DatabaseCounters::new()));
+        let first = monitors.add(1, &output);
+        let second = monitors.add(2, &output);
         drop(first);
         assert!(monitors.any());
         drop(second);

@@ -23,7 +23,8 @@ fn node(host: &str, id: &str) -> String {
 async fn one_server_is_one_master_to_clients_of_a_cluster() {
     let running = Running::start(ProcessSettings::default()).await;
     let mut peer = running.connect().await;
-    let (other, own) = (node("10.0.0.2", OTHER), node("10.0.0.1", OWN));
+    let other = node("10.0.0.2", OTHER);
+    let own = node("10.0.0.1", OWN);
     let came = peer.call("CLUSTER SLOTS").await.expect("a reply");
     assert_eq!(String::from_utf8_lossy(&came), format!("*1\r\n*4\r\n:0\r\n:16383\r\n{other}{own}"));
     let nodes = peer.text("CLUSTER NODES").await;
@@ -52,7 +53,8 @@ async fn a_server_may_say_that_it_is_no_cluster() {
 async fn clients_of_a_cluster_find_the_leaders_that_they_can_reach() {
     let running = Running::start(telling(AdvertisedTopology::Leaders)).await;
     let mut peer = running.connect().await;
-    let (other, own) = (node("10.0.0.2", OTHER), node("10.0.0.1", OWN));
+    let other = node("10.0.0.2", OTHER);
+    let own = node("10.0.0.1", OWN);
     // The second shard's leader has no client address, so its first follower is shown as the master.
     let slots = format!(
         "*3\r\n*3\r\n:0\r\n:8000\r\n{other}*3\r\n:8001\r\n:16382\r\n{own}*3\r\n:16383\r\n:16383\r\n{other}"
@@ -171,7 +173,8 @@ async fn refused_authentications_are_in_the_log() {
     assert!(log.contains("nobody") && log.contains("hello"), "{log}");
     assert_eq!(peer.text("ACL LOG RESET").await, "OK");
     assert_eq!(peer.call("ACL LOG").await.expect("a reply"), b"*0\r\n");
-    let (first, second) = (peer.text("ACL GENPASS").await, peer.text("ACL GENPASS").await);
+    let first = peer.text("ACL GENPASS").await;
+    let second = peer.text("ACL GENPASS").await;
     assert!(first.len() == 64 && first != second, "{first} {second}");
     assert_eq!(peer.text("ACL GENPASS 5").await.len(), 2);
 }

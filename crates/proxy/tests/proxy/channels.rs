@@ -58,8 +58,10 @@ async fn subscribers_and_publishers_are_answered_as_by_redis() {
     let oracle = Oracle::start().await;
     let running = Running::start(ProcessSettings::default()).await;
     for hello in ["HELLO 2", "HELLO 3"] {
-        let (mut their_s, mut their_p) = (oracle.connect().await, oracle.connect().await);
-        let (mut our_s, mut our_p) = (running.connect().await, running.connect().await);
+        let mut their_s = oracle.connect().await;
+        let mut their_p = oracle.connect().await;
+        let mut our_s = running.connect().await;
+        let mut our_p = running.connect().await;
         their_s.call(hello).await;
         our_s.call(hello).await;
         for turn in TURNS {
@@ -67,7 +69,8 @@ async fn subscribers_and_publishers_are_answered_as_by_redis() {
                 Some(("s", call)) => (vec![their_s.call(call).await], vec![our_s.call(call).await]),
                 Some((_, call)) => (vec![their_p.call(call).await], vec![our_p.call(call).await]),
                 None => {
-                    let (mut theirs, mut ours) = (Vec::new(), Vec::new());
+                    let mut theirs = Vec::new();
+                    let mut ours = Vec::new();
                     for _ in 0..turn.parse().unwrap() {
                         theirs.push(their_s.reply().await);
                         ours.push(our_s.reply().await);

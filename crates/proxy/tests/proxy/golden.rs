@@ -379,7 +379,8 @@ async fn replies_equal_those_of_redis() {
 async fn samples_of_replies_are_those_of_redis() {
     let oracle = Oracle::start().await;
     let running = Running::start(ProcessSettings::default()).await;
-    let (mut theirs, mut ours) = (oracle.connect().await, running.connect().await);
+    let mut theirs = oracle.connect().await;
+    let mut ours = running.connect().await;
     // The replies are not compared, because they name the server.
     assert!(theirs.call("HELLO 3").await.is_some() && ours.call("HELLO 3").await.is_some());
     for kind in [
@@ -399,10 +400,12 @@ async fn samples_of_replies_are_those_of_redis() {
 async fn a_password_is_asked_for_as_in_redis() {
     let oracle = Oracle::start().await;
     let running = Running::start(ProcessSettings::default()).await;
-    let (mut theirs, mut ours) = (oracle.connect().await, running.connect().await);
+    let mut theirs = oracle.connect().await;
+    let mut ours = running.connect().await;
     assert_eq!(theirs.call("CONFIG SET requirepass pw").await, ours.call("CONFIG SET requirepass pw").await);
     assert_eq!(theirs.call("PING").await, ours.call("PING").await);
-    let (mut theirs, mut ours) = (oracle.connect().await, running.connect().await);
+    let mut theirs = oracle.connect().await;
+    let mut ours = running.connect().await;
     for line in [
         "PING",
         "NOPE",

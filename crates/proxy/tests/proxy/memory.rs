@@ -76,7 +76,8 @@ type Queued = Arc<Mutex<Vec<(bool, Vec<EngineCommand>)>>>;
 impl Memory {
     fn new(gate: Arc<Semaphore>) -> Memory {
         let (queue, batches) = mpsc::channel(1024);
-        let (keys, trackers) = (Arc::default(), Trackers::default());
+        let keys = Arc::default();
+        let trackers = Trackers::default();
         let health = Arc::new(Mutex::new(Health::Well));
         tokio::spawn(execute_all(Arc::clone(&keys), gate, Arc::clone(&trackers), batches));
         Memory {
@@ -164,7 +165,8 @@ fn execute(keys: &Mutex<Keys>, commands: &[u8], replies: &mut Vec<u8>) {
 
 fn execute_records(keys: &mut Keys, commands: &[u8], replies: &mut Vec<u8>) {
     for record in records(commands) {
-        let (head, args) = (record.head, record.args());
+        let head = record.head;
+        let args = record.args();
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, head.protocol);
         let key = args.get(0).map(|key| (head.db_index, key.to_vec())).unwrap_or_default();

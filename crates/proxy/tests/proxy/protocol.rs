@@ -57,12 +57,14 @@ async fn any_stream_of_bytes_is_answered_as_redis_does() {
     let running = Running::start(ProcessSettings::default()).await;
     let streams: Vec<Vec<u8>> = std::iter::repeat_with(stream).take(400).collect();
     for bytes in streams {
-        let (mut theirs, mut ours) = (oracle.connect().await, running.connect().await);
+        let mut theirs = oracle.connect().await;
+        let mut ours = running.connect().await;
         theirs.send(b"SELECT 0\r\nSET k 1\r\n").await;
         ours.send(b"SELECT 0\r\nSET k 1\r\n").await;
         theirs.send(&bytes).await;
         ours.send(&bytes).await;
-        let (expected, got) = (theirs.rest().await, ours.rest().await);
+        let expected = theirs.rest().await;
+        let got = ours.rest().await;
         assert_eq!(
             got.escape_ascii().to_string(),
             expected.escape_ascii().to_string(),

@@ -31,7 +31,8 @@ async fn scripts_that_only_read_are_kept_apart_from_the_writes_around_them() {
     let replies = pipeline(&mut client, &lines).await;
     // The mock shards do not implement scripts, so only the GET replies are checked.
     assert_eq!((&replies[2][..], &replies[7][..]), (&b"$1\r\n1\r\n"[..], &b"$1\r\n2\r\n"[..]));
-    let (all, leader) = (true, false);
+    let all = true;
+    let leader = false;
     assert_eq!(
         running.take_queued(),
         [

@@ -70,7 +70,8 @@ async fn replies_are_silenced_on_demand() {
 #[tokio::test]
 async fn clients_beyond_maxclients_get_an_error() {
     let running = Running::start(ProcessSettings { max_clients: 2, ..ProcessSettings::default() }).await;
-    let (mut first, mut second) = (running.connect().await, running.connect().await);
+    let mut first = running.connect().await;
+    let mut second = running.connect().await;
     first.call("PING").await;
     second.call("PING").await;
     assert_eq!(running.connect().await.rest().await, b"-ERR max number of clients reached\r\n");
@@ -210,7 +211,8 @@ async fn a_pipeline_that_is_written_whole_before_it_is_read_is_answered() {
     let running = start().await;
     let mut peer = running.connect().await;
     // The commands and the replies each exceed both socket buffers.
-    let (value, count) = ("x".repeat(10_000), 4000);
+    let value = "x".repeat(10_000);
+    let count = 4000;
     let pipeline = format!("ECHO {value}\r\n").repeat(count);
     let sent = peer.send(pipeline.as_bytes());
     tokio::time::timeout(Duration::from_secs(60), sent).await.expect("the server takes all of it");

@@ -20,7 +20,8 @@ const NO_KEY: &str = "-NOPERM No permissions to access a key\r\n";
 #[tokio::test]
 async fn a_restricted_user_is_limited_to_its_acl_rules() {
     let running = Running::start(ProcessSettings::default()).await;
-    let (mut admin, mut bob) = (running.connect().await, running.connect().await);
+    let mut admin = running.connect().await;
+    let mut bob = running.connect().await;
     says(
         &mut admin,
         &[
@@ -63,7 +64,8 @@ async fn a_restricted_user_is_limited_to_its_acl_rules() {
 #[tokio::test]
 async fn exec_refuses_queued_commands_that_are_no_longer_permitted() {
     let running = Running::start(ProcessSettings::default()).await;
-    let (mut admin, mut bob) = (running.connect().await, running.connect().await);
+    let mut admin = running.connect().await;
+    let mut bob = running.connect().await;
     says(&mut admin, &[("ACL SETUSER bob on nopass +@all ~*", OK)]).await;
     let queue =
         [("AUTH bob x", OK), ("MULTI", OK), ("SET a 1", QUEUED), ("SET b 2", QUEUED), ("GET a", QUEUED)];
@@ -82,8 +84,9 @@ async fn exec_refuses_queued_commands_that_are_no_longer_permitted() {
 #[tokio::test]
 async fn acl_changes_apply_to_connected_clients() {
     let running = Running::start(ProcessSettings::default()).await;
-    let (mut admin, mut bob, mut listener) =
-        (running.connect().await, running.connect().await, running.connect().await);
+    let mut admin = running.connect().await;
+    let mut bob = running.connect().await;
+    let mut listener = running.connect().await;
     says(&mut admin, &[("ACL SETUSER bob on nopass +@all ~* &*", OK)]).await;
     says(&mut bob, &[("AUTH bob x", OK), ("SET a 1", OK)]).await;
     says(&mut listener, &[("AUTH bob x", OK)]).await;

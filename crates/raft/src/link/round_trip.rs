@@ -62,7 +62,8 @@ mod tests {
 
     #[test]
     fn the_shortest_of_the_last_counts() {
-        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let start = Instant::now();
+        let ms = Duration::from_millis;
         let mut way = RoundTripEstimator::default();
         assert_eq!(way.get(), None);
         way.sent(1, start);

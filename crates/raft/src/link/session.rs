@@ -154,7 +154,9 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
 
     /// Sends a request. Returns false if the link is down.
     fn send(&mut self, request: AppendRequest) -> bool {
-        let (shard, lease_ms, heartbeat) = (self.shard, self.timeouts.timing().lease_ms(), self.heartbeat);
+        let shard = self.shard;
+        let lease_ms = self.timeouts.timing().lease_ms();
+        let heartbeat = self.heartbeat;
         let sequence = self.sequence + 1;
         if self.attached.is_none() {
             self.attached = self.attach();
@@ -202,7 +204,8 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
         }
         self.sequence = sequence;
         self.pending_bytes += bytes;
-        let (term, lease) = (request.vote.leader_id.term, Duration::from_millis(lease_ms));
+        let term = request.vote.leader_id.term;
+        let lease = Duration::from_millis(lease_ms);
         self.pending.push_back(InFlightAppend { sequence, term, previous, last, bytes, sent_at, lease });
         true
     }
@@ -244,7 +247,8 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
         match status {
             pb::AppendStatus::Ok => {
                 if settled.bytes > 0 {
-                    let (sent_at, is_last) = (settled.sent_at.instant, self.pending.is_empty());
+                    let sent_at = settled.sent_at.instant;
+                    let is_last = self.pending.is_empty();
                     self.timeouts.deferral.answered(self.peer.node, sent_at, is_last, Instant::now());
                 }
                 self.timeouts.leader_sync.answered(settled.term, settled.last.map_or(0, |last| last.index()));
@@ -338,7 +342,8 @@ mod tests {
 
     #[test]
     fn commits_are_announced_after_an_interval_or_enough_bytes() {
-        let (mut commits, start) = (CommitAnnouncer::default(), Instant::now());
+        let mut commits = CommitAnnouncer::default();
+        let start = Instant::now();
         let mut next = |index, bytes, after| {
             commits.next(Some(wire::log_id(1, index)), bytes, start + after).map(|id| id.index())
         };

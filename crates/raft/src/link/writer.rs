@@ -382,7 +382,8 @@ mod tests {
 
     #[test]
     fn a_commit_waits_and_gives_way_to_entries() {
-        let (mut batcher, now) = (AppendBatcher::default(), Instant::now());
+        let mut batcher = AppendBatcher::default();
+        let now = Instant::now();
         batcher.add(commit(1, 1, 5), now);
         batcher.add(commit(2, 1, 7), now);
         assert!(batcher.is_idle());
@@ -398,7 +399,8 @@ mod tests {
 
     #[test]
     fn consecutive_requests_of_a_session_become_one() {
-        let (mut batcher, now) = (AppendBatcher::default(), Instant::now());
+        let mut batcher = AppendBatcher::default();
+        let now = Instant::now();
         batcher.add(append(1, 1, 0, &[10, 10]), now);
         batcher.add(append(2, 1, 0, &[10]), now);
         batcher.add(append(1, 2, 2, &[10]), now);
@@ -410,7 +412,8 @@ mod tests {
 
     #[test]
     fn a_huge_entry_does_not_hold_up_heartbeats_or_other_shards() {
-        let (mut batcher, now) = (AppendBatcher::default(), Instant::now());
+        let mut batcher = AppendBatcher::default();
+        let now = Instant::now();
         batcher.add(append(1, 1, 0, &[10, 8 << 20, 10]), now);
         batcher.add(append(1, 2, 3, &[10]), now);
         batcher.add(append(2, 1, 0, &[10]), now);
@@ -443,7 +446,8 @@ mod tests {
 
     #[test]
     fn a_message_has_its_limit() {
-        let (mut batcher, now) = (AppendBatcher::default(), Instant::now());
+        let mut batcher = AppendBatcher::default();
+        let now = Instant::now();
         for session in 0..64 {
             batcher.add(append(session, 1, 0, &[100_000]), now);
         }

@@ -155,14 +155,17 @@ impl InboundLink {
     }
 
     fn hand_over(&mut self, request: pb::AppendRequest) {
-        let (shard, session, sequence) = (request.shard, request.session, request.sequence);
+        let shard = request.shard;
+        let session = request.session;
+        let sequence = request.sequence;
         let lease = Duration::from_millis(request.lease_ms);
         let append = match wire::append_from_wire(request) {
             Ok(append) => append,
             // Fail only this request, so that the other shards continue.
             Err(error) => {
                 if self.unreadable.insert(shard) {
-                    let (theirs, ours) = (self.peer_format, Format::NEWEST);
+                    let theirs = self.peer_format;
+                    let ours = Format::NEWEST;
                     tracing::warn!(shard, peer = self.peer, %error, %theirs, %ours, "a Raft request cannot be decoded; the nodes may use different formats");
                 }
                 self.ready.push(answer(session, sequence, pb::AppendStatus::Unavailable));

@@ -280,7 +280,8 @@ async fn a_node_that_was_cut_off_does_not_unseat_the_leader() {
     let away = leader % 3 + 1;
     cluster.isolate(away);
     // Long enough for several election attempts, none of which may disturb the other nodes.
-    let (start, mut count) = (Instant::now(), 1);
+    let start = Instant::now();
+    let mut count = 1;
     while start.elapsed() < cluster.timing.election_max * 5 {
         count = cluster.write(1, entry(1, b"meanwhile")).await;
         // The virtual clock advances only while all tasks are idle.

@@ -357,7 +357,8 @@ fn slow_line(to: String, bytes_per_second: u32) -> String {
     tokio::spawn(async move {
         while let Ok((from, _)) = line.accept().await {
             let Ok(node) = TcpStream::connect(&to).await else { return };
-            let ((mut asks, mut hears), (mut answers, mut takes)) = (from.into_split(), node.into_split());
+            let (mut asks, mut hears) = from.into_split();
+            let (mut answers, mut takes) = node.into_split();
             tokio::spawn(async move { tokio::io::copy(&mut answers, &mut hears).await });
             tokio::spawn(async move {
                 let mut bytes = vec![0; 8 << 10];

@@ -52,7 +52,8 @@ pub(crate) async fn jittery_line(to: String) -> String {
         while let Ok((peer, _)) = line.accept().await {
             let Ok(node) = TcpStream::connect(&to).await else { return };
             peer.set_nodelay(true).and(node.set_nodelay(true)).unwrap();
-            let ((requests, to_peer), (responses, to_node)) = (peer.into_split(), node.into_split());
+            let (requests, to_peer) = peer.into_split();
+            let (responses, to_node) = node.into_split();
             tokio::spawn(relay(requests, to_node));
             tokio::spawn(relay(responses, to_peer));
         }

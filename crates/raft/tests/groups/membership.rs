@@ -111,7 +111,8 @@ async fn a_removed_replica_leaves_only_its_vote_behind() {
     cluster.write(1, entry(1, b"x")).await;
     cluster.converged(1, 1).await;
     let follower = cluster.leader(1).await % 3 + 1;
-    let (shard, term) = (ShardId(1), cluster.group(follower, 1).status().term);
+    let shard = ShardId(1);
+    let term = cluster.group(follower, 1).status().term;
     cluster.host(follower).close(shard, true).await.unwrap();
     assert!(cluster.host(follower).group(shard).is_none());
     cluster.kill(follower).await;

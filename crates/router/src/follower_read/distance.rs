@@ -41,7 +41,8 @@ impl Distances {
     /// Whether the round-trip time to any of the nodes is missing or stale. On `true` they are all marked as fresh, so
     /// the caller must measure them.
     pub(super) fn are_old(&self, nodes: &[NodeId]) -> bool {
-        let (now, mut known) = (Instant::now(), self.nodes.lock());
+        let now = Instant::now();
+        let mut known = self.nodes.lock();
         let is_old = |node: &NodeId| known.get(node).is_none_or(|distance| now > distance.at + DISTANCE_TTL);
         if !nodes.iter().any(is_old) {
             return false;
@@ -74,7 +75,8 @@ impl Distances {
         if !self.any_rests.load(Ordering::Acquire) {
             return false;
         }
-        let (now, mut resting) = (Instant::now(), self.resting.lock());
+        let now = Instant::now();
+        let mut resting = self.resting.lock();
         resting.retain(|_, until| *until > now);
         self.any_rests.store(!resting.is_empty(), Ordering::Release);
         resting.contains_key(&(node, shard))

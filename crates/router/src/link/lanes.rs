@@ -102,7 +102,8 @@ impl LinkState {
 
     /// Marks an item as resolved.
     pub(super) fn close(&mut self, index: usize) {
-        let (item, ticket) = (&mut self.items[index], self.first_ticket + index as u64);
+        let item = &mut self.items[index];
+        let ticket = self.first_ticket + index as u64;
         item.resolved = true;
         item.parked = None;
         let Some(lane) = self.lanes.by_client.get_mut(&item.client).filter(|_| item.is_in_lane()) else {

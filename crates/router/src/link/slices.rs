@@ -50,7 +50,8 @@ pub(super) async fn send(link: Arc<Link>, client: u64, mut replies: Option<Bytes
 }
 
 async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> SliceOutcome {
-    let (mut window, mut was_deferred) = (part.count, first.is_some());
+    let mut window = part.count;
+    let mut was_deferred = first.is_some();
     let mut retry = Retry::forever(SLICE_BACKOFF);
     let target = Arc::clone(&part.waiter.target);
     // Drop the replies to a read if the client cannot accept them now. The read is repeated.

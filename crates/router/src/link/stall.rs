@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn a_stall_begins_once_and_ends_with_an_answer() {
-        let (mut detector, start) = (StallDetector::default(), Instant::now());
+        let mut detector = StallDetector::default();
+        let start = Instant::now();
         let mut sample = |ticket: Option<u64>, timeouts| {
             let oldest = ticket.map(|ticket| OldestPart { attempt: 1, ticket });
             (detector.sample(oldest, start + STALL_TIMEOUT * timeouts), detector.is_stalled)

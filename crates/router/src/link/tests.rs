@@ -352,7 +352,8 @@ async fn a_write_that_no_node_can_read_leaves_no_gap() {
     world.submit(1, true, 2);
     world.submit(2, true, 1);
     let mut sent = world.fake.take();
-    let (ticket, late) = (sent.remove(1).ticket, sent.remove(1).ticket);
+    let ticket = sent.remove(1).ticket;
+    let late = sent.remove(1).ticket;
     ticket.sink.complete(ticket.number, BatchOutcome::Malformed);
     assert_eq!(world.client.answers(), [(1, Err(ReplyError::INTERNAL_MALFORMED))]);
     // The shard may have rejected the last write by now, because the one before it was missing.
@@ -441,13 +442,17 @@ async fn deferred_commands_keep_their_order_and_are_executed_once() {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (state >> 33) % bound
         };
-        let (world, mut shard) = (world(), Deferring::default());
+        let world = world();
+        let mut shard = Deferring::default();
         *world.fake.reads.lock() = Some(LocalReadReply::Queue);
         world.lead();
         // A write adds one to its client's counter. All commands answer with the counter.
-        let (mut expected, mut counters) = (vec![Vec::new(); 12], [0_u8; 2]);
+        let mut expected = vec![Vec::new(); 12];
+        let mut counters = [0_u8; 2];
         for (part, expected) in expected.iter_mut().enumerate() {
-            let (client, logged, count) = (draw(2), draw(3) > 0, 1 + draw(5) as u32);
+            let client = draw(2);
+            let logged = draw(3) > 0;
+            let count = 1 + draw(5) as u32;
             for _ in 0..count {
                 counters[client as usize] += u8::from(logged);
                 expected.extend([2, 0, 0, 0, b':', counters[client as usize]]);
@@ -500,7 +505,8 @@ struct Deferring {
 
 impl Deferring {
     fn execute(&mut self, batch: &Batch, budget: u64) -> Bytes {
-        let (lane, logged) = (batch.lane as usize, batch.session != 0);
+        let lane = batch.lane as usize;
+        let logged = batch.session != 0;
         if let Some(replies) = self.remembered.get(&batch.first_sequence).filter(|_| logged) {
             return replies.clone();
         }

@@ -98,7 +98,8 @@ impl HubClient {
         let mut wanted = self.wanted.lock();
         let count = wanted.names.entry((database, space, name.clone())).or_default();
         *count = if more { *count + 1 } else { count.saturating_sub(1) };
-        let (changed, gone) = (if more { *count == 1 } else { *count == 0 }, *count == 0);
+        let changed = if more { *count == 1 } else { *count == 0 };
+        let gone = *count == 0;
         if gone {
             wanted.names.remove(&(database, space, name.clone()));
         }
@@ -255,7 +256,8 @@ impl HubClient {
             let count = if message.census {
                 self.here.census(database, space, &message.channel)
             } else {
-                let (channel, payload) = (message.channel, message.payload);
+                let channel = message.channel;
+                let payload = message.payload;
                 self.here.deliver(&Message { database, space, channel, payload }, 0)
             };
             if message.ticket > 0 {

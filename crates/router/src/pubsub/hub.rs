@@ -332,7 +332,8 @@ impl HubClients {
 
     /// Adds or removes a subscription of a process. Ignores namespaces that this version does not know.
     fn want(&mut self, id: u64, change: Interest) {
-        let (database, space) = (DatabaseId(change.database), change.space());
+        let database = DatabaseId(change.database);
+        let space = change.space();
         let names = self.wanted.entry(database).or_default();
         let note = |ids: &mut BTreeSet<u64>| {
             if change.wanted {
@@ -519,7 +520,8 @@ mod tests {
         want(interest(ChannelSpace::Patterns, "*", true, 1));
         want(interest(ChannelSpace::Channels, "news", true, 2));
         let wanting = |database| {
-            let (channel, payload) = (Bytes::from_static(b"news"), Bytes::new());
+            let channel = Bytes::from_static(b"news");
+            let payload = Bytes::new();
             let database = DatabaseId(database);
             hub.clients
                 .lock()

@@ -125,7 +125,8 @@ impl HubClient {
         if let Some(asking) = asking.filter(|asking| !asking.is_to_nobody()) {
             return Box::pin(asking.answer());
         }
-        let (client, process) = (Arc::clone(self), process.clone());
+        let client = Arc::clone(self);
+        let process = process.clone();
         Box::pin(async move { client.ask_elsewhere(process, question).await })
     }
 
@@ -197,10 +198,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_query_reaches_only_the_named_process() {
         let hub = Arc::new(Hub::new());
-        let (name, question) = (Bytes::from_static(b"a"), Bytes::from_static(b"known there"));
+        let name = Bytes::from_static(b"a");
+        let question = Bytes::from_static(b"known there");
         assert_eq!(hub.ask(&name, &question).answer().await, QueryOutcome::NoSuchProcess);
 
-        let (mut asked, other) = (hub.follow(), hub.follow());
+        let mut asked = hub.follow();
+        let other = hub.follow();
         asked.change(process("a"));
         other.change(process("b"));
         let asking = hub.ask(&name, &question);
@@ -225,7 +228,8 @@ mod tests {
     #[tokio::test]
     async fn the_hubs_own_process_is_asked_too() {
         let hub = Arc::new(Hub::new());
-        let (name, here): (_, Arc<dyn QueryHandler>) = (Bytes::from_static(b"a"), Arc::new(Here));
+        let name = Bytes::from_static(b"a");
+        let here: Arc<dyn QueryHandler> = Arc::new(Here);
         hub.attach_answers(Arc::downgrade(&here));
         hub.answer_to(&name);
         let known = Bytes::from_static(b"known here");

@@ -273,7 +273,8 @@ impl ReplannedReply {
 
 /// Encodes a command with new arguments, keeping its idempotency key or fencing token.
 fn encode(out: &mut Vec<u8>, record: &Record<'_>, once: Option<wire::Once<'_>>, args: &[&[u8]]) {
-    let (start, inner) = (out.len(), wire::without_key(record.clone()));
+    let start = out.len();
+    let inner = wire::without_key(record.clone());
     wire::encode(out, inner.head, args.iter().copied());
     inner.manner.note(&mut out[start..]);
     if let Some(once) = once {

@@ -146,7 +146,8 @@ mod tests {
     #[test]
     fn a_shard_keeps_its_version_while_the_map_lacks_the_shard_that_took_its_slots() {
         let half = SlotMap::spread(&[ShardId(1), ShardId(9)]).ranges()[1].0;
-        let (mut overrides, map) = (SlotOverrides::default(), map(1));
+        let mut overrides = SlotOverrides::default();
+        let map = map(1);
         let to = SlotOwner { shard: ShardId(9), version: 2 };
         overrides.record(SHOP, ShardId(1), &SlotReport { changed: 2, absent: vec![(half, to)] });
         assert!(overrides.correct(&map, SHOP, &map.databases[&SHOP]).version_on(ShardId(1)) < 2);

@@ -38,7 +38,9 @@ impl RedirectWaiter {
         place: QueuePosition,
         inner: PartWaiter,
     ) -> PartWaiter {
-        let (router, database, client) = (Arc::downgrade(router), part.database, part.client);
+        let router = Arc::downgrade(router);
+        let database = part.database;
+        let client = part.client;
         PartWaiter { target: Arc::new(RedirectWaiter { router, database, client, place, inner }), part: 0 }
     }
 }
@@ -125,7 +127,8 @@ pub(super) struct ReplyGatherer {
 impl ReplyGatherer {
     /// Creates a gatherer that waits for `count` results.
     pub(super) fn new(inner: PartWaiter, planned: Replanned, count: usize) -> Arc<ReplyGatherer> {
-        let (answers, missing) = (Mutex::new(vec![None; count]), AtomicUsize::new(count));
+        let answers = Mutex::new(vec![None; count]);
+        let missing = AtomicUsize::new(count);
         let collected = Mutex::new(vec![CollectedReplies::default(); count]);
         Arc::new(ReplyGatherer { inner, planned, answers, collected, missing })
     }

@@ -25,7 +25,8 @@ impl<R: Clone> ProcessReports<R> {
 
     /// Drops the expired reports and returns the others.
     pub(crate) fn live(&self) -> Vec<R> {
-        let (mut reports, now) = (self.0.lock(), Instant::now());
+        let mut reports = self.0.lock();
+        let now = Instant::now();
         reports.retain(|_, (received, _)| now < *received + REPORT_TTL);
         reports.values().map(|(_, report)| report.clone()).collect()
     }

@@ -125,7 +125,8 @@ impl ServedUsage {
 
     /// Records the use of a token for the next reports.
     pub fn note_use(&self, database: DatabaseId, user: &[u8], at_ms: u64) {
-        let (mut uses, now) = (self.uses.lock(), Instant::now());
+        let mut uses = self.uses.lock();
+        let now = Instant::now();
         uses.retain(|(_, until)| now < *until);
         uses.push((
             TokenUse { database: database.0, user: user.to_vec().into(), at_ms },
@@ -177,7 +178,8 @@ impl ServedUsage {
     pub fn own(&self) -> ServedDatabases {
         let meters = self.meters.lock();
         let mut served = ServedDatabases::default();
-        let (uses, now) = (self.uses.lock(), Instant::now());
+        let uses = self.uses.lock();
+        let now = Instant::now();
         served.uses = uses.iter().filter(|(_, until)| now < *until).map(|(used, _)| used.clone()).collect();
         let usage = served.usage.insert(ProcessUsage { process: self.process, databases: Vec::new() });
         for (id, metered) in meters.iter() {

@@ -43,7 +43,8 @@ impl RelayedUsage {
 
     /// Drops the expired counters and returns the others.
     pub fn live(&self) -> Vec<ProcessUsage> {
-        let (mut counters, now) = (self.0.lock(), Instant::now());
+        let mut counters = self.0.lock();
+        let now = Instant::now();
         counters.retain(|_, (_, until)| now < *until);
         let mut processes: BTreeMap<u64, Vec<DatabaseUsage>> = BTreeMap::new();
         counters
@@ -60,7 +61,8 @@ pub async fn push_usage(
     maps: watch::Receiver<Arc<ClusterMap>>,
     cluster: ClusterClient,
 ) {
-    let (mut sent, mut failures) = (BTreeMap::new(), 0_usize);
+    let mut sent = BTreeMap::new();
+    let mut failures = 0_usize;
     loop {
         tokio::time::sleep(PUSH_INTERVAL).await;
         let Some(served) = served.upgrade() else { return };

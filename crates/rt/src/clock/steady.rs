@@ -33,7 +33,8 @@ const MOMENT: u64 = 10_000;
 /// Simultaneous readings of [`steady_micros`] and [`wall_micros`].
 pub fn both_micros() -> (u64, u64) {
     loop {
-        let (steady, wall) = (steady_micros(), wall_micros());
+        let steady = steady_micros();
+        let wall = wall_micros();
         // Retries if the thread was descheduled between the readings.
         if steady_micros().saturating_sub(steady) < MOMENT {
             return (steady, wall);

@@ -195,7 +195,8 @@ mod tests {
     #[test]
     fn only_the_owner_may_read_what_is_new() {
         let directory = tempfile::tempdir().unwrap();
-        let (above, root) = (directory.path().join("a"), directory.path().join("a/b"));
+        let above = directory.path().join("a");
+        let root = directory.path().join("a/b");
         RealDisk.create_dir_all(&root).unwrap();
         RealDisk.open(&root.join("x"), true).unwrap();
         RealDisk.lock(&root.join("lock")).unwrap();

@@ -154,7 +154,8 @@ fn hold(cuts: Option<&Partitions>, address: &str) -> io::Result<Option<Partition
 fn connect(endpoint: &Endpoint, address: &str, cuts: Option<Partitions>) -> Channel {
     let address: Arc<str> = address.into();
     endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: http::Uri| {
-        let (address, cuts) = (Arc::clone(&address), cuts.clone());
+        let address = Arc::clone(&address);
+        let cuts = cuts.clone();
         async move {
             let hold = hold(cuts.as_ref(), &address)?;
             let stream = KeepaliveStream::new(dial(&address, uri).await?, KEEPALIVE_TIMEOUT);
@@ -164,9 +165,12 @@ fn connect(endpoint: &Endpoint, address: &str, cuts: Option<Partitions>) -> Chan
 }
 
 fn connect_with_tls(endpoint: &Endpoint, address: &str, tls: &PeerTls, cuts: Option<Partitions>) -> Channel {
-    let (address, tls): (Arc<str>, _) = (address.into(), tls.clone());
+    let address: Arc<str> = address.into();
+    let tls = tls.clone();
     endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: http::Uri| {
-        let (address, tls, cuts) = (Arc::clone(&address), tls.clone(), cuts.clone());
+        let address = Arc::clone(&address);
+        let tls = tls.clone();
+        let cuts = cuts.clone();
         async move {
             let held = hold(cuts.as_ref(), &address)?;
             let stream = match tls.connect(&address, dial(&address, uri.clone()).await?, held).await {
@@ -200,7 +204,9 @@ fn connect_far(
 ) -> Channel {
     let address = address.to_owned();
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
-        let (address, round_trip, cuts) = (address.clone(), Arc::clone(&round_trip), cuts.clone());
+        let address = address.clone();
+        let round_trip = Arc::clone(&round_trip);
+        let cuts = cuts.clone();
         async move {
             let hold = hold(cuts.as_ref(), &address)?;
             let stream = TcpStream::connect(address.clone()).await?;

@@ -134,7 +134,8 @@ impl Connected for KeepaliveStream {
     type ConnectInfo = TcpConnectInfo;
 
     fn connect_info(&self) -> TcpConnectInfo {
-        let (local_addr, remote_addr) = (self.stream.local_addr().ok(), self.stream.peer_addr().ok());
+        let local_addr = self.stream.local_addr().ok();
+        let remote_addr = self.stream.peer_addr().ok();
         TcpConnectInfo { local_addr, remote_addr }
     }
 }

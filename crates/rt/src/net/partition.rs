@@ -118,7 +118,8 @@ mod tests {
     #[tokio::test]
     async fn a_cut_ends_connections_to_an_address_and_refuses_new_ones_until_it_is_mended() {
         let cuts = Partitions::default();
-        let (near, far) = (cuts.hold(Some("a:1")).unwrap(), cuts.hold(Some("b:1")).unwrap());
+        let near = cuts.hold(Some("a:1")).unwrap();
+        let far = cuts.hold(Some("b:1")).unwrap();
         let accepted = cuts.hold(None).unwrap();
         cuts.cut_off(to("b:1"));
         far.ended().await;

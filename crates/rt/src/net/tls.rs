@@ -184,7 +184,8 @@ impl Loaded {
         let own: Own = Arc::new(pem::certified(files, chain, &texts.key, &provider, for_peers)?.into());
         let mut roots = None;
         if let (Some(path), Some(text)) = (&files.authority, &texts.authority) {
-            let (certificates, mut store) = (pem::certificates(path, text)?, RootCertStore::empty());
+            let certificates = pem::certificates(path, text)?;
+            let mut store = RootCertStore::empty();
             expiries.extend(Expiry::in_file(CertificateRole::Authority, path, &certificates)?);
             certificates.into_iter().try_for_each(|one| store.add(one)).map_err(|_| pem::damaged(path))?;
             roots = Some(Arc::new(store));

@@ -111,7 +111,8 @@ impl RecordBatch {
         if header.kind == RecordKind::Seal {
             return self.buffer.extend_from_slice(&[0; TAG_BYTES]);
         }
-        let (offset, start) = (self.end(), self.buffer.len());
+        let offset = self.end();
+        let start = self.buffer.len();
         let key = self.cipher.as_ref().and_then(FileCipher::key).expect("an encrypted segment has a key");
         #[cfg(test)]
         super::tests::claim_nonce(self.cipher.as_ref().and_then(FileCipher::header), offset);

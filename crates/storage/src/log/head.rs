@@ -46,7 +46,8 @@ impl Head {
         let (numbers, sum) = bytes.split_at(BYTES - 4);
         let is_whole = filled == BYTES && sum == crc32fast::hash(numbers).to_le_bytes();
         let number = |at: usize| u64::from_le_bytes(numbers.as_chunks().0[at]);
-        let (oldest, newest) = (number(0) as u32, number(1) as u32);
+        let oldest = number(0) as u32;
+        let newest = number(1) as u32;
         Ok(is_whole.then(|| Head { oldest, newest, length: number(2), used: number(3) }))
     }
 }

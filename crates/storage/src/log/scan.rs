@@ -102,7 +102,8 @@ pub(super) fn read_segment(
     newest: bool,
     mut each: impl FnMut(ScannedRecord),
 ) -> Result<SegmentEnd, OpenError> {
-    let (path, stamp) = (&*segment.path, segment.stamp);
+    let path = &*segment.path;
+    let stamp = segment.stamp;
     let mut window = Window::new(&*segment.file).map_err(OpenError::io(path))?;
     let mut offset = stamp.header_bytes();
     let mut end = SegmentEnd { offset, batch: 0, sealed: false, unreadable: 0, remains: false, cut_bytes: 0 };
@@ -144,7 +145,9 @@ pub(super) fn read_segment(
     if end.cut_bytes > 0 {
         // Later corruption of the last batch looks the same as a torn write, and only other replicas could tell the
         // difference.
-        let (path, offset, bytes) = (path.display(), end.offset, end.cut_bytes);
+        let path = path.display();
+        let offset = end.offset;
+        let bytes = end.cut_bytes;
         tracing::warn!(%path, offset, bytes, "truncated a torn write at the end of the log");
     }
     Ok(end)

@@ -270,7 +270,8 @@ impl Preparer {
     }
 
     fn make(&self, shared: Arc<SparesState>, bytes: u64) {
-        let (path, disk) = (shared.new_path(), shared.disk.clone());
+        let path = shared.new_path();
+        let disk = shared.disk.clone();
         let fitting = shared.fitting(bytes);
         drop(shared);
         let made = match fitting {

@@ -46,7 +46,9 @@ struct Node {
 
 impl Node {
     fn start(disk: &SimDisk, master_keys: &[u8]) -> Outcome<Node> {
-        let (keys, disk, data) = (Keyring::new(masters(master_keys)), disk.mount(), Path::new("/data"));
+        let keys = Keyring::new(masters(master_keys));
+        let disk = disk.mount();
+        let data = Path::new("/data");
         let is_only_copy = disk.list(&data.join("log")).is_ok_and(|names| !names.is_empty());
         disk.create_dir_all(data)?;
         keys.unlock(disk.clone(), data)?;
@@ -92,7 +94,8 @@ impl Node {
         assert!(
             busy.len() as u64 >= acknowledged && busy.iter().zip(1..).all(|(found, at)| *found == entry(at))
         );
-        let (idle, purged) = (self.log.group(IDLE).state(), self.log.group(PURGED).state());
+        let idle = self.log.group(IDLE).state();
+        let purged = self.log.group(PURGED).state();
         assert_eq!((idle.committed, idle.vote), (Some(secret(1, 1)), Some(secret(2, 1))));
         assert_eq!((purged.purged.unwrap().index, purged.first_index), (28, None));
         let snapshot = self.snapshots.latest(PURGED).unwrap();
@@ -126,7 +129,8 @@ impl Node {
 }
 
 fn files(disk: &SimDisk) -> BTreeMap<PathBuf, Vec<u8>> {
-    let (disk, mut files) = (disk.mount(), BTreeMap::new());
+    let disk = disk.mount();
+    let mut files = BTreeMap::new();
     for folder in ["/data", "/data/log", "/data/snapshots"].map(Path::new) {
         for path in disk.list(folder).unwrap().iter().map(|name| folder.join(name)) {
             let file = disk.open(&path, false).unwrap();
@@ -216,7 +220,8 @@ fn a_wrong_or_missing_key_is_named_and_changes_nothing() {
         assert!(error.contains(text), "{error}");
         assert!(files(&disk) == *image, "{error}");
     };
-    let (mut image, needed) = (files(&disk), masters(&[1]).unwrap().current().to_string());
+    let mut image = files(&disk);
+    let needed = masters(&[1]).unwrap().current().to_string();
     refused(&image, &[], &needed);
     refused(&image, &[2, 3], &needed);
     let names = ["/data/keys", "/data/keys.copy"].map(PathBuf::from);
@@ -338,7 +343,8 @@ fn a_key_stays_while_an_open_file_uses_it() {
 #[test]
 fn a_transfer_resumes_between_any_keys_and_across_a_rotation_of_the_sender() {
     for (sending, receiving) in [(&[][..], &[1][..]), (&[1], &[]), (&[1], &[2])] {
-        let (sender, disk) = (Node::start(&Node::filled(1, sending), sending).unwrap(), SimDisk::new(2));
+        let sender = Node::start(&Node::filled(1, sending), sending).unwrap();
+        let disk = SimDisk::new(2);
         let source = || sender.snapshots.latest(PURGED).unwrap();
         let id = source().id();
         let receive = |node: &Node| node.snapshots.receive(PURGED, id, source().meta().clone()).unwrap();

@@ -71,7 +71,8 @@ impl SnapshotHeader {
         keys: &Keyring,
     ) -> Result<(SnapshotHeader, FileCipher, u64), OpenError> {
         let StoredHeader { head, key, mut body } = StoredHeader::read(path, file)?;
-        let (cipher, end) = (keys.for_file(path, key, KEY_PURPOSE)?, (HEADER_BYTES + body.len()) as u64);
+        let cipher = keys.for_file(path, key, KEY_PURPOSE)?;
+        let end = (HEADER_BYTES + body.len()) as u64;
         let meta = match cipher.key() {
             Some(key) => key.open_chunk(&head[..IDENTITY_BYTES], &mut body[KeyHeader::BYTES..]),
             None => Ok(&mut body[..]),
@@ -141,7 +142,8 @@ impl Trailer {
 
     /// Appends the trailer to `out`, which is unchanged after an error.
     pub(super) fn put(self, key: Option<&FileKey>, out: &mut Vec<u8>) -> io::Result<()> {
-        let (bytes, mut tag) = (self.encode(), Vec::new());
+        let bytes = self.encode();
+        let mut tag = Vec::new();
         if let Some(key) = key {
             key.seal_chunk(&bytes, &[], &mut tag).map_err(io::Error::other)?;
         }

@@ -51,7 +51,8 @@ impl Snapshots {
 
     /// Deletes the interrupted transfers whose files have another data key than the current one.
     pub(crate) fn discard_older_partials(&self) -> io::Result<()> {
-        let (disk, state) = (&*self.0.disk, self.0.state.lock());
+        let disk = &*self.0.disk;
+        let state = self.0.state.lock();
         for name in disk.list(&self.0.directory)? {
             let path = self.0.directory.join(&name);
             if matches!(parse_name(&name), Named::Partial(_))

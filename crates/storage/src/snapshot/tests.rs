@@ -45,7 +45,8 @@ fn the_newest_snapshot_survives_and_older_ones_go_with_their_last_reader() {
     assert_eq!(names(&disk).len(), 2);
     drop(reader);
     assert_eq!(names(&disk), ["0000000001-0000000000000002.snapshot"]);
-    let (id, bytes) = (new.id(), new.bytes());
+    let id = new.id();
+    let bytes = new.bytes();
     drop((new, snapshots));
     disk.crash();
     let found = open(&disk).latest(1).unwrap();
@@ -100,7 +101,8 @@ fn every_flipped_byte_is_noticed() {
 #[test]
 fn a_transfer_continues_where_it_was_cut() {
     for seed in 0..30 {
-        let (from, to) = (SimDisk::new(seed), SimDisk::new(seed + 1000));
+        let from = SimDisk::new(seed);
+        let to = SimDisk::new(seed + 1000);
         let source = write(&open(&from), 1, &chunks(9, 60));
         let begin = |snapshots: &Snapshots| snapshots.receive(1, source.id(), source.meta().clone()).unwrap();
         {
@@ -151,7 +153,8 @@ fn a_removed_group_leaves_nothing() {
 fn format_1_stays_as_it_is() {
     let header = SnapshotHeader { group: 3, id: 0x0102, meta: Bytes::from_static(b"meta") };
     let trailer = Trailer { chunks: 1, bytes: 5 };
-    let (plain, mut chunk) = (Keyring::default().for_new_file("").unwrap(), Vec::new());
+    let plain = Keyring::default().for_new_file("").unwrap();
+    let mut chunk = Vec::new();
     crate::chunk::put(None, 0, b"chunk", &mut chunk).unwrap();
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     assert_eq!(
@@ -164,7 +167,8 @@ fn format_1_stays_as_it_is() {
 
 #[test]
 fn a_built_snapshot_does_not_replace_one_that_was_received_meanwhile() {
-    let (disk, other) = (SimDisk::new(3), SimDisk::new(4));
+    let disk = SimDisk::new(3);
+    let other = SimDisk::new(4);
     let snapshots = open(&disk);
     write(&snapshots, 1, &chunks(1, 3));
     let mut built = create(&snapshots, 1).unwrap();

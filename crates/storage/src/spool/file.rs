@@ -83,7 +83,8 @@ impl Encoder {
 pub(super) fn decode(keys: &Keyring, id: FileId, last: u64, mut rest: Bytes) -> Option<Chunks> {
     let header = rest.get(..HEADER_BYTES)?.strip_prefix(MAGIC)?;
     let cipher = keys.for_file(Path::new(""), KeyHeader::decode(header), &id.purpose()).ok()?;
-    let (mut chunks, mut skip) = (Chunks::new(), HEADER_BYTES);
+    let mut chunks = Chunks::new();
+    let mut skip = HEADER_BYTES;
     while chunks.last().is_none_or(|(end, _)| *end != last) {
         rest = rest.slice(skip..);
         let head = ChunkHeader::decode(&rest, cipher.key())?;

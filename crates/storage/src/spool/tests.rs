@@ -11,7 +11,8 @@ const BYTES_MAX: u64 = 8000;
 
 fn start(disk: &SimDisk, has_key: bool) -> io::Result<(Spool, Keyring)> {
     let masters = MasterKeys::parse("a".repeat(64).as_bytes()).ok().filter(|_| has_key);
-    let (keys, disk) = (Keyring::new(masters), disk.mount());
+    let keys = Keyring::new(masters);
+    let disk = disk.mount();
     for folder in ["/data/log", "/data/snapshots"] {
         disk.create_dir_all(Path::new(folder))?;
     }
@@ -63,7 +64,9 @@ fn shows_secret(disk: &SimDisk) -> bool {
 #[test]
 fn synced_payloads_survive_a_power_failure_at_every_write_and_a_replay_adds_the_rest() {
     for changes in 0.. {
-        let (disk, has_key, mut synced) = (SimDisk::new(changes), changes % 2 == 1, 0);
+        let disk = SimDisk::new(changes);
+        let has_key = changes % 2 == 1;
+        let mut synced = 0;
         let (spool, _) = start(&disk, has_key).unwrap();
         disk.crash_after(changes);
         let outcome = [1..=6, 7..=8, 9..=14].into_iter().try_for_each(|indexes| {

@@ -134,7 +134,8 @@ impl LoadRecord {
             let reply = client.call(&["GET", key])?;
             let found = reply.as_str().map_or(Ok(0), str::parse::<i64>)?;
             // At least this, and at most this, at every moment.
-            let (mut least, mut most) = (0, 0);
+            let mut least = 0;
+            let mut most = 0;
             for write in writes {
                 match write.outcome {
                     WriteOutcome::Acknowledged(Some(count)) => {

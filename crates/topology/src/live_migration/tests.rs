@@ -66,7 +66,8 @@ fn a_change_needs_the_current_revision_and_a_new_runner_gets_a_new_token() {
     let live = map.databases[&SHOP].live.clone().unwrap();
     assert_eq!((live.started_ms, live.progress.lag_ms, live.silent_ms(10)), (5, 3, 1));
     assert_eq!(live.progress.error.as_ref().unwrap().len(), 512);
-    let (before, late) = (map.clone(), LiveChange::Set(Box::new(LiveMigration { revision: 9, ..*live })));
+    let before = map.clone();
+    let late = LiveChange::Set(Box::new(LiveMigration { revision: 9, ..*live }));
     for (seen, change) in
         [(1, report), (1, late.clone()), (0, late), (1, LiveChange::End(9)), (2, LiveChange::End(2))]
     {
@@ -80,7 +81,9 @@ fn a_change_needs_the_current_revision_and_a_new_runner_gets_a_new_token() {
 
 #[test]
 fn a_migration_excludes_moves_and_restores() {
-    let (mut moving, mut loading, mut map) = (map(), map(), map());
+    let mut moving = map();
+    let mut loading = map();
+    let mut map = map();
     let closed = Fence::new(DatabaseMode::Loading, 9);
     moving.begin_slot_move(SHOP, ShardId(2), &[]).unwrap();
     assert_eq!(set(&mut moving, |_| {}), Err(LiveMigrationError::Moving("shop".into()).into()));

@@ -109,7 +109,8 @@ fn listed(manifest: &Path) -> Result<Vec<PathBuf>, TransferError> {
 pub fn parse_aof_manifest(text: &[u8]) -> Result<Vec<String>, TransferError> {
     let text = [text, b"\n"].concat();
     // Its lines are quoted like inline commands.
-    let (mut parser, mut parts) = (RequestParser::new(), Vec::new());
+    let mut parser = RequestParser::new();
+    let mut parts = Vec::new();
     while parser.parse(&text, &RequestLimits::default()).map_err(TransferError::invalid)? == Progress::Command
     {
         let words: Vec<&[u8]> = parser.args(&text).collect();
@@ -154,7 +155,8 @@ pub(super) fn replay(
             drop(reader);
             let contents;
             (contents, reader) = part.read_snapshot(|key| {
-                let (db, at) = (key.db.to_string(), key.expires_at.unwrap_or(0).to_string());
+                let db = key.db.to_string();
+                let at = key.expires_at.unwrap_or(0).to_string();
                 let restored = replay.call(&[b"SELECT", db.as_bytes()]);
                 let restored = restored.and_then(|()| {
                     replay.call(&[b"RESTORE", &key.name, at.as_bytes(), &key.payload, b"ABSTTL"])
@@ -188,7 +190,8 @@ impl AofReplay {
     fn commands(&mut self, mut reader: impl Read) -> Result<(), String> {
         let limits =
             RequestLimits { bulk: u32::MAX as usize, args: i32::MAX as usize, ..RequestLimits::default() };
-        let (mut parser, mut buffer) = (RequestParser::new(), Vec::new());
+        let mut parser = RequestParser::new();
+        let mut buffer = Vec::new();
         while (&mut reader)
             .take(CHUNK_BYTES as u64)
             .read_to_end(&mut buffer)

@@ -304,7 +304,9 @@ impl JsonlReader {
 /// # Errors
 /// At the first invalid line, with its number; or if the last line of an export is missing.
 pub(super) fn read(input: &InputFile) -> Result<VerifiedSnapshot, TransferError> {
-    let (mut reading, mut reader, mut line) = (JsonlReader::default(), input.reader()?, Vec::new());
+    let mut reading = JsonlReader::default();
+    let mut reader = input.reader()?;
+    let mut line = Vec::new();
     let mut keys = spool(input.scratch(&input.name)?, &[], |add| {
         for number in 1_u64.. {
             line.clear();

@@ -90,7 +90,8 @@ impl InputFile {
             error => self.failed(error),
         };
         let mut file = RdbFile::open(self.reader()?).map_err(failed)?;
-        let (mut db, mut contents) = (0, Inventory::default());
+        let mut db = 0;
+        let mut contents = Inventory::default();
         while let Some(item) = file.next_item().map_err(failed)? {
             match item {
                 RdbItem::Database(number) => db = number,

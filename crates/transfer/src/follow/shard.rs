@@ -60,7 +60,8 @@ pub(super) struct ShardWriter {
 
 impl ShardWriter {
     pub(super) fn new(table: &RoutingTable, link: usize, target: &FollowTarget, session: u64) -> ShardWriter {
-        let (link, &FollowTarget { database, token, source, .. }) = (Arc::clone(table.link(link)), target);
+        let link = Arc::clone(table.link(link));
+        let &FollowTarget { database, token, source, .. } = target;
         let slot_version = table.version_on(database, link.shard());
         let chunks = VecDeque::new();
         ShardWriter {
@@ -117,7 +118,8 @@ impl ShardWriter {
             .back()
             .is_none_or(|last| last.bytes() >= CHUNK_BYTES || last.replication_id != replication_id)
         {
-            let (from, replication_id) = (self.count, replication_id.to_owned());
+            let from = self.count;
+            let replication_id = replication_id.to_owned();
             self.chunks.push_back(Chunk { from, replication_id, groups: Vec::new(), records: Vec::new() });
         }
         let chunk = self.chunks.back_mut().expect("there is one");
@@ -131,7 +133,8 @@ impl ShardWriter {
     /// Sends the buffered groups until the shard has applied all of them.
     pub(super) async fn send(&mut self, router: &Router) -> Result<(), FollowError> {
         while !self.chunks.is_empty() {
-            let (mut call, mut bytes) = (ShardCall::new(self.database), 0);
+            let mut call = ShardCall::new(self.database);
+            let mut bytes = 0;
             for chunk in &self.chunks {
                 if bytes > 0 && bytes + chunk.bytes() > CALL_BYTES {
                     break;

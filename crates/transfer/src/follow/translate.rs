@@ -35,7 +35,8 @@ pub(super) struct Translator {
 
 impl Translator {
     pub(super) fn new(table: Arc<RoutingTable>, links: Vec<usize>, target: FollowTarget) -> Translator {
-        let (records, has_all_slots) = (vec![Vec::new(); links.len()], are_all_slots(&target.slots));
+        let records = vec![Vec::new(); links.len()];
+        let has_all_slots = are_all_slots(&target.slots);
         Translator { table, links, target, has_all_slots, records }
     }
 
@@ -115,7 +116,8 @@ impl Translator {
         words: &[&[u8]],
         name: usize,
     ) -> Result<(), FollowError> {
-        let (spec, args) = (command.spec(), &words[name..]);
+        let spec = command.spec();
+        let args = &words[name..];
         if !self.has_all_slots {
             let mut keys = spec.key_positions(words).unwrap_or_default().into_iter().map(|at| words[at]);
             if let Some(key) = keys.find(|key| !self.owns(key)) {

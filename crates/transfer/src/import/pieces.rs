@@ -187,7 +187,8 @@ fn stream(key: &[u8], stream: &PlainStream) -> Vec<Words> {
 }
 
 fn producer_commands(key: &[u8], producers: &PlainProducers) -> Vec<Words> {
-    let (duration, size) = (producers.duration_s.to_string(), producers.size_max.to_string());
+    let duration = producers.duration_s.to_string();
+    let size = producers.size_max.to_string();
     let mut commands = vec![words!["XCFGSET", key, "IDMP-DURATION", duration, "IDMP-MAXSIZE", size]];
     for (producer, messages) in &producers.ids {
         commands.extend(
@@ -204,8 +205,9 @@ fn group(key: &[u8], group: &PlainGroup) -> Vec<Words> {
         group.consumers.iter().map(|consumer| words!["XGROUP", "CREATECONSUMER", key, name, consumer.name]),
     );
     commands.extend(group.pending.iter().map(|one| {
-        let (consumer, time, count) =
-            (&group.consumers[one.consumer].name, one.delivered_ms.to_string(), one.deliveries.to_string());
+        let consumer = &group.consumers[one.consumer].name;
+        let time = one.delivered_ms.to_string();
+        let count = one.deliveries.to_string();
         words![
             "XCLAIM",
             key,

@@ -65,7 +65,8 @@ impl KeyReader<'_> {
     pub(super) fn hash_fields(&mut self, field_bytes: usize) -> Result<Vec<PlainField>, ReadBackError> {
         let count = (self.piece / field_bytes.max(1)).clamp(1, PAGE_ELEMENTS_MAX);
         // A scan may return a field twice.
-        let (mut values, mut cursor) = (BTreeMap::new(), b"0".to_vec());
+        let mut values = BTreeMap::new();
+        let mut cursor = b"0".to_vec();
         loop {
             cursor = self.parsed(&words!["HSCAN", self.key, cursor, "COUNT", count.to_string()], |page| {
                 let [next, pairs] = page.as_array()? else { return None };

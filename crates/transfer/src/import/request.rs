@@ -55,7 +55,8 @@ impl RoutedRequest {
 
     /// Commands on the slot of `key` that are applied together and at most once.
     pub(super) fn atomic(key: &[u8], commands: &[Words]) -> RoutedRequest {
-        let (multi, exec) = ([vec![b"MULTI".to_vec()]], [vec![b"EXEC".to_vec()]]);
+        let multi = [vec![b"MULTI".to_vec()]];
+        let exec = [vec![b"EXEC".to_vec()]];
         let all: Vec<&Words> = if commands.len() > 1 {
             multi.iter().chain(commands).chain(&exec).collect()
         } else {

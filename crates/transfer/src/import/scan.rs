@@ -129,7 +129,9 @@ pub fn each_page<E: From<TransferError>>(
 ) -> Result<(), E> {
     let count = count.to_string();
     for node in server.masters() {
-        let (mut cursor, mut breaks, mut restarts) = (b"0".to_vec(), server.breaks, 0);
+        let mut cursor = b"0".to_vec();
+        let mut breaks = server.breaks;
+        let mut restarts = 0;
         loop {
             let page =
                 server.call(db, RoutedRequest::at(&node, &[b"SCAN", &cursor, b"COUNT", count.as_bytes()]))?;

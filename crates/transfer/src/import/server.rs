@@ -98,7 +98,8 @@ impl ServerClient {
     ) -> Result<ServerClient, TransferError> {
         let entry = url.addresses[0].clone();
         let tls = url.tls.then(|| options.config(&entry.host)).transpose()?;
-        let (slots, connections) = (MastersBySlots::new(), BTreeMap::new());
+        let slots = MastersBySlots::new();
+        let connections = BTreeMap::new();
         let mut server = ServerClient {
             reporter,
             url,
@@ -254,7 +255,8 @@ impl ServerClient {
                     .or_default()
                     .push(one);
             }
-            let (before, mut trouble) = (replies.len(), None);
+            let before = replies.len();
+            let mut trouble = None;
             for (node, sent) in by_node {
                 let answers = self.exchange(&node, db, requests, &sent)?;
                 let mut has_moved = false;

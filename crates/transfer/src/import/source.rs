@@ -86,7 +86,8 @@ impl SourceReader {
         omissions: &mut Omissions,
         mut take: impl FnMut(&[DumpedKey], &mut Omissions) -> Result<(), TransferError>,
     ) -> Result<(), TransferError> {
-        let (mut batch, mut bytes) = (Vec::<DumpedKey>::new(), 0);
+        let mut batch = Vec::<DumpedKey>::new();
+        let mut bytes = 0;
         let mut each = |scanned: Scanned| {
             match scanned {
                 Err(RefusedKey { db, name, reason }) => omissions.key(db, &name, reason),

@@ -140,7 +140,8 @@ impl RedisUrl {
             .ok_or_else(|| format!("the host or port is wrong: {URL_FORM}"))?;
         let mut path = path.split('/').filter(|part| !part.is_empty()).map(decoded);
         let master = if is_sentinel { path.next() } else { None };
-        let (mut number, beyond) = (path.next(), path.next());
+        let mut number = path.next();
+        let beyond = path.next();
         let (mut user, mut password) = match login.split_once(':') {
             Some((user, password)) => (decoded(user), Some(decoded(password))),
             None => (decoded(login), None),

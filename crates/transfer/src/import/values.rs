@@ -131,7 +131,8 @@ impl ValueReader {
         values: &mut [PagedValue],
     ) -> Result<(), TransferError> {
         loop {
-            let (mut open, mut requests) = (Vec::new(), Vec::new());
+            let mut open = Vec::new();
+            let mut requests = Vec::new();
             for (name, value) in names.iter().zip(values.iter_mut()) {
                 let Some(command) = value.next_command(name) else { continue };
                 requests.push(RoutedRequest::keyed(&command.iter().map(Vec::as_slice).collect::<Vec<_>>()));

@@ -60,12 +60,13 @@ impl ImportWriter {
         keys: &[DumpedKey],
     ) -> Result<Vec<WriteOutcome>, TransferError> {
         let values: Vec<Option<Plain>> = keys.iter().map(|key| Plain::of_payload(&key.payload)).collect();
-        let (mut requests, mut is_sent) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut is_sent = Vec::new();
         for (key, value) in keys.iter().zip(&values) {
             // The plainest encoding is the one that most servers read. An unknown value is for the target to judge.
             let plain = value.as_ref().map(|value| value.payload(self.dialect));
-            let (payload, at) =
-                (plain.as_ref().unwrap_or(&key.payload), key.expires_at.unwrap_or(0).to_string());
+            let payload = plain.as_ref().unwrap_or(&key.payload);
+            let at = key.expires_at.unwrap_or(0).to_string();
             let fits = payload.len() <= RESTORE_BYTES_MAX || value.is_none();
             let words: [&[u8]; 6] = [b"RESTORE", &key.name, at.as_bytes(), payload, b"ABSTTL", b"REPLACE"];
             requests.extend(fits.then(|| RoutedRequest::keyed(&words[..5 + usize::from(self.replace)])));
@@ -147,7 +148,8 @@ impl ImportWriter {
         value: &Plain,
     ) -> Result<Result<(), String>, TransferError> {
         let commands = pieces::commands(staging, value, self.piece);
-        let (mut rest, mut renewed) = (&commands[..], None::<Instant>);
+        let mut rest = &commands[..];
+        let mut renewed = None::<Instant>;
         while !rest.is_empty() {
             let transaction = pieces::next_transaction(rest, self.piece, self.transaction_commands);
             match target.call(db, RoutedRequest::atomic(staging, transaction))? {

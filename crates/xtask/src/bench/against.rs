@@ -25,7 +25,8 @@ pub(super) fn measure(binary: &Path, other: &Path, effort: Effort, table: &mut R
         let cluster = setup(binary, 3, 1).start()?;
         Ok(Endpoint::new(name, shard_leader(&cluster)?, cluster.process_ids(), cluster))
     };
-    let (mut ours, mut theirs) = (start("meridian", binary)?, start("the other binary", other)?);
+    let mut ours = start("meridian", binary)?;
+    let mut theirs = start("the other binary", other)?;
     for workload in WORKLOADS {
         let pair = compare(&mut ours, &mut theirs, workload, effort)?;
         table.ratio(&format!("{workload}, against the other binary"), Goal::at_least(1.0, 1.0), &pair);

@@ -25,7 +25,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs each workload on both, in turns.
 pub(super) fn measure(binary: &Path, effort: Effort, table: &mut ResultTable) -> Result<()> {
-    let (with, without) = (setup(binary, 3, 1).start()?, setup(binary, 3, 1).start()?);
+    let with = setup(binary, 3, 1).start()?;
+    let without = setup(binary, 3, 1).start()?;
     let folder = with.nodes()[0].folder().join("backups");
     let path = folder.to_str().context("the path is not UTF-8")?;
     administer(&with, &["backup", "schedule", path, "--every", "24h", "--keep", "1d", "--archive", "1d"])?;
@@ -55,7 +56,9 @@ fn measure_replay(
     effort: Effort,
     table: &mut ResultTable,
 ) -> Result<()> {
-    let (mut client, changes, keys) = (cluster.client(0)?, 2 * effort.keys, effort.keys / 10);
+    let mut client = cluster.client(0)?;
+    let changes = 2 * effort.keys;
+    let keys = effort.keys / 10;
     for first in (0..changes).step_by(1000) {
         // A prime stride, so that consecutive changes do not go to neighbouring keys.
         let set = |at| vec!["SET".to_owned(), format!("key:{:012}", at * 7919 % keys), format!("{at:064}")];
@@ -69,13 +72,15 @@ fn measure_replay(
     })?;
     let mut rates = Vec::new();
     for round in 0..effort.rounds {
-        let (mut restore, begun) = (Command::new(binary), Instant::now());
+        let mut restore = Command::new(binary);
+        let begun = Instant::now();
         restore.args(["backup", "restore"]).arg(folder).args(["--db", "default", "--at", "latest"]);
         let said = output(restore.arg("--to-file").arg(folder.with_file_name(format!("{round}.rdb"))))?;
         rates.push(changes as f64 / begun.elapsed().as_secs_f64());
         ensure!(said.contains(&format!(" {keys} keys")), "{said}");
     }
-    let (goal, note) = (Goal::at_least(500_000.0, 500_000.0), format!("{changes} SETs of {keys} keys"));
+    let goal = Goal::at_least(500_000.0, 500_000.0);
+    let note = format!("{changes} SETs of {keys} keys");
     table.noted("restore to a point in time: changes/s", goal, Spread::of(rates), note);
     Ok(())
 }

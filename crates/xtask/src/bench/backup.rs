@@ -32,10 +32,12 @@ const COMMANDS: [(&str, &str, &str); 2] =
 pub(super) fn measure(binary: &Path, effort: Effort, table: &mut ResultTable) -> Result<()> {
     let cluster = setup(binary, 3, 1).start()?;
     fill(&cluster, effort.keys)?;
-    let (leader, folder) = (shard_leader(&cluster)?, cluster.nodes()[0].folder());
+    let leader = shard_leader(&cluster)?;
+    let folder = cluster.nodes()[0].folder();
     let mut took = Vec::new();
     let during_backup = || {
-        let (destination, begun) = (folder.join(format!("backups-{}", took.len())), Instant::now());
+        let destination = folder.join(format!("backups-{}", took.len()));
+        let begun = Instant::now();
         let tails = tails_during(leader, folder, || back_up(&cluster, &destination))?;
         took.push(begun.elapsed().as_secs_f64());
         check_tested(&cluster)?;
@@ -106,7 +108,8 @@ fn check_tested(cluster: &Cluster) -> Result<()> {
 /// The 99th percentile of each command while `work` runs, in milliseconds. Stalls of the disk under `folder` are left out:
 /// only here do the backups share a disk with the logs.
 fn tails_during(address: SocketAddr, folder: &Path, work: impl FnOnce() -> Result<()>) -> Result<Vec<f64>> {
-    let (watch, has_ended) = (Watch::start(folder)?, AtomicBool::new(false));
+    let watch = Watch::start(folder)?;
+    let has_ended = AtomicBool::new(false);
     let load = |request: &str, reply| -> Result<Vec<TimedReply>> {
         let slice = OpenLoopLoad { connections: 4, interval: Duration::from_millis(1), lasts: SLICE, reply };
         let mut answers = Vec::new();

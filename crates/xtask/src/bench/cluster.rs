@@ -20,7 +20,8 @@ const PILOT: u64 = 20_000;
 pub(super) fn measure(binary: &Path, effort: Effort, table: &mut ResultTable) -> Result<()> {
     let cluster = setup(binary, 3, 4).cluster_clients().start()?;
     let processes = cluster.process_ids();
-    let (aware, one) = (cluster.nodes()[0].cluster_listen(), cluster.client_addresses()[0]);
+    let aware = cluster.nodes()[0].cluster_listen();
+    let one = cluster.client_addresses()[0];
     for command in ["get", "set"] {
         for (clients, pipeline) in SHAPES {
             let what = ["-t", command, "-r", "100000", "-d", "64"];

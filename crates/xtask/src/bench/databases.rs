@@ -114,7 +114,8 @@ impl Databases {
     /// Percent of a core that a process takes when nobody uses it.
     fn idle(&self, effort: Effort) -> Result<f64> {
         let processes = self.cluster.process_ids();
-        let (before, begun) = (cpu_time(&processes)?, Instant::now());
+        let before = cpu_time(&processes)?;
+        let begun = Instant::now();
         thread::sleep(Duration::from_secs_f64(effort.seconds * 2.0));
         let used = cpu_time(&processes)?.saturating_sub(before);
         Ok(100.0 * used.as_secs_f64() / begun.elapsed().as_secs_f64() / processes.len() as f64)
@@ -132,7 +133,8 @@ impl Databases {
     fn rate(&self, effort: Effort) -> Result<f64> {
         let clients = (0..CLIENTS).map(|number| self.client(number)).collect::<Result<Vec<_>>>()?;
         let value = "x".repeat(VALUE_BYTES);
-        let (begun, lasts) = (Instant::now(), Duration::from_secs_f64(effort.seconds));
+        let begun = Instant::now();
+        let lasts = Duration::from_secs_f64(effort.seconds);
         let counts = thread::scope(|scope| {
             let threads = clients.into_iter().enumerate().map(|(number, mut client)| {
                 let value = &value;

@@ -77,7 +77,8 @@ impl Schedule {
         match self.kind {
             ExpiringKind::Keys => vec!["SET".into(), key(number), "v".repeat(16), "PXAT".into(), due],
             ExpiringKind::Fields => {
-                let (hash, field) = (hash(number), key(number));
+                let hash = hash(number);
+                let field = key(number);
                 ["HSETEX", &hash, "PXAT", &due, "FIELDS", "1", &field, "vvvvvvvvvvvvvvvv"]
                     .map(str::to_owned)
                     .to_vec()
@@ -309,7 +310,8 @@ fn quantile(figures: &[f64], part: f64) -> f64 {
 
 /// What a probe has seen in all runs.
 fn describe<'a>(runs: impl Iterator<Item = &'a Latencies>) -> String {
-    let (mut figures, mut stalled) = (Vec::new(), 0);
+    let mut figures = Vec::new();
+    let mut stalled = 0;
     for run in runs {
         figures.extend(&run.ms);
         stalled += run.stalled;

@@ -100,7 +100,8 @@ pub(super) fn idle(binary: &Path, effort: Effort, table: &mut ResultTable) -> Re
     let processes = cluster.process_ids();
     let mut parts = Vec::new();
     for _ in 0..effort.rounds {
-        let (before, begun) = (cpu_time(&processes)?, Instant::now());
+        let before = cpu_time(&processes)?;
+        let begun = Instant::now();
         thread::sleep(Duration::from_secs_f64(effort.seconds * 3.0));
         let used = cpu_time(&processes)?.saturating_sub(before);
         parts.push(100.0 * used.as_secs_f64() / begun.elapsed().as_secs_f64() / processes.len() as f64);

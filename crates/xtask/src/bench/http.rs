@@ -35,7 +35,8 @@ pub(super) fn measure(binary: &Path, quick: bool, effort: Effort, table: &mut Re
     // The first is that of the meta group.
     let leader = *cluster.leaders()?.get(1).context("no shard")?;
     let node = &cluster.nodes()[leader];
-    let (resp, http) = (node.client_listen(), node.http_listen());
+    let resp = node.client_listen();
+    let http = node.http_listen();
     let value = "x".repeat(VALUE_BYTES);
     log_in(&cluster, leader)?;
     cluster.client(leader)?.call(&["SET", "key", &value])?;
@@ -76,7 +77,8 @@ fn idle(
         }
         Ok(memory(process)? as f64 / MEGABYTE)
     };
-    let (mut before, mut grown) = (short()?, Vec::new());
+    let mut before = short()?;
+    let mut grown = Vec::new();
     for _ in 0..rounds {
         let after = short()?;
         grown.push(after - before);

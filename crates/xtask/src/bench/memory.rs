@@ -108,7 +108,8 @@ fn keys_or_hash(binary: &Path, effort: Effort, table: &mut ResultTable) -> Resul
         let cluster = setup(binary, 1, 1).start()?;
         bytes.push(per_key(cluster.client_addresses()[0], cluster.process_ids()[0], keys, command)?[0]);
     }
-    let (keys, hash) = (bytes[0] * GROUP as f64, bytes[1]);
+    let keys = bytes[0] * GROUP as f64;
+    let hash = bytes[1];
     let name = format!("memory of {GROUP} keys against one hash of {GROUP} fields, 8 B values");
     table.noted(&name, None, Spread::of(vec![keys / hash]), format!("{keys:.0} B against {hash:.0} B"));
     Ok(())

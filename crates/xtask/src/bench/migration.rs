@@ -67,15 +67,16 @@ pub(super) fn measure(binary: &Path, effort: Effort, table: &mut ResultTable) ->
 fn migrate(binary: &Path, keys: u64) -> Result<Round> {
     let cluster = setup(binary, 3, 1).start()?;
     let redis = RedisServer::start(&SOURCE_SETTINGS)?.context("redis-server is not on PATH")?;
-    let (mut source, folder) = (Client::connect(redis.address(), TIMEOUT)?, cluster.nodes()[0].folder());
+    let mut source = Client::connect(redis.address(), TIMEOUT)?;
+    let folder = cluster.nodes()[0].folder();
     source.call(&["EVAL", FILL, "0", &keys.to_string()])?;
     let mut command = Command::new(binary);
     command.args(["migrate", "start", &format!("redis://{}", redis.address())]);
     command
         .args(["--address", &cluster.nodes()[0].listen().to_string(), "--dir"])
         .arg(folder.join("migration"));
-    let (mut runner, begun) =
-        (Process::new("migrate start".to_owned(), folder.join("migration.log")), Instant::now());
+    let mut runner = Process::new("migrate start".to_owned(), folder.join("migration.log"));
+    let begun = Instant::now();
     runner.start(&mut command, None)?;
     until(TIMEOUT, "the copy", || {
         runner.has_ended() || runner.log_of_run().is_ok_and(|log| log.contains("following"))
@@ -85,13 +86,16 @@ fn migrate(binary: &Path, keys: u64) -> Result<Round> {
     let copied_per_second = per_second(keys, begun);
 
     // The source takes the writes as fast as it can. The runner acknowledges only those that the shard has committed.
-    let (writes, begun) = (2 * keys, Instant::now());
+    let writes = 2 * keys;
+    let begun = Instant::now();
     benchmark(redis.address(), [50, 16], writes, &["-t", "set", "-r", &keys.to_string(), "-d", "64"])?;
     source.call(&["SET", "last", "x"])?;
     ensure!(source.call(&["WAIT", "1", "0"])? == Value::Integer(1));
-    let (followed_per_second, begun) = (per_second(writes, begun), Instant::now());
+    let followed_per_second = per_second(writes, begun);
+    let begun = Instant::now();
     administer(&cluster, &["migrate", "compare", "default"])?;
-    let (compared_per_second, meridian) = (per_second(keys, begun), shard_leader(&cluster)?);
+    let compared_per_second = per_second(keys, begun);
+    let meridian = shard_leader(&cluster)?;
     let cutover_ms = pause_ms(&cluster, "cutover", [redis.address(), meridian])?;
     let rollback_ms = pause_ms(&cluster, "rollback", [meridian, redis.address()])?;
     Ok(Round { copied_per_second, followed_per_second, compared_per_second, cutover_ms, rollback_ms })
@@ -102,7 +106,8 @@ fn migrate(binary: &Path, keys: u64) -> Result<Round> {
 fn pause_ms(cluster: &Cluster, verb: &str, sides: [SocketAddr; 2]) -> Result<f64> {
     let has_ended = AtomicBool::new(false);
     let count = |address| -> Result<Vec<(i64, Instant)>> {
-        let (mut client, mut counts) = (Client::connect(address, TIMEOUT)?, Vec::new());
+        let mut client = Client::connect(address, TIMEOUT)?;
+        let mut counts = Vec::new();
         loop {
             let is_last = has_ended.load(Relaxed);
             match client.call(&["INCR", verb]) {
@@ -122,7 +127,8 @@ fn pause_ms(cluster: &Cluster, verb: &str, sides: [SocketAddr; 2]) -> Result<f64
         (switched, writers.map(|writer| writer.join().map_err(|_| anyhow!("a writer has panicked"))))
     });
     switched?;
-    let (before, after) = (before??, after??);
+    let before = before??;
+    let after = after??;
     let (last, first) = before.last().zip(after.first()).context("a side has taken no write")?;
     ensure!(last.0 + 1 == first.0, "{verb}: the count has gone from {} to {}", last.0, first.0);
     Ok(first.1.saturating_duration_since(last.1).as_secs_f64() * 1e3)

@@ -79,13 +79,17 @@ fn latencies(
     table: &mut ResultTable,
 ) -> Result<()> {
     let [home, away] = [shop.client(dev, 0)?, shop.client(dev, 1)?];
-    let (mut home, mut away, mut writer) = (home, away, ledger.client(dev, 0)?);
+    let mut home = home;
+    let mut away = away;
+    let mut writer = ledger.client(dev, 0)?;
     home.call(&["SET", "key", "value"])?;
     until(WAIT_TIMEOUT, "reads in the other region", || {
         let begun = Instant::now();
         away.call(&["GET", "key"]).is_ok() && begun.elapsed() < Duration::from_millis(20)
     })?;
-    let (mut reads, mut writes, mut among_others) = (Vec::new(), Vec::new(), Vec::new());
+    let mut reads = Vec::new();
+    let mut writes = Vec::new();
+    let mut among_others = Vec::new();
     for _ in 0..effort.rounds {
         let near = sorted(COMMANDS, || away.call(&["GET", "key"]).map(drop).map_err(Into::into))?;
         let local = sorted(COMMANDS, || home.call(&["GET", "key"]).map(drop).map_err(Into::into))?;
@@ -166,10 +170,12 @@ fn gap_at_home(dev: &Dev, database: &BenchDatabase) -> Result<f64> {
     while database.row(dev)?.split_whitespace().nth(1) == Some("1") {
         gap(dev, database, &["kill-leader", &database.shard(dev)?])?;
     }
-    let (mut client, ended) = (database.client(dev, 0)?, AtomicBool::new(false));
+    let mut client = database.client(dev, 0)?;
+    let ended = AtomicBool::new(false);
     thread::scope(|scope| {
         let writes = scope.spawn(|| -> Result<f64> {
-            let (mut longest, mut last) = (Duration::ZERO, Instant::now());
+            let mut longest = Duration::ZERO;
+            let mut last = Instant::now();
             while !ended.load(Ordering::Relaxed) {
                 client.call(&["INCR", "written"])?;
                 longest = longest.max(last.elapsed());

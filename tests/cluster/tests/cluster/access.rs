@@ -66,7 +66,8 @@ fn roles_allow_what_they_say(cluster: &mut Cluster) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let secret = Credential::ClusterSecret(SECRET);
     for (rank, role) in ["view", "backup", "admin"].into_iter().enumerate() {
-        let (name, place) = (format!("the-{role}"), folder.path().join(role));
+        let name = format!("the-{role}");
+        let place = folder.path().join(role);
         let place = place.to_str().context("a path")?;
         let commands: [&[&str]; 3] = [&["status"], &["backup", "create", place], &["db", "create", "team"]];
         let token = run(cluster, secret, &["admin", "token", "create", &name, "--role", role])?;

@@ -178,7 +178,8 @@ fn a_corrupt_or_incomplete_backup_is_not_restored() -> Result<()> {
     let file = only(folder.path())?.join("large.rdb");
     let whole = fs::read(&file)?;
     client.call(&["FLUSHALL"])?;
-    let (mut changed, middle) = (whole.clone(), whole.len() / 2);
+    let mut changed = whole.clone();
+    let middle = whole.len() / 2;
     changed[middle] ^= 1;
     for (damaged, complaint) in [
         (Some(&changed[..]), "checksum is wrong"),

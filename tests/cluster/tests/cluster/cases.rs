@@ -44,8 +44,8 @@ fn four_shards_answer_every_case_as_one_does() {
             apart.map_or_else(
                 || wanted.to_owned(),
                 |at| {
-                    let (same, rest): (String, Vec<&str>) =
-                        (lines(wanted, at), came.lines().skip(at).collect());
+                    let same: String = lines(wanted, at);
+                    let rest: Vec<&str> = came.lines().skip(at).collect();
                     same + &rest.join("\n") + "\n"
                 },
             )

@@ -85,7 +85,8 @@ fn a_node_is_recovered_while_writes_wait_and_commands_outlast_a_failover() {
         cluster.wait_ready()?;
         let left = cluster.leaders()?[1];
         let status = cluster.status(left)?;
-        let (mut lost, mut writers) = (Vec::new(), Vec::new());
+        let mut lost = Vec::new();
+        let mut writers = Vec::new();
         for node in 0..3 {
             writers.extend([cluster.client(left)?, cluster.client(left)?]);
             if node != left {
@@ -95,7 +96,8 @@ fn a_node_is_recovered_while_writes_wait_and_commands_outlast_a_failover() {
         }
         (0..3).filter(|node| *node != left).for_each(|node| cluster.node(node).kill());
         writers.iter_mut().try_for_each(|writer| writer.send(&["SET", "k", "v"]))?;
-        let (lost, address) = (lost.join(","), cluster.nodes()[left].listen().to_string());
+        let lost = lost.join(",");
+        let address = cluster.nodes()[left].listen().to_string();
         for command in [&["db", "create", "late"][..], &["node", "drain", "1"]] {
             expect(cluster, left, command, 3, "the meta group has no quorum")?;
         }
@@ -166,13 +168,14 @@ fn databases_that_have_lost_all_copies_are_restored_dropped_or_emptied() {
         for name in ["restored", "dropped", "emptied"] {
             db(cluster, &["create", name, "--home", "b", "--voters", "1"])?;
         }
-        let (restored, emptied) =
-            (Application::new(cluster, "restored")?, Application::new(cluster, "emptied")?);
+        let restored = Application::new(cluster, "restored")?;
+        let emptied = Application::new(cluster, "emptied")?;
         write(&mut restored.client(cluster, 0)?, "key", 100)?;
         write(&mut emptied.client(cluster, 0)?, "key", 100)?;
         let backup = cluster.nodes()[0].folder().join("backup").display().to_string();
         expect(cluster, 0, &["backup", "create", &backup], 0, "")?;
-        let (lost, id) = (number(cluster, 3)?, cluster.status(0)?.cluster().to_owned());
+        let lost = number(cluster, 3)?;
+        let id = cluster.status(0)?.cluster().to_owned();
         cluster.node(3).kill();
         until(WITHIN, "the blocker", || {
             run(cluster, 0, &["status"]).is_ok_and(|(_, said)| said.contains("has no quorum"))

@@ -143,7 +143,8 @@ fn nodes_that_share_a_full_disk_keep_serving_reads_and_reuse_freed_space() -> Re
         let mut client = cluster.client(0)?;
         let value = "f".repeat(VALUE_BYTES / 16);
         let address = cluster.nodes()[0].listen().to_string();
-        let (mut count, full_since) = (0, Instant::now());
+        let mut count = 0;
+        let full_since = Instant::now();
         loop {
             let (written, error) = fill(&mut client, &value)?;
             ensure!(error.starts_with("MISCONF No space left on the disk"), "{error}");
@@ -161,7 +162,8 @@ fn nodes_that_share_a_full_disk_keep_serving_reads_and_reuse_freed_space() -> Re
             Ok(cluster.status(0)?.shards()?.iter().map(|shard| shard.term).collect())
         };
         loop {
-            let (before, begun) = (terms(cluster)?, Instant::now());
+            let before = terms(cluster)?;
+            let begun = Instant::now();
             while begun.elapsed() < Duration::from_secs(5) {
                 for index in 0..count.min(50) {
                     let length = client.call(&["STRLEN", &format!("fill:{index}")])?.as_integer();

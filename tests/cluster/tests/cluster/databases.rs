@@ -201,7 +201,8 @@ fn nothing_of_one_database_is_seen_from_another() {
         }
         db(cluster, &["create", "one"])?;
         db(cluster, &["create", "two"])?;
-        let (one, two) = (Application::new(cluster, "one")?, Application::new(cluster, "two")?);
+        let one = Application::new(cluster, "one")?;
+        let two = Application::new(cluster, "two")?;
         let mut watchers = watch(cluster, &two)?;
         two.client(cluster, 0)?.call(&["SET", "own", "value"])?;
         let before = two.client(cluster, 0)?.call(&["INFO", "commandstats"])?;
@@ -244,7 +245,8 @@ fn a_database_keeps_within_its_limits_and_its_neighbours_feel_nothing() {
     Setup::new(3).run(|cluster| {
         db(cluster, &["create", "small", "--memory", "200KB", "--eviction", "allkeys-lru"])?;
         db(cluster, &["create", "strict", "--memory", "200KB"])?;
-        let (small, strict) = (Application::new(cluster, "small")?, Application::new(cluster, "strict")?);
+        let small = Application::new(cluster, "small")?;
+        let strict = Application::new(cluster, "strict")?;
         let value = "x".repeat(1000);
         let limited = |application: &Application| -> Result<(usize, usize)> {
             let mut client = application.client(cluster, 0)?;
@@ -308,7 +310,8 @@ fn a_database_keeps_within_its_limits_and_its_neighbours_feel_nothing() {
 fn credentials_end_when_they_are_revoked_and_a_dropped_database_is_gone() {
     Setup::new(3).run(|cluster| {
         db(cluster, &["create", "shop"])?;
-        let (old, new) = (Application::new(cluster, "shop")?, Application::new(cluster, "shop")?);
+        let old = Application::new(cluster, "shop")?;
+        let new = Application::new(cluster, "shop")?;
         let mut connected = old.client(cluster, 2)?;
         connected.call(&["SET", "key", "value"])?;
         ensure!(db(cluster, &["token", "list", "shop"])?.lines().count() == 5, "two pairs and a header");

@@ -54,7 +54,8 @@ fn it_serves_only_the_addresses_that_it_was_given() -> Result<()> {
 #[test]
 fn it_ends_with_its_terminal() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let (log, data) = (folder.path().join("log"), folder.path().join("data"));
+    let log = folder.path().join("log");
+    let data = folder.path().join("data");
     std::fs::create_dir(&data)?;
     let mut terminal = Process::new("a terminal".to_owned(), log);
     let mut command = std::process::Command::new("script");
@@ -123,7 +124,8 @@ fn users_for_http_stay_as_they_are() -> Result<()> {
     let token =
         |dev: &Dev, name: &str| dev.greeting().lines().find(|line| line.starts_with(name)).map(str::to_owned);
     let mut dev = Dev::start(&arguments)?;
-    let (all, reads) = (token(&dev, "KV_REST_API_TOKEN="), token(&dev, "KV_REST_API_READ_ONLY_TOKEN="));
+    let all = token(&dev, "KV_REST_API_TOKEN=");
+    let reads = token(&dev, "KV_REST_API_READ_ONLY_TOKEN=");
     ensure!(all.is_some() && reads.is_some(), "{}", dev.greeting());
     dev.client()?.call(&["ACL", "SETUSER", "rest-readonly", "resetpass", ">another"])?;
     ensure!(dev.interrupt(WITHIN)?.code == Some(0), "a graceful end");

@@ -23,7 +23,8 @@ fn passes(address: &str, arguments: &[&str]) -> Result<Value> {
     let usual = ["--expect", "rto=20s,rpo=0,stale=0"];
     let expect = if arguments.contains(&usual[0]) { &[][..] } else { &usual };
     let output = drill(address, &[arguments, expect, &["--json"]].concat())?;
-    let (said, complaint) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
+    let said = String::from_utf8(output.stdout)?;
+    let complaint = String::from_utf8(output.stderr)?;
     eprintln!("{said}{complaint}");
     ensure!(output.status.success(), "{arguments:?}: {said}{complaint}");
     let report: Value = serde_json::from_str(&said)?;
@@ -49,7 +50,8 @@ fn a_cluster_in_one_process_passes_every_drill() -> Result<()> {
     ensure!(report["nodes"] == serde_json::json!([1, 2, 3, 4]), "{report}");
     // Somebody has to notice that a leader is gone.
     let output = drill(address, &["kill-leader", "--for", "500ms", "--expect", "rto=1ms"])?;
-    let (said, complaint) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
+    let said = String::from_utf8(output.stdout)?;
+    let complaint = String::from_utf8(output.stderr)?;
     ensure!(output.status.code() == Some(1) && complaint.contains("expected rto=1ms"), "{complaint}");
     ensure!(said.contains("longest write gap"), "{said}");
     // It may be the one that was killed last.

@@ -11,7 +11,8 @@ use crate::{WITHIN, tracking::keys_of};
 /// Starts a process that is only a proxy, and waits until it serves.
 pub(crate) fn start_proxy(cluster: &Cluster, address: SocketAddr, data: &TempDir) -> Result<External> {
     let mut command = Command::new(binary()?);
-    let (data, listen) = (data.path().display().to_string(), address.to_string());
+    let data = data.path().display().to_string();
+    let listen = address.to_string();
     let join = cluster.nodes()[0].listen().to_string();
     command.args(["start", "--roles", "proxy", "--data", &data, "--client-listen", &listen, "--join", &join]);
     let proxy = External::start(&mut command)?;
@@ -49,7 +50,8 @@ fn commands_with_an_id_find_the_client_of_another_process() {
         let mut caller = Client::connect(from, WITHIN)?;
         let mut named = Client::connect(to, WITHIN)?;
         call(&mut named, "CLIENT SETNAME named")?;
-        let (own, id) = (id_of(&mut caller)?, id_of(&mut named)?);
+        let own = id_of(&mut caller)?;
+        let id = id_of(&mut named)?;
 
         let listed = call(&mut caller, &format!("CLIENT LIST ID {id} 12345 {own}"))?;
         let lines: Vec<&str> = listed.as_str().context("a text")?.lines().collect();

@@ -99,7 +99,8 @@ fn files(folder: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
 /// Writes so much while node 2 is down that it needs a snapshot, and starts it again.
 fn catch_up_by_snapshot(cluster: &mut Cluster) -> Result<()> {
     cluster.node(2).stop(WITHIN)?;
-    let (mut client, value) = (cluster.client(0)?, PLANTED.repeat((1 << 20) / PLANTED.len()));
+    let mut client = cluster.client(0)?;
+    let value = PLANTED.repeat((1 << 20) / PLANTED.len());
     // The log's size is checked only every few entries.
     for _ in 0..130 {
         client.call(&["SET", "large", &value])?;
@@ -173,7 +174,8 @@ fn encryption_is_switched_on_rotated_and_switched_off_while_clients_write() {
 
 /// Gives node 0 a new master key by SIGHUP, and returns its id. The key file is left with only that key.
 fn the_master_key_is_rotated(cluster: &mut Cluster, old_id: &str) -> Result<String> {
-    let (path, data) = (key_file(cluster, 0), cluster.node(0).data().to_owned());
+    let path = key_file(cluster, 0);
+    let data = cluster.node(0).data().to_owned();
     ensure!(local(&["key", "create", text(&path)?], 2)?.contains("exists already"));
     let old = fs::read_to_string(&path)?;
     fs::remove_file(&path)?;
@@ -199,7 +201,8 @@ fn the_master_key_is_rotated(cluster: &mut Cluster, old_id: &str) -> Result<Stri
 /// Leaves node 0 running with a key command.
 fn a_wrong_key_changes_nothing(cluster: &mut Cluster, id: &str) -> Result<()> {
     cluster.node(0).stop(WITHIN)?;
-    let (before, other) = (files(cluster.node(0).data())?, key_file(cluster, 1));
+    let before = files(cluster.node(0).data())?;
+    let other = key_file(cluster, 1);
     for (variables, reason) in [
         (&[][..], id),
         (&[("MERIDIAN_KEY_FILE", text(&other)?)], id),
@@ -254,7 +257,8 @@ fn a_lagging_node_of_the_last_release_gets_a_snapshot_from_an_encrypted_one() ->
 fn a_diverged_replica_is_salvaged_and_rebuilt_without_a_readable_file() -> Result<()> {
     let Some(setup) = corruptible() else { return Ok(()) };
     let folder = tempfile::tempdir()?;
-    let (key, rdb) = (folder.path().join("node.key"), folder.path().join("salvaged.rdb"));
+    let key = folder.path().join("node.key");
+    let rdb = folder.path().join("salvaged.rdb");
     create_key(&key)?;
     setup.setting(&format!("key_file = {:?}", text(&key)?)).run(|cluster| {
         let (leader, follower) = with_corrupt_follower(cluster)?;
@@ -283,7 +287,8 @@ fn a_standalone_proxy_encrypts_its_map_and_audit_log() {
         cluster.client(0)?.call(&["ACL", "SETUSER", PLANTED, "on"])?;
         let proxy = cluster.add_stopped_node("local");
         fs::create_dir_all(cluster.node(proxy).folder())?;
-        let (path, role) = (key_file(cluster, proxy), ("MERIDIAN_ROLES", "proxy"));
+        let path = key_file(cluster, proxy);
+        let role = ("MERIDIAN_ROLES", "proxy");
         let id = create_key(&path)?;
         restart(cluster, proxy, &[role])?;
         until(WITHIN, "a plain map", || cluster.node(proxy).data().join("map").exists())?;

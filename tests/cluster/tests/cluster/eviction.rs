@@ -27,7 +27,8 @@ fn refused(client: &mut Client, call: &[&str], with: &str) -> Result<()> {
 #[test]
 fn a_node_at_maxmemory_refuses_denyoom_commands_and_changes_nothing() -> Result<()> {
     let dev = Dev::start(&["--shards", "1"])?;
-    let (mut client, mut other) = (dev.client()?, dev.client()?);
+    let mut client = dev.client()?;
+    let mut other = dev.client()?;
     client.call(&["SET", "k", "1"])?;
     client.call(&["RPUSH", "l", "a", "b"])?;
     client.call(&["MULTI"])?;

@@ -346,7 +346,8 @@ fn deferred_replication_ends_when_either_follower_dies_while_idle() {
 
 /// Meanwhile the leader learns who is quick, and begins to hold entries back from the other one.
 fn count_for_a_second(client: &mut Client) -> Result<i64> {
-    let (mut count, begun) = (0, Instant::now());
+    let mut count = 0;
+    let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(1) {
         count += 1;
         ensure!(client.call(&["INCR", "count"])? == Value::Integer(count));

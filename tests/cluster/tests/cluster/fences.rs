@@ -65,7 +65,8 @@ fn a_closed_database_admits_only_its_latest_restore() {
         let (maps, map) = watch::channel(runtime.block_on(admin.map())?);
         let router =
             Router::new(RouterOptions { map, local: None, dialer: Dialer::direct(), deadline: WITHIN });
-        let (mut client, mut blocked) = (cluster.client(node)?, cluster.client(node)?);
+        let mut client = cluster.client(node)?;
+        let mut blocked = cluster.client(node)?;
         write(&mut client, "old", 50)?;
         blocked.send(&["BLPOP", "list", "0"])?;
         until(WITHIN, "a blocked client", || {

@@ -53,7 +53,8 @@ fn a_session_token_gives_read_your_writes_across_processes() {
         let mut clients = (0..3).map(|node| cluster.client(node)).collect::<Result<Vec<_>>>()?;
         until_replica_answers(cluster)?;
         let mut token = shown(&mut clients[0])?.2;
-        let (begun, mut near) = (Instant::now(), 0);
+        let begun = Instant::now();
+        let mut near = 0;
         for round in 0_usize.. {
             // A replica that has let a read wait is passed over for a while, which may outlast the first rounds.
             if round >= 200 && near > 0 {
@@ -62,7 +63,8 @@ fn a_session_token_gives_read_your_writes_across_processes() {
             ensure!(round < 200 || begun.elapsed() < WITHIN, "no replica has answered any of {round} reads");
             let client = &mut clients[round % 3];
             read_at(client, &["SESSION", &token])?;
-            let (key, before) = (format!("k{}", round % 5), round.checked_sub(5));
+            let key = format!("k{}", round % 5);
+            let before = round.checked_sub(5);
             let seen = get(client, &key)?;
             near += usize::from(shown(client)?.1 > 0);
             ensure!(seen == before.map(|before| before.to_string()), "round {round}: {key} is {seen:?}");

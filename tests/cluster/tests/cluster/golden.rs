@@ -68,8 +68,8 @@ fn fill_usage(dev: &Dev) -> Result<()> {
     dev.ask(&["prices", "set", "--currency", "EUR", "--million-commands", "2"])?;
     dev.ask(&["db", "create", "gone", "--project", "web"])?;
     dev.ask(&["db", "alter", "other", "--budget", "50", "--budget-throttle", "9"])?;
-    let ((name, password), mut client) =
-        (login(&dev.ask(&["db", "env", "gone", "--host", "redis://localhost:6379"])?)?, dev.client()?);
+    let (name, password) = login(&dev.ask(&["db", "env", "gone", "--host", "redis://localhost:6379"])?)?;
+    let mut client = dev.client()?;
     client.call(&["AUTH", &name, &password])?;
     client.pipeline(&vec![vec!["INCR", "key"]; 7])?;
     let usage = within(WITHIN, "the commands", || {
@@ -106,8 +106,9 @@ fn everything(dev: &Dev) -> Result<String> {
         let gone = json(&["usage", "--db", "gone", "--month", month, "--json"])?["databases"][0].take();
         let limits = json(&["db", "show", "other", "--json"])?["limits"].take();
         let prices = json(&["prices", "show", "--json"])?;
-        let (commands, budget, throttle) =
-            (&gone["total"]["commands"], &limits["budget"], &limits["budget_throttle"]);
+        let commands = &gone["total"]["commands"];
+        let budget = &limits["budget"];
+        let throttle = &limits["budget_throttle"];
         writeln!(text, "{} {commands} {budget} {throttle} {}", gone["project"], prices["million_commands"])?;
     }
     client.call(&["SELECT", "5"])?;
@@ -164,7 +165,8 @@ fn a_backup_of_the_last_release_restores_whole() -> Result<()> {
         "hash-max-listpack-entries",
         "100",
     ])?;
-    let (found, wanted) = (everything(&dev)?, fs::read_to_string(golden.join("format-4.txt"))?);
+    let found = everything(&dev)?;
+    let wanted = fs::read_to_string(golden.join("format-4.txt"))?;
     ensure!(found == wanted, "the backup held\n{wanted}\nand restores to\n{found}");
     Ok(())
 }

@@ -130,7 +130,8 @@ impl Run {
 }
 
 pub(crate) fn verify(keys: BTreeMap<Bytes, Vec<Event>>) -> Result<()> {
-    let (mut events, mut unknown) = (0, 0);
+    let mut events = 0;
+    let mut unknown = 0;
     for (key, history) in &keys {
         events += history.len();
         unknown += history.iter().filter(|event| event.recorded == Recorded::Unknown).count();

@@ -89,7 +89,8 @@ fn http_request(application: &Application, calls: &[Call], is_atomic: bool) -> V
     let end = vec!["ECHO".to_owned(), END.to_owned()];
     let body = serde_json::json!(calls.iter().chain([&end]).collect::<Vec<_>>()).to_string();
     let path = if is_atomic { "/multi-exec" } else { "/pipeline" };
-    let (token, length) = (&application.token, body.len());
+    let token = &application.token;
+    let length = body.len();
     format!(
         "POST {path} HTTP/1.1\r\nhost: test\r\nauthorization: Bearer {token}\r\nconnection: close\r\n\
          content-length: {length}\r\n\r\n{body}"
@@ -102,7 +103,8 @@ fn exchange(address: SocketAddr, request: &[u8]) -> Result<String> {
     let mut stream = TcpStream::connect(address).with_context(|| format!("{address} is gone"))?;
     stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
     stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
-    let (mut answer, mut buffer) = (Vec::new(), vec![0; 1 << 16]);
+    let mut answer = Vec::new();
+    let mut buffer = vec![0; 1 << 16];
     let is_sent = stream.write_all(request).is_ok();
     let is_whole = |answer: &[u8]| answer.ends_with(format!("{END}\r\n").as_bytes());
     while is_sent && answer.len() < 64 << 20 && !is_whole(&answer) {
@@ -145,14 +147,17 @@ fn attack(cluster: &mut Cluster, seed: u64, neighbours: &[Application]) -> Resul
         .enumerate()
         .map(|(index, neighbour)| start_load(cluster, index, neighbour))
         .collect();
-    let (began, mut rounds) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut rounds = 0;
     while began.elapsed() < ATTACK {
         attacker.round(cluster).with_context(|| format!("round {rounds}"))?;
         rounds += 1;
     }
     let records = loads.into_iter().map(Load::stop).collect::<Result<Vec<LoadRecord>>>()?;
     let longest = records.iter().map(check_unharmed).collect::<Result<Vec<_>>>()?.into_iter().max();
-    let (finished, limited, peak) = (attacker.finished, attacker.limited, attacker.peak >> 20);
+    let finished = attacker.finished;
+    let limited = attacker.limited;
+    let peak = attacker.peak >> 20;
     eprintln!(
         "seed {seed}: {rounds} rounds, {finished} finished, {limited} limited, {peak} MB, longest wait {longest:?}"
     );

@@ -65,7 +65,8 @@ fn real(program: &str, arguments: &[&str]) -> Result<Option<(RedisServer, Client
     let Some(server) = RedisServer::of(program, arguments)? else {
         return Ok(None);
     };
-    let (client, url) = (Client::connect(server.address(), WITHIN)?, format!("redis://{}", server.address()));
+    let client = Client::connect(server.address(), WITHIN)?;
+    let url = format!("redis://{}", server.address());
     Ok(Some((server, client, url)))
 }
 
@@ -198,8 +199,10 @@ redis.call('ARSET', 'array', 3, 'a')
 
 #[test]
 fn a_target_without_dump_is_compared_as_thoroughly() -> Result<()> {
-    let (source, target) = (Dev::start(&["--nodes", "1"])?, Dev::start(&["--nodes", "1"])?);
-    let (mut at_source, mut at_target) = (source.client()?, target.client()?);
+    let source = Dev::start(&["--nodes", "1"])?;
+    let target = Dev::start(&["--nodes", "1"])?;
+    let mut at_source = source.client()?;
+    let mut at_target = target.client()?;
     let change = |client: &mut Client, line: &str| {
         let reply = client.call(&line.split(' ').collect::<Vec<_>>())?;
         ensure!(!matches!(reply, Value::Error(_)), "{line}: {reply:?}");
@@ -306,7 +309,8 @@ fn everything_goes_back_to_a_redis() -> Result<()> {
 fn a_snapshot_is_of_one_moment_on_all_shards() -> Result<()> {
     const COUNTERS: usize = 12;
     let dev = Dev::start(&["--nodes", "3", "--shards", "4"])?;
-    let (folder, mut writer) = (tempfile::tempdir()?, dev.client()?);
+    let folder = tempfile::tempdir()?;
+    let mut writer = dev.client()?;
     let (stop, stopped) = std::sync::mpsc::channel::<()>();
     let writes = thread::spawn(move || -> Result<u64> {
         let mut rounds = 0;

@@ -78,7 +78,8 @@ mod timed {
             };
             let process = cluster.process_ids()[0];
             let load = Load::start(LoadOptions::new(cluster.client_addresses()));
-            let (before, mut peak) = (memory(process)?, 0);
+            let before = memory(process)?;
+            let mut peak = 0;
             thread::scope(|scope| {
                 let running = scope.spawn(|| backup(&["create", &place, "--db", "large"]));
                 until(10 * WITHIN, "the backup", || {

@@ -36,7 +36,8 @@ fn a_blocked_client_that_disconnects_is_released() {
 #[test]
 fn a_push_after_client_kill_is_not_delivered_to_the_killed_client() {
     Setup::new(1).run(|cluster| {
-        let (mut waits, mut other) = (cluster.client(0)?, cluster.client(0)?);
+        let mut waits = cluster.client(0)?;
+        let mut other = cluster.client(0)?;
         let id = waits.call(&["CLIENT", "ID"])?;
         let Value::Integer(id) = id else { bail!("CLIENT ID answers an integer: {id:?}") };
         waits.send(&["BLPOP", "list", "0"])?;

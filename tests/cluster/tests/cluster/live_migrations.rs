@@ -51,7 +51,8 @@ fn there_and_back(program: usize) -> Result<()> {
     ])?;
     let relay = Relay::start(server.address())?;
     Setup::new(3).run(|cluster| {
-        let (node, url) = (cluster.busiest()?, format!("redis://{}", relay.address()));
+        let node = cluster.busiest()?;
+        let url = format!("redis://{}", relay.address());
         let mut migration = Migration::new(cluster, (node + 1) % 3, &url, &[])?;
         let said = migration.expect(&format!("assess {url} --db shop"), 0, "way back: as a replica")?;
         ensure!(said.contains("brings along: app") && info(&mut source, "sync_full")? == "0", "{said}");

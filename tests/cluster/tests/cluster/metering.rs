@@ -44,7 +44,8 @@ fn ensure_near(what: &str, metered: &Json, known: u64, share: f64) -> Result<()>
 #[test]
 fn a_known_load_over_three_regions_is_metered_through_a_failover() {
     Setup::new(3).regions(&["a", "b", "c"]).run(|cluster| {
-        let (names, mut clients) = (["shop", "blog"], Vec::new());
+        let names = ["shop", "blog"];
+        let mut clients = Vec::new();
         for (database, name) in names.into_iter().enumerate() {
             db(cluster, &["create", name])?;
             let application = Application::new(cluster, name)?;
@@ -53,7 +54,8 @@ fn a_known_load_over_three_regions_is_metered_through_a_failover() {
             }
         }
         // The acknowledged writes, and how often they have crossed a border on the way to the leader.
-        let (mut known, mut forwarded) = ([0, 0], [0, 0]);
+        let mut known = [0, 0];
+        let mut forwarded = [0, 0];
         let mut run = |cluster: &Cluster, leader: usize, time: Duration| -> Result<()> {
             let begun = Instant::now();
             while begun.elapsed() < time {
@@ -119,7 +121,8 @@ fn the_history_outlives_a_move_a_restart_and_the_drop() {
     Setup::new(1).run(|cluster| {
         db(cluster, &["create", "shop", "--project", "=cmd|' /c calc'!A1"])?;
         let application = Application::new(cluster, "shop")?;
-        let (address, data) = (Addresses::new()?.take(), tempfile::tempdir()?);
+        let address = Addresses::new()?.take();
+        let data = tempfile::tempdir()?;
         let proxy = start_proxy(cluster, address, &data)?;
         let mut far = Client::connect(address, WITHIN)?;
         far.call(&["AUTH", &application.name, &application.password])?;
@@ -157,7 +160,8 @@ fn the_history_outlives_a_move_a_restart_and_the_drop() {
 fn a_graceful_stop_of_all_nodes_loses_nothing_and_logins_are_free() {
     Setup::new(3).run(|cluster| {
         db(cluster, &["create", "shop"])?;
-        let (application, mut known) = (Application::new(cluster, "shop")?, 0);
+        let application = Application::new(cluster, "shop")?;
+        let mut known = 0;
         let commands_of_default = total(cluster, 0, "default")?["commands"].take();
         for node in (0..3).cycle().take(30) {
             known += send(&mut application.client(cluster, node)?, 10)?;
@@ -167,7 +171,8 @@ fn a_graceful_stop_of_all_nodes_loses_nothing_and_logins_are_free() {
         (0..3).try_for_each(|node| cluster.node(node).wait_exit(WITHIN).map(drop))?;
         (0..3).try_for_each(|node| cluster.start_node(node))?;
         within(WITHIN, "the meta group", || total(cluster, 0, "shop").ok())?;
-        let (used, first) = (total(cluster, 0, "shop")?, total(cluster, 0, "default")?);
+        let used = total(cluster, 0, "shop")?;
+        let first = total(cluster, 0, "default")?;
         ensure!(used["commands"] == known, "{used} instead of {known}");
         // The probes of the test's start may have been on their way.
         ensure!(

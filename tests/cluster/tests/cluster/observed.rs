@@ -29,7 +29,8 @@ fn slow(client: &mut Client) -> Result<Vec<String>> {
 #[test]
 fn the_slow_log_includes_commands_of_transactions_and_blocked_clients() -> Result<()> {
     let dev = dev()?;
-    let (mut client, mut other) = (dev.client()?, dev.client()?);
+    let mut client = dev.client()?;
+    let mut other = dev.client()?;
     for call in [
         &["CONFIG", "SET", "slowlog-log-slower-than", "0"][..],
         &["SLOWLOG", "RESET"],
@@ -156,14 +157,16 @@ fn memory_stats_are_broken_down_by_database_and_use() -> Result<()> {
 #[test]
 fn monitor_shows_commands_called_by_scripts() -> Result<()> {
     let dev = dev()?;
-    let (mut client, mut monitor) = (dev.client()?, dev.client()?);
+    let mut client = dev.client()?;
+    let mut monitor = dev.client()?;
     monitor.call(&["MONITOR"])?;
     let script = "redis.call('SET', KEYS[1], 'v') return redis.call('GET', KEYS[1])";
     client.call(&["EVAL", script, "1", "k"])?;
     client.call(&["MULTI"])?;
     client.call(&["EVAL_RO", "return redis.call('GET', KEYS[1])", "1", "k"])?;
     client.call(&["EXEC"])?;
-    let (mut shown, mut called) = (0, Vec::new());
+    let mut shown = 0;
+    let mut called = Vec::new();
     while called.len() < 3 {
         let line = monitor.read()?;
         let line = line.as_str().unwrap_or_default();
@@ -215,7 +218,8 @@ fn a_monitor_may_not_use_the_data() -> Result<()> {
 #[test]
 fn a_monitor_sees_a_transaction_when_it_is_executed() -> Result<()> {
     let dev = dev()?;
-    let (mut client, mut monitor) = (dev.client()?, dev.client()?);
+    let mut client = dev.client()?;
+    let mut monitor = dev.client()?;
     monitor.call(&["MONITOR"])?;
     for call in
         [&["MULTI"][..], &["SET", "{t}a", "1"], &["SELECT", "3"], &["SET", "{t}b", "2"], &["EXEC"], &["PING"]]
@@ -254,7 +258,8 @@ fn a_monitor_sees_a_transaction_when_it_is_executed() -> Result<()> {
 #[test]
 fn the_list_of_clients_counts_watched_keys_and_old_ones_are_killed_by_age() -> Result<()> {
     let dev = dev()?;
-    let (mut client, mut other) = (dev.client()?, dev.client()?);
+    let mut client = dev.client()?;
+    let mut other = dev.client()?;
     client.call(&["WATCH", "{t}a", "{t}b"])?;
     ensure!(text(&mut client, &["CLIENT", "INFO"])?.contains(" watch=2 "));
     client.call(&["UNWATCH"])?;
@@ -276,7 +281,8 @@ fn the_list_of_clients_counts_watched_keys_and_old_ones_are_killed_by_age() -> R
 #[test]
 fn a_pause_of_writes_holds_transactions_that_write_and_no_others() -> Result<()> {
     let dev = dev()?;
-    let (mut client, mut other) = (dev.client()?, dev.client()?);
+    let mut client = dev.client()?;
+    let mut other = dev.client()?;
     client.call(&["SET", "a", "1"])?;
     other.call(&["CLIENT", "PAUSE", "600000", "WRITE"])?;
     for call in [&["MULTI"][..], &["GET", "a"]] {
@@ -303,7 +309,8 @@ fn a_pause_of_writes_holds_transactions_that_write_and_no_others() -> Result<()>
 #[test]
 fn a_pause_of_writes_lets_scripts_through_that_do_not_write() -> Result<()> {
     let dev = dev()?;
-    let (mut client, mut other) = (dev.client()?, dev.client()?);
+    let mut client = dev.client()?;
+    let mut other = dev.client()?;
     let library = "#!lua name=l\nredis.register_function('writes', function() return 1 end) \
                    redis.register_function{function_name='reads', callback=function() return 2 end, \
                    flags={'no-writes'}}";
@@ -349,7 +356,8 @@ fn a_pause_of_writes_lets_scripts_through_that_do_not_write() -> Result<()> {
 #[test]
 fn keys_that_are_looked_for_watched_and_waited_for_are_counted() -> Result<()> {
     let dev = dev()?;
-    let (mut client, mut other) = (dev.client()?, dev.client()?);
+    let mut client = dev.client()?;
+    let mut other = dev.client()?;
     client.call(&["SET", "a", "1"])?;
     client.call(&["CONFIG", "RESETSTAT"])?;
     for key in ["a", "a", "none"] {
@@ -385,7 +393,8 @@ fn keys_that_are_looked_for_watched_and_waited_for_are_counted() -> Result<()> {
 #[test]
 fn client_unblock_returns_after_the_blocked_command_is_finished_and_counted() -> Result<()> {
     let dev = dev()?;
-    let (mut client, mut other) = (dev.client()?, dev.client()?);
+    let mut client = dev.client()?;
+    let mut other = dev.client()?;
     let Value::Integer(id) = client.call(&["CLIENT", "ID"])? else {
         anyhow::bail!("CLIENT ID answers a number")
     };
@@ -445,7 +454,8 @@ fn info_counts_commands_called_by_scripts_and_cached_scripts() -> Result<()> {
 #[test]
 fn waiting_for_replicas_can_be_ended() -> Result<()> {
     let dev = dev()?;
-    let (mut client, mut other) = (dev.client()?, dev.client()?);
+    let mut client = dev.client()?;
+    let mut other = dev.client()?;
     let Value::Integer(id) = client.call(&["CLIENT", "ID"])? else {
         anyhow::bail!("CLIENT ID answers a number")
     };
@@ -495,7 +505,8 @@ fn debug_object_reports_the_encoding() -> Result<()> {
 #[test]
 fn the_query_buffer_of_an_idle_client_shrinks() -> Result<()> {
     let dev = dev()?;
-    let (mut idle, mut asking) = (dev.client()?, dev.client()?);
+    let mut idle = dev.client()?;
+    let mut asking = dev.client()?;
     idle.call(&["CLIENT", "SETNAME", "idle"])?;
     for length in [1, 5_000, 500_000] {
         let value = "x".repeat(length);

@@ -111,7 +111,8 @@ fn a_scan_of_a_few_keys_on_several_shards_is_one_page() -> Result<()> {
     let (next, found) = page(&mut client, &["SCAN", "0"])?;
     ensure!(next == "0" && found.iter().cloned().collect::<BTreeSet<_>>() == keys, "{next} {found:?}");
     // Pages have what was asked for, and what is left comes with the next ones.
-    let (mut next, mut seen) = ("0".to_owned(), Vec::new());
+    let mut next = "0".to_owned();
+    let mut seen = Vec::new();
     loop {
         let call = ["SCAN", &next, "MATCH", "key:*", "COUNT", "3", "TYPE", "string"];
         let (behind, found) = page(&mut client, &call)?;

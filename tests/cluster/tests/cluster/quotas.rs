@@ -16,7 +16,8 @@ fn a_rate_limit_tears_no_transaction_and_loses_no_select() {
         let mut client = team.client(cluster, 0)?;
         let round = ["SELECT 1", "MULTI", "DECR a", "INCR b", "EXEC", "SELECT 0", "INCR c"];
         let round: Vec<Vec<&str>> = round.iter().map(|call| call.split(' ').collect()).collect();
-        let (mut applied, mut refused) = (0, 0);
+        let mut applied = 0;
+        let mut refused = 0;
         while applied < 1000 || refused < 1000 {
             match client.pipeline(&round)?[4] {
                 Value::Array(_) => applied += 1,

@@ -49,7 +49,8 @@ fn number(reply: &Value) -> Result<i64> {
 
 /// All keys that a node has to its clients.
 fn scan(client: &mut Client) -> Result<Vec<String>> {
-    let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+    let mut cursor = "0".to_owned();
+    let mut found = Vec::new();
     loop {
         let page = client.call(&["SCAN", &cursor, "COUNT", "7"])?;
         let [next, keys] = page.as_array().context("a page")? else { anyhow::bail!("{page:?}") };
@@ -86,7 +87,9 @@ fn every_slot_has_one_node_that_answers_and_all_others_say_which(cluster: &mut C
     ensure!(owners.len() == 60, "every key has one owner: {owners:?}");
 
     // A client that asks all masters counts and lists each key once.
-    let (mut sizes, mut keys, mut in_info) = (0, Vec::new(), 0);
+    let mut sizes = 0;
+    let mut keys = Vec::new();
+    let mut in_info = 0;
     for client in &mut clients {
         sizes += number(&client.call(&["DBSIZE"])?)?;
         keys.extend(scan(client)?);
@@ -116,7 +119,8 @@ fn every_slot_has_one_node_that_answers_and_all_others_say_which(cluster: &mut C
 fn transactions(clients: &mut [Client]) -> Result<()> {
     let own =
         |client: &mut Client| -> Result<Vec<String>> { Ok(scan(client)?.into_iter().take(2).collect()) };
-    let (here, there) = (own(&mut clients[0])?, own(&mut clients[1])?);
+    let here = own(&mut clients[0])?;
+    let there = own(&mut clients[1])?;
     let client = &mut clients[0];
     client.call(&["MULTI"])?;
     ensure!(refusal(client.call(&["GET", &there[0]]))?.starts_with("MOVED "));
@@ -140,9 +144,12 @@ const REDIRECTS_MAX: usize = 3;
 /// Writes until told to stop, wherever `MOVED` says, and asks another node when one is gone. How often it was sent on.
 fn follow(addresses: &[SocketAddr], stop: &AtomicBool) -> Result<usize> {
     let mut clients = BTreeMap::new();
-    let (mut address, mut in_turn, mut redirects) = (addresses[0], addresses.iter().cycle(), 0);
+    let mut address = addresses[0];
+    let mut in_turn = addresses.iter().cycle();
+    let mut redirects = 0;
     for count in 0.. {
-        let (key, mut sent_on) = (format!("key:{count}"), Vec::new());
+        let key = format!("key:{count}");
+        let mut sent_on = Vec::new();
         while !stop.load(Ordering::Relaxed) {
             let client = match clients.remove(&address) {
                 Some(client) => Ok(client),
@@ -393,7 +400,8 @@ fn a_master_that_stops_notifies_subscribed_clients_and_forwards_their_commands()
     Setup::new(3).cluster_clients().run(|cluster| {
         let mut clients = clients(cluster)?;
         let leader = cluster.busiest()?;
-        let (mut client, mut ordinary) = (clients.remove(leader), cluster.client(leader)?);
+        let mut client = clients.remove(leader);
+        let mut ordinary = cluster.client(leader)?;
         ordinary.call(&["HELLO", "3"])?;
         for refused in [ordinary.call(&SUBSCRIBE), client.call(&SUBSCRIBE)] {
             ensure!(refusal(refused)?.contains("need RESP3 and a cluster listener"));

@@ -58,7 +58,8 @@ impl Writer {
         for tag in TAGS {
             call(&mut client, &format!("XGROUP CREATE stream{tag} g 0 MKSTREAM"))?;
         }
-        let (rounds, (stop, stopped)) = (Arc::<AtomicU64>::default(), channel());
+        let rounds = Arc::<AtomicU64>::default();
+        let (stop, stopped) = channel();
         let counted = Arc::clone(&rounds);
         let thread = thread::spawn(move || {
             let lines = TAGS.map(|tag| ROUND.map(|line| line.replace('#', tag))).concat();
@@ -187,13 +188,16 @@ fn fail_over_and_move_slots(cluster: &mut Cluster, leader: usize, writer: &Write
 fn real_replicas_get_every_write_once_through_a_failover_and_slot_moves() {
     Setup::new(3).shards(2).setting("replication_backlog = \"4MB\"").run(|cluster| {
         db(cluster, &["create", "shop"])?;
-        let (shop, leader) = (Application::new(cluster, "shop")?, cluster.leaders()?[1]);
+        let shop = Application::new(cluster, "shop")?;
+        let leader = cluster.leaders()?[1];
         let node = (leader + 1) % 3;
-        let (mut client, address) = (shop.client(cluster, node)?, cluster.client_addresses()[node]);
+        let mut client = shop.client(cluster, node)?;
+        let address = cluster.client_addresses()[node];
         call(&mut client, "ACL SETUSER standby on >secret +psync +replconf +ping")?;
         client.call(&["FUNCTION", "LOAD", "#!lua name=a\nredis.register_function('a', function() end)"])?;
         let writer = Writer::start(shop.client(cluster, node)?)?;
-        let (host, port) = (address.ip(), address.port());
+        let host = address.ip();
+        let port = address.port();
         let mut replicas =
             Real::each(&format!("--replicaof {host} {port} --masteruser standby --masterauth secret"))?;
         for replica in &mut replicas {
@@ -262,7 +266,8 @@ fn replicas_are_limited_and_need_their_permission(
     ensure!(silent.iter().all(|(reply, _)| reply.is_ok()), "{silent:?}");
     refused(&attach(shop.client(cluster, node)?)?.0, "NOMASTERLINK max number of replicas of this database")?;
     // Another database has its own places, and cannot continue this one's streams.
-    let (mut other, mut client) = (cluster.client(node)?, shop.client(cluster, node)?);
+    let mut other = cluster.client(node)?;
+    let mut client = shop.client(cluster, node)?;
     let reply = silent[0].0.as_ref().ok().and_then(Value::as_str).unwrap_or_default();
     call(&mut other, "REPLCONF capa eof")?;
     let reply = call(&mut other, &format!("PSYNC {} 1", reply.split(' ').nth(1).context("no id")?))?;

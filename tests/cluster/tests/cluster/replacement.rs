@@ -26,7 +26,8 @@ fn ask(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<Output> {
 }
 
 fn text(output: &Output) -> String {
-    let (out, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let error = String::from_utf8_lossy(&output.stderr);
     format!("{out}{error}")
 }
 

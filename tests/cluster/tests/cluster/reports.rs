@@ -52,7 +52,8 @@ fn roles_and_tenants_see_only_what_they_may() {
             db(cluster, &["create", name])?;
         }
         let [tenant, reader] = Application::pair(cluster, "shop")?;
-        let (admin, view) = (administrator(cluster, "admin")?, administrator(cluster, "view")?);
+        let admin = administrator(cluster, "admin")?;
+        let view = administrator(cluster, "view")?;
         every_route_admits_its_roles(&url, [&admin, &view, &tenant.token, &reader.token])?;
         ensure!(
             http(&url, &admin, "POST", "/", r#"["GET","key"]"#)?.0 == 401,

@@ -31,7 +31,9 @@ fn a_scan_returns_all_stable_keys_during_failovers_and_key_churn() {
             client.call(&members)?;
         }
         for scan in [&["SCAN"][..], &["SSCAN", "members"]] {
-            let (mut cursor, mut found, mut steps) = ("0".to_owned(), BTreeSet::new(), 0);
+            let mut cursor = "0".to_owned();
+            let mut found = BTreeSet::new();
+            let mut steps = 0;
             loop {
                 let (next, some) = step(&mut client, scan, &cursor)?;
                 found.extend(some);

@@ -261,7 +261,8 @@ pub(crate) fn see_what_stands_before_them(client: &mut Client) -> Result<()> {
     }
     for (index, replies) in client.pipeline(&commands)?.chunks(7).enumerate() {
         let came: Vec<_> = replies.iter().map(Value::as_str).collect();
-        let (ok, value) = (Some("OK"), index.to_string());
+        let ok = Some("OK");
+        let value = index.to_string();
         let value = Some(&value[..]);
         ensure!(came == [ok, value, value, value, ok, ok, value], "round {index}: {replies:?}");
     }

@@ -19,8 +19,10 @@ use crate::{
 
 /// Counts and appends, reading what it has written, until it is told to stop. How long each round took.
 fn work(mut client: Client, name: &str, stop: &AtomicBool) -> Result<Vec<Duration>> {
-    let (mut rounds, mut took) = (0, Vec::new());
-    let (counter, list) = (format!("counter:{name}"), format!("list:{name}"));
+    let mut rounds = 0;
+    let mut took = Vec::new();
+    let counter = format!("counter:{name}");
+    let list = format!("list:{name}");
     while !stop.load(Ordering::Relaxed) {
         rounds += 1;
         let begun = Instant::now();
@@ -56,7 +58,8 @@ fn a_database_moves_while_it_is_used_and_nothing_fails() {
         let mut watcher = shop.client(cluster, 1)?;
         watcher.call(&["WATCH", "key:1"])?;
         let stop = AtomicBool::new(false);
-        let (stop, cluster) = (&stop, &*cluster);
+        let stop = &stop;
+        let cluster = &*cluster;
         let worked = thread::scope(|scope| -> Result<Vec<Vec<Duration>>> {
             let names = ["a", "b", "c", "d", "e", "f"];
             let workers = names.into_iter().enumerate().map(|(n, name)| {
@@ -86,7 +89,9 @@ fn a_database_moves_while_it_is_used_and_nothing_fails() {
         let mut took = worked.concat();
         took.sort_unstable();
         ensure!(!took.is_empty(), "nobody did anything");
-        let (count, median, longest) = (took.len(), took[took.len() / 2], took[took.len() - 1]);
+        let count = took.len();
+        let median = took[took.len() / 2];
+        let longest = took[took.len() - 1];
         eprintln!("{count} rounds of 4 commands during 3 moves took {median:?}, the longest {longest:?}");
         read_back(&mut client, "key", 5000)?;
         let size = client.call(&["DBSIZE"])?;
@@ -116,7 +121,8 @@ fn a_database_is_spread_and_made_compact_again_while_it_is_used() {
             "#!lua name=lib\nredis.register_function('f', function() return 7 end)",
         ])?;
         let stop = AtomicBool::new(false);
-        let (stop, cluster) = (&stop, &*cluster);
+        let stop = &stop;
+        let cluster = &*cluster;
         let worked = thread::scope(|scope| -> Result<Vec<Vec<Duration>>> {
             let names = ["a", "b", "c", "d", "e", "f"];
             let workers = names.into_iter().enumerate().map(|(n, name)| {
@@ -158,7 +164,9 @@ fn a_database_is_spread_and_made_compact_again_while_it_is_used() {
         let mut took = worked.concat();
         took.sort_unstable();
         ensure!(!took.is_empty(), "nobody did anything");
-        let (count, median, longest) = (took.len(), took[took.len() / 2], took[took.len() - 1]);
+        let count = took.len();
+        let median = took[took.len() / 2];
+        let longest = took[took.len() - 1];
         eprintln!("{count} rounds of 4 commands meanwhile took {median:?}, the longest {longest:?}");
         read_back(&mut client, "key", 3000)?;
         client.call(&["FLUSHDB"])?;

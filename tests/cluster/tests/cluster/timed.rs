@@ -52,7 +52,8 @@ fn a_graceful_stop_is_hardly_noticed() {
 #[test]
 fn most_restarts_are_not_noticed() {
     Setup::new(3).shards(16).run(|cluster| {
-        let (mut stops, mut returns) = (Vec::new(), Vec::new());
+        let mut stops = Vec::new();
+        let mut returns = Vec::new();
         for _ in 0..STOPS {
             let node = cluster.busiest()?;
             let elections = elections_beside(cluster, node)?;
@@ -125,7 +126,8 @@ fn questions_do_not_wait_for_a_node_that_stands_still() {
         })?;
         client.call(&["CONFIG", "GET", "*"])?;
         cluster.node(1).pause()?;
-        let (begun, mut longest) = (Instant::now(), Duration::ZERO);
+        let begun = Instant::now();
+        let mut longest = Duration::ZERO;
         while begun.elapsed() < STANDSTILL {
             for question in QUESTIONS {
                 let asked = Instant::now();
@@ -177,7 +179,9 @@ fn after_a_restart_no_shard_waits_for_another_to_replay_its_log() {
             })
         });
         let [little, long, much] = answered.map(|answer| answer.join().expect("no panic"));
-        let (little, long, much) = (little?, long?, much?);
+        let little = little?;
+        let long = long?;
+        let much = much?;
         let ahead = long.saturating_duration_since(little.max(much));
         ensure!(ahead > took / 4, "the others were served {ahead:?} before the shard that took {took:?}");
         Ok(())

@@ -60,8 +60,8 @@ impl Certificates {
 }
 
 fn succeeds(output: &Output) -> Result<String> {
-    let (said, complained) =
-        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let said = String::from_utf8_lossy(&output.stdout);
+    let complained = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{}\n{said}{complained}", output.status);
     Ok(said.into_owned())
 }
@@ -116,7 +116,8 @@ fn a_cluster_is_moved_to_tls_node_by_node() {
 
 fn a_revoked_certificate_is_refused(cluster: &Cluster, ours: &Certificates) -> Result<()> {
     let address = cluster.nodes()[1].listen().to_string();
-    let (lost, status) = (ours.of_node("lost", "admin"), ["status", "--address", &address]);
+    let lost = ours.of_node("lost", "admin");
+    let status = ["status", "--address", &address];
     ours.make(cluster, &["admin", "lost"])?;
     let revoke = ["cert", "revoke", &lost[1].1, "--address", &address];
     succeeds(&cluster.command(&revoke)?)?;
@@ -185,7 +186,8 @@ fn certificates_change_while_clients_are_busy() {
     Setup::new(1).expect_error(refused).run(|cluster| {
         let ours = with_listeners(cluster, false)?;
         let [_, tls, _] = addresses(cluster);
-        let (host, authority) = (tls.ip().to_string(), PathBuf::from(ours.file("ca.crt")));
+        let host = tls.ip().to_string();
+        let authority = PathBuf::from(ours.file("ca.crt"));
         let mut options = LoadOptions::new(vec![tls]);
         options.authority = Some(authority.clone());
         let load = Load::start(options);
@@ -221,7 +223,8 @@ fn certificates_change_while_clients_are_busy() {
 }
 
 fn a_redis_replicates_over_tls(ours: &Certificates, tls: SocketAddr, large: &str) -> Result<()> {
-    let (host, port) = (tls.ip().to_string(), tls.port().to_string());
+    let host = tls.ip().to_string();
+    let port = tls.port().to_string();
     let files =
         ["ca.crt", &format!("{host}/node.crt"), &format!("{host}/node.key")].map(|name| ours.file(name));
     let arguments = [
@@ -253,7 +256,8 @@ fn tls_and_plaintext_clients_are_distinguished() {
 
         let told = Client::connect(tls, WITHIN)?.call(&["PING"]);
         ensure!(format!("{told:?}").contains("this port speaks TLS only"), "{told:?}");
-        let (mut lost, mut told) = (TcpStream::connect(https)?, String::new());
+        let mut lost = TcpStream::connect(https)?;
+        let mut told = String::new();
         lost.write_all(b"GET /ping HTTP/1.1\r\n\r\n")?;
         lost.read_to_string(&mut told)?;
         ensure!(told.starts_with("HTTP/1.1 400") && told.contains("use https://"), "{told}");
@@ -290,7 +294,9 @@ fn tools_and_libraries_speak_tls() {
     Setup::new(1).run(|cluster| {
         let ours = with_listeners(cluster, false)?;
         let [plain, tls, https] = addresses(cluster);
-        let (host, port, authority) = (tls.ip().to_string(), tls.port().to_string(), ours.file("ca.crt"));
+        let host = tls.ip().to_string();
+        let port = tls.port().to_string();
+        let authority = ours.file("ca.crt");
         let run = |program: &Path, arguments: &[&str]| -> Result<Option<String>> {
             let mut command = Command::new(program);
             command.args(arguments).env("NODE_PATH", client_folder()?.join("node/node_modules"));
@@ -317,8 +323,10 @@ fn tools_and_libraries_speak_tls() {
             let wanted = format!("{{\"result\":\"PONG\"}} {}", &version[6..]);
             ensure!(said.as_deref().is_none_or(|said| said == wanted), "{said:?}");
         }
-        let (url, clients) = (format!("rediss://:secret@{tls}"), client_folder()?);
-        let (python, modules) = (clients.join("python/bin/python"), clients.join("node/node_modules"));
+        let url = format!("rediss://:secret@{tls}");
+        let clients = client_folder()?;
+        let python = clients.join("python/bin/python");
+        let modules = clients.join("node/node_modules");
         for (name, place, program, arguments, wanted) in [
             ("redis-py", &python, python.as_path(), ["-c", REDIS_PY, &url, &authority], "True\n"),
             ("ioredis", &modules, Path::new("node"), ["-e", IOREDIS, &url, ""], "PONG\n"),

@@ -130,7 +130,8 @@ fn a_revocation_names_the_process_that_has_not_confirmed_it() {
         let team = Application::new(cluster, "team")?;
         let leader = cluster.leaders()?[0];
         let absent = if leader == 2 { 1 } else { 2 };
-        let (address, absent_address) = (cluster.nodes()[0].listen(), cluster.nodes()[absent].listen());
+        let address = cluster.nodes()[0].listen();
+        let absent_address = cluster.nodes()[absent].listen();
         let (number, _) = cluster.status(0)?.node(&absent_address.to_string()).context("it is in the map")?;
         let mut stale = team.client(cluster, absent)?;
         // Long enough for every node to confirm the map to the others.

@@ -112,8 +112,8 @@ impl MetricsService for MetricsCollector {
 #[test]
 fn metrics_are_pushed() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let (collector, free) =
-        (MetricsCollector::default(), std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?);
+    let collector = MetricsCollector::default();
+    let free = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
     runtime.spawn(Server::builder().add_service(MetricsServiceServer::new(collector.clone())).serve(free));
     let setup = Setup::new(1).setting(&format!("metrics_push = \"http://{free}\""));
     setup.setting("metrics_push_interval = \"1s\"").run(|cluster| {

@@ -94,7 +94,8 @@ fn get_key(reader: &mut Client) -> Result<()> {
 fn everything_is_invalid_once_a_leader_is_lost() {
     Setup::new(3).run(|cluster| {
         let leader = leader_of_data(cluster)?;
-        let (reading, writing) = ((leader + 1) % 3, (leader + 2) % 3);
+        let reading = (leader + 1) % 3;
+        let writing = (leader + 2) % 3;
         let mut writer = cluster.client(writing)?;
         writer.call(&["SET", "key", "1"])?;
         // Only now, or it may hear of that change once it has read the key.
@@ -157,7 +158,8 @@ fn a_cache_is_never_left_with_an_old_value() {
         let writers: Vec<_> = addresses
             .iter()
             .map(|address| {
-                let (address, keys) = (*address, keys.clone());
+                let address = *address;
+                let keys = keys.clone();
                 std::thread::spawn(move || -> Result<()> {
                     let mut writer = Client::connect(address, WITHIN)?;
                     for _ in 0..ROUNDS {

@@ -52,7 +52,8 @@ fn the_newest_release_shares_a_cluster_with_this_version_and_is_gone_back_to() -
 const RELEASES: [(&str, u64); 2] = [("ed043e0", 1), ("0b414c3", 4)];
 
 fn upgrade_from(index: usize) -> Result<()> {
-    let ((name, format), new) = (RELEASES[index], binary()?);
+    let (name, format) = RELEASES[index];
+    let new = binary()?;
     let Some(release) = Release::find(name)? else { return Ok(()) };
     Setup::new(3)
         .binary(release.binary().to_owned())
@@ -66,7 +67,8 @@ fn upgrade(cluster: &mut Cluster, old: &Path, old_format: u64, new: &Path) -> Re
     for node in [0, 1] {
         written.restart(cluster, node, new)?;
     }
-    let (address, last) = (cluster.nodes()[0].listen().to_string(), cluster.nodes()[2].listen().to_string());
+    let address = cluster.nodes()[0].listen().to_string();
+    let last = cluster.nodes()[2].listen().to_string();
     let (last, _) = cluster.status(0)?.node(&last).context("it is in the map")?;
     let status = Command::new(new).args(["status", "--address", &address]).output()?.stdout;
     let wanted = format!("format {old_format}, until these nodes are upgraded: {last}\n");
@@ -104,7 +106,8 @@ fn upgrade(cluster: &mut Cluster, old: &Path, old_format: u64, new: &Path) -> Re
 
 fn new_settings_are_refused(cluster: &Cluster, new: &Path) -> Result<()> {
     let node = &cluster.nodes()[0];
-    let (address, vault) = (node.listen().to_string(), node.folder().join("vault").display().to_string());
+    let address = node.listen().to_string();
+    let vault = node.folder().join("vault").display().to_string();
     for change in [
         &["backup", "schedule", &vault, "--every", "1h", "--keep", "7d"][..],
         &["db", "alter", "default", "--rpo", "1h"],

@@ -69,7 +69,8 @@ fn a_user_removed_at_one_node_is_disconnected_from_all() {
     Setup::new(3).run(|cluster| {
         let mut admin = cluster.client(0)?;
         admin.call(&["ACL", "SETUSER", "bob", "on", ">secret", "+@all", "~*", "&*"])?;
-        let (mut away, mut listener) = (cluster.client(1)?, cluster.client(2)?);
+        let mut away = cluster.client(1)?;
+        let mut listener = cluster.client(2)?;
         become_bob(&mut away)?;
         become_bob(&mut listener)?;
         listener.call(&["SUBSCRIBE", "news"])?;

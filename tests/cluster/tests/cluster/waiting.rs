@@ -91,8 +91,12 @@ fn texts(value: &Value) -> Vec<String> {
 fn clients_that_wait_are_served_once_after_their_leader_has_gone() {
     with_leaders_leaving(|cluster, leaves, leader, [one, other]| {
         let key = |name: &str| format!("{{{leaves:?}}}{name}");
-        let (list, stream, set) = (key("list"), key("stream"), key("set"));
-        let (from, to, none) = (key("from"), key("to"), key("none"));
+        let list = key("list");
+        let stream = key("stream");
+        let set = key("set");
+        let from = key("from");
+        let to = key("to");
+        let none = key("none");
         let mut first = block(cluster, one, &["BLPOP", &list, "0"])?;
         let mut second = block(cluster, other, &["BLPOP", &list, "0"])?;
         let mut reader = block(cluster, one, &["XREAD", "BLOCK", "0", "STREAMS", &stream, "$"])?;
@@ -149,7 +153,8 @@ fn a_client_whose_node_is_stopped_takes_no_element_with_it() {
 #[test]
 fn watched_keys_stay_watched_after_their_leader_has_gone() {
     with_leaders_leaving(|cluster, leaves, leader, [one, other]| {
-        let (kept, changed) = (format!("{leaves:?}:kept"), format!("{leaves:?}:changed"));
+        let kept = format!("{leaves:?}:kept");
+        let changed = format!("{leaves:?}:changed");
         let begin = |node: usize, key: &str| -> Result<Client> {
             let mut client = cluster.client(node)?;
             for command in [&["SET", key, "1"][..], &["WATCH", key], &["MULTI"], &["INCR", key]] {
@@ -194,7 +199,8 @@ fn optimistic_counters_lose_nothing_while_their_leader_goes() {
         let key = format!("{leaves:?}");
         let mut counting = Vec::new();
         for node in others.into_iter().chain(others) {
-            let (client, key) = (cluster.client(node)?, key.clone());
+            let client = cluster.client(node)?;
+            let key = key.clone();
             counting.push(thread::spawn(move || count_up(client, &key, EACH)));
         }
         let mut client = cluster.client(others[0])?;
@@ -216,7 +222,8 @@ fn optimistic_counters_lose_nothing_while_their_leader_goes() {
 fn a_blocked_claim_gets_entries_once_they_are_idle() {
     const IDLE: Duration = Duration::from_millis(300);
     Setup::new(1).run(|cluster| {
-        let (mut client, mut other) = (cluster.client(0)?, cluster.client(0)?);
+        let mut client = cluster.client(0)?;
+        let mut other = cluster.client(0)?;
         let read = ["XREADGROUP", "GROUP", "g", "first", "STREAMS", "s", ">"];
         let claim = ["XREADGROUP", "GROUP", "g", "other", "BLOCK", "0", "CLAIM", "300", "STREAMS", "s", ">"];
         let claimed = |id: &str, since: Instant, reply: Value| -> Result<()> {

@@ -144,11 +144,15 @@ struct Reader {
 
 impl Reader {
     fn start(targets: Vec<SocketAddr>) -> Reader {
-        let (targets, stop, stale) =
-            (Arc::new(Mutex::new(targets)), Arc::<AtomicBool>::default(), Arc::<Mutex<_>>::default());
-        let (from, until, found) = (Arc::clone(&targets), Arc::clone(&stop), Arc::clone(&stale));
+        let targets = Arc::new(Mutex::new(targets));
+        let stop = Arc::<AtomicBool>::default();
+        let stale = Arc::<Mutex<_>>::default();
+        let from = Arc::clone(&targets);
+        let until = Arc::clone(&stop);
+        let found = Arc::clone(&stale);
         let thread = thread::spawn(move || {
-            let (mut written, mut reads) = (0_u64, 0);
+            let mut written = 0_u64;
+            let mut reads = 0;
             while !until.load(Ordering::Relaxed) {
                 let nodes = from.lock().clone();
                 // A node that has just gone: the next round asks others.

@@ -128,12 +128,14 @@ impl Pair {
     fn execute(&mut self, (command, record): &Encoded) -> Vec<u8> {
         let mut builder = self.builder();
         self.sequence += 1;
-        let (first_sequence, watermark) = (self.sequence, self.sequence - 1);
+        let first_sequence = self.sequence;
+        let watermark = self.sequence - 1;
         builder.section(
             SectionHead { session: 1, first_sequence, watermark, count: 1, ..SectionHead::default() },
             record,
         );
-        let (before, values) = (std::mem::take(&mut self.data), self.values);
+        let before = std::mem::take(&mut self.data);
+        let values = self.values;
         let what = format!("{} {:.600}", command.spec().name, record[12..].escape_ascii().to_string());
         let [SectionResult::Done(reply)] = &self.apply(builder, &what)[..] else {
             panic!("not executed: {what}")
@@ -161,7 +163,9 @@ impl Pair {
     }
 
     fn apply(&mut self, builder: Builder, what: &str) -> Vec<SectionResult> {
-        let (seed, index, time_ms) = (self.seed, self.engine.index() + 1, self.time_ms);
+        let seed = self.seed;
+        let index = self.engine.index() + 1;
+        let time_ms = self.time_ms;
         let context = || format!("seed {seed}, entry {index}, {what}");
         let applied = self.engine.apply(index, &builder.finish()).expect("a well-formed entry");
         self.served += applied.late.len();
@@ -218,7 +222,8 @@ impl Pair {
     /// Restores a value of each type in two pieces.
     fn restore_pieces(&mut self) {
         let piece = |number: u64, kind: usize| {
-            let (text, id) = (format!("piece {number}").into_bytes(), (number, 1));
+            let text = format!("piece {number}").into_bytes();
+            let id = (number, 1);
             let entries = vec![(id, vec![text.clone(), text.clone()])];
             match kind {
                 0 => Plain::List(vec![text]),
@@ -246,7 +251,8 @@ impl Pair {
     }
 
     fn any_call(&mut self) -> Call {
-        let (random, now_ms) = (&mut self.random, self.time_ms.cast_signed());
+        let random = &mut self.random;
+        let now_ms = self.time_ms.cast_signed();
         let lines: Vec<&str> = CHANGING.lines().filter(|line| !line.starts_with("FLUSH")).collect();
         match random.random_range(0..20) {
             0 => return texts(&["EVAL", BODIES[..16].choose(random).expect("some"), "1", "e1", "5"]),
@@ -283,7 +289,8 @@ impl Pair {
 
     fn any_command(&mut self) -> Encoded {
         loop {
-            let (call, db_index) = (self.any_call(), u8::from(self.random.random_bool(0.05)));
+            let call = self.any_call();
+            let db_index = u8::from(self.random.random_bool(0.05));
             let protocol = if self.random.random() { Protocol::Resp2 } else { Protocol::Resp3 };
             if let Some(encoded) = self.encode(db_index, protocol, &call) {
                 return encoded;

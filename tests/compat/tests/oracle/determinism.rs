@@ -77,7 +77,8 @@ struct Coverage {
 fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
     let first = Format::from(seed as u32 % Format::NEWEST.number() + 1);
     let mut logs = [0, 1].map(|shard| Log::new(2 * seed + shard, first));
-    let (mut mover, mut random) = (Mover::new(seed), StdRng::seed_from_u64(seed));
+    let mut mover = Mover::new(seed);
+    let mut random = StdRng::seed_from_u64(seed);
     let mut last_backup = Backup::empty();
     for at in 1..=ENTRIES {
         if at == UPGRADE_AT {
@@ -128,7 +129,8 @@ fn exchange(digests: &str) {
 
 #[test]
 fn the_same_entries_make_the_same_bytes() {
-    let (mut coverage, mut digests) = (Coverage::default(), String::new());
+    let mut coverage = Coverage::default();
+    let mut digests = String::new();
     for seed in meridian_testkit::seeds().unwrap_or(0..SEEDS) {
         run(seed, &mut digests, &mut coverage);
     }

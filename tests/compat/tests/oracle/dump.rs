@@ -113,7 +113,8 @@ fn payloads_are_those_of_redis() {
     {
         client.call(&[b"FLUSHALL"]);
         for number in 0..length {
-            let (number, name) = (number.to_string(), format!("some longer text {number}"));
+            let number = number.to_string();
+            let name = format!("some longer text {number}");
             match verb {
                 "RPUSH" | "SADD" | "PFADD" => client.call(&[verb.as_bytes(), b"k", name.as_bytes()]),
                 "XADD" => {

@@ -236,8 +236,8 @@ impl Pair {
     /// Whether both drew a key, and each side has what the other drew.
     fn draws_exist(&mut self, ours: &[u8], theirs: &[u8]) -> bool {
         let (Value::Bulk(ours), Value::Bulk(theirs)) = (value(ours), value(theirs)) else { return false };
-        let (in_redis, in_ours) =
-            (self.redis.call(&[b"EXISTS", &ours]), self.bare.call(&[b"EXISTS", &theirs]));
+        let in_redis = self.redis.call(&[b"EXISTS", &ours]);
+        let in_ours = self.bare.call(&[b"EXISTS", &theirs]);
         in_redis == b":1\r\n" && in_ours == b":1\r\n"
     }
 

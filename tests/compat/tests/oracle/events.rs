@@ -64,7 +64,8 @@ fn of_engine(text: &str) -> Told {
 
 /// What it does to Redis.
 fn of_redis(text: &str, redis: &Redis) -> Told {
-    let (mut client, mut subscriber) = (redis.connect(), redis.connect());
+    let mut client = redis.connect();
+    let mut subscriber = redis.connect();
     client.call(&[b"FLUSHALL"]);
     client.call(&[&b"CONFIG"[..], b"SET", b"notify-keyspace-events", ALL.as_bytes()]);
     subscriber.call(&[&b"PSUBSCRIBE"[..], format!("{CHANNELS}*").as_bytes()]);

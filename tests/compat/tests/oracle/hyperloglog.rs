@@ -16,7 +16,8 @@ struct Pair {
 
 impl Pair {
     fn call(&mut self, call: &[&[u8]]) {
-        let (ours, theirs) = (self.bare.call(call), self.redis.call(call));
+        let ours = self.bare.call(call);
+        let theirs = self.redis.call(call);
         // The whole of a dense one is too much to read.
         assert!(
             ours == theirs,

@@ -6,7 +6,8 @@ use crate::samples::texts;
 
 pub(crate) fn run(bytes: &[u8]) {
     let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
-    let (pattern, text) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let pattern = parts.next().unwrap_or_default();
+    let text = parts.next().unwrap_or_default();
     glob_match(pattern, text, false);
     glob_match(pattern, text, true);
 }

@@ -49,7 +49,8 @@ fn segments(bytes: &[u8]) -> Vec<Vec<u8>> {
 fn repair_checksums(segment: &mut [u8]) -> Option<()> {
     segment[15] &= 0x7f;
     put_crc(segment, 28, 0, once(0..28))?;
-    let (generation, salt) = (u32_at(segment, 12)?, u32_at(segment, 16)?);
+    let generation = u32_at(segment, 12)?;
+    let salt = u32_at(segment, 16)?;
     let mut offset = SEGMENT_HEADER_BYTES;
     while offset + RECORD_HEADER_BYTES <= segment.len() {
         let payload = offset + RECORD_HEADER_BYTES;

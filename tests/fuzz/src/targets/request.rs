@@ -19,7 +19,8 @@ fn parse(parser: &mut RequestParser, buffer: &mut Vec<u8>) -> usize {
 pub(crate) fn run(bytes: &[u8]) {
     let whole = parse(&mut RequestParser::new(), &mut bytes.to_vec());
     let (first, second) = bytes.split_at(bytes.len() / 2);
-    let (mut parser, mut buffer) = (RequestParser::new(), first.to_vec());
+    let mut parser = RequestParser::new();
+    let mut buffer = first.to_vec();
     let mut pieces = parse(&mut parser, &mut buffer);
     buffer.extend_from_slice(second);
     pieces += parse(&mut parser, &mut buffer);

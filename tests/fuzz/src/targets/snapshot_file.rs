@@ -18,7 +18,8 @@ const TRAILER_BYTES: usize = 24;
 pub(crate) fn run(bytes: &[u8]) {
     let mut bytes = bytes.to_vec();
     repair_checksums(&mut bytes);
-    let (disk, directory) = (SimDisk::new(0).mount(), Path::new(DIRECTORY));
+    let disk = SimDisk::new(0).mount();
+    let directory = Path::new(DIRECTORY);
     files::write(&*disk, directory, &format!("{GROUP:010}-{:016}.snapshot", 1), &bytes);
     let Ok(snapshots) = Snapshots::open(disk, directory) else { return };
     let file = snapshots.latest(GROUP).expect("the snapshot was opened");
@@ -52,7 +53,8 @@ fn repair_checksums(bytes: &mut [u8]) -> Option<()> {
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let contents: [&[&[u8]]; 3] = [&[], &[b"one"], &[b"first", &[7; 100], b"third"]];
     let files = contents.into_iter().flat_map(|chunks| {
-        let (disk, directory) = (SimDisk::new(0).mount(), Path::new(DIRECTORY));
+        let disk = SimDisk::new(0).mount();
+        let directory = Path::new(DIRECTORY);
         let snapshots = Snapshots::open(disk.clone(), directory).expect("the disk works");
         let mut writer = snapshots.create(GROUP, Bytes::from_static(b"meta"), None).expect("the disk works");
         chunks.iter().try_for_each(|chunk| writer.write(chunk)).expect("the disk works");

@@ -57,7 +57,8 @@ pub(super) struct Operator {
 
 /// Runs the commands, follows the remedies, and checks the end.
 pub(super) async fn work(world: Arc<World>) -> turmoil::Result {
-    let (begun, survey) = (Instant::now(), Arc::default());
+    let begun = Instant::now();
+    let survey = Arc::default();
     let (maps, map) = watch::channel(Arc::default());
     tokio::spawn(look(Arc::clone(&world), maps, Arc::clone(&survey)));
     let router =
@@ -207,7 +208,8 @@ impl Operator {
 }
 
 fn create_or_alter(map: &ClusterMap, name: &str, placement: Placement, spread: u32) -> DatabaseChange {
-    let (known, name) = (map.database_named(name), name.to_owned());
+    let known = map.database_named(name);
+    let name = name.to_owned();
     match known {
         Some((id, database)) => DatabaseChange::Alter {
             name,

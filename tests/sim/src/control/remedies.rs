@@ -61,8 +61,11 @@ pub(super) async fn follow(operator: &mut Operator) -> Result<(), Violation> {
 
 /// The state in which the cluster has come to rest; `None` if the meta group does not answer.
 async fn settled(operator: &Operator) -> Result<Option<Survey>, Violation> {
-    let (begun, mut answered) = (Instant::now(), Instant::now());
-    let (mut last, mut since, mut open) = (None, begun, String::new());
+    let begun = Instant::now();
+    let mut answered = Instant::now();
+    let mut last = None;
+    let mut since = begun;
+    let mut open = String::new();
     while begun.elapsed() < CONVERGENCE_TIMEOUT {
         sleep(POLL_INTERVAL).await;
         let Some(survey) = operator.survey.lock().clone() else {

@@ -113,7 +113,8 @@ impl Shared {
     }
 
     fn store(&self) -> BackupStore {
-        let (objects, reporter) = (Arc::new(self.bucket.clone()), BackupReporter::new(|_| ()));
+        let objects = Arc::new(self.bucket.clone());
+        let reporter = BackupReporter::new(|_| ());
         let store = BackupStore::in_bucket("s3://bucket", objects, Default::default(), reporter);
         store.with_keys(self.plan.encrypts.then(master_keys))
     }
@@ -137,11 +138,13 @@ impl Shared {
             }
             .boxed()
         };
-        let (shared, maps) = (Arc::clone(self), member.map());
+        let shared = Arc::clone(self);
+        let maps = member.map();
         spawn_local(async move {
             while let Some((map, job, stop, done)) = queue.recv().await {
-                let (map, store, router): (Arc<ClusterMap>, _, _) =
-                    (map, shared.store(), router(maps.clone()));
+                let map: Arc<ClusterMap> = map;
+                let store = shared.store();
+                let router = router(maps.clone());
                 let cluster = BackupCluster { admin: router.admin(), router };
                 spawn_local(async move {
                     drop(done.send(Box::pin(run_job(&store, &cluster, &map, job, &stop)).await))
@@ -150,7 +153,8 @@ impl Shared {
         });
         let probe = |_| async { Err("the simulation sends no probes".to_owned()) }.boxed();
         member.attach_backups(Box::new(probe), Box::new(run));
-        let (member, mut moves) = (Arc::clone(member), self.moves.subscribe());
+        let member = Arc::clone(member);
+        let mut moves = self.moves.subscribe();
         tokio::spawn(async move {
             loop {
                 // Only the meta leader accepts an order, and only if no slot move is in its way.
@@ -233,8 +237,11 @@ impl Run {
         let has_voters = |map: &ClusterMap| map.shards.values().all(|shard| shard.voters().count() == 3);
         self.until("a cluster", |map| !map.shards.is_empty() && has_voters(map)).await?;
         for name in [MOVED, RESHARDED] {
-            let (limits, placement, reads) = (Limits::default(), Placement::default(), ReadLevel::default());
-            let (name, users) = (name.to_owned(), Vec::new());
+            let limits = Limits::default();
+            let placement = Placement::default();
+            let reads = ReadLevel::default();
+            let name = name.to_owned();
+            let users = Vec::new();
             self.change(DatabaseChange::Create { name, limits, users, placement, spread: 0, reads }).await?;
         }
         let map = self.router.map();

@@ -67,8 +67,10 @@ pub(super) struct Scenario {
 impl Scenario {
     pub(super) fn new(seed: u64) -> Scenario {
         let draw = &mut Draw::new(seed, 1);
-        let (nodes, strikes) = (draw.between(3, 5), *draw.pick(&[0, 20, 60]));
-        let (actions, commands) = (Vec::new(), Vec::new());
+        let nodes = draw.between(3, 5);
+        let strikes = *draw.pick(&[0, 20, 60]);
+        let actions = Vec::new();
+        let commands = Vec::new();
         let mut scenario = Scenario { seed, nodes, shards: 1, actions, commands, strikes, restores: None };
         for node in (1..=nodes).map(NodeId) {
             let at = if draw.percent(25) { time(draw, 8000) } else { Duration::ZERO };
@@ -76,7 +78,8 @@ impl Scenario {
         }
         for _ in 0..draw.between(0, 6) {
             let latest = *draw.pick(&[1500, STORM_MS]);
-            let (at, node) = (time(draw, latest), scenario.node(draw));
+            let at = time(draw, latest);
+            let node = scenario.node(draw);
             let outage = scenario.outage(draw, node, at);
             scenario.actions.extend(outage);
         }
@@ -118,7 +121,8 @@ impl Scenario {
 
     /// The fault that stays until a remedy asks to remove it.
     fn lasting(&self, draw: &mut Draw) -> Option<(Duration, Action)> {
-        let (node, at) = (self.node(draw), time(draw, STORM_MS));
+        let node = self.node(draw);
+        let at = time(draw, STORM_MS);
         let early = if draw.percent(50) { Duration::ZERO } else { at };
         match draw.between(0, 6) {
             0 => None,

@@ -122,7 +122,8 @@ mod tests {
     #[test]
     fn a_shard_without_copies_needs_a_blocker_and_a_lost_database_has_none() {
         let map = ClusterMap { shards: [(ShardId(1), ShardInfo::default())].into(), ..ClusterMap::default() };
-        let (mut review, mut desired) = (Review::default(), Desired::default());
+        let mut review = Review::default();
+        let mut desired = Desired::default();
         assert!(unexplained(&map, &review, &desired, |_| false).is_some());
         review.blockers.push(Blocker { subject: Some(Subject::Shard(1)), ..Blocker::default() });
         assert_eq!(unexplained(&map, &review, &desired, |_| false), None);

@@ -63,7 +63,8 @@ mod tests {
     fn differing_states_and_steps_back_are_found() {
         let mut watch = EqualStates::default();
         let replicas = [Arc::new(()), Arc::new(()), Arc::new(())];
-        let (one, two) = (NodeId(1), NodeId(2));
+        let one = NodeId(1);
+        let two = NodeId(2);
         assert!(watch.watch(ShardId(1), one, &replicas[0], 7, 99).is_ok());
         assert!(watch.watch(ShardId(1), two, &replicas[1], 6, 98).is_ok());
         assert!(watch.watch(ShardId(1), two, &replicas[1], 7, 99).is_ok());

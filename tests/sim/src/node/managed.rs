@@ -117,7 +117,9 @@ async fn start(
     }
     let orders =
         world.runs(host, Running::new(member.id, Arc::clone(&member.shards), Some(Arc::clone(member))));
-    let (world, member, made) = (Arc::clone(world), Arc::clone(member), Arc::clone(made));
+    let world = Arc::clone(world);
+    let member = Arc::clone(member);
+    let made = Arc::clone(made);
     tokio::spawn(async move {
         let mut map = member.map();
         // The member keeps the sender.

@@ -81,9 +81,11 @@ fn sorted(keys: &Value) -> Value {
 
 impl Model {
     fn draw(&self, client: &mut Client) -> Operation {
-        let (value, tag) = (client.unique(), client.draw.between(1, TAGS));
+        let value = client.unique();
+        let tag = client.draw.between(1, TAGS);
         let mut key = || format!("{{{}}}{}", client.draw.between(1, TAGS), client.draw.between(0, 1));
-        let (one, many) = (key(), (0..4).map(|_| key()).collect());
+        let one = key();
+        let many = (0..4).map(|_| key()).collect();
         match client.draw.between(0, 99) {
             0..5 => Operation::Select(client.draw.between(0, 1) as usize),
             5..22 => Operation::Set(one, value),
@@ -208,7 +210,8 @@ impl Model {
 
     /// Scans slowly, so that slots move between the pages. A key may come twice.
     async fn scan(&self, client: &mut Client) {
-        let (mut cursor, mut found) = ("0".to_owned(), BTreeSet::new());
+        let mut cursor = "0".to_owned();
+        let mut found = BTreeSet::new();
         while !client.world.finishing() {
             if let Some(Ok(Value::Array(page))) =
                 client.pipeline(&[call(["SCAN", &cursor, "COUNT", "2"])]).await.pop()

@@ -26,7 +26,8 @@ async fn exactly_once(client: &mut Client, key: &str, command: Call) -> Option<V
 
 /// Counts under idempotency keys, and repeats earlier requests: each has the same answer for ever.
 pub(crate) async fn idempotent(mut client: Client) {
-    let (mut count, name) = (0, format!("once-{}", client.number));
+    let mut count = 0;
+    let name = format!("once-{}", client.number);
     loop {
         client.think().await;
         let request = if client.draw.percent(30) { client.draw.between(1, count + 1) } else { count + 1 };
@@ -40,10 +41,12 @@ pub(crate) async fn idempotent(mut client: Client) {
 /// Waits for the elements of a list that another connection pushes: each arrives once, in order.
 pub(crate) async fn blocking(mut producer: Client) {
     let consumer = producer.another();
-    let (mut list, mut queued) = (producer.unique(), VecDeque::new());
+    let mut list = producer.unique();
+    let mut queued = VecDeque::new();
     while !producer.world.finishing() {
         producer.think().await;
-        let (element, timeout) = (producer.unique(), *producer.draw.pick(&["0.05", "2"]));
+        let element = producer.unique();
+        let timeout = *producer.draw.pick(&["0.05", "2"]);
         let pop = [call(["BLPOP", &list, timeout])];
         let push = async {
             tokio::time::sleep(Duration::from_millis(producer.draw.between(0, 300))).await;
@@ -70,7 +73,9 @@ pub(crate) async fn blocking(mut producer: Client) {
 pub(crate) async fn groups(mut client: Client) {
     let name = format!("group-{}", client.number);
     let key = name.as_bytes();
-    let (mut added, mut read, mut pending) = (0_i64, 0_i64, Vec::new());
+    let mut added = 0_i64;
+    let mut read = 0_i64;
+    let mut pending = Vec::new();
     let make: [&[u8]; 4] = [key, b"group", b"0", b"MKSTREAM"];
     loop {
         match client.call(EngineCommand::XgroupCreate, &make).await {

@@ -30,7 +30,8 @@ pub(crate) async fn run(mut client: Client) {
 async fn registers(client: &mut Client, is_atomic: bool) {
     let keys = [&TEXTS[..], &COUNTERS[..]].concat();
     let mut key = *client.draw.pick(&keys);
-    let (mut calls, mut begun) = (Vec::new(), Vec::new());
+    let mut calls = Vec::new();
+    let mut begun = Vec::new();
     for _ in 0..client.draw.between(2, OPERATIONS_MAX) {
         if !is_atomic {
             key = *client.draw.pick(&keys);

@@ -69,7 +69,8 @@ impl fmt::Display for FaultyStore {
 #[async_trait::async_trait]
 impl ObjectStore for FaultyStore {
     async fn put_opts(&self, path: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        let (fault, mut bytes) = (self.fault("PUT", path), payload.as_ref().concat());
+        let fault = self.fault("PUT", path);
+        let mut bytes = payload.as_ref().concat();
         let middle = bytes.len() / 2;
         if let (Some(Fault::Damage), Some(byte)) = (fault, bytes.get_mut(middle)) {
             *byte ^= 1;

@@ -100,8 +100,8 @@ async fn pruning_bounds_the_archive_but_spares_a_restore() {
         count(&mut world, 1).await;
     }
     let wanted = PointInTime::At(START_MS + 2000);
-    let (data_before, mut point) =
-        (restored(&world, wanted).await.unwrap(), find(&world, wanted).await.unwrap());
+    let data_before = restored(&world, wanted).await.unwrap();
+    let mut point = find(&world, wanted).await.unwrap();
     let base = point.base().clone();
     let restore = async {
         point.check_not_pruned(&world.store).await.unwrap();

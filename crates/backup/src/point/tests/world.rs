@@ -40,7 +40,8 @@ pub(super) type Data = BTreeMap<(u64, String), (Plain, Option<u64>)>;
 
 /// The data of `items` that has not expired by `time_ms`.
 pub(super) fn data(items: Vec<RdbItem>, time_ms: u64) -> Data {
-    let (mut data, mut selected) = (Data::new(), 0);
+    let mut data = Data::new();
+    let mut selected = 0;
     for item in items {
         let (db_index, key, value) = match item {
             RdbItem::Database(number) => {
@@ -109,8 +110,10 @@ fn halves() -> [SlotRange; 2] {
 impl World {
     /// The schedule keeps one backup, and `window_ms` of changes.
     pub(super) fn new(is_encrypted: bool, window_ms: u64) -> World {
-        let (bucket, notes) = (Arc::new(InMemory::new()), Arc::<Mutex<Vec<String>>>::default());
-        let (objects, noted) = (Arc::clone(&bucket), Arc::clone(&notes));
+        let bucket = Arc::new(InMemory::new());
+        let notes = Arc::<Mutex<Vec<String>>>::default();
+        let objects = Arc::clone(&bucket);
+        let noted = Arc::clone(&notes);
         let reporter = BackupReporter::new(move |event| {
             if let BackupEvent::Note(note) = event {
                 noted.lock().push(note.to_owned());
@@ -128,7 +131,8 @@ impl World {
             .with_keys(keys.clone())
         };
         let mut map = ClusterMap { cluster: ClusterId(7 << 120), epoch: Epoch(1), ..ClusterMap::default() };
-        let (destination, keep) = ("s3://b".to_owned(), Retention([1, 0, 0, 0]));
+        let destination = "s3://b".to_owned();
+        let keep = Retention([1, 0, 0, 0]);
         let schedule = BackupSchedule {
             destination,
             every_ms: 1000,
@@ -143,8 +147,10 @@ impl World {
             timeline: 1,
             run: ChangeRun { first: 1, ..ChangeRun::default() },
         };
-        let (store, writer) = (open(), ArchiveWriter::new(move |_| Ok(open())));
-        let (id, shards) = (DatabaseId(0), [shard(), shard()]);
+        let store = open();
+        let writer = ArchiveWriter::new(move |_| Ok(open()));
+        let id = DatabaseId(0);
+        let shards = [shard(), shard()];
         let mut world = World {
             bucket,
             store,
@@ -224,7 +230,8 @@ impl World {
         if std::mem::replace(&mut self.is_spread, true) {
             return;
         }
-        let (version, runs) = (2, vec![halves()[1]]);
+        let version = 2;
+        let runs = vec![halves()[1]];
         self.order(1, &SlotMoveOrder::Expect { version, from: SHARDS[0], runs: runs.clone(), joins: false });
         self.order(0, &SlotMoveOrder::TrackChanges { version, to: SHARDS[1], runs, have: 0 });
         let have = loop {
@@ -298,11 +305,13 @@ impl World {
             let (first, second) = Slot::all().partition(|slot| *slot <= halves()[0].last);
             [first, second, Slot::all().collect()]
         });
-        let (mut shards, mut body, mut libraries) = (Vec::new(), Vec::new(), Vec::new());
+        let mut shards = Vec::new();
+        let mut body = Vec::new();
+        let mut libraries = Vec::new();
         for at in self.owners() {
             self.copies += 1;
-            let (slots, Shard { engine, timeline, .. }) =
-                (&SLOTS[if self.is_spread { at } else { 2 }], &mut self.shards[at]);
+            let slots = &SLOTS[if self.is_spread { at } else { 2 }];
+            let Shard { engine, timeline, .. } = &mut self.shards[at];
             let export = engine.begin_copy(self.id, 0, &BTreeSet::new(), self.copies).unwrap();
             while let Some(mut chunk) = engine.copied(&export, 1 << 20).unwrap() {
                 body.extend(
@@ -338,11 +347,13 @@ impl World {
             generation: 1,
             begun_ms: self.time_ms,
         };
-        let (name, source, stop) =
-            (scheduled_name(self.map.cluster, job), self.copy(), CancellationToken::new());
+        let name = scheduled_name(self.map.cluster, job);
+        let source = self.copy();
+        let stop = CancellationToken::new();
         let mut manifest =
             Manifest { scheduled_ms: Some(self.time_ms), ..Manifest::begin(self.map.cluster.to_string()) };
-        let (store, throttle) = (&self.store, ByteThrottle::new(0));
+        let store = &self.store;
+        let throttle = ByteThrottle::new(0);
         let mut copier =
             DatabaseCopier { store, source: &source, backup: &name, keys: None, throttle, stop: &stop };
         copier.begin(&mut manifest, store.master_keys.is_some()).await.unwrap();

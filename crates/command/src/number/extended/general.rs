@@ -12,8 +12,10 @@ const DIGITS: usize = 17;
 impl Extended {
     /// Converts a double exactly. Returns `None` for NaN.
     pub fn from_f64(value: f64) -> Option<Extended> {
-        let (negative, bits) = (value.is_sign_negative(), value.to_bits());
-        let (exponent, fraction) = ((bits >> 52 & 0x7ff) as i32, bits & ((1 << 52) - 1));
+        let negative = value.is_sign_negative();
+        let bits = value.to_bits();
+        let exponent = (bits >> 52 & 0x7ff) as i32;
+        let fraction = bits & ((1 << 52) - 1);
         let size = match exponent {
             0x7ff if fraction != 0 => return None,
             0x7ff => Magnitude::Infinite,

@@ -11,7 +11,8 @@ use crate::{
 };
 
 pub(crate) fn arset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (first, values) = (index(&args[1])?, args.from(2));
+    let first = index(&args[1])?;
+    let values = args.from(2);
     let last = first.checked_add(values.len() as u64 - 1).filter(|last| *last <= INDEX_MAX);
     last.ok_or(ReplyError::ARRAY_INDEX_OVERFLOW)?;
     set_all(writer, &args[0], "arset", values.iter().zip(first..), reply)

@@ -132,7 +132,8 @@ impl<'a> GrepSearch<'a> {
             with_values: false,
             limit: usize::MAX,
         };
-        let (mut rest, mut wanted) = (args.iter(), Vec::new());
+        let mut rest = args.iter();
+        let mut wanted = Vec::new();
         while let Some(word) = rest.next() {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
             if let Some(kind) = PredicateKind::of(word) {
@@ -179,7 +180,8 @@ impl<'a> GrepSearch<'a> {
 }
 
 pub(crate) fn argrep(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (start, end) = (Bound::read(&args[1])?, Bound::read(&args[2])?);
+    let start = Bound::read(&args[1])?;
+    let end = Bound::read(&args[2])?;
     let search = GrepSearch::read(reader.meter(), args.from(3))?;
     let array = array(reader, &args[0])?;
     let elements = array.into_iter().flat_map(|array| between(array, start.of(array), end.of(array)));

@@ -15,7 +15,8 @@ use crate::{
 };
 
 pub(crate) fn arinsert(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, values) = (writer.key(&args[0]), args.from(1));
+    let key = writer.key(&args[0]);
+    let values = args.from(1);
     let next = writer.change_or_make_if(key, |array: &mut Box<Array>, _| {
         let end = array.next().and_then(|first| Some((first, first.checked_add(values.len() as u64)?)));
         if let Some((first, end)) = end {

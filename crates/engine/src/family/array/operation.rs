@@ -65,7 +65,8 @@ fn number(item: Item<'_>) -> Option<Extended> {
 }
 
 pub(crate) fn arop(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (start, end) = (index(&args[1])?, index(&args[2])?);
+    let start = index(&args[1])?;
+    let end = index(&args[2])?;
     let operation = ArrayOperation::read(args.from(3).as_slice())?;
     let array = array(reader, &args[0])?;
     let items = array.into_iter().flat_map(|array| between(array, start, end)).map(|(_, item)| item);

@@ -23,7 +23,8 @@ pub(crate) fn armget(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
 }
 
 pub(crate) fn argetrange(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (start, end) = (index(&args[1])?, index(&args[2])?);
+    let start = index(&args[1])?;
+    let end = index(&args[2])?;
     let array = array(reader, &args[0])?;
     let distance = start.abs_diff(end);
     if distance >= REPLIES_MAX {
@@ -39,7 +40,8 @@ pub(crate) fn argetrange(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyW
 }
 
 pub(crate) fn arscan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (start, end) = (index(&args[1])?, index(&args[2])?);
+    let start = index(&args[1])?;
+    let end = index(&args[2])?;
     let limit = match args.from(3).as_slice() {
         [] => usize::MAX,
         [word, count] if word.eq_ignore_ascii_case(b"LIMIT") => limit(count)?,

@@ -27,7 +27,8 @@ fn locate(offset: u64) -> (usize, u8) {
 
 /// Counts the set bits from `first` to `last` inclusive. Both must be within the string.
 pub(super) fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
-    let ((from, to), (head, tail)) = (span(first, last), masks(first, last));
+    let (from, to) = span(first, last);
+    let (head, tail) = masks(first, last);
     if from == to {
         return u64::from((bytes[from] & head & tail).count_ones());
     }
@@ -43,7 +44,8 @@ fn count_all(bytes: &[u8]) -> u64 {
 
 /// Finds the first bit equal to `value` from `first` to `last` inclusive. Both must be within the string.
 pub(super) fn find(bytes: &[u8], value: bool, first: u64, last: u64) -> Option<u64> {
-    let ((from, to), (head, tail)) = (span(first, last), masks(first, last));
+    let (from, to) = span(first, last);
+    let (head, tail) = masks(first, last);
     // Invert the bytes when searching for a zero, so that the search is always for a one.
     let flip = if value { 0 } else { 0xFF };
     let in_byte = |index: usize, mask: u8| {
@@ -118,7 +120,8 @@ pub(super) fn combine<'a>(
 }
 
 fn exactly_one<'a>(length: usize, sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
-    let (mut any, mut several) = (vec![0; length], vec![0; length]);
+    let mut any = vec![0; length];
+    let mut several = vec![0; length];
     for source in sources {
         for ((any, several), byte) in any.iter_mut().zip(&mut several).zip(source) {
             *several |= *any & byte;
@@ -163,13 +166,15 @@ const WINDOW: usize = 9;
 /// Reads the field of `width` bits (1 to 64) at `offset`, most significant bit first.
 pub(super) fn field(bytes: &[u8], offset: u64, width: u32) -> u64 {
     let (first, _) = locate(offset);
-    let (window, shift) = (window(bytes, first), shift(offset, width));
+    let window = window(bytes, first);
+    let shift = shift(offset, width);
     ((window >> shift) & mask(width)) as u64
 }
 
 /// Sets the field of `width` bits at `offset` to the low bits of `value`. The whole field must be within `bytes`.
 pub(super) fn set_field(bytes: &mut [u8], offset: u64, width: u32, value: u64) {
-    let (first, shift) = (locate(offset).0, shift(offset, width));
+    let first = locate(offset).0;
+    let shift = shift(offset, width);
     let cleared = window(bytes, first) & !(mask(width) << shift);
     let window = cleared | (u128::from(value) & mask(width)) << shift;
     for (index, byte) in bytes[first..].iter_mut().take(WINDOW).enumerate() {
@@ -207,8 +212,10 @@ mod tests {
             ends in any::<(u64, u64)>(),
         ) {
             let bits = model(&bytes);
-            let (a, b) = (ends.0 % bits.len() as u64, ends.1 % bits.len() as u64);
-            let (first, last) = (a.min(b), a.max(b));
+            let a = ends.0 % bits.len() as u64;
+            let b = ends.1 % bits.len() as u64;
+            let first = a.min(b);
+            let last = a.max(b);
             let range = &bits[first as usize..=last as usize];
             prop_assert_eq!(count(&bytes, first, last), range.iter().filter(|bit| **bit).count() as u64);
             for value in [false, true] {
@@ -225,7 +232,8 @@ mod tests {
             let mut changed = bytes.clone();
             set_field(&mut changed, offset, width, value);
             prop_assert_eq!(u128::from(field(&changed, offset, width)), u128::from(value) & mask(width));
-            let (before, after) = (model(&bytes), model(&changed));
+            let before = model(&bytes);
+            let after = model(&changed);
             let inside = offset as usize..offset as usize + width as usize;
             for index in (0..before.len()).filter(|index| !inside.contains(index)) {
                 prop_assert_eq!(before[index], after[index]);
@@ -247,7 +255,8 @@ mod tests {
             }
             for offset in 0..length as u64 * 8 {
                 let bits: Vec<bool> = sources.iter().map(|source| get(source, offset)).collect();
-                let (first, rest) = (bits[0], bits[1..].contains(&true));
+                let first = bits[0];
+                let rest = bits[1..].contains(&true);
                 prop_assert_eq!(get(&diff, offset), first && !rest);
                 prop_assert_eq!(get(&diff1, offset), !first && rest);
                 prop_assert_eq!(get(&and_or, offset), first && rest);

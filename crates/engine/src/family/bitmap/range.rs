@@ -30,7 +30,8 @@ impl Unit {
         };
         let total = (length * 8 / width) as i64;
         let from_front = |position: i64| if position < 0 { (total + position).max(0) } else { position };
-        let (start, end) = (from_front(start), from_front(end).min(total - 1));
+        let start = from_front(start);
+        let end = from_front(end).min(total - 1);
         if start > end {
             return None;
         }

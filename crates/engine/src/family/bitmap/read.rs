@@ -19,7 +19,8 @@ pub(crate) fn bitcount(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     let (start, end, unit) = match args.as_slice() {
         [_] => (0, -1, Unit::Byte),
         [_, start, end, unit @ ..] if unit.len() <= 1 => {
-            let (start, end) = (integer(start)?, integer(end)?);
+            let start = integer(start)?;
+            let end = integer(end)?;
             (start, end, unit.first().map_or(Ok(Unit::Byte), |unit| Unit::parse(unit))?)
         }
         _ => return Err(ReplyError::SYNTAX),
@@ -44,7 +45,8 @@ pub(crate) fn bitpos(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
         [start] => (integer(start)?, None, Unit::Byte),
         [start, end] => (integer(start)?, Some(integer(end)?), Unit::Byte),
         [start, end, unit] => {
-            let (start, unit) = (integer(start)?, Unit::parse(unit)?);
+            let start = integer(start)?;
+            let unit = Unit::parse(unit)?;
             (start, Some(integer(end)?), unit)
         }
         _ => return Err(ReplyError::SYNTAX),

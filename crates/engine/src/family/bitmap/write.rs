@@ -14,7 +14,8 @@ use crate::{
 };
 
 pub(crate) fn setbit(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, offset) = (writer.key(&args[0]), bit_offset(writer.settings(), &args[1])?);
+    let key = writer.key(&args[0]);
+    let offset = bit_offset(writer.settings(), &args[1])?;
     let value = match parse_i64(&args[2]) {
         Some(0) => false,
         Some(1) => true,
@@ -56,7 +57,9 @@ pub(super) fn change<R>(
 }
 
 pub(crate) fn bitop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (operation, target, sources) = (operation(&args[0])?, writer.key(&args[1]), args.from(2));
+    let operation = operation(&args[0])?;
+    let target = writer.key(&args[1]);
+    let sources = args.from(2);
     if operation == BitOperation::Not && sources.len() != 1 {
         return Err(ReplyError::BITOP_NOT);
     }

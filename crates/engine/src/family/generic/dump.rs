@@ -72,7 +72,8 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     integer(&args[1])?;
     let ttl = parse_u64(&args[1]).ok_or(ReplyError::RESTORE_TTL)?;
     let plain = read(writer, &args[2])?;
-    let (now_ms, expired_ms) = (writer.time_ms(), writer.expired_ms());
+    let now_ms = writer.time_ms();
+    let expired_ms = writer.expired_ms();
     let value = match rdb::restored(plain, expired_ms, writer.settings()) {
         Ok(value) => Some(value),
         Err(NotRestored::Gone) => None,
@@ -123,7 +124,9 @@ const STAGING_MS: u64 = 15 * 60 * 1000;
 /// `RESTORE-PIECE`: adds one piece of a large value to a staging key, which the first piece creates. Replies with the
 /// number of elements staged so far.
 pub(crate) fn restore_piece(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, piece, now_ms) = (writer.key(&args[0]), read(writer, &args[1])?, writer.time_ms());
+    let key = writer.key(&args[0]);
+    let piece = read(writer, &args[1])?;
+    let now_ms = writer.time_ms();
     if writer.exists(key) {
         rdb::extend(writer, key, &piece)?;
         record_piece(writer, key, &piece);

@@ -21,7 +21,8 @@ pub(crate) fn renamenx(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Repl
 }
 
 fn rename_key(writer: &mut Writer<'_>, args: Args<'_>, replace: bool) -> Result<bool, ReplyError> {
-    let (from, to) = (writer.key(&args[0]), writer.key(&args[1]));
+    let from = writer.key(&args[0]);
+    let to = writer.key(&args[1]);
     if !writer.exists(from) {
         return Err(ReplyError::NO_SUCH_KEY);
     }
@@ -58,7 +59,8 @@ pub(crate) fn copy(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
             return Err(ReplyError::SYNTAX);
         }
     }
-    let (from, to) = (writer.key(&args[0]), writer.key(&args[1]));
+    let from = writer.key(&args[0]);
+    let to = writer.key(&args[1]);
     if source == target && from.bytes == to.bytes {
         if reply.is_lenient() {
             reply.integer(0);

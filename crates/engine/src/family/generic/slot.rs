@@ -15,7 +15,8 @@ pub(crate) fn count(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter
 }
 
 pub(crate) fn keys(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (number, count) = (integer(&args[0])?, integer(&args[1])?);
+    let number = integer(&args[0])?;
+    let count = integer(&args[1])?;
     let count = usize::try_from(count).map_err(|_| ReplyError::INVALID_SLOT_OR_COUNT)?;
     let slot = slot(number).ok_or(ReplyError::INVALID_SLOT_OR_COUNT)?;
     let records = table(reader, slot).into_iter().flat_map(Table::iter).map(|(_, record)| record);

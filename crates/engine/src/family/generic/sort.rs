@@ -40,7 +40,8 @@ impl<'a> SortOptions<'a> {
             } else if is(b"ALPHA") {
                 options.alpha = true;
             } else if is(b"LIMIT") && rest.len() >= 2 {
-                let (offset, count) = (rest.next().unwrap_or_default(), rest.next().unwrap_or_default());
+                let offset = rest.next().unwrap_or_default();
+                let count = rest.next().unwrap_or_default();
                 options.limit = Some((integer(offset)?, integer(count)?));
             } else if may_store && is(b"STORE") && rest.len() > 0 {
                 options.store = rest.next();
@@ -112,7 +113,8 @@ fn look_up(reader: &Reader<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8
         return Some(element.to_vec());
     }
     let star = pattern.iter().position(|byte| *byte == b'*')?;
-    let (before, behind) = (&pattern[..star], &pattern[star + 1..]);
+    let before = &pattern[..star];
+    let behind = &pattern[star + 1..];
     let arrow = behind.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < behind.len());
     let (behind, field) = match arrow {
         Some(arrow) => (&behind[..arrow], Some(&behind[arrow + 2..])),

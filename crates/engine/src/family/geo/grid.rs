@@ -160,7 +160,8 @@ impl Coordinates {
     /// Returns the great-circle distance in metres.
     pub(super) fn distance(self, other: Coordinates) -> f64 {
         let radians = |degrees: f64| degrees * (std::f64::consts::PI / 180.0);
-        let (from, to) = (radians(self.latitude), radians(other.latitude));
+        let from = radians(self.latitude);
+        let to = radians(other.latitude);
         let u = libm::sin((to - from) / 2.0);
         let v = libm::sin((radians(other.longitude) - radians(self.longitude)) / 2.0);
         // Use `libm`: the platform's functions may differ between replicas in the last digit.
@@ -178,8 +179,8 @@ mod tests {
         let catania = Coordinates { longitude: 15.087269, latitude: 37.502669 };
         assert_eq!(palermo.score(), 3_479_099_956_230_698.0);
         assert_eq!(catania.score(), 3_479_447_370_796_909.0);
-        let (palermo, catania) =
-            (Coordinates::of_score(palermo.score()), Coordinates::of_score(catania.score()));
+        let palermo = Coordinates::of_score(palermo.score());
+        let catania = Coordinates::of_score(catania.score());
         assert_eq!(&palermo.text(), b"sqc8b49rny0");
         assert_eq!(format!("{:.4}", palermo.distance(catania)), "166274.1516");
     }

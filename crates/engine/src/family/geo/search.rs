@@ -29,7 +29,8 @@ const MEASURE: usize = 80;
 
 /// Returns the members inside a shape, at most `limit` of them (0 for no limit).
 fn inside(meter: &Meter, set: &SortedSet, shape: &Shape, limit: usize) -> Result<Vec<GeoMatch>, ReplyError> {
-    let (mut found, mut paid) = (Vec::new(), Ok(()));
+    let mut found = Vec::new();
+    let mut paid = Ok(());
     for cell in shape.cells() {
         let (low, high) = cell.scores();
         let start = set.rank_where(|score, _| score < low);

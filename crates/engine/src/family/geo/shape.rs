@@ -55,7 +55,8 @@ impl Shape {
             Extent::Circle { radius } => (radius, radius),
             Extent::Box { width, height } => (width / 2.0, height / 2.0),
         };
-        let (width, height) = (self.unit * width, self.unit * height);
+        let width = self.unit * width;
+        let height = self.unit * height;
         let degrees = |radians: f64| radians / (PI / 180.0);
         let rows = degrees(height / EARTH_RADIUS);
         // Towards the pole a degree of longitude is shorter.

@@ -16,7 +16,8 @@ use crate::{
 };
 
 pub(crate) fn hgetdel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, now_ms) = (writer.key(&args[0]), writer.expired_ms());
+    let key = writer.key(&args[0]);
+    let now_ms = writer.expired_ms();
     exists(writer, key)?;
     let names = fields(args.from(1), ReplyError::FIELD_COUNT_NOT_POSITIVE)?;
     let values = writer.change_if(key, |hash: &mut Hash, _| {
@@ -53,7 +54,8 @@ fn measure(option: &[u8]) -> Option<Measure> {
 }
 
 pub(crate) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, now_ms) = (writer.key(&args[0]), writer.expired_ms());
+    let key = writer.key(&args[0]);
+    let now_ms = writer.expired_ms();
     exists(writer, key)?;
     let ordered = in_order(args.from(1), EngineCommand::Hgetex, reply)?;
     let args = Args::new(&ordered);
@@ -72,7 +74,8 @@ pub(crate) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         let mut event = None;
         let mut get = |name: &[u8]| {
             let field = hash.get(name, now_ms)?;
-            let (value, old) = (field.value.to_vec(), field.expiry);
+            let value = field.value.to_vec();
+            let old = field.expiry;
             match expiry {
                 None => {}
                 Some(Some(at_ms)) if at_ms <= now_ms => {
@@ -117,7 +120,8 @@ struct SetOptions<'a> {
 
 impl<'a> SetOptions<'a> {
     fn read(args: Args<'a>, now_ms: u64) -> Result<SetOptions<'a>, ReplyError> {
-        let (mut condition, mut expiry) = (None, None);
+        let mut condition = None;
+        let mut expiry = None;
         let mut rest = args.as_slice();
         loop {
             let [option, after @ ..] = rest else { return Err(ReplyError::FIELDS_MISSING) };
@@ -143,7 +147,8 @@ impl<'a> SetOptions<'a> {
                 [count, pairs @ ..] if is(b"FIELDS") => {
                     let pairs = Self::pairs(count, pairs)?;
                     let expiry = expiry.unwrap_or(FieldExpiry::Clear);
-                    let (only_new, only_old) = (condition == Some(true), condition == Some(false));
+                    let only_new = condition == Some(true);
+                    let only_old = condition == Some(false);
                     return Ok(SetOptions { only_new, only_old, expiry, pairs });
                 }
                 [] if is(b"FIELDS") => return Err(ReplyError::wrong_arity(EngineCommand::Hsetex.spec())),
@@ -166,7 +171,8 @@ impl<'a> SetOptions<'a> {
 }
 
 pub(crate) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, now_ms) = (writer.key(&args[0]), writer.expired_ms());
+    let key = writer.key(&args[0]);
+    let now_ms = writer.expired_ms();
     let ordered = in_order(args.from(1), EngineCommand::Hsetex, reply)?;
     let options = SetOptions::read(Args::new(&ordered), writer.time_ms())?;
     if !conditions_hold(writer, key, &options)? {

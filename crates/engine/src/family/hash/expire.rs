@@ -111,7 +111,8 @@ fn set(
     measure: Measure,
     command: EngineCommand,
 ) -> Outcome {
-    let (key, now_ms) = (writer.key(&args[0]), writer.expired_ms());
+    let key = writer.key(&args[0]);
+    let now_ms = writer.expired_ms();
     exists(writer, key)?;
     let at_ms = measure.at_ms(&args[1], writer.time_ms(), command)?;
     let ordered = in_order(args.from(2), command, reply)?;
@@ -165,7 +166,8 @@ fn write_answers(answers: &[i64], reply: &mut ReplyWriter<'_>) {
 }
 
 pub(crate) fn hpersist(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, now_ms) = (writer.key(&args[0]), writer.expired_ms());
+    let key = writer.key(&args[0]);
+    let now_ms = writer.expired_ms();
     exists(writer, key)?;
     let names = fields(args.from(1), ReplyError::FIELD_COUNT_NOT_POSITIVE)?;
     let answers = writer.change_if(key, |hash: &mut Hash, settings| {

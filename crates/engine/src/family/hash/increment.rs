@@ -15,7 +15,9 @@ use crate::{
 };
 
 pub(crate) fn hincrby(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, name, increment) = (writer.key(&args[0]), &args[1], integer(&args[2])?);
+    let key = writer.key(&args[0]);
+    let name = &args[1];
+    let increment = integer(&args[2])?;
     let (old, expiry) = value(writer, key, name)?;
     let old = old.map_or(Some(0), |old| parse_i64(&old)).ok_or(ReplyError::HASH_NOT_AN_INTEGER)?;
     let new = old.checked_add(increment).ok_or(ReplyError::OVERFLOW)?;
@@ -25,7 +27,8 @@ pub(crate) fn hincrby(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
 }
 
 pub(crate) fn hincrbyfloat(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, name) = (writer.key(&args[0]), &args[1]);
+    let key = writer.key(&args[0]);
+    let name = &args[1];
     pay_floats(writer.meter(), [&args[2]])?;
     let increment = Extended::parse(&args[2]).ok_or(ReplyError::NOT_A_FLOAT)?;
     if increment.is_infinite() {

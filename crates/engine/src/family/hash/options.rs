@@ -20,9 +20,13 @@ pub(super) fn in_order<'a>(
     if reply.is_legacy() {
         return Ok(args.as_slice().to_vec());
     }
-    let (gets, sets) = (command == EngineCommand::Hgetex, command == EngineCommand::Hsetex);
-    let (mut options, mut fields, mut rest) = (Vec::with_capacity(args.len()), None, args.as_slice());
-    let (mut condition, mut has_expiry) = (None, false);
+    let gets = command == EngineCommand::Hgetex;
+    let sets = command == EngineCommand::Hsetex;
+    let mut options = Vec::with_capacity(args.len());
+    let mut fields = None;
+    let mut rest = args.as_slice();
+    let mut condition = None;
+    let mut has_expiry = false;
     while let [option, ..] = rest {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         let takes_time = (gets || sets) && TIMES.into_iter().any(is);

@@ -37,7 +37,8 @@ fn set_pairs(writer: &mut Writer<'_>, args: Args<'_>, command: EngineCommand) ->
 }
 
 pub(crate) fn hsetnx(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, name) = (writer.key(&args[0]), &args[1]);
+    let key = writer.key(&args[0]);
+    let name = &args[1];
     let now_ms = writer.expired_ms();
     let found = writer.collection::<Hash>(key)?.is_some_and(|hash| hash.get(name, now_ms).is_some());
     if !found {

@@ -11,7 +11,8 @@ use crate::{
 };
 
 pub(crate) fn pfadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, elements) = (writer.key(&args[0]), args.from(1));
+    let key = writer.key(&args[0]);
+    let elements = args.from(1);
     let held = writer.string(key)?.map(encoding).transpose()?;
     let changed = match held {
         // A dense HyperLogLog is large, so it is updated in place instead of copied.

@@ -10,7 +10,8 @@ use crate::{
 };
 
 pub(crate) fn pfdebug(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (subcommand, key) = (&args[0], writer.key(&args[1]));
+    let subcommand = &args[0];
+    let key = writer.key(&args[1]);
     let is = |name: &[u8]| subcommand.eq_ignore_ascii_case(name);
     let bytes = writer.string(key)?.ok_or(ReplyError::PFDEBUG_NO_KEY)?;
     let encoding = encoding(bytes)?;

@@ -22,7 +22,8 @@ pub(crate) fn pfselftest(_: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_
 }
 
 fn counts_well() -> Result<bool, Fault> {
-    let (mut sparse, mut dense) = (HyperLogLog::new(usize::MAX), HyperLogLog::new(0));
+    let mut sparse = HyperLogLog::new(usize::MAX);
+    let mut dense = HyperLogLog::new(0);
     dense.make_dense()?;
     for number in 1..=ELEMENTS {
         let element = number.to_le_bytes();
@@ -32,13 +33,15 @@ fn counts_well() -> Result<bool, Fault> {
         if number.is_power_of_two() || number == ELEMENTS {
             sparse.make_stale();
             dense.make_stale();
-            let (one, other) = (count(sparse.bytes())?, count(dense.bytes())?);
+            let one = count(sparse.bytes())?;
+            let other = count(dense.bytes())?;
             if one != other || one.abs_diff(number) > number / PARTS + 1 {
                 return Ok(false);
             }
         }
     }
-    let (mut one, mut other) = (Registers::default(), Registers::default());
+    let mut one = Registers::default();
+    let mut other = Registers::default();
     one.merge(sparse.bytes())?;
     other.merge(dense.bytes())?;
     Ok(one.iter().eq(other.iter()))

@@ -35,7 +35,8 @@ fn insert(
     event: &'static str,
 ) -> Outcome {
     let values = texts.iter().map(value).collect::<Result<Vec<Json>, ReplyError>>()?;
-    let (key, path) = (writer.key(&args[0]), path(&args[1])?);
+    let key = writer.key(&args[0]);
+    let path = path(&args[1])?;
     let depth = values.iter().map(Json::depth).max().unwrap_or(0);
     let position = |length: usize| match index {
         None => Some(length),
@@ -118,8 +119,10 @@ pub(crate) fn arrpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
 }
 
 pub(crate) fn arrtrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (start, stop) = (integer(&args[2])?, integer(&args[3])?);
-    let (key, path) = (writer.key(&args[0]), path(&args[1])?);
+    let start = integer(&args[2])?;
+    let stop = integer(&args[3])?;
+    let key = writer.key(&args[0]);
+    let path = path(&args[1])?;
     let meter = writer.meter();
     let lengths = change_each(
         writer,
@@ -143,7 +146,8 @@ pub(crate) fn arrtrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
 fn kept(start: i64, stop: i64, length: usize) -> std::ops::Range<usize> {
     let length = length as i64;
     let from_either_end = |index: i64| if index < 0 { length.saturating_add(index).max(0) } else { index };
-    let (start, stop) = (from_either_end(start), from_either_end(stop).min(length - 1));
+    let start = from_either_end(start);
+    let stop = from_either_end(stop).min(length - 1);
     if start >= length || start > stop { 0..0 } else { start as usize..stop as usize + 1 }
 }
 

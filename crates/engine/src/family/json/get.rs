@@ -100,7 +100,8 @@ impl<'a> Request<'a> {
 }
 
 pub(crate) fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (mut request, meter) = (Request::read(args.from(1), reply.protocol())?, reader.meter());
+    let mut request = Request::read(args.from(1), reply.protocol())?;
+    let meter = reader.meter();
     // The serialized text ends up in memory twice: in the local buffer and in the reply.
     request.layout.bytes_max = if meter.is_enforced() { reply.room() / 2 } else { reply.room() };
     let document = reader.collection::<Document>(&args[0]).map_err(other_type)?;
@@ -137,7 +138,8 @@ pub(crate) fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'
 /// Writes a JSON object that maps each path, as the client sent it, to the selected values. Invalid paths are skipped.
 fn write_paths(meter: &Meter, document: &Document, request: &Request<'_>, out: &mut Vec<u8>) -> Outcome {
     let legacy = request.paths.iter().all(|sent| Path::is_legacy_text(sent));
-    let (mut texts, mut bytes) = (BTreeMap::new(), 0);
+    let mut texts = BTreeMap::new();
+    let mut bytes = 0;
     for sent in &request.paths {
         let Ok(path) = Path::read(sent.as_bytes()) else { continue };
         let mut text = Vec::new();

@@ -29,7 +29,8 @@ fn compute(
     how: Arithmetic,
     event: &'static str,
 ) -> Outcome {
-    let (key, path) = (writer.key(&args[0]), path(&args[1])?);
+    let key = writer.key(&args[0]);
+    let path = path(&args[1])?;
     // The operand is parsed only if the path selects a number.
     let operand = if selects(writer, key, &path, |value| value.number().is_some())? {
         operand(&args[2])?

@@ -132,7 +132,8 @@ pub(crate) fn set(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWrit
         };
     }
     text(&args[1])?;
-    let (key, meter) = (writer.key(&args[0]), writer.meter());
+    let key = writer.key(&args[0]);
+    let meter = writer.meter();
     let document = super::document(writer, key)?;
     let value = value(&args[2])?;
     let target = target(meter, document, &args[1], &value, condition)?;
@@ -151,9 +152,11 @@ pub(crate) fn mset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     if !rest.is_empty() {
         return Err(ReplyError::wrong_arity(EngineCommand::JsonMset.spec()));
     }
-    let (mut read, meter) = (Vec::with_capacity(triplets.len()), writer.meter());
+    let mut read = Vec::with_capacity(triplets.len());
+    let meter = writer.meter();
     for [key, path, text] in triplets {
-        let (key, value) = (writer.key(key), value(text)?);
+        let key = writer.key(key);
+        let value = value(text)?;
         // Validate every triplet before writing, so that an error in one rejects the whole command.
         let places =
             target(meter, super::document(writer, key)?, path, &value, JsonSetCondition::Always)?.places();
@@ -183,7 +186,8 @@ pub(crate) fn merge(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     if args.len() > 3 {
         return Err(ReplyError::SYNTAX);
     }
-    let (key, meter) = (writer.key(&args[0]), writer.meter());
+    let key = writer.key(&args[0]);
+    let meter = writer.meter();
     let document = super::document(writer, key)?;
     let exists = document.is_some();
     let patch = value(&args[2])?;

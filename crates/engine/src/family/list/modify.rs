@@ -75,7 +75,8 @@ pub(crate) fn lrem(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
 }
 
 pub(crate) fn ltrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (start, end) = (integer(&args[1])?, integer(&args[2])?);
+    let start = integer(&args[1])?;
+    let end = integer(&args[2])?;
     let key = writer.key(&args[0]);
     let trimmed = writer.change(key, |list: &mut List, settings| {
         let len = list.len();

@@ -15,7 +15,8 @@ pub(crate) fn llen(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
 }
 
 pub(crate) fn lrange(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (start, end) = (integer(&args[1])?, integer(&args[2])?);
+    let start = integer(&args[1])?;
+    let end = integer(&args[2])?;
     let Some(list) = reader.collection::<List>(&args[0])? else {
         reply.array(0);
         return Ok(());
@@ -86,7 +87,8 @@ impl LposOptions {
         let wanted = Item::of(text);
         let found_max = self.count.unwrap_or(1);
         let mut skip = self.rank.unsigned_abs() - 1;
-        let (mut compared, mut found) = (0, Vec::new());
+        let mut compared = 0;
+        let mut found = Vec::new();
         let compare = |index: usize, item: Item<'_>| {
             if item == wanted {
                 if skip > 0 {

@@ -37,7 +37,8 @@ impl<'a> Move<'a> {
         writer: &mut Writer<'_>,
         reply: &mut ReplyWriter<'_>,
     ) -> Result<bool, ReplyError> {
-        let (source, destination) = (writer.key(self.source), writer.key(self.destination));
+        let source = writer.key(self.source);
+        let destination = writer.key(self.destination);
         if writer.collection::<List>(source)?.is_none() {
             return Ok(false);
         }

@@ -130,7 +130,8 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
 }
 
 pub(crate) fn list(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (mut pattern, mut with_code) = (None, false);
+    let mut pattern = None;
+    let mut with_code = false;
     let mut words = args.iter();
     while let Some(word) = words.next() {
         if !with_code && word.eq_ignore_ascii_case(b"WITHCODE") {

@@ -111,7 +111,8 @@ impl ScriptHost for ShardHost<'_, '_> {
         protocol: Protocol,
         reply: &mut Vec<u8>,
     ) -> Result<u64, Refused> {
-        let (meter, has_budget) = (self.meter(), self.format().has(Feature::Budgets));
+        let meter = self.meter();
+        let has_budget = self.format().has(Feature::Budgets);
         let before = meter.work();
         let work = match command {
             Command::Engine(command) if !has_budget => self.work(command, words),
@@ -163,7 +164,8 @@ impl<'k> ShardHost<'_, 'k> {
 
     /// Charges a call before it runs.
     fn admit(&mut self, command: EngineCommand, args: Args<'_>) -> Result<(), ReplyError> {
-        let (meter, db_index) = (self.meter(), self.db_index);
+        let meter = self.meter();
+        let db_index = self.db_index;
         // Keyspace events and invalidations hold a copy of the key until the end of the entry.
         if let Some(key) = args.get(0).filter(|key| key.len() > LONG_KEY) {
             meter.hold(key.len())?;
@@ -364,7 +366,8 @@ impl<'k> ShardHost<'_, 'k> {
             return Ok(());
         };
         let cursor = if slot < first { u64::from(first) << CURSOR_HASH_BITS } else { cursor };
-        let (last, cursor) = (last.to_string(), cursor.to_string());
+        let last = last.to_string();
+        let cursor = cursor.to_string();
         let mut all = vec![last.as_bytes(), cursor.as_bytes()];
         all.extend(args.from(1).iter());
         self.call(command, Args::new(&all), reply)

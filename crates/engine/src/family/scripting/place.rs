@@ -21,7 +21,8 @@ pub fn runs_on_leader_alone(commands: &[u8]) -> bool {
 /// find it. Returns `None` unless the batch [runs on the leader alone](runs_on_leader_alone) and cannot write; every
 /// replica then executes the batch itself.
 pub fn in_place_of_reads(commands: &[u8]) -> Option<(u32, Vec<u8>)> {
-    let (mut count, mut records) = (0, Vec::new());
+    let mut count = 0;
+    let mut records = Vec::new();
     for call in calls(commands) {
         if matches!(handler(call.head.command), Handler::Write(_)) {
             return None;

@@ -43,7 +43,8 @@ impl ScriptBounds {
     /// Parses `slots` or `slots|grant`. A leading `!` marks the call as monitored.
     fn of(text: &[u8]) -> Result<ScriptBounds, ReplyError> {
         let bare = text.strip_prefix(b"!");
-        let (text, is_monitored) = (bare.unwrap_or(text), bare.is_some());
+        let text = bare.unwrap_or(text);
+        let is_monitored = bare.is_some();
         let Some(bar) = text.iter().position(|byte| *byte == b'|') else {
             return Ok(ScriptBounds { slots: Slots::parse(text)?, grant: None, is_monitored });
         };
@@ -84,7 +85,8 @@ pub(super) fn text_of<'a>(args: &Args<'a>) -> Option<&'a [u8]> {
 
 /// Builds the options of a run: the configured script limits, capped by the command's remaining budget.
 pub(super) fn terms(reader: &Reader<'_>, format: Format, seed: u64) -> RunOptions {
-    let (settings, meter) = (reader.settings(), reader.meter());
+    let settings = reader.settings();
+    let meter = reader.meter();
     let instructions = u64::try_from(settings.script_max_instructions).unwrap_or_default();
     let memory_bytes = usize::try_from(settings.script_max_memory).unwrap_or_default();
     let memory = meter.limits().memory;
@@ -215,7 +217,8 @@ fn in_log(
     run: impl FnOnce(&mut ShardHost<'_, '_>, &RunOptions) -> Outcome,
 ) -> Outcome {
     let terms = terms(&writer.reader(), writer.format(), writer.random().next());
-    let (db_index, meter) = (writer.db_index(), writer.meter());
+    let db_index = writer.db_index();
+    let meter = writer.meter();
     let (outcome, report) = writer.without_blocking(|writer| {
         let report = ScriptReport::default();
         let place = ExecutionTarget::Log(writer);
@@ -253,7 +256,9 @@ fn function(
     let name = String::from_utf8_lossy(args.get(1).unwrap_or_default()).into_owned();
     let found = writer.scripts().libraries().function(&name);
     let (info, library) = found.ok_or(ReplyError::FUNCTION_NOT_FOUND)?;
-    let (flags, name, program) = (info.flags, info.name.clone(), Arc::clone(&library.program));
+    let flags = info.flags;
+    let name = info.name.clone();
+    let program = Arc::clone(&library.program);
     let parts = ScriptCallParts::of(args, ReplyError::FUNCTION_KEYS)?;
     let read_only = admitted_function(flags, only_reads, reply.is_lenient())?;
     let full = refusal(writer, flags)?;
@@ -299,7 +304,8 @@ pub(crate) fn fcall_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     let (info, library) = found.ok_or(ReplyError::FUNCTION_NOT_FOUND)?;
     let parts = ScriptCallParts::of(args, ReplyError::FUNCTION_KEYS)?;
     admitted_function(info.flags, true, reply.is_lenient())?;
-    let (program, name) = (&library.program, info.name.as_str());
+    let program = &library.program;
+    let name = info.name.as_str();
     let words = std::iter::once(&b"FCALL_RO"[..]).chain(args.from(1).iter()).map(<[u8]>::to_vec);
     let shown = FunctionCall { words: words.collect(), began_ms: reader.now_ms() };
     let call = Call { program, name, keys: parts.keys, args: parts.args, read_only: true };
@@ -320,8 +326,11 @@ fn outside(
     terms.kill = Some(Arc::clone(&guard.kill));
     let mut inner = reader.again();
     let db_index = inner.db_index();
-    let (place, report, error) = (ExecutionTarget::Read(&mut inner), ScriptReport::default(), None);
-    let (may_write, full) = (false, false);
+    let place = ExecutionTarget::Read(&mut inner);
+    let report = ScriptReport::default();
+    let error = None;
+    let may_write = false;
+    let full = false;
     let mut host = ShardHost { place, slots, grant, is_monitored, report, error, db_index, may_write, full };
     let outcome = metered(reader.meter(), || run(&mut host, &terms));
     host.tell_error(outcome.as_ref().err());

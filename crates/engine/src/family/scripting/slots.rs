@@ -65,7 +65,8 @@ impl Slots {
 
 /// Returns the pattern of the last `MATCH` option of a SCAN.
 fn scan_pattern<'w>(words: &[&'w [u8]]) -> Option<&'w [u8]> {
-    let (mut options, mut pattern) = (words.iter().skip(2), None);
+    let mut options = words.iter().skip(2);
+    let mut pattern = None;
     while let Some(option) = options.next() {
         let value = if option.eq_ignore_ascii_case(b"WITHTYPE") { None } else { options.next() };
         if option.eq_ignore_ascii_case(b"MATCH") {

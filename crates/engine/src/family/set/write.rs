@@ -5,7 +5,8 @@ use meridian_command::{Args, EngineCommand, ReplyWriter};
 use crate::{effect::EventClass, family::Outcome, keyspace::Writer, value::Set};
 
 pub(crate) fn sadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, members) = (writer.key(&args[0]), args.from(1));
+    let key = writer.key(&args[0]);
+    let members = args.from(1);
     let added = writer.change_or_make_if(key, |set: &mut Set, settings| {
         set.expect(members.len(), settings);
         let added = members.iter().filter(|member| set.add(member, settings)).count();
@@ -36,7 +37,9 @@ pub(crate) fn srem(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
 }
 
 pub(crate) fn smove(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (from, to, member) = (writer.key(&args[0]), writer.key(&args[1]), &args[2]);
+    let from = writer.key(&args[0]);
+    let to = writer.key(&args[1]);
+    let member = &args[2];
     let Some(source) = writer.collection::<Set>(from)? else {
         reply.integer(0);
         return Ok(());

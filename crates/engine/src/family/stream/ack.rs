@@ -11,7 +11,8 @@ use crate::{
 };
 
 pub(crate) fn xack(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, group) = (writer.key(&args[0]), &args[1]);
+    let key = writer.key(&args[0]);
+    let group = &args[1];
     writer.tell_if_missing(key);
     let stream = writer.collection::<Box<Stream>>(key)?;
     if stream.is_none_or(|stream| stream.group(group).is_none()) {
@@ -34,7 +35,8 @@ const DELETED: i64 = 1;
 const STILL_NEEDED: i64 = 2;
 
 pub(crate) fn xackdel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, group) = (writer.key(&args[0]), &args[1]);
+    let key = writer.key(&args[0]);
+    let group = &args[1];
     writer.collection::<Box<Stream>>(key)?;
     let (references, ids) = syntax::counted_ids(args.from(2))?;
     let done = writer.change_if(key, |stream: &mut Box<Stream>, _| {

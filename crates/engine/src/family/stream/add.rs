@@ -41,7 +41,8 @@ impl<'a> XaddOptions<'a> {
         is_propagated: bool,
     ) -> Result<(XaddOptions<'a>, Option<(NewId, usize)>), ReplyError> {
         let mut options = XaddOptions::default();
-        let (mut at, mut id) = (1, None);
+        let mut at = 1;
+        let mut id = None;
         while let Some(option) = args.get(at) {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
             let more = args.len() - 1 - at;
@@ -153,7 +154,8 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     if id == NewId::Exactly(StreamId::MIN) {
         return Err(ReplyError::STREAM_ID_ZERO);
     }
-    let (key, now_ms) = (writer.key(&args[0]), writer.time_ms());
+    let key = writer.key(&args[0]);
+    let now_ms = writer.time_ms();
     match writer.collection::<Box<Stream>>(key)? {
         None if options.must_exist => {
             reply.null();

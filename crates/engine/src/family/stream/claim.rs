@@ -151,7 +151,9 @@ fn claim_one(
 }
 
 pub(crate) fn xclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, group, now_ms) = (writer.key(&args[0]), &args[1], writer.consumer_time_ms());
+    let key = writer.key(&args[0]);
+    let group = &args[1];
+    let now_ms = writer.consumer_time_ms();
     need_group(writer, key, group)?;
     let min_idle_ms = min_idle(&args[3], ReplyError::XCLAIM_MIN_IDLE)?;
     let ids: Vec<StreamId> = args.from(4).iter().map_while(|text| StreamId::parse(text, 0)).collect();
@@ -183,10 +185,13 @@ pub(crate) fn xclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
 }
 
 pub(crate) fn xautoclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, group, now_ms) = (writer.key(&args[0]), &args[1], writer.consumer_time_ms());
+    let key = writer.key(&args[0]);
+    let group = &args[1];
+    let now_ms = writer.consumer_time_ms();
     let min_idle_ms = min_idle(&args[3], ReplyError::XAUTOCLAIM_MIN_IDLE)?;
     let start = syntax::start(&args[4])?;
-    let (mut count, mut ids_only) = (AUTOCLAIM_COUNT, false);
+    let mut count = AUTOCLAIM_COUNT;
+    let mut ids_only = false;
     let mut rest = args.from(5).iter();
     while let Some(option) = rest.next() {
         if option.eq_ignore_ascii_case(b"JUSTID") {
@@ -238,7 +243,9 @@ fn claim_idle(
     now_ms: u64,
     reply: &mut ReplyWriter<'_>,
 ) -> ChangedIds {
-    let (mut deleted, mut claimed, mut body) = (Vec::new(), ChangedIds::new(), Vec::new());
+    let mut deleted = Vec::new();
+    let mut claimed = ChangedIds::new();
+    let mut body = Vec::new();
     let mut out = reply.beside(&mut body);
     let mut looks = count.saturating_mul(LOOKS_PER_CLAIM);
     let mut at = Bound::Included(start);

@@ -72,7 +72,8 @@ fn group_id(text: &[u8], last: StreamId) -> Result<StreamId, ReplyError> {
 
 pub(crate) fn create(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let options = XgroupOptions::read(args.from(3), "CREATE")?;
-    let (key, name) = (writer.key(&args[0]), &args[1]);
+    let key = writer.key(&args[0]);
+    let name = &args[1];
     let (last, added) = match writer.collection::<Box<Stream>>(key)? {
         Some(stream) => (Some(stream.last_id()), stream.entries_added()),
         None if options.make_stream => (None, 0),
@@ -103,7 +104,8 @@ pub(crate) fn create(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
 
 pub(crate) fn setid(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let options = XgroupOptions::read(args.from(3), "SETID")?;
-    let (key, name) = (writer.key(&args[0]), &args[1]);
+    let key = writer.key(&args[0]);
+    let name = &args[1];
     need_group(writer, key, name)?;
     check_count(args.from(3), "SETID")?;
     let id = match &args[2] {
@@ -125,7 +127,8 @@ pub(crate) fn setid(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 }
 
 pub(crate) fn destroy(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, name) = (writer.key(&args[0]), &args[1]);
+    let key = writer.key(&args[0]);
+    let name = &args[1];
     stream(writer, key)?;
     let removed = change_beside(writer, key, |stream| {
         let removed = stream.remove_group(name);
@@ -144,7 +147,8 @@ pub(crate) fn create_consumer(
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
-    let (key, name) = (writer.key(&args[0]), &args[1]);
+    let key = writer.key(&args[0]);
+    let name = &args[1];
     need_group(writer, key, name)?;
     let now_ms = writer.consumer_time_ms();
     let made = change_group(writer, key, name, |group| {
@@ -164,7 +168,8 @@ pub(crate) fn delete_consumer(
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
-    let (key, name) = (writer.key(&args[0]), &args[1]);
+    let key = writer.key(&args[0]);
+    let name = &args[1];
     need_group(writer, key, name)?;
     let pending = change_group(writer, key, name, |group| {
         let pending = group.remove_consumer(&args[2]);

@@ -54,7 +54,8 @@ impl<'a> Sender<'a> {
 /// Hashes field-value pairs regardless of their order. The algorithm is that of Redis, so that ids imported from its
 /// dumps still match.
 fn fingerprint(pairs: &[[&[u8]; 2]]) -> Vec<u8> {
-    let (mut sums, mut parities) = ([0_u64; 2], [0_u64; 2]);
+    let mut sums = [0_u64; 2];
+    let mut parities = [0_u64; 2];
     for [field, value] in pairs {
         let mut hasher = Xxh3::new();
         [field, &(field.len() as u64).to_le_bytes()[..], value].iter().for_each(|part| hasher.update(part));
@@ -101,7 +102,8 @@ pub(crate) fn xcfgset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         [("IDMP-DURATION", IDMP_DURATION_MAX, "seconds"), ("IDMP-MAXSIZE", IDMP_SIZE_MAX, "entries")];
     let key = writer.key(&args[0]);
     writer.collection::<Box<Stream>>(key)?.ok_or(ReplyError::NO_SUCH_KEY)?;
-    let (mut values, mut rest) = ([None; 2], args.from(1).iter());
+    let mut values = [None; 2];
+    let mut rest = args.from(1).iter();
     while let Some(option) = rest.next() {
         let at = OPTIONS.iter().position(|(name, ..)| option.eq_ignore_ascii_case(name.as_bytes()));
         let (at, value) = at.zip(rest.next()).ok_or(ReplyError::SYNTAX)?;
@@ -122,8 +124,10 @@ pub(crate) fn xcfgset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
 }
 
 pub(crate) fn xidmprecord(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, producer, message, now_ms) =
-        (writer.key(&args[0]), &args[1], &args[2], writer.original_time_ms());
+    let key = writer.key(&args[0]);
+    let producer = &args[1];
+    let message = &args[2];
+    let now_ms = writer.original_time_ms();
     let entry = syntax::id(&args[3])?;
     if producer.is_empty() || message.is_empty() {
         return Err(if producer.is_empty() {

@@ -34,7 +34,8 @@ impl XnackOptions {
             .into_iter()
             .find(|(name, _)| name.eq_ignore_ascii_case(mode))
             .ok_or(ReplyError::XNACK_MODE)?;
-        let (mut ids, mut force) = (None, false);
+        let mut ids = None;
+        let mut force = false;
         while let [option, after @ ..] = rest {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
             rest = match after {
@@ -64,7 +65,8 @@ impl XnackOptions {
 }
 
 pub(crate) fn xnack(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, group) = (writer.key(&args[0]), &args[1]);
+    let key = writer.key(&args[0]);
+    let group = &args[1];
     need_group(writer, key, group)?;
     let XnackOptions { count, ids, force } = XnackOptions::read(&args[2], args.from(3).as_slice())?;
     let released = change_beside(writer, key, |stream| {

@@ -21,7 +21,8 @@ struct PendingFilter<'a> {
 
 impl<'a> PendingFilter<'a> {
     fn read(args: Args<'a>) -> Result<PendingFilter<'a>, ReplyError> {
-        let (mut idle_ms, mut rest) = (0, args);
+        let mut idle_ms = 0;
+        let mut rest = args;
         if args[0].eq_ignore_ascii_case(b"IDLE") {
             idle_ms = u64::try_from(integer(&args[1])?).unwrap_or(0);
             rest = args.from(2);
@@ -30,7 +31,8 @@ impl<'a> PendingFilter<'a> {
             return Err(ReplyError::SYNTAX);
         };
         let count = syntax::count(count)?;
-        let (start, end) = (syntax::start(start)?, syntax::end(end)?);
+        let start = syntax::start(start)?;
+        let end = syntax::end(end)?;
         Ok(PendingFilter { idle_ms, start, end, count, consumer: rest.get(3) })
     }
 }

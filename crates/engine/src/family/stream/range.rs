@@ -21,7 +21,8 @@ pub(crate) fn xrevrange(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWr
 
 fn range(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, backwards: bool) -> Outcome {
     let (first, last) = if backwards { (2, 1) } else { (1, 2) };
-    let (start, end) = (syntax::start(&args[first])?, syntax::end(&args[last])?);
+    let start = syntax::start(&args[first])?;
+    let end = syntax::end(&args[last])?;
     let mut count = None;
     let mut rest = args.from(3).iter();
     while let Some(option) = rest.next() {

@@ -42,7 +42,11 @@ enum From {
 impl<'a> XreadOptions<'a> {
     fn read(args: Args<'a>, command: EngineCommand, now_ms: u64) -> Result<XreadOptions<'a>, ReplyError> {
         let grouped = command == EngineCommand::Xreadgroup;
-        let (mut count, mut block_ms, mut group, mut no_ack, mut claim_ms) = (0, None, None, false, None);
+        let mut count = 0;
+        let mut block_ms = None;
+        let mut group = None;
+        let mut no_ack = false;
+        let mut claim_ms = None;
         let mut at = 0;
         loop {
             let option = args.get(at).ok_or(ReplyError::SYNTAX)?;
@@ -139,8 +143,10 @@ pub(crate) fn xread_blocking(
             *id = stream.map_or(StreamId::MIN, |stream| stream.last_id()).to_string().into_bytes();
         }
     }
-    let (keys, awaits) = (options.keys.to_vec(), Awaits::Stream);
-    let (empty, retry) = (Empty::Array, Some(retry));
+    let keys = options.keys.to_vec();
+    let awaits = Awaits::Stream;
+    let empty = Empty::Array;
+    let retry = Some(retry);
     writer.block(reply, Block { keys, awaits, empty, timeout_ms, look_after_ms: None, retry })
 }
 
@@ -161,7 +167,8 @@ fn read_all(
         };
         wanted.push((key, stream, from));
     }
-    let (mut served, mut body) = (0, Vec::new());
+    let mut served = 0;
+    let mut body = Vec::new();
     let mut writer = reply.beside(&mut body);
     for (key, stream, from) in wanted {
         let (Some(stream), Some(last)) = (stream, stream.and_then(|stream| stream.last_entry())) else {
@@ -204,7 +211,8 @@ pub(crate) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
             },
         ));
     }
-    let (mut served, mut body) = (0, Vec::new());
+    let mut served = 0;
+    let mut body = Vec::new();
     let mut out = reply.beside(&mut body);
     for (key, from) in wanted {
         let Some(consumer) = consumer(writer, writer.key(key), group, name)? else { continue };
@@ -218,7 +226,9 @@ pub(crate) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
         let look_after_ms =
             options.claim_ms.map(|min_ms| idle::look_after_ms(writer, options.keys, group, min_ms));
         let look_after_ms = look_after_ms.transpose()?;
-        let (keys, awaits, empty) = (options.keys.to_vec(), Awaits::StreamOrGone, Empty::Array);
+        let keys = options.keys.to_vec();
+        let awaits = Awaits::StreamOrGone;
+        let empty = Empty::Array;
         return writer.block(reply, Block { keys, awaits, empty, timeout_ms, look_after_ms, retry: None });
     }
     answer(served, &body, reply);
@@ -236,8 +246,11 @@ fn deliver(
 ) -> Result<bool, ReplyError> {
     let now_ms = writer.time_ms();
     let keep = (!options.no_ack).then_some(now_ms);
-    let (name, key) = (key, writer.key(key));
-    let (is_recording, mut pending, mut has_moved) = (writer.is_recording(), ChangedIds::new(), false);
+    let name = key;
+    let key = writer.key(key);
+    let is_recording = writer.is_recording();
+    let mut pending = ChangedIds::new();
+    let mut has_moved = false;
     let delivered = change_beside(writer, key, |stream| {
         let claimed = match options.claim_ms {
             Some(min_ms) => idle::longest(stream, group, min_ms, now_ms, options.count),
@@ -306,7 +319,8 @@ fn again(
         })
         .count()
     });
-    let (key, now_ms) = (writer.key(key), writer.time_ms());
+    let key = writer.key(key);
+    let now_ms = writer.time_ms();
     writer.uncounted(|writer| {
         change_group(writer, key, group, |group| {
             redelivered.iter().for_each(|id| group.redeliver(*id, now_ms, reply.is_legacy()));

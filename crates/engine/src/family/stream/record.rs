@@ -89,7 +89,8 @@ pub(super) fn record_deliveries(
 ) {
     writer.record_from::<Box<Stream>>(key, |form, stream| {
         let Some(group) = stream.group(name) else { return };
-        let (owner, mut is_seen) = (group.name_of(Owner::Consumer(consumer)), false);
+        let owner = group.name_of(Owner::Consumer(consumer));
+        let mut is_seen = false;
         for run in ids.chunk_by(|one, other| group.pending(*one) == group.pending(*other)) {
             let pending = group.pending(run[0]);
             match pending {

@@ -12,7 +12,8 @@ use crate::{
 
 pub(crate) fn xsetid(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let id = syntax::id(&args[1])?;
-    let (mut added, mut deleted) = (None, None);
+    let mut added = None;
+    let mut deleted = None;
     let mut rest = args.from(2).iter();
     while let Some(option) = rest.next() {
         let value = rest.next().ok_or(ReplyError::SYNTAX)?;

@@ -59,7 +59,8 @@ pub(super) fn references(word: &[u8]) -> Option<References> {
 
 /// Parses `[KEEPREF | DELREF | ACKED] IDS count id [id ...]`, with the two parts in either order.
 pub(super) fn counted_ids(args: Args<'_>) -> Result<(References, Vec<StreamId>), ReplyError> {
-    let (mut chosen, mut found) = (None, None);
+    let mut chosen = None;
+    let mut found = None;
     let mut at = 0;
     while let Some(word) = args.get(at) {
         at += 1;

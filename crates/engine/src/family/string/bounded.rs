@@ -129,7 +129,8 @@ struct BoundedOptions<'a> {
 
 impl<'a> BoundedOptions<'a> {
     fn read(args: Args<'a>) -> Result<BoundedOptions<'a>, ReplyError> {
-        let (mut options, mut rest) = (BoundedOptions::default(), args.iter());
+        let mut options = BoundedOptions::default();
+        let mut rest = args.iter();
         while let Some(option) = rest.next() {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
             let mut value = || rest.next().ok_or(ReplyError::SYNTAX);
@@ -187,7 +188,9 @@ fn add<N: Number>(
     options: &BoundedOptions<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
-    let (key, meter, now_ms) = (writer.key(key), writer.meter(), writer.time_ms());
+    let key = writer.key(key);
+    let meter = writer.meter();
+    let now_ms = writer.time_ms();
     let [increment, lower, upper] = options.numbers::<N>(meter)?;
     if options.keeps_expiry && options.expiry.is_none() {
         return Err(ReplyError::INCREX_ENX);

@@ -41,7 +41,8 @@ fn add(writer: &mut Writer<'_>, key: &[u8], increment: i64, reply: &mut ReplyWri
 }
 
 pub(crate) fn incrbyfloat(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, meter) = (writer.key(&args[0]), writer.meter());
+    let key = writer.key(&args[0]);
+    let meter = writer.meter();
     let (old, expiry) = match string_with_expiry(writer, key)? {
         Some((bytes, expiry)) => (bytes, expiry),
         None => (&b"0"[..], None),

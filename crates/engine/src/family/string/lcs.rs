@@ -45,7 +45,8 @@ impl LcsOptions {
 
 pub(crate) fn lcs(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let string = |key| reader.string(key).map_err(|_| ReplyError::LCS_NOT_STRINGS);
-    let (one, other) = (string(&args[0])?.unwrap_or_default(), string(&args[1])?.unwrap_or_default());
+    let one = string(&args[0])?.unwrap_or_default();
+    let other = string(&args[1])?.unwrap_or_default();
     let options = LcsOptions::read(args.from(2))?;
     let cells = (one.len() as u128 + 1) * (other.len() as u128 + 1);
     // As in Redis, the table may be no larger than the maximum string length.
@@ -129,7 +130,8 @@ impl<'a> LcsTable<'a> {
 
     /// The positions of the common bytes in both strings, from the last to the first.
     fn matches(&self) -> impl Iterator<Item = (usize, usize)> {
-        let (mut i, mut j) = (self.one.len(), self.other.len());
+        let mut i = self.one.len();
+        let mut j = self.other.len();
         std::iter::from_fn(move || {
             while i > 0 && j > 0 {
                 if self.one[i - 1] == self.other[j - 1] {
@@ -163,7 +165,8 @@ fn length(one: &[u8], other: &[u8]) -> u32 {
     let (long, short) = if one.len() < other.len() { (other, one) } else { (one, other) };
     let mut row = vec![0_u32; short.len()];
     for byte in long {
-        let (mut left, mut diagonal) = (0, 0);
+        let mut left = 0;
+        let mut diagonal = 0;
         for (cell, candidate) in row.iter_mut().zip(short) {
             left = if byte == candidate { diagonal + 1 } else { left.max(*cell) };
             diagonal = std::mem::replace(cell, left);

@@ -11,7 +11,8 @@ use crate::{
 };
 
 pub(crate) fn append(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, tail) = (writer.key(&args[0]), &args[1]);
+    let key = writer.key(&args[0]);
+    let tail = &args[1];
     let length = match writer.string(key)?.map(<[u8]>::len) {
         None => {
             writer.put_string(key, tail, StringForm::Auto, None);
@@ -28,7 +29,9 @@ pub(crate) fn append(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
 }
 
 pub(crate) fn setrange(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (key, offset, bytes) = (writer.key(&args[0]), integer(&args[1])?, &args[2]);
+    let key = writer.key(&args[0]);
+    let offset = integer(&args[1])?;
+    let bytes = &args[2];
     let offset = usize::try_from(offset).map_err(|_| ReplyError::OFFSET_OUT_OF_RANGE)?;
     let length = writer.string(key)?.map_or(0, <[u8]>::len);
     if bytes.is_empty() {

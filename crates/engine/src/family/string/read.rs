@@ -34,7 +34,8 @@ pub(crate) fn strlen(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
 }
 
 pub(crate) fn getrange(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (start, end) = (integer(&args[1])?, integer(&args[2])?);
+    let start = integer(&args[1])?;
+    let end = integer(&args[2])?;
     let string = reader.string(&args[0])?.unwrap_or_default();
     reply.bulk(range(string, start, end));
     Ok(())
@@ -47,7 +48,8 @@ fn range(string: &[u8], start: i64, end: i64) -> &[u8] {
     }
     let length = string.len() as i64;
     let from_front = |position: i64| if position < 0 { (length + position).max(0) } else { position };
-    let (start, end) = (from_front(start), from_front(end).min(length - 1));
+    let start = from_front(start);
+    let end = from_front(end).min(length - 1);
     if start > end { &[] } else { &string[start as usize..=end as usize] }
 }
 

@@ -41,7 +41,8 @@ impl<'a> StringSetOptions<'a> {
     /// earlier one.
     fn take_word(&mut self, option: &[u8], command: EngineCommand) -> bool {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
-        let (setting, getting) = (command == EngineCommand::Set, command == EngineCommand::Getex);
+        let setting = command == EngineCommand::Set;
+        let getting = command == EngineCommand::Getex;
         // NX and XX are accepted after a comparison such as IFEQ, but a comparison is rejected after them.
         if !getting && is(b"NX") && !self.only_if_exists {
             self.not_if_exists = true;

@@ -66,7 +66,8 @@ pub(crate) fn read_all(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     let queued = Queued::check(&args[1])?;
     queued.fits(reader.meter())?;
     reply.array(queued.count);
-    let (mut inner, mut one) = (reader.again(), Vec::new());
+    let mut inner = reader.again();
+    let mut one = Vec::new();
     for record in Records::new(&args[1]).flatten() {
         one.clear();
         if !answer_read(&mut inner, &record, true, &mut one) {
@@ -136,7 +137,8 @@ fn conditions(bytes: &[u8]) -> Result<Vec<WatchCondition<'_>>, ReplyError> {
     let mut conditions = Vec::new();
     while !input.is_empty() {
         let mut next = || {
-            let (db_index, moment) = (input.byte()?, input.varint()?);
+            let db_index = input.byte()?;
+            let moment = input.varint()?;
             Ok(WatchCondition { db_index, moment, key: input.bytes()? })
         };
         let condition = next().map_err(|_: crate::CorruptSnapshot| ReplyError::INTERNAL_MALFORMED)?;

@@ -33,7 +33,8 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
         return Err(ReplyError::INTERNAL_MALFORMED);
     };
     let once = Once::read(&args[0], &args[1]).ok_or(ReplyError::INTERNAL_MALFORMED)?;
-    let (now_ms, name) = (writer.time_ms(), IdempotencyKey::new(writer.database(), once.key));
+    let now_ms = writer.time_ms();
+    let name = IdempotencyKey::new(writer.database(), once.key);
     let has_results = writer.format().has(Feature::SplitIdempotency) || once.whole.is_some();
     if let Some(step) = by_key::step(&call).filter(|_| has_results) {
         return execute_by_key(writer, &call, step, name, once, reply);
@@ -94,7 +95,8 @@ fn execute_by_key(
             return Ok(());
         }
         let until_ms = known.map_or(now_ms.saturating_add(once.keep_ms), |known| known.until_ms);
-        let (protocol, kept) = (call.head.protocol, results.encode());
+        let protocol = call.head.protocol;
+        let kept = results.encode();
         writer.keep_answer(
             name,
             IdempotencyRecord { fingerprint: whole, since_ms: now_ms, until_ms, protocol, reply: kept },
@@ -109,7 +111,8 @@ fn admit(writer: &mut Writer<'_>, call: &Record<'_>) -> Outcome {
     if writer.is_full() && call.head.command.spec().flags.contains(Flags::DENYOOM) {
         return Err(ReplyError::OUT_OF_MEMORY);
     }
-    let (database, quota) = (writer.database(), writer.own_settings().map_or(0, |own| own.maxmemory));
+    let database = writer.database();
+    let quota = writer.own_settings().map_or(0, |own| own.maxmemory);
     let now_ms = writer.time_ms();
     let has_room = match writer.format().has(Feature::IdempotencyQuota) {
         true => writer.answers().make_room_in(database, usize::try_from(quota).unwrap_or(0), now_ms),
@@ -213,7 +216,8 @@ fn in_resp2(reply: &[u8]) -> Option<Vec<u8>> {
     let mut write = |parts: &[&[u8]]| parts.iter().for_each(|part| out.extend_from_slice(part));
     while !rest.is_empty() {
         let end = rest.windows(2).position(|two| two == b"\r\n")?;
-        let (head, behind) = (&rest[..end], &rest[end + 2..]);
+        let head = &rest[..end];
+        let behind = &rest[end + 2..];
         rest = behind;
         let (kind, value) = head.split_first()?;
         let number = || str::from_utf8(value).ok()?.parse::<usize>().ok();

@@ -7,7 +7,9 @@ use crate::{family::Outcome, keyspace::Writer};
 /// `WATCH-KEYS key...`: tracks changes to the keys from now on. Replies with the moment that EXEC must pass in its
 /// conditions.
 pub(crate) fn watch(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (database, db_index, now_ms) = (writer.database(), writer.db_index(), writer.time_ms());
+    let database = writer.database();
+    let db_index = writer.db_index();
+    let now_ms = writer.time_ms();
     let mut moment = 0;
     for key in args.iter() {
         // Reclaim the key first if it has already expired, so that its removal does not count as a change.
@@ -20,7 +22,8 @@ pub(crate) fn watch(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 
 /// `UNWATCH-KEYS key...`: ends one client's watch on each of the keys.
 pub(crate) fn unwatch(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let (database, db_index) = (writer.database(), writer.db_index());
+    let database = writer.database();
+    let db_index = writer.db_index();
     for key in args.iter() {
         writer.key_watch().watched.unwatch(database, db_index, key);
     }

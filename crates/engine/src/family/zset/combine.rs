@@ -101,7 +101,9 @@ impl<'a> CombineCall<'a> {
         let (keys, options) = keys.split_at_checked(count).ok_or(ReplyError::SYNTAX)?;
         let sources: Result<Vec<_>, ReplyError> =
             keys.iter().map(|key| Ok((Source::find(reader, key)?, 1.0))).collect();
-        let (aggregate, with_scores, limit) = (Aggregate::Sum, false, 0);
+        let aggregate = Aggregate::Sum;
+        let with_scores = false;
+        let limit = 0;
         let mut call = CombineCall { operation, sources: sources?, aggregate, with_scores, limit };
         call.read_options(options, command, is_legacy)?;
         if operation != CombineOperation::Difference {

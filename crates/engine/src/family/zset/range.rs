@@ -39,8 +39,10 @@ struct RangeRequest<'a> {
 impl<'a> RangeRequest<'a> {
     /// Parses `low high option...`.
     fn read(args: Args<'a>, form: Form) -> Result<RangeRequest<'a>, ReplyError> {
-        let (mut by, mut reverse) = (form.by, form.reverse);
-        let (mut with_scores, mut limit) = (false, None);
+        let mut by = form.by;
+        let mut reverse = form.reverse;
+        let mut with_scores = false;
+        let mut limit = None;
         let mut rest = args.as_slice().get(2..).unwrap_or_default();
         while let [option, after @ ..] = rest {
             rest = after;
@@ -62,7 +64,8 @@ impl<'a> RangeRequest<'a> {
                 return Err(ReplyError::SYNTAX);
             }
         }
-        let (by, reverse) = (by.unwrap_or(By::Rank), reverse.unwrap_or(false));
+        let by = by.unwrap_or(By::Rank);
+        let reverse = reverse.unwrap_or(false);
         // For a range by rank, Redis treats a count of -1 as no LIMIT.
         let limit = limit.filter(|(_, count)| by != By::Rank || *count != -1);
         if limit.is_some() && by == By::Rank && !form.limits_ranks {

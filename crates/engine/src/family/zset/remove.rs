@@ -46,7 +46,8 @@ fn remove_range(
     event: &'static str,
 ) -> Outcome {
     let bounds = Bounds::read(by, &args[1], &args[2])?;
-    let (meter, format) = (writer.meter(), writer.format());
+    let meter = writer.meter();
+    let format = writer.format();
     let mut ranks = 0..0;
     remove(writer, args, reply, event, |set| {
         ranks = bounds.ranks(set, false, format);

@@ -117,7 +117,9 @@ fn follow<T: Collection + Default>(
     add: impl Fn(&mut T, &[u8]),
     remove: impl Fn(&mut T, &[u8]),
 ) -> Result<(), TestCaseError> {
-    let (mut key, mut expiry, mut model) = (b"key".to_vec(), None, T::default());
+    let mut key = b"key".to_vec();
+    let mut expiry = None;
+    let mut model = T::default();
     add(&mut model, b"first");
     let mut record = Record::new(&key, model.clone().into_value(), expiry);
     for step in steps {

@@ -87,7 +87,8 @@ impl Writer<'_> {
 
     /// Drops all keys of all numbered databases.
     pub(crate) fn flush_all(&mut self) {
-        let (selected, is_recording) = (self.db_index, self.is_recording());
+        let selected = self.db_index;
+        let is_recording = self.is_recording();
         self.record_flush(None);
         self.unrecorded_if(is_recording, |writer| {
             for db_index in 0..DB_COUNT {

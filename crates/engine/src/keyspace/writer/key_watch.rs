@@ -63,7 +63,8 @@ impl Writer<'_> {
 
     /// Reports keys that a script has read.
     pub(crate) fn read_by_script<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
-        let (database, db_index) = (DatabaseId(self.database.id), self.db_index);
+        let database = DatabaseId(self.database.id);
+        let db_index = self.db_index;
         for key in keys {
             self.shared.effects.push(|| Effect::Read(KeyAt { database, db_index, key: key.into() }));
         }

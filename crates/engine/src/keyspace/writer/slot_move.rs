@@ -109,7 +109,8 @@ impl Writer<'_> {
 
     /// Replaces the keys at a location with `records`.
     fn put_place(&mut self, place: KeyLocation, records: Vec<Record>) {
-        let (id, db_index) = (self.database.id, self.db_index);
+        let id = self.database.id;
+        let db_index = self.db_index;
         if !self.shared.walks.is_empty() {
             let table = self.database.keyspace(db_index).and_then(|keyspace| keyspace.table(place.slot));
             self.shared.walks.before_write(id, db_index, place, table);
@@ -140,7 +141,8 @@ impl Writer<'_> {
 
     /// Frees the keys of the numbered database.
     fn empty(&mut self) {
-        let (id, db_index) = (self.database.id, self.db_index);
+        let id = self.database.id;
+        let db_index = self.db_index;
         let Some(keyspace) = self.database.keyspaces[usize::from(db_index)].take() else { return };
         self.shared.forget_expiries(id, db_index, &keyspace);
         if let Some(unneeded) = self.shared.walks.detach(id, db_index, keyspace) {
@@ -150,7 +152,8 @@ impl Writer<'_> {
 
     /// Frees all of the database's state on this shard.
     pub(crate) fn forget_database(&mut self) {
-        let (id, selected) = (self.database.id, self.db_index);
+        let id = self.database.id;
+        let selected = self.db_index;
         for db_index in 0..DB_COUNT {
             self.select(db_index);
             self.empty();
@@ -185,7 +188,8 @@ impl Writer<'_> {
         let HostingState::Closed(change_log) = &self.database.home.standing else { return Vec::new() };
         let goes = |key: &[u8]| have_slot(&change_log.runs, slot_of(key));
         self.shared.key_watch.end_some(self.shared.format, id, goes);
-        let (mut settings, mut scripts) = (Vec::new(), Vec::new());
+        let mut settings = Vec::new();
+        let mut scripts = Vec::new();
         if id == DatabaseId::DEFAULT.0 {
             self.shared.settings.encode(&mut settings);
         } else {
@@ -194,7 +198,8 @@ impl Writer<'_> {
         self.shared.scripts.encode_of(id, &mut scripts);
         let items = encode_changes(self.database, &self.shared.answers, change_log, have);
         let moment = self.shared.key_watch.watched.moment();
-        let (time_ms, fence) = (self.time_ms, self.fence());
+        let time_ms = self.time_ms;
+        let fence = self.fence();
         SlotMoveTail { time_ms, moment, settings: &settings, scripts: &scripts, items: &items, fence }
             .encode()
     }

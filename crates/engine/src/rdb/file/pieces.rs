@@ -82,7 +82,8 @@ impl<R: Read> RdbFile<R> {
                 (sealed(payload), *left == 0)
             }
         };
-        let (key, expires_at) = (rest.key.clone(), rest.expires_at);
+        let key = rest.key.clone();
+        let expires_at = rest.expires_at;
         self.rest = (!is_last).then_some(rest);
         Ok(match is_first && is_last {
             true => RdbItem::Key { key, payload, expires_at },
@@ -109,7 +110,8 @@ fn split(payload: &[u8]) -> Option<VecDeque<Vec<u8>>> {
             )
         }
         Plain::Stream(mut stream) => {
-            let (entries, mut added) = (std::mem::take(&mut stream.entries), 0);
+            let entries = std::mem::take(&mut stream.entries);
+            let mut added = 0;
             let pieces = entries.chunks(count(entries.len())).map(|piece| {
                 added += piece.len() as u64;
                 let last_id = piece.last().map_or((0, 0), |(id, _)| *id);

@@ -13,7 +13,9 @@ impl Array {
         let Some(kept_max) = self.kept_in_ring(size) else { return };
         let before = |index: u64| if index == 0 { span - 1 } else { index - 1 };
         let newest = if self.next == 0 { span - 1 } else { (self.next - 1) % span };
-        let (mut kept, mut oldest, mut at) = (0, newest, newest);
+        let mut kept = 0;
+        let mut oldest = newest;
+        let mut at = newest;
         while kept < kept_max && self.get(at).is_some() {
             (kept, oldest, at) = (kept + 1, at, before(at));
         }

@@ -51,7 +51,8 @@ fn texts<'a>(items: impl Iterator<Item = (u64, Item<'a>)>) -> Vec<(u64, Vec<u8>)
 proptest! {
     #[test]
     fn an_array_is_a_map(steps in prop::collection::vec(step(), 1..120), from in index(), to in index()) {
-        let (mut array, mut model) = (Box::<Array>::default(), BTreeMap::new());
+        let mut array = Box::<Array>::default();
+        let mut model = BTreeMap::new();
         for step in steps {
             match step {
                 Step::Set(index, text) => {
@@ -99,7 +100,9 @@ proptest! {
     /// A ring holds the most recently written elements, regardless of its earlier sizes.
     #[test]
     fn a_ring_keeps_the_most_recent_elements(writes in prop::collection::vec((1..9_u64, 1..6_usize), 1..20)) {
-        let (mut ring, mut written, mut number) = (Array::default(), Vec::new(), 0);
+        let mut ring = Array::default();
+        let mut written = Vec::new();
+        let mut number = 0;
         for (size, count) in writes {
             ring.fit_ring(size);
             written.drain(..written.len().saturating_sub(size as usize));

@@ -31,7 +31,8 @@ fn expiry_text(expiry: Option<u64>) -> Text<'static> {
 
 /// Reads the next field.
 fn field<'a>(items: &mut Items<'a>) -> Option<Field<'a>> {
-    let (name, value) = (items.next()?.text(), items.next()?.text());
+    let name = items.next()?.text();
+    let value = items.next()?.text();
     Some(Field { name, value, expiry: expiry_of(items.next()?) })
 }
 
@@ -149,7 +150,8 @@ impl Expiring {
         if now_ms < self.first_due {
             return 0;
         }
-        let (mut taken, mut first_due) = (0, u64::MAX);
+        let mut taken = 0;
+        let mut first_due = u64::MAX;
         self.entries.retain(|items| {
             let expiry = next_expiry(items).unwrap_or(u64::MAX);
             let goes = expiry <= now_ms && taken < count_max;

@@ -64,7 +64,8 @@ pub(super) fn runs(mut bytes: &[u8]) -> impl Iterator<Item = RegisterRun> {
 
 /// Raises each of `registers` to at least its value in the runs.
 pub(super) fn merge(bytes: &[u8], registers: &mut [u8]) -> Result<(), Fault> {
-    let (mut rest, mut read) = (registers, 0);
+    let mut rest = registers;
+    let mut read = 0;
     for run in runs(bytes) {
         let (covered, behind) = rest.split_at_mut_checked(run.len).ok_or(Fault::Corrupt)?;
         covered.iter_mut().for_each(|register| *register = (*register).max(run.value));
@@ -89,7 +90,9 @@ pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, bytes_max: usi
     if value > VALUE_MAX {
         return Ok(Raised::Full);
     }
-    let (mut at, mut first, mut before) = (HEADER_BYTES, 0, HEADER_BYTES);
+    let mut at = HEADER_BYTES;
+    let mut first = 0;
+    let mut before = HEADER_BYTES;
     let run = loop {
         let run = RegisterRun::read(&bytes[at..]).ok_or(Fault::Corrupt)?;
         if index < first + run.len {

@@ -49,7 +49,8 @@ impl Document {
     /// Replaces the value at a location. Returns false if it no longer exists.
     pub(crate) fn replace(&mut self, location: &[u32], value: Json) -> bool {
         let Some(old) = self.root.at_mut(location) else { return false };
-        let (added, removed) = (value.heap_size(), old.heap_size());
+        let added = value.heap_size();
+        let removed = old.heap_size();
         *old = value;
         self.resized(removed, added);
         true
@@ -114,7 +115,8 @@ impl Document {
         let Some(Json::Text(text)) = self.root.at_mut(location) else { return None };
         let mut longer = String::with_capacity(text.len() + tail.len());
         longer.extend([&**text, tail]);
-        let (before, after) = (text.len(), longer.len());
+        let before = text.len();
+        let after = longer.len();
         *text = longer.into_boxed_str();
         self.resized(before, after);
         Some(after)

@@ -41,7 +41,8 @@ impl Json {
                 return Some(Json::Int(result));
             }
         }
-        let (a, b) = (self.number()?, operand.number()?);
+        let a = self.number()?;
+        let b = operand.number()?;
         let result = match how {
             Arithmetic::Add => a + b,
             Arithmetic::Multiply => a * b,
@@ -57,7 +58,9 @@ fn power(base: f64, exponent: f64) -> f64 {
     if exponent.fract() != 0.0 || exponent.abs() > f64::from(i32::MAX) {
         return libm::pow(base, exponent);
     }
-    let (mut result, mut square, mut rest) = (1.0_f64, base, exponent.abs() as u32);
+    let mut result = 1.0_f64;
+    let mut square = base;
+    let mut rest = exponent.abs() as u32;
     while rest > 0 {
         if rest & 1 == 1 {
             result *= square;

@@ -39,7 +39,8 @@ proptest! {
         steps in prop::collection::vec((0..9_u8, any::<prop::sample::Index>(), texts(), 1..40_usize), 1..80),
     ) {
         let settings = EngineSettings::new(1);
-        let (mut list, mut model) = (List::default(), VecDeque::<Vec<u8>>::new());
+        let mut list = List::default();
+        let mut model = VecDeque::<Vec<u8>>::new();
         for (what, at, text, count) in steps {
             let index = at.index(model.len() + 1);
             match what {

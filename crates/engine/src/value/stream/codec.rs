@@ -72,7 +72,9 @@ impl Stream {
         }
         stream.find_first();
         for _ in 0..input.varint()? {
-            let (name, last_id, flags) = (input.bytes()?, id(input)?, input.byte()?);
+            let name = input.bytes()?;
+            let last_id = id(input)?;
+            let flags = input.byte()?;
             if flags == PRODUCERS {
                 stream.producers = Some(Box::new(decode_producers(input)?));
             } else if !stream.make_group(name, decode_group(input, last_id, flags)?) {

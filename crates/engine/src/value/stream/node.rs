@@ -198,7 +198,8 @@ impl StreamNode {
     fn entry_of<'a>(&'a self, at: usize, names: &NodeReader<'a>, count: usize) -> Option<NodeEntry<'a>> {
         let (flags, rest) = self.bytes.get(at..)?.split_first()?;
         let mut parts = NodeReader { rest };
-        let (ms, seq) = (parts.number()?, parts.number()?);
+        let ms = parts.number()?;
+        let seq = parts.number()?;
         let id = if ms == 0 {
             StreamId::new(self.first.ms, self.first.seq.checked_add(seq)?)
         } else {
@@ -285,7 +286,10 @@ impl StreamNode {
         let entries_at = bytes.len() - master.rest.len();
         let bytes = bytes.to_vec();
         let mut node = StreamNode { first, last: first, bytes, entries_at, live: 0, deleted: 0, listpack };
-        let (mut last, mut live, mut deleted, mut at) = (None, 0, 0, entries_at);
+        let mut last = None;
+        let mut live = 0;
+        let mut deleted = 0;
+        let mut at = entries_at;
         while at < node.bytes.len() {
             let found = node.entry_at(at)?;
             let in_order = last.map_or(found.id == first, |last| found.id > last);

@@ -42,8 +42,8 @@ struct Producer {
 
 impl Producers {
     pub(crate) fn of(settings: &EngineSettings) -> Producers {
-        let (duration_s, size_max) =
-            (settings.stream_idmp_duration.cast_unsigned(), settings.stream_idmp_maxsize.cast_unsigned());
+        let duration_s = settings.stream_idmp_duration.cast_unsigned();
+        let size_max = settings.stream_idmp_maxsize.cast_unsigned();
         Producers { duration_s, size_max, ..Producers::default() }
     }
 
@@ -99,7 +99,8 @@ impl Producers {
                 self.bytes += PRODUCER_BYTES + producer.len();
                 producer.into()
             });
-        let (own, message) = (self.producers.entry(Arc::clone(&name)).or_default(), Name::from(message));
+        let own = self.producers.entry(Arc::clone(&name)).or_default();
+        let message = Name::from(message);
         own.entries.insert(Arc::clone(&message), entry);
         own.by_age.insert((entry, Arc::clone(&message)));
         let oldest = own.by_age.first().filter(|_| own.by_age.len() as u64 > self.size_max).cloned();
@@ -127,8 +128,8 @@ impl Producers {
 
     /// Sets the limits. If either changes, all message ids are forgotten.
     pub(crate) fn configure(&mut self, duration_s: Option<u64>, size_max: Option<u64>) {
-        let (duration_s, size_max) =
-            (duration_s.unwrap_or(self.duration_s), size_max.unwrap_or(self.size_max));
+        let duration_s = duration_s.unwrap_or(self.duration_s);
+        let size_max = size_max.unwrap_or(self.size_max);
         if (duration_s, size_max) != (self.duration_s, self.size_max) {
             *self = Producers {
                 duration_s,

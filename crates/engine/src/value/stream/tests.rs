@@ -89,7 +89,8 @@ proptest! {
             prop_assert_eq!(stream.first_id(), model.first().map_or(StreamId::MIN, |(id, _)| *id));
         }
         prop_assert_eq!(entries(stream.range(StreamId::MIN, StreamId::MAX)), model.clone());
-        let (start, end) = (StreamId::new(100, 0), StreamId::new(700, 1));
+        let start = StreamId::new(100, 0);
+        let end = StreamId::new(700, 1);
         let inside: Vec<_> = model.into_iter().filter(|(id, _)| (start..=end).contains(id)).collect();
         prop_assert_eq!(entries(stream.range(start, end)), inside.clone());
         let mut backwards = entries(stream.range_backwards(start, end));

@@ -81,7 +81,8 @@ impl Stream {
             }
             TrimBy::Id(_) => usize::MAX,
         };
-        let (mut removed, mut index) = (0, 0);
+        let mut removed = 0;
+        let mut index = 0;
         while let Some(node) = self.nodes.get(index) {
             let live = node.live;
             let over_limit = trim.limit > 0 && (removed + live) as u64 > trim.limit;

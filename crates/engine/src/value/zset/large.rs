@@ -178,7 +178,8 @@ impl Large {
             return;
         }
         let ScoredMember { bytes, score } = self.member(last);
-        let (rank, hash) = (self.rank(*score, bytes), self.hash(bytes));
+        let rank = self.rank(*score, bytes);
+        let hash = self.hash(bytes);
         self.tree.renumber(rank, id);
         if let Ok(position) = self.table.locate(hash, |other| other == last) {
             self.table.renumber(position, id);

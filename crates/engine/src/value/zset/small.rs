@@ -48,7 +48,8 @@ impl<'a> Iterator for SmallMembers<'a> {
         let rest = self.bytes.get(self.at..)?;
         let (score, size) = read_score(rest)?;
         let mut at = size;
-        let (mut length, mut shift) = (0_usize, 0);
+        let mut length = 0_usize;
+        let mut shift = 0;
         loop {
             let byte = *rest.get(at)?;
             at += 1;
@@ -137,7 +138,10 @@ impl Small {
     /// Finds a member's current entry, and its insertion point for `score`.
     pub(super) fn place(&self, member: &[u8], score: f64) -> MemberPosition {
         let mut members = self.iter();
-        let (mut old, mut at, mut others, mut start) = (None, None, 0, 0);
+        let mut old = None;
+        let mut at = None;
+        let mut others = 0;
+        let mut start = 0;
         while let Some((other, other_score)) = members.next() {
             if old.is_none() && equal(other, member) {
                 old = Some(start..members.at);

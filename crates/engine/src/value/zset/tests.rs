@@ -66,7 +66,8 @@ proptest! {
     ) {
         let mut settings = EngineSettings::new(7);
         settings.values_mut().zset_max_listpack_entries = entries;
-        let (mut set, mut model) = (SortedSet::default(), Model::new());
+        let mut set = SortedSet::default();
+        let mut model = Model::new();
         for (at, (what, number, score, count)) in steps.into_iter().enumerate() {
             let member = format!("m{number}").into_bytes();
             match what {

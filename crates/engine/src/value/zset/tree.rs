@@ -59,7 +59,8 @@ impl Tree {
     /// Counts the entries for which `is_before` is true. The predicate must be monotone: true up to some entry, and
     /// false from there on.
     pub(super) fn rank_where(&self, is_before: &impl Fn(&TreeEntry) -> bool) -> usize {
-        let (mut node, mut rank) = (&self.root, 0);
+        let mut node = &self.root;
+        let mut rank = 0;
         loop {
             match node {
                 TreeNode::Leaf(entries) => return rank + entries.partition_point(is_before),
@@ -305,7 +306,8 @@ mod tests {
         fn a_tree_is_a_sorted_list_and_knows_its_size(
             steps in prop::collection::vec((0_u8..9, any::<prop::sample::Index>(), 0_u32..200), 1..2000),
         ) {
-            let (mut tree, mut model) = (Tree::default(), Vec::<(u32, u32)>::new());
+            let mut tree = Tree::default();
+            let mut model = Vec::<(u32, u32)>::new();
             for (number, (what, at, score)) in steps.into_iter().enumerate() {
                 let id = number as u32;
                 match what {

@@ -48,7 +48,8 @@ impl Merged {
 
 /// Moves the slots of the key `a`.
 fn move_slots(shards: &mut [Shard; 2], from: usize, version: u64) {
-    let ([source, target], runs) = (shards.get_disjoint_mut([from, 1 - from]).unwrap(), vec![halves()[1]]);
+    let [source, target] = shards.get_disjoint_mut([from, 1 - from]).unwrap();
+    let runs = vec![halves()[1]];
     let joins = from == 1;
     target.order(&SlotMoveOrder::Expect { version, from: SHARDS[from], runs: runs.clone(), joins });
     source.order(&SlotMoveOrder::TrackChanges { version, to: SHARDS[1 - from], runs, have: 0 });

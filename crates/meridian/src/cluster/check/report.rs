@@ -62,7 +62,8 @@ impl ShardReport {
         shard: ShardId,
         answer: Result<CheckResponse, String>,
     ) -> ShardReport {
-        let (index, mut reasons) = (answer.as_ref().ok().map(|answer| answer.index), Vec::new());
+        let index = answer.as_ref().ok().map(|answer| answer.index);
+        let mut reasons = Vec::new();
         let answer = answer.map_err(|reason| reasons.push(reason)).unwrap_or_default();
         let mut groups: BTreeMap<&[u8], Vec<u64>> = BTreeMap::new();
         for replica in &answer.replicas {

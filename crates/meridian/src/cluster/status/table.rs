@@ -112,8 +112,8 @@ fn blockers(view: &ClusterStatus) -> String {
 fn consistency(view: &ClusterStatus) -> String {
     let mut text = String::new();
     for shard in view.shards.iter().filter(|shard| shard.consistency == ShardConsistency::Diverged) {
-        let (name, nodes) =
-            (&shard.name, shard.diverged.iter().map(u64::to_string).collect::<Vec<_>>().join(" "));
+        let name = &shard.name;
+        let nodes = shard.diverged.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
         let remedy = match shard.repairing {
             true => "They are being rebuilt".to_owned(),
             false => {
@@ -259,7 +259,8 @@ mod tests {
         };
         let crossslot = vec![CrossSlotCount { command: "SUNION".into(), count: 7 }];
         let nodes = Vec::new();
-        let (cluster, shards) = ("c".into(), vec![shard]);
+        let cluster = "c".into();
+        let shards = vec![shard];
         let breakable = Vec::new();
         let mut view = ClusterStatus {
             cluster,

@@ -64,7 +64,8 @@ fn counted(count: usize, name: &str) -> String {
 /// addresses.
 fn environment(tokens: &[Option<String>; 2], clients: SocketAddr, http: SocketAddr) -> String {
     let [all, reads] = tokens;
-    let (redis, rest) = (format!("redis://{}", reachable(clients)), format!("http://{}", reachable(http)));
+    let redis = format!("redis://{}", reachable(clients));
+    let rest = format!("http://{}", reachable(http));
     ClientEnvironment {
         redis_url: Some(&redis),
         rest_url: Some(&rest),

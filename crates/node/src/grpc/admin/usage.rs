@@ -48,8 +48,8 @@ pub(super) fn predict(
     request: PredictPlacementRequest,
 ) -> Result<PredictPlacementResponse, Status> {
     check_cluster(member, &request.cluster)?;
-    let (map, silent) =
-        (member.current_map.map(), member.local_replicas.conditions.watch().borrow().silent.clone());
+    let map = member.current_map.map();
+    let silent = member.local_replicas.conditions.watch().borrow().silent.clone();
     let present = map.nodes.keys().copied().filter(|node| !silent.contains(node)).collect();
     let placement = request.placement.map(Into::into).unwrap_or_default();
     let shards = plan::predict(&map, &present, &request.name, &placement, request.spread)

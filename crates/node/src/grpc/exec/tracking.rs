@@ -42,7 +42,9 @@ struct InvalidationSender {
 
 impl InvalidationSender {
     fn send(&self, status: ExecStatus, touched: Vec<WireTouched>) {
-        let (ticket, shard, status) = (self.ticket, self.shard, status.into());
+        let ticket = self.ticket;
+        let shard = self.shard;
+        let status = status.into();
         // Sending fails only if the stream has closed, which the proxy notices on its own.
         drop(self.sender.send(ExecResponse { ticket, shard, status, touched, ..ExecResponse::default() }));
     }
@@ -91,7 +93,8 @@ impl TrackedShards {
         asked: TrackingAsked,
         request: &ExecRequest,
     ) -> Option<ExecResponse> {
-        let (id, ticket) = (request.shard, request.ticket);
+        let id = request.shard;
+        let ticket = request.ticket;
         if asked == TrackingAsked::End {
             if self.shards.get(&id).is_some_and(|(_, outlet)| outlet.ticket == ticket) {
                 self.end(id);

@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn nothing_waits_once_most_have_come_or_the_time_is_over() {
-        let (mut linger, now) = (Linger::default(), Instant::now());
+        let mut linger = Linger::default();
+        let now = Instant::now();
         linger.begin(8, Duration::from_secs(1), now);
         assert_eq!(linger.until(), Some(now + LINGER_MAX));
         assert!(linger.waits(5, now) && !linger.waits(6, now) && !linger.waits(5, now + LINGER_MAX));

@@ -57,7 +57,8 @@ pub(super) fn migrated_push(
 /// map may lack the slots that the previous push deferred.
 fn deferred_slots(slots: &SlotMap, sequence_id: u64) -> Vec<u16> {
     let inner = slots.ranges().iter().filter_map(|(range, _)| {
-        let (first, last) = (range.first.number(), range.last.number());
+        let first = range.first.number();
+        let last = range.last.number();
         let offset = sequence_id.checked_rem(u64::from(last - first).saturating_sub(1))?;
         Some(first + 1 + offset as u16)
     });

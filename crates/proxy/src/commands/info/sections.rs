@@ -129,7 +129,8 @@ fn clients(report: &InfoReport, out: &mut String) {
 
 fn memory(report: &InfoReport, out: &mut String) {
     let process = &report.process;
-    let (data, scripts) = (&report.contents.memory, &report.contents.scripts);
+    let data = &report.contents.memory;
+    let scripts = &report.contents.scripts;
     let clients = report.db.clients.buffered();
     let script_bytes = scripts.script_bytes + scripts.library_bytes;
     let data_bytes = if report.db.is_first() { report.db.process.router.data_bytes() } else { data.used };
@@ -332,7 +333,8 @@ fn replication(report: &InfoReport, out: &mut String) {
     fields!(out, "connected_slaves" => replication.replicas.len());
     for (place, replica) in replication.replicas.iter().enumerate() {
         let ListedReplica { id: _, host, port, state, matched, silent_for } = replica;
-        let (state, lag) = (state.name(), silent_for.as_secs());
+        let state = state.name();
+        let lag = silent_for.as_secs();
         // Writing to a String cannot fail.
         let _ =
             write!(out, "slave{place}:ip={host},port={port},state={state},offset={matched},lag={lag}\r\n");

@@ -172,7 +172,8 @@ fn a_count_for_the_only_shard_left_stands_for_all() {
 
 #[test]
 fn a_command_for_all_shards_is_a_step_of_its_own() {
-    let (set, flush) = (record(EngineCommand::Set, &[b"a", b"1"]), record(EngineCommand::Flushdb, &[]));
+    let set = record(EngineCommand::Set, &[b"a", b"1"]);
+    let flush = record(EngineCommand::Flushdb, &[]);
     let commands = [&set[..], &set, &flush, &flush, &set].concat();
     assert_eq!(replan(&commands, &table(2), SHOP).unwrap().steps(), [2, 1, 1, 1]);
     assert_eq!(replan(&commands, &table(1), SHOP).unwrap().steps(), [5]);

@@ -169,7 +169,8 @@ impl LoggedCauses {
         if logged.len() >= CAUSES {
             logged.clear();
         }
-        let (now, cause) = (Instant::now(), (peer, why.to_owned()));
+        let now = Instant::now();
+        let cause = (peer, why.to_owned());
         let is_news = logged.get(&cause).is_none_or(|since| now.duration_since(*since) >= LOG_INTERVAL);
         if is_news {
             logged.insert(cause, now);

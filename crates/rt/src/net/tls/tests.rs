@@ -76,7 +76,8 @@ async fn meet(
 
 #[tokio::test]
 async fn both_sides_need_a_certificate_of_the_same_authority() {
-    let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
+    let ours = Authority::new("ours");
+    let theirs = Authority::new("theirs");
     let peer = |authority: &Authority, host: &str| PeerTls::new(authority.credentials(host), true);
     let (accepted, connected) = meet(&peer(&ours, "127.0.0.1"), &peer(&ours, "10.0.0.1")).await;
     assert!(matches!(accepted, Some(MaybeTls::Tls(_))));
@@ -110,12 +111,11 @@ async fn a_changed_certificate_is_used_and_a_broken_one_is_not() {
     let authority = Authority::new("ours");
     let folder = tempfile::tempdir().unwrap();
     let credentials = Credentials::load(authority.sign(&folder, "127.0.0.1", 1000)).unwrap();
-    let (server, client) = (
-        PeerTls::new(Arc::clone(&credentials), true),
-        PeerTls::new(authority.credentials("127.0.0.1"), true),
-    );
+    let server = PeerTls::new(Arc::clone(&credentials), true);
+    let client = PeerTls::new(authority.credentials("127.0.0.1"), true);
     let (accepted, connected) = meet(&server, &client).await;
-    let (mut accepted, mut connected) = (accepted.unwrap(), connected.unwrap());
+    let mut accepted = accepted.unwrap();
+    let mut connected = connected.unwrap();
     assert!(!credentials.reload().unwrap());
 
     fs::write(folder.path().join("a.crt"), "nothing").unwrap();

@@ -78,7 +78,8 @@ struct Driver {
 
 impl Driver {
     fn done(&mut self) -> SyncCallback {
-        let (sender, step) = (self.sender.clone(), self.history.len() - 1);
+        let sender = self.sender.clone();
+        let step = self.history.len() - 1;
         self.pending += 1;
         Box::new(move |result| sender.send((step, result.is_ok())).unwrap())
     }

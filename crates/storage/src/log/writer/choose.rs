@@ -51,7 +51,8 @@ pub(super) fn choose(waiting: &mut VecDeque<Op>, batch: &mut Vec<Op>, last_bytes
 /// Takes the operations that fit into one batch and are not behind a waiting operation of their group or a `Close`.
 fn overtake(waiting: &mut VecDeque<Op>, batch: &mut Vec<Op>) -> u64 {
     let mut held = BTreeSet::new();
-    let (mut bytes, mut closing) = (0, false);
+    let mut bytes = 0;
+    let mut closing = false;
     for op in std::mem::take(waiting) {
         closing |= op.group().is_none();
         let goes = !closing

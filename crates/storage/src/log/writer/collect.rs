@@ -119,7 +119,8 @@ impl LogWriter {
     pub(super) fn account_moved(&mut self) {
         let generation = self.active.generation();
         for moved in self.flight.moved.drain(..) {
-            let (group, bytes) = (moved.header.group, moved.bytes());
+            let group = moved.header.group;
+            let bytes = moved.bytes();
             self.counters.moved_bytes.fetch_add(bytes, Relaxed);
             match moved.from {
                 Some(from @ RecordLocation::At { generation: old, .. }) => {

@@ -46,7 +46,8 @@ impl LogWriter {
             self.trim(seal.end());
         }
         let generation = self.active.generation() + 1;
-        let (disk, capacity) = (&*self.disk, self.spares.affordable(self.next_capacity()));
+        let disk = &*self.disk;
+        let capacity = self.spares.affordable(self.next_capacity());
         let keys = &self.options.keys;
         self.active =
             begin_segment(disk, &self.directory, keys, &self.spares, &self.segments, generation, capacity)?;

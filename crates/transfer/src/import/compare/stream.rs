@@ -14,8 +14,8 @@ use crate::import::pieces::EntryId;
 pub(super) fn is_equal(mut own: PlainStream, mut arrived: PlainStream, soon: u64) -> bool {
     // A stream without settings of its own gets the target's defaults.
     let has_settings = own.producers.is_some();
-    let (own_state, arrived_state) =
-        (ProducerState::take(&mut own, soon), ProducerState::take(&mut arrived, soon));
+    let own_state = ProducerState::take(&mut own, soon);
+    let arrived_state = ProducerState::take(&mut arrived, soon);
     if own_state.messages != arrived_state.messages
         || has_settings && own_state.settings != arrived_state.settings
     {
@@ -86,7 +86,8 @@ mod tests {
     const NOW_MS: u64 = 1_000_000;
 
     fn stream() -> PlainStream {
-        let (old, new) = ((1, 0), (NOW_MS, 0));
+        let old = (1, 0);
+        let new = (NOW_MS, 0);
         let group = PlainGroup {
             entries_read: Some(2),
             consumers: vec![PlainConsumer::default()],

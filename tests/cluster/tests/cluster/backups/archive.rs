@@ -57,7 +57,8 @@ fn timelines(vault: &Path) -> Result<Vec<Vec<Json>>> {
 
 /// Writes enough that the records reach the spool's files.
 fn plant(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
-    let (mut client, value) = (cluster.client(node)?, PLANTED.repeat(10_000));
+    let mut client = cluster.client(node)?;
+    let value = PLANTED.repeat(10_000);
     (0..count)
         .try_for_each(|number| client.call(&["SET", &format!("{PLANTED}{number}"), &value]).map(drop))?;
     Ok(())
@@ -66,7 +67,8 @@ fn plant(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
 #[test]
 fn an_encrypted_archive_is_unbroken_through_a_failover_and_begins_anew_after_a_recovery() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let (vault, key) = (folder.path().join("vault"), folder.path().join("key"));
+    let vault = folder.path().join("vault");
+    let key = folder.path().join("key");
     fs::write(&key, "a".repeat(64))?;
     fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
     let setup = Setup::new(3).shards(1).metrics().setting("archive_spool = \"8MB\"");

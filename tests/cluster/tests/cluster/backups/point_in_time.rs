@@ -123,7 +123,8 @@ fn a_flush_a_drop_and_a_rewind_are_undone() -> Result<()> {
 }
 
 fn restore_beside_and_into(dev: &Dev, place: &str, flush: &Json, shop: &mut Client) -> Result<()> {
-    let (all, id) = (["restore", place, "--db", "shop"], text(&flush["event"])?);
+    let all = ["restore", place, "--db", "shop"];
+    let id = text(&flush["event"])?;
     let restore = |more: &[&str]| {
         Ok::<_, anyhow::Error>(
             json_of(dev, &[&all, &["--before", id][..], more].concat())?["databases"][0].take(),

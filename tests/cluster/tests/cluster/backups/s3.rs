@@ -126,12 +126,14 @@ fn read(reader: &mut impl BufRead) -> Result<Option<Request>> {
         return Ok(None);
     }
     let mut words = line.split_whitespace();
-    let (method, target) = (words.next().context("a method")?.to_owned(), words.next().context("a path")?);
+    let method = words.next().context("a method")?.to_owned();
+    let target = words.next().context("a path")?;
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let (bucket, key) = path.trim_start_matches('/').split_once('/').unwrap_or((&path[1..], ""));
     let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     let query = pairs.map(|(name, value)| (name.to_owned(), decoded(value))).collect();
-    let (bucket, key) = (bucket.to_owned(), decoded(key));
+    let bucket = bucket.to_owned();
+    let key = decoded(key);
     let mut headers = BTreeMap::new();
     loop {
         let mut line = String::new();
@@ -278,7 +280,9 @@ fn part(object: &[u8], range: Option<&String>) -> Reply {
 
 fn list(state: &State, query: &BTreeMap<String, String>) -> Reply {
     let given = |name: &str| query.get(name).map_or("", String::as_str);
-    let (prefix, delimiter, after) = (given("prefix"), given("delimiter"), given("continuation-token"));
+    let prefix = given("prefix");
+    let delimiter = given("delimiter");
+    let after = given("continuation-token");
     // A common beginning is listed once, in the place of all that have it.
     let mut listed: BTreeMap<String, Option<usize>> = BTreeMap::new();
     for (key, object) in state.objects.iter().filter(|(key, _)| key.starts_with(prefix)) {

@@ -40,7 +40,8 @@ fn a_schedule_backs_up_every_type_into_a_folder_and_watches_the_objectives() -> 
     let vault = folder.path().join("vault");
     let place = vault.to_str().context("a path")?;
     let dev = Dev::start(&["--nodes", "1", "--shards", "2"])?;
-    let (address, mut client) = (dev.node_address()?, dev.client()?);
+    let address = dev.node_address()?;
+    let mut client = dev.client()?;
     contents::fill(&mut client)?;
     let wanted = held(&mut client)?;
     client.call(&["SELECT", "5"])?;
@@ -106,7 +107,8 @@ fn a_schedule_backs_up_every_type_into_a_folder_and_watches_the_objectives() -> 
 
 #[test]
 fn an_encrypting_schedule_outlives_its_worker_and_the_meta_leader() -> Result<()> {
-    let (s3, folder) = (S3::start()?, tempfile::tempdir()?);
+    let s3 = S3::start()?;
+    let folder = tempfile::tempdir()?;
     let path = |name: &str| folder.path().join(name).display().to_string();
     let [old, new] = ["a", "b"].map(|digit| digit.repeat(64) + "\n");
     for (name, text) in [("old", old.clone()), ("both", new.clone() + &old), ("new", new)] {

@@ -40,7 +40,8 @@ pub(super) struct Application {
 impl Application {
     /// Creates a database at home in the balancer's region, and starts the application with the output of `db env`.
     pub(super) fn start(cluster: &Cluster, balancer: &Balancer) -> Result<Application> {
-        let (redis, http) = (balancer.address(REDIS_PORT), balancer.address(HTTP_PORT));
+        let redis = balancer.address(REDIS_PORT);
+        let http = balancer.address(HTTP_PORT);
         let ip = TcpStream::connect(redis)?.local_addr()?.ip();
         let home = REGIONS[0];
         administer(cluster, &format!("endpoint set {home} redis://{redis} http://{http}"))?;
@@ -50,7 +51,8 @@ impl Application {
             let value = variables.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
             Ok::<_, anyhow::Error>(value.with_context(|| format!("no {name}"))?.trim_matches('"').to_owned())
         };
-        let (redis_url, token) = (variable("REDIS_URL")?, variable("KV_REST_API_TOKEN")?);
+        let redis_url = variable("REDIS_URL")?;
+        let token = variable("KV_REST_API_TOKEN")?;
         ensure!(redis_url.ends_with(&format!("@{redis}")), "{redis_url}");
         ensure!(variable("KV_REST_API_URL")? == format!("http://{http}"), "{variables}");
 

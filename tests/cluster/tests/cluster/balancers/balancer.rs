@@ -64,7 +64,8 @@ pub(super) struct Balancer {
 impl Balancer {
     pub(super) fn start(program: Program, path: &Path, network: &Network, cluster: &Cluster) -> Result<Self> {
         let folder = tempfile::tempdir()?;
-        let (config, log) = (folder.path().join("config"), folder.path().join("log"));
+        let config = folder.path().join("config");
+        let log = folder.path().join("log");
         let mut text = program.shipped_config()?;
         for (node, redis) in cluster.client_addresses().into_iter().enumerate() {
             let shipped = format!("10.0.0.{}", node + 1);

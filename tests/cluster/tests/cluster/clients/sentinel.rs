@@ -31,8 +31,10 @@ fn shop(cluster: &Cluster) -> Result<(String, String)> {
 #[test]
 fn all_processes_name_the_leader_and_announce_its_successor() {
     Setup::new(3).run(|cluster| {
-        let ((user, password), leader) = (shop(cluster)?, cluster.busiest()?);
-        let (old, survivor) = (cluster.nodes()[leader].client_listen(), (leader + 1) % 3);
+        let (user, password) = shop(cluster)?;
+        let leader = cluster.busiest()?;
+        let old = cluster.nodes()[leader].client_listen();
+        let survivor = (leader + 1) % 3;
         let tenant = |cluster: &Cluster, node| -> Result<Client> {
             let mut client = cluster.client(node)?;
             client.call(&["AUTH", &user, &password])?;
@@ -50,7 +52,8 @@ fn all_processes_name_the_leader_and_announce_its_successor() {
                 ensure!(reply.as_array().map(<[Value]>::len) == Some(length), "{list:?}: {reply:?}");
             }
         }
-        let (mut subscriber, mut bystander) = (tenant(cluster, survivor)?, tenant(cluster, survivor)?);
+        let mut subscriber = tenant(cluster, survivor)?;
+        let mut bystander = tenant(cluster, survivor)?;
         subscriber.call(&["SUBSCRIBE", "+switch-master"])?;
         bystander.call(&["PSUBSCRIBE", "*"])?;
         let mut client = tenant(cluster, survivor)?;
@@ -73,7 +76,8 @@ fn all_processes_name_the_leader_and_announce_its_successor() {
 fn a_stopping_master_announces_its_successor_while_it_still_serves() {
     Setup::new(3).setting("shutdown_delay = \"10m\"").run(|cluster| {
         let leader = cluster.busiest()?;
-        let (old, mut client) = (cluster.nodes()[leader].client_listen(), cluster.client(leader)?);
+        let old = cluster.nodes()[leader].client_listen();
+        let mut client = cluster.client(leader)?;
         until(WITHIN, "the leader as master", || master(&mut client, "default") == Some(old))?;
         let mut subscriber = cluster.client(leader)?;
         subscriber.call(&["SUBSCRIBE", "+switch-master"])?;
@@ -90,7 +94,8 @@ fn a_stopping_master_announces_its_successor_while_it_still_serves() {
 #[test]
 fn libraries_come_through_a_killed_and_a_stopped_master() {
     Setup::new(3).run(|cluster| {
-        let ((user, password), leader) = (shop(cluster)?, cluster.busiest()?);
+        let (user, password) = shop(cluster)?;
+        let leader = cluster.busiest()?;
         let first = cluster.nodes()[leader].client_listen();
         let all: Vec<String> = cluster.client_addresses().iter().map(SocketAddr::to_string).collect();
         let mut writers = Vec::new();

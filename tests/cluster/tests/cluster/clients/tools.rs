@@ -24,7 +24,8 @@ fn run(name: &str, address: SocketAddr, arguments: &[&str], input: &str) -> Resu
     };
     child.stdin.take().context("piped")?.write_all(input.as_bytes())?;
     let output = child.wait_with_output()?;
-    let (said, complained) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
+    let said = String::from_utf8(output.stdout)?;
+    let complained = String::from_utf8(output.stderr)?;
     ensure!(output.status.success(), "{name} {arguments:?}: {}\n{said}{complained}", output.status);
     Ok(Some(said))
 }

@@ -28,8 +28,8 @@ impl Writer {
         address: SocketAddr,
         options: &[&str],
     ) -> Result<Option<Writer>> {
-        let (python, modules) =
-            (client_folder()?.join("python/bin/python"), client_folder()?.join("node/node_modules"));
+        let python = client_folder()?.join("python/bin/python");
+        let modules = client_folder()?.join("node/node_modules");
         let (program, library): (PathBuf, PathBuf) = match script {
             _ if script.ends_with("_redis_py.py") => (python.clone(), python),
             "cluster_ioredis.cjs" => ("node".into(), modules.join("ioredis")),

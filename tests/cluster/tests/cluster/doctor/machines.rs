@@ -16,7 +16,8 @@ use crate::{
 #[test]
 fn a_slow_disk_a_wrong_clock_and_a_lost_node_are_found() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let (slow, clock) = (SlowSync::new(folder.path())?, WallClock::new(folder.path(), 0)?);
+    let slow = SlowSync::new(folder.path())?;
+    let clock = WallClock::new(folder.path(), 0)?;
     Setup::new(3).run_unformed(|cluster| {
         for (node, environment) in
             [(0, slow.environment()), (1, slow.environment()), (2, clock.environment())]

@@ -25,13 +25,17 @@ fn each_step_to_a_url_is_checked() -> Result<()> {
     let folder = tempfile::tempdir()?;
     Setup::new(1).http().run(|cluster| {
         let mut addresses = Addresses::new()?;
-        let (certs, secure, unused) =
-            (folder.path().display().to_string(), addresses.take(), addresses.take());
+        let certs = folder.path().display().to_string();
+        let secure = addresses.take();
+        let unused = addresses.take();
         db(cluster, &["create", "shop"])?;
         let environment = db(cluster, &["env", "shop"])?;
         let [redis, http, token] = ["REDIS_URL", "KV_REST_API_URL", "KV_REST_API_READ_ONLY_TOKEN"]
             .map(|name| variable(&environment, name));
-        let (redis, http, token, plain) = (redis?, http?, token?, cluster.nodes()[0].client_listen());
+        let redis = redis?;
+        let http = http?;
+        let token = token?;
+        let plain = cluster.nodes()[0].client_listen();
         ends_at(cluster, redis, &[], None)?;
         ends_at(cluster, http, &["--token", token], None)?;
         // A label of more than 63 characters fails without a query.

@@ -14,7 +14,8 @@ use serde_json::Value as Json;
 use crate::WITHIN;
 
 fn receive(mut stream: &TcpStream, status: u16) -> Result<Json> {
-    let (mut reader, mut length) = (BufReader::new(stream), 0);
+    let mut reader = BufReader::new(stream);
+    let mut length = 0;
     for line in reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()) {
         length = line.strip_prefix("content-length: ").map_or(Ok(length), str::parse)?;
     }
@@ -25,9 +26,10 @@ fn receive(mut stream: &TcpStream, status: u16) -> Result<Json> {
 
 #[test]
 fn a_finding_is_sent_when_it_appears_and_when_it_resolves() -> Result<()> {
-    let (listener, heard) = (TcpListener::bind("127.0.0.1:0")?, Arc::new(Mutex::new(Vec::<Json>::new())));
-    let (setting, log) =
-        (format!("webhook = \"http://{}/hook\"", listener.local_addr()?), Arc::clone(&heard));
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let heard = Arc::new(Mutex::new(Vec::<Json>::new()));
+    let setting = format!("webhook = \"http://{}/hook\"", listener.local_addr()?);
+    let log = Arc::clone(&heard);
     std::thread::spawn(move || {
         // The first call fails, and must be repeated.
         for (number, stream) in listener.incoming().map_while(Result::ok).enumerate() {

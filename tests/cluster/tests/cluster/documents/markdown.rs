@@ -64,7 +64,8 @@ pub(super) fn read_page(page: &str) -> Result<Vec<Step>> {
 }
 
 fn steps(text: &str) -> Result<Vec<Step>> {
-    let (mut steps, mut is_skipped) = (Vec::new(), false);
+    let mut steps = Vec::new();
+    let mut is_skipped = false;
     let mut lines = text.lines().zip(1..);
     while let Some((line, number)) = lines.next() {
         let place = || format!("line {number}: {line}");

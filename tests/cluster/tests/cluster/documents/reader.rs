@@ -210,8 +210,8 @@ impl Reader {
         let mut last = anyhow!("it was not run");
         let attempt = || {
             let output = self.shell(machine, line).stdin(Stdio::null()).output().ok()?;
-            let (said, complaint) =
-                (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+            let said = String::from_utf8_lossy(&output.stdout);
+            let complaint = String::from_utf8_lossy(&output.stderr);
             let is_expected = expected.is_empty() || matches(expected, &said.lines().collect::<Vec<_>>());
             last = anyhow!("{}:\n{said}{complaint}", output.status);
             (output.status.success() && is_expected).then_some(())

@@ -54,7 +54,9 @@ fn check(folder: &Path) -> Result<()> {
     let found = contents(&mut cluster.client(0)?, None)?;
     ensure!(found == wanted, "the directory held\n{wanted}\nand now holds\n{found}");
 
-    let (dev, vault, key) = (Dev::start(&["--nodes", "1"])?, folder.join("vault"), folder.join("key"));
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let vault = folder.join("vault");
+    let key = folder.join("key");
     let point = ["--db", "default", "--at", "latest", "--backup-key-file", text(&key)?];
     dev.ask(&[&["backup", "restore", text(&vault)?], &point[..]].concat())?;
     // Backups do not contain these settings.
@@ -84,7 +86,8 @@ fn those_of_earlier_versions_open_whole() -> Result<()> {
 #[test]
 fn those_of_this_version_open_whole() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let (mut cluster, vault) = (start(folder.path())?, folder.path().join("vault"));
+    let mut cluster = start(folder.path())?;
+    let vault = folder.path().join("vault");
     cluster.client(0)?.call(&["SET", "in the backup", "1"])?;
     let options = ["--every", "24h", "--keep", "1d", "--archive", "1d", "--encrypt"];
     backup(&cluster, &[&["schedule", text(&vault)?], &options[..]].concat())?;

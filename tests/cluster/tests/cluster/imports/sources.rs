@@ -11,7 +11,8 @@ use crate::WITHIN;
 #[test]
 fn append_only_files_and_compressed_files_are_read_to_their_end() -> Result<()> {
     let dev = Dev::start(&["--nodes", "1"])?;
-    let (mut client, to) = (dev.client()?, format!("redis://{}", dev.said("clients")?));
+    let mut client = dev.client()?;
+    let to = format!("redis://{}", dev.said("clients")?);
     for (program, preamble) in RedisServer::programs().iter().zip(["no", "yes", "yes"]) {
         let arguments =
             ["--appendonly", "yes", "--appendfsync", "always", "--aof-use-rdb-preamble", preamble];
@@ -32,7 +33,8 @@ fn append_only_files_and_compressed_files_are_read_to_their_end() -> Result<()> 
         // Only Redis 8.6 and later know this option.
         source.call(&["EVAL", "redis.pcall('XADD', 'produced', 'IDMP', 'p', 'm', '*', 'f', 'v')", "0"])?;
         source.call(&["SAVE"])?;
-        let (wanted, folder) = (contents(&mut source)?, folder_of(&mut source)?);
+        let wanted = contents(&mut source)?;
+        let folder = folder_of(&mut source)?;
         ensure!(Command::new("gzip").args(["--keep", &format!("{folder}/dump.rdb")]).status()?.success());
         for from in [format!("{folder}/appendonlydir"), "-".to_owned()] {
             client.call(&["FLUSHALL"])?;
@@ -43,7 +45,8 @@ fn append_only_files_and_compressed_files_are_read_to_their_end() -> Result<()> 
             ensure!(stale == Value::Array(Vec::new()), "times of delivery are lost: {stale:?}");
         }
         client.call(&["FLUSHALL"])?;
-        let (snapshot, file) = (fs::read(format!("{folder}/dump.rdb"))?, format!("{folder}/other"));
+        let snapshot = fs::read(format!("{folder}/dump.rdb"))?;
+        let file = format!("{folder}/other");
         let mut changed = snapshot.clone();
         let at = changed.windows(9).position(|bytes| bytes == b"elsewhere").unwrap_or_default();
         changed[at] = b'E';
@@ -76,7 +79,8 @@ fn every_master_of_a_cluster_is_read_and_written() -> Result<()> {
         master.1.call(&["CONFIG", "SET", "cluster-announce-ip", &master.0.address().ip().to_string()])?;
         masters.push((master, bus));
     }
-    let (other, bus) = (masters[1].0.0.address(), masters[1].1.clone());
+    let other = masters[1].0.0.address();
+    let bus = masters[1].1.clone();
     masters[0].0.1.call(&["CLUSTER", "MEET", &other.ip().to_string(), &other.port().to_string(), &bus])?;
     for ((_, client, _), _) in &mut masters {
         until(WITHIN, "the cluster", || {
@@ -86,8 +90,9 @@ fn every_master_of_a_cluster_is_read_and_written() -> Result<()> {
         })?;
     }
     let dev = Dev::start(&["--nodes", "1"])?;
-    let (mut client, here, there) =
-        (dev.client()?, format!("redis://{}", dev.said("clients")?), &masters[0].0.2);
+    let mut client = dev.client()?;
+    let here = format!("redis://{}", dev.said("clients")?);
+    let there = &masters[0].0.2;
     client.call(&["EVAL", "for i = 1, 500 do redis.call('SET', 'k' .. i, i) end", "0"])?;
     expect(&["import", &here, "--to", there], 0, "500 keys imported")?;
     expect(&["import", &masters[1].0.2, "--to", there], 2, "the same database")?;
@@ -101,7 +106,8 @@ fn every_master_of_a_cluster_is_read_and_written() -> Result<()> {
 fn no_refusal_is_taken_for_none_and_only_the_named_target_is_written() -> Result<()> {
     let Some((server, mut source, old)) = real("redis-server", &[])? else { return Ok(()) };
     let dev = Dev::start(&["--nodes", "1"])?;
-    let (mut client, to) = (dev.client()?, format!("redis://{}", dev.said("clients")?));
+    let mut client = dev.client()?;
+    let to = format!("redis://{}", dev.said("clients")?);
     source.call(&[
         "EVAL",
         "redis.call('SET', 'a', 1, 'EX', 1000) redis.call('SELECT', 3) redis.call('SET', 'b', 2)",
@@ -168,8 +174,8 @@ fn tls_works_with_a_self_signed_and_a_client_certificate() -> Result<()> {
     let Some((server, mut source, _)) = real("redis-server", &arguments)? else { return Ok(()) };
     source.call(&["SET", "a", "1"])?;
     let dev = Dev::start(&["--nodes", "1"])?;
-    let (from, to) =
-        (format!("valkeys://{}:{port}", server.address().ip()), format!("redis://{}", dev.said("clients")?));
+    let from = format!("valkeys://{}:{port}", server.address().ip());
+    let to = format!("redis://{}", dev.said("clients")?);
     for (more, code, text) in [
         (&["--cert", &cert, "--key", &key][..], 1, "--insecure"),
         (&["--cert", &cert, "--key", &key, "--ca", &cert], 0, "1 keys imported"),

@@ -36,7 +36,8 @@ redis.call('XDEL', 'trimmed', redis.call('XADD', 'trimmed', 'IDMP', 'p', 'm', '*
 #[test]
 fn limits_of_the_target_only_slow_an_import_down() -> Result<()> {
     let dev = Dev::start(&["--nodes", "1"])?;
-    let (mut client, from) = (dev.client()?, format!("redis://{}", dev.said("clients")?));
+    let mut client = dev.client()?;
+    let from = format!("redis://{}", dev.said("clients")?);
     client.call(&["EVAL", FILL, "0"])?;
     client.call(&["EVAL", NEWER, "0"])?;
     client.call(&["EVAL", TRIMMED, "0"])?;
@@ -90,7 +91,8 @@ fn limits_of_the_target_only_slow_an_import_down() -> Result<()> {
 #[test]
 fn export_to_real_servers_copies_supported_keys_and_lists_the_rest() -> Result<()> {
     let dev = Dev::start(&["--nodes", "1"])?;
-    let (mut client, here) = (dev.client()?, format!("redis://{}", dev.said("clients")?));
+    let mut client = dev.client()?;
+    let here = format!("redis://{}", dev.said("clients")?);
     client.call(&["EVAL", FILL, "0"])?;
     let wanted = contents(&mut client)?;
     client.call(&["EVAL", NEWER, "0"])?;

@@ -48,7 +48,8 @@ pub(super) struct Relay {
 impl Relay {
     /// Listens at the IP address of the server.
     pub(super) fn start(server: SocketAddr) -> Result<Relay> {
-        let (listener, state) = (TcpListener::bind((server.ip(), 0))?, Arc::<Mutex<State>>::default());
+        let listener = TcpListener::bind((server.ip(), 0))?;
+        let state = Arc::<Mutex<State>>::default();
         let relay = Relay { address: listener.local_addr()?, state: Arc::clone(&state) };
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
@@ -77,7 +78,8 @@ impl Relay {
 }
 
 fn serve(client: &TcpStream, server: SocketAddr, state: &Mutex<State>) -> io::Result<()> {
-    let (server, is_held) = (&TcpStream::connect(server)?, &Mutex::new(false));
+    let server = &TcpStream::connect(server)?;
+    let is_held = &Mutex::new(false);
     [client, server].into_iter().try_for_each(|socket| socket.set_nodelay(true))?;
     thread::scope(|scope| {
         scope.spawn(|| {

@@ -66,8 +66,10 @@ impl Migration {
         more: &[&str],
         shards: u32,
     ) -> Result<Migration> {
-        let (node, folder) = (&cluster.nodes()[node], tempfile::tempdir()?);
-        let (address, shards) = (node.listen().to_string(), shards.to_string());
+        let node = &cluster.nodes()[node];
+        let folder = tempfile::tempdir()?;
+        let address = node.listen().to_string();
+        let shards = shards.to_string();
         let arguments = ["db", "create", "shop", "--address", &address, "--spread", &shards];
         let created = cluster.command(&arguments[..if shards == "0" { 5 } else { 7 }])?;
         ensure!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));

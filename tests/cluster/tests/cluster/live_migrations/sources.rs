@@ -65,7 +65,9 @@ fn move_slot(masters: &mut [Master]) -> Result<()> {
     let mut id = |at: usize| {
         anyhow::Ok(masters[at].1.call(&["CLUSTER", "MYID"])?.as_str().context("an id")?.to_owned())
     };
-    let (to, from, address) = (id(0)?, id(2)?, masters[0].0.address());
+    let to = id(0)?;
+    let from = id(2)?;
+    let address = masters[0].0.address();
     masters[0].1.call(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &from])?;
     masters[2].1.call(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &to])?;
     masters[2].1.call(&[
@@ -86,7 +88,8 @@ fn a_redis_cluster_goes_there_and_back_through_kills_and_a_moved_slot() -> Resul
     let Some((mut masters, relay)) = redis_cluster()? else { return Ok(()) };
     let all: Vec<_> = masters.iter().map(|(server, _)| server.address()).collect();
     Setup::new(3).run(|cluster| {
-        let (url, node) = (format!("redis://{}", all[0]), (cluster.busiest()? + 1) % 3);
+        let url = format!("redis://{}", all[0]);
+        let node = (cluster.busiest()? + 1) % 3;
         let mut migration = Migration::spread(cluster, node, &url, &[], 2)?;
         migration.expect(&format!("assess {url} --db shop"), 0, "PSYNC from every master")?;
         let traffic = Traffic::start(all[0], migration.clients);
@@ -109,7 +112,8 @@ fn a_redis_cluster_goes_there_and_back_through_kills_and_a_moved_slot() -> Resul
             traffic.wait_for_source()?;
         }
         // This client would take an element that the way back pushes.
-        let (mut blocked, list) = (Client::connect(all[0], WITHIN)?, format!("{}jobs", TAGS[0]));
+        let mut blocked = Client::connect(all[0], WITHIN)?;
+        let list = format!("{}jobs", TAGS[0]);
         blocked.send(&["BLPOP", &list, "0"])?;
         until(WITHIN, "a blocked client", || {
             info(&mut masters[0].1, "blocked_clients").is_ok_and(|count| count == "1")

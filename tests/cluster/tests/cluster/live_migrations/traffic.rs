@@ -66,10 +66,11 @@ impl Traffic {
         let writers = [(SOURCE, source), (MERIDIAN, meridian)].map(|(side, address)| {
             let shared = Arc::clone(&shared);
             thread::spawn(move || {
-                let (mut writers, mut round) =
-                    ([(); TAGS.len()].map(|()| Writer { address, client: None }), 0);
+                let mut writers = [(); TAGS.len()].map(|()| Writer { address, client: None });
+                let mut round = 0;
                 let written = until(Duration::from_secs(3600), "the end of the test", || {
-                    let (_turn, tag) = (shared.turn.read(), round / POLLS_PER_ROUND % TAGS.len());
+                    let _turn = shared.turn.read();
+                    let tag = round / POLLS_PER_ROUND % TAGS.len();
                     if round % POLLS_PER_ROUND == 0 {
                         writers[tag].round(side, tag, &shared.tally);
                     }
@@ -101,7 +102,8 @@ impl Traffic {
 
     /// Stops the writers until the following side has the same contents as the other, and checks the counts.
     pub(super) fn check(&self, sources: &[SocketAddr]) -> Result<()> {
-        let (_turn, mut last) = (self.shared.turn.write(), anyhow!("nothing was read"));
+        let _turn = self.shared.turn.write();
+        let mut last = anyhow!("nothing was read");
         let compare = || -> Result<()> {
             let difference =
                 contents::difference(&contents::read(sources)?, &contents::read(&[self.meridian])?);
@@ -208,7 +210,8 @@ impl Writer {
 /// Reads as a consumer, and writes in a transaction. Only the comparison checks these writes, so any of them may be refused.
 fn write_more(client: &mut Client, tag: usize, number: i64) -> Result<()> {
     let [_, _, events, _, totals, recent, bag, brief] = &WRITTEN.map(|name| format!("{}{name}", TAGS[tag]));
-    let (text, brief) = (&number.to_string(), &format!("{brief}:{}", number % 4));
+    let text = &number.to_string();
+    let brief = &format!("{brief}:{}", number % 4);
     let replies = client.pipeline(&[
         vec!["XREADGROUP", "GROUP", "workers", "one", "COUNT", "1", "STREAMS", events, ">"],
         vec!["MULTI"],

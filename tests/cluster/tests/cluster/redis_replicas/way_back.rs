@@ -73,8 +73,8 @@ struct Way {
 impl Way {
     fn begin(target: &Target, mut servers: Vec<Real>, link: Link) -> Result<Way> {
         let is_valkey = info(&mut servers[0].client, "valkey_version").is_ok();
-        let (folder, dialect) =
-            (tempfile::tempdir()?, if is_valkey { Dialect::Valkey } else { Dialect::Redis });
+        let folder = tempfile::tempdir()?;
+        let dialect = if is_valkey { Dialect::Valkey } else { Dialect::Redis };
         let options = WayBackOptions {
             folder: folder.path().join("spool"),
             dialect,
@@ -108,7 +108,8 @@ impl Way {
     }
 
     fn as_client(target: &Target, servers: Vec<Real>) -> Result<Way> {
-        let (seed, is_cluster) = (servers[0].server.address(), servers.len() > 1);
+        let seed = servers[0].server.address();
+        let is_cluster = servers.len() > 1;
         let connect = Arc::new(
             move |address: Option<(String, u16)>| -> std::pin::Pin<Box<dyn Future<Output = _> + Send>> {
                 let address = address.unwrap_or_else(|| (seed.ip().to_string(), seed.port()));
@@ -140,7 +141,8 @@ impl Way {
             ));
             resumed.is_ok()
         });
-        let (way, link) = (resumed?, self.link.clone());
+        let way = resumed?;
+        let link = self.link.clone();
         let served = way.clone();
         let task = target.runtime.spawn(async move {
             match link {
@@ -167,7 +169,8 @@ impl Way {
 
 /// A Redis Cluster of two masters.
 fn redis_cluster() -> Result<Vec<Real>> {
-    let (mut masters, mut first) = (Vec::new(), None::<(SocketAddr, u16)>);
+    let mut masters = Vec::new();
+    let mut first = None::<(SocketAddr, u16)>;
     for slots in ["0 8000", "8001 16383"] {
         let bus = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let arguments = format!("--cluster-enabled yes --cluster-port {bus}");
@@ -191,7 +194,9 @@ fn the_way_back_applies_every_write_once_through_restarts_a_failover_and_slot_mo
         let Some(mut service) = Real::start("redis-server", "")? else { return Ok(()) };
         call(&mut service.client, "ACL SETUSER default -psync -dump -restore -config")?;
         db(cluster, &["create", "shop"])?;
-        let (shop, leader, target) = (Application::new(cluster, "shop")?, cluster.leaders()?[1], Target::new(cluster)?);
+        let shop = Application::new(cluster, "shop")?;
+        let leader = cluster.leaders()?[1];
+        let target = Target::new(cluster)?;
         let mut client = shop.client(cluster, (leader + 1) % 3)?;
         let mut ways = vec![Way::as_client(&target, vec![service])?, Way::as_client(&target, redis_cluster()?)?];
         ways.extend(Real::each("")?.into_iter().map(|real| Way::to_replica(&target, real)).collect::<Result<Vec<_>>>()?);

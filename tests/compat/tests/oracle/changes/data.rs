@@ -43,7 +43,8 @@ pub(crate) struct Data {
 impl Data {
     /// The data of `items` in these slots that has not expired by `time_ms`.
     pub(crate) fn of(items: impl IntoIterator<Item = RdbItem>, slots: &[SlotRange], time_ms: u64) -> Data {
-        let (mut data, mut selected) = (Data::default(), 0);
+        let mut data = Data::default();
+        let mut selected = 0;
         let is_live = |expiry: Option<u64>| expiry.is_none_or(|at_ms| at_ms > time_ms);
         for item in items {
             match item {
@@ -71,7 +72,8 @@ impl Data {
     /// Panics with the first key that differs from that of `wanted`.
     pub(crate) fn assert_is(&self, wanted: &Data, context: &dyn Fn() -> String) {
         for name @ (number, key) in self.keys.keys().chain(wanted.keys.keys()) {
-            let (found, wanted) = (self.keys.get(name), wanted.keys.get(name));
+            let found = self.keys.get(name);
+            let wanted = wanted.keys.get(name);
             assert!(
                 found == wanted,
                 "the key \"{}\" of the numbered database {number} differs: {}\nfound:  {:.2000}\nwanted: {:.2000}",

@@ -77,7 +77,8 @@ fn follow(link: &mut Link, end: &Call, context: &str) -> Engine {
     let head = |from| FollowHead { source: 0, session: 1, from, replication_id: "" }.encode();
     apply(&wire::record(EngineCommand::SetFence, &[&encode_fence(Fence::new(DatabaseMode::Following, 1))]));
     apply(&wire::fenced(1, &wire::record(EngineCommand::FollowBegin, &[&head(0)])));
-    let (mut db_index, mut applied) = (0, 0);
+    let mut db_index = 0;
+    let mut applied = 0;
     loop {
         let call = link.command();
         match &call[0].to_ascii_uppercase()[..] {
@@ -110,7 +111,8 @@ fn an_engine_follows_real_servers_like_their_replicas() {
             let (Some(master), Some(mut replica)) = (master, Server::start(&program)) else { continue };
             let mut client = Client::connect(master.address()).expect("it listens");
             let mut link = Link::open(master.address());
-            let (host, port) = (master.address().ip().to_string(), master.address().port().to_string());
+            let host = master.address().ip().to_string();
+            let port = master.address().port().to_string();
             replica.call(texts(&["REPLICAOF", &host, &port]));
             let is_online = || {
                 let info = call(&mut client, &[&split("INFO replication")]);
@@ -128,7 +130,8 @@ fn an_engine_follows_real_servers_like_their_replicas() {
                 // In a transaction, no command blocks.
                 call(&mut client, &[&split("MULTI"), &one, &split("EXEC")]);
             }
-            let (end, context) = (split("SET end 1"), format!("{program}, seed {seed}"));
+            let end = split("SET end 1");
+            let context = format!("{program}, seed {seed}");
             assert_eq!(call(&mut client, &[&end, &split("WAIT 1 20000")]), b"+OK\r\n:1\r\n");
             let mut engine = follow(&mut link, &end, &context);
             let time_ms = now_ms() + MARGIN_MS;

@@ -29,7 +29,8 @@ impl Backup {
     pub(super) fn take(logs: &mut [Log; 2], owners: [usize; 2]) -> Backup {
         let mut taken = Backup { bases: Vec::new(), ..Backup::empty() };
         for (half, owner) in owners.into_iter().enumerate() {
-            let (log, slots) = (&mut logs[owner], runs(Some(half)));
+            let log = &mut logs[owner];
+            let slots = runs(Some(half));
             log.open();
             for item in backup(&mut log.engine) {
                 match &item {
@@ -38,7 +39,8 @@ impl Backup {
                     _ => taken.items.push(item),
                 }
             }
-            let (index, slot_version) = (log.engine.index(), log.slot_version);
+            let index = log.engine.index();
+            let slot_version = log.slot_version;
             taken.bases.push(ReplayBase { shard: SHARDS[owner], index, slot_version, slots });
         }
         taken

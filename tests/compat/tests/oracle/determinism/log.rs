@@ -124,7 +124,8 @@ pub(crate) fn texts(words: &[&str]) -> Call {
 /// The replies of a section, each without its length.
 fn replies(section: &SectionResult) -> Vec<&[u8]> {
     let SectionResult::Done(bytes) = section else { return Vec::new() };
-    let (mut rest, mut found) = (&bytes[..], Vec::new());
+    let mut rest = &bytes[..];
+    let mut found = Vec::new();
     while let Some((length, tail)) = rest.split_first_chunk::<4>() {
         let (reply, tail) = tail.split_at(u32::from_le_bytes(*length) as usize);
         found.push(reply);
@@ -170,7 +171,8 @@ impl Log {
 
     /// A call of a script or function, or of one of the commands about them.
     fn scripting(&mut self) -> Call {
-        let (key, body) = (self.key(), BODIES[self.random.random_range(0..BODIES.len())]);
+        let key = self.key();
+        let body = BODIES[self.random.random_range(0..BODIES.len())];
         // Earlier formats let a script that does not write answer the access time of its replica.
         let body = if !self.format.has(Feature::DeterministicReadScripts) && body.contains("idletime") {
             BODIES[0]
@@ -225,7 +227,8 @@ impl Log {
             return call.split(' ').map(|word| word.as_bytes().to_vec()).collect();
         }
         if self.random.random_bool(0.05) {
-            let (key, span) = (self.key(), self.random.random_range(1..300).to_string());
+            let key = self.key();
+            let span = self.random.random_range(1..300).to_string();
             return texts(&["PEXPIRE", &key, &span]);
         }
         loop {
@@ -286,9 +289,10 @@ impl Log {
 
     /// An order that may be stale, or of another timeline.
     fn archive_order(&mut self) -> ArchiveOrder {
-        let (state, entries) = (self.engine.archive(), self.engine.index());
-        let (epoch, index) =
-            (state.epoch + self.random.random_range(0..3), self.random.random_range(0..entries + 3));
+        let state = self.engine.archive();
+        let entries = self.engine.index();
+        let epoch = state.epoch + self.random.random_range(0..3);
+        let index = self.random.random_range(0..entries + 3);
         let timeline = state.timeline + u64::from(self.random.random_bool(0.2));
         match self.random.random_range(0..6) {
             0 => ArchiveOrder::Recover { epoch },
@@ -306,8 +310,8 @@ impl Log {
 
     /// What proxies send besides what clients call.
     fn of_proxies(&mut self) -> (EngineCommand, Vec<u8>) {
-        let (session, sequence) =
-            (self.session.to_le_bytes(), self.random.random_range(0..=self.sequence).to_le_bytes());
+        let session = self.session.to_le_bytes();
+        let sequence = self.random.random_range(0..=self.sequence).to_le_bytes();
         let key = self.key().into_bytes();
         let setting = ["4", "128", "1", "512"][self.random.random_range(0..4)].as_bytes();
         let name = ["hash-max-listpack-entries", "set-max-intset-entries", "zset-max-listpack-entries"];
@@ -421,7 +425,8 @@ impl Log {
 
     /// The next command of a migration's runner, for one of two sources. It may repeat groups, or leave a gap.
     fn follow(&mut self) -> (EngineCommand, Vec<u8>) {
-        let (source, mut reply) = (u16::from(self.random.random_bool(0.1)), Vec::new());
+        let source = u16::from(self.random.random_bool(0.1));
+        let mut reply = Vec::new();
         let (_, query) = make(EngineCommand::FollowState, &[&source.to_le_bytes()]);
         let read = self.engine.read(DatabaseId::DEFAULT, 0, &query, &mut reply).ok();
         let encoded =
@@ -434,7 +439,9 @@ impl Log {
             let head = FollowHead { session: self.random.random_range(1..3), ..head };
             return make(EngineCommand::FollowBegin, &[&head.encode()]);
         }
-        let (mut groups, mut records, mut name) = (Vec::new(), Vec::new(), EngineCommand::Follow);
+        let mut groups = Vec::new();
+        let mut records = Vec::new();
+        let mut name = EngineCommand::Follow;
         for _ in 0..self.random.random_range(1..6) {
             let count = [1, 1, 1, 0, 2][self.random.random_range(0..5)];
             let mut own: Vec<u8> = (0..count).flat_map(|_| self.any_record().1).collect();
@@ -444,7 +451,8 @@ impl Log {
                 let range = [first, first + 2000].map(u16::to_le_bytes);
                 (name, own) = make(EngineCommand::FlushSlots, &[b"ALL", range.as_flattened()]);
             }
-            let (offset, is_copying) = (self.engine.index(), self.random.random());
+            let offset = self.engine.index();
+            let is_copying = self.random.random();
             groups.extend(
                 FollowGroup { offset, db_index: 2, is_copying, restarts, bytes: own.len() as u32 }.encode(),
             );
@@ -496,7 +504,8 @@ impl Log {
         };
         let mut builder = self.builder();
         builder.admit(self.engine.index().saturating_sub(self.random.random_range(0..3)));
-        let (mut watches, mut called) = (None, Vec::new());
+        let mut watches = None;
+        let mut called = Vec::new();
         let mut evictions = self.evictions();
         evictions.retain(|(command, _)| self.knows(*command));
         let clients = self.random.random_range(0..3);
@@ -562,7 +571,8 @@ impl Log {
 
     /// Makes a string of so many bytes, in pieces. It expires soon, because every entry costs a snapshot.
     pub(super) fn grow_large_value(&mut self, bytes: usize) {
-        let (first, last) = ((bytes - 2).to_string(), (bytes - 1).to_string());
+        let first = (bytes - 2).to_string();
+        let last = (bytes - 1).to_string();
         for call in [
             &["SETRANGE", "large", &first, "x"][..],
             &["SETRANGE", "large", &last, "x"],
@@ -574,7 +584,8 @@ impl Log {
 
     /// Applies an entry on all replicas, and compares them.
     fn apply(&mut self, builder: Builder) -> Applied {
-        let (index, entry) = (self.engine.index() + 1, builder.finish());
+        let index = self.engine.index() + 1;
+        let entry = builder.finish();
         let begun = self.twins.each_ref().map(|twin| (twin.kind, twin.apply(index, entry.clone())));
         let applied = self.engine.apply(index, &entry).expect("a well-formed entry");
         let wanted = Outcome::new(&mut self.engine, &applied, true);

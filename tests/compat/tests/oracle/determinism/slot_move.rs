@@ -65,10 +65,14 @@ impl Mover {
     /// Takes the next step, or begins a move.
     pub(super) fn step(&mut self, logs: &mut [Log; 2]) {
         let mut current = self.in_flight.take().unwrap_or_else(|| self.begin());
-        let (from, half, version) = (current.from, current.half, self.version);
+        let from = current.from;
+        let half = current.half;
+        let version = self.version;
         let [source, target] = logs.get_disjoint_mut([from, 1 - from]).expect("two shards");
         let other_owner = half.map(|half| self.owners[1 - half]);
-        let (joins, keeps, runs) = (other_owner == Some(1 - from), other_owner == Some(from), runs(half));
+        let joins = other_owner == Some(1 - from);
+        let keeps = other_owner == Some(from);
+        let runs = runs(half);
         let gives_up = self.random.random_bool(0.05);
         current.stage = match current.stage.clone() {
             Stage::Copy | Stage::Open(_) if gives_up => Stage::Refuse,
@@ -135,7 +139,8 @@ impl Mover {
     }
 
     fn copy(&mut self, source: &Log, target: &mut Log) -> Stage {
-        let ((position, ..), version) = (self.position(target), self.version);
+        let (position, ..) = self.position(target);
+        let version = self.version;
         let budget = 1 << self.random.random_range(8..20);
         let lend =
             move |engine: &Engine| engine.slot_move_chunk(DatabaseId::DEFAULT, version, &position, budget);

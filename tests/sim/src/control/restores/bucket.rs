@@ -161,7 +161,8 @@ impl ObjectStore for Bucket {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (objects, prefix) = (Arc::clone(&self.objects), prefix.cloned());
+        let objects = Arc::clone(&self.objects);
+        let prefix = prefix.cloned();
         let fate = self.draw("LIST", &prefix.clone().unwrap_or_default());
         stream::once(suffer(fate, async move { Ok(objects.list(prefix.as_ref())) })).try_flatten().boxed()
     }

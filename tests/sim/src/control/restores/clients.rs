@@ -65,7 +65,8 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(run: &Arc<Run>, database: DatabaseId, number: u8, is_alone: bool) -> Client {
         let draw = Draw::new(run.world.scenario.seed, 100 + 10 * u64::from(database.0) + u64::from(number));
-        let (run, group) = (Arc::clone(run), String::new());
+        let run = Arc::clone(run);
+        let group = String::new();
         Client { run, database, number, is_alone, draw, group, db_index: 0, invoked_ms: 0 }
     }
 
@@ -100,7 +101,9 @@ impl Client {
                 self.record(|keys| add(keys.entry("count"), 1));
             }
             1 | 2 => {
-                let (from, to, log) = (self.key("from"), self.key("to"), self.key("log"));
+                let from = self.key("from");
+                let to = self.key("to");
+                let log = self.key("log");
                 let queued = [
                     self.encode(C::Decrby, &[&from, value]),
                     self.encode(C::Incrby, &[&to, value]),
@@ -146,7 +149,8 @@ impl Client {
     /// Sets, extends and appends to a key that often expires first. The reply tells whether it had.
     async fn change_lease(&mut self, value: &str) -> Result<(), Stopped> {
         let span_ms = self.draw.between(100, 6000);
-        let (expiry_ms, parts) = (self.invoked_ms + span_ms, vec![value.to_owned()]);
+        let expiry_ms = self.invoked_ms + span_ms;
+        let parts = vec![value.to_owned()];
         match self.draw.between(0, 5) {
             0 => {
                 self.call(C::Set, "lease", &[value, "PXAT", &expiry_ms.to_string()]).await?;
@@ -162,7 +166,9 @@ impl Client {
                 false => self.record(|keys| keys.entry("lease").parts[0] += value),
             },
             _ => {
-                let (count, lease, span) = (self.key("count"), self.key("lease"), span_ms.to_string());
+                let count = self.key("count");
+                let lease = self.key("lease");
+                let span = span_ms.to_string();
                 let record = self.encode(C::Eval, &["0-16383", SCRIPT, "2", &count, &lease, value, &span]);
                 let reply = self.send(record).await?;
                 let time_ms = if let Value::Integer(time_ms) = reply { time_ms.unsigned_abs() } else { 0 };
@@ -183,7 +189,8 @@ impl Client {
 
     /// Sends a command to all shards. Each executes it at its own time, so each group records it separately.
     async fn change_all(&mut self, serial: u64) -> Result<(), Stopped> {
-        let (one, other) = (self.db_index, self.db_index ^ 1);
+        let one = self.db_index;
+        let other = self.db_index ^ 1;
         let change: &dyn Fn(&mut Keys) = match self.draw.between(0, 3) {
             0 if self.number == 0 => {
                 let code = format!(
@@ -236,7 +243,8 @@ impl Client {
     }
 
     fn record_in(&self, group: &str, times_ms: RangeInclusive<u64>, change: impl FnOnce(&mut Selected<'_>)) {
-        let (mut histories, db_index) = (self.run.histories.lock(), self.db_index);
+        let mut histories = self.run.histories.lock();
+        let db_index = self.db_index;
         histories
             .entry(self.database)
             .or_default()
@@ -244,8 +252,8 @@ impl Client {
     }
 
     fn encode(&self, command: C, args: &[&str]) -> Vec<u8> {
-        let (mut record, head) =
-            (Vec::new(), Head { command, protocol: Protocol::Resp2, db_index: self.db_index });
+        let mut record = Vec::new();
+        let head = Head { command, protocol: Protocol::Resp2, db_index: self.db_index };
         wire::encode(&mut record, head, args.iter().map(|arg| arg.as_bytes()));
         record
     }
@@ -256,7 +264,8 @@ impl Client {
 
     /// Sends a record to the shard of the current group.
     async fn send(&self, record: Vec<u8>) -> Result<Value, Stopped> {
-        let (router, database) = (&self.run.router, self.database);
+        let router = &self.run.router;
+        let database = self.database;
         let table = router.table();
         let link =
             table.link(table.owner(database, slot_of(self.group.as_bytes())).ok_or(ReplyError::NO_MAP)?);
@@ -266,7 +275,8 @@ impl Client {
     }
 
     async fn broadcast(&self, command: C, args: &[&str]) -> Result<(), Stopped> {
-        let (database, record) = (self.database, self.encode(command, args));
+        let database = self.database;
+        let record = self.encode(command, args);
         let call = AllShardsCall {
             database,
             everywhere: false,
@@ -282,7 +292,8 @@ impl Client {
     }
 
     fn judge(&self, record: &[u8], reply: &[u8]) -> Result<Value, Stopped> {
-        let (Client { database, group, db_index, .. }, command) = (self, wire::commands(record).next());
+        let Client { database, group, db_index, .. } = self;
+        let command = wire::commands(record).next();
         self.run.world.note(format!("{database}/{db_index} {group} {command:?}: {}", reply.escape_ascii()));
         match decode(&Bytes::copy_from_slice(reply)) {
             Ok(Some((value, _))) if !matches!(value, Value::Error(_)) => Ok(value),

@@ -73,12 +73,14 @@ async fn moves(run: &Run, mut draw: Draw, until: Instant) {
     while Instant::now() < until {
         pause(&mut draw, 500, 2500).await;
         let outcome = if draw.percent(35) {
-            let (name, spread) = (RESHARDED.to_owned(), draw.between(1, 3) as u32);
+            let name = RESHARDED.to_owned();
+            let spread = draw.between(1, 3) as u32;
             let change = DatabaseChange::SetPlacement { name, placement: Placement::default(), spread };
             let changed = timeout(MOVE_TIMEOUT, run.router.admin().change_database(change)).await;
             format!("spread {spread}: {:?}", changed.map(|changed| changed.is_ok()))
         } else {
-            let (to, range) = (*draw.pick(&shared), draw.pick(quarters.ranges()).0);
+            let to = *draw.pick(&shared);
+            let range = draw.pick(quarters.ranges()).0;
             let runs = if draw.percent(25) { Vec::new() } else { vec![range] };
             let order = draw.percent(85).then_some((to, runs));
             format!("{order:?} at {} nodes", run.shared.moves.send(order.clone()).unwrap_or(0))

@@ -28,7 +28,8 @@ pub(super) struct Contents(BTreeMap<String, Keys>);
 impl Contents {
     /// The items of an RDB file.
     pub(super) fn of(items: impl IntoIterator<Item = RdbItem>) -> Result<Contents, String> {
-        let (mut contents, mut db_index) = (Contents::default(), 0);
+        let mut contents = Contents::default();
+        let mut db_index = 0;
         for item in items {
             let (group, key, entry) = match item {
                 RdbItem::Database(number) => {
@@ -41,7 +42,8 @@ impl Contents {
                     Entry { parts: vec![text(&code)], expiry_ms: None },
                 ),
                 RdbItem::Key { key, payload, expires_at } => {
-                    let (key, value) = (text(&key), Plain::of_payload(&payload).and_then(parts));
+                    let key = text(&key);
+                    let value = Plain::of_payload(&payload).and_then(parts);
                     let found = key.strip_prefix('{').and_then(|rest| rest.split_once('}')).zip(value);
                     let ((group, name), parts) = found.ok_or_else(|| format!("no client wrote {key}"))?;
                     (group.to_owned(), (db_index, name.to_owned()), Entry { parts, expiry_ms: expires_at })

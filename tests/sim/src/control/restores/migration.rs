@@ -44,8 +44,11 @@ fn command(offset: u64) -> String {
 /// Creates the database and begins its migration. Call it before any fault.
 pub(super) async fn begin(run: &Run) -> Result<(), Violation> {
     let spread = if run.world.scenario.seed.is_multiple_of(4) { 0 } else { 2 };
-    let (limits, placement, reads) = (Limits::default(), Placement::default(), ReadLevel::default());
-    let (name, users) = (NAME.to_owned(), Vec::new());
+    let limits = Limits::default();
+    let placement = Placement::default();
+    let reads = ReadLevel::default();
+    let name = NAME.to_owned();
+    let users = Vec::new();
     run.change(DatabaseChange::Create { name, limits, users, placement, spread, reads }).await?;
     run.until("voters", |map| map.shards.values().all(|shard| shard.voters().count() == 3)).await?;
     let migration = LiveMigration::new("redis://source", LiveMethod::Psync);
@@ -55,7 +58,8 @@ pub(super) async fn begin(run: &Run) -> Result<(), Violation> {
 
 /// Follows the source until the faults are over, cuts over, and checks the data.
 pub(super) async fn follow(run: &Run) -> Result<(), Violation> {
-    let (mut draw, begun) = (Draw::new(run.world.scenario.seed, 20), Instant::now());
+    let mut draw = Draw::new(run.world.scenario.seed, 20);
+    let begun = Instant::now();
     let rounds = || (begun.elapsed().as_millis() / ROUND.as_millis()) as u64 + 1;
     let mut runners = 0;
     while !run.is_ending.load(Ordering::Relaxed) {

@@ -33,7 +33,8 @@ pub(super) async fn every_second(run: &Run, databases: &BTreeMap<&str, DatabaseI
         run.change(DatabaseChange::Drop { name: MOVED.to_owned() }).await?;
         run.until("the end of a drop", |map| !map.databases.contains_key(&databases[MOVED])).await?;
     }
-    let (mut restored, mut refused) = (0, 0);
+    let mut restored = 0;
+    let mut refused = 0;
     for (name, id) in databases {
         let first_ms = run.first_backups_ms.lock()[id] + run.shared.plan.slack_ms();
         let seconds = first_ms.div_ceil(1000)..=last_ms[id] / 1000;
@@ -82,7 +83,8 @@ async fn compare_with_history(
     id: DatabaseId,
     seconds: impl Iterator<Item = u64>,
 ) -> Result<usize, Violation> {
-    let (store, mut count) = (run.shared.store(), 0);
+    let store = run.shared.store();
+    let mut count = 0;
     for time_ms in seconds.map(|second| second * 1000) {
         match keys_at(&store, name, time_ms).await {
             Ok(items) => {

@@ -38,7 +38,8 @@ pub(super) fn is_space(byte: u8) -> bool {
 pub(super) fn read(text: &[u8], ignores_case: bool) -> Result<(Set, usize), Fault> {
     let is_negated = text.first() == Some(&b'^');
     let first = usize::from(is_negated);
-    let (mut set, mut at) = ([false; 256], first);
+    let mut set = [false; 256];
+    let mut at = first;
     loop {
         match text.get(at..).unwrap_or_default() {
             [] => return Err(MISSING_BRACKET),

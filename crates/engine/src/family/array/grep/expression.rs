@@ -164,7 +164,8 @@ impl Parser<'_> {
     /// Translates the text after `(?`: a group with flags `(?i-n:…)`, inline flags `(?i)` that apply to the rest of
     /// the enclosing group, or a comment `(?#…)`.
     fn extension(&mut self) -> Result<(), Fault> {
-        let (mut flags, mut on) = (self.flags, true);
+        let mut flags = self.flags;
+        let mut on = true;
         loop {
             match self.take() {
                 Some(b'i') => flags.ignores_case = on,

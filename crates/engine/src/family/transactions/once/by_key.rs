@@ -55,7 +55,8 @@ pub(super) fn execute(
 ) -> Result<(), Bytes> {
     writer.select(call.head.db_index);
     let existed: Vec<bool> = args.iter().step_by(step).map(|key| writer.exists(writer.key(key))).collect();
-    let (mut record, mut answer) = (Vec::new(), Vec::new());
+    let mut record = Vec::new();
+    let mut answer = Vec::new();
     wire::encode(&mut record, call.head, args.iter().copied());
     call.manner.note(&mut record);
     Records::new(&record).flatten().for_each(|call| nested(writer, &call, &mut answer));

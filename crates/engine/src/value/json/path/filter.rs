@@ -81,7 +81,8 @@ impl Filter {
             Filter::Exists(Operand::Literal(literal)) => !matches!(literal, Json::Bool(false) | Json::Null),
             Filter::Exists(operand) => !operand.values(walk, value)?.is_empty(),
             Filter::Compare(left, how, right) => {
-                let (left, right) = (left.values(walk, value)?, right.values(walk, value)?);
+                let left = left.values(walk, value)?;
+                let right = right.values(walk, value)?;
                 walk.visit(left.len().saturating_mul(right.len()))?;
                 for value in &right {
                     walk.meter.spend(value.weight().saturating_mul(left.len()))?;
