@@ -354,6 +354,18 @@ impl ClusterModel {
         assert!(before.is_none_or(|before| before.until_ms <= after.until_ms));
     }
 
+    fn set_fence(&mut self, name: &'static str, closes: bool, is_stale: bool) {
+        let Some((id, database)) = self.map().database_named(name) else { return };
+        let current = database.fence.token;
+        let is_refused = is_stale || database.live.is_some();
+        let mode = if closes { DatabaseMode::Loading } else { DatabaseMode::Open };
+        let seen = current.wrapping_sub(is_stale.into());
+        let fence = Fence::new(mode, current + 1);
+        let change = meta::SetFence { database: id.0, seen, fence: Some(fence.into()) };
+        assert_eq!(self.apply(Kind::SetFence(change)), !is_refused);
+        self.fences.extend((!is_refused).then_some((name, fence)));
+    }
+
     fn happen(&mut self, event: ClusterEvent) {
         let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
         let node = |index: usize| nodes[index % nodes.len()];
@@ -396,17 +408,7 @@ impl ClusterModel {
                 self.desired.remove(NAMES[name]);
                 self.fences.remove(NAMES[name]);
             }
-            ClusterEvent::Fence { name, closes, is_stale } => {
-                let Some((id, database)) = self.map().database_named(NAMES[name]) else { return };
-                let current = database.fence.token;
-                let is_refused = is_stale || database.live.is_some();
-                let mode = if closes { DatabaseMode::Loading } else { DatabaseMode::Open };
-                let seen = current.wrapping_sub(is_stale.into());
-                let fence = Fence::new(mode, current + 1);
-                let change = meta::SetFence { database: id.0, seen, fence: Some(fence.into()) };
-                assert_eq!(self.apply(Kind::SetFence(change)), !is_refused);
-                self.fences.extend((!is_refused).then_some((NAMES[name], fence)));
-            }
+            ClusterEvent::Fence { name, closes, is_stale } => self.set_fence(NAMES[name], closes, is_stale),
             ClusterEvent::Record(name, seconds) => self.record_database(NAMES[name], seconds),
             ClusterEvent::Live(name, step) => self.take_live_step(NAMES[name], step),
             ClusterEvent::Join(region) => self.join(REGIONS[region]),

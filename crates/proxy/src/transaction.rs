@@ -408,17 +408,15 @@ impl Transaction {
         }
         scripts.sort_unstable();
         scripts.dedup();
-        let queued = self.queued;
-        let _lease = self.lease;
         Ok(PreparedTransaction {
             link,
             conditions,
             records,
             scripts,
-            queued,
+            queued: self.queued,
             once: None,
             only_reads: false,
-            _lease,
+            _lease: self.lease,
         })
     }
 }

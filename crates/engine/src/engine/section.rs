@@ -193,9 +193,7 @@ impl Engine {
         if count != head.count {
             return Err(CorruptEntry::Malformed);
         }
-        if let Some(observed) = observed {
-            observed.end();
-        }
+        observed.into_iter().for_each(|observed| observed.end());
         if format.has(Feature::Budgets) && count > remembered {
             account.has_overrun |= account.spent.overruns(&limits);
             self.store.shared.throttle.note_section(head, defers, reply_bytes);

@@ -131,7 +131,6 @@ pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, Man
     let body = &request.body[..];
     let parameter = |at: usize| matched.parameters.get(at).map_or("", String::as_str);
     let name = parameter(0);
-    let token_id = parameter(1);
     Ok(ManageOutput::Json(match matched.route.operation {
         ManageOperation::Session => json!(request.principal),
         ManageOperation::Cluster => json!(reports::cluster(admin).await?),
@@ -188,17 +187,20 @@ pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, Man
             json!(CreatedToken::from(&credential))
         }
         ManageOperation::RevokeToken => {
-            let listed = admin.database(name).await?;
-            let user = listed.database.users.get(token_id.as_bytes());
-            let user =
-                user.ok_or_else(|| AdminError::NotFound(format!("there is no token \"{token_id}\"")))?;
-            let changes = vec![UserChange::removal(token_id.as_bytes(), user)];
-            admin.change_database(DatabaseChange::Users { database: listed.id, changes }).await?;
+            revoke_token(admin, name, parameter(1)).await?;
             Value::Null
         }
         ManageOperation::ListRegions => json!(RegionList(admin.regions().await?)),
         ManageOperation::Document => openapi::document(),
     }))
+}
+
+async fn revoke_token(admin: &ClusterClient, database: &str, token_id: &str) -> Result<(), AdminError> {
+    let listed = admin.database(database).await?;
+    let user = listed.database.users.get(token_id.as_bytes());
+    let user = user.ok_or_else(|| AdminError::NotFound(format!("there is no token \"{token_id}\"")))?;
+    let changes = vec![UserChange::removal(token_id.as_bytes(), user)];
+    admin.change_database(DatabaseChange::Users { database: listed.id, changes }).await.map(drop)
 }
 
 /// Creates a full and a read-only credential, as `meridian db env` does.

@@ -235,11 +235,7 @@ pub(super) fn set(
     context.db.process.config.changed(&own)?;
     let own: Vec<(Vec<u8>, Vec<u8>)> =
         own.into_iter().map(|change| (change.name.to_vec(), change.value.to_vec())).collect();
-    let mut calls = Vec::new();
-    for (setting, value) in &replicated {
-        calls.extend_from_slice(&wire::record(EngineCommand::Setting, &[setting.name.as_bytes(), value]));
-    }
-    let calls = Bytes::from(calls);
+    let calls = setting_records(&replicated);
     let count = replicated.len() as u32;
     let db = Arc::clone(context.db);
     let protocol = reply.protocol();
@@ -266,6 +262,15 @@ pub(super) fn set(
         }
         bytes
     })))
+}
+
+/// The commands with which a shard sets these replicated settings.
+fn setting_records(replicated: &[(&Setting, &[u8])]) -> Bytes {
+    let mut records = Vec::new();
+    for (setting, value) in replicated {
+        records.extend_from_slice(&wire::record(EngineCommand::Setting, &[setting.name.as_bytes(), value]));
+    }
+    Bytes::from(records)
 }
 
 /// Replaces all passwords of the user `default` by this one. An empty password means that none is required.

@@ -173,7 +173,7 @@ async fn a_large_request_is_cut_for_nodes_that_put_it_together() {
     const LENGTH: usize = 2 * PIECE_BYTES + 1;
     for (format, expected) in [
         (Format::FIRST, vec![(1, LENGTH), (2, 1)]),
-        (REQUESTS_IN_PIECES, vec![(2, 1), (1, PIECE_BYTES), (1, PIECE_BYTES), (1, 1)]),
+        (Feature::ChunkedRequests.format(), vec![(2, 1), (1, PIECE_BYTES), (1, PIECE_BYTES), (1, 1)]),
     ] {
         let mut world = world(format).await;
         world.reads.send(true).unwrap();
