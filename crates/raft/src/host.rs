@@ -276,7 +276,8 @@ impl RaftHost {
         let last = log.state().last.map_or(0, |last| last.index);
         let mark = self.applying.mark(shard);
         let skipped = self.skipped.range((shard, 0)..=(shard, last)).map(|(_, index)| *index).collect();
-        let applier = Applier::new(machine, snapshots.clone(), Arc::clone(&progress), skipped, mark);
+        let applier =
+            Applier::new(store.clone(), machine, snapshots.clone(), Arc::clone(&progress), skipped, mark);
         let opened = Raft::new(self.node.0, Arc::clone(&self.config), network, store, applier).await;
         let raft = restored(opened.map_err(|fatal| fatal.to_string()), &progress).await;
         let raft = raft.map_err(|why| not_restored(why, &progress, &log, &snapshots))?;

@@ -6,12 +6,14 @@ use std::{
     ops::{Bound, RangeBounds},
     sync::Arc,
     time::Duration,
+    vec,
 };
 
-use futures_util::{Stream, stream};
+use futures_util::{Stream, StreamExt, stream};
 use meridian_storage::{GroupLog, LogPosition, SyncCallback};
 use openraft::{
     EntryPayload, LogState, RaftLogReader,
+    entry::RaftEntry,
     storage::{IOFlushed, RaftLogStorage},
 };
 use tokio::sync::oneshot;
@@ -35,6 +37,10 @@ const COMMIT_INDEX_SAVE_ENTRIES: u64 = 64;
 /// would delay writes that clients wait for: with 100,000 keys expiring per second, such syncs add 5 to 7 ms to the
 /// 99th percentile of SET, against 1 ms without them.
 const LAZY_SYNC_DELAY: Duration = Duration::from_millis(10);
+
+/// The term of an entry that stands for one that is not read yet. Of the real entries only the first has it, and reading that
+/// one again does no harm.
+const PLACEHOLDER_TERM: u64 = 0;
 
 /// The log of one shard.
 #[derive(Clone)]
@@ -60,6 +66,27 @@ impl LogStore {
     fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.log.entries(start..end, READ_BYTES_MAX)?;
         entries.into_iter().map(|entry| Ok(wire::entry_from_log(entry)?)).collect()
+    }
+
+    /// The entry that `entry` stands for. `following` entries are applied after it; `read` holds those that were read ahead.
+    ///
+    /// # Errors
+    /// If the log cannot be read, or lacks the entry.
+    pub(crate) fn load(
+        &self,
+        entry: Entry,
+        following: usize,
+        read: &mut vec::IntoIter<Entry>,
+    ) -> io::Result<Entry> {
+        let index = entry.log_id.index();
+        if entry.log_id != wire::log_id(PLACEHOLDER_TERM, index) {
+            return Ok(entry);
+        }
+        if read.len() == 0 {
+            *read = self.read(index, index + 1 + following as u64)?.into_iter();
+        }
+        let loaded = read.next().filter(|loaded| loaded.log_id.index() == index);
+        loaded.ok_or_else(|| io::Error::other(format!("the log has lost entry {index}")))
     }
 
     fn may_wait(&self, entry: &Entry) -> bool {
@@ -120,24 +147,14 @@ impl RaftLogReader<RaftTypeConfig> for LogStore {
         self.read(start, end)
     }
 
+    /// Yields placeholders, which [`LogStore::load`] replaces. openraft collects all entries that wait to be applied before
+    /// it applies the first. After a long restore that would be the whole log, in memory and read without a break.
     async fn entries_stream<R>(&mut self, range: R) -> impl Stream<Item = io::Result<Entry>> + Send
     where
         R: RangeBounds<u64> + Clone + Debug + Send,
     {
         let (start, end) = self.bounds(&range);
-        let reader = self.clone();
-        let pieces = stream::try_unfold((reader, start), move |(reader, start)| async move {
-            if start >= end {
-                return Ok(None);
-            }
-            let some = reader.read(start, end)?;
-            if some.is_empty() {
-                return Err(io::Error::other(format!("the log has lost entry {start}")));
-            }
-            let next = start + some.len() as u64;
-            Ok(Some((stream::iter(some.into_iter().map(Ok)), (reader, next))))
-        });
-        Box::pin(futures_util::TryStreamExt::try_flatten(pieces))
+        stream::iter(start..end).map(|index| Ok(Entry::new_blank(wire::log_id(PLACEHOLDER_TERM, index))))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

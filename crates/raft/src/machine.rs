@@ -26,6 +26,7 @@ use openraft::{
 
 use crate::{
     applying::ApplyMark,
+    log_store::LogStore,
     progress::{ApplyProgress, RestoreStatus},
     snapshot::{self, SnapshotBuilder},
     types::{ApplyReply, LogId, RaftTypeConfig, Snapshot, SnapshotMeta, StoredMembership},
@@ -74,6 +75,7 @@ pub trait SnapshotSource: Send {
 
 /// Applies entries to a [`StateMachine`] for openraft and tracks the applied index.
 pub(crate) struct Applier {
+    log: LogStore,
     machine: Arc<dyn StateMachine>,
     snapshots: snapshot::SnapshotStore,
     progress: Arc<ApplyProgress>,
@@ -86,6 +88,7 @@ pub(crate) struct Applier {
 
 impl Applier {
     pub(crate) fn new(
+        log: LogStore,
         machine: Arc<dyn StateMachine>,
         snapshots: snapshot::SnapshotStore,
         progress: Arc<ApplyProgress>,
@@ -93,7 +96,7 @@ impl Applier {
         mark: ApplyMark,
     ) -> Self {
         let membership = StoredMembership::default();
-        Applier { machine, snapshots, progress, skipped, mark, applied: None, membership }
+        Applier { log, machine, snapshots, progress, skipped, mark, applied: None, membership }
     }
 
     /// Waits until the last installed snapshot is restored.
@@ -140,7 +143,9 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
     {
         self.restored().await?;
         let mut running_since = Instant::now();
+        let mut read_ahead = Vec::new().into_iter();
         while let Some((entry, responder)) = entries.try_next().await? {
+            let entry = self.log.load(entry, entries.size_hint().0, &mut read_ahead)?;
             let index = entry.log_id.index();
             if let Some(last) = self.applied.as_ref().map(|last| last.index())
                 && index != last + 1

@@ -29,7 +29,7 @@ use crate::{
 /// The approximate size of one chunk of moved data.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Adds the move service of a member.
+/// Adds the slot move service of a member.
 pub(crate) fn add_to(routes: Routes, member: &Arc<Member>) -> Routes {
     add_service(routes, Box::new(SlotMoveHandler(Arc::downgrade(member))), MessageLimits::both(MESSAGE_BYTES))
 }
