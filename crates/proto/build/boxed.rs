@@ -58,7 +58,7 @@ pub(crate) fn generate(service: &ServiceDescriptorProto) -> String {
 
 /// A method of the client. Only the conversion of its argument is generic.
 fn call(client: &str, method: &MethodDescriptorProto) -> String {
-    let name = snake_case(method.name());
+    let name = function_name(method);
     let input = path(method.input_type());
     let output = streamed_if(method.server_streaming(), path(method.output_type()));
     let stream = format!("futures_util::Stream<Item = {input}>");
@@ -76,11 +76,11 @@ fn call(client: &str, method: &MethodDescriptorProto) -> String {
         ]
     };
     let future =
-        format!("futures_util::future::BoxFuture<'_, Result<tonic::Response<{output}>, tonic::Status>>");
+        format!("futures_util::future::BoxFuture<'c, Result<tonic::Response<{output}>, tonic::Status>>");
     format!(
         "
-        pub fn {name}(&mut self, request: {parameter}) -> {future} {{
-            fn boxed(client: &mut {client}, request: {request}) -> {future} {{
+        pub fn {name}<'c>(&'c mut self, request: {parameter}) -> {future} {{
+            fn boxed<'c>(client: &'c mut {client}, request: {request}) -> {future} {{
                 Box::pin(client.{name}(request))
             }}
             boxed(&mut self.0, {converted})
@@ -91,7 +91,7 @@ fn call(client: &str, method: &MethodDescriptorProto) -> String {
 
 /// A method of the server, which calls the boxed handler.
 fn forward(method: &MethodDescriptorProto) -> String {
-    let name = snake_case(method.name());
+    let name = function_name(method);
     let input = streamed_if(method.client_streaming(), path(method.input_type()));
     let output = match method.server_streaming() {
         true => format!("Self::{}Stream", method.name()),
@@ -104,6 +104,11 @@ fn forward(method: &MethodDescriptorProto) -> String {
         }}
         "
     )
+}
+
+/// A raw identifier, because a method may be named like a keyword.
+fn function_name(method: &MethodDescriptorProto) -> String {
+    format!("r#{}", snake_case(method.name()))
 }
 
 fn streamed_if(is_stream: bool, message: String) -> String {

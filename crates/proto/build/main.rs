@@ -1,5 +1,7 @@
 //! Compiles `/proto` with protox, so that no protoc is needed.
 
+#![expect(clippy::print_stdout, reason = "a build script talks to Cargo that way")]
+
 mod boxed;
 
 use std::{env, fs, path::Path};
