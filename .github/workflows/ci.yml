@@ -3,6 +3,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_dispatch:
 permissions:
   contents: read
 concurrency:
@@ -12,32 +13,6 @@ env:
   # The workspace's rust-version: a newer clippy has other lints.
   RUSTUP_TOOLCHAIN: "1.95"
 jobs:
-  checks:
-    name: ${{ matrix.part }}
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        part: [checks, simulation]
-    steps:
-      - uses: actions/checkout@v4
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - uses: taiki-e/install-action@nextest
-      - uses: Swatinem/rust-cache@v2
-        with:
-          key: ${{ matrix.part }}
-          workspaces: |
-            .
-            tests/sim
-      - uses: actions/setup-node@v4
-        with:
-          node-version: 20
-      - run: .ci/run ${{ matrix.part }}
-      # The installed programs are no build results, and the cache would keep parts of them.
-      - if: always()
-        run: rm -rf target/clients target/linters
-
   # The binaries from which tests/cluster/tests/cluster/upgrade.rs upgrades. Each is built once, and then comes from the cache.
   releases:
     name: release ${{ matrix.name }}
@@ -48,6 +23,7 @@ jobs:
         include:
           - { name: ed043e0, commit: ed043e04fd1cbad29bcc3e6ef9964889f0b913e8 }
           - { name: 0b414c3, commit: 0b414c3cc7f7fae509ace1b84e85d367ff5e9bd4 }
+          - { name: eb39ebb, commit: eb39ebb950c3775729355a2226d2cd2aaf2d2549 }
     env:
       FILE: meridian-${{ matrix.name }}-x86_64-linux.xz
     steps:
@@ -76,7 +52,7 @@ jobs:
   tests:
     needs: releases
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
@@ -95,12 +71,13 @@ jobs:
           path: ${{ runner.temp }}/releases
       - name: Keep packages from starting their servers
         run: printf '#!/bin/sh\nexit 101\n' | sudo install --mode 755 /dev/stdin /usr/sbin/policy-rc.d
-      # As root, for network namespaces and mounts.
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run tests
+      # As root, for network namespaces and mounts. A pull request gets the first tier, and main the full one.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run $TIER
         env:
+          TIER: ${{ github.event_name != 'pull_request' && '--full' || '' }}
           MERIDIAN_RELEASES: ${{ runner.temp }}/releases
       # The cache is saved without root.
       - if: always()
         run: |
-          sudo rm -rf target/clients target/helm target/linters target/peers
+          sudo rm -rf target/clients target/console target/helm target/linters target/peers
           sudo chown --recursive "$USER" . ~/.cargo

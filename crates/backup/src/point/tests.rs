@@ -332,7 +332,7 @@ async fn a_file_has_the_matching_keys_and_a_cluster_gets_large_ones_in_pieces() 
     let saved = &base.manifest.databases[0];
     let point = Some(&mut point);
     let pattern = Some(&b"user:*"[..]);
-    let source = KeySource { store, backup: &base.name, saved, point, pattern, throttle: &mut throttle };
+    let mut source = KeySource { store, backup: &base.name, saved, point, pattern, throttle: &mut throttle };
     assert_eq!(source.write_file(&mut file).await.unwrap(), 2);
     assert!(file.starts_with(b"REDIS0012"), "a field has an expiry");
     let mut file = RdbFile::open(&file[..]).unwrap();

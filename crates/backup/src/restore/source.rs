@@ -55,7 +55,7 @@ impl KeySource<'_> {
     /// # Errors
     /// If the backup or the archive is damaged, or the store or `out` fails.
     #[meridian_rt::boxed(?Send)]
-    pub async fn write_file(mut self, out: &mut dyn Write) -> Result<u64, BackupError> {
+    pub async fn write_file(&mut self, out: &mut dyn Write) -> Result<u64, BackupError> {
         let mut version = 0;
         let backup = self.backup;
         let saved = self.saved;

@@ -196,7 +196,7 @@ async fn write_file(
     let pattern = arguments.options().pattern;
     let mut throttle = throttle(arguments.rate);
     let mut summary = summary_json(backup, point.as_ref());
-    let source = KeySource {
+    let mut source = KeySource {
         store,
         backup: &backup.name,
         saved,
