@@ -302,11 +302,10 @@ async fn load(cluster: &Cluster, groups: u32, clients: u64, window: Duration) {
     }
     latencies.sort_unstable();
     let count = latencies.len().max(1);
+    let [p50, p99] = [50, 99].map(|percent| latencies[count * percent / 100]);
     println!(
-        "groups={groups} clients={clients} writes/s={:.0} p50={:?} p99={:?} commands/entry={:.1} us/write={:.2} cpu={:.0}% refused={}",
+        "groups={groups} clients={clients} writes/s={:.0} p50={p50:?} p99={p99:?} commands/entry={:.1} us/write={:.2} cpu={:.0}% refused={}",
         count as f64 / elapsed,
-        latencies[count / 2],
-        latencies[count * 99 / 100],
         count as f64 / entries.max(1) as f64,
         used * 1e6 / count as f64,
         used / elapsed * 100.0,

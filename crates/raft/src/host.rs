@@ -258,10 +258,8 @@ impl RaftHost {
         let record = Arc::new(record);
         let progress = Arc::new(ApplyProgress::new(log.clone(), self.limit.bytes));
         let lease = Arc::new(LeaderLease::default());
-        let timeouts = Arc::new(AdaptiveTimeouts::new(
-            self.timing,
-            DeferredReplication::new(self.surplus_delay, self.began),
-        ));
+        let deferral = DeferredReplication::new(self.surplus_delay, self.began);
+        let timeouts = Arc::new(AdaptiveTimeouts::new(self.timing, deferral));
         let network = ReplicaNetwork {
             shard: shard.0,
             links: Arc::clone(&self.links),

@@ -33,7 +33,7 @@ pub use tokio::net::{
 /// The operating system's socket of a connection, for its options. Only a simulated connection has none.
 #[cfg(not(feature = "sim"))]
 #[inline]
-pub fn os_socket(stream: &TcpStream) -> Option<&tokio::net::TcpStream> {
+pub fn os_socket(stream: &TcpStream) -> Option<&TcpStream> {
     Some(stream)
 }
 

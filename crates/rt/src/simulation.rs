@@ -26,7 +26,8 @@ pub(crate) fn is_active() -> bool {
     false
 }
 
-#[cfg(all(test, feature = "sim"))]
+#[cfg(test)]
+#[cfg(feature = "sim")]
 mod tests {
     use crate::{clock, machine};
 

@@ -355,7 +355,8 @@ mod tests {
     }
 }
 
-#[cfg(all(test, feature = "sim"))]
+#[cfg(test)]
+#[cfg(feature = "sim")]
 mod simulated_tests {
     use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 

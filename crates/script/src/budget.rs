@@ -54,7 +54,7 @@ pub(crate) fn text_max() -> usize {
 }
 
 /// The instruction budget of a run, and how much of it is used. Clones share the state.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Budget {
     /// The format of the run's log entry: [`RunOptions::format`](crate::RunOptions::format).
     format: Rc<Cell<Format>>,
@@ -63,6 +63,19 @@ pub(crate) struct Budget {
     limit: Rc<Cell<u64>>,
     over: Rc<Cell<bool>>,
     kill: Rc<RefCell<Option<Arc<AtomicBool>>>>,
+}
+
+impl Default for Budget {
+    /// Without a limit, because a new sandbox runs its prelude before its first run begins.
+    fn default() -> Budget {
+        Budget {
+            format: Rc::default(),
+            used: Rc::default(),
+            limit: Rc::new(Cell::new(u64::MAX)),
+            over: Rc::default(),
+            kill: Rc::default(),
+        }
+    }
 }
 
 impl Budget {

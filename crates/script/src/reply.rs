@@ -76,9 +76,7 @@ pub(crate) fn to_lua(lua: &Lua, resp: &mut &[u8], protocol: Protocol) -> mlua::R
         return scalar.into_lua(lua).map(Some);
     }
     let Some(end) = resp.windows(2).position(|pair| pair == b"\r\n") else { return Ok(None) };
-    let Some((kind, line)) = resp[..end].split_first() else { return Ok(None) };
-    let kind = *kind;
-    let line = line;
+    let Some((&kind, line)) = resp[..end].split_first() else { return Ok(None) };
     *resp = &resp[end + 2..];
     let value = match kind {
         b'-' => raise::error_table(lua, lua.create_string(line)?)?,
