@@ -224,6 +224,7 @@ impl<'a> ReplyWriter<'a> {
     }
 
     /// A bulk string, or null.
+    #[inline]
     pub fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
         match bytes {
             Some(bytes) => self.bulk(bytes),

@@ -431,6 +431,7 @@ impl CommandSpec {
     }
 
     /// Whether a call's running time grows with the size of its keys' values, or with the number of keys.
+    #[inline]
     pub fn grows(&self) -> bool {
         // Commands that replace or remove values (MSET, DEL) do not read them.
         let looks = |keys: &KeySpec| keys.flags.intersects(KeyFlags::RO.union(KeyFlags::RW));
@@ -442,6 +443,7 @@ impl CommandSpec {
     /// Whether this call may block. `call` is the whole call, name first.
     ///
     /// Stream commands block only with the `BLOCK` option.
+    #[inline]
     pub fn may_block(&self, call: &[&[u8]]) -> bool {
         self.flags.contains(Flags::BLOCKING)
             && (!matches!(self.group, Group::Stream) || crate::table::read_waits(call).next().is_some())

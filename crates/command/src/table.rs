@@ -46,11 +46,23 @@ macro_rules! commands {
         impl $name {
             /// All variants, in table order.
             pub const ALL: &'static [$name] = &[$($name::$variant),+];
+            /// One more than the highest id.
+            const IDS: usize = {
+                let mut highest = 0;
+                $(if $id > highest { highest = $id; })+
+                highest + 1
+            };
 
             /// The row of this command.
             #[inline]
             pub const fn spec(self) -> &'static CommandSpec {
-                match self { $($name::$variant => { const ROW: CommandSpec = $row; &ROW }),+ }
+                // A `match` would be compiled, with all rows, in every crate that calls this.
+                static ROWS: [&CommandSpec; $name::IDS] = {
+                    let mut rows = [&UNUSED_ID; $name::IDS];
+                    $(rows[$id] = { const ROW: CommandSpec = $row; &ROW };)+
+                    rows
+                };
+                ROWS[self as usize]
             }
 
             /// The id that represents the command on the wire and in the log. It is never reused.
@@ -59,12 +71,21 @@ macro_rules! commands {
             }
 
             /// The command with this id, if there is one.
+            #[inline]
             pub const fn from_id(id: u16) -> Option<$name> {
-                match id { $($id => Some($name::$variant),)+ _ => None }
+                static BY_ID: [Option<$name>; $name::IDS] = {
+                    let mut commands = [None; $name::IDS];
+                    $(commands[$id] = Some($name::$variant);)+
+                    commands
+                };
+                if (id as usize) < $name::IDS { BY_ID[id as usize] } else { None }
             }
         }
     };
 }
+
+/// Fills the places of ids that no command has. It is never read.
+const UNUSED_ID: CommandSpec = string::GET;
 
 commands!(
     /// Commands that the engine executes.

@@ -115,6 +115,7 @@ pub fn put_under_key(buffer: &mut Vec<u8>, start: usize, key: &[u8], keep_ms: u6
 }
 
 /// Unwraps a record that [`put_under_key`] or [`fenced()`] has wrapped. Returns any other record unchanged.
+#[inline]
 pub fn without_key(record: Record<'_>) -> Record<'_> {
     if let Some((_, inner)) = unfenced(&record) {
         return inner;
@@ -138,6 +139,7 @@ pub struct Record<'a> {
 
 impl<'a> Record<'a> {
     /// The arguments, without the command name.
+    #[inline]
     pub fn args(&self) -> Args<'_> {
         Args::new(&self.parts)
     }
@@ -225,6 +227,7 @@ impl<'a> Records<'a> {
 impl<'a> Iterator for Records<'a> {
     type Item = Result<Record<'a>, Unreadable>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
             return None;
@@ -238,6 +241,7 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
+#[inline]
 fn decode<'a>(rest: &mut &'a [u8]) -> Option<Record<'a>> {
     let whole = *rest;
     let length = take_u32(rest)? as usize;
@@ -262,6 +266,7 @@ fn decode<'a>(rest: &mut &'a [u8]) -> Option<Record<'a>> {
 }
 
 /// Determines why the first record of a batch cannot be decoded.
+#[cold]
 fn why(mut batch: &[u8]) -> Unreadable {
     let id = take_u32(&mut batch).and_then(|_| batch.first_chunk()).map(|id| u16::from_le_bytes(*id));
     match id {
@@ -270,6 +275,7 @@ fn why(mut batch: &[u8]) -> Unreadable {
     }
 }
 
+#[inline]
 fn take_u32(rest: &mut &[u8]) -> Option<u32> {
     let (head, tail) = rest.split_first_chunk::<4>()?;
     *rest = tail;

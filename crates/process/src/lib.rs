@@ -3,9 +3,7 @@
 //! Every command passes through all three, so they are apart from the crates that are compiled without optimization.
 //! A program that links this crate allocates with mimalloc.
 
+mod allocator;
 pub mod logging;
 pub mod runtime;
 pub mod span_layer;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

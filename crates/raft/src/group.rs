@@ -185,6 +185,7 @@ impl Group {
     ///
     /// True while it leads, has applied an entry of its term, holds a lease from a majority, and is not transferring
     /// leadership. Check it **after** reading the value: the process may be paused in between.
+    #[inline]
     pub fn can_read(&self) -> bool {
         self.0.can_read()
     }

@@ -36,6 +36,7 @@ mod tombstone;
 mod types;
 mod vote_record;
 mod voter_logs;
+mod watch;
 mod wire;
 
 pub use applying::Applying;

@@ -206,6 +206,7 @@ impl RequestParser {
     }
 
     /// Returns the number of fully processed bytes at the front of the buffer. The caller must drop exactly that many.
+    #[inline]
     pub fn take_consumed(&mut self) -> usize {
         if self.stage == Stage::Complete {
             self.next_command();

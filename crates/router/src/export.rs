@@ -116,6 +116,7 @@ impl Router {
     ///
     /// # Errors
     /// Fails if a shard has no leader for several seconds, or if slots have moved since a part was chosen.
+    #[meridian_rt::boxed]
     pub async fn export_database(
         &self,
         database: DatabaseId,

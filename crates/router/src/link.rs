@@ -352,6 +352,7 @@ impl Link {
     }
 
     /// Whether parts should wait for [`Link::room`].
+    #[inline]
     pub fn is_full(&self) -> bool {
         let state = self.state.lock();
         state.bytes + state.away >= LINK_BYTES

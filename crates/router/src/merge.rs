@@ -18,6 +18,7 @@ pub(crate) fn mark_whole(out: &mut Vec<u8>) {
 }
 
 /// Strips the internal mark from a reply, so that it can be sent to the client.
+#[inline]
 pub fn without_mark(reply: &[u8]) -> &[u8] {
     reply.strip_prefix(&[WHOLE]).unwrap_or(reply)
 }

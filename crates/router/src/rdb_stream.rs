@@ -23,6 +23,7 @@ impl RdbStream {
     ///
     /// # Errors
     /// Fails if a shard has no leader for several seconds.
+    #[meridian_rt::boxed]
     pub async fn begin(router: &Router, database: DatabaseId) -> Result<RdbStream, DatabaseExportError> {
         RdbStream::with_options(router, database, ExportOptions::default()).await
     }
@@ -31,6 +32,7 @@ impl RdbStream {
     ///
     /// # Errors
     /// As [`Router::export_database`].
+    #[meridian_rt::boxed]
     pub async fn with_options(
         router: &Router,
         database: DatabaseId,

@@ -179,6 +179,7 @@ impl Router {
 
     /// A counter that grows whenever [`Router::table`] changes an existing route. A new database does not raise it,
     /// because it does not affect the users of other databases.
+    #[inline]
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }

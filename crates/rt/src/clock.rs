@@ -1,6 +1,6 @@
 //! The clocks: a monotonic one for timeouts and leases, and the wall clock for Redis' current time.
 
-use std::time::Duration;
+use std::{mem::MaybeUninit, time::Duration};
 
 pub use tokio::time::Instant;
 
@@ -74,8 +74,25 @@ pub fn wall_micros() -> u64 {
     if crate::simulation::is_active() {
         return simulated::wall_micros();
     }
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    since.map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
+    let time = realtime();
+    let Ok(seconds) = u64::try_from(time.tv_sec) else { return 0 };
+    seconds.saturating_mul(1_000_000).saturating_add(u64::try_from(time.tv_nsec).unwrap_or(0) / 1000)
+}
+
+/// Every read takes the wall clock twice, and `SystemTime` needs three times the instructions. This goes through the C
+/// library, as `SystemTime` does, so that a preloaded library can shift the clock.
+#[expect(unsafe_code, reason = "the safe wrappers are slower, or bypass the C library")]
+fn realtime() -> libc::timespec {
+    let mut time = MaybeUninit::<libc::timespec>::zeroed();
+    // SAFETY: the call writes one timespec, and all zeros are a valid one too.
+    unsafe {
+        assert_eq!(
+            libc::clock_gettime(libc::CLOCK_REALTIME, time.as_mut_ptr()),
+            0,
+            "every system has this clock"
+        );
+        time.assume_init()
+    }
 }
 
 /// Formats a Unix time in microseconds as RFC 3339: `2026-03-01T12:00:00.000000Z`.
