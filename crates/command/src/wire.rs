@@ -81,6 +81,7 @@ impl ExecutionMode {
         }
     }
 
+    #[inline]
     fn of(flags: u8) -> ExecutionMode {
         ExecutionMode { untouched: flags & UNTOUCHED != 0, lenient: flags & LENIENT != 0 }
     }

@@ -33,10 +33,10 @@ impl RdbStream {
     /// # Errors
     /// As [`Router::export_database`].
     #[meridian_rt::boxed]
-    pub async fn with_options(
+    pub async fn with_options<'o>(
         router: &Router,
         database: DatabaseId,
-        options: ExportOptions<'_>,
+        options: ExportOptions<'o>,
     ) -> Result<RdbStream, DatabaseExportError> {
         let copy = router.export_database(database, options).await?;
         let writer = Some(RdbWriter::new(copy.rdb_version));
