@@ -116,11 +116,10 @@ impl Router {
     ///
     /// # Errors
     /// Fails if a shard has no leader for several seconds, or if slots have moved since a part was chosen.
-    #[meridian_rt::boxed]
-    pub async fn export_database<'o>(
+    pub async fn export_database(
         &self,
         database: DatabaseId,
-        options: ExportOptions<'o>,
+        options: ExportOptions<'_>,
     ) -> Result<DatabaseExport, DatabaseExportError> {
         let policy = RetryPolicy {
             retry: Some(Retry::within(EXPORT_BACKOFF, RETRY_DEADLINE)),

@@ -32,11 +32,10 @@ impl RdbStream {
     ///
     /// # Errors
     /// As [`Router::export_database`].
-    #[meridian_rt::boxed]
-    pub async fn with_options<'o>(
+    pub async fn with_options(
         router: &Router,
         database: DatabaseId,
-        options: ExportOptions<'o>,
+        options: ExportOptions<'_>,
     ) -> Result<RdbStream, DatabaseExportError> {
         let copy = router.export_database(database, options).await?;
         let writer = Some(RdbWriter::new(copy.rdb_version));
