@@ -38,10 +38,6 @@ const COMMIT_INDEX_SAVE_ENTRIES: u64 = 64;
 /// 99th percentile of SET, against 1 ms without them.
 const LAZY_SYNC_DELAY: Duration = Duration::from_millis(10);
 
-/// The term of an entry that stands for one that is not read yet. Of the real entries only the first has it, and reading that
-/// one again does no harm.
-const PLACEHOLDER_TERM: u64 = 0;
-
 /// The log of one shard.
 #[derive(Clone)]
 pub(crate) struct LogStore {
@@ -70,6 +66,8 @@ impl LogStore {
 
     /// The entry that `entry` stands for. `following` entries are applied after it; `read` holds those that were read ahead.
     ///
+    /// A placeholder is a blank entry with the real log id. An entry that is really blank is read once more.
+    ///
     /// # Errors
     /// If the log cannot be read, or lacks the entry.
     pub(crate) fn load(
@@ -78,15 +76,15 @@ impl LogStore {
         following: usize,
         read: &mut vec::IntoIter<Entry>,
     ) -> io::Result<Entry> {
-        let index = entry.log_id.index();
-        if entry.log_id != wire::log_id(PLACEHOLDER_TERM, index) {
+        if !matches!(entry.payload, EntryPayload::Blank) {
             return Ok(entry);
         }
-        if read.len() == 0 {
-            *read = self.read(index, index + 1 + following as u64)?.into_iter();
+        if let Some(loaded) = read.find(|loaded| loaded.log_id == entry.log_id) {
+            return Ok(loaded);
         }
-        let loaded = read.next().filter(|loaded| loaded.log_id.index() == index);
-        loaded.ok_or_else(|| io::Error::other(format!("the log has lost entry {index}")))
+        let index = entry.log_id.index();
+        *read = self.read(index, index + 1 + following as u64)?.into_iter();
+        read.next().filter(|loaded| loaded.log_id == entry.log_id).ok_or_else(|| lost(index))
     }
 
     fn may_wait(&self, entry: &Entry) -> bool {
@@ -121,6 +119,10 @@ pub(crate) async fn wait(operation: impl FnOnce(SyncCallback)) -> io::Result<()>
     receiver.await.unwrap_or_else(|_| Err(io::Error::other("the log has stopped")))
 }
 
+fn lost(index: u64) -> io::Error {
+    io::Error::other(format!("the log has lost entry {index}"))
+}
+
 pub(crate) fn id_of(position: &LogPosition) -> LogId {
     wire::log_id(position.term, position.index)
 }
@@ -135,7 +137,7 @@ impl RaftLogReader<RaftTypeConfig> for LogStore {
         while start < end {
             let some = self.read(start, end)?;
             if some.is_empty() {
-                return Err(io::Error::other(format!("the log has lost entry {start}")));
+                return Err(lost(start));
             }
             start += some.len() as u64;
             entries.extend(some);
@@ -154,7 +156,11 @@ impl RaftLogReader<RaftTypeConfig> for LogStore {
         R: RangeBounds<u64> + Clone + Debug + Send,
     {
         let (start, end) = self.bounds(&range);
-        stream::iter(start..end).map(|index| Ok(Entry::new_blank(wire::log_id(PLACEHOLDER_TERM, index))))
+        let log = &self.log;
+        stream::iter(start..end).map(move |index| {
+            let term = log.term(index).ok_or_else(|| lost(index))?;
+            Ok(Entry::new_blank(wire::log_id(term, index)))
+        })
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

@@ -432,6 +432,13 @@ impl GroupLog {
         read::entries(&self.cell, &self.shared.segments, &range, max_bytes)
     }
 
+    /// The term of an entry, without reading it. `None` if the log does not have the entry.
+    pub fn term(&self, index: u64) -> Option<u64> {
+        let memory = self.cell.memory.lock();
+        let offset = usize::try_from(index.checked_sub(memory.first)?).ok()?;
+        memory.slots.get(offset).map(|slot| slot.term)
+    }
+
     /// Queues an operation under the group's lock, so that the writer sees operations in the order in which they
     /// changed memory.
     fn queue(&self, memory: MutexGuard<'_, Memory>, op: Op) {
