@@ -1,10 +1,12 @@
 //! The HTTP accept loop: serves connections, rejects those beyond `maxclients`, and drains them at shutdown.
 
 use std::{
+    future::poll_fn,
     io,
     net::SocketAddr,
     pin::pin,
     sync::{Arc, Weak},
+    task::{Poll, Waker},
     time::Duration,
 };
 
@@ -152,6 +154,20 @@ async fn refuse(accepted: Accepted) {
     }
 }
 
+/// Waits for a cancellation in a task that is polled for every request. The token's own future registers again at each poll.
+async fn cancelled(token: &CancellationToken) {
+    let mut cancelled = pin!(token.cancelled());
+    let mut registered: Option<Waker> = None;
+    poll_fn(|cx| {
+        if registered.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) && !token.is_cancelled() {
+            return Poll::Pending;
+        }
+        registered = Some(cx.waker().clone());
+        cancelled.as_mut().poll(cx)
+    })
+    .await;
+}
+
 /// Answers the requests of one connection.
 async fn serve(accepted: Accepted, peer: Arc<HttpConnection>, drain: CancellationToken) {
     let address = peer.address;
@@ -178,7 +194,7 @@ async fn serve(accepted: Accepted, peer: Arc<HttpConnection>, drain: Cancellatio
     let ended = tokio::select! {
         biased;
         ended = connection.as_mut() => ended,
-        () = leaves.cancelled() => {
+        () = cancelled(&leaves) => {
             // Close an unused connection at once, except at server shutdown, when its first request may be in transit.
             if !peer.has_had_request() && !drain.is_cancelled() {
                 tracing::debug!(%address, "an HTTP connection has ended without a request");

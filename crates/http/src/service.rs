@@ -10,11 +10,11 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version,
-    header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, EXPECT},
+    header::{AUTHORIZATION, CONNECTION, EXPECT},
     request::Parts,
 };
 use http_body_util::{BodyExt, Either};
-use hyper::body::{Frame, Incoming};
+use hyper::body::{Body as _, Frame, Incoming};
 use meridian_command::ReplyError;
 use meridian_proxy::{BufferLease, CallError, Caller, Calls, LoginOutcome, ProcessSettings};
 use meridian_rt::blocking;
@@ -62,7 +62,7 @@ enum ReplyFormat {
     Resp,
 }
 
-/// The first value of each non-standard header of a request.
+/// The first value of each optional header of a request.
 #[derive(Clone, Copy, Default)]
 struct ApiHeaders<'h> {
     session_token: Option<&'h HeaderValue>,
@@ -70,6 +70,7 @@ struct ApiHeaders<'h> {
     idempotency_key: Option<&'h HeaderValue>,
     encoding: Option<&'h HeaderValue>,
     response_format: Option<&'h HeaderValue>,
+    content_encoding: Option<&'h HeaderValue>,
 }
 
 impl ApiHeaders<'_> {
@@ -83,6 +84,7 @@ impl ApiHeaders<'_> {
                 IDEMPOTENCY_KEY => &mut found.idempotency_key,
                 "upstash-encoding" => &mut found.encoding,
                 "upstash-response-format" => &mut found.response_format,
+                "content-encoding" => &mut found.content_encoding,
                 _ => continue,
             };
             field.get_or_insert(value);
@@ -293,7 +295,10 @@ async fn respond(
     let mut lease = caller.lease_request();
     let limit = request_limit(&settings);
     let body = read(body, &head.headers, limit, &mut lease).await?;
-    let body = decoded(body, &head.headers, limit, |bytes| lease.arrived(bytes))?;
+    let body = match headers.content_encoding {
+        Some(_) => decoded(body, &head.headers, limit, |bytes| lease.arrived(bytes))?,
+        None => body,
+    };
     let largest = settings.max_bulk;
     let has_body = matches!(head.method, Method::POST | Method::PUT);
     let malformed = |error: request::MalformedBody| refuse(error.to_string().as_bytes());
@@ -365,7 +370,7 @@ async fn read(
     limit: u64,
     lease: &mut BufferLease,
 ) -> Result<Bytes, Box<Response<Body>>> {
-    let announced = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+    let announced = body.size_hint().exact();
     let too_large = |length| {
         let line = format!("ERR max request size exceeded. Limit: {limit} bytes, Actual: {length} bytes");
         Box::new(answer::error_as(StatusCode::PAYLOAD_TOO_LARGE, line.as_bytes()))

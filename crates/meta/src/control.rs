@@ -147,7 +147,6 @@ impl Control {
     }
 
     /// Runs the driver whenever this replica is the leader. Returns only if the group is closed.
-    #[meridian_rt::boxed]
     pub async fn drive(self, leaders: Arc<dyn Leaders>) {
         driver::run(&self.shared, leaders).await;
     }
@@ -171,7 +170,6 @@ impl Control {
     ///
     /// # Errors
     /// If the command is rejected, this node is not the meta leader, or the outcome is unknown.
-    #[meridian_rt::boxed]
     pub async fn propose(&self, kind: Kind) -> Result<AppliedMetaCommand, ControlError> {
         self.shared.propose(kind).await
     }
@@ -181,7 +179,6 @@ impl Control {
     ///
     /// # Errors
     /// As [`Control::propose`].
-    #[meridian_rt::boxed]
     pub async fn report(&self, own: NodeClocks, report: ReportRequest) -> Result<ClusterTime, ControlError> {
         let received = ClockReadings::read(own);
         let leadership = *self.shared.group.leadership().borrow();
@@ -244,7 +241,6 @@ impl Control {
     ///
     /// # Errors
     /// As [`Control::propose`], and if a node runs a version that cannot read the command.
-    #[meridian_rt::boxed]
     pub async fn change_database(
         &self,
         kind: Kind,
@@ -334,7 +330,6 @@ impl Control {
     /// # Errors
     /// As [`Control::propose`], if the database cannot move there now, and if a node's version does not support
     /// slot moves.
-    #[meridian_rt::boxed]
     pub async fn move_database(&self, name: &str, to: ShardId) -> Result<AppliedMetaCommand, ControlError> {
         self.move_slots(name, to, &[]).await
     }
@@ -343,7 +338,6 @@ impl Control {
     ///
     /// # Errors
     /// As for the move of a whole database.
-    #[meridian_rt::boxed]
     pub async fn move_slots(
         &self,
         name: &str,
@@ -367,7 +361,6 @@ impl Control {
     ///
     /// # Errors
     /// As [`Control::move_database`], and if the database is not moving.
-    #[meridian_rt::boxed]
     pub async fn give_up_slot_move(&self, name: &str) -> Result<AppliedMetaCommand, ControlError> {
         let database = self.movable(name)?;
         self.propose(Kind::GiveUpMove(GiveUpMove { database })).await
@@ -390,7 +383,6 @@ impl Control {
     ///
     /// # Errors
     /// As [`Control::propose`], and if a node runs a version that cannot read the command.
-    #[meridian_rt::boxed]
     pub async fn set_node_state(
         &self,
         nodes: &[NodeId],

@@ -11,8 +11,8 @@ use std::{
 };
 
 use crate::{
-    deferred_replication::DeferredReplication, leader_sync::LeaderSyncNotifier, timing::Timing,
-    voter_logs::VoterLogs,
+    deferred_replication::DeferredReplication, leader_sync::LeaderSyncNotifier, pending_syncs::PendingSyncs,
+    timing::Timing, voter_logs::VoterLogs,
 };
 
 /// Smaller changes of the round-trip time are ignored: a busy machine also answers late.
@@ -27,6 +27,7 @@ pub(crate) struct AdaptiveTimeouts {
     pub(crate) deferral: DeferredReplication,
     /// Holds back the notification of the leader's own log sync.
     pub(crate) leader_sync: LeaderSyncNotifier,
+    pub(crate) pending_syncs: PendingSyncs,
     /// The ends of the followers' logs, from their votes.
     pub(crate) voter_logs: VoterLogs,
 }
@@ -38,6 +39,7 @@ impl AdaptiveTimeouts {
             round_trip: AtomicU64::new(0),
             deferral,
             leader_sync: LeaderSyncNotifier::default(),
+            pending_syncs: PendingSyncs::default(),
             voter_logs: VoterLogs::default(),
         };
         timeouts.set(timing.round_trip());

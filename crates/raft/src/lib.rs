@@ -21,6 +21,7 @@ mod log_store;
 mod machine;
 mod membership;
 mod network;
+mod pending_syncs;
 mod pre_vote;
 mod progress;
 mod recover;

@@ -224,9 +224,13 @@ impl RaftLogStorage<RaftTypeConfig> for LogStore {
         let sync_delay = if all_may_wait { LAZY_SYNC_DELAY } else { Duration::ZERO };
         let last = some.last().map_or((0, 0), |last| (last.term, last.index));
         let timeouts = Arc::clone(&self.timeouts);
-        let done = move |result: io::Result<()>| match result {
-            Ok(()) => timeouts.leader_sync.done(last.0, last.1, callback),
-            Err(_) => callback.io_completed(result),
+        timeouts.pending_syncs.begin();
+        let done = move |result: io::Result<()>| {
+            timeouts.pending_syncs.end();
+            match result {
+                Ok(()) => timeouts.leader_sync.done(last.0, last.1, callback),
+                Err(_) => callback.io_completed(result),
+            }
         };
         self.log.append_within(some, sync_delay, Box::new(done));
         Ok(())

@@ -28,6 +28,8 @@ const LEASE_SLACK: Duration = Duration::from_millis(5);
 
 /// A quarantined replica waits this many extra election timeouts, so that all others try first.
 const QUARANTINE_ELECTION_TIMEOUTS: u32 = 4;
+/// The time for an election doubles at most this often, to 2.6 s for three voters in one region.
+const ELECTION_BACKOFF_DOUBLINGS: u32 = 4;
 /// Round-trip times are sampled once in this many ticks.
 const TICKS_PER_MEASUREMENT: u32 = 10;
 
@@ -36,6 +38,23 @@ const TICKS_PER_MEASUREMENT: u32 = 10;
 struct ElectionAttempts {
     since: Option<Instant>,
     count: u32,
+    /// The newest term seen, and since when.
+    term: Option<(u64, Instant)>,
+    /// How often the term has risen meanwhile: the elections that were begun, by any voter.
+    elections: u32,
+}
+
+impl ElectionAttempts {
+    /// The earliest time for another attempt. From the second election on, each gets twice as long as the one before: on slow
+    /// disks it would otherwise be superseded while its votes are synced.
+    fn backoff_until(&mut self, term: u64, now: Instant, retry: Duration) -> Option<Instant> {
+        if self.term.is_none_or(|(seen, _)| seen != term) {
+            self.elections += u32::from(self.term.is_some());
+            self.term = Some((term, now));
+        }
+        let doublings = self.elections.checked_sub(1).filter(|doublings| *doublings > 0)?;
+        Some(self.term?.1 + retry * (1 << doublings.min(ELECTION_BACKOFF_DOUBLINGS)))
+    }
 }
 
 /// Runs the timer until `stop` is cancelled.
@@ -103,6 +122,8 @@ fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Insta
         if eligible { metrics.membership_config.membership().voter_ids().collect() } else { BTreeSet::new() }
     });
     if !voters.contains(&replica.node.0) {
+        // A leader hears no other, so the elections before its own would count towards the next backoff.
+        attempts.elections = 0;
         return None;
     }
     if !replica.may_start_election() {
@@ -111,7 +132,7 @@ fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Insta
     }
     let leader_contact = replica.leader_contact.at();
     if attempts.since != Some(leader_contact) {
-        *attempts = ElectionAttempts { since: Some(leader_contact), count: 0 };
+        *attempts = ElectionAttempts { since: Some(leader_contact), ..ElectionAttempts::default() };
     }
     let rank = replica.election_rank(replica.node.0);
     let alone = voters.len() == 1;
@@ -130,6 +151,9 @@ fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Insta
             + quarantine_delay
     };
     let due = (first + timing.retry(voters.len()) * attempts.count).max(replica.leader_contact.quiet_until());
+    let term = replica.with_metrics(|metrics| metrics.current_term);
+    let backoff = attempts.backoff_until(term, now, timing.retry(voters.len()));
+    let due = backoff.map_or(due, |until| due.max(until + Timing::default().stagger * rank));
     if now < due {
         return Some(due);
     }
@@ -176,6 +200,16 @@ mod tests {
         let unknown = |shard| [1, 2, 3].map(|node| rank(&voters, &BTreeSet::new(), None, node, shard));
         assert_eq!(unknown(0), [0, 1, 2]);
         assert_eq!(unknown(2), [2, 0, 1]);
+    }
+
+    #[test]
+    fn elections_back_off_from_the_second_on_and_pre_votes_never() {
+        let now = Instant::now();
+        let retry = Duration::from_millis(100);
+        let mut attempts = ElectionAttempts::default();
+        let mut wait = |term| attempts.backoff_until(term, now, retry).map(|until| (until - now).as_millis());
+        assert_eq!([7, 7, 7, 8, 8].map(&mut wait), [None; 5]);
+        assert_eq!([9, 9, 10, 12, 13, 14].map(&mut wait), [200, 200, 400, 800, 1600, 1600].map(Some));
     }
 
     #[test]

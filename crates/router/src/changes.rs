@@ -88,7 +88,6 @@ impl Router {
     ///
     /// # Errors
     /// If no replica answers with the changes.
-    #[meridian_rt::boxed]
     pub async fn changes_after(
         &self,
         recorded: RecordedDatabase,
@@ -103,7 +102,6 @@ impl Router {
     ///
     /// # Errors
     /// If no replica answers with that opening.
-    #[meridian_rt::boxed]
     pub async fn changes_from_opening(
         &self,
         recorded: RecordedDatabase,
@@ -162,7 +160,6 @@ impl Router {
     ///
     /// # Errors
     /// If a shard has no leader that records, or slots are moving. The call may be repeated.
-    #[meridian_rt::boxed]
     pub async fn last_changes(&self, recorded: RecordedDatabase) -> Result<Vec<LastChange>, ChangesError> {
         let map = self.map();
         let database = map.databases.get(&recorded.database);

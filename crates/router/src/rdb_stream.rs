@@ -23,7 +23,6 @@ impl RdbStream {
     ///
     /// # Errors
     /// Fails if a shard has no leader for several seconds.
-    #[meridian_rt::boxed]
     pub async fn begin(router: &Router, database: DatabaseId) -> Result<RdbStream, DatabaseExportError> {
         RdbStream::with_options(router, database, ExportOptions::default()).await
     }

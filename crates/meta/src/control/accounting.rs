@@ -53,7 +53,6 @@ impl Control {
     ///
     /// # Errors
     /// If this node is not the meta leader, or the record was not committed.
-    #[meridian_rt::boxed]
     pub async fn record_final_usage(&self, usage: &ProcessUsage) -> Result<(), ControlError> {
         self.check_leads()?;
         {

@@ -87,6 +87,8 @@ pub(super) struct BatchBuilder {
 
 /// The most bytes that are allocated for a part before its commands are known.
 const EXPECTED_BYTES_MAX: usize = 4 << 10;
+/// The capacity with which a `Vec` would begin by itself.
+const VECTOR_START: usize = 4;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct BatchSize {
@@ -425,6 +427,11 @@ impl BatchBuilder {
 
     /// Starts a new part and returns its index.
     fn open(&mut self, of: PartRoute, database: DatabaseId, placed: bool) -> usize {
+        if self.slots.capacity() == 0 && self.parts.capacity() == 0 {
+            // Growing an empty vector takes several times the instructions.
+            self.slots = Vec::with_capacity(self.expected.commands.max(VECTOR_START));
+            self.parts = Vec::with_capacity(VECTOR_START);
+        }
         self.slots.reserve(self.expected.commands.saturating_sub(self.slots.len()));
         self.parts.push(OpenPart {
             of,

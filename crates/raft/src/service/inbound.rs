@@ -209,6 +209,7 @@ async fn answer_append(
     match response {
         Ok(Ok(_)) => {
             replica.leader_contact.now();
+            replica.timeouts.pending_syncs.until_responsive().await;
             let restoring = !replica.progress.is_restored();
             pb::AppendAnswer { restoring, ..answer(session, sequence, pb::AppendStatus::Ok) }
         }

@@ -94,6 +94,32 @@ async fn followers_whose_disks_hang_keep_their_leader_and_commit_nothing() {
     assert_eq!((count, cluster.term(1)), (2, before.term));
 }
 
+/// The shard cannot be written, so `status`, the doctor and the readiness check must not find a leader that serves.
+#[tokio::test(start_paused = true)]
+async fn a_leader_loses_its_lease_while_the_disks_of_its_followers_hang() {
+    let cluster = Cluster::of_three([1]).await;
+    cluster.write(1, entry(1, b"before")).await;
+    cluster.converged(1, 1).await;
+    let leader = cluster.leader(1).await;
+    let group = cluster.group(leader, 1);
+    let hold = |held| {
+        (1..=3).filter(|node| *node != leader).for_each(|node| cluster.disks(node).log.hold_syncs(held))
+    };
+    hold(true);
+    let hang = async {
+        let is_silent = |silent: &std::time::Duration| *silent > cluster.timing.election_max;
+        until("followers that are silent", || {
+            let silent_for = group.status().silent_for;
+            (silent_for.values().filter(|silent| is_silent(silent)).count() == 2).then_some(())
+        })
+        .await;
+        assert!(!group.can_propose());
+        hold(false);
+    };
+    let (count, ()) = tokio::join!(cluster.write_at_least_once(1, entry(2, b"meanwhile")), hang);
+    cluster.converged(1, count).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_leadership_is_not_handed_to_a_voter_whose_disk_hangs() {
     let cluster = Cluster::of_three([1]).await;

@@ -37,7 +37,6 @@ impl Router {
     /// The statistics of every shard, as reported by its leader. They are current for shards that this process leads.
     /// For a node that does not respond at once, its last report is used. Shards whose leaders have not reported yet
     /// are missing.
-    #[meridian_rt::boxed]
     pub async fn statistics(&self) -> Vec<ShardStatistics> {
         let deadline = Instant::now() + REFRESH_TIMEOUT;
         let answers = join_all(self.ask_nodes());
@@ -75,7 +74,6 @@ impl Router {
 
     /// The shards for which no leader responds now. Every leader is probed, so one that has lost its quorum does not
     /// count.
-    #[meridian_rt::boxed]
     pub async fn without_leader(&self) -> Vec<ShardId> {
         let asked = self.all_links().into_iter().map(|link| async move {
             let shard = link.shard();
@@ -132,7 +130,6 @@ impl Router {
     ///
     /// This needs no shard leader. Nodes that do not respond are skipped: a partitioned node ends its scripts by
     /// itself.
-    #[meridian_rt::boxed]
     pub async fn end_scripts(&self, database: DatabaseId, functions: bool) -> Option<bool> {
         let here = self.local.as_ref().map(|local| local.replicas.end_scripts(database, functions));
         let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
@@ -161,7 +158,6 @@ impl Router {
     ///
     /// # Errors
     /// The id of a node that runs an older version without this request.
-    #[meridian_rt::boxed]
     pub async fn hot_keys(&self, request: HotKeysRequest) -> Result<Vec<HotKeysReport>, NodeId> {
         let here = self.local.as_ref().and_then(|local| local.replicas.hot_keys(request.clone()).report);
         let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
