@@ -3,7 +3,11 @@
 //! The first tier has a short form of every kind of check, and none that depends on the machine's speed. The full tier has
 //! every check. `.config/nextest.toml` says which tests belong to the first.
 
-use std::process::{Command, Stdio};
+use std::{
+    env,
+    process::{Command, Stdio},
+    thread,
+};
 
 use anyhow::{Result, bail};
 use clap::Args;
@@ -22,10 +26,11 @@ const DOC_FLAGS: &str = "--deny warnings --allow rustdoc::private_intra_doc_link
 const LINT_AS_RELEASED: [&str; 8] =
     ["clippy", "--locked", "--quiet", "--package", "meridian", "--", "--deny", "warnings"];
 
-/// Seeds of the simulation in the first tier, besides those that once failed.
+/// Seeds of the simulation in the first tier.
 const FIRST_TIER_SEEDS: u32 = 4;
 /// The test runner's profile that selects the first tier.
 const FIRST_TIER_PROFILE: &str = "first-tier";
+const THREADS_VARIABLE: &str = "NEXTEST_TEST_THREADS";
 
 /// The arguments of `cargo xtask ci`.
 #[derive(Args)]
@@ -86,6 +91,10 @@ fn rust_tests(options: &CiOptions) -> Result<()> {
     let mut tests = runner::command(&[])?;
     let seeds = options.seeds.unwrap_or(if options.full { runner::FULL_SEEDS } else { FIRST_TIER_SEEDS });
     tests.env("MERIDIAN_SIM_SEEDS", seeds.to_string());
+    // Tests of clusters spend much of their time waiting for timeouts.
+    if env::var_os(THREADS_VARIABLE).is_none() {
+        tests.env(THREADS_VARIABLE, (thread::available_parallelism()?.get() + 1).to_string());
+    }
     if !options.full {
         tests.env("NEXTEST_PROFILE", FIRST_TIER_PROFILE);
     }
