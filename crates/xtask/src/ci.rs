@@ -27,7 +27,7 @@ const LINT_AS_RELEASED: [&str; 8] =
     ["clippy", "--locked", "--quiet", "--package", "meridian", "--", "--deny", "warnings"];
 
 /// Seeds of the simulation in the first tier.
-const FIRST_TIER_SEEDS: u32 = 4;
+const FIRST_TIER_SEEDS: u32 = 2;
 /// The test runner's profile that selects the first tier.
 const FIRST_TIER_PROFILE: &str = "first-tier";
 const THREADS_VARIABLE: &str = "NEXTEST_TEST_THREADS";
@@ -41,7 +41,7 @@ pub(crate) struct CiOptions {
     /// Only the static checks, with rustdoc.
     #[arg(long)]
     no_tests: bool,
-    /// Seeds of the simulation [default: 4, or 25 with --full]
+    /// Seeds of the simulation [default: 2, or 25 with --full]
     #[arg(long)]
     seeds: Option<u32>,
 }

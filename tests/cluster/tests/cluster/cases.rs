@@ -29,6 +29,15 @@ fn a_cluster_answers_every_case() {
     });
 }
 
+/// The short form of the test above, which waits for thousands of syncs.
+#[test]
+fn a_cluster_answers_a_sample_of_the_cases() {
+    Setup::new(3).run(|cluster| {
+        let follower = (cluster.busiest()? + 1) % 3;
+        some_cases(cluster, follower, Protocol::Resp2, 20, |wanted, _| wanted.to_owned())
+    });
+}
+
 /// Keys of a case have several owners here: it holds until a command that would need them in one place. Files that say
 /// `@one-shard` are left out.
 #[test]
@@ -60,9 +69,24 @@ fn every_case(
     protocol: Protocol,
     wanted: impl Fn(&str, &str) -> String,
 ) -> Result<()> {
+    some_cases(cluster, node, protocol, 1, wanted)
+}
+
+/// As [`every_case`], for one in `one_in` files.
+fn some_cases(
+    cluster: &Cluster,
+    node: usize,
+    protocol: Protocol,
+    one_in: usize,
+    wanted: impl Fn(&str, &str) -> String,
+) -> Result<()> {
+    let mut turns = (0..one_in).cycle();
     let address = cluster.client_addresses()[node];
     let mut differences = Vec::new();
     let mut check = |_: &CommandSpec, path: &Path, text: &str| {
+        if turns.next() != Some(0) {
+            return;
+        }
         let came = || -> Result<String> {
             let mut client = Client::connect(address)?;
             client.call(&[b"FLUSHALL"]);

@@ -47,6 +47,19 @@ fn histories_are_linearizable_while_nodes_are_killed() {
     });
 }
 
+/// The short form of the test above.
+#[test]
+fn histories_are_linearizable_through_one_failover() {
+    Setup::new(3).run(|cluster| {
+        let run = Run::start(&cluster.client_addresses());
+        run.go_on()?;
+        let leader = cluster.busiest()?;
+        cluster.node(leader).kill();
+        run.go_on()?;
+        verify(run.stop()?)
+    });
+}
+
 #[test]
 fn histories_are_linearizable_while_leaders_stand_still() {
     Setup::new(3).shards(3).run(|cluster| {
