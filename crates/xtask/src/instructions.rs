@@ -35,6 +35,8 @@ const ROUNDS: usize = 3;
 const REQUESTS_PER_ROUND: usize = 500;
 /// How long the instructions of an idle node are counted.
 const IDLE_WINDOW: Duration = Duration::from_secs(2);
+/// The workload whose count is the same on a busy machine. In the others, timers and wake-ups have a larger share.
+const STEADY_WORKLOAD: &str = "GET ×16";
 const VALUE: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 const SCRIPT: &str = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('GET', KEYS[1])";
 
@@ -71,13 +73,13 @@ pub(crate) fn run(options: &InstructionOptions) -> Result<()> {
 
 /// Checks the counts of the test build, which must exist.
 ///
-/// Without `with_writes`, it counts only reads. The number of wake-ups and timers for a write depends on the disk's speed.
+/// Without `all_workloads`, it counts only [`STEADY_WORKLOAD`].
 ///
 /// # Errors
 /// As [`run`].
-pub(crate) fn check_test_build(with_writes: bool) -> Result<()> {
+pub(crate) fn check_test_build(all_workloads: bool) -> Result<()> {
     let recorded = parse(&fs::read_to_string(root()?.join(RECORDED)).context(RECORDED)?)?;
-    check(&count(&test_binary()?, with_writes)?, &recorded)
+    check(&count(&test_binary()?, all_workloads)?, &recorded)
 }
 
 fn test_binary() -> Result<PathBuf> {
@@ -108,7 +110,7 @@ fn check(counts: &Counts, recorded: &Counts) -> Result<()> {
     Ok(())
 }
 
-fn count(binary: &Path, with_writes: bool) -> Result<Counts> {
+fn count(binary: &Path, all_workloads: bool) -> Result<Counts> {
     output(Command::new("valgrind").arg("--version"))
         .context("valgrind is needed: scripts/setup installs it")?;
     let binary = binary.canonicalize().with_context(|| binary.display().to_string())?;
@@ -134,21 +136,24 @@ fn count(binary: &Path, with_writes: bool) -> Result<Counts> {
     ];
     request(&mut client, &[vec!["SET", "key", VALUE]], &ok)?;
     for (name, command, depth, expected) in workloads {
-        if !with_writes && command[0] != "GET" {
+        if !all_workloads && name != STEADY_WORKLOAD {
             continue;
         }
         let pipeline = vec![command.to_vec(); depth];
         let count = counter.per_request(|| request(&mut client, &pipeline, expected)).context(name)?;
         counts.insert(name.to_owned(), count / depth as u64);
     }
-    let mut rest = http::log_in(&cluster, 0)?;
-    let expected = format!(r#"[{{"result":"{VALUE}"}}]"#);
-    let count = counter.per_request(|| {
-        let reply = rest.post("/pipeline", &[("content-type", "application/json")], r#"[["GET","key"]]"#)?;
-        ensure!(reply.body == expected, "HTTP GET: {reply:?}");
-        Ok(())
-    })?;
-    counts.insert("HTTP GET".to_owned(), count);
+    if all_workloads {
+        let mut rest = http::log_in(&cluster, 0)?;
+        let expected = format!(r#"[{{"result":"{VALUE}"}}]"#);
+        let count = counter.per_request(|| {
+            let reply =
+                rest.post("/pipeline", &[("content-type", "application/json")], r#"[["GET","key"]]"#)?;
+            ensure!(reply.body == expected, "HTTP GET: {reply:?}");
+            Ok(())
+        })?;
+        counts.insert("HTTP GET".to_owned(), count);
+    }
     for (name, count) in &counts {
         eprintln!("instructions: {name}: {count}");
     }
