@@ -23,6 +23,7 @@ use meridian_topology::{NodeId, ShardId};
 use crate::{
     draw::Draw,
     invariants::{Violation, one_leader::OneLeader},
+    monotonic_clock,
     scenario::node_name,
     trace::Trace,
 };
@@ -131,9 +132,7 @@ impl Driver {
             for (_, action) in self.due.extract_if(.., |(at, _)| *at <= now).collect::<Vec<_>>() {
                 self.apply(action);
             }
-            let finished = self
-                .sim
-                .step()
+            let finished = monotonic_clock::hidden(|| self.sim.step())
                 .map_err(|error| Violation::new("hosts go on", format!("one ended: {error}")))?;
             self.watch_leaders()?;
             match self.world.violation.lock().take() {

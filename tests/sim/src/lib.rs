@@ -13,6 +13,7 @@ pub mod control;
 mod draw;
 mod history;
 pub mod invariants;
+mod monotonic_clock;
 mod node;
 mod proxy;
 mod run;

@@ -18,6 +18,7 @@ use crate::{
     blows::{Planned, Watch},
     draw::Draw,
     invariants::{Violation, acknowledged_stays, linearizable, no_divergence, progress},
+    monotonic_clock,
     node::{self, Order},
     scenario::{Fault, Scenario, Stop, client_name, node_name, parts},
     trace::Trace,
@@ -237,8 +238,8 @@ impl Driver {
 
     /// Simulates one step; says whether all clients have finished.
     fn step(&mut self) -> Result<bool, Violation> {
-        let finished =
-            self.sim.step().map_err(|error| Violation::new("hosts go on", format!("one ended: {error}")))?;
+        let finished = monotonic_clock::hidden(|| self.sim.step())
+            .map_err(|error| Violation::new("hosts go on", format!("one ended: {error}")))?;
         self.steps += 1;
         self.watch()?;
         self.stop_torn();
