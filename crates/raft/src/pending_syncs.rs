@@ -5,37 +5,50 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use meridian_rt::{Backoff, Retry, clock::Instant};
+use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 /// A disk hangs if a sync takes longer than this.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
-const POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(20));
 
-/// When each append was made whose sync has not ended, oldest first.
+/// The appends whose sync has not ended.
 #[derive(Debug, Default)]
-pub(crate) struct PendingSyncs(Mutex<VecDeque<Instant>>);
+pub(crate) struct PendingSyncs {
+    /// When each was made, oldest first.
+    begun: Mutex<VecDeque<Instant>>,
+    hung_sync_ended: Notify,
+}
 
 impl PendingSyncs {
     /// Notes an append.
     pub(crate) fn begin(&self) {
-        self.0.lock().push_back(Instant::now());
+        self.begun.lock().push_back(Instant::now());
     }
 
     /// Notes the end of the oldest append's sync: the log ends them in order.
     pub(crate) fn end(&self) {
-        self.0.lock().pop_front();
+        let begun = self.begun.lock().pop_front();
+        if begun.is_some_and(is_overdue) {
+            self.hung_sync_ended.notify_waiters();
+        }
     }
 
     /// Returns as soon as the disk does not hang.
     pub(crate) async fn until_responsive(&self) {
-        let mut retry = Retry::forever(POLL_BACKOFF);
         while self.hangs() {
-            retry.wait().await;
+            let ended = self.hung_sync_ended.notified();
+            if self.hangs() {
+                ended.await;
+            }
         }
     }
 
     fn hangs(&self) -> bool {
-        self.0.lock().front().is_some_and(|begun| begun.elapsed() > SYNC_TIMEOUT)
+        self.begun.lock().front().copied().is_some_and(is_overdue)
     }
+}
+
+fn is_overdue(begun: Instant) -> bool {
+    begun.elapsed() > SYNC_TIMEOUT
 }
