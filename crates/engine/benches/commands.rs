@@ -15,8 +15,8 @@ use meridian_engine::{
 };
 use meridian_topology::{DatabaseId, ShardId, all_slots};
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+// Links the allocator of the product.
+use meridian_process as _;
 
 const KEYS: usize = 100_000;
 /// Commands per entry or read.

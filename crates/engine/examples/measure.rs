@@ -11,8 +11,8 @@ use meridian_engine::{
 };
 use meridian_topology::DatabaseId;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+// Links the allocator of the product.
+use meridian_process as _;
 
 /// Commands per entry or read.
 const BATCH: usize = 64;

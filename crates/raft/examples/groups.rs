@@ -27,8 +27,8 @@ use meridian_topology::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+// Links the allocator of the product.
+use meridian_process as _;
 
 const KEY_BYTES: usize = 16;
 const RECORD_BYTES: usize = 80;
