@@ -169,6 +169,16 @@ features! {
     MaintenanceNotifications = 5,
     /// `SENTINEL` exists; older formats reject it.
     Sentinel = 5,
+
+    /// A blocked client is served only while the leader hears from its process; older formats serve it until it is
+    /// removed.
+    ClaimedWaiters = 6,
+    /// Commands carry a deadline, after which the shard refuses them; in older formats only the proxy gives up.
+    CommandDeadlines = 6,
+    /// Processes report a database's clients and counters to each other; in older formats each shows its own.
+    SharedClients = 6,
+    /// `SENTINEL` has the subcommands that clients probe a Sentinel with; older formats reject them.
+    SentinelProbes = 6,
 }
 
 #[cfg(test)]
@@ -251,6 +261,7 @@ mod tests {
                 Sentinel,
             ],
         ),
+        (6, &[ClaimedWaiters, CommandDeadlines, SharedClients, SentinelProbes]),
     ];
 
     #[test]
