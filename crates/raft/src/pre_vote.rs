@@ -26,7 +26,7 @@ use crate::{
 /// A replica's pre-vote state.
 #[derive(Default)]
 pub(crate) struct PreVote {
-    /// Whether a pre-vote is in flight.
+    /// Whether a pre-vote is in flight, or the vote of its election is not yet synced.
     is_asking: AtomicBool,
     /// Whether a candidate that takes precedence has asked for a pre-vote meanwhile.
     has_rival: AtomicBool,
@@ -88,10 +88,22 @@ async fn ask(replica: &RaftReplica) {
         note(voter, answer, &own, &mut granted, &mut newer);
     }
     replica.wait_out_lease(Duration::ZERO).await;
-    let has_voted_since = replica.with_metrics(|metrics| metrics.vote.leader_id.term > own.leader_id.term);
+    let has_voted_since = synced_term(replica).await.is_none_or(|term| term > own.leader_id.term);
     if has_voted_since || replica.pre_vote.yields(question.vote.leader_id.term) {
         return;
     }
+    elect(replica);
+    // On a slow disk, further elections would otherwise queue up behind this one's sync, and each supersede the last.
+    synced_term(replica).await;
+}
+
+/// The term once the replica has processed its queue and synced its vote; the metrics lag behind both. `None` if the
+/// replica has stopped.
+async fn synced_term(replica: &RaftReplica) -> Option<u64> {
+    replica.raft.with_raft_state(|state| state.vote_ref().leader_id.term).await.ok()
+}
+
+fn elect(replica: &RaftReplica) {
     let _turn = replica.pre_vote.turn.lock();
     if replica.is_promised() {
         // The leader renewed its lease with this replica during the pre-vote.
