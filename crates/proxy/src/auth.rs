@@ -1,5 +1,6 @@
-//! Authentication and authorization: users, throttling of failed logins, and `ACL LOG`.
+//! Authentication and authorization: users, tokens as passwords, throttling of failed logins, and `ACL LOG`.
 
 pub(crate) mod acl_log;
+pub(crate) mod credentials;
 pub(crate) mod throttle;
 pub(crate) mod users;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use meridian_audit::Event;
-use meridian_command::{ReplyError, token};
+use meridian_command::ReplyError;
 use meridian_resp::RequestLimits;
 use meridian_topology::ReadLevel;
 use thiserror::Error;
@@ -19,7 +19,7 @@ use super::{
 use crate::{
     BufferLease, DatabaseState, ProcessSettings, QuotaAllowance,
     admission::audit,
-    auth::{throttle, users::DEFAULT_USER},
+    auth::{credentials::Credentials, throttle, users::DEFAULT_USER},
     clients::ClientFlags,
     follower_read::session_token::TokenScope,
     idempotency::{self, ScopedIdempotencyKey},
@@ -261,35 +261,18 @@ impl Caller {
 
     async fn log_in(&mut self, token: &[u8]) -> Result<LoginOutcome, CallError> {
         self.credentials = None;
-        let process = Arc::clone(&self.connection.db.process);
-        let databases = &process.databases;
-        // A `nopass` user must not capture the tokens of a user whose name starts with its own.
-        let is_right = |(user, password): &(Vec<u8>, Vec<u8>)| {
-            let account = databases.of_user(user)?.users.load().get(user).cloned()?;
-            Some(
-                !account.rules.takes_any_password()
-                    && (account.rules.admits(password) || account.rules.admits(token)),
-            )
-        };
-        let named = token::read(token).into_iter().filter_map(|named| Some((!is_right(&named)?, named)));
-        let named = named.min_by_key(|(is_wrong, _)| *is_wrong).map(|(_, named)| named);
-        let (user, mut password) = named.unwrap_or_else(|| (DEFAULT_USER.to_vec(), token.to_vec()));
-        let accounts = databases.of_user(&user).map(|database| database.users.load());
-        let account = accounts.as_ref().and_then(|accounts| accounts.get(&user));
-        if account.is_none_or(|account| account.rules.takes_any_password()) {
-            let Connection { db, session, .. } = &self.connection;
+        let Connection { db, session, .. } = &self.connection;
+        let Credentials { user, password, is_passwordless, .. } =
+            Credentials::resolve(&db.process.databases, DEFAULT_USER, token);
+        if is_passwordless {
             let client = Arc::clone(session.client());
             if let Some(late) = throttle::hold_back(db, &client, &user, &password, false, b"AUTH") {
                 late.await;
             }
             return Ok(LoginOutcome::Wrong);
         }
-        if account.is_some_and(|account| !account.rules.admits(&password) && account.rules.admits(token)) {
-            // The token came from ACL GENTOKEN and was passed verbatim to ACL SETUSER as the password.
-            password = token.to_vec();
-        }
         let mut login = Calls::default();
-        login.add(&[b"AUTH", &user, &password]);
+        login.add(&[b"AUTH", token]);
         if self.connection.session.authenticated() {
             self.connection.db.stats.logins.input_bytes.fetch_add(login.text.len() as u64, Ordering::Relaxed);
         }
