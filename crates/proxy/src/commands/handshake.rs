@@ -9,6 +9,7 @@ use crate::{
     DatabaseState,
     auth::{
         acl_log::{AclLogContext, AclLogKey, AclLogReason},
+        credentials::Credentials,
         throttle,
         users::{DEFAULT_USER, Login, LoginError},
     },
@@ -87,7 +88,7 @@ pub(super) fn auth(
     reply: &mut ReplyWriter<'_>,
 ) -> HandlerResult {
     match args.as_slice() {
-        [_] if takes_any_password(context) => return Err(ReplyError::NO_PASSWORD_SET),
+        [secret] if is_needless(context, secret) => return Err(ReplyError::NO_PASSWORD_SET),
         [password] => authenticate(context, DEFAULT_USER, password)?,
         [user, password] => authenticate(context, user, password)?,
         _ => return Err(ReplyError::SYNTAX),
@@ -96,22 +97,24 @@ pub(super) fn auth(
     Ok(())
 }
 
-/// Whether the user `default` needs no password.
-fn takes_any_password(context: &HandlerContext<'_>) -> bool {
-    let first = context.db.process.databases.first();
-    first.is_some_and(|first| first.users.load().default_account().rules.takes_any_password())
+/// Whether `secret` is no token, and the user `default` needs no password.
+fn is_needless(context: &HandlerContext<'_>, secret: &[u8]) -> bool {
+    let credentials = Credentials::resolve(&context.db.process.databases, DEFAULT_USER, secret);
+    credentials.is_passwordless && !credentials.is_token
 }
 
 /// Logs the connection in as `user` if the password is correct. A `nopass` user accepts any password. If the user
-/// belongs to another database, the connection moves to that database.
-fn authenticate(context: &mut HandlerContext<'_>, user: &[u8], password: &[u8]) -> HandlerResult {
+/// belongs to another database, the connection moves to that database. `secret` may be a token.
+fn authenticate(context: &mut HandlerContext<'_>, user: &[u8], secret: &[u8]) -> HandlerResult {
+    let credentials = Credentials::resolve(&context.db.process.databases, user, secret);
+    let (user, password) = (&*credentials.user, &*credentials.password);
     let client = Arc::clone(context.session.client());
     let is_here = context.db.users.load().get(user).is_some();
     let home =
         if is_here { Some(Arc::clone(context.db)) } else { context.db.process.databases.of_user(user) };
     let verify =
         |home: Arc<DatabaseState>| Ok((home.users.load().verify(user, password, client.address.ip())?, home));
-    let verified = home.ok_or(LoginError::Credentials).and_then(verify);
+    let verified = home.filter(|_| !credentials.is_void()).ok_or(LoginError::Credentials).and_then(verify);
     context.late = throttle::hold_back(context.db, &client, user, password, verified.is_ok(), context.called);
     let error = match verified {
         Ok((proof, _)) if is_here => {
