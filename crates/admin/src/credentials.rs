@@ -1,4 +1,4 @@
-//! Credentials for applications. Each is an ACL user, whose password appears in a Redis URL and in an HTTP token.
+//! Credentials for applications. Each is an ACL user, whose password appears in a Redis URL and in a token.
 //!
 //! Removing the user revokes the credential and closes its connections. A database may have several credentials, so
 //! they can be rotated without downtime. The cluster stores only password hashes, so a credential is shown only once.
@@ -129,7 +129,7 @@ impl Credential {
         Credential { name, password, access, details: Token::default() }
     }
 
-    /// The token for HTTP.
+    /// The token, for HTTP and for Redis clients that have no setting for a user name.
     pub fn token(&self) -> String {
         token::encode(&self.name, &self.password)
     }
@@ -194,9 +194,9 @@ pub fn token_details(label: &str, lifetime: Option<Duration>) -> Result<Token, A
 pub struct ClientEnvironment<'a> {
     /// The URL for Redis clients, including the credential.
     pub redis_url: Option<&'a str>,
-    /// The URL for HTTP clients. Without it, the tokens are left out too.
+    /// The URL for HTTP clients. Without it, their tokens are left out too.
     pub rest_url: Option<&'a str>,
-    /// The HTTP token with write access.
+    /// The token with write access. It is also the password for Redis clients, if their URL has a credential.
     pub token: Option<&'a str>,
     /// The read-only HTTP token.
     pub read_only_token: Option<&'a str>,
@@ -217,6 +217,7 @@ impl<'a> ClientEnvironment<'a> {
             ("KV_REST_API_READ_ONLY_TOKEN", rest_url.and(read_only_token)),
             ("UPSTASH_REDIS_REST_URL", rest_url),
             ("UPSTASH_REDIS_REST_TOKEN", rest_url.and(token)),
+            ("REDIS_PASSWORD", redis_url.filter(|url| url.contains('@')).and(token)),
             ("KV_URL", redis_url),
             ("REDIS_URL", redis_url),
         ];
@@ -241,6 +242,13 @@ mod tests {
             assert!(user.admits(credential.password.as_bytes()) && !user.admits(b"x"));
             assert_eq!(format!("{credential:?}").matches(&credential.password).count(), 0);
         }
+    }
+
+    #[test]
+    fn the_token_is_the_password_of_redis_clients_even_without_http() {
+        let environment =
+            ClientEnvironment { redis_url: Some("redis://u:p@h:1"), token: Some("t"), ..Default::default() };
+        assert!(environment.variables().any(|variable| variable == ("REDIS_PASSWORD", "t")));
     }
 
     #[test]
