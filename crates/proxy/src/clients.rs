@@ -7,8 +7,10 @@
 mod filter;
 mod ids;
 mod line;
+pub(crate) mod listing;
 mod registry;
 mod remote;
+pub(crate) mod survey;
 
 use std::{
     collections::VecDeque,
@@ -31,6 +33,7 @@ use crate::auth::users::UserAccount;
 
 use crate::connection::Output;
 pub(crate) use filter::{ClientFilter, ClientKind};
+pub(crate) use ids::ProcessName;
 pub(crate) use registry::{ClientRegistry, Registration};
 pub(crate) use remote::{OF_DATABASE, RemoteClients, words_of};
 

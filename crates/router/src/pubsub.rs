@@ -20,7 +20,7 @@ use meridian_topology::DatabaseId;
 
 pub use client::HubClient;
 pub use hub::{Hub, HubRegistration, InFlightPublish};
-pub use questions::{InFlightQuery, QueryHandler, QueryOutcome};
+pub use questions::{InFlightQuery, ProcessDirectory, QueryHandler, QueryOutcome};
 
 /// How long a publisher waits for the receiving processes to report their receiver counts.
 pub(crate) const RECEIPT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use meridian_topology::NodeId;
 
 /// The possible first ids, chosen so that a process never counts up to 2^53.
 const BEGIN: std::ops::Range<u64> = (1 << RANGE_BITS)..(1 << 52);
@@ -34,6 +35,11 @@ impl From<u64> for ClientIds {
 }
 
 impl ClientIds {
+    /// The lowest id of this process.
+    pub(super) fn first(&self) -> u64 {
+        self.first
+    }
+
     /// Allocates the next id.
     pub(super) fn draw(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
@@ -61,9 +67,51 @@ pub(super) fn name_of(range: u64) -> Bytes {
     Bytes::from(format!("clients:{range}"))
 }
 
+/// The inverse of [`name_of`].
+pub(super) fn range_named(name: &[u8]) -> Option<u64> {
+    str::from_utf8(name).ok()?.strip_prefix("clients:")?.parse().ok()
+}
+
+/// Identifies a process from its start to its end. Names are ordered like the ids of the processes' clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ProcessName {
+    pub(crate) first_id: u64,
+    pub(crate) node: Option<NodeId>,
+}
+
+impl ProcessName {
+    /// The name under which the process receives requests to all processes. Older versions register no such name.
+    pub(super) fn encode(self) -> Bytes {
+        let node = self.node.map(|node| node.0.to_string()).unwrap_or_default();
+        Bytes::from(format!("process:{}:{node}", self.first_id))
+    }
+
+    /// The inverse of [`ProcessName::encode`].
+    pub(super) fn parse(name: &[u8]) -> Option<ProcessName> {
+        let (first_id, node) = str::from_utf8(name).ok()?.strip_prefix("process:")?.split_once(':')?;
+        Some(ProcessName { first_id: first_id.parse().ok()?, node: node.parse().ok().map(NodeId) })
+    }
+
+    /// Whether the process may have counted up to this range.
+    pub(super) fn may_own(self, range: u64) -> bool {
+        /// Enough for two years at a thousand connections per second.
+        const RANGES_MAX: u64 = 16;
+        range.checked_sub(range_of(self.first_id)).is_some_and(|ahead| ahead < RANGES_MAX)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_are_read_as_they_were_written() {
+        for node in [None, Some(NodeId(3))] {
+            let name = ProcessName { first_id: 7, node };
+            assert_eq!((ProcessName::parse(&name.encode()), range_named(&name.encode())), (Some(name), None));
+        }
+        assert_eq!((ProcessName::parse(&name_of(7)), range_named(&name_of(7))), (None, Some(7)));
+    }
 
     #[test]
     fn ids_grow_and_javascript_can_hold_them() {

@@ -89,6 +89,11 @@ impl ClientRegistry {
         self.inner.ids.contains(id)
     }
 
+    /// The lowest id of this process.
+    pub(super) fn first_id(&self) -> u64 {
+        self.inner.ids.first()
+    }
+
     /// The first and last id range that this process uses now or will use soon.
     pub(super) fn ranges(&self) -> (u64, u64) {
         self.inner.ids.ranges()

@@ -9,12 +9,14 @@ use futures_util::{FutureExt, future::BoxFuture};
 use meridian_command::ReplyError;
 use meridian_resp::{Value, decode, write_command};
 use meridian_router::pubsub::{HubClient, QueryOutcome};
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, NodeId};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use super::{
     ClientRegistry,
-    ids::{name_of, range_of},
+    ids::{ProcessName, name_of, range_of},
+    listing::LISTINGS_MAX,
 };
 
 /// Optional prefix of a request. It is followed by the number of the requesting user's database, then by the request
@@ -30,6 +32,9 @@ pub(crate) struct RemoteClients {
     database: DatabaseId,
     /// The last id range that this process has announced.
     last: Mutex<Option<u64>>,
+    own_name: ProcessName,
+    /// Bounds the memory of the listings in progress, and the work that they cause in other processes.
+    pub(super) listings: Semaphore,
 }
 
 impl RemoteClients {
@@ -37,15 +42,26 @@ impl RemoteClients {
         hub_client: Arc<HubClient>,
         registry: ClientRegistry,
         database: DatabaseId,
+        node: Option<NodeId>,
     ) -> RemoteClients {
-        RemoteClients { hub_client, registry, database, last: Mutex::new(None) }
+        let own_name = ProcessName { first_id: registry.first_id(), node };
+        let listings = Semaphore::new(LISTINGS_MAX);
+        RemoteClients { hub_client, registry, database, last: Mutex::new(None), own_name, listings }
     }
 
-    /// Announces this process's id ranges so that other processes can find its clients, including those that connect
+    /// The name of this process.
+    pub(super) fn own_name(&self) -> ProcessName {
+        self.own_name
+    }
+
+    /// Announces this process's name and id ranges so that other processes can find its clients, including those that connect
     /// in the next hours.
     pub(crate) fn announce(&self) {
         let (first, soon) = self.registry.ranges();
         let mut last = self.last.lock();
+        if last.is_none() {
+            self.hub_client.answer_to(&self.own_name.encode());
+        }
         for range in last.map_or(first, |last| last + 1)..=soon {
             self.hub_client.answer_to(&name_of(range));
         }
@@ -57,6 +73,11 @@ impl RemoteClients {
         if self.registry.has_given_out(id) {
             return futures_util::future::ready(QueryOutcome::NoSuchClient).boxed();
         }
+        self.hub_client.ask(&name_of(range_of(id)), self.encode(question))
+    }
+
+    /// Encodes a request about the clients of this database.
+    pub(super) fn encode(&self, question: &[&[u8]]) -> Bytes {
         let mut bytes = Vec::new();
         let number = self.database.0.to_string();
         // Older versions know only the first database, so its requests carry no prefix.
@@ -64,7 +85,7 @@ impl RemoteClients {
             if self.database == DatabaseId::DEFAULT { &[] } else { &[OF_DATABASE, number.as_bytes()] };
         let words: Vec<&[u8]> = of_database.iter().chain(question).copied().collect();
         write_command(&mut bytes, words.into_iter());
-        self.hub_client.ask(&name_of(range_of(id)), Bytes::from(bytes))
+        Bytes::from(bytes)
     }
 
     /// Like [`RemoteClients::ask`], but reduces the result to the answer, or `None` if the client does not exist.

@@ -1,6 +1,8 @@
 //! The CLIENT subcommands that inspect or configure the connection, list clients, or unblock one. KILL and TRACKING
 //! have their own modules.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::{
     FutureExt,
@@ -11,7 +13,7 @@ use meridian_rt::clock::Instant;
 
 use super::{HandlerContext, HandlerOutcome, HandlerResult, handshake::is_printable_word, on_or_off};
 use crate::{
-    clients::{ClientFilter, ClientKind, ConnectedClient, UnblockMode},
+    clients::{ClientFilter, ClientKind, ConnectedClient, UnblockMode, listing, survey::spans_processes},
     cluster::departure::{self, MaintenanceSubscription},
     idempotency::key,
 };
@@ -26,7 +28,7 @@ pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) ->
     Ok(())
 }
 
-/// CLIENT LIST. The `ID` filter also finds clients of other processes.
+/// CLIENT LIST. The `ID` filter finds clients of other processes for every user.
 pub(super) fn list(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
@@ -34,9 +36,13 @@ pub(super) fn list(
 ) -> Result<HandlerOutcome, ReplyError> {
     let registry = &context.db.clients;
     let clients = match args.as_slice() {
+        [] if spans_processes(context.session) => return Ok(list_all(context, None, reply)),
         [] => registry.list(),
-        [option, kind] if option.eq_ignore_ascii_case(b"TYPE") => {
-            let kind = ClientKind::named(kind).ok_or_else(|| unknown_kind(kind))?;
+        [option, name] if option.eq_ignore_ascii_case(b"TYPE") => {
+            let kind = ClientKind::named(name).ok_or_else(|| unknown_kind(name))?;
+            if spans_processes(context.session) {
+                return Ok(list_all(context, Some(name), reply));
+            }
             let filter = ClientFilter { kind: Some(kind), ..ClientFilter::default() };
             registry.list().into_iter().filter(|client| filter.matches(client)).collect()
         }
@@ -45,7 +51,7 @@ pub(super) fn list(
             let ids = ids.collect::<Result<Vec<i64>, _>>()?;
             let ids: Vec<u64> = ids.into_iter().filter_map(|id| u64::try_from(id).ok()).collect();
             if ids.iter().any(|id| !registry.has_given_out(*id)) {
-                return Ok(list_everywhere(context, &ids, reply));
+                return Ok(list_by_id(context, &ids, reply));
             }
             ids.into_iter().filter_map(|id| registry.get(id)).collect()
         }
@@ -64,19 +70,33 @@ pub(super) fn line(client: &ConnectedClient) -> Vec<u8> {
     line
 }
 
-fn list_everywhere(context: &HandlerContext<'_>, ids: &[u64], reply: &ReplyWriter<'_>) -> HandlerOutcome {
+fn list_all(context: &HandlerContext<'_>, kind: Option<&[u8]>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
+    later(listing::everywhere(Arc::clone(context.db), kind.map(<[u8]>::to_vec)), reply.protocol())
+}
+
+fn list_by_id(context: &HandlerContext<'_>, ids: &[u64], reply: &ReplyWriter<'_>) -> HandlerOutcome {
     let lines = ids.iter().map(|id| match context.db.clients.get(*id) {
         Some(client) => Either::Left(ready(Ok(Some(Bytes::from(line(&client)))))),
         None => Either::Right(context.db.remote_clients.inquire(*id, &[b"LIST", id.to_string().as_bytes()])),
     });
-    let lines = join_all(lines);
-    let protocol = reply.protocol();
+    let lines = join_all(lines).map(|lines| {
+        let lines: Vec<Option<Bytes>> = lines.into_iter().collect::<Result<_, ReplyError>>()?;
+        Ok(lines.into_iter().flatten().collect::<Vec<_>>().concat())
+    });
+    later(lines, reply.protocol())
+}
+
+/// Replies with the lines of CLIENT LIST once other processes have sent them.
+fn later(
+    lines: impl Future<Output = Result<Vec<u8>, ReplyError>> + Send + 'static,
+    protocol: Protocol,
+) -> HandlerOutcome {
     HandlerOutcome::Async(Box::pin(async move {
-        let lines: Result<Vec<Option<Bytes>>, ReplyError> = lines.await.into_iter().collect();
+        let lines = lines.await;
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
         match lines {
-            Ok(lines) => reply.verbatim("txt", &lines.into_iter().flatten().collect::<Vec<_>>().concat()),
+            Ok(lines) => reply.verbatim("txt", &lines),
             Err(error) => reply.error(&error),
         }
         bytes

@@ -21,7 +21,9 @@ use super::{HandlerContext, HandlerOutcome, HandlerResult};
 use crate::{
     DatabaseState,
     auth::users::{DEFAULT_USER, change::change},
+    clients::survey::spans_processes,
     config::{SettingChange, SettingValues, ShownSetting, yes_or_no},
+    stats::gathering::{reset_everywhere, reset_here},
 };
 
 /// How long CONFIG GET waits for a shard before it falls back to cached values. The cache may be stale, since another
@@ -352,12 +354,17 @@ async fn copy_settings_to(db: &Arc<DatabaseState>, link: &Link) -> Result<bool, 
     Ok(false)
 }
 
+/// CONFIG RESETSTAT resets the counters that INFO shows to the caller.
 pub(super) fn reset_statistics(context: &HandlerContext<'_>) -> HandlerOutcome {
     let db = Arc::clone(context.db);
+    let is_for_all = spans_processes(context.session);
     HandlerOutcome::Async(Box::pin(async move {
-        db.stats.reset(db.cluster.contents(None).await.counted);
-        if db.is_first() {
-            db.process.router.cross_slot().reset();
+        if !is_for_all {
+            reset_here(&db).await;
+        } else if let Err(error) = reset_everywhere(&db).await {
+            let mut reply = Vec::new();
+            error.write(&mut reply);
+            return reply;
         }
         b"+OK\r\n".to_vec()
     }))

@@ -2,23 +2,27 @@
 //!
 //! Fields have Redis' names and order. Dashboards read fields of features that do not exist here (RDB files, forks,
 //! Redis replication), so those are shown as by a Redis that has never used the feature. A value that does exist here
-//! is always the real one. Figures describe this process, except those about keys, which describe the cluster.
+//! is always the real one. Figures about keys describe the cluster. Those about clients and commands cover all
+//! processes for some clients ([`spans_processes`]), and all others describe this process.
 
 mod process;
 mod sections;
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use futures_util::future::join;
 use meridian_command::{Args, ReplyWriter};
 use meridian_rt::clock::Instant;
 
 use super::{HandlerContext, HandlerOutcome};
 use crate::{
     DatabaseState,
+    clients::survey::spans_processes,
     cluster::{
         nodes::ClusterNodes,
         view::{ClusterSummary, KeyspaceContents},
     },
+    stats::gathering::GatheredStats,
 };
 pub(crate) use process::ProcessStats;
 pub(super) use sections::Excess;
@@ -30,6 +34,7 @@ struct InfoReport {
     summary: ClusterSummary,
     process: ProcessStats,
     contents: KeyspaceContents,
+    clients: GatheredStats,
     now: Instant,
     /// The port that the client connected to.
     port: u16,
@@ -48,6 +53,8 @@ enum SectionVisibility {
 
 /// The sections that need statistics from the shards.
 const ASKS_SHARDS: [&str; 6] = ["memory", "persistence", "stats", "replication", "commandstats", "keyspace"];
+/// The sections that need the statistics of clients.
+const COUNTS_CLIENTS: [&str; 4] = ["clients", "stats", "commandstats", "errorstats"];
 
 struct InfoSection {
     /// The name by which clients request the section.
@@ -69,16 +76,32 @@ pub(super) fn info(
         Some(_) => context.session.client().local_address.port(),
         None => db.process.identity.address.port(),
     };
-    if !ASKS_SHARDS.iter().any(|section| wanted.contains(section)) {
-        let report = report(db, KeyspaceContents::default(), port, advertised);
+    let asks_shards = ASKS_SHARDS.iter().any(|section| wanted.contains(section));
+    let counts_clients = COUNTS_CLIENTS.iter().any(|section| wanted.contains(section));
+    let asks_processes = counts_clients && spans_processes(context.session);
+    let own_clients = move |db: &DatabaseState| {
+        if counts_clients { GatheredStats::here(db) } else { GatheredStats::default() }
+    };
+    if !asks_shards && !asks_processes {
+        let clients = own_clients(&db);
+        let report = report(db, KeyspaceContents::default(), clients, port, advertised);
         reply.verbatim("txt", render(&report, &wanted).as_bytes());
         return HandlerOutcome::Done;
     }
     let protocol = context.session.protocol();
     HandlerOutcome::Async(Box::pin(async move {
-        let contents = db.cluster.contents(advertised.as_ref().map(ClusterNodes::own_shards)).await;
+        let contents = async {
+            match asks_shards {
+                true => db.cluster.contents(advertised.as_ref().map(ClusterNodes::own_shards)).await,
+                false => KeyspaceContents::default(),
+            }
+        };
+        let (contents, clients) = match asks_processes {
+            true => join(contents, GatheredStats::everywhere(&db)).await,
+            false => (contents.await, own_clients(&db)),
+        };
         let mut bytes = Vec::new();
-        let text = render(&report(db, contents, port, advertised), &wanted);
+        let text = render(&report(db, contents, clients, port, advertised), &wanted);
         ReplyWriter::new(&mut bytes, protocol).verbatim("txt", text.as_bytes());
         bytes
     }))
@@ -87,6 +110,7 @@ pub(super) fn info(
 fn report(
     db: Arc<DatabaseState>,
     mut contents: KeyspaceContents,
+    clients: GatheredStats,
     port: u16,
     advertised: Option<ClusterNodes>,
 ) -> InfoReport {
@@ -102,7 +126,7 @@ fn report(
         // memory.
         false => ProcessStats { resident: contents.memory.used, ..ProcessStats::default() },
     };
-    InfoReport { db, summary, process, contents, now: Instant::now(), port, advertised }
+    InfoReport { db, summary, process, contents, clients, now: Instant::now(), port, advertised }
 }
 
 /// The names of the sections that the arguments request. Unknown names are ignored.

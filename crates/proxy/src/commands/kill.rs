@@ -1,15 +1,27 @@
-//! CLIENT KILL, in the old address form and with filters. The `ID` filter also finds clients of other processes.
+//! CLIENT KILL, in the old address form and with filters. It reaches the clients that CLIENT LIST shows to the caller.
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::{
+    FutureExt,
+    future::{join, join_all},
+};
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
 use super::{HandlerContext, HandlerOutcome, client::unknown_kind};
 use crate::{
+    DatabaseState,
     auth::users::Users,
-    clients::{ClientFilter, ClientFlags, ClientKind, ClientRegistry, ConnectedClient, UnblockMode},
+    clients::{
+        ClientFilter, ClientFlags, ClientKind, ClientRegistry, ConnectedClient, UnblockMode,
+        survey::{Survey, UNCONFIRMED, spans_processes},
+    },
 };
+
+/// The request to kill the clients that match the filters after it.
+pub(super) const KILL_ALL: &[u8] = b"KILL-ALL";
+/// The maximum size of the filters that are sent to all processes.
+const FILTER_BYTES_MAX: usize = 16 << 10;
 
 /// A CLIENT KILL in progress.
 #[derive(Debug, Default)]
@@ -54,33 +66,40 @@ pub(super) fn kill(
 ) -> Result<HandlerOutcome, ReplyError> {
     let by_address = args.len() == 1;
     let own = context.session.id();
-    let filter = match args.as_slice() {
-        [address] => ClientFilter { address: Some(address.to_vec()), ..ClientFilter::default() },
-        options => parse(&context.db.users, own, options)?,
+    let (filter, options) = match args.as_slice() {
+        [address] => (
+            ClientFilter { address: Some(address.to_vec()), ..ClientFilter::default() },
+            &[b"ADDR", *address][..],
+        ),
+        options => (parse(&context.db.users, own, options)?, options),
     };
+    let is_for_all = filter.id.is_none() && spans_processes(context.session);
+    if is_for_all && options.iter().map(|word| word.len()).sum::<usize>() > FILTER_BYTES_MAX {
+        return Err(ReplyError::new("ERR the filters of CLIENT KILL are too long"));
+    }
     let killing = PendingKill::begin(&context.db.clients, &filter, own);
-    let remote_clients = filter.id.filter(|id| killing.killed == 0 && !context.db.clients.has_given_out(*id));
-    let protocol = reply.protocol();
+    let remote_id = filter.id.filter(|id| killing.killed == 0 && !context.db.clients.has_given_out(*id));
     let answer = move |killed: i64, reply: &mut ReplyWriter<'_>| match (by_address, killed) {
         (false, _) => reply.integer(killed),
         (true, 0) => reply.error(&ReplyError::NO_SUCH_CLIENT),
         (true, _) => reply.ok(),
     };
-    if killing.waiting.is_empty() && remote_clients.is_none() {
+    let killed = if is_for_all {
+        let options = options.iter().map(|word| word.to_vec()).collect();
+        kill_everywhere(Arc::clone(context.db), killing, options, filter.address.is_some()).boxed()
+    } else if let Some(id) = remote_id {
+        let question: Vec<&[u8]> = [&b"KILL"[..]].into_iter().chain(args.iter()).collect();
+        let killed = context.db.remote_clients.inquire(id, &question);
+        killed.map(|killed| Ok(killed?.and_then(|killed| parse_i64(&killed)).unwrap_or(0))).boxed()
+    } else if killing.waiting.is_empty() {
         answer(killing.killed, reply);
         return Ok(if killing.is_own { HandlerOutcome::Close } else { HandlerOutcome::Done });
-    }
-    let there = remote_clients.map(|id| {
-        let question: Vec<&[u8]> = [&b"KILL"[..]].into_iter().chain(args.iter()).collect();
-        context.db.remote_clients.inquire(id, &question)
-    });
+    } else {
+        killing.finish().map(Ok).boxed()
+    };
+    let protocol = reply.protocol();
     Ok(HandlerOutcome::Async(Box::pin(async move {
-        let killed = match there {
-            Some(there) => {
-                there.await.map(|killed| killed.and_then(|killed| parse_i64(&killed)).unwrap_or(0))
-            }
-            None => Ok(killing.finish().await),
-        };
+        let killed = killed.await;
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
         match killed {
@@ -89,6 +108,22 @@ pub(super) fn kill(
         }
         bytes
     })))
+}
+
+/// Finishes a kill here, and repeats it in all other processes. Returns the total number killed.
+///
+/// # Errors
+/// Fails with `TIMEOUT` if a process does not answer, unless the filters name an address and its client was found.
+async fn kill_everywhere(
+    db: Arc<DatabaseState>,
+    here: PendingKill,
+    options: Vec<Vec<u8>>,
+    names_address: bool,
+) -> Result<i64, ReplyError> {
+    let request: Vec<&[u8]> = [KILL_ALL].into_iter().chain(options.iter().map(Vec::as_slice)).collect();
+    let (here, (elsewhere, is_confirmed)) = join(here.finish(), Survey::change(&db, &request)).await;
+    let killed = here + elsewhere.iter().filter_map(|killed| parse_i64(killed)).sum::<i64>();
+    if is_confirmed || names_address && killed > 0 { Ok(killed) } else { Err(UNCONFIRMED) }
 }
 
 /// Parses the filters of CLIENT KILL; `own` is the id of the calling client.

@@ -1,8 +1,10 @@
-//! Handles requests from other processes about this process's clients: CLIENT commands that name a client by id,
-//! invalidation messages redirected to it, and the request of a node that is shutting down.
+//! Handles requests from other processes about this process's clients: CLIENT commands, statistics, invalidation
+//! messages redirected to a client, and the request of a node that is shutting down.
 //!
-//! A request is a list of words. An empty answer means that the client does not exist or that the request is
-//! malformed.
+//! A request is a list of words. An empty answer means that there is no such client, that this process does not serve
+//! the database, or that the request is malformed.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{
@@ -12,15 +14,25 @@ use futures_util::{
 use meridian_command::number::parse_i64;
 use meridian_router::pubsub::QueryHandler;
 use meridian_topology::DatabaseId;
+use tokio::task::yield_now;
 
 use super::{
     client::line,
-    kill::{PendingKill, parse},
+    kill::{KILL_ALL, PendingKill, parse},
 };
 use crate::{
     DatabaseState,
-    clients::{OF_DATABASE, UnblockMode, words_of},
+    clients::{
+        ClientKind, OF_DATABASE, UnblockMode,
+        listing::{LIST_ALL, lines},
+        survey::PROBE,
+        words_of,
+    },
     cluster::departure::{REPLICA_READERS, replica_readers, stopping::STOPPING},
+    stats::{
+        client_stats::ClientStats,
+        gathering::{RESET_STATS, STATS, reset_here},
+    },
 };
 
 const YES: Bytes = Bytes::from_static(b"1");
@@ -41,12 +53,33 @@ impl QueryHandler for DatabaseState {
 }
 
 impl DatabaseState {
+    /// Answers outside the task that received the request, which also delivers the messages of all databases.
+    fn aside<F>(&self, work: impl FnOnce(Arc<DatabaseState>) -> F) -> BoxFuture<'static, Bytes>
+    where
+        F: Future<Output = Bytes> + Send + 'static,
+    {
+        let Some(work) = self.process.databases.get(self.id).map(work) else { return answer(None) };
+        yield_now().then(|()| work).boxed()
+    }
+
     fn answer_words(&self, words: &[&[u8]]) -> BoxFuture<'static, Bytes> {
         let client = |id: &[u8]| parse_i64(id).and_then(|id| self.clients.get(u64::try_from(id).ok()?));
         match words {
             [b"LIST", id] => answer(client(id).map(|client| line(&client).into())),
-            [b"KILL", options @ ..] => match parse(&self.users, 0, options) {
-                Ok(filter) if filter.id.is_some_and(|id| self.clients.get(id).is_some()) => {
+            [LIST_ALL, kind @ ..] => {
+                let kind = kind.first().and_then(|kind| ClientKind::named(kind));
+                self.aside(move |db| async move { lines(&db.clients, kind) })
+            }
+            [STATS] => self.aside(|db| async move { ClientStats::of(&db).encode() }),
+            [RESET_STATS] => self.aside(|db| async move {
+                reset_here(&db).await;
+                YES
+            }),
+            [PROBE] => answer(Some(YES)),
+            [request @ (b"KILL" | KILL_ALL), options @ ..] => match parse(&self.users, 0, options) {
+                Ok(filter)
+                    if *request == KILL_ALL || filter.id.is_some_and(|id| self.clients.get(id).is_some()) =>
+                {
                     let killing = PendingKill::begin(&self.clients, &filter, 0);
                     killing.finish().map(|killed| killed.to_string().into()).boxed()
                 }

@@ -19,7 +19,9 @@ use crate::{
     follower_read::{access_samples::AccessSamples, session_token::TokenScope},
     pubsub::PubSub,
     script_sync::ScriptPresence,
-    stats::{counters::DatabaseCounters, diagnostics::Diagnostics, held_keys::HeldKeys},
+    stats::{
+        counters::DatabaseCounters, diagnostics::Diagnostics, gathering::PeerStats, held_keys::HeldKeys,
+    },
     tracking::Tracking,
 };
 
@@ -39,6 +41,8 @@ pub struct DatabaseState {
     /// The clients of other processes.
     pub(crate) remote_clients: Arc<RemoteClients>,
     pub(crate) stats: Arc<DatabaseCounters>,
+    /// The statistics that other processes have reported.
+    pub(crate) peer_stats: PeerStats,
     pub(crate) pubsub: Arc<PubSub>,
     pub(crate) users: Users,
 
@@ -117,8 +121,12 @@ impl DatabaseState {
         cluster: Arc<dyn ClusterView>,
     ) -> DatabaseState {
         let id = pubsub.database;
-        let remote_clients =
-            Arc::new(RemoteClients::new(Arc::clone(&pubsub.hub_client), clients.clone(), id));
+        let remote_clients = Arc::new(RemoteClients::new(
+            Arc::clone(&pubsub.hub_client),
+            clients.clone(),
+            id,
+            process.router.node(),
+        ));
         DatabaseState {
             id,
             name,
@@ -135,6 +143,7 @@ impl DatabaseState {
             clients,
             remote_clients,
             stats,
+            peer_stats: PeerStats::default(),
             pubsub: Arc::new(pubsub),
             users,
             diagnostics: Diagnostics::default(),

@@ -24,6 +24,8 @@ use crate::{
 
 /// Maximum number of error codes counted separately. Further codes count only towards the total.
 const ERROR_CODES_MAX: usize = 128;
+/// A longer code, which only a script can produce, counts only towards the total too.
+const ERROR_CODE_BYTES_MAX: usize = 128;
 /// The codes that alerts depend on. They are always counted, even if scripts have used up the limit with their own
 /// codes.
 pub(crate) const ALERTED_CODES: [&str; 4] = ["CLUSTERDOWN", "MISCONF", "OOM", "TIMEOUT"];
@@ -82,6 +84,8 @@ pub(crate) struct Totals {
     pub(crate) connections: AtomicU64,
     /// Connections that have logged in to this database, or that were accepted and have not left for another.
     pub(crate) arrivals: AtomicU64,
+    /// `arrivals` at the last reset, which leaves that counter as it is.
+    arrivals_at_reset: AtomicU64,
     pub(crate) rejected_connections: AtomicU64,
     pub(crate) commands: AtomicU64,
     pub(crate) input_bytes: AtomicU64,
@@ -101,6 +105,11 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
+    /// The arrivals since `CONFIG RESETSTAT`.
+    pub(crate) fn arrivals_since_reset(&self) -> u64 {
+        self.arrivals.load(Ordering::Relaxed).saturating_sub(self.arrivals_at_reset.load(Ordering::Relaxed))
+    }
+
     /// Counts an accepted connection.
     pub(crate) fn connected(&self) {
         self.connections.fetch_add(1, Ordering::Relaxed);
@@ -235,7 +244,9 @@ impl DatabaseCounters {
         let mut errors = self.errors.lock();
         if let Some(known) = errors.get_mut(code) {
             *known += count;
-        } else if (errors.len() < ERROR_CODES_MAX && !code.is_empty()) || ALERTED_CODES.contains(&code) {
+        } else if (errors.len() < ERROR_CODES_MAX && (1..=ERROR_CODE_BYTES_MAX).contains(&code.len()))
+            || ALERTED_CODES.contains(&code)
+        {
             errors.insert(code.to_owned(), count);
         }
     }
@@ -359,6 +370,7 @@ impl DatabaseCounters {
         before.input_bytes += totals.input_bytes.swap(0, Ordering::Relaxed);
         before.output_bytes += totals.output_bytes.swap(0, Ordering::Relaxed);
         drop(before);
+        totals.arrivals_at_reset.store(totals.arrivals.load(Ordering::Relaxed), Ordering::Relaxed);
         for value in [
             &totals.connections,
             &totals.rejected_connections,
@@ -452,6 +464,8 @@ mod tests {
         assert!(stats.reply(b"-OOM no room\r\n"));
         assert_eq!(stats.errors().get("OOM"), Some(&1));
         stats.reset(LeaderCounters::default());
+        assert!(stats.errors().is_empty());
+        stats.failed(&"E".repeat(ERROR_CODE_BYTES_MAX + 1), 1);
         assert!(stats.errors().is_empty());
     }
 

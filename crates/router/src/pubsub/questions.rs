@@ -16,7 +16,7 @@ use meridian_rt::{clock::Instant, net::Channel};
 use meridian_topology::NodeId;
 use tokio::sync::oneshot;
 
-use super::HubClient;
+use super::{Hub, HubClient};
 use crate::limits::MESSAGE_BYTES;
 
 /// How long a process may take to answer. It may have to unblock a command, which requires a log entry.
@@ -138,21 +138,7 @@ impl HubClient {
         while let Some(found) = searches.next().await {
             is_answered |= found.is_ok();
             let Ok(Some(channel)) = found else { continue };
-            let mut client = PubSubServiceClient::new(channel)
-                .max_decoding_message_size(MESSAGE_BYTES)
-                .max_encoding_message_size(MESSAGE_BYTES);
-            let message = WireMessage {
-                ticket: 0,
-                space: WireSpace::Processes.into(),
-                channel: process.clone(),
-                payload: question,
-                ..WireMessage::default()
-            };
-            let asked = client.publish(PublishRequest { message: Some(message) });
-            return match tokio::time::timeout(QUERY_TIMEOUT + RELAY_MARGIN, asked).await {
-                Ok(Ok(response)) => response.into_inner().into(),
-                Ok(Err(_)) | Err(_) => QueryOutcome::Unknown,
-            };
+            return relay(channel, process.clone(), question).await;
         }
         if is_answered { QueryOutcome::NoSuchProcess } else { QueryOutcome::Unknown }
     }
@@ -160,14 +146,93 @@ impl HubClient {
     /// The channel to a node, if its hub knows the name. Fails if the node does not respond.
     async fn channel_to(&self, node: NodeId, process: &Bytes) -> Result<Option<Channel>, ()> {
         let channel = self.router.channel(node).ok_or(())?;
-        let mut client = PubSubServiceClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES);
-        let asked = client.names(NamesRequest { space: WireSpace::Processes.into(), database: 0 });
-        match tokio::time::timeout(LIST_NAMES_TIMEOUT, asked).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner().names.contains(process).then_some(channel)),
-            // The node runs an older version without process names.
-            Ok(Err(status)) if status.code() == tonic::Code::InvalidArgument => Ok(None),
-            Ok(Err(_)) | Err(_) => Err(()),
+        let names = names_at(channel.clone(), LIST_NAMES_TIMEOUT).await.ok_or(())?;
+        Ok(names.contains(process).then_some(channel))
+    }
+
+    /// The processes that this process's hub knows. Without a hub, those of the first node that names any within
+    /// `timeout`; `None` if no node does.
+    pub fn directory(&self, timeout: Duration) -> BoxFuture<'_, Option<ProcessDirectory>> {
+        Box::pin(async move {
+            if let Some(hub) = &self.hub {
+                return Some(ProcessDirectory {
+                    names: hub.processes(),
+                    hub: HubAccess::Own(Arc::clone(hub)),
+                });
+            }
+            let channels = self.nodes().into_iter().filter_map(|node| self.router.channel(node));
+            let mut searches: FuturesUnordered<_> = channels
+                .map(|channel| async move {
+                    let names = names_at(channel.clone(), timeout).await.filter(|names| !names.is_empty())?;
+                    Some(ProcessDirectory { names, hub: HubAccess::Remote(channel) })
+                })
+                .collect();
+            while let Some(found) = searches.next().await {
+                if found.is_some() {
+                    return found;
+                }
+            }
+            None
+        })
+    }
+}
+
+/// The names under which processes have registered with one hub, and the way to that hub.
+#[derive(Debug)]
+pub struct ProcessDirectory {
+    names: Vec<Bytes>,
+    hub: HubAccess,
+}
+
+#[derive(Debug)]
+enum HubAccess {
+    Own(Arc<Hub>),
+    Remote(Channel),
+}
+
+impl ProcessDirectory {
+    /// The names, in no particular order.
+    pub fn names(&self) -> &[Bytes] {
+        &self.names
+    }
+
+    /// Like [`HubClient::ask`], without another search for a hub that knows the name.
+    pub fn ask(&self, process: &Bytes, question: Bytes) -> BoxFuture<'static, QueryOutcome> {
+        match &self.hub {
+            HubAccess::Own(hub) => Box::pin(hub.ask(process, &question).answer()),
+            HubAccess::Remote(channel) => Box::pin(relay(channel.clone(), process.clone(), question)),
         }
+    }
+}
+
+/// The process names that a node's hub knows. `None` if the node does not respond in time.
+async fn names_at(channel: Channel, timeout: Duration) -> Option<Vec<Bytes>> {
+    let mut client = PubSubServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES);
+    let asked = client.names(NamesRequest { space: WireSpace::Processes.into(), database: 0 });
+    match tokio::time::timeout(timeout, asked).await {
+        Ok(Ok(answer)) => Some(answer.into_inner().names),
+        // The node runs an older version without process names.
+        Ok(Err(status)) if status.code() == tonic::Code::InvalidArgument => Some(Vec::new()),
+        Ok(Err(_)) | Err(_) => None,
+    }
+}
+
+/// Passes a query to the hub of another node.
+async fn relay(channel: Channel, process: Bytes, question: Bytes) -> QueryOutcome {
+    let mut client = PubSubServiceClient::new(channel)
+        .max_decoding_message_size(MESSAGE_BYTES)
+        .max_encoding_message_size(MESSAGE_BYTES);
+    let message = WireMessage {
+        ticket: 0,
+        space: WireSpace::Processes.into(),
+        channel: process,
+        payload: question,
+        ..WireMessage::default()
+    };
+    let asked = client.publish(PublishRequest { message: Some(message) });
+    match tokio::time::timeout(QUERY_TIMEOUT + RELAY_MARGIN, asked).await {
+        Ok(Ok(response)) => response.into_inner().into(),
+        Ok(Err(_)) | Err(_) => QueryOutcome::Unknown,
     }
 }
 
@@ -177,7 +242,6 @@ mod tests {
     use meridian_proto::pubsub::{Interest, Interests};
 
     use super::*;
-    use crate::pubsub::Hub;
 
     fn process(name: &'static str) -> Interests {
         let name = Bytes::from_static(name.as_bytes());
