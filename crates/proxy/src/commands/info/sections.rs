@@ -1,15 +1,13 @@
 //! The sections of INFO and their fields.
 
-use std::{fmt::Write, sync::atomic::Ordering};
+use std::fmt::Write;
 
 use meridian_command::{MODULES, Module, REDIS_VERSION, lookup};
-use meridian_router::pubsub::ChannelSpace;
 use meridian_rt::clock::wall_micros;
 
 use super::{InfoReport, InfoSection, SectionVisibility};
 use crate::{
-    ListedReplica, clients::ClientFlags, cluster::nodes::ClusterNodes, commands::memory::in_use,
-    stats::counters::CommandCount,
+    ListedReplica, cluster::nodes::ClusterNodes, commands::memory::in_use, stats::counters::CommandCount,
 };
 
 /// All sections, in display order.
@@ -101,29 +99,27 @@ fn server(report: &InfoReport, out: &mut String) {
 }
 
 fn clients(report: &InfoReport, out: &mut String) {
-    let clients = report.db.clients.list();
-    let count = |what: ClientFlags| clients.iter().filter(|client| client.flags().contains(what)).count();
-    let largest = |part: fn((usize, usize)) -> usize| {
-        clients.iter().map(|client| part(client.memory())).max().unwrap_or(0)
-    };
+    let figures = &report.clients.stats.figures;
     let load = report.db.process.router.served().load(report.db.id);
     fields!(out,
-        "connected_clients" => clients.len(),
+        "connected_clients" => figures.clients,
         "cluster_connections" => 0,
         "maxclients" => report.db.process.config.load().max_clients,
-        "client_recent_max_input_buffer" => largest(|(_, query)| query),
-        "client_recent_max_output_buffer" => largest(|(unsent, _)| unsent),
-        "blocked_clients" => count(ClientFlags::BLOCKED),
-        "tracking_clients" => report.db.tracking.counts().clients,
-        "pubsub_clients" => count(ClientFlags::PUBSUB),
-        "watching_clients" => clients.iter().filter(|client| client.watches()).count(),
+        "client_recent_max_input_buffer" => figures.largest_input_buffer,
+        "client_recent_max_output_buffer" => figures.largest_output_buffer,
+        "blocked_clients" => figures.blocked_clients,
+        "tracking_clients" => figures.tracking_clients,
+        "pubsub_clients" => figures.pubsub_clients,
+        "watching_clients" => figures.watching_clients,
         "clients_in_timeout_table" => 0,
-        "total_watched_keys" => report.db.watched_keys.len(),
-        "total_blocking_keys" => report.db.blocking_keys.len(),
-        "total_blocking_keys_on_nokey" => report.db.blocking_keys_on_none.len(),
-        "database_connected_clients" => load.map_or(clients.len() as u64, |load| load.connections),
+        "total_watched_keys" => figures.watched_keys,
+        "total_blocking_keys" => figures.blocking_keys,
+        "total_blocking_keys_on_nokey" => figures.blocking_keys_on_none,
+        "database_connected_clients" => load.map_or(figures.clients, |load| load.connections),
         "database_commands_processed" => load.and_then(|load| load.total).map_or(0, |total| total.commands),
         "database_ops_per_sec" => load.map_or(0, |load| load.rate),
+        "meridian_stats_processes" => report.clients.processes,
+        "meridian_stats_complete" => u8::from(report.clients.is_complete),
     );
 }
 
@@ -241,31 +237,24 @@ fn persistence(report: &InfoReport, out: &mut String) {
 }
 
 fn stats(report: &InfoReport, out: &mut String) {
-    let stats = &report.db.stats;
-    let totals = &stats.totals;
-    let rates = stats.rates();
-    let load = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
-    let closed = load(&totals.output_limit_closed);
-    let channels = &report.db.pubsub.table;
+    let figures = &report.clients.stats.figures;
     let counted = &report.contents.counted;
-    let refusals = &report.db.acl_log;
-    let tracked = report.db.tracking.counts();
     fields!(out,
-        "total_connections_received" => load(&totals.connections),
-        "total_commands_processed" => load(&totals.commands),
-        "instantaneous_ops_per_sec" => rates.commands.round(),
-        "total_net_input_bytes" => load(&totals.input_bytes),
-        "total_net_output_bytes" => load(&totals.output_bytes),
+        "total_connections_received" => figures.connections,
+        "total_commands_processed" => figures.commands,
+        "instantaneous_ops_per_sec" => figures.commands_per_second,
+        "total_net_input_bytes" => figures.input_bytes,
+        "total_net_output_bytes" => figures.output_bytes,
         "total_net_repl_input_bytes" => 0,
         "total_net_repl_output_bytes" => 0,
-        "instantaneous_input_kbps" => format_args!("{:.2}", rates.input_bytes / 1024.0),
-        "instantaneous_output_kbps" => format_args!("{:.2}", rates.output_bytes / 1024.0),
+        "instantaneous_input_kbps" => format_args!("{:.2}", figures.input_bytes_per_second as f64 / 1024.0),
+        "instantaneous_output_kbps" => format_args!("{:.2}", figures.output_bytes_per_second as f64 / 1024.0),
         "instantaneous_input_repl_kbps" => "0.00",
         "instantaneous_output_repl_kbps" => "0.00",
-        "rejected_connections" => load(&totals.rejected_connections),
-        "sync_full" => load(&totals.full_syncs),
-        "sync_partial_ok" => load(&totals.partial_syncs),
-        "sync_partial_err" => load(&totals.refused_partial_syncs),
+        "rejected_connections" => figures.rejected_connections,
+        "sync_full" => figures.full_syncs,
+        "sync_partial_ok" => figures.partial_syncs,
+        "sync_partial_err" => figures.refused_partial_syncs,
         "expired_subkeys" => counted.expired_fields,
         "expired_keys" => counted.expired_keys,
         "expired_stale_perc" => "0.00",
@@ -278,9 +267,9 @@ fn stats(report: &InfoReport, out: &mut String) {
         "current_eviction_exceeded_time" => 0,
         "keyspace_hits" => counted.hits,
         "keyspace_misses" => counted.misses,
-        "pubsub_channels" => channels.count(ChannelSpace::Channels),
-        "pubsub_patterns" => channels.count(ChannelSpace::Patterns),
-        "pubsubshard_channels" => channels.count(ChannelSpace::ShardChannels),
+        "pubsub_channels" => figures.channels,
+        "pubsub_patterns" => figures.patterns,
+        "pubsubshard_channels" => figures.shard_channels,
         "latest_fork_usec" => 0,
         "total_forks" => 0,
         "migrate_cached_sockets" => 0,
@@ -291,24 +280,24 @@ fn stats(report: &InfoReport, out: &mut String) {
         "active_defrag_key_misses" => 0,
         "total_active_defrag_time" => 0,
         "current_active_defrag_time" => 0,
-        "tracking_total_keys" => tracked.keys,
-        "tracking_total_items" => tracked.items,
-        "tracking_total_prefixes" => tracked.prefixes,
+        "tracking_total_keys" => figures.tracked_keys,
+        "tracking_total_items" => figures.tracked_items,
+        "tracking_total_prefixes" => figures.tracked_prefixes,
         "unexpected_error_replies" => 0,
-        "total_error_replies" => load(&totals.error_replies),
+        "total_error_replies" => figures.error_replies,
         "dump_payload_sanitizations" => 0,
-        "total_reads_processed" => load(&totals.reads),
-        "total_writes_processed" => load(&totals.writes),
+        "total_reads_processed" => figures.reads,
+        "total_writes_processed" => figures.writes,
         "io_threaded_reads_processed" => 0,
         "io_threaded_writes_processed" => 0,
-        "client_query_buffer_limit_disconnections" => load(&totals.query_limit_closed),
-        "client_output_buffer_limit_disconnections" => closed,
+        "client_query_buffer_limit_disconnections" => figures.query_limit_closed,
+        "client_output_buffer_limit_disconnections" => figures.output_limit_closed,
         "reply_buffer_shrinks" => 0,
         "reply_buffer_expands" => 0,
-        "acl_access_denied_auth" => load(&refusals.auth),
-        "acl_access_denied_cmd" => load(&refusals.commands),
-        "acl_access_denied_key" => load(&refusals.keys),
-        "acl_access_denied_channel" => load(&refusals.channels),
+        "acl_access_denied_auth" => figures.denied_logins,
+        "acl_access_denied_cmd" => figures.denied_commands,
+        "acl_access_denied_key" => figures.denied_keys,
+        "acl_access_denied_channel" => figures.denied_channels,
     );
 }
 
@@ -376,7 +365,7 @@ fn modules(_: &InfoReport, out: &mut String) {
 
 fn commandstats(report: &InfoReport, out: &mut String) {
     let mut by_scripts = report.contents.counted.script_calls.clone();
-    let mut counts = report.db.stats.commands();
+    let mut counts = report.clients.stats.commands();
     for (command, count) in &mut counts {
         let [calls, failed] = by_scripts.remove(command.spec().name).unwrap_or_default();
         count.calls += calls;
@@ -426,7 +415,7 @@ fn latencystats(report: &InfoReport, out: &mut String) {
 }
 
 fn errorstats(report: &InfoReport, out: &mut String) {
-    for (code, count) in report.db.stats.errors() {
+    for (code, count) in &report.clients.stats.errors {
         // Writing to a String cannot fail.
         let _ = write!(out, "errorstat_{code}:count={count}\r\n");
     }
