@@ -1,29 +1,24 @@
 //! Sends a request about a database's clients to all other processes.
 //!
-//! A process that misses a deadline gets no further requests until it answers a probe. A frozen process therefore
-//! delays clients only once, and no requests pile up for it.
+//! A frozen or cut-off process delays a survey only until the keepalive closes its stream to the hub. From then on it is
+//! not asked.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
     FutureExt,
-    future::{BoxFuture, join_all, ready},
+    future::{BoxFuture, join_all},
 };
 use meridian_command::ReplyError;
 use meridian_router::pubsub::QueryOutcome;
-use meridian_rt::{Backoff, Retry, clock::Instant};
+use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DEFAULT_USER, NodeState};
-use parking_lot::Mutex;
 use tokio::time::timeout_at;
 
 use super::ids::{ProcessName, range_named};
 use crate::{DatabaseState, session::Session};
 
-/// The request that only asks whether a process answers.
-pub(crate) const PROBE: &[u8] = b"PROBE";
-/// Delays between the probes of an unresponsive process.
-const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// How long a process may take to carry out a change. It may have to unblock commands, which requires a log entry.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -37,10 +32,6 @@ pub(crate) const UNCONFIRMED: ReplyError =
 pub(crate) fn spans_processes(session: &Session) -> bool {
     session.account().name != DEFAULT_USER && !session.listener().is_cluster()
 }
-
-/// The processes that have missed a deadline and have not answered since.
-#[derive(Debug, Default)]
-pub(crate) struct UnresponsiveProcesses(Mutex<BTreeSet<ProcessName>>);
 
 /// A request to all other processes.
 pub(crate) struct Survey {
@@ -63,22 +54,11 @@ impl Survey {
         let has_gaps = has_gaps(&processes, directory.names(), &db.process.router.map());
         let request = db.remote_clients.encode(request);
         let ask = |process: ProcessName| {
-            if db.process.unresponsive.0.lock().contains(&process) {
-                return ready(None).boxed();
-            }
             let outcome = timeout_at(deadline, directory.ask(&process.encode(), request.clone()));
-            let first = db.process.databases.first();
-            let answer = outcome.map(move |outcome| match outcome {
+            let answer = outcome.map(|outcome| match outcome {
                 Ok(QueryOutcome::Given(answer)) => Some(answer),
-                Ok(QueryOutcome::NoSuchClient | QueryOutcome::NoSuchProcess) => Some(Bytes::new()),
-                Ok(QueryOutcome::Unknown) | Err(_) => {
-                    if let Some(first) =
-                        first.filter(|first| first.process.unresponsive.0.lock().insert(process))
-                    {
-                        tokio::spawn(probe(first, process));
-                    }
-                    None
-                }
+                Ok(QueryOutcome::NoSuchClient) => Some(Bytes::new()),
+                Ok(QueryOutcome::NoSuchProcess | QueryOutcome::Unknown) | Err(_) => None,
             });
             answer.boxed()
         };
@@ -104,20 +84,6 @@ fn has_gaps(processes: &BTreeSet<ProcessName>, names: &[Bytes], map: &ClusterMap
     let mut ranges = names.iter().filter_map(|name| range_named(name));
     serving.any(|node| !processes.iter().any(|process| process.node == Some(node.id)))
         || ranges.any(|range| !processes.iter().any(|process| process.may_own(range)))
-}
-
-/// Probes a process until it answers or is gone, or until this process shuts down.
-async fn probe(first: Arc<DatabaseState>, process: ProcessName) {
-    let name = process.encode();
-    let request = first.remote_clients.encode(&[PROBE]);
-    let answered = async {
-        let mut retry = Retry::forever(PROBE_BACKOFF);
-        while first.pubsub.hub_client.ask(&name, request.clone()).await == QueryOutcome::Unknown {
-            retry.wait().await;
-        }
-    };
-    first.process.drain.run_until_cancelled(answered).await;
-    first.process.unresponsive.0.lock().remove(&process);
 }
 
 #[cfg(test)]

@@ -25,7 +25,6 @@ use crate::{
     clients::{
         ClientKind, OF_DATABASE, UnblockMode,
         listing::{LIST_ALL, lines},
-        survey::PROBE,
         words_of,
     },
     cluster::departure::{REPLICA_READERS, replica_readers, stopping::STOPPING},
@@ -75,7 +74,6 @@ impl DatabaseState {
                 reset_here(&db).await;
                 YES
             }),
-            [PROBE] => answer(Some(YES)),
             [request @ (b"KILL" | KILL_ALL), options @ ..] => match parse(&self.users, 0, options) {
                 Ok(filter)
                     if *request == KILL_ALL || filter.id.is_some_and(|id| self.clients.get(id).is_some()) =>

@@ -20,8 +20,8 @@ use super::{
     readiness::Readiness,
 };
 use crate::{
-    ProcessSettings, auth::throttle::LoginThrottle, clients::survey::UnresponsiveProcesses,
-    cluster::departure::Departure, config::Config, replicas::Replicas, saving::SnapshotSaver,
+    ProcessSettings, auth::throttle::LoginThrottle, cluster::departure::Departure, config::Config,
+    replicas::Replicas, saving::SnapshotSaver,
 };
 
 /// How long a diagnosis is reused. It calls every node, and any tenant may ask for it.
@@ -60,7 +60,6 @@ pub struct ProcessState {
     pub(crate) caches: Arc<InvalidationFanout>,
     /// Throttles failed logins, across all databases.
     pub(crate) login_throttle: LoginThrottle,
-    pub(crate) unresponsive: UnresponsiveProcesses,
     pub(crate) audit: Audit,
     pub(crate) router: Arc<Router>,
     /// Cancelled when connections should finish their in-flight commands and close.
@@ -89,7 +88,6 @@ impl ProcessState {
             databases: Databases::default(),
             caches: InvalidationFanout::new(Arc::clone(&router)),
             login_throttle: LoginThrottle::default(),
-            unresponsive: UnresponsiveProcesses::default(),
             audit,
             router,
             drain: CancellationToken::new(),

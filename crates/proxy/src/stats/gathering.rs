@@ -34,6 +34,9 @@ const WAIT_MAX: Duration = Duration::from_millis(100);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// An older report makes the sums incomplete.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(3);
+/// How long the sums are incomplete after the last report of a proxy without a node that has vanished. The cluster map
+/// does not list such proxies, so nothing says whether it has stopped, or is frozen or cut off with its clients.
+const VANISHED_TTL: Duration = Duration::from_secs(60);
 /// A database gets one round per interval, after a burst of `ROUNDS_BURST`.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 const ROUNDS_BURST: u32 = 20;
@@ -79,6 +82,8 @@ pub(crate) struct PeerStats(Mutex<Reports>);
 #[derive(Debug, Default)]
 struct Reports {
     peers: BTreeMap<ProcessName, Peer>,
+    /// The proxies without a node that have vanished, with the time of their last report.
+    vanished: BTreeMap<ProcessName, Instant>,
     /// The start of the last survey that found the processes, and whether it had gaps.
     surveyed: Option<(Instant, bool)>,
     /// The number of distinct names in the namespaces in which several processes have subscribers.
@@ -134,7 +139,10 @@ impl Reports {
     fn begin(&mut self, asked: Instant, processes: &[ProcessName], has_gaps: bool) -> Vec<ProcessName> {
         if self.surveyed.is_none_or(|(last, _)| last <= asked) {
             self.surveyed = Some((asked, has_gaps));
-            self.peers.retain(|process, _| processes.contains(process));
+            let gone = self.peers.extract_if(.., |process, _| !processes.contains(process));
+            let proxies = gone.filter(|(process, _)| process.node.is_none());
+            self.vanished.extend(proxies.filter_map(|(process, peer)| Some((process, peer.report?.0))));
+            self.vanished.retain(|process, at| asked < *at + VANISHED_TTL && !processes.contains(process));
             for process in processes {
                 self.peers.entry(*process).or_default().unanswered_since.get_or_insert(asked);
             }
@@ -164,6 +172,7 @@ impl Reports {
         }
         let is_recent = |asked: Instant| now < asked + REPORT_AGE_MAX;
         let is_complete = self.surveyed.is_some_and(|(asked, has_gaps)| is_recent(asked) && !has_gaps)
+            && self.vanished.is_empty()
             && self
                 .peers
                 .values()
@@ -293,12 +302,17 @@ mod tests {
         let second = Instant::now();
         reports.begin(second, &[ONE, TWO], false);
         reports.record(ONE, second, with_clients(20));
-        assert_eq!(shown(&reports), (121, 3, false), "a frozen process keeps its last report");
+        assert_eq!(shown(&reports), (121, 3, false), "a slow process keeps its last report");
         advance(WAIT_MAX).await;
         assert_eq!(reports.begin(Instant::now(), &[ONE, TWO], false), [TWO], "and is not waited for");
 
-        reports.record(ONE, first, with_clients(10));
         reports.begin(Instant::now(), &[ONE], false);
+        assert_eq!(shown(&reports), (21, 2, false), "a vanished proxy may still have clients");
+
+        advance(VANISHED_TTL).await;
+        reports.begin(Instant::now(), &[ONE], false);
+        reports.record(ONE, Instant::now(), with_clients(20));
+        reports.record(ONE, first, with_clients(10));
         assert_eq!(shown(&reports), (21, 2, true), "a late answer replaces no newer one");
         reports.begin(Instant::now(), &[ONE], true);
         assert_eq!(shown(&reports), (21, 2, false));
