@@ -175,8 +175,6 @@ features! {
     ClaimedWaiters = 6,
     /// Commands carry a deadline, after which the shard refuses them; in older formats only the proxy gives up.
     CommandDeadlines = 6,
-    /// Processes report a database's clients and counters to each other; in older formats each shows its own.
-    SharedClients = 6,
     /// `SENTINEL` has the subcommands that clients probe a Sentinel with; older formats reject them.
     SentinelProbes = 6,
 }
@@ -261,7 +259,7 @@ mod tests {
                 Sentinel,
             ],
         ),
-        (6, &[ClaimedWaiters, CommandDeadlines, SharedClients, SentinelProbes]),
+        (6, &[ClaimedWaiters, CommandDeadlines, SentinelProbes]),
     ];
 
     #[test]
