@@ -105,8 +105,8 @@ pub(super) const CLIENT_LIST: Row = Row::local("CLIENT|LIST", Connection, AtLeas
     ])
     .doc("2.4.0", "Describes all connections, or those chosen.", "O(N) where N is the number of connections.")
     .differs(
-        "With `ID`, finds clients anywhere in the cluster. Without it, lists only the clients of the process \
-         that the caller is connected to.",
+        "Lists the clients of [all processes](../operate/clients.md). For the user `default` and at \
+         cluster listeners, it covers only the process that the caller is connected to, except with `ID`.",
     );
 
 pub(super) const CLIENT_SETNAME: Row = Row::local("CLIENT|SETNAME", Connection, Exactly(3))
@@ -162,10 +162,7 @@ pub(super) const CLIENT_KILL: Row = Row::local("CLIENT|KILL", Connection, AtLeas
         ],
     )])
     .doc("2.4.0", "Closes connections.", "O(N) where N is the number of connections.")
-    .differs(
-        "With `ID`, finds a client anywhere in the cluster. Without it, filters and addresses match only \
-         clients of the process that the caller is connected to.",
-    );
+    .differs("Reaches the same clients as `CLIENT LIST`.");
 
 pub(super) const CLIENT_REPLY: Row = Row::local("CLIENT|REPLY", Connection, Exactly(3))
     .flags(OWN)
