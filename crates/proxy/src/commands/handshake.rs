@@ -107,7 +107,8 @@ fn is_needless(context: &HandlerContext<'_>, secret: &[u8]) -> bool {
 /// belongs to another database, the connection moves to that database. `secret` may be a token.
 fn authenticate(context: &mut HandlerContext<'_>, user: &[u8], secret: &[u8]) -> HandlerResult {
     let credentials = Credentials::resolve(&context.db.process.databases, user, secret);
-    let (user, password) = (&*credentials.user, &*credentials.password);
+    let user = &*credentials.user;
+    let password = &*credentials.password;
     let client = Arc::clone(context.session.client());
     let is_here = context.db.users.load().get(user).is_some();
     let home =
