@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use meridian_command::Protocol;
+use meridian_topology::{Feature, Format};
 use mlua::{Lua, MultiValue, Table, Value};
 
 use crate::{
@@ -11,9 +12,6 @@ use crate::{
     order, raise, work,
 };
 
-/// The Redis version whose scripting API is implemented. It must not change, because scripts in old log entries can
-/// read it.
-const REDIS_VERSION: &str = "7.4.0";
 /// Levels of `redis.log`.
 const LEVELS: [(&str, i64); 4] =
     [("LOG_DEBUG", 0), ("LOG_VERBOSE", 1), ("LOG_NOTICE", 2), ("LOG_WARNING", 3)];
@@ -24,14 +22,20 @@ const REPLICATION: [(&str, i64); 5] =
 /// The cost of one `redis.log` line, in instructions.
 const LOG_INSTRUCTIONS: usize = 1000;
 
-/// Creates the `redis` table.
-pub(crate) fn table(lua: &Lua, gate: &Rc<Gate>) -> mlua::Result<Table> {
+/// The Redis version that scripts see in a log entry of this format. Another value needs a new format, because every replica
+/// must replay a script with the same one.
+pub(crate) fn version(format: Format) -> &'static str {
+    if format.has(Feature::ScriptVersion) { "8.8.0" } else { "7.4.0" }
+}
+
+/// Creates the `redis` table, for a result of [`version`].
+pub(crate) fn table(lua: &Lua, gate: &Rc<Gate>, version: &str) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     for (name, value) in LEVELS.into_iter().chain(REPLICATION) {
         table.raw_set(name, value)?;
     }
-    table.raw_set("REDIS_VERSION", REDIS_VERSION)?;
-    table.raw_set("REDIS_VERSION_NUM", version_number(REDIS_VERSION))?;
+    table.raw_set("REDIS_VERSION", version)?;
+    table.raw_set("REDIS_VERSION_NUM", version_number(version))?;
     table.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
     table.raw_set("error_reply", lua.create_function(error_reply)?)?;
     table.raw_set("status_reply", lua.create_function(status_reply)?)?;

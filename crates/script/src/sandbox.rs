@@ -154,6 +154,8 @@ pub(crate) struct Sandbox {
     /// The run's memory limit, in bytes. It takes effect only when the script's own code starts, so no allocation
     /// fails before then and `mlua` need not guard against that.
     memory_bytes: usize,
+    /// The value of `redis.REDIS_VERSION`.
+    version: &'static str,
 }
 
 /// The values that `prelude.lua` returns.
@@ -172,9 +174,10 @@ struct Prelude {
 impl Sandbox {
     /// Takes this thread's idle state, or creates one, and prepares it for a run.
     pub(crate) fn ready(terms: &RunOptions) -> mlua::Result<Box<Sandbox>> {
-        let mut sandbox = match IDLE.take() {
+        let version = api::version(terms.format);
+        let mut sandbox = match IDLE.take().filter(|idle| idle.version == version) {
             Some(sandbox) => sandbox,
-            None => Box::new(Sandbox::new()?),
+            None => Box::new(Sandbox::new(version)?),
         };
         sandbox.random.begin(terms.seed);
         work::number_objects_from(FIRST_SERIAL_OF_RUN);
@@ -185,7 +188,7 @@ impl Sandbox {
         Ok(sandbox)
     }
 
-    fn new() -> mlua::Result<Sandbox> {
+    fn new(version: &'static str) -> mlua::Result<Sandbox> {
         // Compiles the prelude first. That happens once per process, and must not consume the serial numbers of this
         // state's objects.
         LazyLock::force(&PRELUDE);
@@ -200,7 +203,7 @@ impl Sandbox {
         let json = json::SharedConfig::default();
         budget.watch(&lua)?;
         let native = native(&lua, &budget, &random, &json)?;
-        native.raw_set("redis", api::table(&lua, &gate)?)?;
+        native.raw_set("redis", api::table(&lua, &gate, version)?)?;
         let registry = Rc::<Registry>::default();
         native.raw_set("register_function", library::register_function(&lua, &registry)?)?;
         let chunk = if PRELUDE.is_empty() {
@@ -225,6 +228,7 @@ impl Sandbox {
             stage: None,
             new_bytes: 0,
             memory_bytes: 0,
+            version,
         };
         for _ in 0..COLLECTIONS {
             sandbox.collect()?;

@@ -88,6 +88,19 @@ fn run_endless(text: &str) {
 }
 
 #[test]
+fn the_version_follows_the_format_of_the_entry() {
+    let text = "return redis.REDIS_VERSION .. ' ' .. redis.REDIS_VERSION_NUM";
+    let newest = RunOptions { format: meridian_topology::Feature::ScriptVersion.format(), ..terms() };
+    for _ in 0..2 {
+        assert_eq!(run(text), "$12\r\n7.4.0 459776\r\n");
+        assert_eq!(
+            run_with(&newest, text, false),
+            format!("$12\r\n{} 526336\r\n", meridian_command::REDIS_VERSION)
+        );
+    }
+}
+
+#[test]
 fn values_become_replies() {
     for (text, reply) in [
         ("return 1.9", ":1\r\n"),

@@ -179,6 +179,8 @@ features! {
     SharedClients = 6,
     /// `SENTINEL` has the subcommands that clients probe a Sentinel with; older formats reject them.
     SentinelProbes = 6,
+    /// `redis.REDIS_VERSION` in scripts is 8.8.0, as in `INFO`; in older formats it is 7.4.0.
+    ScriptVersion = 6,
 }
 
 #[cfg(test)]
@@ -261,7 +263,7 @@ mod tests {
                 Sentinel,
             ],
         ),
-        (6, &[ClaimedWaiters, CommandDeadlines, SharedClients, SentinelProbes]),
+        (6, &[ClaimedWaiters, CommandDeadlines, SharedClients, SentinelProbes, ScriptVersion]),
     ];
 
     #[test]
