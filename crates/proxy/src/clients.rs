@@ -326,6 +326,11 @@ impl ConnectedClient {
         self.labels.lock().name = name.to_vec();
     }
 
+    /// Whether the library name that the client has set contains `part`.
+    pub(crate) fn library_contains(&self, part: &[u8]) -> bool {
+        self.labels.lock().library.windows(part.len()).any(|window| window == part)
+    }
+
     pub(crate) fn set_library(&self, library: &[u8]) {
         self.labels.lock().library = library.to_vec();
     }

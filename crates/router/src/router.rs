@@ -375,6 +375,11 @@ impl Router {
         (!self.is_lost(leader)).then_some(leader)
     }
 
+    /// Whether the node in this process leads the shard, and a quorum follows it.
+    pub fn leads(&self, shard: ShardId) -> bool {
+        self.replica_here(shard).is_some_and(|replica| replica.leads().is_ok())
+    }
+
     /// Whether there is a replica of the shard in this process.
     pub fn has_replica(&self, shard: ShardId) -> bool {
         self.replica_here(shard).is_some()

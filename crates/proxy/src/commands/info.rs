@@ -33,7 +33,7 @@ struct InfoReport {
     now: Instant,
     /// The port that the client connected to.
     port: u16,
-    /// The advertised topology, if the client uses a cluster listener.
+    /// The advertised topology, unless the listener always answers as a master.
     advertised: Option<ClusterNodes>,
 }
 
@@ -64,7 +64,7 @@ pub(super) fn info(
 ) -> HandlerOutcome {
     let wanted = wanted(args);
     let db = Arc::clone(context.db);
-    let advertised = ClusterNodes::of_cluster(&db, context.session);
+    let advertised = ClusterNodes::with_roles(&db, context.session);
     let port = match advertised {
         Some(_) => context.session.client().local_address.port(),
         None => db.process.identity.address.port(),
