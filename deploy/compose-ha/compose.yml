@@ -19,6 +19,7 @@ x-node: &node
 
 x-settings: &settings
   MERIDIAN_LISTEN: 0.0.0.0:7400
+  MERIDIAN_CLIENT_TOPOLOGY: none
   MERIDIAN_JOIN: ${NETWORK_PREFIX}.11,${NETWORK_PREFIX}.12,${NETWORK_PREFIX}.13
   MERIDIAN_CLUSTER_SECRET_FILE: /run/secrets/cluster_secret
   MERIDIAN_PASSWORD_FILE: /run/secrets/password

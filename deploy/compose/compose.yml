@@ -14,6 +14,7 @@ x-node: &node
 
 x-settings: &settings
   MERIDIAN_LISTEN: 0.0.0.0:7400
+  MERIDIAN_CLIENT_TOPOLOGY: none
   # For clients of Redis Cluster on the host. Those in containers have the listener `inside`.
   MERIDIAN_CLUSTER_LISTEN: 0.0.0.0:7000
   MERIDIAN_JOIN: fra-1,fra-2,fra-3,iad-1,iad-2,iad-3,sin-1,sin-2,sin-3

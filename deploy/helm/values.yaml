@@ -26,7 +26,10 @@ init:
   replication: 3
 
 # Further startup settings, for example {round_trip: 220ms, log_format: json, proxy_protocol_from: [10.0.0.0/24]}.
-settings: {}
+# Sentinel clients need {sentinel_listen: "0.0.0.0:26379"}, and connect to the pods by their names.
+settings:
+  # The client port is a single server to every client. Redis Cluster clients on that port need `single`.
+  client_topology: none
 
 auth:
   # A Secret with the keys `password` and `cluster-secret`. If it is empty, the chart generates one.

@@ -51,9 +51,21 @@ fn has_options(format: Format, since: &str) -> bool {
 /// # Errors
 /// Fails if the filter is malformed.
 pub fn list(args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
+    list_of(args, reply, |_| true)
+}
+
+/// Like [`list`], for a port that has only the commands for which `exists` is true.
+///
+/// # Errors
+/// Fails if the filter is malformed.
+pub fn list_of(
+    args: Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+    exists: fn(&CommandSpec) -> bool,
+) -> Result<(), ReplyError> {
     let format = reply.format();
     let filter = Filter::parse(args)?;
-    let chosen = || rows().filter(|spec| is_in(format, spec) && filter.admits(spec));
+    let chosen = || rows().filter(|spec| is_in(format, spec) && exists(spec) && filter.admits(spec));
     reply.array(chosen().count());
     for spec in chosen() {
         reply.bulk(shown_name(spec).as_bytes());

@@ -581,6 +581,8 @@ commands!(
         SentinelSlaves = 304 => sentinel::SENTINEL_SLAVES,
         SentinelSentinels = 305 => sentinel::SENTINEL_SENTINELS,
         SentinelHelp = 306 => sentinel::SENTINEL_HELP,
+        SentinelCkquorum = 307 => sentinel::SENTINEL_CKQUORUM,
+        SentinelMyid = 308 => sentinel::SENTINEL_MYID,
     }
 );
 

@@ -126,7 +126,7 @@ impl DevCluster {
             for machine in &mut self.machines {
                 let is_first = regions.insert(machine.place.region.clone());
                 let mut listen = if is_first { ports.next().await? } else { ListenAddresses::default() };
-                listen.named.extend([ports.cluster().await?, ports.replica()]);
+                listen.named = ports.named().await?;
                 machine.clients = Some(MachineClients {
                     is_observed: is_first && regions.len() == 1,
                     listen,

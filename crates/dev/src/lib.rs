@@ -31,4 +31,6 @@ pub struct DevOptions {
     pub http_port: Option<u16>,
     /// The first node's port for Redis Cluster clients; `None` for the default one, if that is free.
     pub cluster_port: Option<u16>,
+    /// The first node's port for Sentinel clients; `None` for no Sentinels.
+    pub sentinel_port: Option<u16>,
 }

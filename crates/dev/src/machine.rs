@@ -16,7 +16,7 @@ use meridian_node::{
     ClientListeners, FaultHooks, LogLimits, Member, Node, NodeOptions, REBALANCE_AFTER, REPLACE_AFTER,
     Secrets, StopOrder,
 };
-use meridian_proxy::ProcessSettings as ClientSettings;
+use meridian_proxy::{ListenerKind, ProcessSettings as ClientSettings};
 use meridian_raft::Timing;
 use meridian_router::local::{LocalNode, Replicas};
 use meridian_rt::{
@@ -151,7 +151,11 @@ impl DevMachine {
             listen: clients.listen.clone(),
             tls: None,
             // A user who passes --bind wants remote clients to connect.
-            settings: ClientSettings { protected_mode: Some(false), ..ClientSettings::default() },
+            settings: ClientSettings {
+                protected_mode: Some(false),
+                sentinel_public: vec!["*".to_owned()],
+                ..ClientSettings::default()
+            },
             map: member.map(),
             local: Some(LocalNode { id: member.id, replicas: shards }),
             region: None,
@@ -259,6 +263,12 @@ impl DevMachine {
     /// The address of the listener for Redis Cluster clients.
     pub fn cluster_address(&self) -> Option<SocketAddr> {
         self.clients.as_ref()?.listen.named.first()?.addresses.first().copied()
+    }
+
+    /// The address of the listener for Sentinel clients.
+    pub fn sentinel_address(&self) -> Option<SocketAddr> {
+        let named = &self.clients.as_ref()?.listen.named;
+        named.iter().find(|named| named.listener.kind == ListenerKind::Sentinel)?.addresses.first().copied()
     }
 
     /// The addresses for Redis clients, and the address for HTTP clients.

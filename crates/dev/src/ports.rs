@@ -1,7 +1,7 @@
 //! Allocates the client ports of `meridian dev`.
 //!
 //! The first region gets the ports from the arguments. The other regions get the following ports, or free ones if
-//! those are in use. The machines get their Redis Cluster ports in the same way.
+//! those are in use. The machines get their Redis Cluster and Sentinel ports in the same way.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -27,8 +27,10 @@ pub(super) struct PortAllocator {
     given: u16,
     /// The value of `--cluster-port`.
     cluster: Option<u16>,
-    /// The number of machines that have a cluster listener.
-    cluster_listeners: u16,
+    /// The value of `--sentinel-port`.
+    sentinel: Option<u16>,
+    /// The number of machines that have their listeners.
+    machines: u16,
 }
 
 impl PortAllocator {
@@ -40,38 +42,55 @@ impl PortAllocator {
             http: options.http_port,
             given: 0,
             cluster: options.cluster_port,
-            cluster_listeners: 0,
+            sentinel: options.sentinel_port,
+            machines: 0,
         }
     }
 
-    /// Allocates the next machine's listener for Redis Cluster clients.
+    /// Allocates the next machine's listeners for Redis Cluster and Sentinel clients.
     ///
     /// # Errors
-    /// Fails if the port given with `--cluster-port` is in use.
-    pub(super) async fn cluster(&mut self) -> Result<NamedAddresses, DevError> {
-        let asked = self.cluster;
-        let number = self.cluster_listeners;
-        self.cluster_listeners += 1;
-        let usual = if self.redis[0].port() == 0 { 0 } else { CLUSTER_PORT };
-        let port = following(asked.unwrap_or(usual), number);
-        let at =
-            |port| self.redis.iter().map(|address| SocketAddr::new(address.ip(), port)).collect::<Vec<_>>();
-        let addresses = match sockets::available(&at(port)).await {
-            Ok(addresses) => addresses,
-            Err(source) if number == 0 && asked.is_some() => {
-                return Err(DevError::Port { source, flag: "--cluster-port" });
-            }
-            Err(_) => at(0),
+    /// Fails if the port given with `--cluster-port` or `--sentinel-port` is in use.
+    pub(super) async fn named(&mut self) -> Result<Vec<NamedAddresses>, DevError> {
+        let named = |name: &str, kind, addresses| NamedAddresses {
+            listener: Arc::new(Listener { name: name.to_owned(), kind }),
+            addresses,
+            tls: false,
         };
-        let listener = Listener { name: CLUSTER.to_owned(), kind: ListenerKind::Cluster };
-        Ok(NamedAddresses { listener: Arc::new(listener), addresses, tls: false })
+        let usual = if self.redis[0].port() == 0 { 0 } else { CLUSTER_PORT };
+        // Any free port will do for replica and monitored listeners, because clients discover them.
+        let mut listeners = vec![
+            named(CLUSTER, ListenerKind::Cluster, self.counted(self.cluster, usual, "--cluster-port").await?),
+            named(CLUSTER, ListenerKind::Replica, self.at(0)),
+        ];
+        if self.sentinel.is_some() {
+            listeners.push(named(
+                "",
+                ListenerKind::Sentinel,
+                self.counted(self.sentinel, 0, "--sentinel-port").await?,
+            ));
+            listeners.push(named("", ListenerKind::Monitored, self.at(0)));
+        }
+        self.machines += 1;
+        Ok(listeners)
     }
 
-    /// A machine's replica listener. Any free port will do, because clients discover it from the cluster.
-    pub(super) fn replica(&self) -> NamedAddresses {
-        let listener = Listener { name: CLUSTER.to_owned(), kind: ListenerKind::Replica };
-        let addresses = self.redis.iter().map(|address| SocketAddr::new(address.ip(), 0)).collect();
-        NamedAddresses { listener: Arc::new(listener), addresses, tls: false }
+    /// The next machine's addresses in a row of ports that begins at `asked`, the value of `flag`, or else at `usual`.
+    async fn counted(
+        &self,
+        asked: Option<u16>,
+        usual: u16,
+        flag: &'static str,
+    ) -> Result<Vec<SocketAddr>, DevError> {
+        match sockets::available(&self.at(following(asked.unwrap_or(usual), self.machines))).await {
+            Ok(addresses) => Ok(addresses),
+            Err(source) if self.machines == 0 && asked.is_some() => Err(DevError::Port { source, flag }),
+            Err(_) => Ok(self.at(0)),
+        }
+    }
+
+    fn at(&self, port: u16) -> Vec<SocketAddr> {
+        self.redis.iter().map(|address| SocketAddr::new(address.ip(), port)).collect()
     }
 
     /// Allocates the next region's Redis and HTTP addresses.

@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use clap::{Args, Command};
 use meridian_process::logging;
 use meridian_proxy::TrustedProxies;
+use meridian_server::defaults::CLUSTER;
 use meridian_topology::AllowList;
 use serde::Serialize;
 
@@ -199,6 +200,36 @@ settings! {
     /// to the host of `advertise`
     #[arg(value_name = "HOST:PORT", value_parser = advertised_address)]
     cluster_advertise: String = String::new();
+
+    /// Listen address for Sentinel clients. The port answers as a Redis Sentinel, with each database as a master. Disabled
+    /// if unset
+    #[arg(value_name = "HOST:PORT", value_parser = address::sentinel_address)]
+    sentinel_listen: String = String::new();
+
+    /// Address at which clients reach `sentinel_listen`, if different from it. If `sentinel_listen` is 0.0.0.0, defaults
+    /// to the host of `advertise`
+    #[arg(value_name = "HOST:PORT", value_parser = advertised_address)]
+    sentinel_advertise: String = String::new();
+
+    /// Use TLS on `sentinel_listen` and `monitored_listen`, and name `client_tls_listen` instead of `client_listen`
+    /// [default: false]
+    #[arg(value_name = "TRUE|FALSE", num_args = 0..=1, default_missing_value = "true")]
+    sentinel_tls: bool = false;
+
+    /// Databases whose masters `sentinel_listen` names without a login, or * for all. Anybody who reaches the port learns
+    /// these names and the nodes' addresses
+    #[arg(value_delimiter = ',', value_name = "DATABASE")]
+    sentinel_public: Vec<String> = Vec::new();
+
+    /// Listen address that Sentinels name instead of `client_listen`. It is a master at a database's leader, and a
+    /// read-only replica at the other nodes. If unset, Sentinels list no replicas
+    #[arg(value_name = "HOST:PORT", value_parser = address::monitored_address)]
+    monitored_listen: String = String::new();
+
+    /// Address at which clients reach `monitored_listen`, if different from it. If `monitored_listen` is 0.0.0.0,
+    /// defaults to the host of `advertise`
+    #[arg(value_name = "HOST:PORT", value_parser = advertised_address)]
+    monitored_advertise: String = String::new();
 
     /// Topology reported on `client_listen` by CLUSTER SLOTS, SHARDS and NODES [default: single]
     #[arg(value_name = "TOPOLOGY")]
@@ -427,10 +458,11 @@ settings! {
     #[arg(value_name = "FORMAT")]
     log_format: LogFormat = LogFormat::Text;
 
-    /// Additional listener for Redis clients: name=NAME,kind=cluster|replica|proxy,listen=HOST:PORT, optionally with
-    /// advertise=HOST:PORT and tls=true. Its redirects and topology replies use the listeners of the same name on
-    /// other nodes. A replica listener takes the name of a cluster listener, and lets a node that leads a shard also
-    /// be listed as a replica. Separate multiple listeners with semicolons
+    /// Additional listener for Redis clients: name=NAME,kind=cluster|replica|proxy|sentinel|monitored,listen=HOST:PORT,
+    /// optionally with advertise=HOST:PORT and tls=true. Its redirects and topology replies use the listeners of the same
+    /// name on other nodes. A replica listener takes the name of a cluster listener, and lets a node that leads a shard
+    /// also be listed as a replica. A sentinel listener takes the name of the proxy or monitored listener that it names.
+    /// Separate multiple listeners with semicolons
     #[arg(value_delimiter = ';', value_name = "LISTENER")]
     listener: Vec<NamedListener> = Vec::new();
 }
@@ -444,6 +476,8 @@ const ROLE_SETTINGS: [(ProcessRole, &[&str]); 2] = [
             "advertise",
             "client_advertise",
             "cluster_advertise",
+            "sentinel_advertise",
+            "monitored_advertise",
             "webhook",
             "zone",
             "round_trip",
@@ -466,6 +500,12 @@ const ROLE_SETTINGS: [(ProcessRole, &[&str]); 2] = [
             "client_advertise",
             "cluster_listen",
             "cluster_advertise",
+            "sentinel_listen",
+            "sentinel_advertise",
+            "sentinel_tls",
+            "sentinel_public",
+            "monitored_listen",
+            "monitored_advertise",
             "client_topology",
             "listener",
             "http_listen",
@@ -540,7 +580,12 @@ impl Config {
         secret::prefer(&given, &mut in_file);
         let mut config = given.over(in_file).or_default();
         // An empty variable or a trailing comma yields empty addresses.
-        for list in [&mut config.join, &mut config.proxy_protocol_from, &mut config.forwarded_for_from] {
+        for list in [
+            &mut config.join,
+            &mut config.proxy_protocol_from,
+            &mut config.forwarded_for_from,
+            &mut config.sentinel_public,
+        ] {
             list.retain(|address| !address.is_empty());
         }
         config.check()?;
@@ -552,11 +597,25 @@ impl Config {
         self.roles.contains(&role)
     }
 
-    /// Returns all named listeners, including the one that `cluster_listen` defines.
+    /// Returns all listeners beside the default ones: those of `listener`, and those with settings of their own.
     pub(crate) fn named_listeners(&self) -> Vec<NamedListener> {
-        let cluster = (!self.cluster_listen.is_empty())
-            .then(|| NamedListener::of_cluster(&self.cluster_listen, &self.cluster_advertise));
-        cluster.into_iter().chain(self.listener.iter().cloned()).collect()
+        use ListenerKindSetting::{Cluster, Monitored, Sentinel};
+        let own = [
+            (CLUSTER, Cluster, &self.cluster_listen, &self.cluster_advertise, false),
+            ("", Sentinel, &self.sentinel_listen, &self.sentinel_advertise, self.sentinel_tls),
+            ("", Monitored, &self.monitored_listen, &self.monitored_advertise, self.sentinel_tls),
+        ];
+        let own = own.map(|(name, kind, listen, advertise, tls)| NamedListener {
+            name: name.to_owned(),
+            kind,
+            listen: listen.clone(),
+            advertise: advertise.clone(),
+            tls,
+        });
+        own.into_iter()
+            .filter(|listener| !listener.listen.is_empty())
+            .chain(self.listener.iter().cloned())
+            .collect()
     }
 
     /// The load balancers that may state a client's address.

@@ -1,9 +1,10 @@
 //! The checks that a command passes before it is executed, in this order. The first that refuses it or makes it wait decides.
 //!
-//! 1. [`gate`]: the command exists, and the connection's user and mode allow it.
+//! 1. [`gate`]: the command exists, and the connection's user and mode allow it. A Sentinel listener has [`sentinel_port`]
+//!    in front of it.
 //! 2. Format: all nodes know the command.
 //! 3. [`quota`]: the limits of the database.
-//! 4. [`redirect`]: `MOVED` and `CROSSSLOT` on cluster listeners.
+//! 4. [`redirect`]: `MOVED` and `CROSSSLOT` on cluster listeners, `READONLY` on monitored ones.
 //! 5. [`revocation`]: waits while this process may have missed a change of users.
 //! 6. [`paused`]: waits for the end of `CLIENT PAUSE`.
 //! 7. [`audit`]: waits for the record in the audit log. A command that the user's rules deny gets a record too.
@@ -20,6 +21,7 @@ pub(crate) mod quota;
 pub(crate) mod redirect;
 pub(crate) mod rejection;
 pub(crate) mod revocation;
+mod sentinel_port;
 #[cfg(test)]
 mod tests;
 
@@ -190,7 +192,10 @@ fn check<'a>(
     stage: AdmissionStage,
     words: &'a [&'a [u8]],
 ) -> Result<(AdmittedCall<'a>, Option<Slot>), GateRefusal> {
-    let call = gate::admit(session, words)?;
+    let call = match session.listener().is_sentinel() {
+        true => sentinel_port::admit(session, db, words)?,
+        false => gate::admit(session, words)?,
+    };
     let refuse = |error| GateRefusal::of(error, Some(call.command));
     let spec = call.command.spec();
     // Most commands exist in format 1, so the cluster map is rarely consulted.

@@ -38,7 +38,7 @@ use meridian_command::{Args, ProxyCommand, ReplyError, ReplyWriter, introspect};
 
 use meridian_router::pubsub::ChannelSpace;
 
-use crate::{DatabaseState, connection::Output, session::Session};
+use crate::{DatabaseState, cluster::sentinel::role, connection::Output, session::Session};
 pub(crate) use info::ProcessStats;
 pub(crate) use sync::SyncOptions;
 
@@ -92,6 +92,14 @@ fn answer(
     reply: &mut ReplyWriter<'_>,
 ) -> Result<HandlerOutcome, ReplyError> {
     use ProxyCommand as C;
+    if context.session.listener().is_sentinel()
+        && let Some(answered) = sentinel::probes::answer(context, command, args, reply)
+    {
+        return answered.map(|()| HandlerOutcome::Done);
+    }
+    if matches!(command, C::Info | C::Role) {
+        role::note(context.session, context.db);
+    }
     match command {
         C::Ping => handshake::ping(context, args, reply)?,
         C::Hello => return handshake::hello(context, args, reply),
@@ -181,7 +189,10 @@ fn answer(
         C::HotkeysReset => return Ok(hot_keys::reset(context, reply)),
         C::HotkeysGet => return Ok(hot_keys::get(context, reply)),
         C::SentinelGetMasterAddrByName => sentinel::master_address(context, args, reply)?,
-        C::SentinelMaster | C::SentinelMasters => sentinel::master(context, args, reply)?,
+        C::SentinelMaster => sentinel::master(context, args, reply)?,
+        C::SentinelMasters => sentinel::masters(context, reply)?,
+        C::SentinelCkquorum => sentinel::check_quorum(context, args, reply)?,
+        C::SentinelMyid => sentinel::my_id(context, reply)?,
         C::SentinelReplicas | C::SentinelSlaves => sentinel::replicas(context, args, reply)?,
         C::SentinelSentinels => sentinel::sentinels(context, args, reply)?,
         C::LatencyLatest => latency::latest(context, reply)?,

@@ -83,6 +83,8 @@ pub struct ProcessSettings {
     pub tracking_table_max_keys: u64,
     /// The topology advertised to clients of forwarding listeners. Fixed at startup.
     pub advertised_topology: AdvertisedTopology,
+    /// The databases that Sentinel listeners name without a login; `*` stands for all. Fixed at startup.
+    pub sentinel_public: Vec<String>,
     /// The load balancers that may state a client's address. Fixed at startup.
     pub trusted_proxies: TrustedProxies,
     /// The directory in which SAVE writes its file. Fixed at startup.
@@ -139,6 +141,7 @@ impl Default for ProcessSettings {
             advertised_topology: AdvertisedTopology::default(),
             directory: PathBuf::from("."),
             is_encrypted: false,
+            sentinel_public: Vec::new(),
             trusted_proxies: TrustedProxies::default(),
             stored: StoredSettings::default(),
         }

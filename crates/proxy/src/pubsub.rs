@@ -30,8 +30,8 @@ use meridian_topology::DatabaseId;
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
-    clients::ConnectedClient, cluster::sentinel::is_forged_switch, config::Config, connection::Output,
-    stats::counters::DatabaseCounters,
+    clients::ConnectedClient, cluster::sentinel::events::is_forged_switch, config::Config,
+    connection::Output, stats::counters::DatabaseCounters,
 };
 
 pub(crate) use own::ClientSubscriptions;

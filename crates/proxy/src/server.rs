@@ -21,9 +21,11 @@ use crate::{
     ProcessState,
     auth::users::follow,
     clients::ClientFlags,
-    cluster::departure,
+    cluster::{departure, sentinel::quorum},
     config::{Config, ListenInfo},
-    connection, prepare,
+    connection,
+    listener::BoundListener,
+    prepare,
     pubsub::leaders::leader_changes,
     state::databases::DatabaseMeter,
     stats::activity::ActivitySampler,
@@ -118,6 +120,8 @@ impl RespServer {
             let RespServer { listeners, client_listeners, db } = self;
             let connections = TaskTracker::new();
             let is_reachable = listeners.iter().any(is_beyond_loopback);
+            db.process.set_listeners(announce(&listeners, &client_listeners));
+            tokio::spawn(quorum::watch(Arc::downgrade(&db.process)));
             let leaders = leader_changes(Arc::clone(&db.process));
             let cluster_clients = ClusterClients { connections: TaskTracker::new() };
             if client_listeners.iter().any(|one| one.is_cluster()) {
@@ -129,16 +133,6 @@ impl RespServer {
             });
             let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
             tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-            for (listener, Listener { name, kind }) in
-                listeners.iter().zip(client_listeners.iter().map(|one| &**one))
-            {
-                let address = listener.address();
-                let tls = listener.tls().is_some();
-                match name.as_str() {
-                    "" => tracing::info!(%address, tls, "listening for clients"),
-                    name => tracing::info!(%address, tls, name, ?kind, "listening for clients"),
-                }
-            }
             let mut sampler = ActivitySampler::new();
             let trusted = db.process.config.load().trusted_proxies.clone();
             let mut acceptor = ClientAcceptor::new(listeners, trusted, connection::error_line);
@@ -164,6 +158,20 @@ impl RespServer {
         }
         .boxed()
     }
+}
+
+/// Logs the listeners, and pairs each with its socket's address.
+fn announce(sockets: &[SocketListener], listeners: &[Arc<Listener>]) -> Vec<BoundListener> {
+    let bound = sockets.iter().zip(listeners).map(|(socket, listener)| {
+        let (address, tls) = (socket.address(), socket.tls().is_some());
+        let Listener { name, kind } = &**listener;
+        match **listener == Listener::default() {
+            true => tracing::info!(%address, tls, "listening for clients"),
+            false => tracing::info!(%address, tls, name, ?kind, "listening for clients"),
+        }
+        BoundListener { listener: Arc::clone(listener), address, tls }
+    });
+    bound.collect()
 }
 
 /// The clients of cluster listeners.

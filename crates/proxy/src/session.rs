@@ -13,7 +13,7 @@ use crate::{
     DatabaseState,
     auth::users::{Accounts, Login, LoginProof, UserAccount, Users},
     clients::{ClientFlags, ClientRegistry, ConnectedClient, QueuedSize, Registration},
-    cluster::departure::MaintenanceSubscription,
+    cluster::{departure::MaintenanceSubscription, sentinel::role::ReportedRole},
     commands::SyncOptions,
     follower_read::level::SessionReads,
     idempotency::ScopedIdempotencyKey,
@@ -73,6 +73,8 @@ pub(crate) struct Session {
     /// The listener that accepted the connection.
     listener: Arc<Listener>,
     maintenance: MaintenanceSubscription,
+    /// The role that the client has been shown for its database, on a listener whose role can change.
+    pub(crate) role: Option<ReportedRole>,
 }
 
 /// A pending switch of a connection to another database.
@@ -123,6 +125,7 @@ impl Session {
             replica: None,
             listener: Arc::default(),
             maintenance: MaintenanceSubscription::Off,
+            role: None,
         }
     }
 
@@ -234,6 +237,11 @@ impl Session {
         self.moves = Some(DatabaseSwitch { to, login });
     }
 
+    /// The database that the connection is about to switch to.
+    pub(crate) fn destination(&self) -> Option<&Arc<DatabaseState>> {
+        self.moves.as_ref().map(|switch| &switch.to)
+    }
+
     /// Takes the pending database switch, if any.
     pub(crate) fn take_move(&mut self) -> Option<DatabaseSwitch> {
         self.moves.take()
@@ -246,6 +254,7 @@ impl Session {
         self.monitoring = None;
         self.client().set(ClientFlags::MONITOR, false);
         self.take_transaction();
+        self.role = None;
         self.written.clear();
         self.key = None;
         self.reads.forget();

@@ -11,3 +11,6 @@ pub const HTTP_PORT: u16 = 8079;
 
 /// The name of the listener that `cluster_listen` defines.
 pub const CLUSTER: &str = "cluster";
+
+/// The default port of `sentinel_listen`.
+pub const SENTINEL_PORT: u16 = 26379;

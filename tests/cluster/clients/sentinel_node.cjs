@@ -1,5 +1,7 @@
 // The Sentinel modes of ioredis and node-redis, with the libraries on NODE_PATH:
-// node sentinel_node.cjs HOST PORT FOLDER ioredis|node-redis NAME USER PASSWORD
+// node sentinel_node.cjs HOST PORT FOLDER ioredis|ioredis-deaf|node-redis NAME USER PASSWORD
+//
+// `ioredis-deaf` subscribes to no events, which is the default of ioredis.
 //
 // It is given one sentinel and must discover the others. It writes until FOLDER/stop exists, and retries nothing itself.
 "use strict";
@@ -16,7 +18,7 @@ const ignore = () => {};
 
 async function ioredis() {
   const login = { username, password, sentinelUsername: username, sentinelPassword: password };
-  const client = new Redis({ name, sentinels, failoverDetector: true, ...login }).on("error", ignore);
+  const client = new Redis({ name, sentinels, failoverDetector: library === "ioredis", ...login }).on("error", ignore);
   return { client, close: () => client.disconnect() };
 }
 
@@ -29,7 +31,7 @@ async function nodeRedis() {
 
 async function main() {
   say(folder, "errors", 0);
-  const { client, close } = await (library === "ioredis" ? ioredis() : nodeRedis());
+  const { client, close } = await (library === "node-redis" ? nodeRedis() : ioredis());
   await writeUntilTold(
     folder,
     (key, value) => client.set(`${library}:${key}`, value),

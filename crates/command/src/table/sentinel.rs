@@ -25,7 +25,7 @@ pub(super) const SENTINEL_GET_MASTER_ADDR_BY_NAME: Row =
             "Returns the address of the process that a client should use.",
             "O(N) where N is the number of nodes",
         )
-        .differs("The only master name is that of the user's database.");
+        .differs("A master name is the name of a database. A process without a quorum answers `IDONTKNOW`.");
 
 pub(super) const SENTINEL_MASTER: Row = report("SENTINEL|MASTER", Exactly(3)).args(NAME).doc(
     "2.8.4",
@@ -35,7 +35,7 @@ pub(super) const SENTINEL_MASTER: Row = report("SENTINEL|MASTER", Exactly(3)).ar
 
 pub(super) const SENTINEL_MASTERS: Row = report("SENTINEL|MASTERS", Exactly(2)).doc(
     "2.8.4",
-    "Lists the masters: that of the user's database.",
+    "Lists the masters that the client may see.",
     "O(N) where N is the number of nodes",
 );
 
@@ -43,10 +43,10 @@ pub(super) const SENTINEL_REPLICAS: Row = report("SENTINEL|REPLICAS", Exactly(3)
     .args(NAME)
     .doc(
         "5.0.0",
-        "Lists the other nodes with a replica of the database.",
+        "Lists the addresses that answer as replicas of the database.",
         "O(N) where N is the number of nodes",
     )
-    .differs("These nodes accept writes too, and report the role `master`.");
+    .differs("The list is empty unless the nodes have `monitored_listen`.");
 
 pub(super) const SENTINEL_SLAVES: Row = report("SENTINEL|SLAVES", Exactly(3)).args(NAME).doc(
     "2.8.0",
@@ -56,8 +56,21 @@ pub(super) const SENTINEL_SLAVES: Row = report("SENTINEL|SLAVES", Exactly(3)).ar
 
 pub(super) const SENTINEL_SENTINELS: Row = report("SENTINEL|SENTINELS", Exactly(3)).args(NAME).doc(
     "2.8.4",
-    "Lists the other nodes that serve clients.",
+    "Lists the other nodes that answer as Sentinels.",
     "O(N) where N is the number of nodes",
+);
+
+pub(super) const SENTINEL_CKQUORUM: Row =
+    report("SENTINEL|CKQUORUM", Exactly(3)).since(Feature::SentinelProbes).args(NAME).doc(
+        "2.8.4",
+        "Checks that the process reaches a quorum of the database's replicas.",
+        "O(N) where N is the number of nodes",
+    );
+
+pub(super) const SENTINEL_MYID: Row = report("SENTINEL|MYID", Exactly(2)).since(Feature::SentinelProbes).doc(
+    "6.2.0",
+    "Returns the id under which other Sentinels list this one.",
+    "O(1)",
 );
 
 pub(super) const SENTINEL_HELP: Row =

@@ -1,6 +1,6 @@
 //! Parses the network addresses in settings and flags, and fills in default ports.
 
-use meridian_server::defaults::{CLUSTER_PORT, HTTP_PORT};
+use meridian_server::defaults::{CLUSTER_PORT, HTTP_PORT, SENTINEL_PORT};
 
 /// The default port of `listen`.
 pub(crate) const NODE_PORT: u16 = 7400;
@@ -9,6 +9,8 @@ pub(crate) const CLIENT_PORT: u16 = 6379;
 
 /// The default port of `client_tls_listen`.
 const CLIENT_TLS_PORT: u16 = 6380;
+/// The default port of `monitored_listen`.
+const MONITORED_PORT: u16 = 6381;
 /// The default port of `https_listen`.
 const HTTPS_PORT: u16 = 8443;
 
@@ -37,6 +39,22 @@ pub(crate) fn client_address(text: &str) -> Result<String, String> {
 /// Fails like [`node_address`].
 pub(crate) fn cluster_address(text: &str) -> Result<String, String> {
     complete(text, CLUSTER_PORT)
+}
+
+/// Parses a listen address for Sentinel clients. The port is optional.
+///
+/// # Errors
+/// Fails like [`node_address`].
+pub(crate) fn sentinel_address(text: &str) -> Result<String, String> {
+    complete(text, SENTINEL_PORT)
+}
+
+/// Parses the listen address that Sentinels name. The port is optional.
+///
+/// # Errors
+/// Fails like [`node_address`].
+pub(crate) fn monitored_address(text: &str) -> Result<String, String> {
+    complete(text, MONITORED_PORT)
 }
 
 /// Parses a listen address for HTTP clients. The port is optional.

@@ -22,12 +22,17 @@ pub(crate) enum ListenerKindSetting {
     /// A second address for the cluster listener of the same name, under which a master is also listed as a replica of
     /// another master.
     Replica,
+    /// A Redis Sentinel, which names the monitored listeners of the same name, or else the proxy listeners.
+    Sentinel,
+    /// A single server that is a master at a database's leader, and a read-only replica at the other nodes.
+    Monitored,
 }
 
 /// An additional listener for Redis clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct NamedListener {
     /// Redirects and topology replies on this listener use the addresses of the other nodes' listeners with this name.
+    /// Empty for `sentinel_listen` and `monitored_listen`, which belong to the default listeners.
     pub(crate) name: String,
     pub(crate) kind: ListenerKindSetting,
     pub(crate) listen: String,
@@ -60,9 +65,12 @@ impl FromStr for NamedListener {
                         "proxy" => ListenerKindSetting::Proxy,
                         "cluster" => ListenerKindSetting::Cluster,
                         "replica" => ListenerKindSetting::Replica,
+                        "sentinel" => ListenerKindSetting::Sentinel,
+                        "monitored" => ListenerKindSetting::Monitored,
                         _ => {
                             return Err(format!(
-                                "kind: {value}: write \"proxy\" or \"cluster\", or \"replica\" beside a cluster listener"
+                                "kind: {value}: write \"proxy\" or \"cluster\", \"replica\" beside a cluster listener, \"sentinel\" or \
+                                 \"monitored\""
                             ));
                         }
                     });
@@ -93,17 +101,6 @@ impl FromStr for NamedListener {
 }
 
 impl NamedListener {
-    /// Builds the listener that `cluster_listen` and `cluster_advertise` define.
-    pub(super) fn of_cluster(listen: &str, advertise: &str) -> NamedListener {
-        NamedListener {
-            name: CLUSTER.to_owned(),
-            kind: ListenerKindSetting::Cluster,
-            listen: listen.to_owned(),
-            advertise: advertise.to_owned(),
-            tls: false,
-        }
-    }
-
     /// Returns the configured advertised address, if any. `port`, the listener's own port, is used if the address has
     /// none.
     pub(crate) fn advertised(&self, port: u16) -> Result<Option<String>, String> {
@@ -112,25 +109,29 @@ impl NamedListener {
     }
 }
 
-/// Rejects duplicate listener names, and replica listeners without a cluster listener of the same name and TLS
-/// setting.
+/// Rejects listeners that the cluster map could not tell apart, replica listeners without a cluster listener of the same name and
+/// TLS setting, and Sentinel listeners that have nothing to name.
 pub(super) fn check(listeners: &[NamedListener]) -> Result<(), String> {
-    let is_replica = |listener: &NamedListener| listener.kind == ListenerKindSetting::Replica;
+    use ListenerKindSetting::{Cluster, Monitored, Proxy, Replica, Sentinel};
+    let is_replica = |listener: &NamedListener| listener.kind == Replica;
+    let group = |listener: &NamedListener| if listener.kind == Cluster { Proxy } else { listener.kind };
     for (at, listener) in listeners.iter().enumerate() {
         let name = &listener.name;
-        if listeners[..at]
-            .iter()
-            .any(|before| before.name == *name && is_replica(before) == is_replica(listener))
-        {
+        if listeners[..at].iter().any(|before| before.name == *name && group(before) == group(listener)) {
             return Err(format!("listener: two listeners have the name {name}"));
         }
-        let is_its_own = |other: &NamedListener| {
-            other.name == *name && other.kind == ListenerKindSetting::Cluster && other.tls == listener.tls
-        };
+        let is_its_own =
+            |other: &NamedListener| other.name == *name && other.kind == Cluster && other.tls == listener.tls;
         if is_replica(listener) && !listeners.iter().any(is_its_own) {
             return Err(format!(
                 "listener: the replica listener {name} needs a cluster listener with the same name and tls; the listener of \
                  cluster_listen has the name {CLUSTER}"
+            ));
+        }
+        let is_named = |other: &NamedListener| other.name == *name && matches!(other.kind, Proxy | Monitored);
+        if listener.kind == Sentinel && !name.is_empty() && !listeners.iter().any(is_named) {
+            return Err(format!(
+                "listener: the sentinel listener {name} needs a proxy or monitored listener with the same name"
             ));
         }
     }
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_listener_belongs_to_a_cluster_listener() {
+    fn replica_and_sentinel_listeners_belong_to_another_listener() {
         let checked = |kinds: &[&str]| {
             let listeners = kinds
                 .iter()
@@ -182,8 +183,11 @@ mod tests {
             check(&listeners.collect::<Vec<_>>()).is_ok()
         };
         assert!(checked(&["replica", "cluster"]));
+        assert!(checked(&["sentinel", "proxy"]) && checked(&["sentinel", "monitored", "cluster"]));
         for wrong in [
             &["replica"][..],
+            &["sentinel", "cluster"],
+            &["sentinel", "sentinel", "proxy"],
             &["proxy", "replica"],
             &["cluster", "proxy"],
             &["cluster", "replica,tls=true"],

@@ -37,7 +37,7 @@ impl Tls {
         let Config { node_ca, node_cert, node_key, .. } = config;
         let serves = !config.client_tls_listen.is_empty()
             || !config.https_listen.is_empty()
-            || config.listener.iter().any(|listener| listener.tls);
+            || config.named_listeners().iter().any(|listener| listener.tls);
         let clients = for_clients(config)?;
         if !serves && clients.is_some() && !config.tls_cert.as_os_str().is_empty() {
             tracing::warn!("the setting tls_cert has no effect without client_tls_listen or https_listen");
@@ -111,6 +111,8 @@ fn for_clients(config: &Config) -> Result<Option<Arc<Credentials>>, Failure> {
     let listeners = [
         ("client_tls_listen", &config.client_tls_listen),
         ("https_listen", &config.https_listen),
+        ("sentinel_tls", if config.sentinel_tls { &config.sentinel_listen } else { &nothing }),
+        ("sentinel_tls", if config.sentinel_tls { &config.monitored_listen } else { &nothing }),
         ("a listener with tls", named.unwrap_or(&nothing)),
     ];
     if !is_set(certificate) {

@@ -44,6 +44,10 @@ pub(crate) struct DevArguments {
     /// [default: 7000, or a free port if that is in use]
     #[arg(long, value_name = "PORT")]
     cluster_port: Option<u16>,
+    /// Port of the first node for Sentinel clients, such as 26379; 0 picks a free port. The other nodes use the following
+    /// ports. Sentinels are off by default
+    #[arg(long, value_name = "PORT")]
+    sentinel_port: Option<u16>,
     /// Port for Prometheus (/metrics) and health checks (/healthz, /readyz), on the first --bind address; 0 picks a
     /// free port. Metrics are off by default, or at the address in MERIDIAN_METRICS_LISTEN
     #[arg(long, value_name = "PORT")]
@@ -86,6 +90,7 @@ impl DevArguments {
             shards: self.shards,
             http_port: self.http_port,
             cluster_port: self.cluster_port,
+            sentinel_port: self.sentinel_port,
         }
     }
 }

@@ -359,6 +359,7 @@ fn proxy_options(
                 ClientTopology::Leaders => AdvertisedTopology::Leaders,
                 ClientTopology::None => AdvertisedTopology::None,
             },
+            sentinel_public: config.sentinel_public.clone(),
             trusted_proxies: config.trusted_proxies()?,
             directory: config.data.clone(),
             is_encrypted: context.keys.has_master(),

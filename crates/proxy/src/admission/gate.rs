@@ -63,9 +63,27 @@ const CHECKS: &[(&str, GateCheck)] = &[
 
 /// Admits a call or returns the reason for refusing it. `words` is the whole call, name first.
 pub(crate) fn admit<'a>(session: &Session, words: &'a [&'a [u8]]) -> Result<AdmittedCall<'a>, GateRefusal> {
+    admit_by(CHECKS, session, words)
+}
+
+/// Like [`admit`], for a call that needs neither a login nor a permission.
+pub(super) fn admit_anybody<'a>(
+    session: &Session,
+    words: &'a [&'a [u8]],
+) -> Result<AdmittedCall<'a>, GateRefusal> {
+    admit_by(&[("bounded", bounded), ("subscribed", subscribed)], session, words)
+}
+
+// Inlined, so that the checks of every command are direct calls.
+#[inline(always)]
+fn admit_by<'a>(
+    checks: &[(&str, GateCheck)],
+    session: &Session,
+    words: &'a [&'a [u8]],
+) -> Result<AdmittedCall<'a>, GateRefusal> {
     let (command, name) = resolve(words).map_err(|error| GateRefusal::of(error, intended_command(words)))?;
     let call = AdmittedCall { command, args: Args::new(words.get(name..).unwrap_or_default()), words };
-    for (_, check) in CHECKS {
+    for (_, check) in checks {
         check(session, &call).map_err(|GateError { error, denial }| GateRefusal {
             denial,
             ..GateRefusal::of(error, Some(command))

@@ -23,10 +23,11 @@ use crate::{
     cluster::{
         departure,
         nodes::ClusterNodes,
+        sentinel::role::{self, ReportedRole},
         view::{host_and_port, resolved},
     },
     follower_read::level::is_follower_readable,
-    listener::AdvertisedTopology,
+    listener::{AdvertisedTopology, ListenerKind},
     session::Session,
     transaction::queues,
 };
@@ -41,7 +42,7 @@ const NO_COPY: ReplyError = ReplyError::new("ERR Copying to another database is 
 /// slot of the call's keys.
 ///
 /// # Errors
-/// `MOVED`, `CROSSSLOT`, or the Redis error for a command that is unavailable with, or without, cluster mode.
+/// `MOVED`, `CROSSSLOT`, `READONLY`, or the Redis error for a command that is unavailable with, or without, cluster mode.
 pub(crate) fn check(
     session: &mut Session,
     db: &DatabaseState,
@@ -51,9 +52,16 @@ pub(crate) fn check(
 ) -> Result<Option<Slot>, ReplyError> {
     let spec = call.command.spec();
     if !session.listener().is_cluster() {
+        if session.listener().kind == ListenerKind::Monitored
+            && role::note(session, db) == ReportedRole::Replica
+            && spec.access == Access::Write
+        {
+            return Err(ReplyError::READ_ONLY);
+        }
         let is_disabled = spec.group == Group::Cluster
             && spec.parent() == Some("CLUSTER")
-            && db.process.config.load().advertised_topology == AdvertisedTopology::None;
+            && AdvertisedTopology::for_client(db, session.listener(), session.client())
+                == AdvertisedTopology::None;
         return if is_disabled { Err(DISABLED) } else { Ok(None) };
     }
     let slot = match call.command {

@@ -9,14 +9,17 @@
 //! All processes must advertise the same topology. A leader that clients cannot reach through this listener is
 //! therefore represented by a deterministically chosen node, not by the node that happens to be asked.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
 
 use meridian_topology::{SLOT_COUNT, ShardId};
 
 use crate::{
-    AdvertisedNode, AdvertisedRange, DatabaseState, Replication, ShardView, Topology,
+    AdvertisedNode, AdvertisedRange, ClusterView, DatabaseState, Replication, ShardView, Topology,
     clients::{ClientFlags, ConnectedClient},
-    cluster::view::replica_id,
+    cluster::{sentinel::role, view::replica_id},
     listener::{AdvertisedTopology, Listener, ListenerKind},
     session::Session,
 };
@@ -32,6 +35,8 @@ pub(crate) struct ClusterNodes {
     pub(crate) groups: Vec<MasterGroup>,
     /// The client's connection is encrypted, and so are the ports of the members.
     pub(crate) tls: bool,
+    /// The listener is a cluster listener.
+    pub(crate) is_cluster: bool,
 }
 
 /// A [`Topology`] whose members include this process, even if it is not a node.
@@ -40,6 +45,37 @@ pub(super) struct ReachableTopology {
     /// The index of this process in `members`.
     pub(super) own: usize,
     pub(super) shards: Vec<ShardView>,
+}
+
+impl ReachableTopology {
+    /// The nodes and shards, with the addresses of the listeners that the cluster map has under `name`. `address` is where the
+    /// client reaches this process's listener of that name, with the port 0 if it has none, and `tls` whether that is
+    /// encrypted.
+    pub(super) fn of(
+        cluster: &dyn ClusterView,
+        name: &str,
+        address: SocketAddr,
+        tls: bool,
+    ) -> ReachableTopology {
+        let Topology { mut members, own, shards } = cluster.topology(name);
+        let own = own.unwrap_or_else(|| {
+            members.push(AdvertisedNode { id: cluster.summary().id, ..AdvertisedNode::default() });
+            members.len() - 1
+        });
+        // For the default listeners the cluster map has one port per node, the plaintext one if there are both. If this
+        // client's port is another, assume that all nodes use the same TLS port.
+        let is_unlisted_port = tls && name.is_empty() && members[own].port != address.port();
+        if members[own].host.is_empty() && address.port() != 0 {
+            (members[own].host, members[own].port) = (address.ip().to_string(), address.port());
+        }
+        for member in &mut members {
+            member.resolve(address.ip());
+            if is_unlisted_port && !member.host.is_empty() {
+                member.port = address.port();
+            }
+        }
+        ReachableTopology { members, own, shards }
+    }
 }
 
 /// A master with its replicas.
@@ -62,32 +98,17 @@ impl ClusterNodes {
         listener.is_cluster().then(|| ClusterNodes::of(db, listener, session.client()))
     }
 
-    /// The nodes and shards, with the addresses that a client of the given listener can use.
-    pub(super) fn reachable_topology(
-        db: &DatabaseState,
-        listener: &Listener,
-        client: &ConnectedClient,
-    ) -> ReachableTopology {
-        let address = client.local_address;
-        let tls = client.flags().contains(ClientFlags::TLS);
-        let Topology { mut members, own, shards } = db.cluster.topology(&listener.name);
-        let own = own.unwrap_or_else(|| {
-            members.push(AdvertisedNode { id: db.cluster.summary().id, ..AdvertisedNode::default() });
-            members.len() - 1
-        });
-        // For the default listeners the cluster map has one port per node, the plaintext one if there are both. If this
-        // client's port is another, assume that all nodes use the same TLS port.
-        let is_unlisted_port = tls && listener.name.is_empty() && members[own].port != address.port();
-        if members[own].host.is_empty() {
-            (members[own].host, members[own].port) = (address.ip().to_string(), address.port());
-        }
-        for member in &mut members {
-            member.resolve(address.ip());
-            if is_unlisted_port && !member.host.is_empty() {
-                member.port = address.port();
-            }
-        }
-        ReachableTopology { members, own, shards }
+    /// The topology that gives this process its role in `INFO`, `ROLE` and `HELLO`; `None` if it is simply a master.
+    pub(crate) fn with_roles(db: &DatabaseState, session: &Session) -> Option<ClusterNodes> {
+        ClusterNodes::of_cluster(db, session).or_else(|| role::topology(db, session))
+    }
+
+    /// Reduces the topology to this process, as the master of all slots.
+    pub(crate) fn alone(mut self) -> ClusterNodes {
+        self.members = vec![self.members.swap_remove(self.own)];
+        self.own = 0;
+        self.groups.iter_mut().for_each(|group| (group.master, group.replicas) = (0, Vec::new()));
+        self
     }
 
     /// The topology for a client of the given listener.
@@ -95,11 +116,11 @@ impl ClusterNodes {
         let address = client.local_address;
         let tls = client.flags().contains(ClientFlags::TLS);
         let ReachableTopology { members, own, shards } =
-            ClusterNodes::reachable_topology(db, listener, client);
+            ReachableTopology::of(&*db.cluster, &listener.name, address, tls);
         let is_single = !listener.is_cluster()
             && db.process.config.load().advertised_topology == AdvertisedTopology::Single;
         let groups = if is_single { single(&members, own, &shards) } else { groups(&members, own, &shards) };
-        let mut advertised = ClusterNodes { members, own, groups, tls };
+        let mut advertised = ClusterNodes { members, own, groups, tls, is_cluster: listener.is_cluster() };
         if listener.is_cluster() {
             advertised.list_masters_as_replicas(&shards, listener.kind, address.ip());
             for node in 0..advertised.members.len() {
@@ -269,7 +290,7 @@ mod tests {
     fn shard(id: u32, run: AdvertisedRange, leader: Option<usize>, followers: &[usize]) -> ShardView {
         let name = id.to_string();
         let followers = followers.to_vec();
-        ShardView { shard: ShardId(id), id: name, runs: vec![run], leader, followers }
+        ShardView { shard: ShardId(id), id: name, runs: vec![run], leader, last_leader: leader, followers }
     }
 
     #[test]
@@ -325,6 +346,7 @@ mod tests {
                 own: 0,
                 groups: groups(&members, 0, &shards),
                 tls: false,
+                is_cluster: true,
             };
             advertised.list_masters_as_replicas(&shards, kind, IpAddr::from([127, 0, 0, 1]));
             let replicas =

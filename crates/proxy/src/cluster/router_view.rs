@@ -11,7 +11,9 @@ use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, Slot, UserChang
 use crate::{
     AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, KeyspaceContents, KeyspaceTotals,
     LeaderCounters, ListedReplica, ListedReplicaState, MemoryUse, Replication, ScriptTotals, ShardView,
-    Topology, cluster::view::host_and_port, listener::replica_listener,
+    Topology,
+    cluster::view::{UNKNOWN_HOST, host_and_port},
+    listener::replica_listener,
 };
 
 /// A follower that has been silent for this long is no longer reported as a replica. A healthy one responds to its
@@ -72,27 +74,36 @@ fn member_id(map: &ClusterMap, node: NodeId) -> String {
     format!("{:032x}{:08x}", map.cluster.0, node.0)
 }
 
-/// The replication state of a shard's followers, as known to its leader.
-fn replication(map: &ClusterMap, shard: &ShardStatistics) -> Replication {
+/// The replication state of a shard's followers, as known to its leader and shown to the users of `database`.
+fn replication(router: &Router, database: DatabaseId, shard: &ShardStatistics) -> Replication {
+    let map = router.map();
+    let is_administrator = database == DatabaseId::DEFAULT;
+    // Log positions would reveal how much other databases write.
+    let position = |index: u64| if is_administrator { index } else { 0 };
     let followers = shard.followers.iter().filter_map(|follower| {
         let silent_for = Duration::from_millis(follower.silent_ms?);
-        let node = map.nodes.get(&NodeId(follower.node))?;
-        // A node that serves no clients is listed with its peer address.
-        let reached_at = if node.client_address.is_empty() { &node.address } else { &node.client_address };
-        let (host, port) = host_and_port(reached_at);
+        // A process that answers as the master is not its own replica: the leader holds the other copy.
+        let id = NodeId(follower.node);
+        let leader = router.leader(ShardId(shard.shard)).filter(|_| router.node() == Some(id));
+        let node = map.nodes.get(&leader.unwrap_or(id))?;
+        let (host, port) = match node.client_address.as_str() {
+            "" if is_administrator => host_and_port(&node.address),
+            "" => (UNKNOWN_HOST.to_owned(), 0),
+            address => host_and_port(address),
+        };
         (silent_for < REPLICA_TIMEOUT).then_some(ListedReplica {
-            id: member_id(map, node.id),
+            id: member_id(&map, node.id),
             host,
             port,
             state: match follower.matched < shard.log_begins_behind {
                 true => ListedReplicaState::GetsSnapshot,
                 false => ListedReplicaState::Online,
             },
-            matched: follower.matched,
+            matched: position(follower.matched),
             silent_for,
         })
     });
-    Replication { last_index: shard.last_index, replicas: followers.collect() }
+    Replication { last_index: position(shard.last_index), replicas: followers.collect() }
 }
 
 /// Restricts a shard's statistics to one database. The first database sees them all. `None` if the shard has no slots
@@ -124,7 +135,6 @@ fn seen_from(database: DatabaseId, router: &Router, shard: ShardStatistics) -> O
         changes: own.changes,
         scripts: own.scripts,
         script_calls: own.script_calls,
-        // The log position stays hidden: it would reveal how much other databases write.
         ..ShardStatistics::default()
     })
 }
@@ -189,6 +199,7 @@ impl ClusterView for RouterView {
                     .map(|(run, _)| AdvertisedRange { first: run.first.number(), last: run.last.number() })
                     .collect(),
                 leader: leader.and_then(place),
+                last_leader: last.and_then(place),
                 followers: info
                     .replicas
                     .keys()
@@ -218,8 +229,8 @@ impl ClusterView for RouterView {
                 only.as_ref().is_none_or(|only| only.contains(&ShardId(shard.shard)))
             };
             for shard in router.statistics().await.into_iter().filter(is_wanted) {
+                let own = self::replication(&router, database, &shard);
                 let Some(shard) = seen_from(database, &router, shard) else { continue };
-                let own = self::replication(&router.map(), &shard);
                 if replication.as_ref().is_none_or(|least| own.replicas.len() < least.replicas.len()) {
                     replication = Some(own);
                 }

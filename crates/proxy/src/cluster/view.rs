@@ -167,6 +167,9 @@ pub struct ClusterSummary {
     pub clock_offset_ms: Option<i64>,
 }
 
+/// Stands for a host that clients cannot be given, as in Redis.
+pub(crate) const UNKNOWN_HOST: &str = "?";
+
 /// A node as it is advertised to clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AdvertisedNode {
@@ -238,6 +241,8 @@ pub struct ShardView {
     pub runs: Vec<AdvertisedRange>,
     /// The leader's index in [`Topology::members`].
     pub leader: Option<usize>,
+    /// The index of the leader, or while there is none, of the previous one.
+    pub last_leader: Option<usize>,
     /// The indexes of all other nodes with a replica. While there is no leader, the previous leader is left out.
     pub followers: Vec<usize>,
 }

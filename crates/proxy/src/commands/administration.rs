@@ -83,7 +83,7 @@ pub(super) fn rewrite_log(reply: &mut ReplyWriter<'_>) -> HandlerResult {
 pub(super) fn role(context: &HandlerContext<'_>) -> HandlerOutcome {
     let db = Arc::clone(context.db);
     let protocol = context.session.protocol();
-    let cluster_nodes = ClusterNodes::of_cluster(&db, context.session);
+    let cluster_nodes = ClusterNodes::with_roles(&db, context.session);
     HandlerOutcome::Async(Box::pin(async move {
         let only = cluster_nodes.as_ref().map(ClusterNodes::own_shards);
         let mut replication = db.cluster.contents(only).await.replication;

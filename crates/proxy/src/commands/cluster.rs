@@ -9,7 +9,7 @@ use meridian_topology::{SLOT_COUNT, slot_of};
 
 use super::{HandlerContext, HandlerOutcome, HandlerResult};
 use crate::{
-    AdvertisedNode, AdvertisedRange,
+    AdvertisedNode, AdvertisedRange, AdvertisedTopology,
     cluster::{
         departure::{self, MaintenanceSubscription},
         nodes::{ClusterNodes, MasterGroup},
@@ -49,8 +49,21 @@ pub(super) fn info(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) ->
     Ok(())
 }
 
-fn cluster_nodes(context: &HandlerContext<'_>) -> ClusterNodes {
+/// The topology by which cluster clients route: that of `CLUSTER SLOTS` and `CLUSTER SHARDS`.
+fn routes(context: &HandlerContext<'_>) -> ClusterNodes {
     ClusterNodes::of(context.db, context.session.listener(), context.session.client())
+}
+
+/// The topology of `CLUSTER NODES` and the commands about its entries. Clients of a single server probe with it, and every
+/// listed process would tell them that it is a master. So a port that is a single server lists only itself.
+fn cluster_nodes(context: &HandlerContext<'_>) -> ClusterNodes {
+    let (listener, client) = (context.session.listener(), context.session.client());
+    // Lettuce asks only as a cluster client, and has no other source for the nodes to fail over to.
+    let routes_by_nodes = || client.library_contains(b"Lettuce") || client.name().starts_with(b"lettuce#");
+    let is_alone = !listener.is_cluster()
+        && AdvertisedTopology::for_client(context.db, listener, client) == AdvertisedTopology::Single
+        && !routes_by_nodes();
+    if is_alone { routes(context).alone() } else { routes(context) }
 }
 
 impl ClusterNodes {
@@ -116,7 +129,7 @@ pub(super) fn slots(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -
     // node-redis loads the topology over a separate connection, which does not subscribe.
     let may_wait = listener.is_cluster() && context.session.maintenance() == MaintenanceSubscription::Off;
     if !may_wait || !departure::delays_topology(context.db) {
-        write_slots(&cluster_nodes(context), reply);
+        write_slots(&routes(context), reply);
         return HandlerOutcome::Done;
     }
     let db = Arc::clone(context.db);
@@ -152,7 +165,7 @@ fn write_slots(nodes: &ClusterNodes, reply: &mut ReplyWriter<'_>) {
 }
 
 pub(super) fn shards(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
-    let nodes = cluster_nodes(context);
+    let nodes = routes(context);
     reply.array(nodes.groups.len());
     for group in &nodes.groups {
         reply.map(2);

@@ -12,7 +12,7 @@ use crate::{
         throttle,
         users::{DEFAULT_USER, Login, LoginError},
     },
-    cluster::nodes::ClusterNodes,
+    cluster::{nodes::ClusterNodes, sentinel::may_discover},
     session::DB_COUNT,
     transaction::unwatch,
 };
@@ -182,7 +182,8 @@ pub(super) fn hello(
     if let Some((user, password)) = credentials {
         authenticate(context, user, password)?;
     }
-    if credentials.is_none() && !context.session.authenticated() {
+    let is_public = context.session.listener().is_sentinel() && may_discover(context.db, context.session);
+    if credentials.is_none() && !context.session.authenticated() && !is_public {
         return Err(ReplyError::HELLO_NO_AUTH);
     }
     if let Some(name) = name {
@@ -209,7 +210,8 @@ fn greet(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) {
     let protocol = context.session.protocol();
     let mut bytes = Vec::with_capacity(160);
     let mut writer = ReplyWriter::new(&mut bytes, protocol);
-    writer.map(7);
+    let listener = context.session.listener();
+    writer.map(if listener.is_sentinel() { 6 } else { 7 });
     writer.bulk(b"server");
     writer.bulk(b"redis");
     writer.bulk(b"version");
@@ -219,13 +221,20 @@ fn greet(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) {
     writer.bulk(b"id");
     writer.integer(context.session.id() as i64);
     writer.bulk(b"mode");
-    let listener = context.session.listener();
-    writer.bulk(if listener.is_cluster() { b"cluster".as_slice() } else { b"standalone" });
-    let is_replica =
-        || ClusterNodes::of(context.db, listener, context.session.client()).own_master().is_some();
-    writer.bulk(b"role");
-    writer.bulk(if listener.is_cluster() && is_replica() { b"replica".as_slice() } else { b"master" });
-    writer.bulk(b"modules");
-    modules(&mut writer);
+    if listener.is_sentinel() {
+        writer.bulk(b"sentinel");
+        writer.bulk(b"modules");
+        writer.array(0);
+    } else {
+        writer.bulk(if listener.is_cluster() { b"cluster".as_slice() } else { b"standalone" });
+        // The role is that for the database which this call may have logged in to.
+        let db = context.session.destination().unwrap_or(context.db);
+        let nodes = ClusterNodes::with_roles(db, context.session);
+        let is_replica = nodes.is_some_and(|nodes| nodes.own_master().is_some());
+        writer.bulk(b"role");
+        writer.bulk(if is_replica { b"replica".as_slice() } else { b"master" });
+        writer.bulk(b"modules");
+        modules(&mut writer);
+    }
     reply.raw(&bytes);
 }

@@ -9,8 +9,11 @@ use meridian_router::pubsub::{ChannelSpace, Message};
 
 use super::{HandlerContext, HandlerOutcome};
 use crate::{
-    DatabaseState,
-    cluster::sentinel::{SWITCH_MASTER, SentinelView},
+    DatabaseState, ListenerKind,
+    cluster::sentinel::{
+        SentinelView,
+        events::{self, SWITCH_MASTER},
+    },
     pubsub::{ClientSubscriptions, leaders::other_leader},
     session::Session,
 };
@@ -18,12 +21,14 @@ use crate::{
 fn own<'c>(context: &'c mut HandlerContext<'_>) -> &'c mut ClientSubscriptions {
     let db = context.db;
     let output = context.output;
+    let is_for_events = context.session.listener().is_sentinel();
     context.session.subscriptions(|client| {
         ClientSubscriptions::new(
             Arc::clone(&db.pubsub),
             client,
             Arc::clone(output),
             db.stats.pools.requests.lease(),
+            is_for_events,
         )
     })
 }
@@ -51,6 +56,7 @@ fn confirm(reply: &mut ReplyWriter<'_>, word: &[u8], name: Option<&[u8]>, count:
 ///
 /// # Errors
 /// Fails for shard channels inside a transaction. Redis allows only the other kinds there, for backward compatibility.
+/// Fails beyond the limits of a Sentinel listener.
 pub(super) fn subscribe(
     context: &mut HandlerContext<'_>,
     space: ChannelSpace,
@@ -64,19 +70,23 @@ pub(super) fn subscribe(
     let listener = context.session.listener();
     let cluster_listener =
         (space == ChannelSpace::ShardChannels && listener.is_cluster()).then(|| listener.name.clone());
-    let is_sentinel_client = space != ChannelSpace::ShardChannels
-        && !listener.is_cluster()
+    let is_for_events = listener.is_sentinel();
+    let is_for_switches = space != ChannelSpace::ShardChannels
+        && listener.kind == ListenerKind::Proxy
         && args.iter().any(|name| name == SWITCH_MASTER);
-    let master = is_sentinel_client.then(|| SentinelView::of(db, context.session).master);
+    let masters = (is_for_events || is_for_switches).then(|| SentinelView::all(db, context.session));
     let own = own(context);
+    if is_for_events {
+        events::check_subscription(own.len(), args)?;
+    }
     own.reserve(args)?;
-    own.sentinel_master = own.sentinel_master.take().or(master);
+    own.masters = own.masters.take().or(masters);
     let mut bytes = Vec::new();
     let mut new = Vec::new();
     let mut reply = ReplyWriter::new(&mut bytes, protocol);
     for name in args.iter() {
         let name = Bytes::copy_from_slice(name);
-        if own.add(space, &name) {
+        if own.add(space, &name) && !is_for_events {
             new.push(name.clone());
         }
         if let Some(listener) = &cluster_listener {

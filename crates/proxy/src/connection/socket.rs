@@ -35,7 +35,7 @@ use crate::{
     clients::Registration,
     cluster::{
         departure::{self, MaintenanceSubscription},
-        sentinel,
+        sentinel::{events, role},
     },
     commands,
     session::Session,
@@ -93,6 +93,14 @@ async fn next_change(leaders: &mut watch::Receiver<()>, deadline: Option<Instant
     }
 }
 
+/// Whether a leader change may concern the session's client.
+#[inline]
+fn follows_leaders(session: &mut Session) -> bool {
+    session.listener().is_cluster() && session.maintenance() != MaintenanceSubscription::Off
+        || session.role.is_some()
+        || session.subscriptions_by_leader().is_some()
+}
+
 /// Updates a session after leaders may have changed, and returns the messages for its client.
 fn leader_messages(
     session: &mut Session,
@@ -100,7 +108,7 @@ fn leader_messages(
     unsubscribe_at: &mut Option<Instant>,
 ) -> Vec<u8> {
     if !session.listener().is_cluster() {
-        return sentinel::announce_switch(session, db);
+        return events::announce(session, db);
     }
     departure::follow_leaders(session, db);
     if departure::defers_unsubscribe(session, db, unsubscribe_at) {
@@ -313,9 +321,7 @@ impl Connection {
             output.set_idle(reads);
             let SocketInput { reader, parser, input, leaders, unsubscribe_at, drain, .. } = socket;
             let maintenance = self.session.maintenance();
-            let is_cluster = self.session.listener().is_cluster();
-            let follows_leaders = is_cluster && maintenance != MaintenanceSubscription::Off
-                || self.session.subscriptions_by_leader().is_some();
+            let follows_leaders = follows_leaders(&mut self.session);
             let wanted = parser.wanted(input);
             tokio::select! {
                 biased;
@@ -323,6 +329,9 @@ impl Connection {
                     self.session.set_maintenance(MaintenanceSubscription::Due);
                 }
                 () = next_change(leaders, *unsubscribe_at), if follows_leaders => {
+                    if role::has_changed(&self.session, &self.db) {
+                        return false;
+                    }
                     let messages = leader_messages(&mut self.session, &self.db, unsubscribe_at);
                     if !messages.is_empty() {
                         output.send_message(&messages);

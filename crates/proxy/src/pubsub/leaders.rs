@@ -1,4 +1,4 @@
-//! Watches the shards' leaders, for the subscribers of shard channels and of `+switch-master`.
+//! Watches the shards' leaders, for the subscribers of shard channels and for Sentinel clients.
 //!
 //! Like Redis, a cluster listener ends a subscription when another node takes over the slot. Otherwise the client,
 //! which resubscribes at the new master, would get every message twice.
@@ -13,8 +13,8 @@ use crate::{DatabaseState, ProcessState};
 /// How often to poll for leader changes.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns a receiver that is notified when slots move or a shard's leader changes, and again at the next poll. One task
-/// polls for all connections, until the last receiver is dropped.
+/// Returns a receiver that is notified when slots move, a shard's leader changes or Sentinel clients may have an event, and
+/// again at the next poll. One task polls for all connections, until the last receiver is dropped.
 pub(crate) fn leader_changes(process: Arc<ProcessState>) -> watch::Receiver<()> {
     let (changed, changes) = watch::channel(());
     tokio::spawn(async move {
@@ -29,7 +29,7 @@ pub(crate) fn leader_changes(process: Arc<ProcessState>) -> watch::Receiver<()> 
                 .iter()
                 .map(|link| (router.leader(link.shard()), router.remote_leader(link)))
                 .collect();
-            let now = Some((version, leaders));
+            let now = Some((version, leaders, process.quorum.inputs(router)));
             let has_changed = now != before;
             if has_changed || had_changed {
                 changed.send_replace(());

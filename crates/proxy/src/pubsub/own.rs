@@ -14,9 +14,8 @@ use parking_lot::Mutex;
 
 use super::{PubSub, Subscriber};
 use crate::{
-    AdvertisedNode,
     clients::{ClientFlags, ConnectedClient},
-    cluster::sentinel::SWITCH_MASTER,
+    cluster::sentinel::{SentinelView, events::SWITCH_MASTER},
     connection::Output,
     state::buffer_pool::BufferLease,
 };
@@ -30,8 +29,10 @@ pub(crate) struct ClientSubscriptions {
     names: [BTreeSet<Bytes>; 3],
     /// On a cluster listener: for each shard channel, the other node that led its slot at the time of subscription.
     leaders: BTreeMap<Bytes, Option<NodeId>>,
-    /// While subscribed to `+switch-master`: the master that the client was last told of, or could have asked for.
-    pub(crate) sentinel_master: Option<AdvertisedNode>,
+    /// While subscribed to Sentinel events: the masters as the client was last told of them, or could have asked for them.
+    pub(crate) masters: Option<Vec<SentinelView>>,
+    /// The names select Sentinel events, and no published message: the client may not even have logged in.
+    is_for_events: bool,
     lease: BufferLease,
 }
 
@@ -54,6 +55,7 @@ impl ClientSubscriptions {
         client: Arc<ConnectedClient>,
         output: Arc<Output>,
         lease: BufferLease,
+        is_for_events: bool,
     ) -> ClientSubscriptions {
         let subscriber = Arc::new(Subscriber { client, output, own: Mutex::default() });
         ClientSubscriptions {
@@ -61,7 +63,8 @@ impl ClientSubscriptions {
             subscriber,
             names: Default::default(),
             leaders: BTreeMap::new(),
-            sentinel_master: None,
+            masters: None,
+            is_for_events,
             lease,
         }
     }
@@ -83,7 +86,7 @@ impl ClientSubscriptions {
     pub(crate) fn add(&mut self, space: ChannelSpace, name: &Bytes) -> bool {
         let new = self.names[place(space)].insert(name.clone());
         if new {
-            self.pubsub.hub_client.want(self.pubsub.database, space, name, true);
+            self.want(space, name, true);
             self.show();
         } else {
             self.lease.set(self.lease.bytes() - weight(name));
@@ -98,7 +101,7 @@ impl ClientSubscriptions {
 
     /// Whether a leader change may end one of the subscriptions, or cause a message.
     pub(crate) fn follows_leaders(&self) -> bool {
-        !self.leaders.is_empty() || self.sentinel_master.is_some()
+        !self.leaders.is_empty() || self.masters.is_some()
     }
 
     /// Whether the client subscribes to this name.
@@ -122,14 +125,15 @@ impl ClientSubscriptions {
             if space == ChannelSpace::ShardChannels {
                 self.leaders.remove(name);
             }
-            if !self.has(ChannelSpace::Channels, SWITCH_MASTER)
-                && !self.has(ChannelSpace::Patterns, SWITCH_MASTER)
-            {
-                self.sentinel_master = None;
+            let has_events = self.is_for_events && self.len() > 0
+                || self.has(ChannelSpace::Channels, SWITCH_MASTER)
+                || self.has(ChannelSpace::Patterns, SWITCH_MASTER);
+            if !has_events {
+                self.masters = None;
             }
             self.lease.set(self.lease.bytes() - weight(name));
             self.pubsub.table.remove(space, name, self.subscriber.client.id);
-            self.pubsub.hub_client.want(self.pubsub.database, space, name, false);
+            self.want(space, name, false);
             self.show();
         }
     }
@@ -165,6 +169,12 @@ impl ClientSubscriptions {
     /// Takes the pending messages that the client has published to itself.
     pub(crate) fn take_messages(&self) -> Vec<u8> {
         mem::take(&mut *self.subscriber.own.lock())
+    }
+
+    fn want(&self, space: ChannelSpace, name: &Bytes, is_wanted: bool) {
+        if !self.is_for_events {
+            self.pubsub.hub_client.want(self.pubsub.database, space, name, is_wanted);
+        }
     }
 
     fn show(&self) {

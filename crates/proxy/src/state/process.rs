@@ -3,7 +3,7 @@
 use std::{
     net::{Ipv4Addr, SocketAddr},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -20,8 +20,13 @@ use super::{
     readiness::Readiness,
 };
 use crate::{
-    ProcessSettings, auth::throttle::LoginThrottle, cluster::departure::Departure, config::Config,
-    replicas::Replicas, saving::SnapshotSaver,
+    ProcessSettings,
+    auth::throttle::LoginThrottle,
+    cluster::{departure::Departure, sentinel::quorum::QuorumWatch},
+    config::Config,
+    listener::BoundListener,
+    replicas::Replicas,
+    saving::SnapshotSaver,
 };
 
 /// How long a diagnosis is reused. It calls every node, and any tenant may ask for it.
@@ -68,6 +73,8 @@ pub struct ProcessState {
     is_leaving: AtomicBool,
     pub(crate) departure: Departure,
     pub(crate) readiness: Readiness,
+    pub(crate) quorum: QuorumWatch,
+    listeners: OnceLock<Vec<BoundListener>>,
     /// Writes snapshot files of the default database.
     pub(crate) saving: Arc<SnapshotSaver>,
     pub(crate) replicas: Arc<Replicas>,
@@ -95,10 +102,22 @@ impl ProcessState {
             is_leaving: AtomicBool::new(false),
             departure: Departure::default(),
             readiness: Readiness::default(),
+            quorum: QuorumWatch::default(),
+            listeners: OnceLock::new(),
             saving: Arc::default(),
             replicas: Arc::default(),
             diagnosis: tokio::sync::Mutex::default(),
         })
+    }
+
+    /// The sockets for Redis clients. Empty until the process serves them.
+    pub(crate) fn listeners(&self) -> &[BoundListener] {
+        self.listeners.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// Records the sockets for Redis clients. Only the first call has an effect.
+    pub(crate) fn set_listeners(&self, listeners: Vec<BoundListener>) {
+        self.listeners.get_or_init(|| listeners);
     }
 
     /// Fails the readiness check from now on, so that load balancers stop sending clients. They are still served.

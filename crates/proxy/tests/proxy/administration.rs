@@ -27,6 +27,7 @@ async fn one_server_is_one_master_to_clients_of_a_cluster() {
     let own = node("10.0.0.1", OWN);
     let came = peer.call("CLUSTER SLOTS").await.expect("a reply");
     assert_eq!(String::from_utf8_lossy(&came), format!("*1\r\n*4\r\n:0\r\n:16383\r\n{other}{own}"));
+    assert_eq!(peer.text("CLIENT SETINFO lib-name Lettuce(spring-data-redis_v3)").await, "OK");
     let nodes = peer.text("CLUSTER NODES").await;
     assert_eq!(
         nodes.lines().collect::<Vec<_>>(),
@@ -37,6 +38,20 @@ async fn one_server_is_one_master_to_clients_of_a_cluster() {
         ]
     );
     assert!(peer.text("INFO cluster").await.contains("cluster_enabled:0\r\n"));
+}
+
+/// A client of a single server connects to every address in `CLUSTER NODES`, and its commands would overtake each other.
+#[tokio::test]
+async fn a_client_that_probes_one_server_finds_no_other() {
+    let running = Running::start(ProcessSettings::default()).await;
+    let mut peer = running.connect().await;
+    let nodes = peer.text("CLUSTER NODES").await;
+    assert_eq!(nodes, format!("{OWN} 10.0.0.1:7000@0 myself,master - 0 0 7 connected 0-16383\n"));
+    assert!(peer.text("CLUSTER INFO").await.contains("cluster_known_nodes:1\r\n"));
+    assert_eq!(peer.text("CLIENT SETINFO lib-name SE.Redis-DC").await, "OK");
+    for call in ["CLUSTER NODES", "CLUSTER SLOTS"] {
+        assert_eq!(peer.text(call).await, "ERR This instance has cluster support disabled", "{call}");
+    }
 }
 
 #[tokio::test]

@@ -337,6 +337,7 @@ impl ClusterView for View {
                         AdvertisedRange { first: 16_383, last: 16_383 },
                     ],
                     leader: Some(1),
+                    last_leader: Some(1),
                     followers: vec![0, 2, 3],
                 },
                 ShardView {
@@ -344,6 +345,7 @@ impl ClusterView for View {
                     id: "b".repeat(40),
                     runs: vec![AdvertisedRange { first: 8001, last: 16_382 }],
                     leader: Some(2),
+                    last_leader: Some(2),
                     followers: vec![0, 1],
                 },
             ],

@@ -141,6 +141,8 @@ fn questions_do_not_wait_for_a_node_that_stands_still() {
         eprintln!("the slowest answer took {longest:?}");
         let replication = text(&mut client, "replication").unwrap_or_default();
         ensure!(replication.contains("connected_slaves:1\r"), "{replication}");
+        // Other clients are shown only the process that they ask.
+        client.call(&["CLIENT", "SETINFO", "lib-name", "Lettuce"])?;
         let nodes = client.call(&["CLUSTER", "NODES"])?;
         ensure!(nodes.as_str().is_some_and(|nodes| nodes.matches(",fail ").count() == 1), "{nodes:?}");
         cluster.node(1).resume()?;

@@ -181,6 +181,31 @@ fn addresses(cluster: &Cluster) -> [SocketAddr; 3] {
 }
 
 #[test]
+fn a_sentinel_with_tls_names_the_port_with_tls() {
+    Setup::new(1).sentinels().run(|cluster| {
+        let ours = Certificates::new(cluster, "ours")?;
+        let [_, tls, _] = addresses(cluster);
+        let host = tls.ip().to_string();
+        ours.make(cluster, &["node", &host])?;
+        cluster.node(0).set_environment([
+            ("MERIDIAN_SENTINEL_TLS", "true".to_owned()),
+            ("MERIDIAN_CLIENT_TLS_LISTEN", tls.to_string()),
+            ("MERIDIAN_TLS_CERT", ours.file(&format!("{host}/node.crt"))),
+            ("MERIDIAN_TLS_KEY", ours.file(&format!("{host}/node.key"))),
+        ]);
+        cluster.node(0).stop(WITHIN)?;
+        cluster.start_node(0)?;
+        cluster.wait_ready()?;
+        let sentinel = cluster.nodes()[0].sentinel_listen();
+        let mut client = Client::connect_with_tls(sentinel, Path::new(&ours.file("ca.crt")), WITHIN)?;
+        until(WITHIN, "the port with TLS as master", || {
+            let master = client.call(&["SENTINEL", "get-master-addr-by-name", "default"]).ok();
+            master.and_then(|master| master.as_array()?.get(1)?.as_str()?.parse().ok()) == Some(tls.port())
+        })
+    });
+}
+
+#[test]
 fn certificates_change_while_clients_are_busy() {
     let refused = "a changed certificate is not used";
     Setup::new(1).expect_error(refused).run(|cluster| {

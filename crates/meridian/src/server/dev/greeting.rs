@@ -35,6 +35,11 @@ pub(super) fn greeting(
     if let Some(address) = machines.first().and_then(DevMachine::cluster_address) {
         text += &format!("  cluster   {address}  for Redis Cluster clients\n");
     }
+    let sentinels: Vec<String> =
+        machines.iter().filter_map(DevMachine::sentinel_address).map(|address| address.to_string()).collect();
+    if !sentinels.is_empty() {
+        text += &format!("  sentinels {}  master name: default\n", sentinels.join("  "));
+    }
     let (first, (redis, http)) = served().next().ok_or_else(|| Failure::running("there is no proxy"))?;
     let tokens = first.tokens();
     text += &format!("  console   {}\n", console_url(tokens[0].as_deref(), http));

@@ -68,12 +68,18 @@ pub(super) async fn for_clients(config: &Config, node: &str) -> Result<ClientAdd
             CLUSTER if !config.cluster_listen.is_empty() && listener.kind == ListenerKindSetting::Cluster => {
                 "cluster_advertise".to_owned()
             }
+            "" => format!("{}_advertise", own_setting(listener.kind)),
             name => format!("advertise of the listener {name}"),
         };
         let given = listener.advertised(addresses[0].port()).map_err(Failure::usage)?;
         named.insert(client_listener.name_in_map(), advertised(&setting, given, addresses[0], node)?);
     }
     Ok(ClientAddresses { listen, advertised: ClientListeners { usual, named } })
+}
+
+/// The first word of the settings that define a listener without a name.
+fn own_setting(kind: ListenerKindSetting) -> &'static str {
+    if kind == ListenerKindSetting::Sentinel { "sentinel" } else { "monitored" }
 }
 
 /// The address to advertise for a client listener: `given` (the value of `setting`), otherwise `listen`, or for a
@@ -116,8 +122,14 @@ pub(super) async fn listen(config: &Config) -> Result<ListenAddresses, Failure> 
             ListenerKindSetting::Proxy => meridian_proxy::ListenerKind::Proxy,
             ListenerKindSetting::Cluster => meridian_proxy::ListenerKind::Cluster,
             ListenerKindSetting::Replica => meridian_proxy::ListenerKind::Replica,
+            ListenerKindSetting::Sentinel => meridian_proxy::ListenerKind::Sentinel,
+            ListenerKindSetting::Monitored => meridian_proxy::ListenerKind::Monitored,
         };
-        let addresses = at(&format!("listener {}", listener.name), &listener.listen).await?;
+        let setting = match listener.name.as_str() {
+            "" => format!("{}_listen", own_setting(listener.kind)),
+            name => format!("listener {name}"),
+        };
+        let addresses = at(&setting, &listener.listen).await?;
         named.push(NamedAddresses {
             listener: Arc::new(Listener { name: listener.name, kind }),
             addresses,

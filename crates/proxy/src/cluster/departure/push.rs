@@ -113,6 +113,7 @@ mod tests {
             own: 0,
             groups,
             tls: false,
+            is_cluster: true,
         }
     }
 

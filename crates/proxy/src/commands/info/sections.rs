@@ -64,6 +64,10 @@ macro_rules! fields {
     };
 }
 
+fn is_cluster(report: &InfoReport) -> bool {
+    report.advertised.as_ref().is_some_and(|nodes| nodes.is_cluster)
+}
+
 fn server(report: &InfoReport, out: &mut String) {
     let identity = &report.db.process.identity;
     let uptime = report.now.saturating_duration_since(report.db.stats.started).as_secs();
@@ -73,7 +77,7 @@ fn server(report: &InfoReport, out: &mut String) {
         "redis_git_sha1" => "00000000",
         "redis_git_dirty" => 0,
         "redis_build_id" => 0,
-        "redis_mode" => if report.advertised.is_some() { "cluster" } else { "standalone" },
+        "redis_mode" => if is_cluster(report) { "cluster" } else { "standalone" },
         "os" => report.process.system,
         "arch_bits" => usize::BITS,
         "monotonic_clock" => "POSIX clock_gettime",
@@ -434,7 +438,7 @@ fn errorstats(report: &InfoReport, out: &mut String) {
 
 fn cluster(report: &InfoReport, out: &mut String) {
     fields!(out,
-        "cluster_enabled" => u8::from(report.advertised.is_some()),
+        "cluster_enabled" => u8::from(is_cluster(report)),
         "meridian_epoch" => report.summary.epoch,
         "meridian_nodes" => report.summary.nodes,
         "meridian_shards" => report.summary.shards,

@@ -1,9 +1,12 @@
 //! The Sentinel protocol: clients find a live process, and follow the leader, without a load balancer.
 
-use std::{net::SocketAddr, process::Command};
+mod failover;
+mod replies;
+
+use std::{net::SocketAddr, process::Command, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Cluster, Setup, Value, until};
+use meridian_testkit::{CallError, Client, Cluster, Network, Node, Setup, Value, until};
 
 use super::writer::Writer;
 use crate::{WITHIN, databases::login};
@@ -19,6 +22,33 @@ fn words(value: &Value) -> Vec<String> {
 
 fn master(client: &mut Client, name: &str) -> Option<SocketAddr> {
     words(&client.call(&["SENTINEL", "get-master-addr-by-name", name]).ok()?).join(":").parse().ok()
+}
+
+/// The value of a field of a master, replica or Sentinel.
+fn field(entry: &Value, name: &str) -> Option<String> {
+    words(entry).chunks(2).find(|pair| pair[0] == name).map(|pair| pair[1].clone())
+}
+
+/// The addresses in the reply to a `SENTINEL` subcommand, in order.
+fn listed(client: &mut Client, call: &[&str]) -> Result<Vec<SocketAddr>> {
+    let reply = client.call(&[&["SENTINEL"], call].concat())?;
+    let address = |entry| format!("{}:{}", field(entry, "ip")?, field(entry, "port")?).parse().ok();
+    let all: Option<Vec<_>> = reply.as_array().context("a list")?.iter().map(address).collect();
+    let mut all = all.with_context(|| format!("{reply:?}"))?;
+    all.sort_unstable();
+    Ok(all)
+}
+
+/// The first word of the error reply to a call.
+fn refusal(client: &mut Client, call: &[&str]) -> Option<String> {
+    let Err(CallError::Refused(text)) = client.call(call) else { return None };
+    text.split(' ').next().map(str::to_owned)
+}
+
+fn logged_in(address: SocketAddr, (user, password): &(String, String)) -> Result<Client> {
+    let mut client = Client::connect(address, WITHIN)?;
+    until(WITHIN, "the user at this node", || client.call(&["AUTH", user, password]).is_ok())?;
+    Ok(client)
 }
 
 /// Creates the database `shop`, and returns its user and password.
@@ -46,7 +76,7 @@ fn all_processes_name_the_leader_and_announce_its_successor() {
             ensure!(master(&mut client, "default").is_none(), "a tenant sees another database");
             ensure!(client.call(&["SENTINEL", "REPLICAS", "default"]).is_err());
             for (list, length) in
-                [(&["MASTERS"][..], 1), (&["REPLICAS", "shop"], 2), (&["SENTINELS", "shop"], 2)]
+                [(&["MASTERS"][..], 1), (&["REPLICAS", "shop"], 0), (&["SENTINELS", "shop"], 2)]
             {
                 let reply = client.call(&[&["SENTINEL"], list].concat())?;
                 ensure!(reply.as_array().map(<[Value]>::len) == Some(length), "{list:?}: {reply:?}");
@@ -91,19 +121,68 @@ fn a_stopping_master_announces_its_successor_while_it_still_serves() {
     });
 }
 
+/// Starts redis-py and these libraries of Node.js, each with the leader as its first Sentinel.
+fn start_writers(
+    cluster: &Cluster,
+    sentinel: fn(&Node) -> SocketAddr,
+    libraries: &[&str],
+) -> Result<Vec<Writer>> {
+    let token = shop(cluster)?;
+    for node in cluster.nodes() {
+        let mut client = logged_in(sentinel(node), &token)?;
+        until(WITHIN, "all Sentinels", || {
+            listed(&mut client, &["SENTINELS", "shop"]).is_ok_and(|all| all.len() == 2)
+        })?;
+    }
+    let (user, password) = token;
+    let first = sentinel(&cluster.nodes()[cluster.busiest()?]);
+    let all: Vec<String> = cluster.nodes().iter().map(|node| sentinel(node).to_string()).collect();
+    let mut writers = Vec::new();
+    for library in libraries {
+        writers.extend(Writer::start("sentinel_node.cjs", first, &[library, "shop", &user, &password])?);
+    }
+    let options = ["shop", &user, &password, &all[0], &all[1], &all[2]];
+    writers.extend(Writer::start("sentinel_redis_py.py", first, &options)?);
+    Ok(writers)
+}
+
 #[test]
 fn libraries_come_through_a_killed_and_a_stopped_master() {
-    Setup::new(3).run(|cluster| {
-        let (user, password) = shop(cluster)?;
+    kill_and_stop(Setup::new(3), Node::client_listen);
+}
+
+#[test]
+fn libraries_at_the_sentinel_port_come_through_a_killed_and_a_stopped_master() {
+    kill_and_stop(Setup::new(3).sentinels(), Node::sentinel_listen);
+    kill_and_stop(Setup::new(3).monitored(), Node::sentinel_listen);
+}
+
+/// The clients still reach the old leader, and ioredis has no subscription at any Sentinel.
+#[test]
+fn libraries_leave_a_master_that_is_cut_off() -> Result<()> {
+    for setup in [Setup::new(3).sentinels(), Setup::new(3).monitored()] {
+        let Some(network) = Network::new(3)?.map(Arc::new) else { return Ok(()) };
+        setup.network(&network).run(|cluster| {
+            let mut writers = start_writers(cluster, Node::sentinel_listen, &["ioredis", "ioredis-deaf"])?;
+            writers.iter_mut().try_for_each(Writer::go_on)?;
+            let leader = cluster.busiest()?;
+            for other in (0..3).filter(|other| *other != leader) {
+                network.cut(leader, other)?;
+                network.cut(other, leader)?;
+            }
+            writers.iter_mut().try_for_each(Writer::go_on)?;
+            writers.into_iter().try_for_each(Writer::finish)?;
+            (0..3).for_each(|node| cluster.node(node).kill());
+            Ok(())
+        });
+    }
+    Ok(())
+}
+
+fn kill_and_stop(setup: Setup, sentinel: fn(&Node) -> SocketAddr) {
+    setup.run(|cluster| {
+        let mut writers = start_writers(cluster, sentinel, &["ioredis", "node-redis"])?;
         let leader = cluster.busiest()?;
-        let first = cluster.nodes()[leader].client_listen();
-        let all: Vec<String> = cluster.client_addresses().iter().map(SocketAddr::to_string).collect();
-        let mut writers = Vec::new();
-        for library in ["ioredis", "node-redis"] {
-            writers.extend(Writer::start("sentinel_node.cjs", first, &[library, "shop", &user, &password])?);
-        }
-        let options = ["shop", &user, &password, &all[0], &all[1], &all[2]];
-        writers.extend(Writer::start("sentinel_redis_py.py", first, &options)?);
         writers.iter_mut().try_for_each(Writer::go_on)?;
         cluster.node(leader).kill();
         writers.iter_mut().try_for_each(Writer::go_on)?;

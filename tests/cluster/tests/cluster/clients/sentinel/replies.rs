@@ -1,0 +1,165 @@
+//! The replies by which clients tell a Sentinel, a master and a replica apart.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context, Result, ensure};
+use meridian_testkit::{Client, Cluster, Node, Setup, Value, until};
+
+use super::{field, listed, logged_in, master, refusal, shop, words};
+use crate::WITHIN;
+
+fn info(client: &mut Client, name: &str) -> Result<String> {
+    let text = client.call(&["INFO"])?;
+    let line =
+        text.as_str().context("a text")?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    Ok(line.with_context(|| format!("{name} in {text:?}"))?.to_owned())
+}
+
+/// The addresses of all nodes but one, in order.
+fn others(cluster: &Cluster, but: usize, address: fn(&Node) -> SocketAddr) -> Vec<SocketAddr> {
+    let mut all: Vec<_> = cluster.nodes().iter().map(address).collect();
+    all.remove(but);
+    all.sort_unstable();
+    all
+}
+
+#[test]
+fn the_sentinel_port_is_a_sentinel_in_every_reply() {
+    Setup::new(3).sentinels().run(|cluster| {
+        let token = shop(cluster)?;
+        let mut client = logged_in(cluster.nodes()[0].sentinel_listen(), &token)?;
+        let leader = cluster.nodes()[cluster.busiest()?].client_listen();
+        until(WITHIN, "the leader as master", || master(&mut client, "shop") == Some(leader))?;
+        let expected = others(cluster, 0, Node::sentinel_listen);
+        until(WITHIN, "the other Sentinel ports", || {
+            listed(&mut client, &["SENTINELS", "shop"]).is_ok_and(|all| all == expected)
+        })?;
+        ensure!(listed(&mut client, &["REPLICAS", "shop"])?.is_empty(), "no address answers as a replica");
+        ensure!(master(&mut client, "default").is_none(), "a tenant sees another database");
+
+        let hello = client.call(&["HELLO", "2"])?;
+        ensure!(field(&hello, "mode").as_deref() == Some("sentinel") && field(&hello, "role").is_none());
+        ensure!(field(&hello, "version") == Some(info(&mut client, "redis_version")?));
+        ensure!(info(&mut client, "redis_mode")? == "sentinel" && info(&mut client, "role").is_err());
+        let line = info(&mut client, "master0")?;
+        ensure!(
+            line.starts_with("name=shop,") && line.ends_with(&format!("{leader},slaves=2,sentinels=3")),
+            "{line}"
+        );
+        let role = client.call(&["ROLE"])?;
+        ensure!(
+            words(&role)[0] == "sentinel" && role.as_array().is_some_and(|role| words(&role[1]) == ["shop"])
+        );
+        let commands = words(&client.call(&["COMMAND", "LIST"])?);
+        ensure!(commands.contains(&"sentinel|myid".to_owned()) && !commands.contains(&"get".to_owned()));
+        ensure!(client.call(&["COMMAND"])?.as_array().map(<[Value]>::len) == Some(15));
+        for call in
+            [&["GET", "k"][..], &["SELECT", "0"], &["CLUSTER", "NODES"], &["MULTI"], &["PUBLISH", "a", "b"]]
+        {
+            ensure!(refusal(&mut client, call).as_deref() == Some("ERR"), "{call:?}");
+        }
+        until(WITHIN, "a quorum", || {
+            let reply = client.call(&["SENTINEL", "CKQUORUM", "shop"]);
+            reply.is_ok_and(|reply| reply.as_str().is_some_and(|text| text.starts_with("OK 3 usable")))
+        })?;
+        let id = logged_in(expected[0], &token)?.call(&["SENTINEL", "MYID"])?;
+        let sentinels = client.call(&["SENTINEL", "SENTINELS", "shop"])?;
+        let mut ids =
+            sentinels.as_array().context("a list")?.iter().filter_map(|entry| field(entry, "runid"));
+        ensure!(ids.any(|known| Some(known.as_str()) == id.as_str()), "{id:?} in {sentinels:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn only_public_masters_are_named_without_a_login() {
+    let setup = || Setup::new(1).sentinels().setting("password = \"secret\"");
+    setup().run(|cluster| {
+        let mut guest = Client::connect(cluster.nodes()[0].sentinel_listen(), WITHIN)?;
+        for call in
+            [&["SENTINEL", "MASTERS"][..], &["PSUBSCRIBE", "*"], &["ROLE"], &["INFO"], &["HELLO", "3"]]
+        {
+            ensure!(refusal(&mut guest, call).as_deref() == Some("NOAUTH"), "{call:?}");
+        }
+        Ok(())
+    });
+    setup().setting("sentinel_public = [\"shop\"]").run(|cluster| {
+        shop(cluster)?;
+        let (data, sentinel) = (cluster.nodes()[0].client_listen(), cluster.nodes()[0].sentinel_listen());
+        let mut guest = Client::connect(sentinel, WITHIN)?;
+        guest.call(&["HELLO", "2", "SETNAME", "guest"])?;
+        until(WITHIN, "the public master", || master(&mut guest, "shop") == Some(data))?;
+        ensure!(master(&mut guest, "default").is_none() && info(&mut guest, "sentinel_masters")? == "1");
+        for call in [&["CLIENT", "LIST"][..], &["ACL", "LIST"], &["CLIENT", "PAUSE", "1"]] {
+            ensure!(refusal(&mut guest, call).as_deref() == Some("NOAUTH"), "{call:?}");
+        }
+        ensure!(refusal(&mut guest, &["SUBSCRIBE", &"a".repeat(129)]).as_deref() == Some("ERR"));
+        guest.call(&["PSUBSCRIBE", "*"])?;
+        let mut client = Client::connect(data, WITHIN)?;
+        ensure!(refusal(&mut client, &["SENTINEL", "MASTERS"]).as_deref() == Some("NOAUTH"));
+        client.call(&["AUTH", "secret"])?;
+        ensure!(
+            client.call(&["PUBLISH", "news", "private"])?.as_integer() == Some(0),
+            "a guest gets messages"
+        );
+        Ok(())
+    });
+}
+
+/// Checks the role in every reply that has one, and for a master the number of replicas.
+fn check_role(address: SocketAddr, token: &(String, String), is_master: bool) -> Result<()> {
+    let mut client = Client::connect(address, WITHIN)?;
+    let hello = client.call(&["HELLO", "2", "AUTH", &token.0, &token.1])?;
+    let role = client.call(&["ROLE"])?;
+    let seen =
+        [field(&hello, "role").context("a role")?, words(&role)[0].clone(), info(&mut client, "role")?];
+    ensure!(seen == if is_master { ["master"; 3] } else { ["replica", "slave", "slave"] }, "{seen:?}");
+    ensure!(info(&mut client, "redis_mode")? == "standalone");
+    let version = client.call(&["EVAL_RO", "return redis.REDIS_VERSION", "0"])?;
+    ensure!(version.as_str() == Some(&*info(&mut client, "redis_version")?));
+    if !is_master {
+        ensure!(refusal(&mut client, &["SET", "k", "w"]).as_deref() == Some("READONLY"));
+        ensure!(client.call(&["GET", "k"])?.as_str() == Some("v"));
+        return Ok(());
+    }
+    client.call(&["SET", "k", "v"])?;
+    ensure!(
+        info(&mut client, "connected_slaves")? == "2"
+            && client.call(&["WAIT", "2", "0"])?.as_integer() == Some(2)
+    );
+    ensure!(role.as_array().and_then(|role| role[2].as_array()).map(<[Value]>::len) == Some(2), "{role:?}");
+    ensure!(info(&mut client, "master_repl_offset")? == "0", "a tenant sees how much others write");
+    for replica in ["slave0", "slave1"] {
+        let own = format!("ip={},port={},", address.ip(), address.port());
+        ensure!(!info(&mut client, replica)?.starts_with(&own), "a master is its own replica");
+    }
+    Ok(())
+}
+
+#[test]
+fn all_replies_to_a_tenant_agree_about_role_replicas_and_version() {
+    Setup::new(3).monitored().run(|cluster| {
+        let token = shop(cluster)?;
+        let leader = cluster.busiest()?;
+        let mut sentinel = logged_in(cluster.nodes()[0].sentinel_listen(), &token)?;
+        let expected = others(cluster, leader, Node::monitored_listen);
+        until(WITHIN, "the monitored ports", || {
+            master(&mut sentinel, "shop") == Some(cluster.nodes()[leader].monitored_listen())
+                && listed(&mut sentinel, &["REPLICAS", "shop"]).is_ok_and(|all| all == expected)
+        })?;
+        for (index, node) in cluster.nodes().iter().enumerate() {
+            for (address, is_master) in
+                [(node.client_listen(), true), (node.monitored_listen(), index == leader)]
+            {
+                // The followers are known from the leader's last report.
+                let mut checked = Ok(());
+                let agreed = until(WITHIN, "replies that agree", || {
+                    checked = check_role(address, &token, is_master);
+                    checked.is_ok()
+                });
+                checked.and(agreed).with_context(|| address.to_string())?;
+            }
+        }
+        Ok(())
+    });
+}
