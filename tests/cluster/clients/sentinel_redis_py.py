@@ -22,7 +22,7 @@ retry = Retry(ConstantBackoff(0.1), 300)
 
 count = 0
 for number in itertools.takewhile(lambda _: not Path(folder, "stop").exists(), itertools.count()):
-    assert retry.call_with_retry(partial(client.set, f"redis-py:{number}", number), print)
+    assert retry.call_with_retry(partial(client.set, f"redis-py:{number}", number), lambda error: print(type(error).__name__))
     count += 1
     Path(folder, "acknowledged.new").write_text(str(count))
     Path(folder, "acknowledged.new").replace(Path(folder, "acknowledged"))

@@ -154,28 +154,39 @@ fn libraries_come_through_a_killed_and_a_stopped_master() {
 #[test]
 fn libraries_at_the_sentinel_port_come_through_a_killed_and_a_stopped_master() {
     kill_and_stop(Setup::new(3).sentinels(), Node::sentinel_listen);
+}
+
+#[test]
+fn libraries_at_monitored_ports_come_through_a_killed_and_a_stopped_master() {
     kill_and_stop(Setup::new(3).monitored(), Node::sentinel_listen);
 }
 
-/// The clients still reach the old leader, and ioredis has no subscription at any Sentinel.
 #[test]
 fn libraries_leave_a_master_that_is_cut_off() -> Result<()> {
-    for setup in [Setup::new(3).sentinels(), Setup::new(3).monitored()] {
-        let Some(network) = Network::new(3)?.map(Arc::new) else { return Ok(()) };
-        setup.network(&network).run(|cluster| {
-            let mut writers = start_writers(cluster, Node::sentinel_listen, &["ioredis", "ioredis-deaf"])?;
-            writers.iter_mut().try_for_each(Writer::go_on)?;
-            let leader = cluster.busiest()?;
-            for other in (0..3).filter(|other| *other != leader) {
-                network.cut(leader, other)?;
-                network.cut(other, leader)?;
-            }
-            writers.iter_mut().try_for_each(Writer::go_on)?;
-            writers.into_iter().try_for_each(Writer::finish)?;
-            (0..3).for_each(|node| cluster.node(node).kill());
-            Ok(())
-        });
-    }
+    cut_off(Setup::new(3).sentinels())
+}
+
+#[test]
+fn libraries_leave_a_monitored_master_that_is_cut_off() -> Result<()> {
+    cut_off(Setup::new(3).monitored())
+}
+
+/// The clients still reach the old leader, and one ioredis has no subscription at any Sentinel.
+fn cut_off(setup: Setup) -> Result<()> {
+    let Some(network) = Network::new(3)?.map(Arc::new) else { return Ok(()) };
+    setup.network(&network).run(|cluster| {
+        let mut writers = start_writers(cluster, Node::sentinel_listen, &["ioredis", "ioredis-deaf"])?;
+        writers.iter_mut().try_for_each(Writer::go_on)?;
+        let leader = cluster.busiest()?;
+        for other in (0..3).filter(|other| *other != leader) {
+            network.cut(leader, other)?;
+            network.cut(other, leader)?;
+        }
+        writers.iter_mut().try_for_each(Writer::go_on)?;
+        writers.into_iter().try_for_each(Writer::finish)?;
+        (0..3).for_each(|node| cluster.node(node).kill());
+        Ok(())
+    });
     Ok(())
 }
 

@@ -73,8 +73,12 @@ fn the_sentinel_port_is_a_sentinel_in_every_reply() {
 
 #[test]
 fn only_public_masters_are_named_without_a_login() {
-    let setup = || Setup::new(1).sentinels().setting("password = \"secret\"");
+    let setup = || Setup::new(1).sentinels();
+    let protect = |cluster: &Cluster| -> Result<Value> {
+        Ok(cluster.client(0)?.call(&["CONFIG", "SET", "requirepass", "secret"])?)
+    };
     setup().run(|cluster| {
+        protect(cluster)?;
         let mut guest = Client::connect(cluster.nodes()[0].sentinel_listen(), WITHIN)?;
         for call in
             [&["SENTINEL", "MASTERS"][..], &["PSUBSCRIBE", "*"], &["ROLE"], &["INFO"], &["HELLO", "3"]]
@@ -85,6 +89,7 @@ fn only_public_masters_are_named_without_a_login() {
     });
     setup().setting("sentinel_public = [\"shop\"]").run(|cluster| {
         shop(cluster)?;
+        protect(cluster)?;
         let (data, sentinel) = (cluster.nodes()[0].client_listen(), cluster.nodes()[0].sentinel_listen());
         let mut guest = Client::connect(sentinel, WITHIN)?;
         guest.call(&["HELLO", "2", "SETNAME", "guest"])?;
