@@ -13,7 +13,10 @@ use crate::{
     DatabaseState,
     auth::users::{Accounts, Login, LoginProof, UserAccount, Users},
     clients::{ClientFlags, ClientRegistry, ConnectedClient, QueuedSize, Registration},
-    cluster::{departure::MaintenanceSubscription, sentinel::role::ReportedRole},
+    cluster::{
+        departure::MaintenanceSubscription,
+        sentinel::{handshake::Handshake, role::ReportedRole},
+    },
     commands::SyncOptions,
     follower_read::level::SessionReads,
     idempotency::ScopedIdempotencyKey,
@@ -75,6 +78,8 @@ pub(crate) struct Session {
     maintenance: MaintenanceSubscription,
     /// The role that the client has been shown for its database, on a listener whose role can change.
     pub(crate) role: Option<ReportedRole>,
+    /// The probes that the client has sent to a Sentinel listener.
+    pub(crate) handshake: Handshake,
 }
 
 /// A pending switch of a connection to another database.
@@ -126,6 +131,7 @@ impl Session {
             listener: Arc::default(),
             maintenance: MaintenanceSubscription::Off,
             role: None,
+            handshake: Handshake::default(),
         }
     }
 

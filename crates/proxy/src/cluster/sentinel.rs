@@ -6,6 +6,7 @@
 //! none: it never names itself, and sends its clients away ([`quorum`]).
 
 pub(crate) mod events;
+pub(crate) mod handshake;
 pub(crate) mod quorum;
 pub(crate) mod role;
 
@@ -82,7 +83,7 @@ pub(crate) struct SentinelView {
     is_settled: bool,
     /// The number of nodes with a replica of the first slot, besides the leader.
     pub(crate) followers: usize,
-    /// Those of them that have an address at which they answer as replicas.
+    /// Those of them that have an address at which they answer as replicas, but see [`handshake`].
     pub(crate) replicas: Vec<AdvertisedNode>,
     /// The other nodes that answer as Sentinels.
     pub(crate) sentinels: Vec<AdvertisedNode>,
@@ -117,12 +118,12 @@ impl SentinelView {
         let has_quorum = process.quorum.has_quorum(shard.shard);
         let place = shard.leader.map(|_| master(&members, own, &shard));
         let master = place.map(|place| &members[place]).filter(|master| !master.host.is_empty());
-        let is_listed = |at: &usize| named.kind == ListenerKind::Monitored && Some(*at) != place;
-        let replicas = shard
-            .followers
-            .iter()
-            .copied()
-            .filter(is_listed)
+        let is_listed = |at: &usize| match named.kind {
+            ListenerKind::Monitored => shard.followers.contains(at),
+            _ => session.handshake.chooses_master(),
+        };
+        let replicas = (0..members.len()).filter(|at| Some(*at) != place && is_listed(at));
+        let replicas = replicas
             .map(|at| AdvertisedNode { lost: members[at].lost || !has_quorum, ..members[at].clone() });
         let mut sentinels = reach(process, &*cluster, session, session.listener());
         sentinels.members.remove(sentinels.own);

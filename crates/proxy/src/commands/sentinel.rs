@@ -14,7 +14,7 @@ use crate::{
 };
 
 const NO_SUCH_MASTER: ReplyError = ReplyError::new("ERR No such master with that name");
-/// Predis asks the next Sentinel only after this code. Other libraries do after any error.
+/// Predis asks the next Sentinel only after this code.
 const NO_MASTER: ReplyError =
     ReplyError::new("IDONTKNOW this Sentinel knows no master with a quorum, ask another");
 const ON_CLUSTER_LISTENER: ReplyError = ReplyError::new(
@@ -42,11 +42,16 @@ pub(super) fn master_address(
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> HandlerResult {
-    let Some(view) = view(context, args)? else {
+    let view = view(context, args)?;
+    let Some(master) = view.as_ref().and_then(SentinelView::usable_master) else {
+        // redis-rb 4 asks the next Sentinel only after a null, and Predis only after the error. The first, and the other
+        // libraries that write commands in lower case, accept the null.
+        if view.is_some() && context.called != b"sentinel" {
+            return Err(NO_MASTER);
+        }
         reply.null_array();
         return Ok(());
     };
-    let master = view.usable_master().ok_or(NO_MASTER)?;
     reply.array(2);
     reply.bulk(master.host.as_bytes());
     reply.bulk_integer(master.port.into());

@@ -9,11 +9,12 @@ use crate::{
 
 /// Answers a command whose reply differs on a Sentinel listener. `None` for any other command.
 pub(in crate::commands) fn answer(
-    context: &HandlerContext<'_>,
+    context: &mut HandlerContext<'_>,
     command: ProxyCommand,
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Option<HandlerResult> {
+    context.session.handshake.note(command, args);
     let all = SENTINEL_COMMANDS.map(str::as_bytes);
     // An empty name is that of no command.
     let names: Vec<&[u8]> = match args.is_empty() {

@@ -80,6 +80,8 @@ fn a_process_without_a_quorum_names_no_master_and_sends_its_clients_away() {
             for client in [&mut asking, &mut direct] {
                 let error = refusal(client, &["SENTINEL", "get-master-addr-by-name", "shop"]);
                 ensure!(error.as_deref() == Some("IDONTKNOW"), "{error:?}");
+                let lower = client.call(&["sentinel", "get-master-addr-by-name", "shop"])?;
+                ensure!(words(&lower).is_empty(), "{lower:?}");
                 ensure!(refusal(client, &["SENTINEL", "CKQUORUM", "shop"]).as_deref() == Some("NOQUORUM"));
                 ensure!(!listed(client, &["MASTERS"])?.contains(&data), "the process names itself");
                 for entry in client.call(&["SENTINEL", "MASTERS"])?.as_array().context("a list")? {

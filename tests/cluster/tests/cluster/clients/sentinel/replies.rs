@@ -67,6 +67,12 @@ fn the_sentinel_port_is_a_sentinel_in_every_reply() {
         let mut ids =
             sentinels.as_array().context("a list")?.iter().filter_map(|entry| field(entry, "runid"));
         ensure!(ids.any(|known| Some(known.as_str()) == id.as_str()), "{id:?} in {sentinels:?}");
+
+        // The handshake of StackExchange.Redis, which keeps its order only if it gets all masters at once.
+        for probe in [["SENTINEL", "MASTERS"], ["INFO", "replication"], ["INFO", "server"]] {
+            client.call(&probe)?;
+        }
+        ensure!(listed(&mut client, &["REPLICAS", "shop"])?.len() == 2);
         Ok(())
     });
 }

@@ -1,0 +1,31 @@
+//! Recognizes StackExchange.Redis at a Sentinel listener, where it sends no library name, by the probes of its handshake.
+//!
+//! That library keeps every master that it was ever given, and spreads its commands over those that still call themselves one,
+//! as proxy listeners all do. Only among the addresses that it gets together does it choose a single master.
+
+use meridian_command::{Args, ProxyCommand};
+
+/// Consecutive calls, each with its only argument if it has one.
+const PROBES: [(ProxyCommand, &[u8]); 3] = [
+    (ProxyCommand::SentinelMasters, b""),
+    (ProxyCommand::Info, b"replication"),
+    (ProxyCommand::Info, b"server"),
+];
+
+/// The number of [`PROBES`] that a connection has sent in a row.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Handshake(u8);
+
+impl Handshake {
+    /// Records the connection's next call.
+    pub(crate) fn note(&mut self, command: ProxyCommand, args: &Args<'_>) {
+        if let Some(next) = PROBES.get(usize::from(self.0)) {
+            self.0 = if *next == (command, args.get(0).unwrap_or_default()) { self.0 + 1 } else { 0 };
+        }
+    }
+
+    /// Whether the client must be given all proxy listeners at once.
+    pub(super) fn chooses_master(self) -> bool {
+        usize::from(self.0) == PROBES.len()
+    }
+}
