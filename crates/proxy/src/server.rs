@@ -163,7 +163,8 @@ impl RespServer {
 /// Logs the listeners, and pairs each with its socket's address.
 fn announce(sockets: &[SocketListener], listeners: &[Arc<Listener>]) -> Vec<BoundListener> {
     let bound = sockets.iter().zip(listeners).map(|(socket, listener)| {
-        let (address, tls) = (socket.address(), socket.tls().is_some());
+        let address = socket.address();
+        let tls = socket.tls().is_some();
         let Listener { name, kind } = &**listener;
         match **listener == Listener::default() {
             true => tracing::info!(%address, tls, "listening for clients"),

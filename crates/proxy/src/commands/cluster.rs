@@ -57,7 +57,8 @@ fn routes(context: &HandlerContext<'_>) -> ClusterNodes {
 /// The topology of `CLUSTER NODES` and the commands about its entries. Clients of a single server probe with it, and every
 /// listed process would tell them that it is a master. So a port that is a single server lists only itself.
 fn cluster_nodes(context: &HandlerContext<'_>) -> ClusterNodes {
-    let (listener, client) = (context.session.listener(), context.session.client());
+    let listener = context.session.listener();
+    let client = context.session.client();
     // Lettuce asks only as a cluster client, and has no other source for the nodes to fail over to.
     let routes_by_nodes = || client.library_contains(b"Lettuce") || client.name().starts_with(b"lettuce#");
     let is_alone = !listener.is_cluster()

@@ -62,8 +62,8 @@ fn a_process_without_a_quorum_names_no_master_and_sends_its_clients_away() {
         let token = shop(cluster)?;
         for offset in [0, 1] {
             let lone = (cluster.busiest()? + offset) % 3;
-            let (data, sentinel) =
-                (cluster.nodes()[lone].client_listen(), cluster.nodes()[lone].sentinel_listen());
+            let data = cluster.nodes()[lone].client_listen();
+            let sentinel = cluster.nodes()[lone].sentinel_listen();
             let mut asking = logged_in(sentinel, &token)?;
             until(WITHIN, "a master", || {
                 master(&mut asking, "shop").is_some() && asking.call(&["PING"]).is_ok()

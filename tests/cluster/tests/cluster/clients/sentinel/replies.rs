@@ -96,7 +96,8 @@ fn only_public_masters_are_named_without_a_login() {
     setup().setting("sentinel_public = [\"shop\"]").run(|cluster| {
         shop(cluster)?;
         protect(cluster)?;
-        let (data, sentinel) = (cluster.nodes()[0].client_listen(), cluster.nodes()[0].sentinel_listen());
+        let data = cluster.nodes()[0].client_listen();
+        let sentinel = cluster.nodes()[0].sentinel_listen();
         let mut guest = Client::connect(sentinel, WITHIN)?;
         guest.call(&["HELLO", "2", "SETNAME", "guest"])?;
         until(WITHIN, "the public master", || master(&mut guest, "shop") == Some(data))?;
