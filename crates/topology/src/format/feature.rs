@@ -177,6 +177,8 @@ features! {
     CommandDeadlines = 6,
     /// `SENTINEL` has the subcommands that clients probe a Sentinel with; older formats reject them.
     SentinelProbes = 6,
+    /// `redis.REDIS_VERSION` in scripts is 8.8.0, as in `INFO`; in older formats it is 7.4.0.
+    ScriptVersion = 6,
 }
 
 #[cfg(test)]
@@ -259,7 +261,7 @@ mod tests {
                 Sentinel,
             ],
         ),
-        (6, &[ClaimedWaiters, CommandDeadlines, SentinelProbes]),
+        (6, &[ClaimedWaiters, CommandDeadlines, SentinelProbes, ScriptVersion]),
     ];
 
     #[test]
