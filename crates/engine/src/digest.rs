@@ -210,6 +210,9 @@ fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl 
     if shared.key_watch.waiters.has_looks() {
         part("timers of blocked clients", &|out| shared.key_watch.waiters.encode_looks(out));
     }
+    if shared.key_watch.waiters.claims.holds_keys() {
+        part("keys of suspended clients", &|out| shared.key_watch.waiters.claims.encode(out));
+    }
     if !shared.scripts.is_empty() {
         part("scripts", &|out| shared.scripts.encode(out));
     }

@@ -159,6 +159,7 @@ impl Engine {
         self.store.shared.full = false;
         self.store.forget_full();
         self.store.shared.format = entry.format;
+        self.store.shared.key_watch.waiters.begin_entry(entry.claims);
         let had_hash = self.store.shared.chain.get().is_some();
         self.sessions.sweep(last_ms, self.time_ms, entry.format);
         self.store.shared.key_watch.sweep(last_ms, self.time_ms);
@@ -294,10 +295,10 @@ impl Engine {
     }
 
     /// The earliest time at which even an empty entry has work: reclaiming expired data, or retrying a blocked client
-    /// that has a timer. The leader proposes an entry then.
+    /// that has a timer or is suspended. The leader proposes an entry then.
     pub fn next_due_ms(&self) -> Option<u64> {
         let expiries = self.store.shared.expiries.iter().filter_map(ExpiryIndex::next_ms);
-        expiries.chain(self.store.shared.key_watch.waiters.next_look_ms()).min()
+        expiries.chain(self.store.shared.key_watch.waiters.next_due_ms(self.time_ms)).min()
     }
 
     /// Whether data that no entry has reclaimed may have expired by `now_ms`. A `false` is certain.

@@ -1,8 +1,9 @@
 //! Encodes and parses a Raft log entry: a header followed by sections of command records.
 //!
-//! Layout, little endian: `format u8 | time_ms u64 | seed u64 | admitted u64`, then per section `database u32 |
-//! session u64 | first_sequence u64 | watermark u64 | count u32 | slot version u64 | lane u32 | length u32 | command
-//! records`. Format 1 has no slot version and no lane, and formats 1 to 4 have no `admitted` (see [`Builder::admit`]).
+//! Layout, little endian: `format u8 | time_ms u64 | seed u64 | admitted u64 | claims u32 | session u64 per claim`,
+//! then per section `database u32 | session u64 | first_sequence u64 | watermark u64 | count u32 | slot version u64 |
+//! lane u32 | length u32 | command records`. Format 1 has no slot version and no lane, formats 1 to 4 have no
+//! `admitted` (see [`Builder::admit`]), and formats 1 to 5 have no claims (see [`Builder::claim`]).
 //! An entry without sections is a tick: it only advances time. The leader encodes an entry once, and the bytes are the
 //! same on disk and on every replica.
 //!
@@ -15,15 +16,21 @@ use meridian_topology::{DatabaseId, Feature, Format};
 
 /// Bytes of format, time and seed: the same in every format.
 const HEADER_BYTES: usize = 17;
+/// The number of claims that stands for all sessions.
+const ALL_CLAIMED: u32 = u32::MAX;
+/// The most sessions that an entry can name in [`Builder::claim`].
+pub const CLAIMS_MAX: usize = 16 << 10;
 
 /// The first byte of an entry in `format`.
 pub(crate) fn format_byte(format: Format) -> u8 {
     u8::try_from(format.number()).expect("formats are counted by releases")
 }
 
-/// Size of the header in bytes, up to the first section.
+/// Size of the header in bytes, without the sessions of its claims.
 fn header_bytes(format: Format) -> usize {
-    if format.has(Feature::Budgets) { HEADER_BYTES + 8 } else { HEADER_BYTES }
+    HEADER_BYTES
+        + 8 * usize::from(format.has(Feature::Budgets))
+        + 4 * usize::from(format.has(Feature::ClaimedWaiters))
 }
 
 /// Why this build cannot apply an entry.
@@ -115,6 +122,25 @@ impl Builder {
         }
     }
 
+    /// Lets the entry serve only the blocked clients of these sessions, at most [`CLAIMS_MAX`] of them. Without this
+    /// call, and before format 6, it serves those of all sessions.
+    ///
+    /// # Panics
+    /// If the entry already has claims or a section.
+    pub fn claim(&mut self, sessions: impl Iterator<Item = u64>) {
+        if !self.format.has(Feature::ClaimedWaiters) {
+            return;
+        }
+        let end = header_bytes(self.format);
+        assert_eq!(self.bytes.len(), end, "claims follow the header");
+        let mut count = 0_u32;
+        for session in sessions.take(CLAIMS_MAX) {
+            self.bytes.extend_from_slice(&session.to_le_bytes());
+            count += 1;
+        }
+        self.bytes[end - 4..end].copy_from_slice(&count.to_le_bytes());
+    }
+
     /// Reserves room for exactly this many sections and bytes of commands. The log keeps its newest entries in memory,
     /// including any spare capacity.
     pub fn reserve(&mut self, sections: usize, commands: usize) {
@@ -157,7 +183,11 @@ impl Builder {
 
 /// Whether an entry is a tick: it has no sections, so no client waits for its reply.
 pub fn is_tick(entry: &[u8]) -> bool {
-    entry.first().is_some_and(|format| entry.len() == header_bytes(u32::from(*format).into()))
+    let Some(format) = entry.first().map(|format| Format::from(u32::from(*format))) else { return false };
+    let Some((header, rest)) = entry.split_at_checked(header_bytes(format)) else { return false };
+    let claims = header.last_chunk().filter(|_| format.has(Feature::ClaimedWaiters));
+    let claims = claims.map(|count| u32::from_le_bytes(*count)).filter(|count| *count != ALL_CLAIMED);
+    rest.len() as u64 == 8 * u64::from(claims.unwrap_or(0))
 }
 
 /// The seed in the header of an entry.
@@ -211,6 +241,8 @@ pub(crate) struct Entry<'a> {
     pub(crate) header: Header,
     /// The log index up to which overruns are cleared; set by [`Builder::admit`].
     pub(crate) admitted: u64,
+    /// The sessions whose blocked clients the entry may serve, little endian; `None` for all. Set by [`Builder::claim`].
+    pub(crate) claims: Option<&'a [[u8; 8]]>,
     sections: &'a [u8],
 }
 
@@ -226,7 +258,8 @@ impl<'a> Entry<'a> {
         };
         let admitted =
             if format.has(Feature::Budgets) { u64::from_le_bytes(take(&mut rest)?) } else { u64::MAX };
-        let entry = Entry { format, header, admitted, sections: rest };
+        let claims = if format.has(Feature::ClaimedWaiters) { take_claims(&mut rest)? } else { None };
+        let entry = Entry { format, header, admitted, claims, sections: rest };
         let mut sections = entry.sections();
         while sections.next()?.is_some() {}
         Ok(entry)
@@ -271,6 +304,16 @@ impl<'a> Sections<'a> {
     }
 }
 
+fn take_claims<'a>(rest: &mut &'a [u8]) -> Result<Option<&'a [[u8; 8]]>, CorruptEntry> {
+    let count = u32::from_le_bytes(take(rest)?);
+    if count == ALL_CLAIMED {
+        return Ok(None);
+    }
+    let claims = rest.as_chunks().0.get(..count as usize).ok_or(CorruptEntry::Malformed)?;
+    *rest = &rest[size_of_val(claims)..];
+    Ok(Some(claims))
+}
+
 fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], CorruptEntry> {
     let (head, tail) = rest.split_first_chunk::<N>().ok_or(CorruptEntry::Malformed)?;
     *rest = tail;
@@ -294,7 +337,7 @@ mod tests {
             lane: 8,
         };
         let without_lane = SectionHead { slot_version: 0, lane: 0, ..whole };
-        for (format, head) in [(1, without_lane), (2, whole), (5, whole)] {
+        for (format, head) in [(1, without_lane), (2, whole), (5, whole), (6, whole)] {
             let format = Format::from(format);
             let mut builder = Builder::with_format(format, header);
             assert!(builder.is_empty());
@@ -309,6 +352,22 @@ mod tests {
             for cut in (0..bytes.len()).filter(|cut| *cut != header_bytes(format)) {
                 assert_eq!(Entry::parse(&bytes[..cut]).err(), Some(CorruptEntry::Malformed), "cut at {cut}");
             }
+        }
+    }
+
+    #[test]
+    fn claims_read_back_from_format_6_on_and_leave_a_tick_a_tick() {
+        let claimed = [3, 9].map(u64::to_le_bytes);
+        for (format, wanted) in [(5, None), (6, Some(&claimed[..]))] {
+            let mut builder = Builder::with_format(Format::from(format), Header::default());
+            builder.claim([3, 9].into_iter());
+            assert!(builder.is_empty());
+            builder.section(SectionHead::default(), b"");
+            assert!(!builder.is_empty());
+            let bytes = builder.finish();
+            assert_eq!(Entry::parse(&bytes).unwrap().claims, wanted);
+            let cut = header_bytes(Format::from(format)) + 12;
+            assert_eq!(Entry::parse(&bytes[..cut]).err(), Some(CorruptEntry::Malformed));
         }
     }
 

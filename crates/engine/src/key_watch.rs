@@ -4,11 +4,13 @@
 //! called for every key that is created, changed or removed, and costs nothing while there are no watchers or blocked
 //! clients.
 
+mod claims;
 mod names;
 mod rank;
 mod waiters;
 mod watched;
 
+pub(crate) use claims::Claims;
 pub(crate) use rank::Rank;
 pub(crate) use waiters::{Awaits, Block, Empty, Origin, Waiter, Waiters, parked_reply};
 pub(crate) use watched::Watched;

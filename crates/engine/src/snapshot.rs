@@ -54,3 +54,5 @@ const PIECE: u8 = 33;
 const CONSISTENCY: u8 = 34;
 /// The state of the shard's archive; omitted if it has never had one. Since format 5.
 const ARCHIVE: u8 = 40;
+/// The keys that wait for suspended clients; omitted if there are none. Since format 6.
+const HELD_KEYS: u8 = 48;

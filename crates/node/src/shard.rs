@@ -8,6 +8,7 @@
 pub(crate) mod archive;
 pub(crate) mod backlog;
 mod blocked_clients;
+mod claims;
 mod clock;
 pub(crate) mod consistency;
 mod corruption;
@@ -49,8 +50,8 @@ use meridian_router::{
     CrossSlotWarnings, ServedUsage, ShardStatistics,
     limits::PART_BYTES,
     local::{
-        Batch, BatchOutcome, BatchTicket, FollowerReadReply, LocalReadReply, ReadBound, ReadPoint, Replica,
-        Replicas, Tracker,
+        Batch, BatchOutcome, BatchTicket, FollowerReadReply, LocalReadReply, OutcomeSink, ReadBound,
+        ReadPoint, Replica, Replicas, Tracker, may_block,
     },
     pubsub::Hub,
 };
@@ -115,6 +116,7 @@ impl Shard {
         hub: Arc<Hub>,
         format: WrittenFormat,
     ) -> Arc<Shard> {
+        state.questions().claims().follow(group.leadership());
         let proposer = Arc::new(Proposer::spawn(
             id,
             node,
@@ -240,6 +242,11 @@ impl Shard {
         self.state.scripts().running().kill(database, functions)
     }
 
+    /// Takes a heartbeat from the proxy of `session`, whose stream `sink` stands for.
+    pub(crate) fn renew_claim(&self, session: u64, sink: Arc<dyn OutcomeSink>) {
+        self.state.questions().claim(session, sink);
+    }
+
     /// Digest of the applied state and the log index it belongs to.
     pub fn digest(&self) -> (u64, u128) {
         self.state.digest()
@@ -345,6 +352,9 @@ impl Replica for Shard {
         }
         if batch.session != 0 {
             self.check_room(&batch.commands)?;
+            if may_block(batch.count, &batch.commands) {
+                self.renew_claim(batch.session, Arc::clone(&batch.ticket.sink));
+            }
         }
         let database = batch.database;
         let bytes = batch.commands.len();

@@ -6,6 +6,7 @@
 //! takes several steps (WAIT, INFO, FLUSHDB across shards) waits for all earlier commands and delays all later ones.
 
 mod all_shards;
+mod arrival;
 mod assembly;
 mod backlog;
 mod batch;
@@ -33,6 +34,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use meridian_command::{Command, ProxyCommand, ReplyError};
+use meridian_router::with_deadline;
 use meridian_rt::clock::Instant;
 use meridian_topology::ReadLevel;
 
@@ -44,6 +46,7 @@ use crate::{
     stats::diagnostics::Diagnostics,
     transaction::{PreparedTransaction, unwatch},
 };
+use arrival::Arrivals;
 use backlog::{Backlog, BacklogVerdict};
 use batch_builder::BatchBuilder;
 use blocking::BlockingCall;
@@ -76,6 +79,7 @@ struct Connection {
     output: Arc<Output>,
     guard: OutputGuard,
     backlog: Backlog,
+    arrivals: Arrivals,
 }
 
 /// Detects when a connection has occupied its thread long enough and should yield.
@@ -145,6 +149,7 @@ impl Connection {
             db,
             guard: OutputGuard::default(),
             backlog: Backlog::new(),
+            arrivals: Arrivals::new(),
         }
     }
 
@@ -194,16 +199,24 @@ impl Connection {
         self.db = to;
     }
 
-    fn received(&mut self, length: usize) {
+    /// The time after which the current command must not be applied.
+    fn deadline(&self) -> Instant {
+        self.db.process.router.write_deadline(self.output.counts_from(self.arrivals.current()))
+    }
+
+    /// Counts input, and returns the time of its arrival.
+    fn received(&mut self, length: usize) -> Instant {
+        let now = Instant::now();
         let totals = &self.db.stats.totals;
         if !self.session.authenticated() {
             self.db.stats.logins.input_bytes.fetch_add(length as u64, Ordering::Relaxed);
         }
         totals.reads.fetch_add(1, Ordering::Relaxed);
         totals.input_bytes.fetch_add(length as u64, Ordering::Relaxed);
-        self.session.client().touch(Instant::now());
+        self.session.client().touch(now);
         self.session.note_use();
         self.settings = self.db.process.config.load();
+        now
     }
 
     fn exceeds_limit(&mut self) -> bool {
@@ -244,6 +257,7 @@ impl Connection {
                 CommandStep::Taken => {
                     self.send().await;
                     self.keep_up().await;
+                    self.arrivals.advance(|| reader.position());
                 }
                 CommandStep::Pending { command, reply, push, words, reads } => {
                     self.wait_for_reader().await;
@@ -280,6 +294,7 @@ impl Connection {
                     if !Box::pin(self.exec(reader, *prepared)).await {
                         break false;
                     }
+                    self.arrivals.advance(|| reader.position());
                 }
                 CommandStep::Starved => break true,
                 CommandStep::Close => break false,
@@ -310,16 +325,18 @@ impl Connection {
             AdmissionWait::Revocation(_) if self.output.has_timed_out() => {
                 admission.refuse(ReplyError::NOT_APPLIED_BEHIND_TIMEOUT);
             }
-            AdmissionWait::Revocation(deadline) => match revocation::wait(&self.db, deadline).await {
-                Ok(()) => {
-                    reader.back();
-                    admission.confirm_users();
+            AdmissionWait::Revocation(deadline) => {
+                match revocation::wait(&self.db, deadline.min(self.deadline())).await {
+                    Ok(()) => {
+                        reader.back();
+                        admission.confirm_users();
+                    }
+                    Err(error) => {
+                        self.output.set_timed_out(true);
+                        admission.refuse(error);
+                    }
                 }
-                Err(error) => {
-                    self.output.set_timed_out(true);
-                    admission.refuse(error);
-                }
-            },
+            }
             AdmissionWait::Pause(held) => {
                 reader.back();
                 let Some(is_exempt) = self.wait_for_pause(reader, held).await else { return false };
@@ -349,6 +366,7 @@ impl Connection {
         let over = async move { db.pause.over(held.command).await };
         let waited = self.unless_disconnected(reader, Box::pin(over)).await;
         client.set(ClientFlags::BLOCKED, false);
+        self.arrivals.restart(Instant::now());
         waited.map(|()| false)
     }
 
@@ -372,11 +390,13 @@ impl Connection {
             }
             let output = &self.output;
             let BacklogVerdict::WaitUntil(then) = self.backlog.check(output, &self.db) else { return };
+            let taken = output.taken();
             tokio::select! {
                 biased;
                 _ = output.flush() => {}
                 () = tokio::time::sleep_until(then) => {}
             }
+            output.note_waited(taken);
         }
     }
 
@@ -385,14 +405,14 @@ impl Connection {
         let mut deadline = None;
         if let Some(link) = self.builder.full_link() {
             // If the link stays full, send anyway: it answers the commands with a timeout error.
-            let until = *deadline.insert(self.db.process.router.deadline());
+            let until = *deadline.insert(self.deadline());
             let waited = Box::pin(tokio::time::timeout_at(until, link.room())).await;
             if waited.is_err() {
                 tracing::debug!(shard = %link.shard(), "timed out waiting for capacity on the link");
             }
         }
         self.read_from_followers().await;
-        self.builder.send(&mut self.session, &self.output, &self.db, deadline);
+        self.builder.send(&mut self.session, &self.output, &self.db, self.arrivals.current(), deadline);
     }
 
     /// Sends the current batch, waits for all earlier replies, then awaits and writes this one. Returns false if the
@@ -411,7 +431,12 @@ impl Connection {
         self.settle().await;
         let started = Instant::now();
         let flight = self.session.begin_flight(reads, false);
-        let reply = match self.refusal_behind_timeout().filter(|_| matches!(command, Command::Engine(_))) {
+        let is_for_shards = matches!(command, Command::Engine(_));
+        let reply = match self.refusal_behind_timeout().filter(|_| is_for_shards) {
+            None if is_for_shards => {
+                let reply = Box::pin(with_deadline(self.deadline(), reply));
+                self.unless_disconnected(reader, reply).await
+            }
             None => self.unless_disconnected(reader, reply).await,
             refusal => refusal,
         };
@@ -424,6 +449,10 @@ impl Connection {
         let waits = matches!(command, Command::Proxy(ProxyCommand::Wait | ProxyCommand::Waitaof));
         let took = if waits { Duration::ZERO } else { started.elapsed() };
         self.note_timeout(&reply, took);
+        if waits {
+            self.arrivals.restart(Instant::now());
+        }
+        self.arrivals.advance(|| reader.position());
         self.db.stats.executed(command, 1, took, u64::from(failed));
         self.note_slow(command, took, words.iter().map(Vec::as_slice));
         if !self.output.is_broken() {
@@ -481,7 +510,10 @@ impl Connection {
                 reply = &mut reply => return Some(reply),
                 _ = self.output.flush(), if self.output.waiting_bytes() > 0 => {}
                 read = reader.more(), if reads => match read {
-                    length @ 1.. => self.received(length),
+                    length @ 1.. => {
+                        let now = self.received(length);
+                        self.arrivals.read_ahead(reader.buffered().bytes - length, now);
+                    }
                     _ if self.session.client().flags().contains(ClientFlags::BLOCKED) => {
                         self.output.give_up();
                         return None;

@@ -3,7 +3,8 @@
 //! Such a command is sent only after every shard has committed a probe, which shows that it accepts writes. The probe
 //! also holds off slot moves until the command has finished, so the command is executed exactly once for every
 //! key, even one that is about to move. Once started, the command is retried until every shard has executed it,
-//! even if its client disconnects: a SWAPDB on only some of the shards would mix two databases.
+//! even if its client disconnects: a SWAPDB on only some of the shards would mix two databases. Only the deadline of a
+//! client's command ends the retries, because a late FLUSHDB would delete newer writes.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -15,14 +16,17 @@ use meridian_topology::{DatabaseId, Feature};
 use tokio::sync::oneshot;
 
 use crate::{
-    BatchPart, Link, Router, RoutingTable, ShardCall, call::CallWaiter, limits::PART_BYTES, merge::failure,
-    peer::PeerEvents,
+    BatchPart, Link, Router, RoutingTable, ShardCall, call::CallWaiter, deadline, limits::PART_BYTES,
+    merge::failure, peer::PeerEvents, with_deadline,
 };
 
 /// Delays before the command is resent to a shard that has rejected it, for example because its disk is full.
 const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(250));
-/// Timeout of a started command on one shard. In effect unlimited: it exceeds the lifetime of a process.
+/// Timeout of a started command without a deadline. In effect unlimited: it exceeds the lifetime of a process.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1 << 30);
+/// A command does not start with less than one part in this many of the command timeout left, so that its deadline
+/// rarely falls between two shards.
+const START_MARGIN_DIVISOR: u32 = 10;
 /// How often the hold on slot moves is renewed while a command is in flight.
 const HOLD_RENEW_INTERVAL: Duration = Duration::from_secs(4);
 /// How long a hold outlasts the command timeout, which is the time that its renewal may take.
@@ -60,8 +64,10 @@ impl Router {
     /// Executes commands that write on all shards or on none, and returns the replies of each shard.
     ///
     /// # Errors
-    /// Fails with nothing applied if a shard accepts no writes before the deadline. Once started, the commands get a
-    /// second command timeout; if a shard needs longer, the error says that they continue in the background.
+    /// Fails with nothing applied if a shard accepts no writes before the deadline. Inside [`with_deadline`], a shard
+    /// that has not logged the commands by then never does, and the error says how many shards have. Otherwise started
+    /// commands get a second command timeout; if a shard needs longer, the error says that they continue in the
+    /// background.
     pub async fn call_all(self: Arc<Router>, call: AllShardsCall) -> Result<Vec<Bytes>, ReplyError> {
         let (table, links, _) = self.links_for(&call);
         if let [link] = &links[..] {
@@ -76,9 +82,18 @@ impl Router {
             return Err(ReplyError::TOO_LARGE);
         }
         let held = self.hold(&call).await?;
+        let limit = deadline::current();
+        if limit.is_some_and(|limit| limit < Instant::now() + self.deadline / START_MARGIN_DIVISOR) {
+            self.release(call.database, &held).await;
+            return Err(deadline::DEADLINE_PASSED);
+        }
         let deadline = self.deadline();
+        let until = limit.unwrap_or_else(|| Instant::now() + COMPLETION_TIMEOUT);
         // Spawned, so that the commands complete even if the caller is cancelled.
-        let task = tokio::spawn(carry_out(self, call, held, deadline));
+        let task = tokio::spawn(carry_out(self, call, held, until));
+        if limit.is_some() {
+            return task.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN));
+        }
         match tokio::time::timeout_at(deadline, task).await {
             Ok(answered) => answered.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN)),
             Err(_) => Err(ReplyError::NOT_EVERYWHERE_YET),
@@ -173,15 +188,21 @@ impl Router {
     /// Releases the hold, so that slots may move again. On a shard that cannot be reached, the hold expires.
     async fn release(&self, database: DatabaseId, held: &HeldShards) {
         let probes = held.owners.iter().map(|link| self.probe(link, database, held, Duration::ZERO));
-        for answer in join_all(probes).await {
+        // The command's own deadline may have passed.
+        for answer in with_deadline(self.deadline(), join_all(probes)).await {
             if let Err(error) = answer {
                 tracing::debug!(%database, error = %error.text(), "failed to release the hold on a shard's slots");
             }
         }
     }
 
-    fn submit(&self, link: &Link, call: &AllShardsCall) -> oneshot::Receiver<PendingShardReply> {
-        let (waiter, answer) = CallWaiter::new();
+    fn submit(
+        &self,
+        link: &Link,
+        call: &AllShardsCall,
+        deadline: Instant,
+    ) -> oneshot::Receiver<PendingShardReply> {
+        let (waiter, answer) = CallWaiter::new(Some(deadline));
         link.submit(BatchPart {
             database: call.database,
             logged: true,
@@ -189,7 +210,7 @@ impl Router {
             count: call.count,
             commands: call.commands.clone(),
             slot_version: self.table().version_on(call.database, link.shard()),
-            deadline: Instant::now() + COMPLETION_TIMEOUT,
+            deadline,
             client: call.client,
             waiter,
         });
@@ -197,7 +218,7 @@ impl Router {
     }
 }
 
-/// Executes the commands on every shard, without a timeout.
+/// Executes the commands on every shard that accepts them before `deadline`.
 async fn carry_out(
     router: Arc<Router>,
     call: AllShardsCall,
@@ -206,10 +227,10 @@ async fn carry_out(
 ) -> Result<Vec<Bytes>, ReplyError> {
     let submitted: Vec<_> = {
         let _order = router.submits_to_all.lock();
-        held.links.iter().map(|link| router.submit(link, &call)).collect()
+        held.links.iter().map(|link| router.submit(link, &call, deadline)).collect()
     };
     let shards = held.links.iter().zip(submitted);
-    let answers = join_all(shards.map(|(link, answer)| until_done(&router, link, &call, answer)));
+    let answers = join_all(shards.map(|(link, answer)| until_done(&router, link, &call, deadline, answer)));
     let answers = tokio::select! {
         answers = answers => answers,
         never = router.renew(call.database, &held) => match never {},
@@ -217,9 +238,6 @@ async fn carry_out(
     let router = Arc::clone(&router);
     let database = call.database;
     tokio::spawn(async move { router.release(database, &held).await });
-    if Instant::now() > deadline {
-        tracing::info!("a command for all shards finished after its deadline");
-    }
     let executed = answers.iter().map(|answer| answer.as_ref().map(|_| &b"+OK\r\n"[..]));
     match failure(true, &executed.collect::<Vec<_>>()) {
         Some(error) => Err(error),
@@ -227,20 +245,20 @@ async fn carry_out(
     }
 }
 
-/// Awaits the reply of one shard, and resends the commands for as long as the shard rejects them as not applied.
+/// Awaits the reply of one shard, and resends the commands until `deadline` if the shard rejects them as not applied.
 async fn until_done(
     router: &Router,
     link: &Link,
     call: &AllShardsCall,
+    deadline: Instant,
     mut answer: oneshot::Receiver<PendingShardReply>,
 ) -> PendingShardReply {
-    let mut retry = Retry::forever(RESEND_BACKOFF);
+    let mut retry = Retry::new(RESEND_BACKOFF, Some(deadline));
     loop {
         match answer.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN)) {
-            Err(error) if error.is_not_applied() => {
+            Err(error) if error.is_not_applied() && retry.wait().await.is_ok() => {
                 tracing::warn!(shard = %link.shard(), %error, "this shard rejected a command for all shards; retrying");
-                retry.wait().await;
-                answer = router.submit(link, call);
+                answer = router.submit(link, call, deadline);
             }
             Err(error) => {
                 tracing::error!(

@@ -7,11 +7,12 @@ use meridian_command::{
     EngineCommand, Protocol, ReplyError,
     wire::{self, Head, Replies},
 };
+use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::{BatchPart, Link, PartWaiter, Router, WaitFor, link::CollectedReplies, merge};
+use crate::{BatchPart, Link, PartWaiter, Router, WaitFor, deadline, link::CollectedReplies, merge};
 
 /// Commands for one shard, executed in order by [`Router::execute`].
 #[derive(Clone, Debug)]
@@ -105,13 +106,18 @@ impl Router {
     /// Executes a call on the shard of `link`, exactly once through failovers.
     ///
     /// # Errors
-    /// The error reply if the shard does not answer before the command timeout.
+    /// The error reply if the shard does not answer before the command timeout, or before the deadline of the surrounding
+    /// [`with_deadline`](crate::with_deadline) if the call is logged.
     pub async fn execute(&self, link: &Link, call: ShardCall) -> Result<ShardReplies, ReplyError> {
         let ShardCall { database, logged, client, slot_version, count, records } = call;
         let slot_version = slot_version.unwrap_or_else(|| self.table().version_on(database, link.shard()));
-        let (waiter, receiver) = CallWaiter::new();
+        let limit = deadline::current().filter(|_| logged);
+        if limit.is_some_and(|limit| limit <= Instant::now()) {
+            return Err(deadline::DEADLINE_PASSED);
+        }
+        let (waiter, receiver) = CallWaiter::new(limit);
         let commands = Bytes::from(records);
-        let deadline = self.deadline();
+        let deadline = limit.unwrap_or_else(|| self.deadline());
         link.submit(BatchPart {
             database,
             logged,
@@ -133,14 +139,21 @@ impl Router {
 pub(crate) struct CallWaiter {
     sender: Mutex<Option<oneshot::Sender<Result<Bytes, ReplyError>>>>,
     collected: Mutex<CollectedReplies>,
+    write_deadline: Option<Instant>,
 }
 
 impl CallWaiter {
     /// Returns the waiter to put in the part, and the receiver of the result.
     #[expect(clippy::new_ret_no_self, reason = "the link holds it")]
-    pub(crate) fn new() -> (PartWaiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
+    pub(crate) fn new(
+        write_deadline: Option<Instant>,
+    ) -> (PartWaiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
         let (sender, receiver) = oneshot::channel();
-        let target = Arc::new(CallWaiter { sender: Mutex::new(Some(sender)), collected: Mutex::default() });
+        let target = Arc::new(CallWaiter {
+            sender: Mutex::new(Some(sender)),
+            collected: Mutex::default(),
+            write_deadline,
+        });
         (PartWaiter { target, part: 0 }, receiver)
     }
 }
@@ -155,6 +168,10 @@ impl WaitFor for CallWaiter {
 
     fn part_advanced(&self, _: usize, replies: Bytes) {
         self.collected.lock().push(&replies);
+    }
+
+    fn write_deadline(&self) -> Option<Instant> {
+        self.write_deadline
     }
 
     fn is_wanted(&self) -> bool {

@@ -12,6 +12,7 @@ mod all_shards;
 mod auth_lease;
 mod call;
 mod changes;
+mod deadline;
 mod export;
 mod follower_read;
 mod leader_search;
@@ -32,6 +33,7 @@ mod table;
 pub use all_shards::AllShardsCall;
 pub use call::{ShardCall, ShardReplies};
 pub use changes::{ChangesError, LastChange, RecordedDatabase, ShardChanges};
+pub use deadline::{DEADLINE_PASSED, with_deadline};
 pub use export::{DatabaseExport, DatabaseExportError, DatabasePart, ExportOptions, ShardPosition};
 pub use link::{BatchPart, BlockedReply, BlockedReplyFuture, ClientCaches, Link, PartWaiter, WaitFor};
 pub use meridian_proto::{

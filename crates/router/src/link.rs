@@ -4,7 +4,7 @@
 //! submission. When the target node rejects a part, disconnects or loses leadership, all unanswered parts are resent,
 //! in order, to the current leader. That starts a new *attempt*, and responses to earlier attempts are ignored. On
 //! timeout, a read or a write that was never sent fails with "not applied"; a write that was sent fails with "outcome
-//! unknown", and is not sent again.
+//! unknown", and is not sent again. The leader gets a write's deadline too, and does not log it afterwards.
 
 mod blocked;
 mod lanes;
@@ -26,7 +26,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use meridian_command::{ReplyError, wire};
+use meridian_command::{EngineCommand, Flags, ReplyError, wire};
 use meridian_proto::exec::ExecRequest;
 use meridian_rt::{
     clock::{Instant, Moment},
@@ -89,6 +89,19 @@ pub struct BatchPart {
     pub waiter: PartWaiter,
 }
 
+impl BatchPart {
+    /// Postpones the deadline to `wanted`, because the shard is making progress with the client's commands. A part that
+    /// writes is not postponed beyond [`WaitFor::write_deadline`].
+    fn renew(&mut self, wanted: Instant) {
+        let writes = |command: EngineCommand| {
+            command.spec().is_write() || command.spec().flags.contains(Flags::INTERNAL)
+        };
+        let writes = self.logged && wire::commands(&self.commands).any(writes);
+        let limit = if writes { self.waiter.target.write_deadline() } else { None };
+        self.deadline = self.deadline.max(limit.map_or(wanted, |limit| limit.min(wanted)));
+    }
+}
+
 /// The recipient of a part's replies.
 #[derive(Clone, Debug)]
 pub struct PartWaiter {
@@ -124,6 +137,12 @@ pub trait WaitFor: Send + Sync + fmt::Debug {
     /// Whether the replies are still needed; `false` once the client has gone, for example.
     fn is_wanted(&self) -> bool {
         true
+    }
+
+    /// The time after which the recipient's writes must not be applied, because a client may have given up on them.
+    /// `None` if they may take as long as the shard makes progress. Called with the link's lock held.
+    fn write_deadline(&self) -> Option<Instant> {
+        None
     }
 
     /// For a part that has been redirected before by a slot move: its position in the redirect queue, and the
@@ -224,6 +243,11 @@ impl QueuedPart {
     /// each other.
     fn lane(&self) -> u32 {
         (self.client as u32).max(u32::from(self.client != 0))
+    }
+
+    /// The deadline that the leader enforces. An item that has timed out has none: it only fills a gap in the session.
+    fn log_deadline(&self) -> Option<Instant> {
+        (self.logged && self.waiter.is_some()).then_some(self.deadline)
     }
 
     /// Converts the item back into a part, unless its waiter has already been answered.
@@ -478,6 +502,7 @@ impl Link {
         self.room.notify_waiters();
         hand_out(answers);
         self.send_acks_if_due(now);
+        self.send_heartbeats_if_due(now);
     }
 
     /// Sends the items that have not been sent in this attempt.
@@ -501,7 +526,10 @@ impl Link {
             let wire_ticket = state.mark_sent(index);
             let item = &state.items[index];
             let refused = match target {
-                LinkTarget::Remote(peer) => peer.send(self.request(state, item, wire_ticket)).then_some(None),
+                LinkTarget::Remote(peer) => {
+                    let deadline_us = item.log_deadline().map_or(0, |deadline| peer.deadline_us(deadline));
+                    peer.send(self.request(state, item, wire_ticket, deadline_us)).then_some(None)
+                }
                 LinkTarget::Local(replica) => self.send_here(&*replica, state, index, wire_ticket),
             };
             match refused {
@@ -548,13 +576,20 @@ impl Link {
             commands: item.commands.clone(),
             lane: item.lane(),
             slot_version: item.slot_version,
+            deadline: item.log_deadline(),
             ticket: BatchTicket { sink, number: wire_ticket },
         };
         let taken = if is_slow { replica.read_blocking(batch) } else { replica.enqueue(batch) };
         Some(taken.err())
     }
 
-    fn request(&self, state: &LinkState, item: &QueuedPart, wire_ticket: u64) -> ExecRequest {
+    fn request(
+        &self,
+        state: &LinkState,
+        item: &QueuedPart,
+        wire_ticket: u64,
+        deadline_us: u64,
+    ) -> ExecRequest {
         let (session, first_sequence, watermark) = state.place(item);
         ExecRequest {
             ticket: wire_ticket,
@@ -569,6 +604,7 @@ impl Link {
             commands: item.commands.clone(),
             lane: item.lane(),
             takes_deferrals: true,
+            deadline_us,
             ..ExecRequest::default()
         }
     }

@@ -5,7 +5,9 @@ use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
+use meridian_command::{EngineCommand, Flags, wire};
 use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
+use meridian_rt::clock::Instant;
 use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
 use tokio::sync::watch;
 
@@ -40,8 +42,35 @@ pub struct Batch {
     pub lane: u32,
     /// The database's slot version with which the commands were routed; 0 for none.
     pub slot_version: u64,
+    /// The commands must not enter the log after this time. The outcome is then [`BatchOutcome::Busy`].
+    pub deadline: Option<Instant>,
     /// The recipient of the outcome.
     pub ticket: BatchTicket,
+}
+
+/// Whether `count` encoded commands can leave a blocked client. A command that blocks is always sent alone.
+#[inline]
+pub fn may_block(count: u32, commands: &[u8]) -> bool {
+    let is_blocking = |command: EngineCommand| command.spec().flags.contains(Flags::BLOCKING);
+    count == 1
+        && match wire::commands(commands).next() {
+            // A command that blocks again is wrapped together with its rank.
+            Some(EngineCommand::ExecuteOnce) => wire::Records::new(commands)
+                .flatten()
+                .any(|call| is_blocking(wire::without_key(call).head.command)),
+            command => command.is_some_and(is_blocking),
+        }
+}
+
+/// How a leader knows that the process behind an [`OutcomeSink`] is alive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Liveness {
+    /// It is the leader's own process.
+    Local,
+    /// It sends heartbeats while it has blocked clients.
+    Heartbeats,
+    /// It runs a version without heartbeats, and counts as alive while its stream is open.
+    OpenStream,
 }
 
 /// Where the outcome of a batch goes.
@@ -62,6 +91,11 @@ pub trait OutcomeSink: Send + Sync + Debug {
     fn is_gone(&self) -> bool {
         false
     }
+
+    /// The evidence that the recipient's process gives of being alive.
+    fn liveness(&self) -> Liveness {
+        Liveness::Local
+    }
 }
 
 /// The outcome of a batch.
@@ -77,7 +111,7 @@ pub enum BatchOutcome {
     Gap,
     /// Not executed: the shard has expired the session.
     SessionExpired,
-    /// Not executed: the queue is full.
+    /// Not executed this time: the queue is full, or the batch has waited too long. An earlier send may have been executed.
     Busy,
     /// Not executed: the disk of the leader is full.
     DiskFull,

@@ -4,6 +4,7 @@
 //! are sent in pieces. When the stream breaks, every link that targets the node is notified, and the stream is
 //! reopened with backoff.
 
+mod clock;
 mod outgoing;
 
 use std::{
@@ -17,9 +18,10 @@ use std::{
 };
 
 use bytes::BytesMut;
+use clock::{ClockBound, micros_since};
 use futures_util::stream;
 use meridian_proto::{
-    CLUSTER_HEADER,
+    CLUSTER_HEADER, HEARTBEATS_HEADER,
     exec::{
         ExecRequest, ExecRequests, ExecResponse, ExecResponses, ExecStatus, Touched as WireTouched,
         exec_service_client::ExecServiceClient,
@@ -27,13 +29,14 @@ use meridian_proto::{
 };
 use meridian_rt::{
     Backoff, Retry,
+    clock::Instant,
     net::{Channel, Dialer},
 };
 use meridian_topology::{ClusterId, DatabaseId, Feature, Format, NodeId, ShardId, SlotOwner};
 use outgoing::OutgoingRequests;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, mpsc, oneshot, watch};
-use tonic::{Request, Streaming};
+use tonic::{Request, Streaming, metadata::MetadataValue};
 
 use crate::{
     limits::MESSAGE_BYTES,
@@ -47,6 +50,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
 /// Tickets from this value on belong to leader probes.
 const FIRST_PROBE_TICKET: u64 = 1 << 63;
+/// The ticket of heartbeats, whose responses are ignored.
+const HEARTBEAT_TICKET: u64 = u64::MAX;
 
 /// The callbacks through which a peer reports to the router and reads the cluster map.
 pub(crate) trait PeerEvents: Send + Sync {
@@ -71,6 +76,8 @@ pub(crate) struct ExecStream {
     up: AtomicBool,
     probes: Mutex<BTreeMap<u64, oneshot::Sender<BatchOutcome>>>,
     next_probe: AtomicU64,
+    /// The deadlines of queued requests count from this time, until they are sent.
+    epoch: Instant,
 }
 
 impl fmt::Debug for ExecStream {
@@ -103,6 +110,7 @@ impl ExecStream {
             up: AtomicBool::new(true),
             probes: Mutex::default(),
             next_probe: AtomicU64::new(FIRST_PROBE_TICKET),
+            epoch: Instant::now(),
         });
         tokio::spawn(keep_open(Arc::downgrade(&peer), dialer, events, receiver));
         peer
@@ -116,6 +124,16 @@ impl ExecStream {
     /// Queues a request; `false` if the stream is known to be down.
     pub(crate) fn send(&self, request: ExecRequest) -> bool {
         self.is_up() && self.sender.send(request).is_ok()
+    }
+
+    /// The value for [`ExecRequest::deadline_us`] in a request for [`ExecStream::send`], which translates it.
+    pub(crate) fn deadline_us(&self, deadline: Instant) -> u64 {
+        micros_since(self.epoch, deadline)
+    }
+
+    /// Tells the node that a session with blocked clients is alive; `false` if the stream is known to be down.
+    pub(crate) fn send_heartbeat(&self, shard: ShardId, session: u64) -> bool {
+        self.send(ExecRequest { ticket: HEARTBEAT_TICKET, shard: shard.0, session, ..Default::default() })
     }
 
     /// Asks the node whether it leads a shard. `None` if the stream is down.
@@ -182,19 +200,23 @@ async fn keep_open(peer: Weak<ExecStream>, dialer: Dialer, events: Weak<dyn Peer
     let queue = Arc::new(AsyncMutex::new(queue));
     let mut retry = Retry::forever(RECONNECT_BACKOFF);
     loop {
-        let (address, cluster) = {
+        let (address, cluster, epoch) = {
             let (Some(peer), Some(events)) = (peer.upgrade(), events.upgrade()) else { return };
-            (events.address(peer.node), events.cluster())
+            (events.address(peer.node), events.cluster(), peer.epoch)
         };
         // Ends the request stream at the end of this iteration: dropping the response stream alone does not.
         let (_ended, stop) = watch::channel(());
-        let requests = requests(Arc::clone(&queue).lock_owned().await, stop, Weak::clone(&events));
-        let requests = with_cluster_id(cluster, requests);
+        let (clock, bound) = watch::channel(None);
+        let requests = requests(Arc::clone(&queue).lock_owned().await, stop, bound, Weak::clone(&events));
+        let mut requests = with_cluster_id(cluster, requests);
+        requests.metadata_mut().insert(HEARTBEATS_HEADER, MetadataValue::from_static("1"));
         if let Some(responses) = open(&dialer, address, requests).await {
             retry.reset();
-            receive(&peer, &events, responses).await;
+            clock
+                .send_replace(Some(ClockBound { local_us: micros_since(epoch, Instant::now()), node_us: 0 }));
+            receive(&peer, &events, &clock, responses).await;
         }
-        drop(_ended);
+        drop((_ended, clock));
         let Some(node) = peer.upgrade().map(|peer| peer.node) else { return };
         // The request stream releases the queue once it has seen the stop signal.
         let mut queue = queue.lock().await;
@@ -251,6 +273,7 @@ async fn open(
 async fn receive(
     peer: &Weak<ExecStream>,
     events: &Weak<dyn PeerEvents>,
+    clock: &watch::Sender<Option<ClockBound>>,
     mut responses: Streaming<ExecResponses>,
 ) {
     let mut pieces = ResponseAssembler::default();
@@ -258,6 +281,11 @@ async fn receive(
         match responses.message().await {
             Ok(Some(message)) => {
                 let (Some(peer), Some(events)) = (peer.upgrade(), events.upgrade()) else { return };
+                if message.clock_us != 0 {
+                    let local_us = micros_since(peer.epoch, Instant::now());
+                    let reported = ClockBound { local_us, node_us: message.clock_us };
+                    clock.send_modify(|bound| *bound = bound.map(|bound| bound.tightened(reported)));
+                }
                 for response in message.responses {
                     if let Some(response) = pieces.join(response) {
                         peer.received(&*events, response);
@@ -298,10 +326,11 @@ impl ResponseAssembler {
 fn requests(
     queue: OwnedMutexGuard<PeerQueue>,
     stop: watch::Receiver<()>,
+    clock: watch::Receiver<Option<ClockBound>>,
     events: Weak<dyn PeerEvents>,
 ) -> impl futures_util::Stream<Item = ExecRequests> + Send {
-    let state = (queue, stop, OutgoingRequests::default(), events, 0);
-    stream::unfold(state, |(mut queue, mut stop, mut outgoing, events, last)| async move {
+    let state = (queue, stop, clock, OutgoingRequests::default(), events, 0);
+    stream::unfold(state, |(mut queue, mut stop, mut clock, mut outgoing, events, last)| async move {
         if outgoing.is_empty() {
             let first = tokio::select! {
                 biased;
@@ -322,9 +351,20 @@ fn requests(
             outgoing.push(request);
         }
         let cuts = events.upgrade().is_some_and(|events| events.format().has(Feature::ChunkedRequests));
-        let requests = outgoing.message(cuts);
+        let mut requests = outgoing.message(cuts);
+        if requests.iter().any(|request| request.deadline_us != 0) {
+            let known = *clock.borrow();
+            let bound = match known {
+                Some(bound) => bound,
+                // The stream's clock starts when the node accepts the stream.
+                None => (*Box::pin(clock.wait_for(Option::is_some)).await.ok()?)?,
+            };
+            for request in requests.iter_mut().filter(|request| request.deadline_us != 0) {
+                request.deadline_us = bound.translate(request.deadline_us);
+            }
+        }
         let last = requests.len();
-        Some((ExecRequests { requests }, (queue, stop, outgoing, events, last)))
+        Some((ExecRequests { requests }, (queue, stop, clock, outgoing, events, last)))
     })
 }
 

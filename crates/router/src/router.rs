@@ -25,6 +25,7 @@ use tokio::sync::watch;
 use crate::{
     BatchPart, ClientCaches, CrossSlotWarnings, Link, RoutingTable, ServedUsage,
     auth_lease::AuthLease,
+    deadline::FreezeDetector,
     follower_read::Distances,
     leader_search::{find_leader, follow_replica, verify, watch_stalled},
     link::{LeaderReport, LinkTarget},
@@ -61,6 +62,7 @@ pub struct Router {
     pub(crate) local: Option<LocalNode>,
     pool: Pool,
     pub(crate) deadline: Duration,
+    freezes: Mutex<FreezeDetector>,
     links: RwLock<BTreeMap<ShardId, Arc<Link>>>,
     peers: Mutex<BTreeMap<NodeId, Arc<ExecStream>>>,
     watched: Mutex<BTreeSet<ShardId>>,
@@ -143,6 +145,7 @@ impl Router {
             local: options.local,
             pool: Pool::new(options.dialer),
             deadline: options.deadline,
+            freezes: Mutex::new(FreezeDetector::new(Instant::now())),
             links: RwLock::default(),
             peers: Mutex::default(),
             watched: Mutex::default(),
@@ -244,6 +247,12 @@ impl Router {
     /// The deadline of a command that arrives now.
     pub fn deadline(&self) -> Instant {
         Instant::now() + self.deadline
+    }
+
+    /// The deadline of a write that was read from its client at `read_at`. It is earlier if this process was frozen just
+    /// before, because the write may have waited in a socket.
+    pub fn write_deadline(&self, read_at: Instant) -> Instant {
+        self.freezes.lock().arrival(read_at) + self.deadline
     }
 
     /// The time that a command may take: `command_timeout`.
@@ -552,6 +561,7 @@ async fn expire(router: Weak<Router>) {
         let Some(router) = router.upgrade() else { return };
         let links = router.all_links();
         let now = Instant::now();
+        router.freezes.lock().tick(now);
         for link in links {
             link.expire(now);
             if link.note_progress(now) && !router.has_replica(link.shard()) {

@@ -17,6 +17,7 @@ use crate::{
     draw::Draw,
     invariants::Violation,
     proxy::{self, Call, Connection, call},
+    scenario::node_name,
     workload,
     world::{AtWork, World, now},
 };
@@ -66,6 +67,9 @@ pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) 
     tokio::spawn(workload::queues::idempotent(client()));
     tokio::spawn(workload::queues::blocking(client()));
     tokio::spawn(workload::queues::groups(client()));
+    if world.scenario.node_ids().any(|node| node_name(node) == host) {
+        workload::dead_waiters::start_waiters(host, client);
+    }
     if world.scenario.seed.is_multiple_of(4) {
         tokio::spawn(workload::queues::producer(client()));
     }

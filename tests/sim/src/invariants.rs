@@ -11,6 +11,7 @@ pub(crate) mod expiry;
 pub(crate) mod follower_reads;
 pub(crate) mod linearizable;
 pub(crate) mod no_divergence;
+pub(crate) mod no_late_writes;
 pub(crate) mod one_home;
 pub(crate) mod one_leader;
 pub(crate) mod one_map;

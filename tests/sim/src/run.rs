@@ -17,7 +17,7 @@ use meridian_topology::{NodeId, ShardId};
 use crate::{
     blows::{Planned, Watch},
     draw::Draw,
-    invariants::{Violation, acknowledged_stays, linearizable, no_divergence, progress},
+    invariants::{Violation, acknowledged_stays, linearizable, no_divergence, no_late_writes, progress},
     monotonic_clock,
     node::{self, Order},
     scenario::{Fault, Scenario, Stop, client_name, node_name, parts},
@@ -135,7 +135,9 @@ fn unsettled(nodes: &BTreeMap<NodeId, Running>, scenario: &Scenario) -> Option<S
 fn judge(world: &World, elapsed: Duration) -> Result<Report, Violation> {
     for (key, appended, contents) in world.history.journals() {
         let contents = String::from_utf8_lossy(&contents);
-        acknowledged_stays::judge(&key.escape_ascii().to_string(), &contents, &appended)?;
+        let key = key.escape_ascii().to_string();
+        acknowledged_stays::judge(&key, &contents, &appended)?;
+        no_late_writes::judge(&key, &contents, &appended, world.scenario.deadline)?;
     }
     let undecided = linearizable::judge(&world.history.registers())?;
     let (answered, unknown) = world.history.counts();
@@ -379,6 +381,7 @@ impl Driver {
         }
         disk(&self.world.disk(node));
         self.torn.remove(&node);
+        self.world.waiters.lock().died(node, &self.world.nodes.lock(), &self.world.scenario);
         if let Some(running) = self.world.nodes.lock().remove(&node) {
             self.world.one_map.lock().restarted(running.id);
         }

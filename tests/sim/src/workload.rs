@@ -1,5 +1,6 @@
 //! What clients do: few keys, unique values, and a record of everything.
 
+pub(crate) mod dead_waiters;
 pub(crate) mod pipelines;
 pub(crate) mod queues;
 pub(crate) mod transactions;
@@ -19,7 +20,7 @@ use crate::{
     draw::Draw,
     history::{Fate, Ticket},
     invariants::{atomic_pairs, expiry::Expiring, follower_reads::Session},
-    proxy::missing_some,
+    proxy::{call, missing_some},
     scenario::client_name,
     world::{World, address, now},
 };
@@ -57,6 +58,9 @@ pub(crate) async fn client_host(world: Arc<World>, number: u64) -> turmoil::Resu
     // The follower, or the world, keeps the sender.
     drop(router.map_changes().wait_for(|map| map.databases.contains_key(&database)).await);
     client::start(&world, &host, &router).await;
+    if number == 1 {
+        tokio::spawn(dead_waiters::push_to_the_dead(Client::new(&world, &host, &router)));
+    }
     drop(at_work);
     world.all_finished().await;
     if number == 1 {
@@ -215,6 +219,8 @@ fn finish(client: &Client, ticket: &Ticket, value: Value) {
 
 /// Appends unique tokens.
 pub(crate) async fn journal(mut client: Client) {
+    // Connects first, so that the proxy reads each append right after its call.
+    client.pipeline(&[call(["PING"])]).await;
     while !client.world.finishing() {
         client.think().await;
         let key = Bytes::from(*client.draw.pick(&JOURNALS));

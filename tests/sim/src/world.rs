@@ -39,6 +39,7 @@ use crate::{
     node::Order,
     scenario::{Scenario, node_name},
     trace::Trace,
+    workload::dead_waiters::Waiters,
 };
 
 /// Where nodes listen for each other and for routers.
@@ -96,6 +97,7 @@ pub(crate) struct World {
     pub(crate) equal_states: Mutex<EqualStates<meridian_node::Shard>>,
     pub(crate) progress: Mutex<Progress>,
     pub(crate) acknowledged: Mutex<Acknowledged>,
+    pub(crate) waiters: Mutex<Waiters>,
     /// One that a client has left for the next.
     pub(crate) session: Mutex<Session>,
     /// The shards that have passed the consistency check at the end.
@@ -126,6 +128,7 @@ impl World {
             equal_states: Mutex::default(),
             progress: Mutex::default(),
             acknowledged: Mutex::default(),
+            waiters: Mutex::default(),
             session: Mutex::default(),
             checked: Mutex::default(),
             violations: Mutex::default(),
@@ -198,6 +201,12 @@ impl World {
 
     pub(crate) fn finishing(&self) -> bool {
         *self.phase.borrow() == Phase::Finish
+    }
+
+    /// Waits until clients are to finish.
+    pub(crate) async fn finish(&self) {
+        let mut phase = self.phase.subscribe();
+        phase.wait_for(|phase| *phase == Phase::Finish).await.expect("the world holds the sender");
     }
 
     /// Counts a client until what is returned is dropped.

@@ -2,7 +2,8 @@
 //!
 //! The order is that of Redis. Clients are served after the command (or EXEC, or script) that made keys ready, key by
 //! key in the order in which they became ready, and each key's clients in FIFO order. Serving a client may make
-//! further keys ready (BLMOVE), which are handled in the next round.
+//! further keys ready (BLMOVE), which are handled in the next round. A key's queue stops at a suspended client
+//! (`key_watch/claims.rs`).
 
 use bytes::Bytes;
 use meridian_command::{
@@ -64,11 +65,20 @@ pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) -> bool 
     let any = writer.key_watch().waiters.has_ready();
     while writer.key_watch().waiters.has_ready() {
         for (database, db_index, key) in writer.key_watch().waiters.take_ready() {
+            let mut is_held = false;
             for number in writer.key_watch().waiters.of_key(database, db_index, &key) {
                 writer.select(db_index);
                 let type_name = writer.type_of(writer.key(&key));
-                let waiter = writer.key_watch().waiters.get(number);
-                if let Some(waiter) = waiter.filter(|waiter| waiter.awaits.wakes(type_name)).cloned() {
+                let waiters = &mut writer.key_watch().waiters;
+                let woken = waiters.get(number).filter(|waiter| waiter.awaits.wakes(type_name));
+                let Some(waiter) = woken.filter(|waiter| !(is_held && waiter.awaits.consumes())).cloned()
+                else {
+                    continue;
+                };
+                if waiter.awaits.consumes() && !waiters.claims.covers(waiter.origin.session) {
+                    waiters.claims.hold(waiter.origin.session, (database, db_index, key.clone()));
+                    is_held = true;
+                } else {
                     late.extend(serve(writer, number, &waiter));
                 }
             }
@@ -77,7 +87,7 @@ pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) -> bool 
     any
 }
 
-/// Serves the clients blocked on keys that became ready through the passing of time, in all databases.
+/// Serves the clients blocked on keys that became ready through the passing of time or a claim, in all databases.
 pub(super) fn all(store: &mut Store, run: &EntryRun, time_ms: u64, late: &mut Vec<LateReply>) {
     if !store.shared.key_watch.waiters.has_ready() {
         return;

@@ -2,8 +2,8 @@
 //!
 //! A waiter keeps its command's record. When one of its keys is ready, the record is executed again, after the command
 //! that made the key ready (`engine/serve.rs`). The reply is *late*: apply returns it as data, and it is kept until
-//! the proxy acknowledges it. The leader cancels waiters for which no proxy polls, so that no element is handed to an
-//! unreachable client.
+//! the proxy acknowledges it. Only the waiters of claimed sessions take elements (`claims.rs`), and the leader cancels
+//! those for which no proxy polls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,14 @@ use bytes::Bytes;
 use meridian_command::{Protocol, ReplyWriter, wire::Records};
 use meridian_topology::{Feature, Format};
 
-use super::{Rank, names::Names};
+use super::{Claims, Rank, names::Names};
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
 /// An unacknowledged late reply is discarded after this time.
 const LATE_MS_MAX: u64 = 15 * 60 * 1000;
+
+/// While keys are held, an entry is due after this time, so that an idle shard notices a claim too.
+const HELD_RETRY_MS: u64 = 20;
 
 /// First byte of the internal reply for a client that has blocked. No reply to a client begins with it.
 const PARKED: u8 = 0;
@@ -46,6 +49,11 @@ impl Awaits {
             Awaits::Stream => type_name == Some("stream"),
             Awaits::StreamOrGone => true,
         }
+    }
+
+    /// Whether serving the command takes something away from other clients. Only XREAD does not.
+    pub(crate) fn consumes(self) -> bool {
+        self != Awaits::Stream
     }
 
     fn of(number: u8) -> Option<Awaits> {
@@ -147,6 +155,7 @@ pub(crate) struct Waiters {
     /// Retry timers as (time, waiter number), earliest first.
     looks: BTreeSet<(u64, u64)>,
     late: BTreeMap<Origin, Late>,
+    pub(crate) claims: Claims,
     /// Awaited keys that the current command has touched. Empty between commands.
     ready: Vec<(u32, u8, Box<[u8]>)>,
     /// The origin of the current command, if it may block. `None` between commands.
@@ -242,9 +251,28 @@ impl Waiters {
         true
     }
 
-    /// The time of the earliest retry timer.
-    pub(crate) fn next_look_ms(&self) -> Option<u64> {
-        self.looks.first().map(|(look_ms, _)| *look_ms)
+    /// The earliest time at which an empty entry may serve a waiter. `last_ms` is the time of the last entry.
+    pub(crate) fn next_due_ms(&self, last_ms: u64) -> Option<u64> {
+        let look_ms = self.looks.first().map(|(look_ms, _)| *look_ms);
+        if !self.claims.holds_keys() {
+            return look_ms;
+        }
+        Some(last_ms.saturating_add(HELD_RETRY_MS).min(look_ms.unwrap_or(u64::MAX)))
+    }
+
+    /// Takes the claims of the next entry, and marks the keys that are no longer held as ready.
+    pub(crate) fn begin_entry(&mut self, claims: Option<&[[u8; 8]]>) {
+        self.claims.begin_entry(claims);
+        if !self.claims.holds_keys() {
+            return;
+        }
+        let has_waiters = |session| {
+            let origins = Origin { session, sequence: 0 }..=Origin { session, sequence: u64::MAX };
+            self.by_origin.range(origins).next().is_some()
+        };
+        for (database, db_index, key) in self.claims.release(has_waiters) {
+            self.touched(database, db_index, &key);
+        }
     }
 
     /// Fires the retry timers that are due. This marks their keys as ready, so all waiters on those keys are retried.

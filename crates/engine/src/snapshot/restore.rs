@@ -3,8 +3,8 @@
 use meridian_topology::Slot;
 
 use super::{
-    ARCHIVE, CONSISTENCY, END, FENCES, HEAD, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, MAGIC, OWN_SETTINGS,
-    PIECE, RECORDS, SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, WITHOUT_SETTINGS,
+    ARCHIVE, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, MAGIC,
+    OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, WITHOUT_SETTINGS,
     codec::{self, Input},
 };
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
     archive::ArchiveState,
     budget::throttle::Throttle,
     chain::Chain,
-    key_watch::KeyWatch,
+    key_watch::{Claims, KeyWatch},
     keyspace::{DB_COUNT, Database, Store},
     scripts::Scripts,
     session::Sessions,
@@ -126,6 +126,9 @@ impl Restorer {
                 }
                 (RestoreState::Records, WAITER_RETRIES) => {
                     self.store.shared.key_watch.waiters.decode_looks(&mut input)?
+                }
+                (RestoreState::Records, HELD_KEYS) => {
+                    self.store.shared.key_watch.waiters.claims = Claims::decode(&mut input)?
                 }
                 (RestoreState::Records, SCRIPTS) => self.scripts(&mut input)?,
                 (RestoreState::Records, OWN_SETTINGS) => self.store.decode_own_settings(&mut input)?,

@@ -14,8 +14,8 @@ use std::{
 use meridian_topology::{SLOT_COUNT, Slot};
 
 use super::{
-    ARCHIVE, CONSISTENCY, END, FENCES, HEAD, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, MAGIC, OWN_SETTINGS,
-    PIECE, RECORDS, SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, codec, put_bytes,
+    ARCHIVE, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, MAGIC,
+    OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, codec, put_bytes,
 };
 use crate::{
     idempotency::RecordsSnapshot,
@@ -127,6 +127,10 @@ impl Walk {
         if shared.key_watch.waiters.has_looks() {
             ready.push(WAITER_RETRIES);
             shared.key_watch.waiters.encode_looks(&mut ready);
+        }
+        if shared.key_watch.waiters.claims.holds_keys() {
+            ready.push(HELD_KEYS);
+            shared.key_watch.waiters.claims.encode(&mut ready);
         }
         if !shared.scripts.is_empty() {
             ready.push(SCRIPTS);

@@ -13,15 +13,18 @@ struct Shard {
     engine: Engine,
     sequence: u64,
     time_ms: u64,
+    /// The sessions that entries name as claimed; `None` for all.
+    claims: Option<Vec<u64>>,
 }
 
 impl Shard {
     fn new() -> Shard {
-        Shard { engine: Engine::new(7), sequence: 0, time_ms: 1000 }
+        Shard { engine: Engine::new(7), sequence: 0, time_ms: 1000, claims: None }
     }
 
     fn apply(&mut self, records: &[u8], count: u32) -> Applied {
         let mut builder = Builder::new(Header { time_ms: self.time_ms, seed: 1 });
+        self.claims.iter().for_each(|claims| builder.claim(claims.iter().copied()));
         let head = SectionHead {
             session: SESSION,
             first_sequence: self.sequence + 1,
@@ -51,6 +54,21 @@ impl Shard {
         let (sequence, reply, late) = self.send(line);
         assert!(reply.starts_with('\0') && late.is_empty(), "{line}: {reply:?}");
         sequence
+    }
+
+    /// Blocks the first command of another session.
+    fn park_in(&mut self, session: u64, line: &str) {
+        let mut builder = Builder::new(Header { time_ms: self.time_ms, seed: 1 });
+        let head = SectionHead { session, first_sequence: 1, count: 1, ..SectionHead::default() };
+        builder.section(head, &call(&words(line)));
+        apply(&mut self.engine, &builder.finish());
+        assert_eq!(self.engine.waiting(session, 1), Waiting::Still, "{line}");
+    }
+
+    /// Applies an entry without commands. Returns the sessions that it serves, with their replies.
+    fn tick(&mut self) -> Vec<(u64, String)> {
+        let late = self.apply(&[], 0).late.into_iter();
+        late.map(|late| (late.session, String::from_utf8(unframed(&late.reply).remove(0)).unwrap())).collect()
     }
 
     fn internal(&mut self, command: EngineCommand, args: &[&[u8]]) -> String {
@@ -281,4 +299,59 @@ fn blocked_claims_are_served_in_fifo_order_as_entries_become_idle() {
     assert_eq!(shard.engine.waiting(SESSION, third), Waiting::Still);
     assert_eq!(shard.cancel(third, "TIMEOUT"), "*-1\r\n");
     assert_eq!(shard.engine.next_due_ms(), None);
+}
+
+#[test]
+fn no_blocking_command_takes_an_element_for_a_session_without_a_claim() {
+    for (wait, add) in [
+        ("BLPOP k 0", "RPUSH k x"),
+        ("BRPOP k 0", "RPUSH k x"),
+        ("BLMOVE k to LEFT LEFT 0", "RPUSH k x"),
+        ("BRPOPLPUSH k to 0", "RPUSH k x"),
+        ("BLMPOP 0 1 k LEFT", "RPUSH k x"),
+        ("BZPOPMIN k 0", "ZADD k 1 x"),
+        ("BZPOPMAX k 0", "ZADD k 1 x"),
+        ("BZMPOP 0 1 k MIN", "ZADD k 1 x"),
+        ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "XADD s 1-1 x x"),
+        ("XREADGROUP GROUP g c BLOCK 0 NOACK STREAMS s >", "XADD s 1-1 x x"),
+    ] {
+        let mut shard = Shard::new();
+        shard.send("XGROUP CREATE s g 0 MKSTREAM");
+        shard.park_in(1, wait);
+        shard.claims = Some(vec![SESSION]);
+        assert_eq!(shard.send(add).2, [], "{wait}");
+        shard.restored();
+        assert_eq!(shard.tick(), [], "{wait}");
+        assert!(shard.engine.next_due_ms().is_some(), "an idle leader proposes the entry that resumes it");
+        shard.claims = Some(vec![SESSION, 1]);
+        let served = shard.tick();
+        assert!(matches!(&served[..], [(1, reply)] if reply.contains("$1\r\nx\r\n")), "{wait}: {served:?}");
+        assert_eq!(shard.engine.next_due_ms(), None);
+    }
+}
+
+#[test]
+fn a_suspended_client_keeps_its_place_until_it_is_resumed_or_ended() {
+    let mut shard = Shard::new();
+    (1..=3).for_each(|session| shard.park_in(session, "BLPOP k 0"));
+    let element = |value: &str| format!("*2\r\n$1\r\nk\r\n$1\r\n{value}\r\n");
+    shard.claims = Some(vec![3]);
+    assert_eq!(shard.send("RPUSH k a b c").2, []);
+    shard.claims = Some(vec![3, 1]);
+    assert_eq!(shard.tick(), [(1, element("a"))]);
+    shard.internal(EngineCommand::EndWaiters, &[[2_u64, 1].map(u64::to_le_bytes).as_flattened()]);
+    shard.restored();
+    assert_eq!(shard.tick(), [(3, element("b"))]);
+    assert_eq!(shard.send("LLEN k").1, ":1\r\n");
+}
+
+#[test]
+fn xread_needs_no_claim_and_waits_for_no_suspended_client() {
+    let mut shard = Shard::new();
+    shard.send("XGROUP CREATE s g 0 MKSTREAM");
+    shard.park_in(1, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
+    let reader = shard.park("XREAD BLOCK 0 STREAMS s $");
+    shard.claims = Some(Vec::new());
+    let (_, _, late) = shard.send("XADD s 1-1 f v");
+    assert_eq!(late.iter().map(|(sequence, _)| *sequence).collect::<Vec<_>>(), [reader]);
 }

@@ -18,6 +18,7 @@ use std::{
 
 use futures_util::{Stream, StreamExt, stream::BoxStream};
 use meridian_engine::{CallCount, ScriptStats};
+use meridian_proto::HEARTBEATS_HEADER;
 use meridian_proto::exec::{
     AwaitReplicasRequest, AwaitReplicasResponse, CommandCalls, DatabaseStatistics, EndScriptsRequest,
     EndScriptsResponse, ExecRequest, ExecRequests, ExecResponse, ExecResponses, ExecStatus,
@@ -28,7 +29,7 @@ use meridian_proto::exec::{
 };
 use meridian_router::{
     limits::{MESSAGE_BYTES, PIECE_BYTES},
-    local::{Batch, BatchOutcome, BatchTicket, LocalReadReply, OutcomeSink, Replica, Replicas},
+    local::{Batch, BatchOutcome, BatchTicket, Liveness, LocalReadReply, OutcomeSink, Replica, Replicas},
 };
 use meridian_rt::{Backoff, Retry, clock};
 use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
@@ -49,6 +50,8 @@ const RESPONSE_BYTES: usize = 1 << 20;
 const LARGE_RESPONSES_BYTES_MAX: usize = 64 << 20;
 /// A stream yields to other tasks after answering reads for this long.
 const READ_TIME_SLICE: Duration = Duration::from_millis(5);
+/// Responses report the stream's clock at most this often.
+const CLOCK_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the leader checks whether enough replicas have an entry.
 const REPLICATION_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(1));
 
@@ -70,7 +73,10 @@ impl ExecService for ExecHandler {
 
     async fn exec(&self, request: Request<Streaming<ExecRequests>>) -> Result<Response<Execution>, Status> {
         let (sender, completions) = mpsc::unbounded_channel();
-        let sink = Arc::new(StreamSink { sender, pending: Mutex::default() });
+        let has_heartbeats = request.metadata().contains_key(HEARTBEATS_HEADER);
+        let liveness = if has_heartbeats { Liveness::Heartbeats } else { Liveness::OpenStream };
+        let opened = clock::Instant::now();
+        let sink = Arc::new(StreamSink { sender, pending: Mutex::default(), liveness, opened });
         let probes_only = !GrpcCaller::of(&request).may_change();
         let requests = request.into_inner();
         Ok(Response::new(Execution {
@@ -84,6 +90,7 @@ impl ExecService for ExecHandler {
             sink,
             large: LargeResponses::default(),
             tracked: TrackedShards::default(),
+            next_clock_report: opened,
             ended: false,
         }))
     }
@@ -285,10 +292,20 @@ pub struct Execution {
     large: LargeResponses,
     /// The shards whose key changes the proxy has subscribed to, for client-side caching.
     tracked: TrackedShards,
+    next_clock_report: clock::Instant,
     ended: bool,
 }
 
 impl Execution {
+    /// The stream's clock in microseconds, from which the proxy derives its deadlines; 0 unless a report is due.
+    fn report_clock(&mut self, now: clock::Instant) -> u64 {
+        if now < self.next_clock_report {
+            return 0;
+        }
+        self.next_clock_report = now + CLOCK_REPORT_INTERVAL;
+        u64::try_from(now.saturating_duration_since(self.sink.opened).as_micros()).unwrap_or(0)
+    }
+
     fn next_request(&mut self, cx: &mut Context<'_>) -> Option<ExecRequest> {
         while self.taken.len() == 0 && !self.ended {
             match Pin::new(&mut self.requests).poll_next(cx) {
@@ -321,7 +338,9 @@ impl Stream for Execution {
         let mut is_tired = false;
         while bytes < RESPONSE_BYTES && this.large.bytes < LARGE_RESPONSES_BYTES_MAX && !is_tired {
             let Some(request) = this.next_request(cx) else { break };
-            if this.probes_only && (request.count > 0 || request.awaits || request.tracking != 0) {
+            if this.probes_only
+                && (request.count > 0 || request.session != 0 || request.awaits || request.tracking != 0)
+            {
                 return Poll::Ready(Some(Err(Status::unauthenticated(
                     "the role backup executes no commands",
                 ))));
@@ -353,7 +372,8 @@ impl Stream for Execution {
                 // The current index is at least that of the entry that produced the response.
                 response.index = shard.index();
             }
-            Poll::Ready(Some(Ok(ExecResponses { responses })))
+            let clock_us = this.report_clock(begun.unwrap_or_else(clock::Instant::now));
+            Poll::Ready(Some(Ok(ExecResponses { responses, clock_us })))
         } else if this.ended {
             // The proxy is gone, so batches still in flight have no reader.
             Poll::Ready(None)
@@ -414,12 +434,15 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
         return Some(response(shard_id, number, BatchOutcome::NotLeader(None)));
     };
     if request.awaits {
-        let target = LateReplySink { sender: sink.sender.clone(), shard: shard_id };
+        let target = LateReplySink { stream: Arc::clone(sink), shard: shard_id };
         let ticket = BatchTicket { sink: Arc::new(target), number };
         let asked = shard.await_reply(request.session, request.first_sequence, ticket);
         return asked.err().map(|outcome| response(shard_id, number, outcome));
     }
     if request.count == 0 {
+        if request.session != 0 {
+            shard.renew_claim(request.session, Arc::clone(sink) as Arc<dyn OutcomeSink>);
+        }
         let outcome = match shard.leads() {
             Ok(()) => BatchOutcome::Done(bytes::Bytes::new()),
             Err(leader) => BatchOutcome::NotLeader(leader),
@@ -465,6 +488,7 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
         commands: request.commands,
         lane: if request.takes_deferrals { request.lane } else { 0 },
         slot_version: request.slot_version,
+        deadline: sink.deadline(request.deadline_us),
         ticket: BatchTicket { sink: Arc::clone(sink) as Arc<dyn OutcomeSink>, number: local },
     };
     let taken = if is_slow { shard.read_blocking(batch) } else { shard.enqueue(batch) };
@@ -482,6 +506,16 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
 struct StreamSink {
     sender: mpsc::UnboundedSender<ExecResponse>,
     pending: Mutex<StreamLanes>,
+    liveness: Liveness,
+    /// The start of the stream's clock.
+    opened: clock::Instant,
+}
+
+impl StreamSink {
+    /// The time of a request's `deadline_us`; `None` if it has no deadline, or one beyond the range of the clock.
+    fn deadline(&self, deadline_us: u64) -> Option<clock::Instant> {
+        if deadline_us == 0 { None } else { self.opened.checked_add(Duration::from_micros(deadline_us)) }
+    }
 }
 
 /// A stream's queued batches, and the attempts that it has refused, per shard.
@@ -536,18 +570,22 @@ impl StreamLanes {
 /// Receives the eventual reply to a blocking command.
 #[derive(Debug)]
 struct LateReplySink {
-    sender: mpsc::UnboundedSender<ExecResponse>,
+    stream: Arc<StreamSink>,
     shard: u32,
 }
 
 impl OutcomeSink for LateReplySink {
     fn complete(self: Arc<Self>, number: u64, outcome: BatchOutcome) {
         // Sending fails only if the stream has closed; the proxy then retries on a new one.
-        drop(self.sender.send(response(self.shard, number, outcome)));
+        drop(self.stream.sender.send(response(self.shard, number, outcome)));
     }
 
     fn is_gone(&self) -> bool {
-        self.sender.is_closed()
+        self.stream.is_gone()
+    }
+
+    fn liveness(&self) -> Liveness {
+        self.stream.liveness
     }
 }
 
@@ -556,6 +594,14 @@ impl OutcomeSink for StreamSink {
         let Some(queued) = self.pending.lock().settle(number, &outcome) else { return };
         // Sending fails only if the stream has closed; the proxy then retries on a new one.
         drop(self.sender.send(response(queued.shard, queued.ticket, outcome)));
+    }
+
+    fn is_gone(&self) -> bool {
+        self.sender.is_closed()
+    }
+
+    fn liveness(&self) -> Liveness {
+        self.liveness
     }
 }
 

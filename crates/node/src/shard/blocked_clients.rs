@@ -1,12 +1,12 @@
 //! Delivers the replies of blocking commands to proxies, and unblocks clients whose proxy is gone.
 //!
 //! While a client is blocked, its proxy keeps a request for the reply open at the leader. If there is no such request
-//! (the proxy has died, or could not report that its client disconnected), the leader unblocks the client, so that the
-//! next pushed element goes to a client that can receive it. If the proxy is alive after all, it learns that its
+//! (the proxy has died, or could not report that its client disconnected), or the proxy's [claim](super::claims) has
+//! lapsed, the leader unblocks the client, so that the clients behind it are served. If the proxy is alive after all, it learns that its
 //! client is no longer blocked, and resends the command.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -19,11 +19,12 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::Shard;
+use super::{Shard, claims::SessionClaims};
 
 /// How often a replica looks for abandoned clients while any client is blocked.
 const ABANDONED_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a proxy has to request the reply, after its client blocked or this node became leader.
+/// How long a proxy has to request the reply, after its client blocked or this node became leader, and to renew a claim
+/// that has lapsed.
 const PROXY_CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Session and sequence of a command.
@@ -33,17 +34,43 @@ pub(super) type CommandOrigin = (u64, u64);
 #[derive(Debug)]
 pub(super) struct LateReplyRequests {
     asked: Mutex<BTreeMap<CommandOrigin, BatchTicket>>,
-    /// Whether any client is blocked or any request is open.
+    claims: SessionClaims,
+    /// Whether any client is blocked, or there is any request or claim.
     any: watch::Sender<bool>,
 }
 
 impl Default for LateReplyRequests {
     fn default() -> LateReplyRequests {
-        LateReplyRequests { asked: Mutex::default(), any: watch::Sender::new(false) }
+        LateReplyRequests {
+            asked: Mutex::default(),
+            claims: SessionClaims::default(),
+            any: watch::Sender::new(false),
+        }
     }
 }
 
 impl LateReplyRequests {
+    /// The sessions whose blocked clients may be served.
+    pub(super) fn claims(&self) -> &SessionClaims {
+        &self.claims
+    }
+
+    /// Records that the proxy of `session`, which has blocking commands, has just been heard through `sink`.
+    pub(super) fn claim(&self, session: u64, sink: Arc<dyn OutcomeSink>) {
+        self.claims.renew(session, sink);
+        self.any.send_if_modified(|any| !std::mem::replace(any, true));
+    }
+
+    /// Drops outdated claims, and lets the supervisor sleep if nothing is left to supervise.
+    fn prune(&self, engine: &Engine) {
+        let asked = self.asked.lock();
+        // Inside the closure, so that a concurrent claim either is seen here or sets the flag afterwards.
+        self.any.send_modify(|any| {
+            let polls = |session| asked.range((session, 0)..=(session, u64::MAX)).next().is_some();
+            *any = self.claims.prune(polls) || engine.waiters().len() > 0 || !asked.is_empty();
+        });
+    }
+
     /// Registers a request. Returns the outcome as `Err` instead if the command already has a reply or is unknown.
     pub(super) fn put(
         &self,
@@ -57,7 +84,7 @@ impl LateReplyRequests {
             Waiting::Unknown => Err(BatchOutcome::WaiterUnknown),
             Waiting::Still => {
                 self.asked.lock().insert(origin, ticket.clone());
-                self.any.send_replace(true);
+                self.claim(origin.0, Arc::clone(&ticket.sink));
                 Ok(())
             }
         }
@@ -91,12 +118,25 @@ impl LateReplyRequests {
     }
 
     /// The blocked clients without a live request from their proxy. With `in_grace_period`, only those whose proxy
-    /// sent a request and then disconnected.
-    fn abandoned(&self, engine: &Engine, now_ms: u64, in_grace_period: bool) -> Vec<CommandOrigin> {
+    /// sent a request and then disconnected. `lapsed` keeps, from call to call, since when sessions have had no claim.
+    fn abandoned(
+        &self,
+        engine: &Engine,
+        now_ms: u64,
+        in_grace_period: bool,
+        lapsed: &mut BTreeMap<u64, clock::Instant>,
+    ) -> Vec<CommandOrigin> {
+        let sessions: BTreeSet<u64> = engine.waiters().map(|(session, ..)| session).collect();
+        let unclaimed = sessions.into_iter().filter(|session| !self.claims.holds(*session));
+        *lapsed = unclaimed
+            .map(|session| (session, lapsed.get(&session).copied().unwrap_or_else(clock::Instant::now)))
+            .collect();
+        let is_silent =
+            |session| lapsed.get(&session).is_some_and(|since| since.elapsed() >= PROXY_CLAIM_TIMEOUT);
         let asked = self.asked.lock();
         let since_max = now_ms.saturating_sub(PROXY_CLAIM_TIMEOUT.as_millis() as u64);
         let is_abandoned = |origin: &CommandOrigin, since_ms: u64| match asked.get(origin) {
-            Some(ticket) => ticket.sink.is_gone(),
+            Some(ticket) => ticket.sink.is_gone() || is_silent(origin.0),
             None => !in_grace_period && since_ms <= since_max,
         };
         let waiters = engine.waiters().map(|(session, sequence, since_ms)| ((session, sequence), since_ms));
@@ -111,6 +151,7 @@ impl LateReplyRequests {
 pub(super) async fn supervise(shard: Weak<Shard>) {
     let Some(mut any) = shard.upgrade().map(|shard| shard.state.questions().any.subscribe()) else { return };
     let mut leads_since = None;
+    let mut lapsed = BTreeMap::new();
     loop {
         if any.wait_for(|any| *any).await.is_err() {
             return;
@@ -123,8 +164,12 @@ pub(super) async fn supervise(shard: Weak<Shard>) {
         let now_ms = shard.now_ms();
         let (lost, abandoned) = shard.state.with_waiters(|questions, engine| {
             let lost = questions.take_lost(engine);
-            questions.any.send_replace(engine.waiters().len() > 0 || !questions.asked.lock().is_empty());
-            (lost, if leads { questions.abandoned(engine, now_ms, in_grace_period) } else { Vec::new() })
+            questions.prune(engine);
+            if !leads {
+                lapsed.clear();
+                return (lost, Vec::new());
+            }
+            (lost, questions.abandoned(engine, now_ms, in_grace_period, &mut lapsed))
         });
         // Complete these outside the engine lock: a sink has its own locks, whose holder may be waiting for the
         // engine.
@@ -158,6 +203,7 @@ fn end_of(abandoned: &[CommandOrigin]) -> Batch {
         commands: commands.into(),
         lane: 0,
         slot_version: 0,
+        deadline: None,
         ticket: BatchTicket { sink: Arc::new(DiscardSink), number: 0 },
     }
 }

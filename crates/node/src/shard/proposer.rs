@@ -6,6 +6,9 @@
 //!
 //! When an entry completes, the queue may wait briefly for the next commands of the clients that it answered
 //! ([`linger`]). A lone client's command is proposed directly by the task that submits it.
+//!
+//! A batch whose deadline has passed in the queue, or on its way there, does not enter the log. An entry that is
+//! proposed in time may commit later, but never after an entry that is proposed later, by this leader or another.
 
 mod linger;
 mod pacing;
@@ -29,7 +32,7 @@ use meridian_engine::{
 use meridian_raft::{Group, Leadership, ProposalReply, ProposeError};
 use meridian_router::{
     limits::{ENTRY_BYTES, ENTRY_ROOM, PART_BYTES},
-    local::{Batch, BatchOutcome, BatchTicket, OutcomeSink},
+    local::{Batch, BatchOutcome, BatchTicket, Liveness, OutcomeSink, may_block},
     pubsub::Hub,
 };
 use meridian_rt::{
@@ -46,6 +49,7 @@ use pacing::{ENTRIES_IN_FLIGHT_MAX, EntryPacer};
 
 use super::{
     ShardState,
+    claims::SessionClaims,
     evictions::{Evictions, Evictors, throttle},
     scripts::{ScriptLanes, is_script_read, take_out},
     state::AppliedEntry,
@@ -65,6 +69,7 @@ const VICTIMS_BESIDE_COMMANDS: usize = ENTRY_ROOM / 2;
 // An entry that the log refuses would stop each replica in turn as it becomes leader.
 const _: () = assert!(ENTRY_BYTES <= meridian_storage::ENTRY_BYTES_MAX, "the log takes every entry");
 const _: () = assert!(PART_BYTES + ENTRY_ROOM <= ENTRY_BYTES, "the largest part makes an entry");
+const _: () = assert!(entry::CLAIMS_MAX * 8 <= ENTRY_ROOM / 4, "claims fit beside victims and a part");
 /// Backpressure: the queue refuses batches while it holds more bytes than this.
 const QUEUE_BYTES_MAX: usize = 128 << 20;
 /// Expired keys are reclaimed in batches, this many milliseconds after the first one expires. With keys expiring
@@ -253,20 +258,43 @@ impl Proposer {
 
     /// Delivers `outcome` once an entry with the current time or a later one is applied.
     pub(super) fn answer_after_next(&self, ticket: BatchTicket, outcome: BatchOutcome) {
-        let held = Arc::new(DeferredOutcome(Mutex::new(Some((ticket, outcome)))));
-        let nothing = Batch {
-            database: DatabaseId::DEFAULT,
-            session: 0,
-            first_sequence: 0,
-            watermark: 0,
-            count: 0,
-            commands: Bytes::new(),
-            lane: 0,
-            slot_version: 0,
-            ticket: BatchTicket { sink: Arc::clone(&held) as Arc<dyn OutcomeSink>, number: 0 },
-        };
-        if self.push(nothing).is_err() {
-            held.complete(0, BatchOutcome::Busy);
+        if let Err(refused) = self.push(placeholder(ticket, outcome)) {
+            refused.ticket.sink.complete(refused.ticket.number, BatchOutcome::Busy);
+        }
+    }
+}
+
+/// A batch without commands that completes `ticket` with `outcome` once its entry is applied.
+fn placeholder(ticket: BatchTicket, outcome: BatchOutcome) -> Batch {
+    let sink = Arc::new(DeferredOutcome(Mutex::new(Some((ticket, outcome)))));
+    Batch {
+        database: DatabaseId::DEFAULT,
+        session: 0,
+        first_sequence: 0,
+        watermark: 0,
+        count: 0,
+        commands: Bytes::new(),
+        lane: 0,
+        slot_version: 0,
+        deadline: None,
+        ticket: BatchTicket { sink, number: 0 },
+    }
+}
+
+/// Replaces the batches that must not enter the log at `now`: those past their deadline, and blocking commands whose
+/// proxy has fallen silent since they arrived.
+///
+/// The proxy learns of the refusal before the outcomes of its later batches, which find a gap in the session. It
+/// resends those, and either resends the refused batch or fails it with an unknown outcome.
+fn refuse_stale(batches: &mut [Batch], claims: &SessionClaims, now: clock::Instant) {
+    for batch in batches.iter_mut().filter(|batch| batch.session != 0) {
+        let sink = &batch.ticket.sink;
+        let is_silent =
+            || sink.is_gone() || sink.liveness() == Liveness::Heartbeats && !claims.holds(batch.session);
+        if batch.deadline.is_some_and(|deadline| deadline <= now)
+            || may_block(batch.count, &batch.commands) && is_silent()
+        {
+            *batch = placeholder(batch.ticket.clone(), BatchOutcome::Busy);
         }
     }
 }
@@ -492,6 +520,7 @@ async fn sleep_until(due: Option<clock::Instant>) {
 pub(super) fn own_entry(format: Format, state: &ShardState) -> entry::Builder {
     let mut builder = entry::Builder::with_format(format, header(state));
     builder.admit(0);
+    state.questions().claims().stamp(&mut builder);
     builder
 }
 
@@ -660,6 +689,10 @@ fn propose_with(
     let header = header(state);
     let mut builder = entry::Builder::with_format(queue.format.get(), header);
     builder.admit(admitted);
+    let proposed_at = clock::Instant::now();
+    let traced = queue.take_traced(&batches);
+    refuse_stale(&mut batches, state.questions().claims(), proposed_at);
+    state.questions().claims().stamp(&mut builder);
     let own_sections =
         evictions.begin(&mut builder) + throttle(&mut builder, &state.fairness().begin_entry());
     let reads = take_out(&mut batches, own_sections);
@@ -683,8 +716,6 @@ fn propose_with(
     queue.in_flight.fetch_add(1, Ordering::AcqRel);
     let queue = Arc::clone(queue);
     let state = Arc::clone(state);
-    let proposed_at = clock::Instant::now();
-    let traced = queue.take_traced(&batches);
     let tickets: Vec<BatchTicket> = batches.into_iter().map(|batch| batch.ticket).collect();
     group.propose(
         builder.finish(),

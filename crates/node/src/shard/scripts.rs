@@ -287,6 +287,7 @@ mod tests {
             commands: commands.into(),
             lane,
             slot_version: 0,
+            deadline: None,
             ticket: BatchTicket { sink: Arc::new(Nobody), number: 0 },
         }
     }

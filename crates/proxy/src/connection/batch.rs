@@ -209,6 +209,8 @@ pub(crate) struct ReadBatch {
     in_flight: Arc<InFlight>,
     db: Arc<DatabaseState>,
     started: Instant,
+    /// When the commands were read from the client.
+    read_at: Instant,
     slots: Vec<PendingReply>,
     here: Vec<u8>,
     parts: SmallVec<[PartRoute; 1]>,
@@ -241,6 +243,8 @@ pub(super) struct BatchOwner {
     pub(super) output: Arc<Output>,
     pub(super) db: Arc<DatabaseState>,
     pub(super) client: Arc<ConnectedClient>,
+    /// When the connection read the commands.
+    pub(super) read_at: Instant,
     /// Present if the client has key tracking enabled.
     pub(super) flight: Option<InFlightGuard>,
     /// The log positions that the client has seen, if they are tracked, and the routing table that the link indexes
@@ -258,7 +262,7 @@ impl ReadBatch {
         results: PartResults,
         table: &Arc<RoutingTable>,
     ) -> Arc<ReadBatch> {
-        let BatchOwner { output, db, client, flight, seen } = owner;
+        let BatchOwner { output, db, client, read_at, flight, seen } = owner;
         let (parts, texts): (_, SmallVec<[Bytes; 1]>) = parts.map(|part| (part.route, part.commands)).unzip();
         let bytes: usize = texts.iter().map(Bytes::len).sum();
         let running = (bytes >= UNCOUNTED_BYTES && !db.is_first()).then(|| {
@@ -281,6 +285,7 @@ impl ReadBatch {
             in_flight,
             db,
             started: Instant::now(),
+            read_at,
             slots,
             here,
             parts,
@@ -416,12 +421,19 @@ impl ReadBatch {
                     Instant::now() + TURN_POLL_INTERVAL
                 }
             };
+            let taken = (output.waiting_bytes() > 0).then(|| output.taken());
             tokio::select! {
                 biased;
-                _ = output.drained(), if output.waiting_bytes() > 0 => {}
+                _ = output.drained(), if taken.is_some() => {}
                 () = tokio::time::sleep_until(then) => {}
             }
+            taken.into_iter().for_each(|taken| output.note_waited(taken));
         }
+    }
+
+    /// The time after which the batch's writes must not be applied.
+    pub(super) fn deadline(&self) -> Instant {
+        self.db.process.router.write_deadline(self.output.counts_from(self.read_at))
     }
 }
 
@@ -456,6 +468,10 @@ impl WaitFor for ReadBatch {
         Box::pin(self.wait_for_room(part))
     }
 
+    fn write_deadline(&self) -> Option<Instant> {
+        Some(self.deadline())
+    }
+
     fn is_wanted(&self) -> bool {
         !self.output.is_broken()
     }
@@ -464,7 +480,9 @@ impl WaitFor for ReadBatch {
         let PartRoute { link, logged } = self.parts[part];
         if result.is_ok() {
             self.note_seen(link);
-        } else if self.started.elapsed() >= self.db.process.router.timeout() {
+        } else if self.started.elapsed() >= self.db.process.router.timeout()
+            || logged && self.deadline() <= Instant::now()
+        {
             self.output.set_timed_out(true);
         }
         {
@@ -568,7 +586,8 @@ impl ReadBatch {
             let record = call.bytes.to_vec();
             let router = &self.db.process.router;
             let known = &self.db.known_scripts;
-            let reply = script_sync::call_script(router, known, self.client.id, by_sha, logged, record).await;
+            let reply = script_sync::call_script(router, known, self.client.id, by_sha, logged, record);
+            let reply = meridian_router::with_deadline(self.deadline(), reply).await;
             self.note_seen(link);
             let mut results = self.results.lock();
             if let Some(Ok(replies)) = &mut results[missing.part] {

@@ -9,7 +9,7 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 use meridian_command::{Command, EngineCommand, Protocol, ProxyCommand, ReplyWriter, Route, wire};
 use meridian_router::{
-    BatchPart, Link, PartWaiter, RoutingTable,
+    BatchPart, DEADLINE_PASSED, Link, PartWaiter, RoutingTable,
     limits::PART_BYTES,
     plan::{ByKey, Plan, SplitCommand},
 };
@@ -450,13 +450,14 @@ impl BatchBuilder {
 
     /// Sends the collected commands and starts a new batch. Parts that can be answered locally are answered at once.
     ///
-    /// `deadline` is given if the batch has already waited, so that the wait counts towards `command_timeout`.
+    /// The deadline of writes counts from `read_at`. `waited_until` is the deadline of reads that have already waited.
     pub(super) fn send(
         &mut self,
         session: &mut Session,
         output: &Arc<Output>,
         db: &Arc<DatabaseState>,
-        deadline: Option<Instant>,
+        read_at: Instant,
+        waited_until: Option<Instant>,
     ) {
         if self.slots.is_empty() {
             return;
@@ -501,7 +502,8 @@ impl BatchBuilder {
         let of = parts.iter().map(|(head, text)| EncodedPart { route: head.of, commands: text.clone() });
         let client = Arc::clone(session.client());
         let seen = session.reads().seen().map(|seen| (Arc::clone(seen), Arc::clone(&self.table)));
-        let owner = BatchOwner { output: Arc::clone(output), db: Arc::clone(db), client, flight, seen };
+        let owner =
+            BatchOwner { output: Arc::clone(output), db: Arc::clone(db), client, read_at, flight, seen };
         let batch = ReadBatch::new(owner, Arc::clone(&self.in_flight), slots, here, of, results, &self.table);
         output.push(Arc::clone(&batch));
         if pending.is_empty() {
@@ -509,25 +511,45 @@ impl BatchBuilder {
             db.diagnostics.monitors.show_scripts();
             return;
         }
-        let deadline = deadline.unwrap_or_else(|| db.process.router.deadline());
         for index in pending {
             let (head, commands) = &mut parts[index];
-            let OpenPartHead { of, database, count, placed } = *head;
-            let commands = std::mem::take(commands);
             let waiter = PartWaiter { target: Arc::clone(&batch) as _, part: index };
-            let link = self.table.link(of.link);
-            link.submit(BatchPart {
-                database,
-                logged: of.logged,
-                placed,
-                count,
-                commands,
-                slot_version: self.table.version_on(database, link.shard()),
-                deadline,
-                client: session.id(),
-                waiter,
-            });
+            let deadline = match head.of.logged {
+                true => batch.deadline(),
+                false => waited_until.unwrap_or_else(|| db.process.router.deadline()),
+            };
+            if head.of.logged && deadline <= started {
+                waiter.target.part_done(index, Err(DEADLINE_PASSED));
+            } else {
+                self.submit(*head, std::mem::take(commands), deadline, session.id(), waiter);
+            }
         }
+    }
+
+    /// Passes a part to its link.
+    #[inline]
+    fn submit(
+        &self,
+        head: OpenPartHead,
+        commands: Bytes,
+        deadline: Instant,
+        client: u64,
+        waiter: PartWaiter,
+    ) {
+        let OpenPartHead { of: PartRoute { link, logged }, database, count, placed } = head;
+        let link = self.table.link(link);
+        let slot_version = self.table.version_on(database, link.shard());
+        link.submit(BatchPart {
+            database,
+            logged,
+            placed,
+            count,
+            commands,
+            slot_version,
+            deadline,
+            client,
+            waiter,
+        });
     }
 
     /// Answers a part of reads directly from this process, without queueing, if that is possible.

@@ -13,7 +13,7 @@ use meridian_command::{
     acl::Denial,
     wire::{self, Head},
 };
-use meridian_router::{BlockedReply, BlockedReplyFuture, Link, ShardCall};
+use meridian_router::{BlockedReply, BlockedReplyFuture, Link, ShardCall, with_deadline};
 use meridian_rt::clock::Instant;
 use tokio::sync::oneshot;
 
@@ -66,6 +66,7 @@ struct ParkedWaiter {
 /// How long a client was blocked, and whether CLIENT UNBLOCK ended the wait.
 #[derive(Default)]
 struct WaitOutcome {
+    has_blocked: bool,
     time: Duration,
     /// The channel to the CLIENT UNBLOCK that asked to end the wait, and whether that request ended it.
     unblocking: Option<oneshot::Sender<bool>>,
@@ -178,6 +179,10 @@ impl Connection {
         // Time spent blocked does not count as execution time.
         let took = started.elapsed().saturating_sub(waited.time);
         self.note_timeout(&reply, took);
+        if waited.has_blocked {
+            self.arrivals.restart(Instant::now());
+        }
+        self.arrivals.advance(|| reader.position());
         if reply.starts_with(DENIED) {
             self.db.stats.rejected(Some(command));
         } else {
@@ -203,6 +208,9 @@ impl Connection {
         let mut deadline = None;
         loop {
             let attempt = call(&self.db, self.session.id(), &blocking.link, blocking.slot_version, record);
+            // A command that blocks again gets a new timeout, because its client has asked to wait.
+            let until = if waited.has_blocked { self.db.process.router.deadline() } else { self.deadline() };
+            let attempt = Box::pin(with_deadline(until, attempt));
             let reply = self.unless_disconnected(reader, attempt).await?.unwrap_or_else(written);
             let Some(parked) = ParkedWaiter::read(&reply) else { return Some(reply) };
             deadline = deadline.or(parked.timeout.map(|timeout| started + timeout));
@@ -213,6 +221,7 @@ impl Connection {
             let mut awaited = link.await_reply(self.session.id(), parked.session, parked.sequence);
             let held = self.hold(blocking);
             self.session.client().set_blocked();
+            waited.has_blocked = true;
             let parked_at = Instant::now();
             let end = self.end(reader, blocking, &mut awaited, deadline).await;
             waited.time += parked_at.elapsed();
@@ -318,7 +327,7 @@ impl Connection {
                 () = drain.cancelled() => return WaitEnd::Drained,
                 _ = self.output.flush(), if self.output.waiting_bytes() > 0 => {}
                 read = reader.more(), if reads => match read {
-                    length @ 1.. => self.received(length),
+                    length @ 1.. => _ = self.received(length),
                     _ => {
                         debug_assert!(client.flags().contains(ClientFlags::BLOCKED), "it waits");
                         self.output.give_up();

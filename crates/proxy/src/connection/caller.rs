@@ -4,11 +4,13 @@
 use std::{
     net::SocketAddr,
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use meridian_audit::Event;
 use meridian_command::{ReplyError, token};
 use meridian_resp::RequestLimits;
+use meridian_rt::clock::Instant;
 use meridian_topology::ReadLevel;
 use thiserror::Error;
 
@@ -140,6 +142,8 @@ pub struct Caller {
     replied: usize,
     /// The token that it authenticated with, and the version of the users at that time.
     credentials: Option<(Vec<u8>, u64)>,
+    /// How long the current request has waited for its login. That counts towards the deadline of its commands.
+    login_time: Duration,
 }
 
 impl Caller {
@@ -160,7 +164,7 @@ impl Caller {
         let mut connection = Connection::new(registration, output, Arc::clone(db));
         connection.session.reads_mut().begin();
         connection.session.be_lenient();
-        Ok(Caller { connection, limit, replied: 0, credentials: None })
+        Ok(Caller { connection, limit, replied: 0, credentials: None, login_time: Duration::ZERO })
     }
 
     /// The client's address.
@@ -253,10 +257,14 @@ impl Caller {
     /// The token may still be valid.
     pub async fn authenticate(&mut self, token: &[u8]) -> Result<LoginOutcome, CallError> {
         let version = self.connection.db.users.version();
+        self.login_time = Duration::ZERO;
         if self.credentials.as_ref().is_some_and(|(known, then)| known == token && *then == version) {
             return Ok(LoginOutcome::Succeeded);
         }
-        Box::pin(self.log_in(token)).await
+        let started = Instant::now();
+        let outcome = Box::pin(self.log_in(token)).await;
+        self.login_time = started.elapsed();
+        outcome
     }
 
     async fn log_in(&mut self, token: &[u8]) -> Result<LoginOutcome, CallError> {
@@ -318,7 +326,8 @@ impl Caller {
     /// Fails if the replies are too large or the client was killed. The remaining commands are then not executed.
     pub async fn call(&mut self, calls: &mut Calls) -> Result<Vec<u8>, CallError> {
         let client = Arc::clone(self.connection.session.client());
-        self.connection.received(calls.text.len());
+        let now = self.connection.received(calls.text.len());
+        self.connection.arrivals.restart(now - std::mem::take(&mut self.login_time));
         self.connection.output.set_timed_out(false);
         let mut handed = CallerRequests { calls, output: Arc::clone(&self.connection.output) };
         let open = tokio::select! {

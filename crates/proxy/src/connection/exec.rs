@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use meridian_command::{Args, Command, EngineCommand, Flags, ProxyCommand, ReplyError, ReplyWriter, wire};
 use meridian_resp::elements;
-use meridian_router::{RoutingTable, ShardCall};
+use meridian_router::{RoutingTable, ShardCall, with_deadline};
 use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 
@@ -330,6 +330,7 @@ impl Connection {
                 }
             }
         });
+        let call = Box::pin(with_deadline(self.deadline(), call));
         let mut reply = self.unless_disconnected(reader, call).await?;
         script_report::extract(&mut reply, 0, &self.db, self.session.client());
         self.db.diagnostics.monitors.show_scripts();

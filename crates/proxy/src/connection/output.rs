@@ -49,6 +49,8 @@ pub(crate) struct Output {
     broken: AtomicBool,
     /// See [`Output::has_timed_out`].
     timed_out: AtomicBool,
+    /// When the client last made room for replies that were waiting for it.
+    unblocked_at: Mutex<Option<Instant>>,
     /// See [`Output::set_idle`].
     is_idle: AtomicBool,
     /// Notified when all bytes are written or the socket has failed.
@@ -149,6 +151,7 @@ impl Output {
             last_taken,
             broken: AtomicBool::new(false),
             timed_out: AtomicBool::new(false),
+            unblocked_at: Mutex::new(None),
             is_idle: AtomicBool::new(false),
             drained: Notify::new(),
         })
@@ -177,6 +180,19 @@ impl Output {
     /// See [`Output::has_timed_out`].
     pub(super) fn set_timed_out(&self, has_timed_out: bool) {
         self.timed_out.store(has_timed_out, Ordering::Release);
+    }
+
+    /// Records the end of a wait for the client to read. `taken` is [`Output::taken`] from before the wait.
+    pub(super) fn note_waited(&self, taken: u64) {
+        if self.taken() != taken && !self.is_broken() {
+            *self.unblocked_at.lock() = Some(Instant::now());
+        }
+    }
+
+    /// The time from which a command that was read at `read_at` counts. A client that keeps its commands waiting by
+    /// reading slowly has not given up on them.
+    pub(super) fn counts_from(&self, read_at: Instant) -> Instant {
+        self.unblocked_at.lock().map_or(read_at, |unblocked_at| unblocked_at.max(read_at))
     }
 
     /// Bytes not yet written to the socket.

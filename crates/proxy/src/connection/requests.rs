@@ -42,6 +42,11 @@ pub(crate) trait Requests: Send {
     /// Frees the input of the commands that have been consumed.
     fn forget(&mut self);
 
+    /// The offset of the next command among the buffered input bytes.
+    fn position(&self) -> usize {
+        0
+    }
+
     /// The number of buffered input bytes, and the free space in the buffer.
     fn buffered(&self) -> InputFill;
 

@@ -243,6 +243,10 @@ impl Requests for SocketInput {
         }
     }
 
+    fn position(&self) -> usize {
+        self.parser.clone().take_consumed()
+    }
+
     fn buffered(&self) -> InputFill {
         InputFill { bytes: self.input.len(), free: self.input.capacity() - self.input.len() }
     }
@@ -332,7 +336,8 @@ impl Connection {
                     Ok(length) if length > 0 => {
                         output.set_idle(false);
                         output.set_timed_out(false);
-                        self.received(length);
+                        let now = self.received(length);
+                        self.arrivals.restart(now);
                         if self.backlog.allows(self.output.waiting_bytes()) {
                             return true;
                         }
@@ -360,7 +365,8 @@ impl Connection {
             return Some(false);
         };
         (length > 0).then(|| {
-            self.received(length);
+            let now = self.received(length);
+            self.arrivals.restart(now);
             true
         })
     }

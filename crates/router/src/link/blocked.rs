@@ -3,9 +3,14 @@
 //! Pending polls are resent to every new leader. Each send has its own ticket, and responses to older tickets are
 //! ignored. Replies that have arrived or are no longer needed are acknowledged to the shard after a second, or at once
 //! when a client has disconnected. While any client is blocked, the link also sends a periodic keepalive: an otherwise
-//! idle link would not notice a leader change.
+//! idle link would not notice a leader change. A remote leader gets heartbeats too, without which it serves none of the
+//! blocked clients.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, ReplyError, wire};
@@ -15,12 +20,14 @@ use meridian_topology::DatabaseId;
 use tokio::sync::oneshot;
 
 use super::{BatchPart, Link, LinkState, LinkTarget, PartWaiter, WaitFor};
-use crate::local::{BatchOutcome, BatchTicket, OutcomeSink};
+use crate::local::{BatchOutcome, BatchTicket, OutcomeSink, may_block};
 
 /// The bit that marks the tickets of polls.
 pub(super) const TICKET: u64 = 1 << 62;
 /// How often a link with pending polls sends a keepalive.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(8);
+/// How often a remote leader gets a heartbeat for each session with blocking commands. A claim there lasts a second.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout of an acknowledgement. It is long, so that the acknowledgement survives a period without a leader and still
 /// precedes later commands.
 const ACK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -59,6 +66,7 @@ pub(super) struct BlockedPolls {
     /// Blocked commands still to be acknowledged: their replies have arrived or are no longer needed.
     done: Vec<CommandSequence>,
     acked_at: Instant,
+    heartbeat_at: Instant,
     /// Acknowledge without delay: the shard has a blocked command whose client has gone, and an element served to it
     /// would be lost.
     hurries: bool,
@@ -72,6 +80,7 @@ impl BlockedPolls {
             next: 0,
             done: Vec::new(),
             acked_at: Instant::now(),
+            heartbeat_at: Instant::now(),
             hurries: false,
         }
     }
@@ -268,6 +277,22 @@ impl Link {
     pub(super) fn send_acks_if_due(&self, now: Instant) {
         let record = self.state.lock().waiting.due(now, false);
         self.tell(record);
+    }
+
+    /// Renews the claims of the sessions that have blocked clients, or a blocking command in flight.
+    pub(super) fn send_heartbeats_if_due(&self, now: Instant) {
+        let mut state = self.state.lock();
+        if now < state.waiting.heartbeat_at + HEARTBEAT_INTERVAL {
+            return;
+        }
+        state.waiting.heartbeat_at = now;
+        let Some((_, LinkTarget::Remote(peer))) = &state.target else { return };
+        let is_blocking = state.items.iter().any(|item| item.logged && may_block(item.count, &item.commands));
+        let polled = state.waiting.asked.keys().map(|(session, _)| *session);
+        let sessions: BTreeSet<u64> = polled.chain(is_blocking.then_some(state.session)).collect();
+        if !sessions.into_iter().all(|session| peer.send_heartbeat(self.shard, session)) {
+            self.search(&mut state, None);
+        }
     }
 
     fn tell(&self, record: Option<Bytes>) {

@@ -39,7 +39,8 @@ struct Lane {
     reads: usize,
     /// Parts not queued yet, because they must wait for earlier ones.
     held: VecDeque<BatchPart>,
-    /// Held parts time out no earlier than this. It is extended whenever the shard answers the client.
+    /// Held parts time out no earlier than this. It is extended whenever the shard answers the client. A client's write
+    /// that is released after its own deadline fails all the same.
     deadline: Option<Instant>,
     mode: LaneMode,
 }
@@ -196,7 +197,7 @@ impl LinkState {
                 return;
             }
             let Some(mut part) = lane.held.pop_front() else { return };
-            part.deadline = part.deadline.max(lane.deadline.unwrap_or(part.deadline));
+            lane.deadline.into_iter().for_each(|renewed| part.renew(renewed));
             if part.deadline <= Instant::now() {
                 answers.push((part.waiter, Err(ReplyError::NOT_APPLIED_NO_LEADER)));
                 continue;

@@ -1,7 +1,7 @@
 //! Sends the parts of one client in slices, after the shard has deferred some of its commands.
 //!
 //! One slice is in flight at a time, and only while the client can accept replies. So a long pipeline is throttled
-//! instead of rejected, and its replies take bounded memory.
+//! instead of rejected, and its replies take bounded memory. Only a client's writes keep their deadline meanwhile.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use meridian_command::{
 use meridian_rt::{Backoff, Retry};
 
 use super::{BatchPart, CompletedParts, Link, hand_out};
-use crate::call::CallWaiter;
+use crate::{DEADLINE_PASSED, call::CallWaiter};
 
 /// Initial and maximum backoff after a slice of which no command was executed.
 const SLICE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
@@ -93,13 +93,13 @@ async fn send_slice(link: &Link, part: &mut BatchPart, count: u32) -> Result<Byt
     let target = Arc::clone(&part.waiter.target);
     Arc::clone(&target).room(part.waiter.part).await;
     if target.is_wanted() {
-        part.deadline = link.finder.deadline();
-    } else if !part.logged || part.deadline <= meridian_rt::clock::Instant::now() {
-        // The writes of a disconnected client are still sent until their deadline, like writes that were never
-        // deferred.
-        return Err(ReplyError::NOT_APPLIED_NO_LEADER);
+        part.renew(link.finder.deadline());
     }
-    let (waiter, replies) = CallWaiter::new();
+    // The writes of a disconnected client are still sent until their deadline, like writes that were never deferred.
+    if !part.logged && !target.is_wanted() || part.deadline <= meridian_rt::clock::Instant::now() {
+        return Err(DEADLINE_PASSED);
+    }
+    let (waiter, replies) = CallWaiter::new(None);
     let commands = part.commands.slice(..wire::bytes_of_first(&part.commands, count));
     let mut answers = CompletedParts::new();
     {

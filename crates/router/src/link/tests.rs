@@ -4,7 +4,7 @@
 use std::{mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use meridian_command::ReplyError;
+use meridian_command::{EngineCommand, ReplyError, wire};
 use meridian_rt::clock::Instant;
 use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
 use parking_lot::Mutex;
@@ -15,6 +15,7 @@ use super::{
     blocked,
 };
 use crate::{
+    call::CallWaiter,
     limits::PART_BYTES,
     local::{Batch, BatchOutcome, LocalReadReply, Replica},
     router::LeaderFinder,
@@ -277,6 +278,45 @@ async fn a_write_that_has_timed_out_is_not_resent() {
 }
 
 #[tokio::test]
+async fn the_leader_gets_the_deadline_of_a_write_but_none_for_the_gap_that_it_leaves() {
+    let world = world();
+    world.lead();
+    let part = world.part(0);
+    let deadline = part.deadline;
+    world.link.submit(part);
+    let refused = world.fake.take().remove(0);
+    assert_eq!(refused.deadline, Some(deadline));
+    refused.ticket.sink.complete(refused.ticket.number, BatchOutcome::Busy);
+    world.lead();
+    assert_eq!(world.fake.take()[0].deadline, Some(deadline), "a retry gets no more time");
+    world.link.expire(deadline);
+    assert_eq!(world.client.answers(), [(0, Err(ReplyError::OUTCOME_UNKNOWN))]);
+    world.lead();
+    assert_eq!(world.fake.take()[0].deadline, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deferred_write_of_a_client_keeps_its_deadline_and_a_deferred_read_does_not() {
+    for (command, times_out) in [(EngineCommand::Incr, true), (EngineCommand::Get, false)] {
+        let world = world();
+        world.lead();
+        let part = world.part(0);
+        let end = part.deadline + Duration::from_secs(1);
+        let (waiter, mut result) = CallWaiter::new(Some(part.deadline));
+        world.link.submit(BatchPart { commands: wire::record(command, &[b"k"]), waiter, ..part });
+        let mut deferred = Vec::new();
+        wire::deferred::put(&mut deferred, 1);
+        while Instant::now() < end {
+            for batch in world.fake.take() {
+                batch.ticket.sink.complete(batch.ticket.number, BatchOutcome::Done(deferred.clone().into()));
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        assert_eq!(result.try_recv().ok(), times_out.then_some(Err(crate::DEADLINE_PASSED)));
+    }
+}
+
+#[tokio::test]
 async fn a_forgotten_session_is_replaced_and_nothing_is_executed_twice() {
     let world = world();
     world.lead();
@@ -360,7 +400,7 @@ async fn a_write_that_no_node_can_read_leaves_no_gap() {
     late.sink.complete(late.number, BatchOutcome::Gap);
     assert_eq!(world.fake.sequences(), [(1, 1), (2, 2), (4, 1)]);
     let again = world.fake.take();
-    assert!(meridian_command::wire::Records::new(&again[1].commands).all(|record| record.is_ok()));
+    assert!(wire::Records::new(&again[1].commands).all(|record| record.is_ok()));
     again.into_iter().for_each(done);
     assert_eq!(world.client.answers().len(), 2);
     // There is no endless retry if the node cannot decode the replacing no-ops either.
@@ -517,7 +557,7 @@ impl Deferring {
             self.counters[lane] += u8::from(logged);
             replies.extend([2, 0, 0, 0, b':', self.counters[lane]]);
         }
-        meridian_command::wire::deferred::put(&mut replies, (batch.count - count) as usize);
+        wire::deferred::put(&mut replies, (batch.count - count) as usize);
         if logged {
             if count < batch.count {
                 self.deferred[lane] = batch.first_sequence + u64::from(batch.count) - 1;

@@ -33,6 +33,7 @@ impl ExecService for Node {
             let message = requests.message().await.transpose()?;
             let answers = message.map(|message| ExecResponses {
                 responses: message.requests.into_iter().map(length).collect(),
+                clock_us: 0,
             });
             Some((answers, (reads, requests)))
         });

@@ -8,6 +8,7 @@ use std::sync::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use meridian_command::{ReplyError, wire::Head};
+use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 
@@ -17,6 +18,7 @@ use crate::{
     link::CollectedReplies,
     merge::{ShareReply, merge},
     redirect::replan::Replanned,
+    with_deadline,
 };
 
 /// The waiter of a resent part. It remembers the part's queue position, and updates the client's in-flight count on
@@ -66,6 +68,10 @@ impl WaitFor for RedirectWaiter {
         target.part_done(part, result);
     }
 
+    fn write_deadline(&self) -> Option<Instant> {
+        self.inner.target.write_deadline()
+    }
+
     fn is_wanted(&self) -> bool {
         self.inner.target.is_wanted()
     }
@@ -107,6 +113,10 @@ impl WaitFor for CountedWaiter {
         self.link.has_returned(self.bytes);
         let PartWaiter { target, part } = self.inner.clone();
         target.part_done(part, result);
+    }
+
+    fn write_deadline(&self) -> Option<Instant> {
+        self.inner.target.write_deadline()
     }
 
     fn is_wanted(&self) -> bool {
@@ -161,6 +171,10 @@ impl WaitFor for ReplyGatherer {
         }
     }
 
+    fn write_deadline(&self) -> Option<Instant> {
+        self.inner.target.write_deadline()
+    }
+
     fn is_wanted(&self) -> bool {
         self.inner.target.is_wanted() && !self.collected.lock().iter().any(CollectedReplies::is_full)
     }
@@ -183,7 +197,11 @@ pub(super) async fn call_all(
         count: 1,
         commands: record.into(),
     };
-    let result = router.call_all(call).await.map(|answers| {
+    let answers = match waiter.target.write_deadline() {
+        Some(deadline) => with_deadline(deadline, router.call_all(call)).await,
+        None => router.call_all(call).await,
+    };
+    let result = answers.map(|answers| {
         let reply =
             |answer: &Bytes| meridian_command::wire::Replies::new(answer).next().unwrap_or_default().to_vec();
         let replies: Vec<Vec<u8>> = answers.iter().map(reply).collect();

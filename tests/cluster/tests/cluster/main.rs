@@ -42,6 +42,7 @@ mod http;
 mod imports;
 mod invocation;
 mod large;
+mod late_writes;
 mod leaving;
 mod live_migrations;
 mod losses;

@@ -11,7 +11,7 @@ use crate::{
     contents::{contents, fill},
     faults::around,
     scripts::see_what_stands_before_them,
-    waiting::{DATA, META, leader_of},
+    waiting::{DATA, META, block, leader_of},
 };
 
 #[test]
@@ -24,32 +24,13 @@ fn a_cluster_is_upgraded_node_by_node_from_the_second_release() -> Result<()> {
     upgrade_from(1)
 }
 
-/// Each version leads and follows the other, and reads the other's log after a restart.
 #[test]
-fn the_newest_release_shares_a_cluster_with_this_version_and_is_gone_back_to() -> Result<()> {
-    let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
-    let old = release.binary();
-    let new = &binary()?;
-    Setup::new(3).binary(old.to_owned()).run(|cluster| {
-        fill(&mut cluster.client(0)?)?;
-        let mut written = Written { filled: contents(&mut cluster.client(0)?, None)?, records: Vec::new() };
-        for node in [0, 1] {
-            written.restart(cluster, node, new)?;
-        }
-        written.is_on_every_replica(cluster)?;
-        written.restart(cluster, 0, old)?;
-        wait_equal(cluster)?;
-        for node in [0, 2] {
-            written.restart(cluster, node, new)?;
-        }
-        wait_equal(cluster)?;
-        written.is_read_by(&mut cluster.client(0)?)
-    });
-    Ok(())
+fn a_cluster_is_upgraded_node_by_node_from_the_third_release() -> Result<()> {
+    upgrade_from(2)
 }
 
 /// The formats of the releases, by the commits that name them.
-const RELEASES: [(&str, u64); 2] = [("ed043e0", 1), ("0b414c3", 4)];
+const RELEASES: [(&str, u64); 3] = [("ed043e0", 1), ("0b414c3", 4), ("eb39ebb", 5)];
 
 fn upgrade_from(index: usize) -> Result<()> {
     let (name, format) = RELEASES[index];
@@ -78,12 +59,14 @@ fn upgrade(cluster: &mut Cluster, old: &Path, old_format: u64, new: &Path) -> Re
     let refused = cluster.client(0)?.pipeline(&once)?.pop();
     let is_refused = matches!(&refused, Some(Value::Error(text)) if text.contains("once every node"));
     ensure!(is_refused == (old_format == 1), "{refused:?}");
-    let refused = cluster.client(0)?.call(&["CONFIG", "SET", "command-max-work", "200000000"]);
-    ensure!(refused.is_err(), "{refused:?}");
-    // The refusal comes from this version's checks, or from a meta leader that does not know the call.
-    for meta_leader in [0, 2] {
-        let_lead(cluster, META, meta_leader)?;
-        new_settings_are_refused(cluster, new).with_context(|| format!("node {meta_leader} leads"))?;
+    if old_format < 5 {
+        let refused = cluster.client(0)?.call(&["CONFIG", "SET", "command-max-work", "200000000"]);
+        ensure!(refused.is_err(), "{refused:?}");
+        // The refusal comes from this version's checks, or from a meta leader that does not know the call.
+        for meta_leader in [0, 2] {
+            let_lead(cluster, META, meta_leader)?;
+            new_settings_are_refused(cluster, new).with_context(|| format!("node {meta_leader} leads"))?;
+        }
     }
     written.is_on_every_replica(cluster)?;
     // One goes back before all go on.
@@ -150,6 +133,9 @@ impl Written {
             for proxy in 0..3 {
                 see_what_stands_before_them(&mut cluster.client(proxy)?)
                     .with_context(|| format!("node {node} leads, asked through node {proxy}"))?;
+                let mut blocked = block(cluster, proxy, &["BLPOP", "awaited", "0"])?;
+                client.call(&["RPUSH", "awaited", "element"])?;
+                ensure!(matches!(blocked.read()?, Value::Array(_)), "node {node} leads, node {proxy} waits");
             }
             client.call(&["DEL", "place:0", "place:1", "place:2", "place:3"])?;
             self.is_read_by(&mut client).with_context(|| format!("on node {node}"))?;

@@ -151,6 +151,46 @@ fn a_client_whose_node_is_stopped_takes_no_element_with_it() {
 }
 
 #[test]
+fn jobs_stay_in_their_list_when_the_workers_have_died_with_the_leader() {
+    Setup::new(3).run(|cluster| {
+        let leader = leader_of_data(cluster)?;
+        let other = (leader + 1) % 3;
+        let _dead =
+            (0..3).map(|_| block(cluster, leader, &["BRPOP", "jobs", "0"])).collect::<Result<Vec<_>>>()?;
+        let mut alive = block(cluster, other, &["BRPOP", "jobs", "0"])?;
+        let mut producer = cluster.client(other)?;
+        cluster.node(leader).kill();
+        producer.call(&["LPUSH", "jobs", "a", "b", "c", "d"])?;
+        let served = texts(&alive.read()?);
+        ensure!(served == ["jobs", "a"], "{served:?}");
+        let left = texts(&producer.call(&["LRANGE", "jobs", "0", "-1"])?);
+        ensure!(left == ["d", "c", "b"], "{left:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_frozen_worker_takes_no_job_after_a_second_and_works_again_when_it_thaws() {
+    /// The manual's bound, and a margin for the heartbeats that are under way.
+    const BOUND: Duration = Duration::from_millis(1200);
+    Setup::new(3).run(|cluster| {
+        let leader = leader_of_data(cluster)?;
+        let frozen = (leader + 1) % 3;
+        let mut worker = block(cluster, frozen, &["BRPOP", "jobs", "0"])?;
+        let mut producer = cluster.client(leader)?;
+        cluster.node(frozen).pause()?;
+        // A round trip through the log, so that the leader has read all that the frozen node has sent.
+        producer.call(&["SET", "other", "key"])?;
+        thread::sleep(BOUND);
+        producer.call(&["LPUSH", "jobs", "a"])?;
+        ensure!(producer.call(&["LLEN", "jobs"])? == Value::Integer(1), "the frozen worker took the job");
+        cluster.node(frozen).resume()?;
+        ensure!(texts(&worker.read()?) == ["jobs", "a"]);
+        Ok(())
+    });
+}
+
+#[test]
 fn watched_keys_stay_watched_after_their_leader_has_gone() {
     with_leaders_leaving(|cluster, leaves, leader, [one, other]| {
         let kept = format!("{leaves:?}:kept");

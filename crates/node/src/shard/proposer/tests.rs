@@ -26,6 +26,7 @@ fn batch(lane: u32, command: EngineCommand, args: &[&[u8]]) -> Batch {
         commands: commands.into(),
         lane,
         slot_version: 0,
+        deadline: None,
         ticket: BatchTicket { sink: Arc::new(Nobody), number: 0 },
     }
 }
@@ -86,4 +87,41 @@ fn between_regions_a_command_does_not_wait_for_the_entry_before_it() {
     last_left(100);
     queue.in_flight.store(ENTRIES_IN_FLIGHT_MAX, Ordering::Relaxed);
     assert!(queue.drain().is_none() && queue.gathered_at().is_none(), "so many are enough");
+}
+
+/// A proxy in another process.
+#[derive(Debug, Default)]
+struct Remote(Mutex<Vec<BatchOutcome>>);
+
+impl OutcomeSink for Remote {
+    fn complete(self: Arc<Self>, _: u64, outcome: BatchOutcome) {
+        self.0.lock().push(outcome);
+    }
+
+    fn liveness(&self) -> Liveness {
+        Liveness::Heartbeats
+    }
+}
+
+#[test]
+fn late_writes_and_blocking_commands_of_silent_proxies_stay_out_of_the_log() {
+    let now = clock::Instant::now();
+    let proxy = Arc::new(Remote::default());
+    let of_proxy = |command, deadline| Batch {
+        session: 1,
+        deadline,
+        ticket: BatchTicket { sink: Arc::clone(&proxy) as _, number: 0 },
+        ..batch(1, command, &[b"k", b"0"])
+    };
+    let mut batches = [
+        of_proxy(EngineCommand::Set, Some(now)),
+        of_proxy(EngineCommand::Set, Some(now + Duration::from_millis(1))),
+        of_proxy(EngineCommand::Set, None),
+        of_proxy(EngineCommand::Blpop, None),
+    ];
+    refuse_stale(&mut batches, &SessionClaims::default(), now);
+    assert_eq!(batches.each_ref().map(|batch| batch.count), [0, 1, 1, 0]);
+    let done = || BatchOutcome::Done(Bytes::new());
+    batches.into_iter().for_each(|batch| batch.ticket.sink.complete(0, done()));
+    assert_eq!(*proxy.0.lock(), [BatchOutcome::Busy, done(), done(), BatchOutcome::Busy]);
 }

@@ -43,6 +43,8 @@ pub(super) struct Log {
     session: u64,
     /// The last sequence of the session.
     sequence: u64,
+    /// Whether the leader hears from the session's proxy.
+    is_claimed: bool,
     /// What SCRIPT LOAD and EVAL have made known, by their SHA-1.
     shas: Vec<Vec<u8>>,
     /// Watched keys with their moments.
@@ -55,6 +57,7 @@ pub(super) struct Log {
 pub(super) struct Seen {
     published: usize,
     late: usize,
+    suspended: usize,
     failed_transactions: usize,
     ran: usize,
     ended: usize,
@@ -75,10 +78,11 @@ pub(super) struct Seen {
 
 impl Seen {
     /// How often each of what must happen has happened.
-    pub(super) fn counts(&self) -> [(&'static str, usize); 14] {
+    pub(super) fn counts(&self) -> [(&'static str, usize); 15] {
         [
             ("published", self.published),
             ("late replies", self.late),
+            ("entries with suspended clients", self.suspended),
             ("failed transactions", self.failed_transactions),
             ("scripts", self.ran),
             ("scripts at their limit", self.ended),
@@ -156,6 +160,7 @@ impl Log {
             time_ms: START_MS,
             session: 9,
             sequence: 0,
+            is_claimed: true,
             shas: Vec::new(),
             watched: Vec::new(),
             seen: Seen::default(),
@@ -211,7 +216,7 @@ impl Log {
             return self.scripting();
         }
         // Earlier formats leave the result to the shape of the tree.
-        if self.format == Format::NEWEST && self.random.random_bool(0.03) {
+        if self.format.has(Feature::LayoutIndependence) && self.random.random_bool(0.03) {
             return match BY_NAME.get(self.random.random_range(0..=BY_NAME.len())) {
                 Some(call) => texts(&call.split(' ').collect::<Vec<_>>()),
                 None => {
@@ -335,7 +340,7 @@ impl Log {
             }
             17 => make(EngineCommand::RenewWaiters, &[&session, &[]]),
             18 => make(EngineCommand::MoveSlots, &[&SlotMoveOrder::Free.encode()]),
-            10 if self.format == Format::NEWEST => make(
+            10 if self.format.has(Feature::Budgets) => make(
                 EngineCommand::Setting,
                 &[b"batch-max-work", if self.random.random_bool(0.2) { b"150" } else { b"5000000" }],
             ),
@@ -463,7 +468,7 @@ impl Log {
 
     /// What clients send in one section.
     fn commands(&mut self) -> Vec<(EngineCommand, Vec<u8>)> {
-        if self.format == Format::NEWEST && self.random.random_bool(0.02) {
+        if self.format.has(Feature::RandomPerCommand) && self.random.random_bool(0.02) {
             return self.draw_behind_script();
         }
         let count = self.random.random_range(1..4);
@@ -529,7 +534,14 @@ impl Log {
 
     fn builder(&mut self) -> Builder {
         self.time_ms = self.time_ms.max(self.engine.time_ms());
-        Builder::with_format(self.format, Header { time_ms: self.time_ms, seed: self.random.random() })
+        let header = Header { time_ms: self.time_ms, seed: self.random.random() };
+        let mut builder = Builder::with_format(self.format, header);
+        self.is_claimed ^= self.random.random_bool(0.1);
+        // Expired sessions may still have blocked clients.
+        builder.claim((1..=self.session).filter(|session| self.is_claimed || *session < self.session));
+        let suspends = self.format.has(Feature::ClaimedWaiters) && !self.is_claimed;
+        self.seen.suspended += usize::from(suspends && self.engine.waiters().len() > 0);
+        builder
     }
 
     /// The head of a section that the leader adds.
