@@ -50,8 +50,6 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
 /// Tickets from this value on belong to leader probes.
 const FIRST_PROBE_TICKET: u64 = 1 << 63;
-/// The ticket of heartbeats, whose responses are ignored.
-const HEARTBEAT_TICKET: u64 = u64::MAX;
 
 /// The callbacks through which a peer reports to the router and reads the cluster map.
 pub(crate) trait PeerEvents: Send + Sync {
@@ -129,11 +127,6 @@ impl ExecStream {
     /// The value for [`ExecRequest::deadline_us`] in a request for [`ExecStream::send`], which translates it.
     pub(crate) fn deadline_us(&self, deadline: Instant) -> u64 {
         micros_since(self.epoch, deadline)
-    }
-
-    /// Tells the node that a session with blocked clients is alive; `false` if the stream is known to be down.
-    pub(crate) fn send_heartbeat(&self, shard: ShardId, session: u64) -> bool {
-        self.send(ExecRequest { ticket: HEARTBEAT_TICKET, shard: shard.0, session, ..Default::default() })
     }
 
     /// Asks the node whether it leads a shard. `None` if the stream is down.

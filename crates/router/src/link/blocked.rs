@@ -2,9 +2,9 @@
 //!
 //! Pending polls are resent to every new leader. Each send has its own ticket, and responses to older tickets are
 //! ignored. Replies that have arrived or are no longer needed are acknowledged to the shard after a second, or at once
-//! when a client has disconnected. While any client is blocked, the link also sends a periodic keepalive: an otherwise
-//! idle link would not notice a leader change. A remote leader gets heartbeats too, without which it serves none of the
-//! blocked clients.
+//! when a client has disconnected. While any client is blocked, the link also logs a periodic keepalive, so that
+//! its session does not expire. A remote leader gets heartbeats too: without them it serves none of the blocked clients,
+//! and its responses tell an otherwise idle link of a leader change.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,6 +24,8 @@ use crate::local::{BatchOutcome, BatchTicket, OutcomeSink, may_block};
 
 /// The bit that marks the tickets of polls.
 pub(super) const TICKET: u64 = 1 << 62;
+/// The bits that mark the ticket of a heartbeat. The lower bits hold the link's attempt.
+const HEARTBEAT_TICKET: u64 = TICKET | 1 << 60;
 /// How often a link with pending polls sends a keepalive.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(8);
 /// How often a remote leader gets a heartbeat for each session with blocking commands. A claim there lasts a second.
@@ -248,8 +250,14 @@ impl Link {
         }
     }
 
-    /// Handles the response to a poll.
+    /// Handles the response to a poll or a heartbeat.
     pub(super) fn settle_waiting(&self, state: &mut LinkState, ticket: u64, outcome: BatchOutcome) {
+        if let BatchOutcome::NotLeader(hint) = outcome
+            && ticket == HEARTBEAT_TICKET | state.attempt
+        {
+            // The new leader serves none of the blocked clients until it hears from this process.
+            return self.search(state, hint);
+        }
         let Some(origin) = state.waiting.tickets.get(&ticket).copied() else { return };
         let late = match outcome {
             BatchOutcome::Done(reply) => BlockedReply::Reply(reply),
@@ -290,7 +298,10 @@ impl Link {
         let is_blocking = state.items.iter().any(|item| item.logged && may_block(item.count, &item.commands));
         let polled = state.waiting.asked.keys().map(|(session, _)| *session);
         let sessions: BTreeSet<u64> = polled.chain(is_blocking.then_some(state.session)).collect();
-        if !sessions.into_iter().all(|session| peer.send_heartbeat(self.shard, session)) {
+        let ticket = HEARTBEAT_TICKET | state.attempt;
+        let heartbeat =
+            |session| ExecRequest { ticket, shard: self.shard.0, session, ..ExecRequest::default() };
+        if !sessions.into_iter().all(|session| peer.send(heartbeat(session))) {
             self.search(&mut state, None);
         }
     }
