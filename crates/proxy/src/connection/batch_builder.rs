@@ -112,6 +112,8 @@ struct OpenPart {
     database: DatabaseId,
     count: u32,
     commands: Vec<u8>,
+    /// The part contains a write. Reads may go through the Raft log too.
+    writes: bool,
     /// The part calls scripts by their SHA-1.
     by_sha: bool,
     /// The part contains read-only scripts or transactions.
@@ -129,6 +131,7 @@ struct OpenPartHead {
     database: DatabaseId,
     count: u32,
     placed: bool,
+    writes: bool,
 }
 
 impl OpenPart {
@@ -143,8 +146,8 @@ impl OpenPart {
     }
 
     fn close(self) -> (OpenPartHead, Bytes) {
-        let OpenPart { of, database, count, commands, placed, .. } = self;
-        (OpenPartHead { of, database, count, placed }, Bytes::from(commands))
+        let OpenPart { of, database, count, commands, placed, writes, .. } = self;
+        (OpenPartHead { of, database, count, placed, writes }, Bytes::from(commands))
     }
 }
 
@@ -405,6 +408,7 @@ impl BatchBuilder {
         let open = &mut self.parts[part];
         open.count += 1;
         open.scripts |= script;
+        open.writes |= writes;
         let level = if is_follower_readable(head.command) { context.reads } else { ReadLevel::Linearizable };
         open.demand.add(level);
         let start = open.commands.len();
@@ -421,7 +425,7 @@ impl BatchBuilder {
         let part = self.open(PartRoute { link, logged }, context.database, placed);
         let open = &mut self.parts[part];
         (open.count, open.commands, open.by_sha, open.scripts) = (1, record, by_sha, script);
-        open.demand = demand;
+        (open.demand, open.writes) = (demand, writes);
         part
     }
 
@@ -438,6 +442,7 @@ impl BatchBuilder {
             database,
             count: 0,
             commands: Vec::with_capacity(if self.parts.is_empty() { self.expected.part_bytes } else { 0 }),
+            writes: false,
             by_sha: false,
             scripts: false,
             placed,
@@ -514,11 +519,11 @@ impl BatchBuilder {
         for index in pending {
             let (head, commands) = &mut parts[index];
             let waiter = PartWaiter { target: Arc::clone(&batch) as _, part: index };
-            let deadline = match head.of.logged {
+            let deadline = match head.writes {
                 true => batch.deadline(),
                 false => waited_until.unwrap_or_else(|| db.process.router.deadline()),
             };
-            if head.of.logged && deadline <= started {
+            if head.writes && deadline <= started {
                 waiter.target.part_done(index, Err(DEADLINE_PASSED));
             } else {
                 self.submit(*head, std::mem::take(commands), deadline, session.id(), waiter);
@@ -536,7 +541,7 @@ impl BatchBuilder {
         client: u64,
         waiter: PartWaiter,
     ) {
-        let OpenPartHead { of: PartRoute { link, logged }, database, count, placed } = head;
+        let OpenPartHead { of: PartRoute { link, logged }, database, count, placed, .. } = head;
         let link = self.table.link(link);
         let slot_version = self.table.version_on(database, link.shard());
         link.submit(BatchPart {
@@ -617,6 +622,7 @@ mod tests {
             database: DatabaseId::DEFAULT,
             count: 2,
             commands: b"abcdef".to_vec(),
+            writes: false,
             by_sha: false,
             scripts: false,
             placed: false,

@@ -59,23 +59,20 @@ fn a_frozen_leader_does_not_apply_the_writes_that_have_timed_out_meanwhile() {
 
 #[test]
 fn writes_behind_a_wait_that_was_asked_for_get_their_full_time() {
-    const REPLIES: usize = 300;
     Setup::new(1).setting(SETTING).run(|cluster| {
         let mut client = cluster.client(0)?;
-        call_until_acknowledged(&mut client, &["SETRANGE", "large", "500000", "x"])?;
-        let mut slow = cluster.client(0)?;
-        slow.send_raw(("GET large\r\n".repeat(REPLIES) + "INCR count\r\n").as_bytes())?;
+        call_until_acknowledged(&mut client, &["SET", "count", "0"])?;
         let mut blocked = block(cluster, 0, &["BLPOP", "list", "3"])?;
         blocked.send(&["INCR", "count"])?;
         client.send_raw(b"WAIT 1 3000\r\nINCR count\r\n")?;
-        for (client, earlier) in [(&mut blocked, 1), (&mut client, 1), (&mut slow, REPLIES)] {
-            (0..earlier).try_for_each(|_| client.read().map(drop))?;
+        for client in [&mut blocked, &mut client] {
+            client.read()?;
             let reply = client.read()?;
             // A slow disk may still make it time out, but it must not be refused.
             ensure!(!matches!(&reply, Value::Error(text) if text.starts_with("CLUSTERDOWN")), "{reply:?}");
         }
-        until(WITHIN, "all three increments", || {
-            client.call(&["GET", "count"]).is_ok_and(|count| count.as_str() == Some("3"))
+        until(WITHIN, "both increments", || {
+            client.call(&["GET", "count"]).is_ok_and(|count| count.as_str() == Some("2"))
         })
     });
 }

@@ -259,7 +259,9 @@ pub(crate) fn see_what_stands_before_them(client: &mut Client) -> Result<()> {
         commands.push(words(&["SET", &key, &index.to_string()]));
         commands.push(words(&["EVALSHA_RO", &sha, "1", &key]));
     }
-    for (index, replies) in client.pipeline(&commands)?.chunks(7).enumerate() {
+    // In several pipelines: each script takes a round trip, and the writes of a pipeline share one deadline.
+    let replies = commands.chunks(7 * ROUNDS).map(|commands| client.pipeline(commands));
+    for (index, replies) in replies.collect::<Result<Vec<_>, _>>()?.concat().chunks(7).enumerate() {
         let came: Vec<_> = replies.iter().map(Value::as_str).collect();
         let ok = Some("OK");
         let value = index.to_string();
