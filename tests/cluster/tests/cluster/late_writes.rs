@@ -7,7 +7,7 @@ use meridian_testkit::{Client, Setup, Value, until};
 
 use crate::{
     WITHIN, call_until_acknowledged,
-    waiting::{block, leader_of_data},
+    waiting::{block, freeze, leader_of_data},
 };
 
 const SETTING: &str = "command_timeout = \"2s\"";
@@ -30,7 +30,7 @@ fn a_frozen_process_does_not_apply_the_writes_in_its_sockets() {
         let mut client = cluster.client(frozen)?;
         let mut flusher = cluster.client(frozen)?;
         call_until_acknowledged(&mut client, &["SET", "key", "first"])?;
-        cluster.node(frozen).pause()?;
+        freeze(cluster, frozen)?;
         client.send(&["SET", "key", "older"])?;
         flusher.send(&["FLUSHDB"])?;
         thread::sleep(TOO_LONG);
@@ -49,7 +49,7 @@ fn a_frozen_leader_does_not_apply_the_writes_that_have_timed_out_meanwhile() {
         let leader = leader_of_data(cluster)?;
         let mut client = cluster.client((leader + 1) % 3)?;
         call_until_acknowledged(&mut client, &["SET", "key", "first"])?;
-        cluster.node(leader).pause()?;
+        freeze(cluster, leader)?;
         let reply = client.call(&["SET", "key", "late"]);
         ensure!(reply.is_err(), "{reply:?}");
         cluster.node(leader).resume()?;

@@ -2,7 +2,7 @@
 //! and nothing happens twice.
 
 use std::{
-    thread,
+    fs, thread,
     time::{Duration, Instant},
 };
 
@@ -78,6 +78,18 @@ pub(crate) fn block(cluster: &Cluster, node: usize, command: &[&str]) -> Result<
     client.send(command)?;
     until(WITHIN, command[0], || blocked(cluster, node).is_ok_and(|now| now > before))?;
     Ok(client)
+}
+
+/// Pauses a node, and waits until all its threads stand still: a signal does not stop them at once.
+pub(crate) fn freeze(cluster: &mut Cluster, node: usize) -> Result<()> {
+    cluster.node(node).pause()?;
+    let threads = format!("/proc/{}/task", cluster.node(node).process_id().context("the node runs")?);
+    let is_stopped = |thread: fs::DirEntry| {
+        fs::read_to_string(thread.path().join("status")).is_ok_and(|status| status.contains("State:\tT"))
+    };
+    until(WITHIN, "all threads to stop", || {
+        fs::read_dir(&threads).is_ok_and(|threads| threads.flatten().all(is_stopped))
+    })
 }
 
 fn texts(value: &Value) -> Vec<String> {
@@ -178,7 +190,7 @@ fn a_frozen_worker_takes_no_job_after_a_second_and_works_again_when_it_thaws() {
         let frozen = (leader + 1) % 3;
         let mut worker = block(cluster, frozen, &["BRPOP", "jobs", "0"])?;
         let mut producer = cluster.client(leader)?;
-        cluster.node(frozen).pause()?;
+        freeze(cluster, frozen)?;
         // A round trip through the log, so that the leader has read all that the frozen node has sent.
         producer.call(&["SET", "other", "key"])?;
         thread::sleep(BOUND);
