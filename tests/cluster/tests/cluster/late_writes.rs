@@ -1,7 +1,5 @@
 //! A write is not applied after `command_timeout`, wherever it has waited. Waits that its client asked for do not count.
 
-use std::{thread, time::Duration};
-
 use anyhow::{Result, ensure};
 use meridian_testkit::{Client, Setup, Value, until};
 
@@ -11,8 +9,6 @@ use crate::{
 };
 
 const SETTING: &str = "command_timeout = \"2s\"";
-/// Longer than that timeout.
-const TOO_LONG: Duration = Duration::from_secs(3);
 
 /// Checks the value of `key` after a write through the same process, which follows all that the process still holds.
 fn expect_value(client: &mut Client, wanted: &str) -> Result<()> {
@@ -33,7 +29,8 @@ fn a_frozen_process_does_not_apply_the_writes_in_its_sockets() {
         freeze(cluster, frozen)?;
         client.send(&["SET", "key", "older"])?;
         flusher.send(&["FLUSHDB"])?;
-        thread::sleep(TOO_LONG);
+        // The clients wait for longer than the timeout.
+        cluster.client(leader)?.call(&["BLPOP", "nothing", "3"])?;
         call_until_acknowledged(&mut cluster.client(leader)?, &["SET", "key", "newer"])?;
         cluster.node(frozen).resume()?;
         for reply in [client.read()?, flusher.read()?] {

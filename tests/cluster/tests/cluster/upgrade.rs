@@ -29,6 +29,30 @@ fn a_cluster_is_upgraded_node_by_node_from_the_third_release() -> Result<()> {
     upgrade_from(2)
 }
 
+/// Each version leads and follows the other, and reads the other's log after a restart.
+#[test]
+fn the_newest_release_shares_a_cluster_with_this_version_and_is_gone_back_to() -> Result<()> {
+    let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
+    let old = release.binary();
+    let new = &binary()?;
+    Setup::new(3).binary(old.to_owned()).run(|cluster| {
+        fill(&mut cluster.client(0)?)?;
+        let mut written = Written { filled: contents(&mut cluster.client(0)?, None)?, records: Vec::new() };
+        for node in [0, 1] {
+            written.restart(cluster, node, new)?;
+        }
+        written.is_on_every_replica(cluster)?;
+        written.restart(cluster, 0, old)?;
+        wait_equal(cluster)?;
+        for node in [0, 2] {
+            written.restart(cluster, node, new)?;
+        }
+        wait_equal(cluster)?;
+        written.is_read_by(&mut cluster.client(0)?)
+    });
+    Ok(())
+}
+
 /// The formats of the releases, by the commits that name them.
 const RELEASES: [(&str, u64); 3] = [("ed043e0", 1), ("0b414c3", 4), ("eb39ebb", 5)];
 

@@ -183,17 +183,15 @@ fn jobs_stay_in_their_list_when_the_workers_have_died_with_the_leader() {
 
 #[test]
 fn a_frozen_worker_takes_no_job_after_a_second_and_works_again_when_it_thaws() {
-    /// The manual's bound, and a margin for the heartbeats that are under way.
-    const BOUND: Duration = Duration::from_millis(1200);
+    /// The manual's bound in seconds, and a margin for the heartbeats that are under way.
+    const BOUND: &str = "1.2";
     Setup::new(3).run(|cluster| {
         let leader = leader_of_data(cluster)?;
         let frozen = (leader + 1) % 3;
         let mut worker = block(cluster, frozen, &["BRPOP", "jobs", "0"])?;
         let mut producer = cluster.client(leader)?;
         freeze(cluster, frozen)?;
-        // A round trip through the log, so that the leader has read all that the frozen node has sent.
-        producer.call(&["SET", "other", "key"])?;
-        thread::sleep(BOUND);
+        producer.call(&["BLPOP", "nothing", BOUND])?;
         producer.call(&["LPUSH", "jobs", "a"])?;
         ensure!(producer.call(&["LLEN", "jobs"])? == Value::Integer(1), "the frozen worker took the job");
         cluster.node(frozen).resume()?;

@@ -91,7 +91,8 @@ fn with_key(line: &str, key: &str) -> Call {
 /// Starts a client for each blocking command on the node `host`.
 pub(crate) fn start_waiters(host: &str, client: impl Fn() -> Client) {
     for commands in COMMANDS {
-        let (host, client) = (host.to_owned(), client());
+        let host = host.to_owned();
+        let client = client();
         tokio::spawn(async move {
             tokio::select! {
                 biased;
