@@ -2,7 +2,7 @@
 //! and nothing happens twice.
 
 use std::{
-    thread,
+    fs, thread,
     time::{Duration, Instant},
 };
 
@@ -80,6 +80,18 @@ pub(crate) fn block(cluster: &Cluster, node: usize, command: &[&str]) -> Result<
     Ok(client)
 }
 
+/// Pauses a node, and waits until all its threads stand still: a signal does not stop them at once.
+pub(crate) fn freeze(cluster: &mut Cluster, node: usize) -> Result<()> {
+    cluster.node(node).pause()?;
+    let threads = format!("/proc/{}/task", cluster.node(node).process_id().context("the node runs")?);
+    let is_stopped = |thread: fs::DirEntry| {
+        fs::read_to_string(thread.path().join("status")).is_ok_and(|status| status.contains("State:\tT"))
+    };
+    until(WITHIN, "all threads to stop", || {
+        fs::read_dir(&threads).is_ok_and(|threads| threads.flatten().all(is_stopped))
+    })
+}
+
 fn texts(value: &Value) -> Vec<String> {
     match value {
         Value::Array(parts) => parts.iter().flat_map(texts).collect(),
@@ -146,6 +158,44 @@ fn a_client_whose_node_is_stopped_takes_no_element_with_it() {
             cluster.start_node(stopped)?;
             cluster.wait_ready()?;
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn jobs_stay_in_their_list_when_the_workers_have_died_with_the_leader() {
+    Setup::new(3).run(|cluster| {
+        let leader = leader_of_data(cluster)?;
+        let other = (leader + 1) % 3;
+        let _dead =
+            (0..3).map(|_| block(cluster, leader, &["BRPOP", "jobs", "0"])).collect::<Result<Vec<_>>>()?;
+        let mut alive = block(cluster, other, &["BRPOP", "jobs", "0"])?;
+        let mut producer = cluster.client(other)?;
+        cluster.node(leader).kill();
+        producer.call(&["LPUSH", "jobs", "a", "b", "c", "d"])?;
+        let served = texts(&alive.read()?);
+        ensure!(served == ["jobs", "a"], "{served:?}");
+        let left = texts(&producer.call(&["LRANGE", "jobs", "0", "-1"])?);
+        ensure!(left == ["d", "c", "b"], "{left:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_frozen_worker_takes_no_job_after_a_second_and_works_again_when_it_thaws() {
+    /// The manual's bound in seconds, and a margin for the heartbeats that are under way.
+    const BOUND: &str = "1.2";
+    Setup::new(3).run(|cluster| {
+        let leader = leader_of_data(cluster)?;
+        let frozen = (leader + 1) % 3;
+        let mut worker = block(cluster, frozen, &["BRPOP", "jobs", "0"])?;
+        let mut producer = cluster.client(leader)?;
+        freeze(cluster, frozen)?;
+        producer.call(&["BLPOP", "nothing", BOUND])?;
+        producer.call(&["LPUSH", "jobs", "a"])?;
+        ensure!(producer.call(&["LLEN", "jobs"])? == Value::Integer(1), "the frozen worker took the job");
+        cluster.node(frozen).resume()?;
+        ensure!(texts(&worker.read()?) == ["jobs", "a"]);
         Ok(())
     });
 }
