@@ -72,6 +72,10 @@ pub struct Setup {
     metrics: bool,
     /// Whether clients are that know Redis Cluster.
     cluster_clients: bool,
+    /// Whether nodes have `sentinel_listen`.
+    sentinels: bool,
+    /// Whether nodes have `monitored_listen`.
+    monitored: bool,
 }
 
 impl Setup {
@@ -96,6 +100,8 @@ impl Setup {
             wrapper: Vec::new(),
             metrics: false,
             cluster_clients: false,
+            sentinels: false,
+            monitored: false,
         }
     }
 
@@ -104,6 +110,20 @@ impl Setup {
     pub fn cluster_clients(mut self) -> Setup {
         self.cluster_clients = true;
         self
+    }
+
+    /// Serves Sentinel clients too, at a listener of their own.
+    #[must_use]
+    pub fn sentinels(mut self) -> Setup {
+        self.sentinels = true;
+        self
+    }
+
+    /// As [`Setup::sentinels`], and the Sentinels name listeners whose role follows the leader.
+    #[must_use]
+    pub fn monitored(mut self) -> Setup {
+        self.monitored = true;
+        self.sentinels()
     }
 
     /// A node that allocates more than this many bytes aborts (`RLIMIT_DATA`). Has no effect in a [`Network`].
@@ -409,6 +429,12 @@ impl Cluster {
         }
         if self.setup.cluster_clients {
             settings.push(format!("cluster_listen = \"{}\"", self.nodes[index].cluster_listen()));
+        }
+        if self.setup.sentinels {
+            settings.push(format!("sentinel_listen = \"{}\"", self.nodes[index].sentinel_listen()));
+        }
+        if self.setup.monitored {
+            settings.push(format!("monitored_listen = \"{}\"", self.nodes[index].monitored_listen()));
         }
         self.nodes[index].start(command, &settings)
     }

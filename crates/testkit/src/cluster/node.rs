@@ -102,6 +102,16 @@ impl Node {
         SocketAddr::new(self.client_listen.ip(), self.client_listen.port() + 3000)
     }
 
+    /// Its `sentinel_listen`, if the [`Setup`](super::Setup) has Sentinels.
+    pub fn sentinel_listen(&self) -> SocketAddr {
+        SocketAddr::new(self.client_listen.ip(), self.client_listen.port() + 5000)
+    }
+
+    /// Its `monitored_listen`, if the [`Setup`](super::Setup) has one.
+    pub fn monitored_listen(&self) -> SocketAddr {
+        SocketAddr::new(self.client_listen.ip(), self.client_listen.port() + 6000)
+    }
+
     /// Tells it other addresses of other processes, from its next start on.
     pub fn join(&mut self, others: Vec<SocketAddr>) {
         self.join = others;
