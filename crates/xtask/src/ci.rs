@@ -61,7 +61,7 @@ pub(crate) fn run(options: &CiOptions) -> Result<()> {
 fn static_checks(options: &CiOptions) -> Result<()> {
     step("format", &mut cargo(&["fmt", "--all", "--check"])?)?;
     timings::record("tidy", || tidy::run(true))?;
-    lint::run()?;
+    lint::run(options.full)?;
     test_build::everything()?;
     if options.full || options.no_tests {
         step("clippy of the released features", &mut cargo(&LINT_AS_RELEASED)?)?;

@@ -1,7 +1,8 @@
 //! Linters and type checkers for the files that are not Rust. `scripts/setup` installs them.
 //!
 //! Every JavaScript, TypeScript, Python and shell file is linted unless [`EXEMPT_LIST`] names it, and type-checked unless it is
-//! a test. Errors in an exempt file do not count when a checked file imports it.
+//! a test. Errors in an exempt file do not count when a checked file imports it. Ruby and PHP files are linted only in the full
+//! tier, so that the first needs neither language.
 //!
 //! The web console runs in a browser and has its own configuration. Its check also fails if the committed build is stale.
 
@@ -26,7 +27,9 @@ const TSC_FLAGS: &str = "--noEmit --allowJs --checkJs --strict --skipLibCheck --
 enum Language {
     /// TypeScript too.
     JavaScript,
+    Php,
     Python,
+    Ruby,
     Shell,
 }
 
@@ -36,11 +39,11 @@ struct SourceFile {
     is_exempt: bool,
 }
 
-/// Runs every tool that has files to check.
+/// Runs every tool that has files to check; those for Ruby and PHP only if `is_full`.
 ///
 /// # Errors
 /// If a tool is not installed or has findings.
-pub(crate) fn run() -> Result<()> {
+pub(crate) fn run(is_full: bool) -> Result<()> {
     let root = root()?;
     let target = target_directory()?;
     let linters = target.join("linters");
@@ -62,6 +65,18 @@ pub(crate) fn run() -> Result<()> {
     };
 
     check("shellcheck", &mut tool(Path::new("shellcheck"), &root), Language::Shell, true)?;
+    if is_full {
+        let is_installed = |program| Command::new(program).arg("--version").output().is_ok();
+        ensure!(
+            is_installed("rubocop") && is_installed("phpcs"),
+            "a linter is missing: run scripts/setup --full"
+        );
+        let mut rubocop = tool(Path::new("rubocop"), &root);
+        rubocop.args(["--cache", "false", "--format", "quiet", "--config", ".config/lint/rubocop.yml"]);
+        check("rubocop", &mut rubocop, Language::Ruby, true)?;
+        let mut phpcs = tool(Path::new("phpcs"), &root);
+        check("phpcs", phpcs.arg("--standard=PSR12"), Language::Php, true)?;
+    }
 
     let mut ruff = tool(&linters.join("python/bin/ruff"), &root);
     ruff.args(["check", "--no-cache", "--config", ".config/lint/ruff.toml"]);
@@ -128,7 +143,9 @@ fn language(path: &Path, start: &str) -> Option<Language> {
         || start.lines().next()?.strip_prefix("#!")?.rsplit(['/', ' ']).find(|word| !word.starts_with('-'));
     match path.extension().map_or_else(interpreter, |extension| extension.to_str())? {
         "js" | "mjs" | "cjs" | "ts" | "mts" | "cts" => Some(Language::JavaScript),
+        "php" => Some(Language::Php),
         "py" | "python" | "python3" => Some(Language::Python),
+        "rb" | "ruby" => Some(Language::Ruby),
         "sh" | "bash" => Some(Language::Shell),
         _ => None,
     }
@@ -173,6 +190,8 @@ mod tests {
             ("run", "#!/usr/bin/env bash\nset -e", Some(Language::Shell)),
             ("run", "#!/bin/sh -e\n", Some(Language::Shell)),
             ("run", "#!/usr/bin/env python3\n", Some(Language::Python)),
+            ("a.php", "", Some(Language::Php)),
+            ("run", "#!/usr/bin/env ruby\n", Some(Language::Ruby)),
             ("LICENSE", "bash", None),
             ("a.rs", "#!/bin/sh", None),
         ] {

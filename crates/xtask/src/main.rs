@@ -42,7 +42,11 @@ enum Task {
         verbose: bool,
     },
     /// Lints and type-checks JavaScript, TypeScript, Python and shell files.
-    Lint,
+    Lint {
+        /// Also lints Ruby and PHP files, after `scripts/setup --full`.
+        #[arg(long)]
+        full: bool,
+    },
     /// Builds and runs all tests, or those of `-p PACKAGE`; further arguments go to the test runner.
     Test {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -67,7 +71,7 @@ fn main() -> ExitCode {
         Task::Ci(options) => ci::run(&options),
         Task::Fix => ci::fix(),
         Task::Tidy { verbose } => tidy::run(verbose),
-        Task::Lint => lint::run(),
+        Task::Lint { full } => lint::run(full),
         Task::Test { args } => runner::test(&args),
         Task::Sim(options) => runner::sim(&options),
         Task::Fuzz(options) => fuzz::run(&options),
