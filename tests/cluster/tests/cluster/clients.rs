@@ -2,9 +2,11 @@
 
 mod aware;
 mod library;
+mod predis;
 mod rest;
 mod rust;
 mod sentinel;
+mod sidekiq;
 mod tools;
 mod writer;
 

@@ -39,13 +39,23 @@ impl Writer {
             missing(script)?;
             return Ok(None);
         }
+        Writer::start_with(&program, script, address, options).map(Some)
+    }
+
+    /// Like [`Writer::start`], for a library that is known to be installed. `program` is the script's interpreter.
+    pub(super) fn start_with(
+        program: &Path,
+        script: &'static str,
+        address: SocketAddr,
+        options: &[&str],
+    ) -> Result<Writer> {
         let folder = tempfile::tempdir()?;
         let mut command = Command::new(program);
         command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(script));
         command.arg(address.ip().to_string()).arg(address.port().to_string()).arg(folder.path());
         command.args(options);
-        let client = External::start(command.env("NODE_PATH", modules))?;
-        Ok(Some(Writer { client, folder, script }))
+        let client = External::start(command.env("NODE_PATH", client_folder()?.join("node/node_modules")))?;
+        Ok(Writer { client, folder, script })
     }
 
     fn number(&self, name: &str) -> u64 {
