@@ -11,6 +11,7 @@ require 'Predis/Autoloader.php';
 Predis\Autoloader::register();
 
 [, $host, $port, $folder, $name, $username, $password] = $argv;
+$writesPerRequest = 5;
 $sentinels = array_map(fn ($address) => "tcp://$address", ["$host:$port", ...array_slice($argv, 7)]);
 $connect = fn () => new Predis\Client($sentinels, [
     'replication' => 'sentinel',
@@ -23,13 +24,15 @@ $check = function (Predis\Client $client, int $number): void {
     }
 };
 
-for ($count = 0; !file_exists("$folder/stop"); $count++) {
+for ($count = 0; !file_exists("$folder/stop");) {
     $client = $connect();
     if ($count > 0) {
         $check($client, $count - 1);
     }
-    $client->set("predis:$count", $count);
-    file_put_contents("$folder/acknowledged.new", $count + 1);
+    for ($end = $count + $writesPerRequest; $count < $end; $count++) {
+        $client->set("predis:$count", $count);
+    }
+    file_put_contents("$folder/acknowledged.new", $count);
     rename("$folder/acknowledged.new", "$folder/acknowledged");
 }
 
