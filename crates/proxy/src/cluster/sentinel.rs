@@ -78,12 +78,14 @@ pub(crate) struct SentinelView {
     is_heard: bool,
     /// False once this process has found no leader for longer than an election takes.
     pub(crate) has_quorum: bool,
+    /// The addresses are those of monitored listeners, of which only one at a time is a master.
+    pub(crate) is_monitored: bool,
     /// Whether the shard has kept its leader for two polls. Until then, the commands that waited for the election are in
     /// flight, and clients that switch would send them again.
     is_settled: bool,
     /// The number of nodes with a replica of the first slot, besides the leader.
     pub(crate) followers: usize,
-    /// Those of them that have an address at which they answer as replicas, but see [`handshake`].
+    /// Those of them that have an address at which they answer as replicas.
     pub(crate) replicas: Vec<AdvertisedNode>,
     /// The other nodes that answer as Sentinels.
     pub(crate) sentinels: Vec<AdvertisedNode>,
@@ -118,10 +120,10 @@ impl SentinelView {
         let has_quorum = process.quorum.has_quorum(shard.shard);
         let place = shard.leader.map(|_| master(&members, own, &shard));
         let master = place.map(|place| &members[place]).filter(|master| !master.host.is_empty());
-        let is_listed = |at: &usize| match named.kind {
-            ListenerKind::Monitored => shard.followers.contains(at),
-            _ => session.handshake.chooses_master(),
-        };
+        let is_monitored = named.kind == ListenerKind::Monitored;
+        // StackExchange.Redis ignores flags, and would wait for a replica that is down whenever it connects.
+        let is_skipped = |at: usize| session.handshake.is_stack_exchange() && members[at].lost;
+        let is_listed = |at: &usize| is_monitored && shard.followers.contains(at) && !is_skipped(*at);
         let replicas = (0..members.len()).filter(|at| Some(*at) != place && is_listed(at));
         let replicas = replicas
             .map(|at| AdvertisedNode { lost: members[at].lost || !has_quorum, ..members[at].clone() });
@@ -134,6 +136,7 @@ impl SentinelView {
             is_own: place == Some(own),
             is_heard: master.is_some_and(|master| !master.lost),
             has_quorum,
+            is_monitored,
             is_settled: process.departure.has_kept_leader(&process.router, shard.shard),
             followers: shard.followers.len(),
             replicas: replicas.filter(|replica| !replica.host.is_empty()).collect(),

@@ -2,6 +2,8 @@
 
 pub(super) mod probes;
 
+use std::sync::Once;
+
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
 use super::{HandlerContext, HandlerResult};
@@ -17,6 +19,9 @@ const NO_SUCH_MASTER: ReplyError = ReplyError::new("ERR No such master with that
 /// Predis asks the next Sentinel only after this code.
 const NO_MASTER: ReplyError =
     ReplyError::new("IDONTKNOW this Sentinel knows no master with a quorum, ask another");
+const NEEDS_MONITORED: ReplyError = ReplyError::new(
+    "ERR StackExchange.Redis needs monitored_listen on the nodes, or a failover would reorder its commands",
+);
 const ON_CLUSTER_LISTENER: ReplyError = ReplyError::new(
     "ERR this port is for Redis Cluster clients: Sentinel clients connect to sentinel_listen",
 );
@@ -43,6 +48,12 @@ pub(super) fn master_address(
     reply: &mut ReplyWriter<'_>,
 ) -> HandlerResult {
     let view = view(context, args)?;
+    if context.session.handshake.is_stack_exchange() && view.as_ref().is_some_and(|view| !view.is_monitored) {
+        // The library does not show the error.
+        static LOGGED: Once = Once::new();
+        LOGGED.call_once(|| tracing::warn!("a Sentinel client was refused: {}", NEEDS_MONITORED.text()));
+        return Err(NEEDS_MONITORED);
+    }
     let Some(master) = view.as_ref().and_then(SentinelView::usable_master) else {
         // redis-rb 4 asks the next Sentinel only after a null, and Predis only after the error. The first, and the other
         // libraries that write commands in lower case, accept the null.

@@ -173,8 +173,6 @@ features! {
     /// A blocked client is served only while the leader hears from its process; older formats serve it until it is
     /// removed.
     ClaimedWaiters = 6,
-    /// Commands carry a deadline, after which the shard refuses them; in older formats only the proxy gives up.
-    CommandDeadlines = 6,
     /// `SENTINEL` has the subcommands that clients probe a Sentinel with; older formats reject them.
     SentinelProbes = 6,
     /// `redis.REDIS_VERSION` in scripts is 8.8.0, as in `INFO`; in older formats it is 7.4.0.
@@ -261,7 +259,7 @@ mod tests {
                 Sentinel,
             ],
         ),
-        (6, &[ClaimedWaiters, CommandDeadlines, SentinelProbes, ScriptVersion]),
+        (6, &[ClaimedWaiters, SentinelProbes, ScriptVersion]),
     ];
 
     #[test]

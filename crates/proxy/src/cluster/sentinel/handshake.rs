@@ -1,7 +1,7 @@
 //! Recognizes StackExchange.Redis at a Sentinel listener, where it sends no library name, by the probes of its handshake.
 //!
 //! That library keeps every master that it was ever given, and spreads its commands over those that still call themselves one,
-//! as proxy listeners all do. Only among the addresses that it gets together does it choose a single master.
+//! as proxy listeners all do. Its commands would overtake each other after a failover, so it needs monitored listeners.
 
 use meridian_command::{Args, ProxyCommand};
 
@@ -24,8 +24,8 @@ impl Handshake {
         }
     }
 
-    /// Whether the client must be given all proxy listeners at once.
-    pub(super) fn chooses_master(self) -> bool {
+    /// Whether the connection has sent all of them.
+    pub(crate) fn is_stack_exchange(self) -> bool {
         usize::from(self.0) == PROBES.len()
     }
 }

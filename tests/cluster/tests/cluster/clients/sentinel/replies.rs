@@ -68,11 +68,12 @@ fn the_sentinel_port_is_a_sentinel_in_every_reply() {
             sentinels.as_array().context("a list")?.iter().filter_map(|entry| field(entry, "runid"));
         ensure!(ids.any(|known| Some(known.as_str()) == id.as_str()), "{id:?} in {sentinels:?}");
 
-        // The handshake of StackExchange.Redis, which keeps its order only if it gets all masters at once.
+        // The handshake of StackExchange.Redis, which would use the old and the new master in turn after a failover.
         for probe in [["SENTINEL", "MASTERS"], ["INFO", "replication"], ["INFO", "server"]] {
             client.call(&probe)?;
         }
-        ensure!(listed(&mut client, &["REPLICAS", "shop"])?.len() == 2);
+        let asked = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "shop"];
+        ensure!(refusal(&mut client, &asked).as_deref() == Some("ERR"));
         Ok(())
     });
 }
