@@ -25,7 +25,7 @@ mod sentinel_port;
 #[cfg(test)]
 mod tests;
 
-use meridian_command::ReplyError;
+use meridian_command::{Command, ReplyError};
 use meridian_router::RoutingTable;
 use meridian_rt::clock::Instant;
 use meridian_topology::{Format, ReadLevel, Slot};
@@ -203,7 +203,14 @@ fn check<'a>(
         return Err(refuse(ReplyError::command_too_early(spec)));
     }
     if stage == AdmissionStage::New && db.limiter.is_on() && session.authenticated() {
-        let role = QuotaRole::of(call.command, session.transaction().map(|transaction| &*transaction));
+        let role = match call.command {
+            Command::Proxy(command)
+                if session.listener().is_sentinel() && sentinel_port::is_discovery(command) =>
+            {
+                QuotaRole::Setup
+            }
+            command => QuotaRole::of(command, session.transaction().map(|transaction| &*transaction)),
+        };
         db.limiter.admit(words, role).map_err(|error| GateRefusal { is_for_limit: true, ..refuse(error) })?;
     }
     let slot = redirect::check(session, db, table, &call, words).map_err(refuse)?;

@@ -21,6 +21,7 @@ mod for_shards;
 mod output;
 mod output_limit;
 mod random_key;
+mod read_ahead;
 mod requests;
 mod scan;
 mod script_report;
@@ -39,9 +40,10 @@ use meridian_rt::clock::Instant;
 use meridian_topology::ReadLevel;
 
 use crate::{
-    DatabaseState, ProcessSettings,
+    DatabaseState, ListenerKind, ProcessSettings,
     admission::{Admission, AdmissionStage, AdmissionWait, audit, paused::PausedCall, revocation},
     clients::{BufferSizes, ClientFlags, Registration},
+    cluster::sentinel::role,
     session::{DatabaseSwitch, Session},
     stats::diagnostics::Diagnostics,
     transaction::{PreparedTransaction, unwatch},
@@ -197,6 +199,9 @@ impl Connection {
         self.builder = BatchBuilder::new(to.process.router.table());
         self.settings = to.process.config.load();
         self.db = to;
+        if self.session.listener().kind == ListenerKind::Monitored {
+            role::note(&mut self.session, &self.db);
+        }
     }
 
     /// The time after which the current command must not be applied.
@@ -504,7 +509,10 @@ impl Connection {
         let mut ended = false;
         let _serving = self.session.client().serve();
         loop {
-            let reads = !ended && reader.buffered().bytes < READ_BYTES_MAX;
+            // Reading starts the deadlines of the commands, unless they wait behind a blocked one.
+            let is_blocked = self.session.client().flags().contains(ClientFlags::BLOCKED);
+            let reads =
+                !ended && reader.buffered().bytes < if is_blocked { READ_BYTES_MAX } else { READ_BYTES };
             tokio::select! {
                 biased;
                 reply = &mut reply => return Some(reply),

@@ -47,12 +47,14 @@ impl FreezeDetector {
         FreezeDetector { ticked: now, freeze: None }
     }
 
-    /// Records that the process runs. Must be called several times a second.
-    pub(crate) fn tick(&mut self, now: Instant) {
-        if now > self.ticked + FREEZE_MIN {
-            self.freeze = Some((self.ticked, now + THAW_TIME));
-        }
-        self.ticked = now;
+    /// Records that the process runs. Must be called several times a second. Returns the length of the freeze that has just
+    /// ended, if any.
+    pub(crate) fn tick(&mut self, now: Instant) -> Option<Duration> {
+        let before = std::mem::replace(&mut self.ticked, now);
+        (now > before + FREEZE_MIN).then(|| {
+            self.freeze = Some((before, now + THAW_TIME));
+            now - before
+        })
     }
 
     /// The earliest time at which input that was read at `read_at` may have arrived.

@@ -63,6 +63,7 @@ pub struct Router {
     pool: Pool,
     pub(crate) deadline: Duration,
     freezes: Mutex<FreezeDetector>,
+    long_freezes: AtomicU64,
     links: RwLock<BTreeMap<ShardId, Arc<Link>>>,
     peers: Mutex<BTreeMap<NodeId, Arc<ExecStream>>>,
     watched: Mutex<BTreeSet<ShardId>>,
@@ -146,6 +147,7 @@ impl Router {
             pool: Pool::new(options.dialer),
             deadline: options.deadline,
             freezes: Mutex::new(FreezeDetector::new(Instant::now())),
+            long_freezes: AtomicU64::new(0),
             links: RwLock::default(),
             peers: Mutex::default(),
             watched: Mutex::default(),
@@ -253,6 +255,12 @@ impl Router {
     /// before, because the write may have waited in a socket.
     pub fn write_deadline(&self, read_at: Instant) -> Instant {
         self.freezes.lock().arrival(read_at) + self.deadline
+    }
+
+    /// How often this process was frozen for longer than the command timeout.
+    #[inline]
+    pub fn long_freezes(&self) -> u64 {
+        self.long_freezes.load(Ordering::Relaxed)
     }
 
     /// The time that a command may take: `command_timeout`.
@@ -566,7 +574,9 @@ async fn expire(router: Weak<Router>) {
         let Some(router) = router.upgrade() else { return };
         let links = router.all_links();
         let now = Instant::now();
-        router.freezes.lock().tick(now);
+        if router.freezes.lock().tick(now).is_some_and(|freeze| freeze >= router.deadline) {
+            router.long_freezes.fetch_add(1, Ordering::Relaxed);
+        }
         for link in links {
             link.expire(now);
             if link.note_progress(now) && !router.has_replica(link.shard()) {

@@ -73,6 +73,11 @@ impl PausedCall {
         pause: &ClientPause,
         call: &AdmittedCall<'_>,
     ) -> Option<PausedCall> {
+        // Every connection starts in the default database, whose pause must not hold up the clients of others.
+        let is_login = matches!(call.command, Command::Proxy(ProxyCommand::Auth | ProxyCommand::Hello));
+        if is_login || session.listener().is_sentinel() {
+            return None;
+        }
         let mut held = PausedCall { command: call.command, unless: Vec::new() };
         if pause.holds_all() {
             return Some(held).filter(|held| pause.holds(held.command));

@@ -38,7 +38,7 @@ pub(super) fn admit<'a>(
 }
 
 /// Whether a command concerns only the connection itself and the masters that it may see.
-fn is_discovery(command: ProxyCommand) -> bool {
+pub(super) fn is_discovery(command: ProxyCommand) -> bool {
     use ProxyCommand as C;
     matches!(command.spec().parent(), Some("SENTINEL" | "COMMAND"))
         || matches!(

@@ -70,8 +70,13 @@ impl<'a> Credentials<'a> {
         if as_password == Match::Right || is_named && is_passwordless || secret.len() > TOKEN_BYTES_MAX {
             return plain;
         }
-        let pairs =
-            token::read(secret).into_iter().filter(|(name, _)| !is_named && !name.is_empty() || name == user);
+        let mut pairs = token::read(secret);
+        if pairs.is_empty() && is_passwordless {
+            // A token with a line break or a missing end must not open the default database. Base64 has groups of four.
+            let trimmed = secret.trim_ascii();
+            pairs = token::read(&trimmed[..trimmed.len() / 4 * 4]);
+        }
+        let pairs = pairs.into_iter().filter(|(name, _)| !is_named && !name.is_empty() || name == user);
         let pairs = pairs.map(|(name, password)| match check(&name, &password) {
             // The token came from ACL GENTOKEN and was passed verbatim to ACL SETUSER as the password.
             Match::Wrong if check(&name, secret) == Match::Right => (Match::Right, name, secret.to_vec()),
@@ -128,6 +133,15 @@ mod tests {
                 assert_eq!(resolve(&users, "default", &token).expect("it is checked"), pair);
             }
             assert_eq!(resolve(&users, "default", &token::encode("a:gone", "c")), None);
+        }
+    }
+
+    #[test]
+    fn a_damaged_token_is_no_password_of_an_open_default() {
+        let users = [("default", ""), ("bob", "a-long-password")];
+        let token = token::encode("bob", "a-long-password");
+        for damaged in (1..4).map(|cut| token[..token.len() - cut].to_owned()).chain([format!("{token}\n")]) {
+            assert_eq!(resolve(&users, "default", &damaged).expect("it is checked")[0], "bob", "{damaged}");
         }
     }
 

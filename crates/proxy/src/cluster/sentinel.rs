@@ -164,7 +164,12 @@ fn named_listener(process: &ProcessState, listener: &Listener) -> Listener {
     let monitored = listener.with_kind(ListenerKind::Monitored);
     let name = monitored.name_in_map();
     let exists = process.listeners().iter().any(|bound| *bound.listener == monitored)
-        || process.router.map().nodes.values().any(|node| node.listeners.contains_key(&name));
+        || process
+            .router
+            .map()
+            .nodes
+            .values()
+            .any(|node| node.listeners.contains_key(&name) && !process.router.is_lost(node.id));
     if exists { monitored } else { listener.with_kind(ListenerKind::Proxy) }
 }
 

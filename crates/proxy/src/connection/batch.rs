@@ -431,6 +431,11 @@ impl ReadBatch {
         }
     }
 
+    /// When the commands were read from the client.
+    pub(super) fn read_at(&self) -> Instant {
+        self.read_at
+    }
+
     /// The time after which the batch's writes must not be applied.
     pub(super) fn deadline(&self) -> Instant {
         self.db.process.router.write_deadline(self.output.counts_from(self.read_at))

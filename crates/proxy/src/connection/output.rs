@@ -162,6 +162,11 @@ impl Output {
         self.unfinished.load(Ordering::SeqCst)
     }
 
+    /// The time since the oldest unfinished batch was read; zero if there is none.
+    pub(super) fn oldest_age(&self) -> Duration {
+        self.state.lock().queue.front().map_or(Duration::ZERO, |batch| batch.read_at().elapsed())
+    }
+
     /// Sets whether the connection's task waits only for input, so that a completed batch need not wake it.
     ///
     /// This flag and `unfinished` are sequentially consistent: either a task that stops being idle sees the batch as

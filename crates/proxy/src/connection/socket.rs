@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::BufMut;
 use futures_util::FutureExt;
 use meridian_command::ReplyError;
 use meridian_resp::{Progress, RequestLimits, RequestParser};
@@ -26,6 +27,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::{
     Connection, Output, READ_BYTES, READ_BYTES_MAX,
+    read_ahead::ReadAhead,
     requests::{InputFill, Requests},
 };
 use crate::{
@@ -45,8 +47,6 @@ use crate::{
 
 /// An input buffer larger than this is freed once it is empty, since most clients are idle most of the time.
 const IDLE_BUFFER_BYTES: usize = 1 << 10;
-/// Backpressure: reading stops while this many batches are in flight.
-const BATCHES_IN_FLIGHT_MAX: usize = 128;
 /// The error for a plaintext client on a TLS-only port.
 const USE_TLS: &[u8] = b"-ERR this port speaks TLS only: connect with rediss:// or redis-cli --tls\r\n";
 
@@ -61,7 +61,8 @@ async fn read(reader: &mut ClientReader, input: &mut Vec<u8>, wanted: usize) -> 
         if input.capacity() - input.len() < READ_BYTES {
             input.reserve(wanted.clamp(READ_BYTES, READ_BYTES_MAX));
         }
-        return reader.read_buf(input).await;
+        // A buffer that a large value has grown would take more commands than can run within one deadline.
+        return reader.read_buf(&mut input.limit(wanted.max(READ_BYTES))).await;
     }
     poll_fn(|cx| {
         ARRIVING.with_borrow_mut(|arriving| {
@@ -156,6 +157,8 @@ pub(crate) async fn run(
         unsubscribe_at: None,
         drain: Box::pin(connection.db.process.drain.clone().cancelled_owned()),
         has_read_backlog: false,
+        ahead: ReadAhead::default(),
+        freezes: connection.db.process.router.long_freezes(),
     };
     tokio::select! {
         biased;
@@ -182,6 +185,9 @@ struct SocketInput {
     drain: Pin<Box<WaitForCancellationFutureOwned>>,
     /// [`SocketInput::read_backlog`] has emptied the socket, so any further input is new.
     has_read_backlog: bool,
+    ahead: ReadAhead,
+    /// The number of long freezes of this process from which the socket holds no input.
+    freezes: u64,
 }
 
 impl SocketInput {
@@ -310,26 +316,26 @@ impl Connection {
             {
                 output.send_message(&push);
             }
-            // A client with little traffic is served even while the others of its database are throttled.
-            let is_busy = output.unfinished() > 0 || socket.input.len() >= READ_BYTES;
-            let is_slowed = is_busy && self.db.stats.pools.running.is_crowded(0);
-            let reads = output.unfinished() < BATCHES_IN_FLIGHT_MAX && !is_slowed;
-            if reads && output.has_timed_out() {
-                if !was_reading && let Some(is_open) = self.take_backlog(socket) {
-                    return is_open;
-                }
-                self.output.set_timed_out(false);
+            let is_slowed = self.is_slowed(socket);
+            let router = &self.db.process.router;
+            let reads = socket.ahead.allows(output.unfinished(), router.timeout(), || output.oldest_age());
+            let reads = reads && !is_slowed;
+            if reads
+                && (output.has_timed_out() || socket.freezes != router.long_freezes())
+                && let Some(is_open) = self.take_old_input(socket, was_reading)
+            {
+                return is_open;
             }
             let output = &self.output;
             was_reading = reads;
             output.set_idle(reads);
             let SocketInput { reader, parser, input, leaders, unsubscribe_at, drain, .. } = socket;
-            let maintenance = self.session.maintenance();
+            let awaits_shutdown = self.session.maintenance().awaits_shutdown();
             let follows_leaders = follows_leaders(&mut self.session);
             let wanted = parser.wanted(input);
             tokio::select! {
                 biased;
-                () = self.db.process.departure.announced(), if maintenance.awaits_shutdown() => {
+                () = self.db.process.departure.announced(), if awaits_shutdown => {
                     self.session.set_maintenance(MaintenanceSubscription::Due);
                 }
                 () = next_change(leaders, *unsubscribe_at), if follows_leaders => {
@@ -343,17 +349,14 @@ impl Connection {
                 }
                 read = read(reader, input, wanted), if reads => match read {
                     Ok(length) if length > 0 => {
-                        output.set_idle(false);
-                        output.set_timed_out(false);
-                        let now = self.received(length);
-                        self.arrivals.restart(now);
+                        self.note_awaited(socket, length);
                         if self.backlog.allows(self.output.waiting_bytes()) {
                             return true;
                         }
                         tokio::select! {
                             biased;
                             () = self.wait_for_reader() => return true,
-                            () = &mut *drain => return false,
+                            () = &mut socket.drain => return false,
                         }
                     }
                     _ => return false,
@@ -364,6 +367,45 @@ impl Connection {
                 () = &mut *drain => return false,
             }
         }
+    }
+
+    /// Whether the database's throttle holds the client back. One with little traffic is served even then.
+    #[inline]
+    fn is_slowed(&self, socket: &SocketInput) -> bool {
+        let is_busy = self.output.unfinished() > 0 || socket.input.len() >= READ_BYTES;
+        is_busy && self.db.stats.pools.running.is_crowded(0)
+    }
+
+    /// Records input that the connection has waited for.
+    #[inline]
+    fn note_awaited(&mut self, socket: &mut SocketInput, length: usize) {
+        self.output.set_idle(false);
+        self.output.set_timed_out(false);
+        let now = self.received(length);
+        self.arrivals.restart(now);
+        socket.ahead.note(length);
+        let freezes = self.db.process.router.long_freezes();
+        // Input that does not date from the freeze has found the socket empty.
+        if socket.freezes != freezes && self.deadline() > now {
+            socket.freezes = freezes;
+        }
+    }
+
+    /// Takes the input that has waited in the socket through a timeout or a long freeze, like [`Connection::take_backlog`].
+    #[cold]
+    fn take_old_input(&mut self, socket: &mut SocketInput, was_reading: bool) -> Option<bool> {
+        let router = &self.db.process.router;
+        let freezes = router.long_freezes();
+        let was_frozen = std::mem::replace(&mut socket.freezes, freezes) != freezes;
+        let expired = Instant::now().checked_sub(router.timeout()).filter(|_| was_frozen);
+        if (was_frozen || !was_reading)
+            && let Some(is_open) = self.take_backlog(socket)
+        {
+            expired.into_iter().for_each(|expired| self.arrivals.restart(expired));
+            return Some(is_open);
+        }
+        self.output.set_timed_out(false);
+        None
     }
 
     /// After a timeout, reads the input that has waited in the socket, so that it is refused like the input that was read

@@ -18,6 +18,7 @@ use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
 
 use super::{BatchPart, CompletedParts, Link, LinkState, QueuedPart, slices};
+use crate::DEADLINE_PASSED;
 
 /// Replies to reads that exceed this many bytes are dropped while their client applies backpressure. The reads are
 /// repeated later.
@@ -199,7 +200,9 @@ impl LinkState {
             let Some(mut part) = lane.held.pop_front() else { return };
             lane.deadline.into_iter().for_each(|renewed| part.renew(renewed));
             if part.deadline <= Instant::now() {
-                answers.push((part.waiter, Err(ReplyError::NOT_APPLIED_NO_LEADER)));
+                let has_leader = lane.deadline.is_some();
+                let error = if has_leader { DEADLINE_PASSED } else { ReplyError::NOT_APPLIED_NO_LEADER };
+                answers.push((part.waiter, Err(error)));
                 continue;
             }
             lane.open(self.first_ticket + self.items.len() as u64, &part);

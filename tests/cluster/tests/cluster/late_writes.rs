@@ -41,6 +41,25 @@ fn a_frozen_process_does_not_apply_the_writes_in_its_sockets() {
 }
 
 #[test]
+fn a_write_at_the_end_of_a_long_pipeline_does_not_outlive_a_freeze() {
+    Setup::new(3).setting(SETTING).run(|cluster| {
+        let leader = leader_of_data(cluster)?;
+        let frozen = (leader + 1) % 3;
+        let mut client = cluster.client(frozen)?;
+        call_until_acknowledged(&mut client, &["SET", "key", "first"])?;
+        freeze(cluster, frozen)?;
+        // These reads take longer than the half second in which all input dates from the freeze.
+        let reads = "EVAL_RO 'for i = 1, 20000 do end' 0\r\n".repeat(1500);
+        client.send_raw(format!("{reads}SET key older\r\nQUIT\r\n").as_bytes())?;
+        cluster.client(leader)?.call(&["BLPOP", "nothing", "3"])?;
+        call_until_acknowledged(&mut cluster.client(leader)?, &["SET", "key", "newer"])?;
+        cluster.node(frozen).resume()?;
+        while client.read().is_ok() {}
+        expect_value(&mut cluster.client(frozen)?, "newer")
+    });
+}
+
+#[test]
 fn a_frozen_leader_does_not_apply_the_writes_that_have_timed_out_meanwhile() {
     Setup::new(3).replication(1).setting(SETTING).run(|cluster| {
         let leader = leader_of_data(cluster)?;

@@ -45,10 +45,11 @@ pub(crate) fn announce(session: &mut Session, db: &DatabaseState) -> Vec<u8> {
     let before = own.masters.take().unwrap_or_default();
     for view in &mut views {
         // Both lists are ordered by name.
-        let Ok(at) = before.binary_search_by(|old| old.name.cmp(&view.name)) else { continue };
-        match events(&before[at], view) {
+        let unknown = SentinelView { name: view.name.clone(), ..SentinelView::default() };
+        let old = before.binary_search_by(|old| old.name.cmp(&view.name)).map_or(&unknown, |at| &before[at]);
+        match events(old, view) {
             Some(events) => events.iter().for_each(|event| deliver(event, own, is_sentinel, &mut reply)),
-            None => *view = before[at].clone(),
+            None => *view = old.clone(),
         }
     }
     own.masters = Some(views);
