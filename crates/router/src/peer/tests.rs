@@ -145,9 +145,12 @@ fn request(ticket: u64, shard: u32, length: usize) -> ExecRequest {
     ExecRequest { ticket, shard, session: 1, count: 1, commands, ..ExecRequest::default() }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_reads_late_gets_every_small_request() {
     const REQUESTS: u64 = 200_000;
+    // The clock stands still while a blocking task runs. On a busy machine, the keepalive would otherwise close the stream.
+    let (_running, ended) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || ended.recv());
     let mut world = world(Format::NEWEST).await;
     for ticket in 0..REQUESTS {
         assert!(world.peer.send(request(ticket, 1, 1)));
