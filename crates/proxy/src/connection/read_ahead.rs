@@ -13,13 +13,13 @@ const BATCHES_MAX: usize = 128;
 const FIRST_WINDOW: usize = 2;
 /// A read of this many bytes belongs to a bulk load.
 const BULK_BYTES: usize = READ_BYTES / 4;
-/// A bulk load pauses while its oldest batch has used more than one part in this many of the command timeout.
+/// The window starts anew when the oldest batch has used more than one part in this many of the command timeout.
 const AGE_DIVISOR: u32 = 8;
 
 /// The recent reads of a connection.
 #[derive(Debug, Default)]
 pub(super) struct ReadAhead {
-    /// The consecutive reads of a bulk load; 0 after a small read.
+    /// The consecutive reads of a bulk load since its window started; 0 after a small read.
     bulk_reads: usize,
 }
 
@@ -33,7 +33,7 @@ impl ReadAhead {
     /// Whether the connection may read while `unfinished` batches are in flight. `age` gives that of the oldest.
     #[inline]
     pub(super) fn allows(
-        &self,
+        &mut self,
         unfinished: usize,
         timeout: Duration,
         age: impl FnOnce() -> Duration,
@@ -41,8 +41,11 @@ impl ReadAhead {
         if unfinished < FIRST_WINDOW || self.bulk_reads == 0 {
             return unfinished < BATCHES_MAX;
         }
+        if age() >= timeout / AGE_DIVISOR {
+            self.bulk_reads = unfinished;
+        }
         let answered = self.bulk_reads.saturating_sub(unfinished);
-        unfinished < BATCHES_MAX.min(FIRST_WINDOW + answered) && age() < timeout / AGE_DIVISOR
+        unfinished < BATCHES_MAX.min(FIRST_WINDOW + answered)
     }
 }
 

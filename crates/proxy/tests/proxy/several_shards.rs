@@ -102,7 +102,7 @@ async fn a_command_for_all_shards_waits_for_a_leader() {
 }
 
 #[tokio::test]
-async fn a_cross_shard_write_completes_on_all_shards_after_a_timeout() {
+async fn a_cross_shard_write_reaches_no_further_shard_after_its_timeout() {
     let (running, mut client) = start().await;
     running.set_health(1, Health::LeaderlessAt(EngineCommand::Swapdb));
     let error = error(&mut client, "SWAPDB 0 1").await;
@@ -110,9 +110,13 @@ async fn a_cross_shard_write_completes_on_all_shards_after_a_timeout() {
     drop(client);
     running.set_health(1, Health::Well);
     let mut client = running.connect().await;
-    until("the swap on all shards", async || client.value("DBSIZE").await == Value::Integer(0)).await;
+    // This write follows all that the links still hold.
+    assert_eq!(client.text("SCRIPT FLUSH").await, "OK");
+    let Value::Integer(kept @ 1..8) = client.value("DBSIZE").await else {
+        panic!("all shards or none have swapped")
+    };
     assert_eq!(client.text("SELECT 1").await, "OK");
-    assert_eq!(client.value("DBSIZE").await, Value::Integer(8));
+    assert_eq!(client.value("DBSIZE").await, Value::Integer(8 - kept));
 }
 
 #[tokio::test]
