@@ -32,6 +32,8 @@ const HEADER: &str = "\
 const GROWTH_MAX: f64 = 0.05;
 /// Background work only adds instructions, so the lowest of this many rounds counts.
 const ROUNDS: usize = 3;
+/// A busy machine can add instructions to all rounds of a process, so a count that is too high is taken again this often.
+const RECOUNTS: usize = 2;
 const REQUESTS_PER_ROUND: usize = 500;
 /// How long the instructions of an idle node are counted.
 const IDLE_WINDOW: Duration = Duration::from_secs(2);
@@ -79,7 +81,16 @@ pub(crate) fn run(options: &InstructionOptions) -> Result<()> {
 /// As [`run`].
 pub(crate) fn check_test_build(all_workloads: bool) -> Result<()> {
     let recorded = parse(&fs::read_to_string(root()?.join(RECORDED)).context(RECORDED)?)?;
-    check(&count(&test_binary()?, all_workloads)?, &recorded)
+    let mut lowest = count(&test_binary()?, all_workloads)?;
+    for _ in 0..RECOUNTS {
+        if check(&lowest, &recorded).is_ok() {
+            break;
+        }
+        for (name, count) in count(&test_binary()?, all_workloads)? {
+            lowest.entry(name).and_modify(|known| *known = count.min(*known));
+        }
+    }
+    check(&lowest, &recorded)
 }
 
 fn test_binary() -> Result<PathBuf> {

@@ -51,7 +51,8 @@ fn refused(cluster: &mut Cluster, node: usize, says: &[&str]) -> Result<()> {
 
 #[test]
 fn a_torn_end_of_the_log_is_cut() {
-    Setup::new(3).run(|cluster| {
+    // The node may have confirmed the last batch before it was killed. Its peers then notice the loss.
+    Setup::new(3).expect_error("the disk of this node has lost writes").run(|cluster| {
         write(&mut cluster.client(0)?, "a", 200)?;
         cluster.node(0).kill();
         // As if the last batch had not all come to the disk.
