@@ -1,6 +1,6 @@
 //! Whole clusters in simulated time.
 //!
-//! [`Scenario`] draws from a seed what happens: how many nodes, how far apart, and which faults when. [`run`] lets it
+//! [`Scenario`] draws from a seed what happens: how many nodes, how far apart, and which faults when. [`run()`] lets it
 //! happen to real replicas, proxies and logs over turmoil's sockets and `rt`'s disk, while clients keep a history; then
 //! all faults end and the cluster must come to work again. [`invariants`] are what must hold, one file each. [`control`] has
 //! scenarios of another kind, for the control plane.
