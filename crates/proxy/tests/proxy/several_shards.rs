@@ -111,12 +111,11 @@ async fn a_cross_shard_write_reaches_no_further_shard_after_its_timeout() {
     running.set_health(1, Health::Well);
     let mut client = running.connect().await;
     // This write follows all that the links still hold.
-    assert_eq!(client.text("SCRIPT FLUSH").await, "OK");
-    let Value::Integer(kept @ 1..8) = client.value("DBSIZE").await else {
-        panic!("all shards or none have swapped")
-    };
+    assert_eq!(client.text(MSET).await, "OK");
+    assert_eq!(client.value("DBSIZE").await, Value::Integer(8));
     assert_eq!(client.text("SELECT 1").await, "OK");
-    assert_eq!(client.value("DBSIZE").await, Value::Integer(8 - kept));
+    let swapped = client.value("DBSIZE").await;
+    assert!(matches!(swapped, Value::Integer(1..8)), "{swapped:?}");
 }
 
 #[tokio::test]
