@@ -6,12 +6,12 @@ use meridian_testkit::{Client, Setup, until};
 use super::{field, listed, logged_in, master, refusal, shop, words};
 use crate::WITHIN;
 
-/// Reads the messages of a pattern subscription up to the first on `channel` that begins with `start`, and returns that.
-fn await_event(subscriber: &mut Client, channel: &str, start: &str) -> Result<String> {
+/// Reads the messages of a pattern subscription up to the first on one of `channels` that begins with `start`, and returns that.
+fn await_event(subscriber: &mut Client, channels: &[&str], start: &str) -> Result<String> {
     loop {
-        let message = words(&subscriber.read().with_context(|| format!("{channel} {start}"))?);
+        let message = words(&subscriber.read().with_context(|| format!("{channels:?} {start}"))?);
         ensure!(!message[3].contains("default"), "an event of another database: {message:?}");
-        if message[2] == channel && message[3].starts_with(start) {
+        if channels.contains(&&*message[2]) && message[3].starts_with(start) {
             return Ok(message[3].clone());
         }
     }
@@ -40,7 +40,7 @@ fn any_pattern_gets_the_events_and_a_promoted_replica_closes_its_connections() {
 
         cluster.node(leader).kill();
         let switch =
-            await_event(&mut subscriber, "+switch-master", &format!("shop {} {} ", old.ip(), old.port()))?;
+            await_event(&mut subscriber, &["+switch-master"], &format!("shop {} {} ", old.ip(), old.port()))?;
         let is_new = |(address, _): &&mut (std::net::SocketAddr, _)| {
             switch.ends_with(&format!(" {} {}", address.ip(), address.port()))
         };
@@ -48,10 +48,11 @@ fn any_pattern_gets_the_events_and_a_promoted_replica_closes_its_connections() {
         reader.wait_closed()?;
         logged_in(*new, &token)?.call(&["SET", "k", "v"])?;
         let replica = format!("slave {old} {} {} @ shop ", old.ip(), old.port());
-        await_event(&mut subscriber, "+slave", &replica)?;
-        await_event(&mut subscriber, "+sdown", &replica)?;
+        await_event(&mut subscriber, &["+slave"], &replica)?;
+        await_event(&mut subscriber, &["+sdown"], &replica)?;
         cluster.start_node(leader)?;
-        await_event(&mut subscriber, "-sdown", &replica)?;
+        // A restarted node leaves the list until it has announced its listeners again, and may then count as new.
+        await_event(&mut subscriber, &["-sdown", "+slave"], &replica)?;
         cluster.wait_ready()
     });
 }
