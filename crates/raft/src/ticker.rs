@@ -124,6 +124,8 @@ fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Insta
     if !voters.contains(&replica.node.0) {
         // A leader hears no other, so the elections before its own would count towards the next backoff.
         attempts.elections = 0;
+        // For the same reason it would stand at once after a handover, while its vote for the successor is synced.
+        replica.leader_contact.suppress_elections(timing.retry(0));
         return None;
     }
     if !replica.may_start_election() {
