@@ -14,7 +14,11 @@
 //! takes precedence over a gap, and entries that no object covers are a gap too.
 //!
 //! A *timeline* is one unbroken history of a shard's log. A new one begins when the archive is switched on or changes its
-//! destination, and with `meridian recover`. Log indexes of different timelines must never be combined.
+//! destination, with `meridian recover`, and when a leader finds a segment of another history in its timeline. Log indexes
+//! of different timelines must never be combined.
+//!
+//! Since format 6, a timeline's number is random, and a base or segment also names the [branch](meridian_engine::Branch)
+//! of its entries. A segment continues a position only if it has the same branch there.
 //!
 //! # Restorable times
 //!
@@ -26,6 +30,9 @@
 //!
 //! A drop is the event [`ArchiveChange::Dropped`], on each shard of the database. It is the last entry of its segment,
 //! and the deletion of the keys is not recorded. The database's history is then complete.
+//!
+//! Between an [`ArchivedFence`] that closes a database and one that opens it, a restore is filling the database. Those
+//! times are not restored, except up to an event.
 //!
 //! # Pace
 //!
@@ -58,8 +65,10 @@ mod segment;
 mod writer;
 
 pub use layout::{ARCHIVE_FOLDER, ArchiveObject, ListedObject};
+pub(crate) use segment::branch_at;
 pub use segment::{
-    ArchiveChange, ArchiveEvent, Block, DatabaseBlocks, DescribedDatabase, SegmentError, SegmentIndex,
+    ArchiveChange, ArchiveEvent, ArchivedFence, Block, DatabaseBlocks, DescribedDatabase, SegmentError,
+    SegmentIndex,
 };
 pub use writer::ArchiveWriter;
 

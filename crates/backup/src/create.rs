@@ -130,6 +130,7 @@ impl DatabaseCopier<'_> {
             file: format!("{}.rdb{}", database.name, if key.is_some() { ".enc" } else { "" }),
             settings: SavedSettings::of(database),
             id: Some(listed.id.0),
+            uid: database.uid,
             encryption: key.as_ref().map(|key| key.encryption(&users)).transpose()?,
             users: if key.is_some() { Vec::new() } else { users },
             ..SavedDatabase::default()

@@ -29,8 +29,8 @@ mod time;
 mod verify;
 
 pub use archive::{
-    ARCHIVE_FOLDER, ArchiveChange, ArchiveEvent, ArchiveObject, ArchiveWriter, Block, DatabaseBlocks,
-    DescribedDatabase, ListedObject, SegmentError, SegmentIndex,
+    ARCHIVE_FOLDER, ArchiveChange, ArchiveEvent, ArchiveObject, ArchiveWriter, ArchivedFence, Block,
+    DatabaseBlocks, DescribedDatabase, ListedObject, SegmentError, SegmentIndex,
 };
 pub use cluster::{BackupCluster, select_databases};
 pub use create::create;

@@ -88,9 +88,6 @@ pub struct SavedDatabase {
     /// The replicas of one of its shards differed, so the file may have wrong values.
     #[serde(default, skip_serializing_if = "is_default")]
     pub diverged: bool,
-    /// A restore had not finished filling it, so the file may lack keys and users.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub unfinished: bool,
     /// The point in the log of each shard that the file reflects.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<SavedShard>,
@@ -132,9 +129,9 @@ pub struct SavedShard {
 
 impl From<&ShardPosition> for SavedShard {
     fn from(position: &ShardPosition) -> SavedShard {
-        let ShardPosition { shard, index, time_ms, timeline, diverged, slot_version, .. } = *position;
+        let ShardPosition { shard, index, time_ms, timeline, branch, diverged, slot_version, .. } = *position;
         let slots = position.slots.iter().map(|range| [range.first.number(), range.last.number()]).collect();
-        SavedShard { shard: shard.0, index, time_ms, timeline, branch: 0, diverged, slot_version, slots }
+        SavedShard { shard: shard.0, index, time_ms, timeline, branch, diverged, slot_version, slots }
     }
 }
 
@@ -234,13 +231,7 @@ impl SavedDatabase {
     /// Why the copy is not good, even if its file passes the restore test. Such a copy is no base, displaces no other
     /// copy, and is restored only by the name of its backup.
     pub fn flaw(&self) -> Option<&'static str> {
-        if self.diverged {
-            Some("the replicas of its shard have diverged, so the copy may have wrong values")
-        } else if self.unfinished {
-            Some("a restore has not finished filling it, so the copy may lack keys")
-        } else {
-            None
-        }
+        self.diverged.then_some("the replicas of its shard have diverged, so the copy may have wrong values")
     }
 
     /// Whether all its shards were recording its changes for the archive.

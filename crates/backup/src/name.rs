@@ -41,6 +41,11 @@ impl<'n> BackupName<'n> {
     }
 }
 
+/// The number of the job that has made a backup; `None` for a manual one.
+pub(crate) fn job_number(name: &str) -> Option<u64> {
+    BackupName::parse(name)?.job.map(|(number, _)| number)
+}
+
 /// The name of a manual backup with this start time. Some file systems do not allow colons.
 pub(crate) fn manual_name(begun: &str) -> String {
     begun.replace(':', "-")

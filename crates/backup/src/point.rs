@@ -7,6 +7,7 @@ pub(crate) mod base;
 pub(crate) mod catalog;
 pub(crate) mod chain;
 pub(crate) mod compare;
+mod dispute;
 mod events;
 pub(crate) mod replay;
 mod search;
@@ -15,7 +16,8 @@ use meridian_engine::{RdbItem, Replay};
 use meridian_topology::{ClusterMap, DatabaseId, SlotRange, all_slots};
 
 use crate::{
-    BackupError, BackupStore, ByteThrottle, DescribedDatabase, ListedObject, SavedDatabase, StoredBackup,
+    BackupError, BackupState, BackupStore, ByteThrottle, DescribedDatabase, ListedBackup, ListedObject,
+    SavedDatabase, StoredBackup, format_time,
     read::{BATCH_BYTES, BATCH_ITEMS},
 };
 use base::Base;
@@ -26,13 +28,18 @@ use replay::Passes;
 
 /// The default limit for the keys of one pass.
 const MEMORY_BYTES: u64 = 1 << 30;
+/// A shard's time may be this far ahead of the cluster time without a warning.
+const CLOCK_AHEAD_MS_MAX: u64 = 100;
+/// The cluster time may be this far from the wall clocks without a warning.
+const WALL_OFFSET_MS_MAX: u64 = 500;
 
 /// The point to which a database is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PointInTime {
     /// After all changes up to this Unix time in milliseconds.
     At(u64),
-    /// The end of the archive. It is refused if a gap or a damaged segment comes before it.
+    /// The newest data: the newest good copy, and the archive after it to its end. It is refused if a gap or a damaged
+    /// segment comes before that end, or a restore was filling the database then.
     Latest,
     /// Just before a flush, swap or drop.
     Before(EventId),
@@ -43,7 +50,7 @@ pub enum PointInTime {
 pub struct RestorePoint {
     catalog: Catalog,
     chain: Chain,
-    /// The database's newest base, whose chain has its last users.
+    /// The database's newest copy, whose chain has its last users.
     newest: Base,
     memory_bytes_max: u64,
     /// The result of an earlier replay that took only one pass.
@@ -60,27 +67,77 @@ pub async fn keys_at(store: &BackupStore, database: &str, time_ms: u64) -> Resul
     Box::pin(RestorePoint::find(store, database, PointInTime::At(time_ms), None)).await?.items(store).await
 }
 
-/// The bases of the databases that have had this name, or of all, the oldest backup first.
-async fn all_bases(store: &BackupStore, database: Option<&str>) -> Result<Vec<Base>, BackupError> {
-    let mut bases = Base::all(&store.list().await?);
-    bases.retain(|base| database.is_none_or(|name| name == base.saved().name));
-    if bases.is_empty() {
+/// The good copies of the databases that have had this name, or of all, the oldest first. At least one is a base.
+fn all_copies(
+    store: &BackupStore,
+    listed: &[ListedBackup],
+    database: Option<&str>,
+) -> Result<Vec<Base>, BackupError> {
+    let mut copies = Base::copies(listed);
+    copies.retain(|copy| database.is_none_or(|name| name == copy.saved().name));
+    if !copies.iter().any(|copy| copy.saved().is_archived()) {
         let of = database.map(|name| format!(" of a database \"{name}\"")).unwrap_or_default();
         let reason = format!(
             "there is no archive{of}. It begins with the first backup after `meridian backup schedule --archive`"
         );
         return Err(store.error_at("", reason));
     }
-    Ok(bases)
+    copies.sort_by_cached_key(Base::order);
+    Ok(copies)
+}
+
+/// The name of a backup whose copy of the chain's database is newer than the chain's end.
+fn newer_backup<'l>(listed: &'l [ListedBackup], chain: &Chain) -> Option<&'l str> {
+    let base = &chain.base;
+    let is_newer = |saved: &SavedDatabase| {
+        saved.id == Some(base.id)
+            && base.has_uid(saved.uid)
+            && saved.shards.iter().any(|shard| shard.time_ms > chain.cut.time_ms.saturating_add(1))
+    };
+    let has_newer = |backup: &&ListedBackup| match &backup.state {
+        BackupState::Complete(manifest) | BackupState::Damaged(manifest, _) => {
+            manifest.cluster == base.cluster() && manifest.databases.iter().any(is_newer)
+        }
+        _ => false,
+    };
+    listed.iter().rfind(has_newer).map(|backup| backup.name.as_str())
+}
+
+/// The reasons why a chain may not give the data that was asked for.
+fn warnings(listed: &[ListedBackup], chain: &Chain, point: PointInTime) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if chain.clock_ahead_ms > CLOCK_AHEAD_MS_MAX {
+        warnings.push(format!(
+            "a shard's time was {} ms ahead, so its changes count as that much later",
+            chain.clock_ahead_ms
+        ));
+    }
+    let offset_ms = chain.wall_offset_ms;
+    match point {
+        PointInTime::At(time_ms) if offset_ms.unsigned_abs() > WALL_OFFSET_MS_MAX => warnings.push(format!(
+            "the cluster time was {} ms {} the nodes' clocks, and the archive has the cluster time. If {} was read from a \
+             clock, restore to {} instead",
+            offset_ms.unsigned_abs(),
+            if offset_ms > 0 { "ahead of" } else { "behind" },
+            format_time(time_ms),
+            format_time(time_ms.saturating_add_signed(offset_ms))
+        )),
+        PointInTime::Latest => warnings.extend(newer_backup(listed, chain).map(|name| {
+            format!("the backup {name} has a newer copy, which is not used: it is not good, or another backup was named")
+        })),
+        PointInTime::At(_) | PointInTime::Before(_) => {}
+    }
+    warnings
 }
 
 impl RestorePoint {
     /// Finds the database that had this name at the point, and checks the indexes of all segments up to there. The base is
-    /// the backup named `backup`, or else the latest one before the point.
+    /// the backup named `backup`, or else the latest one before the point. Naming a backup also chooses among several
+    /// clusters or databases of the name.
     ///
     /// # Errors
     /// [`BackupError::Unrestorable`] with the nearest times that work; [`BackupError::Invalid`] if there is no such event
-    /// or base, or several clusters qualify; or the error of the store.
+    /// or base, or several clusters or databases qualify, with a backup of each; or the error of the store.
     #[meridian_rt::boxed(?Send)]
     pub async fn find(
         store: &BackupStore,
@@ -88,9 +145,10 @@ impl RestorePoint {
         point: PointInTime,
         backup: Option<&str>,
     ) -> Result<RestorePoint, BackupError> {
-        let bases = all_bases(store, Some(database)).await?;
-        let (catalog, chain) = Box::pin(search::find(store, &bases, point, backup)).await?;
-        let same = bases.iter().filter(|base| base.id == chain.base.id && base.cluster() == catalog.cluster);
+        let listed = store.list().await?;
+        let copies = all_copies(store, &listed, Some(database))?;
+        let (catalog, chain) = Box::pin(search::find(store, &copies, point, backup)).await?;
+        let same = copies.iter().filter(|copy| copy.has_database_of(&chain.base));
         let mut later = same.skip_while(|base| base.backup.name != chain.base.backup.name).skip(1).peekable();
         if let Some(next) = later.peek()
             && let Some(error) = &next.saved().archive_error
@@ -100,11 +158,8 @@ impl RestorePoint {
                 next.backup.name
             ));
         }
-        if chain.clock_ahead_ms > search::CLOCK_AHEAD_MS_MAX {
-            store.reporter.note(&format!(
-                "warning: a shard's time was {} ms ahead, so its changes count as that much later",
-                chain.clock_ahead_ms
-            ));
+        for warning in warnings(&listed, &chain, point) {
+            store.reporter.note(&format!("warning: {warning}"));
         }
         let newest = later.last().unwrap_or(&chain.base).clone();
         Ok(RestorePoint { catalog, chain, newest, memory_bytes_max: MEMORY_BYTES, whole: None })
@@ -125,6 +180,7 @@ impl RestorePoint {
         self.catalog.cluster == map.cluster.to_string()
             && map.databases.get(&DatabaseId(self.chain.base.id)).is_some_and(|database| database.dropped)
             && map.backups.archive_generation != 0
+            && self.chain.base.saved().is_archived()
     }
 
     /// Limits the bytes of keys that are in memory at once. One slot is never split.
@@ -140,7 +196,9 @@ impl RestorePoint {
     #[meridian_rt::boxed(?Send)]
     pub async fn check_not_pruned(&self, store: &BackupStore) -> Result<(), BackupError> {
         match pruned_times(store, &self.catalog.cluster).await?.last() {
-            Some(pruned_ms) if *pruned_ms > self.chain.base.earliest_ms() => {
+            Some(pruned_ms)
+                if self.chain.base.saved().is_archived() && *pruned_ms > self.chain.base.earliest_ms() =>
+            {
                 Err(store
                     .error_at(&self.base().name, "its part of the archive has just been pruned".to_owned()))
             }

@@ -4,14 +4,30 @@
 //! to go on. A shard records every database but those that are named, so a database that is created here or moves
 //! here is recorded from its first write. Since format 5.
 
+mod lineage;
 mod run;
 
 use std::collections::BTreeSet;
 
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, Feature, Fence, Format};
 
 use crate::snapshot::{CorruptSnapshot, Input, put_varint};
+pub use lineage::{Branch, FenceMark, Lineage};
 pub use run::{ArchiveSink, ArchiveTarget, ChangeRun, SinkFuture};
+
+/// A shard whose [`Lineage`] outgrows this, because nothing is uploaded, begins a new timeline.
+const LINEAGE_LENGTH_MAX: usize = 8192;
+
+/// The entry that the engine has just applied.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AppliedEntry {
+    /// The log index after the engine's previous entry.
+    pub(crate) first: u64,
+    pub(crate) index: u64,
+    pub(crate) time_ms: u64,
+    pub(crate) seed: u64,
+    pub(crate) format: Format,
+}
 
 /// The databases that a shard records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,8 +49,8 @@ pub struct ArchiveState {
     pub epoch: u64,
     /// The log index of the entry that has last changed the scope or the timeline.
     pub scope_index: u64,
-    /// Identifies one unbroken history of the log. It grows with every change of generation and with every recovery, and
-    /// is never below the generation. 0 if the shard has never had an archive.
+    /// Identifies one unbroken history of the log. It grows with every change of generation and with every recovery, by a
+    /// random step since format 6, and is never below the generation. 0 if the shard has never had an archive.
     pub timeline: u64,
     /// The log index up to which the timeline is uploaded, or recorded as a gap.
     pub archived: u64,
@@ -44,6 +60,8 @@ pub struct ArchiveState {
     pub missing: u64,
     /// A recovery has begun the timeline, and no full backup has been requested for it yet.
     pub needs_base: bool,
+    /// The history that the entries from `archived` on belong to.
+    pub lineage: Lineage,
 }
 
 /// The argument of the internal command `ARCHIVE`. Every order may be repeated, or arrive late.
@@ -56,7 +74,7 @@ pub enum ArchiveOrder {
         /// The scope that this map asks for.
         scope: ArchiveScope,
     },
-    /// Begins a new timeline, because a recovery may have taken back committed entries.
+    /// Begins a new timeline, because a recovery or a rollback of the disks may have taken back committed entries.
     Recover {
         /// The epoch of the cluster map, which is above the timelines that the lost replicas may have begun.
         epoch: u64,
@@ -90,17 +108,55 @@ impl ArchiveState {
         if self.is_on() && !self.scope.unrecorded.contains(&database) { self.timeline } else { 0 }
     }
 
-    /// Applies an order of the entry with this log index and time.
-    pub(crate) fn obey(&mut self, order: ArchiveOrder, entry_index: u64, entry_ms: u64) {
+    /// Whether an entry begins a [`Branch`].
+    #[inline]
+    pub(crate) fn branches_at(&self, entry: &AppliedEntry) -> bool {
+        self.is_on()
+            && if self.lineage.is_empty() {
+                entry.format.has(Feature::Lineage)
+            } else {
+                entry.first != entry.index
+            }
+    }
+
+    /// Ends an entry that has these orders, and has closed or opened these databases.
+    pub(crate) fn end_entry(
+        &mut self,
+        entry: &AppliedEntry,
+        orders: Vec<ArchiveOrder>,
+        fences: Vec<(DatabaseId, Fence)>,
+    ) {
+        orders.into_iter().for_each(|order| self.obey(order, entry));
+        if !self.is_on() {
+            self.lineage = Lineage::default();
+        } else if self.branches_at(entry) {
+            self.lineage.begin_branch(entry);
+        }
+        let AppliedEntry { index, time_ms, .. } = *entry;
+        for (database, fence) in fences {
+            if !self.lineage.is_empty() && self.timeline_of(database) != 0 {
+                let mark =
+                    FenceMark { database, index, time_ms, token: fence.token, is_closed: fence.is_closed() };
+                self.lineage.fences.push(mark);
+            }
+        }
+        if self.lineage.len() > LINEAGE_LENGTH_MAX {
+            self.obey(ArchiveOrder::Recover { epoch: 0 }, entry);
+        }
+        self.lineage.forget(self.archived);
+    }
+
+    fn obey(&mut self, order: ArchiveOrder, entry: &AppliedEntry) {
+        let entry_index = entry.index;
         match order {
             ArchiveOrder::Configure { epoch, scope } if epoch >= self.epoch && scope != self.scope => {
                 if scope.generation != self.scope.generation || self.timeline == 0 {
-                    self.begin_timeline(scope.generation, entry_index, entry_ms);
+                    self.begin_timeline(scope.generation, entry);
                 }
                 (self.scope, self.epoch, self.scope_index) = (scope, epoch, entry_index);
             }
             ArchiveOrder::Recover { epoch } => {
-                self.begin_timeline(epoch, entry_index, entry_ms);
+                self.begin_timeline(epoch, entry);
                 self.needs_base = true;
             }
             _ if !self.is_on() => {}
@@ -116,11 +172,15 @@ impl ArchiveState {
         }
     }
 
-    fn begin_timeline(&mut self, timeline_min: u64, index: u64, time_ms: u64) {
-        self.timeline = timeline_min.max(self.timeline.saturating_add(1));
+    fn begin_timeline(&mut self, timeline_min: u64, entry: &AppliedEntry) {
+        let AppliedEntry { index, time_ms, seed, format, .. } = *entry;
+        // A lost history may have counted to the same number.
+        let step = if format.has(Feature::Lineage) { seed >> 32 } else { 0 };
+        self.timeline = timeline_min.max(self.timeline.saturating_add(1)).saturating_add(step);
         (self.scope_index, self.archived, self.archived_ms, self.missing) = (index, index, time_ms, 0);
     }
 
+    /// Leaves out the lineage, which is an item of its own in a snapshot.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         self.scope.encode(out);
         put_numbers(out, [self.epoch, self.scope_index, self.timeline, self.archived, self.archived_ms]);
@@ -137,6 +197,7 @@ impl ArchiveState {
             archived_ms: input.varint()?,
             missing: input.varint()?,
             needs_base: input.varint()? != 0,
+            lineage: Lineage::default(),
         })
     }
 }
@@ -203,3 +264,6 @@ fn databases(input: &mut Input<'_>) -> Result<BTreeSet<DatabaseId>, CorruptSnaps
     let id = |number| u32::try_from(number).map(DatabaseId).map_err(|_| CorruptSnapshot::Malformed);
     (0..input.varint()?).map(|_| id(input.varint()?)).collect()
 }
+
+#[cfg(test)]
+mod tests;

@@ -222,6 +222,9 @@ fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl 
     if shared.archive.timeline != 0 {
         part("archive", &|out| shared.archive.encode(out));
     }
+    if !shared.archive.lineage.is_empty() {
+        part("lineage", &|out| shared.archive.lineage.encode(out));
+    }
     for (name, answer) in shared.answers.iter() {
         part("idempotency records", &|out| idempotency::encode(out, name, answer));
     }

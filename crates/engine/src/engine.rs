@@ -23,7 +23,7 @@ use meridian_command::wire::first_keys;
 use meridian_topology::{DatabaseId, Feature, SlotOwner};
 
 use crate::{
-    archive::ArchiveState,
+    archive::{AppliedEntry, ArchiveState},
     budget::{CommandLimits, Meter},
     chain::Chain,
     changes::ChangeBatch,
@@ -155,7 +155,7 @@ impl Engine {
         let entry = Entry::parse(entry)?;
         let last_ms = self.time_ms;
         self.time_ms = last_ms.max(entry.header.time_ms);
-        self.index = index;
+        let first = std::mem::replace(&mut self.index, index).wrapping_add(1);
         self.store.shared.full = false;
         self.store.forget_full();
         self.store.shared.format = entry.format;
@@ -197,19 +197,29 @@ impl Engine {
         self.store.settle();
         applied.effects = self.store.shared.effects.take();
         applied.changes = self.store.shared.changes.end_entry();
-        if !self.store.shared.archive_orders.is_empty() {
-            self.obey_archive_orders();
+        let shared = &self.store.shared;
+        let ended = AppliedEntry {
+            first,
+            index,
+            time_ms: self.time_ms,
+            seed: entry.header.seed,
+            format: entry.format,
+        };
+        if !shared.archive_orders.is_empty()
+            || !shared.fence_changes.is_empty()
+            || shared.archive.branches_at(&ended)
+        {
+            self.update_archive(&ended);
         }
         applied.lazy_free = self.store.shared.lazy_free.take();
         Ok(applied)
     }
 
     #[cold]
-    fn obey_archive_orders(&mut self) {
+    fn update_archive(&mut self, entry: &AppliedEntry) {
         let shared = &mut self.store.shared;
-        for order in shared.archive_orders.drain(..) {
-            shared.archive.obey(order, self.index, self.time_ms);
-        }
+        let orders = std::mem::take(&mut shared.archive_orders);
+        shared.archive.end_entry(entry, orders, std::mem::take(&mut shared.fence_changes));
         shared.changes.follow(&shared.archive.scope);
     }
 

@@ -30,7 +30,7 @@ use std::{
 
 use meridian_command::wire::FollowState;
 use meridian_script::LogLimit;
-use meridian_topology::{Fence, Format, SLOT_COUNT, Slot, SlotRange, have_slot};
+use meridian_topology::{DatabaseId, Fence, Format, SLOT_COUNT, Slot, SlotRange, have_slot};
 
 pub(crate) use access::Access;
 use expiry::dues;
@@ -106,6 +106,8 @@ pub(crate) struct StoreContext {
     pub(crate) archive: ArchiveState,
     /// The current entry's orders for the archive. They take effect when it ends.
     pub(crate) archive_orders: Vec<ArchiveOrder>,
+    /// The databases that the current entry has closed or opened, with their new fences.
+    pub(crate) fence_changes: Vec<(DatabaseId, Fence)>,
     /// The id of the consistency check that the current entry starts.
     pub(crate) check: Option<u64>,
     /// The real time while an append-only file is replayed
@@ -196,6 +198,7 @@ impl Store {
             chain: Chain::default(),
             verdict: Verdict::default(),
             archive: ArchiveState::default(),
+            fence_changes: Vec::new(),
             archive_orders: Vec::new(),
             check: None,
             full: false,

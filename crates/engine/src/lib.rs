@@ -39,7 +39,8 @@ mod value;
 mod verdict;
 
 pub use archive::{
-    ArchiveOrder, ArchiveScope, ArchiveSink, ArchiveState, ArchiveTarget, ChangeRun, SinkFuture,
+    ArchiveOrder, ArchiveScope, ArchiveSink, ArchiveState, ArchiveTarget, Branch, ChangeRun, FenceMark,
+    Lineage, SinkFuture,
 };
 pub use budget::Allowance;
 pub use changes::{

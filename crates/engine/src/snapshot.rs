@@ -54,5 +54,7 @@ const PIECE: u8 = 33;
 const CONSISTENCY: u8 = 34;
 /// The state of the shard's archive; omitted if it has never had one. Since format 5.
 const ARCHIVE: u8 = 40;
+/// The lineage of the archive, after its state; omitted if it is empty. Since format 6.
+const LINEAGE: u8 = 41;
 /// The keys that wait for suspended clients; omitted if there are none. Since format 6.
 const HELD_KEYS: u8 = 48;

@@ -219,6 +219,10 @@ impl MetaState {
                 self.map.backups.change(change.try_into().map_err(invalid)?, command.time_ms)?;
                 None
             }
+            Kind::CreateDatabase(create) => {
+                self.create_database(create, self.new_uid(&command.request, command.time_ms))?;
+                None
+            }
             Kind::ChangeLiveMigration(change) => {
                 self.change_live_migration(change, command.time_ms)?;
                 None
@@ -254,6 +258,7 @@ impl MetaState {
             | Kind::AddNode(_)
             | Kind::AnnounceNode(_)
             | Kind::AdoptMap(_)
+            | Kind::CreateDatabase(_)
             | Kind::ChangeBackups(_)
             | Kind::ChangeLiveMigration(_) => {}
             Kind::PlaceReplicas(command) => self.place_replicas(&command)?,
@@ -265,7 +270,6 @@ impl MetaState {
             Kind::RaiseFormat(command) => self.raise_format(command)?,
             Kind::SetNodeState(command) => self.set_node_state(&command)?,
             Kind::RemoveNode(command) => self.remove_node(NodeId(command.node))?,
-            Kind::CreateDatabase(command) => self.create_database(command)?,
             Kind::SetDatabaseLimits(command) => self.set_limits(command)?,
             Kind::SetDatabaseReads(command) => {
                 let reads = command.reads.map(Into::into).unwrap_or_default();

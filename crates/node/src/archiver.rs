@@ -5,6 +5,9 @@
 //! spool has overflowed, it logs that, and the followers upload what they have. Entries that no replica delivers in time
 //! are recorded as a gap, and the meta group is asked for a new backup.
 //!
+//! Before its first upload, a leader checks that the timeline's last segment comes from its own log. If it does not, the
+//! disks were rolled back, and the leader begins a new timeline.
+//!
 //! [`ArchiveState::archived`]: meridian_engine::ArchiveState::archived
 
 use std::{
@@ -14,7 +17,7 @@ use std::{
 };
 
 use meridian_admin::{AdminError, ClusterClient};
-use meridian_engine::{ArchiveOrder, ArchiveSink, ArchiveState, ArchiveTarget, ChangeRun};
+use meridian_engine::{ArchiveOrder, ArchiveSink, ArchiveState, ArchiveTarget, ChangeRun, Lineage};
 use meridian_raft::ProposeError;
 use meridian_rt::{Backoff, Retry, blocking::offload, clock::Instant, net::Pool};
 use meridian_topology::{BackupChange, ClusterMap, Database, DatabaseChange, Epoch, ShardId};
@@ -110,6 +113,8 @@ struct ShardArchiver {
 #[derive(Default)]
 struct Memory {
     timeline_and_term: (u64, u64),
+    /// Whether this leader has found no segment of another history in the timeline.
+    is_checked: bool,
     /// When the last upload began that left nothing behind, and the epoch of its map.
     caught_up: Option<(Instant, Epoch)>,
     /// The part of [`SpoolProgress::recorded_bytes`] that is uploaded.
@@ -161,14 +166,65 @@ impl ShardArchiver {
         if self.memory.timeline_and_term != timeline_and_term {
             self.memory = Memory { timeline_and_term, ..Memory::default() };
         }
-        let target = ArchiveTarget { map, shard: self.shard.id(), timeline: state.timeline };
+        let target = ArchiveTarget {
+            map,
+            shard: self.shard.id(),
+            timeline: state.timeline,
+            lineage: Lineage::default(),
+            wall_offset_ms: 0,
+        };
         if !self.shard.group().can_propose() {
             self.help(&target, state).await
+        } else if !self.memory.is_checked {
+            self.check_history(&target, state).await
         } else if self.is_due(&target, &progress) {
             self.lead(&target, state).await
         } else {
             Ok(false)
         }
+    }
+
+    /// Begins a new timeline if another history of the log has uploaded beyond this one's position.
+    async fn check_history(
+        &mut self,
+        target: &ArchiveTarget,
+        state: &ArchiveState,
+    ) -> Result<bool, StepError> {
+        let stored = self.node.sink.last_stored(target, state.archived).await.map_err(StepError::Sink)?;
+        let Some((last, branch)) = stored else {
+            self.memory.is_checked = true;
+            return Ok(false);
+        };
+        // Only committed entries are uploaded, so those of this history precede the tick.
+        self.shard.resolve_time().await?;
+        let ticked = self.spooler.progress();
+        if (ticked.state.timeline, ticked.state.archived) != (state.timeline, state.archived) {
+            return Ok(false);
+        }
+        self.memory.is_checked = last < ticked.index && ticked.state.lineage.branch_at(last) == branch;
+        if !self.memory.is_checked {
+            tracing::warn!(
+                shard = %target.shard,
+                "the archive has changes that this log has lost, as after a rollback of the disks: a new timeline begins"
+            );
+            // Until the gap is known, the range in the cluster map would grow with the new timeline's resolved time.
+            self.report_gap().await?;
+            self.shard.order_archive(&ArchiveOrder::Recover { epoch: target.map.epoch.0 }).await?;
+        }
+        Ok(false)
+    }
+
+    /// Uploads a run with its lineage. Returns whether it has a gap; `None` if the run is no longer needed.
+    async fn upload(&self, target: &ArchiveTarget, run: ChangeRun) -> Result<Option<bool>, StepError> {
+        // Read after the run, so that it has the branches of all its entries.
+        let state = self.spooler.progress().state;
+        if state.timeline != target.timeline || state.archived >= run.first {
+            return Ok(None);
+        }
+        let lineage = state.lineage.clone();
+        let target = ArchiveTarget { lineage, wall_offset_ms: self.shard.wall_offset_ms(), ..target.clone() };
+        let uploaded = self.node.sink.upload(&target, run, self.shard.clock_ahead_ms()).await;
+        uploaded.map(Some).map_err(StepError::Sink)
     }
 
     fn is_due(&mut self, ArchiveTarget { map, shard, .. }: &ArchiveTarget, progress: &SpoolProgress) -> bool {
@@ -213,8 +269,7 @@ impl ShardArchiver {
         let index = run.last;
         let time_ms = run.time_ms;
         let bytes = run.bytes() as u64;
-        let has_gap =
-            node.sink.upload(target, run, self.shard.clock_ahead_ms()).await.map_err(StepError::Sink)?;
+        let Some(has_gap) = self.upload(target, run).await? else { return Ok(false) };
         drop(permit);
         self.advance(state, index, time_ms, has_gap).await?;
         self.memory.uploaded_bytes += bytes;
@@ -295,7 +350,8 @@ impl ShardArchiver {
             return Ok(false);
         };
         let last = run.last;
-        if node.sink.upload(target, run, self.shard.clock_ahead_ms()).await.map_err(StepError::Sink)? {
+        let Some(has_gap) = self.upload(target, run).await? else { return Ok(false) };
+        if has_gap {
             self.report_gap().await?;
         }
         self.memory.helped = last;

@@ -56,6 +56,8 @@ pub struct ShardPosition {
     pub time_ms: u64,
     /// The archive's timeline that has the database's changes after that entry; 0 if they are not recorded.
     pub timeline: u64,
+    /// The id of the log's branch that has that entry; 0 before format 6, or without an archive.
+    pub branch: u64,
     /// Whether the consistency check had found that the shard's replicas differ.
     pub diverged: bool,
     /// The database's slot version at which the shard had `slots`.
@@ -191,9 +193,22 @@ impl Router {
         });
         let mut rest =
             copies::Client::new(channel, MessageLimits::DEFAULT).copy(requests).await?.into_inner();
-        let CopyResponse { libraries, rdb_version, index, time_ms, timeline, diverged, .. } =
-            answer(&mut rest).await?;
-        let position = ShardPosition { shard, index, time_ms, timeline, diverged, slot_version, slots };
+        let CopyResponse {
+            libraries,
+            rdb_version,
+            index,
+            time_ms,
+            timeline,
+            generation,
+            branch,
+            diverged,
+            ..
+        } = answer(&mut rest).await?;
+        // The shard has not learned of the new destination yet, which will never have that timeline.
+        let is_stale = (1..self.map().backups.archive_generation).contains(&generation);
+        let timeline = if is_stale { 0 } else { timeline };
+        let position =
+            ShardPosition { shard, index, time_ms, timeline, branch, diverged, slot_version, slots };
         Ok(PausedShard { go_on, libraries, rdb_version, position, rest })
     }
 }

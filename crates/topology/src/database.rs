@@ -12,6 +12,9 @@ use crate::{
 pub struct Database {
     /// Its name; `default` for [`DatabaseId::DEFAULT`].
     pub name: String,
+    /// A random number that identifies it in backups: its id may be used again after a recovery or a rollback of the
+    /// disks. 0 for `default`, and if it was created before format 6.
+    pub uid: u64,
     /// Which shard owns which slot.
     pub slots: SlotMap,
     /// The users that were created or changed, by name.
@@ -64,6 +67,7 @@ impl Database {
     pub fn new(name: &str, slots: SlotMap) -> Database {
         Database {
             name: name.to_owned(),
+            uid: 0,
             slots,
             users: BTreeMap::new(),
             limits: Limits::default(),

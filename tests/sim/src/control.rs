@@ -5,6 +5,7 @@
 //! point-in-time restore run on the same machines, with another operator.
 
 mod host;
+mod image;
 mod operator;
 mod recovery;
 mod remedies;
@@ -14,7 +15,12 @@ mod strikes;
 mod world;
 mod writer;
 
-use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+    time::Duration,
+};
 
 use meridian_raft::Leadership;
 use meridian_rt::{disk::SimDisk, simulation};
@@ -27,6 +33,7 @@ use crate::{
     scenario::node_name,
     trace::Trace,
 };
+use image::DiskImage;
 pub use restores::FIRST_SEED as FIRST_RESTORE_SEED;
 use scenario::{Action, Scenario};
 use strikes::Strikes;
@@ -94,6 +101,7 @@ struct Driver {
     due: Vec<(Duration, Action)>,
     strikes: Strikes,
     one_leader: OneLeader,
+    images: BTreeMap<NodeId, DiskImage>,
 }
 
 impl Driver {
@@ -120,7 +128,7 @@ impl Driver {
         }
         let due = scenario.actions.clone();
         let strikes = Strikes::new(scenario);
-        Driver { world, sim, due, strikes, one_leader: OneLeader::default() }
+        Driver { world, sim, due, strikes, one_leader: OneLeader::default(), images: BTreeMap::new() }
     }
 
     /// Steps until the operator has finished; all of its waits have limits.
@@ -168,6 +176,21 @@ impl Driver {
                 self.start(node);
             }
             Action::Destroy(nodes) => self.destroy(nodes),
+            Action::TakeImages => {
+                for node in self.world.scenario.hosts() {
+                    self.stop(node, SimDisk::kill);
+                    self.images
+                        .insert(node, DiskImage::take(&self.world.disk(node)).expect("the disk is sound"));
+                }
+            }
+            Action::RollBack => {
+                for (node, image) in std::mem::take(&mut self.images) {
+                    self.stop(node, SimDisk::kill);
+                    image.put_back(&self.world.disk(node)).expect("the disk is sound");
+                }
+                // The terms since the images are used again.
+                self.one_leader = OneLeader::default();
+            }
         }
     }
 

@@ -17,7 +17,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use meridian_cipher::DataKey;
-use meridian_engine::{ChangeBatch, ChangeRun, CorruptChanges, DataChange};
+use meridian_engine::{ChangeBatch, ChangeRun, CorruptChanges, DataChange, Lineage};
 use meridian_topology::{Database, DatabaseId, ShardId, SlotRange};
 use object_store::PutPayload;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,7 @@ use crate::{
     SavedSettings, SavedUser,
     encryption::{Decryptor, Encryptor},
     keys::NamedKey,
+    manifest::is_default,
 };
 
 const MAGIC: &[u8; 4] = b"MSEG";
@@ -77,6 +78,16 @@ pub struct SegmentIndex {
     pub resolved_ms: u64,
     /// How far the shard's time was ahead of the cluster time at the upload. Usually 0.
     pub clock_ahead_ms: u64,
+    /// How far the cluster time was ahead of the nodes' wall clocks at the upload; negative if it was behind.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub wall_offset_ms: i64,
+    /// The first log index and the id of each [branch](meridian_engine::Branch) from the entry before `first` on. Entries
+    /// before format 6 have none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub branches: Vec<[u64; 2]>,
+    /// Where restores have closed and opened databases, in log order. Since format 6.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fences: Vec<ArchivedFence>,
     /// The ids of the databases whose changes in these entries were not recorded.
     pub unrecorded: BTreeSet<u32>,
     /// The databases that have changes, a description or an event, in the order of their ids.
@@ -89,8 +100,11 @@ pub struct SegmentIndex {
 /// One database's part of a segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabaseBlocks {
-    /// The database's id, as in [`SavedDatabase::id`](crate::SavedDatabase::id). Ids are never reused.
+    /// The database's id, as in [`SavedDatabase::id`](crate::SavedDatabase::id).
     pub id: u32,
+    /// As [`SavedDatabase::uid`](crate::SavedDatabase::uid); also 0 if `name` is `None`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub uid: u64,
     /// Its name; `None` if it had left the cluster map before the upload.
     pub name: Option<String>,
     /// Set if the blocks are encrypted: the name of the wrapped data key in the destination's folder `keys`.
@@ -107,6 +121,26 @@ pub struct DatabaseBlocks {
     pub events: Vec<ArchiveEvent>,
     /// The number of flushes and swaps beyond the first 100, which are only in the batches.
     pub events_omitted: u64,
+}
+
+/// A [`FenceMark`](meridian_engine::FenceMark), as it is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivedFence {
+    /// The database's id.
+    pub database: u32,
+    /// The log index of its entry.
+    pub index: u64,
+    /// Its time, in Unix milliseconds.
+    pub time_ms: u64,
+    /// The token of the fence.
+    pub token: u64,
+    /// Whether the database is closed from here on.
+    pub is_closed: bool,
+}
+
+/// The id of the branch that has an entry, among [`SegmentIndex::branches`]; 0 if the entry precedes format 6.
+pub(crate) fn branch_at(branches: &[[u64; 2]], index: u64) -> u64 {
+    branches.iter().rfind(|[first, _]| *first <= index).map_or(0, |[_, id]| *id)
 }
 
 /// The position of a block.
@@ -346,6 +380,7 @@ pub(crate) struct SegmentDraft {
 #[derive(Default)]
 pub(crate) struct DraftPart {
     pub(crate) name: Option<String>,
+    pub(crate) uid: u64,
     pub(crate) description: Option<DescribedDatabase>,
     /// Set to encrypt the blocks.
     pub(crate) key: Option<NamedKey>,
@@ -388,6 +423,20 @@ impl SegmentDraft {
         Ok(SegmentDraft { index, parts })
     }
 
+    /// Records the history that the entries belong to, and the offset of its time from the wall clocks.
+    pub(crate) fn set_origin(&mut self, lineage: &Lineage, wall_offset_ms: i64) {
+        let Lineage { branches, fences } = lineage.of_entries(self.index.first, self.index.last);
+        self.index.branches = branches.iter().map(|branch| [branch.first, branch.id]).collect();
+        let fences = fences.iter().map(|mark| ArchivedFence {
+            database: mark.database.0,
+            index: mark.index,
+            time_ms: mark.time_ms,
+            token: mark.token,
+            is_closed: mark.is_closed,
+        });
+        (self.index.fences, self.index.wall_offset_ms) = (fences.collect(), wall_offset_ms);
+    }
+
     pub(crate) fn has_gap(&self) -> bool {
         self.parts
             .values()
@@ -401,7 +450,8 @@ impl SegmentDraft {
         let segment = index.name();
         let mut stored = Vec::new();
         let mut end = 0;
-        for (id, DraftPart { name, description, key, mut blocks, batches }) in parts {
+        for (id, DraftPart { name, uid, description, key, mut blocks, batches }) in parts {
+            blocks.uid = uid;
             (blocks.id, blocks.name, blocks.key) = (id.0, name, key.as_ref().map(|key| key.name.clone()));
             let mut store = |purpose: String, mut pieces: Vec<Bytes>| -> Result<Block, SegmentError> {
                 if let Some(key) = &key {

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use meridian_cipher::MasterKeys;
 use meridian_command::{EngineCommand, wire};
 use meridian_engine::{
-    ArchiveSink, ArchiveTarget, ChangeRun, Engine,
+    ArchiveSink, ArchiveTarget, Branch, ChangeRun, Engine, Lineage,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{
@@ -33,7 +33,9 @@ fn target(key: Option<String>) -> ArchiveTarget {
     let keep = Retention([1, 0, 0, 0]);
     map.backups.schedule =
         Some(BackupSchedule { destination, every_ms: 1000, at_ms: None, keep, key, archive_ms: Some(1000) });
-    ArchiveTarget { map: Arc::new(map), shard: ShardId(1), timeline: 4 }
+    let branches = [(0, 70), (3, 71), (5, 72)].map(|(first, id)| Branch { first, id }).into();
+    let lineage = Lineage { branches, fences: Vec::new() };
+    ArchiveTarget { map: Arc::new(map), shard: ShardId(1), timeline: 4, lineage, wall_offset_ms: 0 }
 }
 
 /// The entries 1 to 3: a write to each database, and a flush of the first. An entry's time is its index in seconds.
@@ -67,6 +69,8 @@ async fn a_segment_is_read_by_database_and_no_damage_passes() {
         writer.record_gap(&target, 7, 9, 9000).await.unwrap();
         assert_eq!(writer.stored_after(&target, 0).await, Ok(Some((6, 5999))));
         assert_eq!(writer.stored_after(&target, 6).await, Ok(None));
+        assert_eq!(writer.last_stored(&target, 0).await, Ok(Some((6, 72))));
+        assert_eq!(writer.last_stored(&target, 6).await, Ok(None));
 
         let listed = reader.list_archive(&cluster).await.unwrap();
         let names = listed.iter().map(|ListedObject { name, .. }| (name.first, name.last, name.is_gap));
@@ -84,6 +88,7 @@ async fn a_segment_is_read_by_database_and_no_damage_passes() {
             Ok((index, all))
         };
         let (index, all) = read(&listed[0]).await.unwrap();
+        assert_eq!(index.branches, [[0, 70], [3, 71]]);
         let change = ArchiveChange::Flush { db_index: None, keys: 1 };
         assert_eq!(index.databases[0].events, [ArchiveEvent { index: 3, record: 0, time_ms: 3000, change }]);
         assert_eq!((index.databases[0].times_ms, &index.databases[1].name), (Some([1000, 3000]), &None));

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::{
     ARCHIVE_FOLDER, ArchiveObject,
-    segment::{DescribedDatabase, SegmentDraft},
+    segment::{DescribedDatabase, SegmentDraft, branch_at},
 };
 use crate::{
     BackupError, BackupStore,
@@ -122,6 +122,7 @@ impl ArchiveWriter {
         let owned = cluster.clone();
         let draft = offload(move || SegmentDraft::new(owned, (shard, timeline), run, clock_ahead_ms));
         let mut draft = draft.await.map_err(failed)?;
+        draft.set_origin(&target.lineage, target.wall_offset_ms);
         // Another node may have uploaded other descriptions in between.
         let before = self.described.lock().remove(&shard);
         let before = before.filter(|(name, _)| name.timeline == timeline && name.last + 1 == first);
@@ -132,6 +133,7 @@ impl ArchiveWriter {
         let mut ring = None;
         for (id, part) in &mut draft.parts {
             part.name = map.databases.get(id).map(|database| database.name.clone());
+            part.uid = map.databases.get(id).map_or(0, |database| database.uid);
             if session.schedule.key.is_some() {
                 part.key = Some(session.key_of(&mut ring, *id, part.name.as_deref()).await?);
             }
@@ -187,6 +189,29 @@ impl ArchiveSink for ArchiveWriter {
         let name = ArchiveObject { shard, timeline, first, last, resolved_ms: time_ms, is_gap: true };
         self.request(&target.map, move |session| async move {
             session.store.put_archive(&target.map.cluster.to_string(), name, Vec::new()).await
+        })
+    }
+
+    fn last_stored<'a>(
+        &'a self,
+        target: &'a ArchiveTarget,
+        index: u64,
+    ) -> SinkFuture<'a, Option<(u64, u64)>> {
+        self.request(&target.map, move |session| async move {
+            let cluster = target.map.cluster.to_string();
+            let mut listed =
+                session.store.list_timeline(&cluster, target.shard, target.timeline, index + 1).await?;
+            listed.retain(|object| !object.name.is_gap);
+            listed.sort_by_key(|object| object.name.last);
+            while let Some(object) = listed.pop() {
+                match session.store.segment_index(&cluster, &object).await {
+                    Ok(read) => return Ok(Some((read.last, branch_at(&read.branches, read.last)))),
+                    // No chain uses a damaged segment, whoever wrote it.
+                    Err(BackupError::Segment { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(None)
         })
     }
 

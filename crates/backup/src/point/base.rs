@@ -5,7 +5,7 @@ use meridian_topology::{ShardId, Slot, SlotRange};
 
 use crate::{BackupState, ListedBackup, Manifest, SavedDatabase, StoredBackup};
 
-/// One database of a backup, whose changes were being recorded when it was copied.
+/// One database of a backup, with the positions in its shards' logs at which it was copied.
 #[derive(Clone, Debug)]
 pub(crate) struct Base {
     /// Its manifest has only this database.
@@ -17,7 +17,12 @@ pub(crate) struct Base {
 impl Base {
     /// `None` unless all shards of the copy were recording it, and it has no [flaw](SavedDatabase::flaw).
     pub(crate) fn new(name: &str, manifest: &Manifest, saved: &SavedDatabase) -> Option<Base> {
-        let id = saved.id.filter(|_| saved.is_archived() && saved.flaw().is_none())?;
+        Base::of_copy(name, manifest, saved).filter(|_| saved.is_archived())
+    }
+
+    /// As [`Base::new`], also if no archive continues the copy.
+    fn of_copy(name: &str, manifest: &Manifest, saved: &SavedDatabase) -> Option<Base> {
+        let id = saved.id.filter(|_| !saved.shards.is_empty() && saved.flaw().is_none())?;
         let manifest = Manifest {
             databases: vec![saved.clone()],
             missing: Vec::new(),
@@ -32,6 +37,11 @@ impl Base {
 
     /// The bases in complete backups, in the order of the backups. A copy that has failed its test is none.
     pub(crate) fn all(listed: &[ListedBackup]) -> Vec<Base> {
+        Base::copies(listed).into_iter().filter(|copy| copy.saved().is_archived()).collect()
+    }
+
+    /// As [`Base::all`], with the copies that no archive continues.
+    pub(super) fn copies(listed: &[ListedBackup]) -> Vec<Base> {
         let mut bases = Vec::new();
         for ListedBackup { name, state } in listed {
             let BackupState::Complete(manifest) = state else { continue };
@@ -39,7 +49,7 @@ impl Base {
                 .databases
                 .iter()
                 .filter(|saved| manifest.scheduled_ms.is_none() || saved.test_ms.is_some());
-            bases.extend(good.filter_map(|saved| Base::new(name, manifest, saved)));
+            bases.extend(good.filter_map(|saved| Base::of_copy(name, manifest, saved)));
         }
         bases
     }
@@ -50,6 +60,23 @@ impl Base {
 
     pub(crate) fn cluster(&self) -> &str {
         &self.backup.manifest.cluster
+    }
+
+    /// Whether both are copies of one database, and not only of one name or id.
+    pub(super) fn has_database_of(&self, other: &Base) -> bool {
+        (self.cluster(), self.id) == (other.cluster(), other.id) && self.has_uid(other.saved().uid)
+    }
+
+    /// Whether the database may have this uid. A program before format 6 saves none, even if the database has one.
+    pub(super) fn has_uid(&self, uid: u64) -> bool {
+        let own = self.saved().uid;
+        own == uid || own == 0 || uid == 0
+    }
+
+    /// Orders the copies of a cluster by the time in its logs, and then by job. The time in a backup's name may be that of
+    /// one wrong clock, and the numbers of jobs go back with the disks.
+    pub(super) fn order(&self) -> (u64, Option<u64>) {
+        (self.latest_ms(), crate::name::job_number(&self.backup.name))
     }
 
     /// The time of the copy on the shard that was furthest behind. No segment that ends earlier is needed.

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     sync::Arc,
 };
 
@@ -10,7 +11,8 @@ use meridian_topology::ShardId;
 use parking_lot::Mutex;
 
 use crate::{
-    ARCHIVE_FOLDER, ArchiveEvent, ArchiveObject, BackupError, BackupStore, ListedObject, SegmentIndex,
+    ARCHIVE_FOLDER, ArchiveEvent, ArchiveObject, ArchivedFence, BackupError, BackupStore, ListedObject,
+    SegmentIndex, archive::branch_at,
 };
 
 /// How many indexes are read at the same time.
@@ -23,10 +25,16 @@ pub(crate) const PRUNED_PREFIX: &str = "pruned.";
 #[derive(Debug, Default)]
 pub(super) struct Summary {
     pub(super) clock_ahead_ms: u64,
+    pub(super) wall_offset_ms: i64,
+    branches: Vec<[u64; 2]>,
+    pub(super) fences: Vec<ArchivedFence>,
     pub(super) unrecorded: BTreeSet<u32>,
-    /// The ids of the databases that have batches, and of those that have a description.
+    /// The ids of the databases that have batches.
     pub(super) changed: Vec<u32>,
-    pub(super) described: Vec<u32>,
+    /// The names and uids of the databases that have a description.
+    pub(super) described: BTreeMap<u32, (Option<String>, u64)>,
+    /// The time of each database's first record. Only if the segment continues an entry without a branch.
+    pub(super) earliest_ms: BTreeMap<u32, u64>,
     pub(super) events: BTreeMap<u32, Vec<ArchiveEvent>>,
     /// The names of the databases in `events`, as far as the index has them.
     pub(super) names: BTreeMap<u32, String>,
@@ -36,12 +44,26 @@ pub(super) struct Summary {
 
 impl From<SegmentIndex> for Summary {
     fn from(index: SegmentIndex) -> Summary {
-        let SegmentIndex { clock_ahead_ms, unrecorded, databases, .. } = index;
-        let mut summary = Summary { clock_ahead_ms, unrecorded, ..Summary::default() };
+        let SegmentIndex {
+            first,
+            clock_ahead_ms,
+            wall_offset_ms,
+            branches,
+            fences,
+            unrecorded,
+            databases,
+            ..
+        } = index;
+        let mut summary =
+            Summary { clock_ahead_ms, wall_offset_ms, branches, fences, unrecorded, ..Summary::default() };
+        let is_unproven = summary.branch_at(first.saturating_sub(1)) == 0;
         for blocks in databases {
             let id = blocks.id;
             summary.changed.extend(blocks.changes.map(|_| id));
-            summary.described.extend(blocks.description.map(|_| id));
+            summary.described.extend(blocks.description.map(|_| (id, (blocks.name.clone(), blocks.uid))));
+            summary
+                .earliest_ms
+                .extend(blocks.times_ms.filter(|_| is_unproven).map(|[earliest, _]| (id, earliest)));
             summary.omitted.extend((blocks.events_omitted > 0).then_some((id, blocks.events_omitted)));
             if !blocks.events.is_empty() {
                 summary.names.extend(blocks.name.map(|name| (id, name)));
@@ -53,6 +75,11 @@ impl From<SegmentIndex> for Summary {
 }
 
 impl Summary {
+    /// The id of the branch that has one of the segment's entries, or the entry before them; 0 before format 6.
+    pub(super) fn branch_at(&self, index: u64) -> u64 {
+        branch_at(&self.branches, index)
+    }
+
     pub(super) fn events_of(&self, database: u32) -> &[ArchiveEvent] {
         self.events.get(&database).map_or(&[], Vec::as_slice)
     }
@@ -104,12 +131,22 @@ impl Catalog {
         &self.objects[start..self.objects.partition_point(|object| of(object) <= (shard, timeline))]
     }
 
-    /// Whether the shard has objects of a later timeline.
-    pub(super) fn is_superseded(&self, shard: ShardId, timeline: u64) -> bool {
-        let end = self.objects.partition_point(|object| object.name.shard <= shard);
-        self.objects[..end]
-            .last()
-            .is_some_and(|last| last.name.shard == shard && last.name.timeline > timeline)
+    /// Whether the shard has gone on in another timeline, after this one was resolved up to `resolved_ms`. The numbers of
+    /// timelines do not say so: a lost history may have had higher ones.
+    pub(super) fn is_superseded(&self, shard: ShardId, timeline: u64, resolved_ms: u64) -> bool {
+        let start = self.objects.partition_point(|object| object.name.shard < shard);
+        let names =
+            self.objects[start..].iter().map(|object| object.name).take_while(|name| name.shard == shard);
+        names
+            .filter(|name| name.timeline != timeline)
+            .any(|name| (name.resolved_ms, name.timeline) > (resolved_ms, timeline))
+    }
+
+    /// Whether the shard had segments in another timeline within these times.
+    pub(super) fn has_left(&self, shard: ShardId, timeline: u64, times_ms: RangeInclusive<u64>) -> bool {
+        self.objects.iter().any(|ListedObject { name, .. }| {
+            name.shard == shard && name.timeline != timeline && times_ms.contains(&name.resolved_ms)
+        })
     }
 
     /// The segments of all shards that may have records from `time_ms` on, the earliest first.

@@ -2,22 +2,32 @@
 //!
 //! A *leg* is the time that some slots spend on one shard. It needs every entry of that shard, up to the cut or until
 //! the last of its slots is closed. Closed slots begin a new leg at the shard that opens them.
+//!
+//! A segment continues a leg only if both have the same branch at the leg's last entry. Where two histories continue it,
+//! the chain ends.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+    sync::Arc,
+};
 
 use meridian_topology::{ShardId, SlotRange, other_slots};
 
 use super::{
     base::{Base, slot_ranges},
-    catalog::{Catalog, Examined, Summary},
+    catalog::{Catalog, Summary},
+    dispute::{disputed_entries, lacks_record},
 };
-use crate::{ArchiveChange, ArchiveEvent, BackupError, BackupStore, ListedObject};
+use crate::{ArchiveChange, ArchiveEvent, ArchivedFence, BackupError, BackupStore, ListedObject};
 
 /// A place in a shard's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LogPosition {
     pub(super) timeline: u64,
     pub(super) index: u64,
+    /// The id of the entry's branch; 0 if it is unknown.
+    pub(super) branch: u64,
     /// Before the flush or swap of the entry that has this many others before it; `None`: after the whole entry.
     pub(super) before_event: Option<usize>,
 }
@@ -41,7 +51,12 @@ impl Cut {
         let ends = base.saved().shards.iter().map(|saved| {
             (
                 ShardId(saved.shard),
-                LogPosition { timeline: saved.timeline, index: saved.index, before_event: None },
+                LogPosition {
+                    timeline: saved.timeline,
+                    index: saved.index,
+                    branch: saved.branch,
+                    before_event: None,
+                },
             )
         });
         Cut { time_ms: u64::MAX, ends: ends.collect() }
@@ -55,6 +70,8 @@ pub(crate) enum BreakKind {
     Pending,
     /// The changes were not recorded, were lost and reported, or have been pruned.
     Gap,
+    /// The next segment is of another history, or two histories go on from here.
+    Foreign,
     /// A segment is missing, although later ones exist.
     Missing,
     /// A segment is damaged.
@@ -100,6 +117,10 @@ pub(crate) struct Chain {
     pub(super) description: Option<ListedObject>,
     /// The most by which a shard's time was ahead of the cluster's at the cut.
     pub(super) clock_ahead_ms: u64,
+    /// The largest offset of the cluster time from the wall clocks at the cut.
+    pub(super) wall_offset_ms: i64,
+    /// Where restores have closed and opened the database, up to the cut.
+    pub(super) fences: Vec<ArchivedFence>,
 }
 
 struct Leg {
@@ -107,6 +128,10 @@ struct Leg {
     timeline: u64,
     /// The log index of the next entry.
     next: u64,
+    /// The id of the branch of the entry before it; 0 if it is unknown.
+    branch: u64,
+    /// The entries of the timeline that two histories claim. Only while `branch` is unknown.
+    disputed: Option<RangeInclusive<u64>>,
     /// No entry from `next` on has a record at or before this time.
     resolved_ms: u64,
     slot_version: u64,
@@ -115,6 +140,8 @@ struct Leg {
 
 /// Slots that a leg has closed.
 struct Handover {
+    /// The shard and the timeline of that leg.
+    source: (ShardId, u64),
     version: u64,
     time_ms: u64,
     slots: Vec<SlotRange>,
@@ -139,9 +166,11 @@ impl Chain {
             dropped_ms: None,
             description: None,
             clock_ahead_ms: 0,
+            wall_offset_ms: 0,
+            fences: Vec::new(),
         };
         let mut tracer = Tracer { store, catalog, chain, handovers: Vec::new() };
-        if base.earliest_ms() < catalog.pruned_ms {
+        if base.saved().is_archived() && base.earliest_ms() < catalog.pruned_ms {
             tracer.give_up(0, BreakKind::Gap, "that part of the archive has been pruned".to_owned());
             return Ok(tracer.chain);
         }
@@ -150,6 +179,8 @@ impl Chain {
                 shard: ShardId(saved.shard),
                 timeline: saved.timeline,
                 next: saved.index.saturating_add(1),
+                branch: saved.branch,
+                disputed: None,
                 resolved_ms: saved.time_ms.saturating_sub(1),
                 slot_version: saved.slot_version,
                 slots: slot_ranges(&saved.slots),
@@ -168,6 +199,14 @@ impl Chain {
     pub(crate) fn ends_early(&self) -> Option<u64> {
         let until_ms = self.broken.as_ref().map(|broken| broken.until_ms);
         until_ms.or(self.dropped_ms.filter(|dropped_ms| *dropped_ms < self.cut.time_ms))
+    }
+
+    /// If a restore was filling the database at a time up to the cut's: since when.
+    pub(super) fn closed_since(&self, time_ms: u64) -> Option<u64> {
+        let passed = || self.fences.iter().filter(|fence| fence.time_ms <= time_ms);
+        // One shard that has opened shows that the restore has finished on all.
+        let opened = passed().filter(|fence| !fence.is_closed).map(|fence| fence.token).max();
+        passed().filter(|fence| Some(fence.token) > opened).map(|fence| fence.time_ms).min()
     }
 }
 
@@ -197,8 +236,11 @@ impl Tracer<'_> {
             self.give_up(leg.resolved_ms, BreakKind::Gap, new_timeline(shard));
             return Ok(());
         }
-        let end = self.chain.cut.ends.get(&shard).copied().filter(|end| end.timeline == timeline);
+        let end = self.end_of(&leg);
         let objects = self.catalog.timeline(shard, timeline);
+        if leg.branch == 0 {
+            leg.disputed = disputed_entries(objects);
+        }
         let mut rest = objects;
         let mut begun = Vec::new();
         while !leg.slots.is_empty()
@@ -211,13 +253,6 @@ impl Tracer<'_> {
             );
             begun.retain(|object: &ListedObject| object.name.last >= leg.next);
             let Some((segment, summary)) = self.choose(&leg, &mut begun, rest).await? else { break };
-            let summary = match summary {
-                Ok(summary) => summary,
-                Err(reason) => {
-                    self.give_up(leg.resolved_ms, BreakKind::Damaged, reason);
-                    break;
-                }
-            };
             self.pass(&mut leg, segment, &summary, end);
         }
         let last = end.map_or(u64::MAX, |end| end.index).min(leg.next - 1);
@@ -225,46 +260,119 @@ impl Tracer<'_> {
         Ok(())
     }
 
-    /// Chooses among the objects that have the leg's next entry. Without a segment among them, it breaks the chain.
+    /// Chooses the longest segment that continues the leg, among the objects that have its next entry. Without one, it
+    /// breaks the chain.
     async fn choose(
         &mut self,
         leg: &Leg,
         covering: &mut [ListedObject],
         later: &[ListedObject],
-    ) -> Result<Option<(ListedObject, Examined)>, BackupError> {
+    ) -> Result<Option<(ListedObject, Arc<Summary>)>, BackupError> {
         covering.sort_by_key(|object| std::cmp::Reverse(object.name.last));
-        let mut chosen = None;
+        let mut fitting = Vec::new();
+        let mut damage = None;
         for segment in covering.iter().filter(|object| !object.name.is_gap) {
-            let (_, examined) =
-                chosen.insert((*segment, self.catalog.examine(self.store, segment, later).await?));
-            if examined.is_ok() {
-                break;
+            match self.catalog.examine(self.store, segment, later).await? {
+                Ok(summary) if self.fits(leg, segment, &summary) => fitting.push((*segment, summary)),
+                Ok(_) => {}
+                Err(reason) => damage = Some(reason),
             }
         }
-        if chosen.is_none() {
-            let Leg { shard, next, .. } = *leg;
-            let (kind, reason) = match later.first() {
-                _ if !covering.is_empty() => (
-                    BreakKind::Gap,
-                    format!("the archive has a gap: changes of shard {shard} were lost before their upload"),
-                ),
-                Some(after) => (
-                    BreakKind::Missing,
-                    format!(
-                        "the archive lacks the segment of shard {shard} with the entries {next} to {}",
-                        after.name.first - 1
-                    ),
-                ),
-                None if self.catalog.is_superseded(shard, leg.timeline) => {
-                    (BreakKind::Gap, new_timeline(shard))
-                }
-                None => {
-                    (BreakKind::Pending, format!("shard {shard} has not uploaded the changes up to then"))
-                }
-            };
-            self.give_up(leg.resolved_ms, kind, reason);
+        let (kind, reason) = match (fitting.first(), damage) {
+            (Some(longest), _) if self.is_undisputed(leg, &fitting, later).await? => {
+                return Ok(Some(longest.clone()));
+            }
+            (Some(_), _) => (BreakKind::Foreign, two_histories(leg.shard)),
+            (None, Some(reason)) => (BreakKind::Damaged, reason),
+            (None, None) => self.explain_end(leg, covering, later),
+        };
+        self.give_up(leg.resolved_ms, kind, reason);
+        Ok(None)
+    }
+
+    /// Whether a segment is of the leg's history and database, and of the history in which the cut lies.
+    fn fits(&self, leg: &Leg, segment: &ListedObject, summary: &Summary) -> bool {
+        let base = &self.chain.base;
+        let has_branch = |index, branch| branch == 0 || summary.branch_at(index) == branch;
+        let is_own = |(name, uid): &(Option<String>, u64)| {
+            base.has_uid(*uid) && name.as_ref().is_none_or(|name| *name == base.saved().name)
+        };
+        has_branch(leg.next - 1, leg.branch)
+            && self
+                .end_of(leg)
+                .is_none_or(|end| end.index > segment.name.last || has_branch(end.index, end.branch))
+            && summary.described.get(&base.id).is_none_or(is_own)
+    }
+
+    /// Whether no other segment contradicts the first and longest of those that fit.
+    async fn is_undisputed(
+        &self,
+        leg: &Leg,
+        fitting: &[(ListedObject, Arc<Summary>)],
+        later: &[ListedObject],
+    ) -> Result<bool, BackupError> {
+        let (ListedObject { name, .. }, longest) = &fitting[0];
+        let agrees = |(other, summary): &(ListedObject, Arc<Summary>)| {
+            summary.branch_at(other.name.last) == longest.branch_at(other.name.last)
+        };
+        if !fitting.iter().all(agrees) {
+            return Ok(false);
         }
-        Ok(chosen)
+        if leg.branch != 0 {
+            return Ok(true);
+        }
+        let is_disputed =
+            |entries: &RangeInclusive<u64>| *entries.start() <= name.last && name.first <= *entries.end();
+        if leg.disputed.as_ref().is_some_and(is_disputed) || name.resolved_ms < leg.resolved_ms {
+            return Ok(false);
+        }
+        let begun = later.iter().take_while(|other| other.name.first <= name.last);
+        for other in fitting[1..].iter().map(|(other, _)| other).chain(begun) {
+            if !other.name.is_gap
+                && name.first <= other.name.first
+                && other.name.last <= name.last
+                && let Ok(inner) = self.catalog.examine(self.store, other, &[]).await?
+                && lacks_record(longest, &inner, self.chain.base.id)
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Why none of the objects that are `covering` the leg's next entry continues it.
+    fn explain_end(
+        &self,
+        leg: &Leg,
+        covering: &[ListedObject],
+        later: &[ListedObject],
+    ) -> (BreakKind, String) {
+        let Leg { shard, next, .. } = *leg;
+        match later.first() {
+            _ if covering.iter().any(|object| !object.name.is_gap) => {
+                (BreakKind::Foreign, two_histories(shard))
+            }
+            _ if !covering.is_empty() => (
+                BreakKind::Gap,
+                format!("the archive has a gap: changes of shard {shard} were lost before their upload"),
+            ),
+            Some(after) => (
+                BreakKind::Missing,
+                format!(
+                    "the archive lacks the segment of shard {shard} with the entries {next} to {}",
+                    after.name.first - 1
+                ),
+            ),
+            None if self.catalog.is_superseded(shard, leg.timeline, leg.resolved_ms) => {
+                (BreakKind::Gap, new_timeline(shard))
+            }
+            None => (BreakKind::Pending, format!("shard {shard} has not uploaded the changes up to then")),
+        }
+    }
+
+    /// The position at which the cut ends the leg's timeline.
+    fn end_of(&self, leg: &Leg) -> Option<LogPosition> {
+        self.chain.cut.ends.get(&leg.shard).copied().filter(|end| end.timeline == leg.timeline)
     }
 
     /// Takes a leg through one segment. A leg that has ended has no slots left.
@@ -286,12 +394,19 @@ impl Tracer<'_> {
         let resolved_ms = segment.name.resolved_ms;
         if resolved_ms >= time_ms {
             self.chain.clock_ahead_ms = self.chain.clock_ahead_ms.max(summary.clock_ahead_ms);
+            self.chain.wall_offset_ms =
+                std::cmp::max_by_key(self.chain.wall_offset_ms, summary.wall_offset_ms, |offset| {
+                    offset.unsigned_abs()
+                });
         }
         let is_newest = self.chain.description.is_none_or(|known| known.name.resolved_ms <= resolved_ms);
-        if summary.described.contains(&id) && resolved_ms <= time_ms && is_newest {
+        if summary.described.contains_key(&id) && resolved_ms <= time_ms && is_newest {
             self.chain.description = Some(segment);
         }
         let first = leg.next;
+        let is_passed =
+            |fence: &&ArchivedFence| fence.database == id && fence.index >= first && fence.time_ms <= time_ms;
+        self.chain.fences.extend(summary.fences.iter().filter(is_passed));
         let is_before_cut = |event: &&ArchiveEvent| {
             event.index >= first && event.time_ms <= time_ms && end.is_none_or(|end| event.index <= end.index)
         };
@@ -303,6 +418,7 @@ impl Tracer<'_> {
             }
         }
         (leg.next, leg.resolved_ms) = (segment.name.last + 1, resolved_ms.max(leg.resolved_ms));
+        leg.branch = summary.branch_at(segment.name.last);
     }
 
     fn obey(&mut self, leg: &mut Leg, ArchiveEvent { index, time_ms, change, .. }: &ArchiveEvent) {
@@ -313,7 +429,13 @@ impl Tracer<'_> {
                 let moving = other_slots(&[other_slots(&closed), others.clone()].concat());
                 leg.slots = other_slots(&[closed, others].concat());
                 if !moving.is_empty() {
-                    self.handovers.push(Handover { version: *version, time_ms: *time_ms, slots: moving });
+                    let source = (leg.shard, leg.timeline);
+                    self.handovers.push(Handover {
+                        source,
+                        version: *version,
+                        time_ms: *time_ms,
+                        slots: moving,
+                    });
                 }
             }
             ArchiveChange::Gap => {
@@ -335,7 +457,7 @@ impl Tracer<'_> {
     /// Searches all shards for the mark that opens closed slots. It is never earlier than the mark that closed them.
     async fn find_opening(
         &mut self,
-        Handover { version, time_ms, slots }: Handover,
+        Handover { source, version, time_ms, slots }: Handover,
     ) -> Result<Option<Leg>, BackupError> {
         let segments = self.catalog.segments_since(time_ms);
         for (at, segment) in segments.iter().enumerate() {
@@ -345,17 +467,38 @@ impl Tracer<'_> {
             };
             let opens = |event: &&ArchiveEvent| matches!(event.change, ArchiveChange::Opened { version: opened, .. } if opened == version);
             if let Some(event) = summary.events_of(self.chain.base.id).iter().find(opens) {
+                // A history that has lost the closing mark may count to the same version.
+                if self.catalog.has_left(source.0, source.1, time_ms..=event.time_ms.saturating_sub(1)) {
+                    self.give_up(time_ms.saturating_sub(1), BreakKind::Gap, new_timeline(source.0));
+                    return Ok(None);
+                }
                 let shard = segment.name.shard;
                 let timeline = segment.name.timeline;
                 let next = event.index.max(1);
                 let resolved_ms = event.time_ms.saturating_sub(1);
-                return Ok(Some(Leg { shard, timeline, next, resolved_ms, slot_version: version, slots }));
+                let branch = summary.branch_at(next - 1);
+                return Ok(Some(Leg {
+                    shard,
+                    timeline,
+                    next,
+                    branch,
+                    disputed: None,
+                    resolved_ms,
+                    slot_version: version,
+                    slots,
+                }));
             }
         }
         let reason = "slots have migrated, and the archive lacks the segment in which they arrive".to_owned();
         self.give_up(time_ms.saturating_sub(1), BreakKind::Pending, reason);
         Ok(None)
     }
+}
+
+fn two_histories(shard: ShardId) -> String {
+    format!(
+        "the archive has segments of another history of shard {shard}, as after a recovery or a rollback of its disks"
+    )
 }
 
 fn new_timeline(shard: ShardId) -> String {

@@ -55,9 +55,10 @@ pub(crate) async fn test_archives(
     let mut outcome = Ok(());
     for saved in &mut manifest.databases {
         let Some(new) = Base::new(name, &written, saved) else { continue };
-        let (Some(previous), Some(BackupResult::Tested(tested))) =
-            (previous.get(&new.id), results.get_mut(&DatabaseId(new.id)))
-        else {
+        let (Some(previous), Some(BackupResult::Tested(tested))) = (
+            previous.get(&new.id).filter(|previous| previous.has_database_of(&new)),
+            results.get_mut(&DatabaseId(new.id)),
+        ) else {
             continue;
         };
         match tester.test(previous, &new).await {
@@ -138,13 +139,14 @@ impl ArchiveTester<'_> {
                 }
             }
             let retry = self.retry.get_or_insert_with(|| Retry::within(POLL_BACKOFF, UPLOAD_TIMEOUT));
-            let is_final = matches!(broken, Some((BreakKind::Gap | BreakKind::Damaged, _)))
-                || retry.next_poll().await.is_err();
+            let is_final =
+                matches!(broken, Some((BreakKind::Gap | BreakKind::Foreign | BreakKind::Damaged, _)))
+                    || retry.next_poll().await.is_err();
             match broken {
                 Some((BreakKind::Gap | BreakKind::Pending, reason)) if is_final => {
                     return Ok(ArchiveTest::Skipped(reason));
                 }
-                Some((BreakKind::Damaged | BreakKind::Missing, reason)) if is_final => {
+                Some((BreakKind::Foreign | BreakKind::Damaged | BreakKind::Missing, reason)) if is_final => {
                     return Ok(ArchiveTest::Failed(reason));
                 }
                 _ => self.catalog.refresh(store).await?,

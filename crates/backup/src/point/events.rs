@@ -13,7 +13,7 @@ use std::{
 use meridian_topology::ShardId;
 
 use super::{
-    all_bases,
+    all_copies,
     catalog::Catalog,
     chain::{Cut, LogPosition},
 };
@@ -110,6 +110,7 @@ impl DatabaseEvent {
                 LogPosition {
                     timeline,
                     index,
+                    branch: 0,
                     before_event: Some(earlier).filter(|_| self.kind != EventKind::Drop),
                 },
             )
@@ -130,7 +131,9 @@ pub async fn list_events(
     since_ms: u64,
 ) -> Result<Vec<DatabaseEvent>, BackupError> {
     let mut names: BTreeMap<String, BTreeMap<u32, String>> = BTreeMap::new();
-    for base in all_bases(store, database).await? {
+    for base in
+        all_copies(store, &store.list().await?, database)?.iter().filter(|copy| copy.saved().is_archived())
+    {
         names.entry(base.cluster().to_owned()).or_default().insert(base.id, base.saved().name.clone());
     }
     let mut events = Vec::new();
@@ -163,7 +166,7 @@ pub(super) async fn find(
         };
         let end_ms = time_ms.saturating_add(SEARCH_MS).max(segment.name.resolved_ms);
         let around =
-            scan(store, catalog, BTreeMap::new(), time_ms.saturating_sub(SEARCH_MS)..=end_ms).await?;
+            scan(store, catalog, summary.names.clone(), time_ms.saturating_sub(SEARCH_MS)..=end_ms).await?;
         return Ok(around
             .into_iter()
             .find(|event| databases.contains(&event.database_id) && event.parts.contains(&id)));
@@ -200,7 +203,10 @@ async fn scan(
                     let id = EventId { shard, timeline, index: event.index, earlier };
                     // A mark gets no number, and must not take that of the next event.
                     let is_mark = describe(&event.change).is_none();
-                    parts.insert((*database, event.time_ms, id, is_mark), event.change.clone());
+                    parts.insert(
+                        (*database, event.time_ms, id, is_mark),
+                        (name_of(&names, *database), event.change.clone()),
+                    );
                     earlier += usize::from(!is_mark);
                 }
             }
@@ -211,10 +217,17 @@ async fn scan(
             store.reporter.note(&format!("{count} further events of {name} up to {time} are not listed"));
         }
     }
+    Ok(join(&catalog.cluster, parts))
+}
+
+/// The parts of events and the marks, by database id, time, place and whether they are marks, with the database's name.
+type Parts = BTreeMap<(u32, u64, EventId, bool), (String, ArchiveChange)>;
+
+fn join(cluster: &str, parts: Parts) -> Vec<DatabaseEvent> {
     let mut events: Vec<DatabaseEvent> = Vec::new();
     // The events from this position on may get further parts.
     let mut open = 0;
-    for ((database_id, time_ms, id, _), change) in parts {
+    for ((database_id, time_ms, id, _), (database, change)) in parts {
         let Some((kind, keys)) = describe(&change) else {
             // After a move, the same slots may be flushed again on another shard. The mark that opens them is
             // no border: it may follow the source's part of a flush that began after the move.
@@ -229,7 +242,11 @@ async fn scan(
         };
         open += events[open..].iter().take_while(|event| is_over(event)).count();
         let lacks_part = |event: &&mut DatabaseEvent| {
-            !is_over(event) && event.kind == kind && event.parts.iter().all(|part| part.shard != id.shard)
+            // After a recovery, two databases may have had one id.
+            !is_over(event)
+                && event.database == database
+                && event.kind == kind
+                && event.parts.iter().all(|part| part.shard != id.shard)
         };
         // A database is dropped only once.
         let first = if kind == EventKind::Drop { 0 } else { open };
@@ -240,8 +257,8 @@ async fn scan(
                     (time_ms, event.keys.zip(keys).map(|(sum, keys)| sum.saturating_add(keys)));
             }
             None => events.push(DatabaseEvent {
-                cluster: catalog.cluster.clone(),
-                database: name_of(&names, database_id),
+                cluster: cluster.to_owned(),
+                database,
                 kind,
                 time_ms,
                 keys,
@@ -251,7 +268,7 @@ async fn scan(
             }),
         }
     }
-    Ok(events)
+    events
 }
 
 fn name_of(names: &BTreeMap<u32, String>, database: u32) -> String {

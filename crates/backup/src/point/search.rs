@@ -1,4 +1,5 @@
-//! Chooses the base for a point in time, or finds the nearest times that can be restored instead.
+//! Chooses the base for a point in time, or finds the nearest times that can be restored instead. It never guesses between
+//! clusters or databases that have had one name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,26 +12,27 @@ use super::{
 };
 use crate::{BackupError, BackupStore, format_time};
 
-/// A shard's time may be this far ahead without a warning.
-pub(super) const CLOCK_AHEAD_MS_MAX: u64 = 100;
+/// An idle shard resolves its time once a minute. An archive that is no further behind than this may still grow.
+const UPLOAD_DELAY_MS_MAX: u64 = 120_000;
 
-/// The bases of the databases that have had one name, the oldest backup first, and the archives of their clusters.
+/// The bases of the databases that have had one name, the oldest first, and the archives of their clusters.
 struct Search<'s> {
     store: &'s BackupStore,
     bases: Vec<&'s Base>,
     catalogs: BTreeMap<&'s str, Catalog>,
 }
 
-/// The unbroken chain to a point, and the archive that has it. `bases` are not empty.
+/// The unbroken chain to a point, and the archive that has it. `copies` include a base.
 pub(super) async fn find(
     store: &BackupStore,
-    bases: &[Base],
+    copies: &[Base],
     point: PointInTime,
     backup: Option<&str>,
 ) -> Result<(Catalog, Chain), BackupError> {
-    let name = &bases[0].saved().name;
+    let name = &copies[0].saved().name;
+    let usable = copies.iter().filter(|copy| point == PointInTime::Latest || copy.saved().is_archived());
     let bases: Vec<&Base> =
-        bases.iter().filter(|base| backup.is_none_or(|named| named == base.backup.name)).collect();
+        usable.filter(|base| backup.is_none_or(|named| named == base.backup.name)).collect();
     if let Some(backup) = backup.filter(|_| bases.is_empty()) {
         return Err(BackupError::Invalid(format!(
             "{backup} is no backup of \"{name}\" that the archive continues"
@@ -53,53 +55,126 @@ impl Search<'_> {
         Box::pin(Chain::trace(self.store, &self.catalogs[base.cluster()], base, cut)).await
     }
 
-    async fn at(&self, time_ms: u64) -> Result<Chain, BackupError> {
-        // The last base before the time, for each database that has had the name.
-        let begun = self.bases.iter().filter(|base| base.start_ms() <= time_ms);
-        let last: BTreeMap<_, _> = begun.map(|base| ((base.cluster(), base.id), *base)).collect();
-        let mut found: Option<Chain> = None;
-        let mut ended: Option<Chain> = None;
-        for base in last.into_values() {
-            let chain = self.trace(base, Cut::at(time_ms)).await?;
-            match &found {
-                _ if chain.ends_early().is_some() => {
-                    if ended.as_ref().is_none_or(|other| other.base.start_ms() <= base.start_ms()) {
-                        ended = Some(chain);
-                    }
-                }
-                None => found = Some(chain),
-                Some(other) if other.base.cluster() != base.cluster() => {
-                    return Err(ambiguous(&other.base, base));
-                }
-                // The earlier database of the name was not dropped yet.
-                Some(_) => {}
+    /// The bases of each database that has had the name, in the order of their first ones.
+    fn databases(&self) -> Vec<Vec<&Base>> {
+        let mut databases: Vec<Vec<&Base>> = Vec::new();
+        for &base in &self.bases {
+            match databases.iter_mut().find(|bases| bases.iter().all(|other| other.has_database_of(base))) {
+                Some(bases) => bases.push(base),
+                None => databases.push(vec![base]),
             }
         }
-        match found {
-            Some(chain) => Ok(chain),
-            None => Err(self.refusal(time_ms, ended.as_ref()).await?),
+        databases
+    }
+
+    /// Follows one database to a time, from its last base before it. That base may be of a history that was lost.
+    async fn reach(&self, bases: &[&Base], time_ms: u64) -> Result<Option<Chain>, BackupError> {
+        let mut foreign = None;
+        for base in bases.iter().rev().filter(|base| base.start_ms() <= time_ms) {
+            let chain = self.trace(base, Cut::at(time_ms)).await?;
+            match chain.broken.as_ref().map(|broken| broken.kind) {
+                Some(BreakKind::Foreign) => foreign = foreign.or(Some(chain)),
+                Some(_) => return Ok(foreign.or(Some(chain))),
+                None => return Ok(Some(chain)),
+            }
         }
+        Ok(foreign)
+    }
+
+    async fn at(&self, time_ms: u64) -> Result<Chain, BackupError> {
+        let mut found: Vec<Chain> = Vec::new();
+        let mut ended: Vec<Chain> = Vec::new();
+        for bases in self.databases() {
+            let Some(chain) = self.reach(&bases, time_ms).await? else { continue };
+            if chain.ends_early().is_some() {
+                ended.push(chain);
+            } else if !self.has_predecessor(&chain, &found).await? {
+                found.push(chain);
+            }
+        }
+        let Some(chain) = found.pop() else {
+            let last = ended.iter().max_by_key(|chain| chain.base.start_ms());
+            return Err(self.refusal(time_ms, last).await?);
+        };
+        let mut rivals: Vec<&Base> = found.iter().map(|other| &other.base).collect();
+        for other in ended.iter().filter(|other| other.base.cluster() != chain.base.cluster()) {
+            let Some(broken) = &other.broken else { continue };
+            if time_ms.saturating_sub(broken.until_ms) <= UPLOAD_DELAY_MS_MAX {
+                rivals.push(&other.base);
+            } else {
+                self.store.reporter.note(&format!(
+                    "warning: this is the database of the cluster {}. The archive of another one of its name ends earlier: {}",
+                    chain.base.cluster(),
+                    describe(&other.base)
+                ));
+            }
+        }
+        if !rivals.is_empty() {
+            rivals.push(&chain.base);
+            return Err(ambiguous(&rivals));
+        }
+        self.unless_closed(chain).await
+    }
+
+    /// Whether an earlier database of the cluster still had the name at the chain's cut, and was dropped later. The time of
+    /// a base on an idle shard may precede its database's creation.
+    async fn has_predecessor(&self, chain: &Chain, earlier: &[Chain]) -> Result<bool, BackupError> {
+        for other in earlier.iter().filter(|other| other.base.cluster() == chain.base.cluster()) {
+            if self.trace(&other.base, Cut::at(u64::MAX)).await?.dropped_ms.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn latest(&self) -> Result<Chain, BackupError> {
-        let base = self.bases[self.bases.len() - 1];
+        let newest: Vec<&Base> = self.databases().iter().filter_map(|bases| bases.last().copied()).collect();
+        let [base] = newest[..] else { return Err(ambiguous(&newest)) };
+        let is_plausible = base.start_ms() <= base.latest_ms().saturating_add(UPLOAD_DELAY_MS_MAX);
+        let alone =
+            Cut { time_ms: if is_plausible { base.start_ms() } else { base.latest_ms() }, ..Cut::of(base) };
+        if !base.saved().is_archived() {
+            self.store
+                .reporter
+                .note("the archive has ended before the newest backup, which is restored without it");
+            return self.trace(base, alone).await;
+        }
         let whole = self.trace(base, Cut::at(u64::MAX)).await?;
         let until_ms = whole.ends_early().unwrap_or(0);
         // Older data must not pass for the end of the archive.
         if whole.broken.as_ref().is_some_and(|broken| broken.kind != BreakKind::Pending) {
             let times = self.catalogs[base.cluster()].objects.iter().map(|object| object.name.resolved_ms);
-            let end_ms = times.fold(until_ms.max(base.start_ms()).saturating_add(1), u64::max);
+            let end_ms = times.fold(until_ms.max(alone.time_ms).saturating_add(1), u64::max);
             return Err(self.refusal(end_ms, Some(&whole)).await?);
         }
-        let cut = match until_ms < base.start_ms() {
-            true => Cut { time_ms: base.start_ms(), ..Cut::of(base) },
-            false => Cut::at(until_ms),
-        };
-        let chain = self.trace(base, cut).await?;
+        let chain =
+            self.trace(base, if until_ms < alone.time_ms { alone } else { Cut::at(until_ms) }).await?;
         match chain.broken {
             Some(_) => Err(self.refusal(chain.cut.time_ms, Some(&chain)).await?),
-            None => Ok(chain),
+            None => self.unless_closed(chain).await,
         }
+    }
+
+    /// Refuses a chain that ends while a restore is filling the database.
+    async fn unless_closed(&self, chain: Chain) -> Result<Chain, BackupError> {
+        let time_ms = chain.cut.time_ms;
+        let Some(since_ms) = chain.closed_since(time_ms) else { return Ok(chain) };
+        let whole = self.trace(&chain.base, Cut::at(u64::MAX)).await?;
+        let is_open = |at_ms: &u64| {
+            *at_ms > time_ms
+                && whole.ends_early().is_none_or(|until_ms| *at_ms <= until_ms)
+                && whole.closed_since(*at_ms).is_none()
+        };
+        Err(BackupError::Unrestorable {
+            database: chain.base.saved().name.clone(),
+            time_ms,
+            reason: format!(
+                "a restore had closed it at {}, and had not finished filling it",
+                format_time(since_ms)
+            ),
+            earlier_ms: since_ms.checked_sub(1).filter(|at_ms| *at_ms >= chain.base.start_ms()),
+            later_ms: whole.fences.iter().map(|fence| fence.time_ms).filter(is_open).min(),
+        })
     }
 
     async fn before(&self, id: EventId) -> Result<Chain, BackupError> {
@@ -111,7 +186,7 @@ impl Search<'_> {
             if let Some(event) = events::find(self.store, catalog, &databases, id).await?
                 && let Some((other, _)) = found.replace((bases[0], event))
             {
-                return Err(ambiguous(other, bases[0]));
+                return Err(ambiguous(&[other, bases[0]]));
             }
         }
         let name = &self.bases[0].saved().name;
@@ -154,7 +229,10 @@ impl Search<'_> {
         // A later base takes over from its start, even if its own chain is shorter.
         let mut limit_ms = time_ms;
         for base in before.iter().rev() {
-            let until_ms = self.trace(base, Cut::at(limit_ms)).await?.ends_early().unwrap_or(limit_ms);
+            let chain = self.trace(base, Cut::at(limit_ms)).await?;
+            let until_ms = chain.ends_early().unwrap_or(limit_ms);
+            let until_ms =
+                chain.closed_since(until_ms).map_or(until_ms, |since_ms| since_ms.saturating_sub(1));
             if until_ms >= base.start_ms() {
                 earlier_ms = Some(until_ms);
                 break;
@@ -172,11 +250,21 @@ impl Search<'_> {
     }
 }
 
-fn ambiguous(one: &Base, other: &Base) -> BackupError {
+/// The error that lists one base of each database that qualifies.
+fn ambiguous(bases: &[&Base]) -> BackupError {
     BackupError::Invalid(format!(
-        "several clusters have archived a database \"{}\" here: add the name of a backup to start from, such as {} or {}",
-        one.saved().name,
-        one.backup.name,
-        other.backup.name
+        "several clusters or databases have had the name \"{}\" here. Choose one by adding the name of its backup: {}",
+        bases[0].saved().name,
+        bases.iter().copied().map(describe).collect::<Vec<_>>().join("; ")
     ))
+}
+
+fn describe(base: &Base) -> String {
+    format!(
+        "{} (cluster {}, database {}, {} keys)",
+        base.backup.name,
+        base.cluster(),
+        base.id,
+        base.saved().keys
+    )
 }

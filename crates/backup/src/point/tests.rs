@@ -1,3 +1,4 @@
+mod histories;
 mod pruning;
 mod world;
 
@@ -129,6 +130,7 @@ async fn a_segment_that_is_missing_damaged_or_foreign_ends_the_chain() {
     let (_, foreign) = world.segments(0).await.pop().unwrap();
     world.bucket.copy(&foreign, &path).await.unwrap();
     assert_eq!(refused(&world, 3, "belong under another name").await, nearest);
+    world.upload().await;
     assert_eq!(refused(&world, 5, "was recovered").await, [Some(4999), None]);
 
     // Only the replay reads the blocks.

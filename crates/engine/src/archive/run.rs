@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, pin::Pin, sync::Arc};
 use bytes::Bytes;
 use meridian_topology::{ClusterMap, DatabaseId, ShardId};
 
-use super::{databases, put_databases, put_numbers};
+use super::{Lineage, databases, put_databases, put_numbers};
 use crate::{
     CorruptChanges,
     snapshot::{Input, put_bytes, put_varint},
@@ -94,6 +94,10 @@ pub struct ArchiveTarget {
     pub shard: ShardId,
     /// The [timeline](super::ArchiveState::timeline).
     pub timeline: u64,
+    /// For an upload, it covers the run and the entry before it.
+    pub lineage: Lineage,
+    /// The cluster time minus the time of the nodes' wall clocks, in milliseconds.
+    pub wall_offset_ms: i64,
 }
 
 /// A request to an [`ArchiveSink`]. The error is a message for the operator. The request may have taken effect anyway.
@@ -126,4 +130,9 @@ pub trait ArchiveSink: Send + Sync + 'static {
         target: &'a ArchiveTarget,
         index: u64,
     ) -> SinkFuture<'a, Option<(u64, u64)>>;
+
+    /// Finds the readable run that ends last, among those that begin after the entry `index`. Returns the log index of its
+    /// last entry, and the id of that entry's [branch](super::Branch); `None` if there is no such run.
+    fn last_stored<'a>(&'a self, target: &'a ArchiveTarget, index: u64)
+    -> SinkFuture<'a, Option<(u64, u64)>>;
 }

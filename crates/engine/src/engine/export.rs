@@ -26,6 +26,10 @@ pub struct ExportHandle {
     pub expired_ms: u64,
     /// See [`ArchiveState::timeline_of`](crate::ArchiveState::timeline_of).
     pub timeline: u64,
+    /// The [generation](crate::ArchiveScope::generation) of the archive that has this timeline.
+    pub generation: u64,
+    /// The id of the [branch](crate::Branch) that has the entry `index`; 0 if there is none.
+    pub branch: u64,
     /// The source code of the database's function libraries.
     pub libraries: Vec<Vec<u8>>,
     /// The lowest RDB version that can represent the database's keys.
@@ -113,6 +117,8 @@ impl Engine {
             number,
             index: self.index,
             timeline: self.archive().timeline_of(database),
+            generation: self.archive().scope.generation,
+            branch: self.archive().lineage.branch_at(self.index),
             time_ms: self.time_ms,
             expired_ms: if self.fence(database).mode == DatabaseMode::Following { 0 } else { self.time_ms },
             libraries,
@@ -136,6 +142,8 @@ impl Engine {
             number,
             index: self.index,
             timeline: 0,
+            generation: self.archive().scope.generation,
+            branch: self.archive().lineage.branch_at(self.index),
             time_ms: self.time_ms,
             expired_ms: self.time_ms,
             libraries: Vec::new(),
@@ -161,6 +169,8 @@ impl Engine {
             number,
             index: self.index,
             timeline: 0,
+            generation: self.archive().scope.generation,
+            branch: self.archive().lineage.branch_at(self.index),
             time_ms: self.time_ms,
             expired_ms: self.time_ms,
             libraries: Vec::new(),

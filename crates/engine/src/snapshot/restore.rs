@@ -3,13 +3,13 @@
 use meridian_topology::Slot;
 
 use super::{
-    ARCHIVE, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, MAGIC,
-    OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, WITHOUT_SETTINGS,
+    ARCHIVE, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, LINEAGE,
+    MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, WITHOUT_SETTINGS,
     codec::{self, Input},
 };
 use crate::{
     Engine,
-    archive::ArchiveState,
+    archive::{ArchiveState, Lineage},
     budget::throttle::Throttle,
     chain::Chain,
     key_watch::{Claims, KeyWatch},
@@ -143,6 +143,9 @@ impl Restorer {
                 }
                 (RestoreState::Records, ARCHIVE) => {
                     self.store.shared.archive = ArchiveState::decode(&mut input)?
+                }
+                (RestoreState::Records, LINEAGE) => {
+                    self.store.shared.archive.lineage = Lineage::decode(&mut input)?
                 }
                 (RestoreState::Records, PIECE) => self.piece(&mut input)?,
                 (RestoreState::Records, IDEMPOTENCY_RECORDS) => {

@@ -14,8 +14,8 @@ use std::{
 use meridian_topology::{SLOT_COUNT, Slot};
 
 use super::{
-    ARCHIVE, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, MAGIC,
-    OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, codec, put_bytes,
+    ARCHIVE, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, LINEAGE,
+    MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, codec, put_bytes,
 };
 use crate::{
     idempotency::RecordsSnapshot,
@@ -166,6 +166,10 @@ impl Walk {
         if shared.archive.timeline != 0 {
             ready.push(ARCHIVE);
             shared.archive.encode(&mut ready);
+        }
+        if !shared.archive.lineage.is_empty() {
+            ready.push(LINEAGE);
+            shared.archive.lineage.encode(&mut ready);
         }
         Walk { ready, answers: RecordsSnapshot::begin(&shared.answers), ..Walk::from(Spot::beginning(0, 0)) }
     }

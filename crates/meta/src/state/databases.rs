@@ -23,7 +23,11 @@ pub(crate) fn shard_limit(map: &ClusterMap) -> (usize, usize) {
 }
 
 impl MetaState {
-    pub(super) fn create_database(&mut self, command: meta::CreateDatabase) -> Result<(), CommandRejection> {
+    pub(super) fn create_database(
+        &mut self,
+        command: meta::CreateDatabase,
+        uid: u64,
+    ) -> Result<(), CommandRejection> {
         let epoch = self.map.epoch.0 + 1;
         let changes = command.users.into_iter().map(UserChange::from);
         let users: BTreeMap<Vec<u8>, User> = changes
@@ -37,6 +41,7 @@ impl MetaState {
         let limits = super::access::limits_of(command.limits)?;
         let shards = self.shards_for(&placement, command.spread, &command.founders)?;
         let database = Database {
+            uid,
             users,
             limits,
             placement,

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use meridian_proto::meta::{self, command::Kind};
+use meridian_rt::random::mix;
 use meridian_topology::{ClusterMap, Feature};
 use prost::Message;
 
@@ -21,6 +22,17 @@ pub fn adoption(known: &ClusterMap) -> Option<Bytes> {
 }
 
 impl MetaState {
+    /// The [uid](meridian_topology::Database::uid) of the database that a command creates. It comes from the command's
+    /// random request id and its time, because a recovery takes back every counter of the state.
+    pub(super) fn new_uid(&self, request: &[u8], time_ms: u64) -> u64 {
+        if !self.map.format.has(Feature::Lineage) {
+            return 0;
+        }
+        let mixed = request.iter().fold(mix(time_ms), |mixed, byte| mix(mixed ^ u64::from(*byte)));
+        // JSON readers keep 53 bits of a number.
+        (mixed >> 11).max(1)
+    }
+
     pub(super) fn adopt_map(
         &mut self,
         map: meta::ClusterMap,

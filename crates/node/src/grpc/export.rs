@@ -85,6 +85,8 @@ impl Copies for ExportHandler {
             index,
             time_ms,
             timeline,
+            generation: copy.generation(),
+            branch: copy.branch(),
             diverged: copy.has_diverged(),
             rdb_version: copy.rdb_version().into(),
             libraries: copy.take_libraries().into_iter().map(Into::into).collect(),

@@ -10,6 +10,7 @@ use meridian_engine::{
 };
 use meridian_proto::admin::ShardArchive;
 use meridian_raft::ProposeError;
+use meridian_rt::{clock::wall_ms, random};
 use meridian_topology::{ClusterMap, DatabaseId, Feature, ShardId};
 
 use super::{
@@ -32,7 +33,7 @@ fn wanted_scope(map: &ClusterMap, shard: ShardId) -> ArchiveScope {
 pub(crate) fn recovery_entry(map: &ClusterMap) -> Option<Bytes> {
     (map.backups.archive_generation != 0).then(|| {
         // A time of 0 leaves the shard's time as it is.
-        let mut builder = Builder::with_format(map.format, Header { time_ms: 0, seed: 0 });
+        let mut builder = Builder::with_format(map.format, Header { time_ms: 0, seed: random::next_u64() });
         let order = ArchiveOrder::Recover { epoch: map.epoch.0 }.encode();
         let head = SectionHead { count: 1, ..SectionHead::default() };
         builder.section(head, &wire::record(EngineCommand::Archive, &[&order]));
@@ -75,6 +76,14 @@ impl Shard {
     /// How far the shard's time is ahead of the cluster time, in milliseconds.
     pub(crate) fn clock_ahead_ms(&self) -> u64 {
         self.state.clock().ahead_ms()
+    }
+
+    /// How far the cluster time is ahead of the wall clocks of most nodes, in milliseconds. It follows a corrected clock
+    /// only slowly.
+    pub(crate) fn wall_offset_ms(&self) -> i64 {
+        let clock = self.state.clock().node();
+        let own_error_ms = clock.standing().borrow().offset_ms.unwrap_or(0);
+        clock.now_ms().wrapping_sub(wall_ms()).cast_signed().saturating_add(own_error_ms)
     }
 
     /// Whether the archive has a dropped database's history to its end, or there is no archive.

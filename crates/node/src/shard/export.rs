@@ -81,6 +81,16 @@ impl Export {
         (self.copying.index, self.copying.time_ms, self.copying.timeline)
     }
 
+    /// See [`ExportHandle::generation`].
+    pub(crate) fn generation(&self) -> u64 {
+        self.copying.generation
+    }
+
+    /// See [`ExportHandle::branch`].
+    pub(crate) fn branch(&self) -> u64 {
+        self.copying.branch
+    }
+
     /// Whether the shard's replicas are known to differ.
     pub(crate) fn has_diverged(&self) -> bool {
         !self.shard.verdict().quarantined.is_empty()

@@ -171,7 +171,8 @@ impl Spooler {
         let state = engine.archive();
         let first = mem::replace(&mut buffer.progress.index, engine.index()) + 1;
         let before = &buffer.progress.state;
-        let position = |state: &ArchiveState| (state.scope_index, state.archived, state.missing);
+        let position =
+            |state: &ArchiveState| (state.scope_index, state.archived, state.missing, state.lineage.len());
         let has_moved = position(before) != position(state);
         if before.is_on() {
             buffer.record(first, engine.time_ms(), batches);

@@ -28,6 +28,8 @@ struct Stored {
     /// The first and last log index of every run, and of every gap.
     runs: Vec<(u64, u64)>,
     gaps: Vec<(u64, u64)>,
+    /// The highest log index of a run, and its branch.
+    last: Option<(u64, u64)>,
     /// The log indexes of all batches.
     batches: BTreeSet<u64>,
 }
@@ -43,8 +45,9 @@ impl Bucket {
 }
 
 impl ArchiveSink for Bucket {
-    fn upload<'a>(&'a self, _: &'a ArchiveTarget, run: ChangeRun, _: u64) -> SinkFuture<'a, bool> {
+    fn upload<'a>(&'a self, target: &'a ArchiveTarget, run: ChangeRun, _: u64) -> SinkFuture<'a, bool> {
         self.request(|stored| {
+            stored.last = stored.last.max(Some((run.last, target.lineage.branch_at(run.last))));
             stored.runs.push((run.first, run.last));
             stored.batches.extend(run.batches.iter().map(|(index, _)| index));
             false
@@ -53,6 +56,10 @@ impl ArchiveSink for Bucket {
 
     fn record_gap<'a>(&'a self, _: &'a ArchiveTarget, first: u64, last: u64, _: u64) -> SinkFuture<'a, ()> {
         self.request(|stored| stored.gaps.push((first, last)))
+    }
+
+    fn last_stored<'a>(&'a self, _: &'a ArchiveTarget, index: u64) -> SinkFuture<'a, Option<(u64, u64)>> {
+        self.request(|stored| stored.last.filter(|(last, _)| *last > index))
     }
 
     fn stored_after<'a>(&'a self, _: &'a ArchiveTarget, index: u64) -> SinkFuture<'a, Option<(u64, u64)>> {

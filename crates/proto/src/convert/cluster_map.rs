@@ -168,6 +168,7 @@ mod tests {
         let moves = Database {
             moving,
             version: 3,
+            uid: 9,
             next: Some(ShardId(2)),
             ..Database::new("moves", SlotMap::spread(&[from]))
         };

@@ -17,6 +17,7 @@ impl meta::Database {
         meta::Database {
             id: id.0,
             name: database.name.clone(),
+            uid: database.uid,
             slots: database.slots.ranges().iter().map(|(run, shard)| run_of(run, *shard)).collect(),
             users: database.users.iter().map(|(name, user)| meta::User::of(name, user)).collect(),
             limits: (database.limits != Limits::default()).then(|| database.limits.clone().into()),
@@ -246,6 +247,7 @@ impl TryFrom<meta::Database> for Database {
         let limits = database.limits.map(Limits::try_from).transpose()?.unwrap_or_default();
         Ok(Database {
             name: database.name,
+            uid: database.uid,
             slots,
             users,
             limits,

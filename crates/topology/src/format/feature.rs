@@ -177,6 +177,9 @@ features! {
     SentinelProbes = 6,
     /// `redis.REDIS_VERSION` in scripts is 8.8.0, as in `INFO`; in older formats it is 7.4.0.
     ScriptVersion = 6,
+    /// Databases, timelines and the branches of a log have random ids, which backups and segments carry; older formats
+    /// identify them by counters, which a recovery or a rollback of the disks can take back.
+    Lineage = 6,
 }
 
 #[cfg(test)]
@@ -259,7 +262,7 @@ mod tests {
                 Sentinel,
             ],
         ),
-        (6, &[ClaimedWaiters, SentinelProbes, ScriptVersion]),
+        (6, &[ClaimedWaiters, SentinelProbes, ScriptVersion, Lineage]),
     ];
 
     #[test]

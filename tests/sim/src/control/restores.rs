@@ -1,12 +1,13 @@
 //! Simulates point-in-time restore. Nodes back up and archive three databases into a faulty [`bucket`], while
 //! [`clients`] write and [`faults`] strike. Then every second of the run is restored and compared with the [`history`].
-//! A fourth database is the target of a live [`migration`] meanwhile.
+//! A fourth database is the target of a live [`migration`] meanwhile. Some runs end with a [`rollback`] of all disks.
 
 mod bucket;
 mod clients;
 mod faults;
 mod history;
 mod migration;
+mod rollback;
 mod verify;
 
 use std::{
@@ -69,6 +70,8 @@ pub(super) struct Plan {
     skew_ms: u64,
     /// A database is dropped before it is restored.
     drops: bool,
+    /// The run ends with a rollback of all disks.
+    rolls_back: bool,
     backup_every_ms: u64,
     archive_interval: Duration,
 }
@@ -89,6 +92,7 @@ pub(super) fn scenario(seed: u64) -> Scenario {
         outage_ms: (overflows || draw.percent(50)).then(|| draw.between(8000, 14_000)),
         skew_ms: if seed % 7 == 3 { 1500 } else { 0 },
         drops: seed % 3 == 2,
+        rolls_back: seed.is_multiple_of(3),
         backup_every_ms: *draw.pick(&[7000, 15_000, HOUR_MS]),
         archive_interval: *draw.pick(&[ARCHIVE_INTERVAL, Duration::from_secs(2)]),
     };
@@ -187,26 +191,51 @@ struct Run {
 
 /// The operator's part in a run.
 pub(super) async fn work(world: Arc<World>, shared: Arc<Shared>) -> turmoil::Result {
-    let (maps, map) = watch::channel(Arc::default());
-    tokio::spawn(operator::look(Arc::clone(&world), maps, Arc::default()));
-    let run = Arc::new(Run {
-        world,
-        shared,
-        router: router(map),
-        histories: Mutex::default(),
-        first_backups_ms: Mutex::default(),
-        has_overflowed: AtomicBool::new(false),
-        is_ending: AtomicBool::new(false),
-    });
-    let outcome = tokio::select! {
+    let run = Run::new(world, shared);
+    let mut outcome = tokio::select! {
         outcome = Box::pin(run.load_and_verify()) => outcome,
         violation = run.watch() => Err(violation),
     };
+    if outcome.is_ok() && run.shared.plan.rolls_back {
+        outcome = Box::pin(rollback::live_twice(&run)).await;
+    }
     outcome.unwrap_or_else(|violation| run.world.fail(violation));
     Ok(())
 }
 
 impl Run {
+    fn new(world: Arc<World>, shared: Arc<Shared>) -> Arc<Run> {
+        let (maps, map) = watch::channel(Arc::default());
+        tokio::spawn(operator::look(Arc::clone(&world), maps, Arc::default()));
+        Arc::new(Run {
+            world,
+            shared,
+            router: router(map),
+            histories: Mutex::default(),
+            first_backups_ms: Mutex::default(),
+            has_overflowed: AtomicBool::new(false),
+            is_ending: AtomicBool::new(false),
+        })
+    }
+
+    async fn create(&self, name: &str, spread: u32) -> Result<DatabaseId, Violation> {
+        let limits = Limits::default();
+        let placement = Placement::default();
+        let reads = ReadLevel::default();
+        let users = Vec::new();
+        self.change(DatabaseChange::Create {
+            name: name.to_owned(),
+            limits,
+            users,
+            placement,
+            spread,
+            reads,
+        })
+        .await?;
+        self.until("a new database", |map| map.database_named(name).is_some()).await?;
+        Ok(self.router.map().database_named(name).expect("it was created").0)
+    }
+
     async fn load_and_verify(self: &Arc<Run>) -> Result<(), Violation> {
         let databases = self.set_up().await?;
         let clients = databases.values().zip([2, 1, 3]).flat_map(|(id, count)| {
@@ -236,17 +265,11 @@ impl Run {
     async fn set_up(&self) -> Result<BTreeMap<&'static str, DatabaseId>, Violation> {
         let has_voters = |map: &ClusterMap| map.shards.values().all(|shard| shard.voters().count() == 3);
         self.until("a cluster", |map| !map.shards.is_empty() && has_voters(map)).await?;
+        let mut databases = BTreeMap::from([("default", DatabaseId::DEFAULT)]);
         for name in [MOVED, RESHARDED] {
-            let limits = Limits::default();
-            let placement = Placement::default();
-            let reads = ReadLevel::default();
-            let name = name.to_owned();
-            let users = Vec::new();
-            self.change(DatabaseChange::Create { name, limits, users, placement, spread: 0, reads }).await?;
+            databases.insert(name, self.create(name, 0).await?);
         }
-        let map = self.router.map();
-        let named = |name| Some((name, map.database_named(name)?.0));
-        Ok(["default", MOVED, RESHARDED].map(|name| named(name).expect("it was created")).into())
+        Ok(databases)
     }
 
     async fn schedule(&self) -> Result<(), Violation> {

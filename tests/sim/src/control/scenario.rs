@@ -33,6 +33,10 @@ pub(super) enum Action {
     Misadvertise(NodeId, bool),
     /// The machines are lost for good.
     Destroy(BTreeSet<NodeId>),
+    /// Kills all processes, and keeps an image of each disk.
+    TakeImages,
+    /// Kills all processes, and puts the images back on their disks.
+    RollBack,
 }
 
 /// A command of the operator. Databases are named by one of three places, nodes by their hosts.

@@ -10,8 +10,8 @@ use futures_util::{StreamExt, stream};
 use meridian_cipher::MasterKeys;
 use meridian_command::{Command, EngineCommand, Protocol, rdb::RdbWriter, resolve, wire};
 use meridian_engine::{
-    ArchiveSink, ArchiveTarget, ChangeRun, Engine, ImportState, Plain, RdbFile, RdbItem, SectionResult,
-    SlotMoveOrder, SlotMoveReply,
+    ArchiveSink, ArchiveTarget, Branch, ChangeRun, Engine, ImportState, Lineage, Plain, RdbFile, RdbItem,
+    SectionResult, SlotMoveOrder, SlotMoveReply,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{
@@ -66,6 +66,7 @@ pub(super) fn data(items: Vec<RdbItem>, time_ms: u64) -> Data {
 pub(super) struct Shard {
     pub(super) engine: Engine,
     pub(super) timeline: u64,
+    pub(super) lineage: Lineage,
     /// The entries that are not uploaded.
     pub(super) run: ChangeRun,
 }
@@ -100,6 +101,7 @@ pub(super) struct World {
     /// Whether the second half of the slots is on the second shard. The key `a` is in it, and `b` is not.
     is_spread: bool,
     pub(super) time_ms: u64,
+    pub(super) wall_offset_ms: i64,
     copies: u64,
 }
 
@@ -145,6 +147,7 @@ impl World {
         let shard = || Shard {
             engine: Engine::new(7),
             timeline: 1,
+            lineage: Lineage { branches: vec![Branch { first: 0, id: 1 }], fences: Vec::new() },
             run: ChangeRun { first: 1, ..ChangeRun::default() },
         };
         let store = open();
@@ -161,6 +164,7 @@ impl World {
             shards,
             is_spread: false,
             time_ms: START_MS,
+            wall_offset_ms: 0,
             copies: 0,
         };
         world.create();
@@ -259,6 +263,8 @@ impl World {
             map: Arc::new(self.map.clone()),
             shard: SHARDS[shard],
             timeline: self.shards[shard].timeline,
+            lineage: self.shards[shard].lineage.clone(),
+            wall_offset_ms: self.wall_offset_ms,
         }
     }
 
@@ -311,7 +317,7 @@ impl World {
         for at in self.owners() {
             self.copies += 1;
             let slots = &SLOTS[if self.is_spread { at } else { 2 }];
-            let Shard { engine, timeline, .. } = &mut self.shards[at];
+            let Shard { engine, timeline, lineage, .. } = &mut self.shards[at];
             let export = engine.begin_copy(self.id, 0, &BTreeSet::new(), self.copies).unwrap();
             while let Some(mut chunk) = engine.copied(&export, 1 << 20).unwrap() {
                 body.extend(
@@ -325,6 +331,7 @@ impl World {
                 index: engine.index(),
                 time_ms: engine.time_ms(),
                 timeline: *timeline,
+                branch: lineage.branch_at(engine.index()),
                 slot_version: 1 + u64::from(self.is_spread),
                 slots: vec![[slots.first(), slots.last()].map(|slot| slot.unwrap().number())],
                 ..SavedShard::default()

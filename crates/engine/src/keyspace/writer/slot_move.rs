@@ -27,6 +27,9 @@ impl Writer<'_> {
     /// Replaces the database's fence, unless that has a higher token or the same.
     pub(crate) fn raise_fence(&mut self, fence: Fence) {
         if fence.token > self.database.fence.token {
+            if fence.is_closed() || self.database.fence.is_closed() {
+                self.shared.fence_changes.push((DatabaseId(self.database.id()), fence));
+            }
             self.database.set_fence(self.shared, fence);
         }
     }

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Cluster, HttpClient, Setup, until, within};
 use serde_json::Value as Json;
 
-use super::{done, only};
+use super::{done, only, refused};
 use crate::{WITHIN, metrics::values, replacement::recover};
 
 const PLANTED: &str = "planted-text";
@@ -61,6 +61,48 @@ fn plant(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
     let value = PLANTED.repeat(10_000);
     (0..count)
         .try_for_each(|number| client.call(&["SET", &format!("{PLANTED}{number}"), &value]).map(drop))?;
+    Ok(())
+}
+
+#[test]
+fn a_cluster_whose_disk_is_rolled_back_begins_a_timeline_and_restores_its_own_history() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let [vault, image, file] = ["vault", "image", "out.rdb"].map(|name| folder.path().join(name));
+    let place = vault.to_str().context("a path")?;
+    Setup::new(1).shards(1).run(|cluster| {
+        ask(cluster, &["backup", "schedule", place, "--every", "24h", "--keep", "1d", "--archive", "1d"])?;
+        let mut backup = backed_up(cluster, 1, "")?;
+        cluster.node(0).kill();
+        ensure!(Command::new("cp").arg("-a").args([cluster.nodes()[0].data(), &image]).status()?.success());
+        let restore = |cluster: &Cluster, database: &str, point: &[&str]| {
+            let to = file.to_str().context("a path")?;
+            cluster
+                .command(&[&["backup", "restore", place, "--db", database, "--to-file", to], point].concat())
+        };
+        let has = |text: &str| {
+            fs::read(&file).is_ok_and(|bytes| bytes.windows(text.len()).any(|part| part == text.as_bytes()))
+        };
+        let mut backups = Vec::new();
+        for (life, other) in [("undone", "current"), ("current", "undone")] {
+            cluster.start_node(0)?;
+            cluster.wait_ready()?;
+            // Both lives give it the same id.
+            ask(cluster, &["db", "create", "shop"])?;
+            backup = backed_up(cluster, 2, &backup)?;
+            backups.push(backup.clone());
+            cluster.client(0)?.call(&["SET", life, "1"])?;
+            until(UPLOADED_WITHIN, "the write in the archive", || {
+                restore(cluster, "default", &["--at", "latest"]).is_ok_and(|output| output.status.success())
+                    && has(life)
+            })?;
+            ensure!(!has(other));
+            cluster.node(0).kill();
+            cluster.node(0).set_data(image.clone());
+        }
+        let said = refused(&restore(cluster, "shop", &["--at", "latest"])?, 2)?;
+        ensure!(said.contains("several clusters or databases") && timelines(&vault)?.len() == 2, "{said}");
+        done(restore(cluster, "shop", &[&backups[1], "--at", "latest"])?).map(drop)
+    });
     Ok(())
 }
 

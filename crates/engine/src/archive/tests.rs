@@ -1,0 +1,80 @@
+use meridian_command::{EngineCommand, wire};
+use meridian_topology::DatabaseMode;
+
+use super::*;
+use crate::{
+    Engine,
+    entry::{Builder, Header, SectionHead},
+    fence::encode_fence,
+};
+
+fn apply(engine: &mut Engine, format: Format, index: u64, seed: u64, call: Option<(EngineCommand, Vec<u8>)>) {
+    let mut entry = Builder::with_format(format, Header { time_ms: 1000, seed: seed << 32 });
+    if let Some((command, argument)) = call {
+        entry.section(
+            SectionHead { count: 1, ..SectionHead::default() },
+            &wire::record(command, &[&argument]),
+        );
+    }
+    engine.apply(index, &entry.finish()).unwrap();
+}
+
+fn order(order: &ArchiveOrder) -> (EngineCommand, Vec<u8>) {
+    (EngineCommand::Archive, order.encode())
+}
+
+/// An engine whose first entry has switched the archive on.
+fn recording(format: Format, seed: u64) -> Engine {
+    let mut engine = Engine::new(7);
+    let scope = ArchiveScope { generation: 3, ..ArchiveScope::default() };
+    apply(&mut engine, format, 1, seed, Some(order(&ArchiveOrder::Configure { epoch: 3, scope })));
+    engine
+}
+
+#[test]
+fn two_histories_have_other_branches_from_the_first_index_at_which_they_differ() {
+    let [mut lost, mut current] = [(); 2].map(|()| recording(Format::NEWEST, 1));
+    apply(&mut lost, Format::NEWEST, 2, 2, None);
+    apply(&mut lost, Format::NEWEST, 4, 3, None);
+    apply(&mut current, Format::NEWEST, 3, 4, None);
+    apply(&mut current, Format::NEWEST, 4, 3, None);
+    let agree = |index| lost.archive().lineage.branch_at(index) == current.archive().lineage.branch_at(index);
+    assert_eq!([1, 2, 3, 4].map(agree), [true, false, false, false]);
+}
+
+#[test]
+fn timelines_are_random_and_entries_have_branches_only_from_format_6_on() {
+    let older = Feature::Archive.format();
+    let timelines = |format| [1, 2].map(|seed| recording(format, seed).archive().timeline);
+    assert_eq!((timelines(older), timelines(Format::NEWEST)), ([3, 3], [4, 5]));
+    let mut engine = recording(older, 1);
+    apply(&mut engine, older, 3, 2, None);
+    assert!(engine.archive().lineage.is_empty());
+    apply(&mut engine, Format::NEWEST, 4, 3, None);
+    assert_eq!([3, 4].map(|index| engine.archive().lineage.branch_at(index) != 0), [false, true]);
+}
+
+#[test]
+fn the_lineage_has_the_fences_until_they_are_archived_and_is_limited() {
+    let mut engine = recording(Format::NEWEST, 1);
+    for (index, mode) in [(2, DatabaseMode::Loading), (4, DatabaseMode::Open), (6, DatabaseMode::ReadOnly)] {
+        let set = (EngineCommand::SetFence, encode_fence(Fence::new(mode, index)));
+        apply(&mut engine, Format::NEWEST, index, 1, Some(set));
+    }
+    let before = engine.archive().clone();
+    assert!(
+        before.lineage.fences.iter().map(|mark| (mark.index, mark.is_closed)).eq([(2, true), (4, false)])
+    );
+    let archived = ArchiveOrder::Archived { timeline: before.timeline, index: 4, time_ms: 1000 };
+    apply(&mut engine, Format::NEWEST, 7, 1, Some(order(&archived)));
+    assert_eq!(
+        engine.archive().lineage,
+        Lineage { branches: before.lineage.branches[1..].into(), fences: vec![] }
+    );
+
+    for election in 0..LINEAGE_LENGTH_MAX as u64 {
+        apply(&mut engine, Format::NEWEST, 9 + 2 * election, 1, None);
+    }
+    let state = engine.archive();
+    assert!(state.needs_base && state.timeline > before.timeline && state.lineage.len() < 4, "{state:?}");
+}
