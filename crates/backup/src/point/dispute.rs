@@ -13,7 +13,7 @@ pub(super) fn disputed_entries(timeline: &[ListedObject]) -> Option<RangeInclusi
     let mut names: Vec<ArchiveObject> =
         timeline.iter().map(|object| object.name).filter(|name| !name.is_gap).collect();
     names.sort_by_key(|name| (name.last, std::cmp::Reverse(name.resolved_ms)));
-    let mut disputed = Vec::new();
+    let mut disputed: Vec<ArchiveObject> = Vec::new();
     let mut latest_ms = 0;
     for name in &names {
         disputed.extend((name.resolved_ms < latest_ms).then_some(name));
