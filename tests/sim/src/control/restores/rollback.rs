@@ -90,8 +90,8 @@ async fn live(before: &Run, action: Action, label: &str, draw: &mut Draw) -> Res
     let mut retry = Retry::within(POLL_BACKOFF, SETTLE_TIMEOUT);
     let mut ended_ms = wall_ms() + 2 * run.shared.plan.slack_ms();
     loop {
-        let (kept, tenant) =
-            (keys_at(&store, NAMES[0], ended_ms).await, keys_at(&store, NAMES[1], ended_ms).await);
+        let kept = keys_at(&store, NAMES[0], ended_ms).await;
+        let tenant = keys_at(&store, NAMES[1], ended_ms).await;
         let Err(error) = kept.and(tenant) else {
             return Ok(Life { run, histories, begun_ms, ended_ms, backup });
         };
