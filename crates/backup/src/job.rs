@@ -216,7 +216,8 @@ impl JobRun<'_> {
             }
         };
         let stopwatch = self.store.pace.stopwatch();
-        let result = match interruptible(self.stop, test_restore(self.store, copier.backup, &saved)).await {
+        let test = Box::pin(test_restore(self.store, copier.backup, &saved));
+        let result = match interruptible(self.stop, test).await {
             Ok(_) => {
                 let test_ms =
                     *saved.test_ms.insert(u64::try_from(stopwatch().as_millis()).unwrap_or(u64::MAX));
