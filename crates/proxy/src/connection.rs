@@ -11,6 +11,7 @@ mod assembly;
 mod backlog;
 mod batch;
 mod batch_builder;
+pub(crate) mod block_order;
 mod blocking;
 mod caller;
 mod dispatch;

@@ -10,7 +10,9 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::wait::within;
+use crate::wait::{until, within};
+
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a process ended.
 #[derive(Clone, Debug)]
@@ -79,12 +81,22 @@ impl Process {
         let _ = child.wait();
     }
 
-    /// Stops the process where it is, without its knowing.
+    /// Stops the process where it is, without its knowing. Waits until all its threads stand still, because a signal does
+    /// not stop them at once.
     ///
     /// # Errors
-    /// If it does not run.
+    /// If it does not run, or does not stop.
     pub fn pause(&self) -> Result<()> {
-        self.signal(Signal::STOP)
+        self.signal(Signal::STOP)?;
+        let threads = format!("/proc/{}/task", self.process_id().context("the process does not run")?);
+        // A thread that waits for a frozen disk stops before it runs again.
+        let is_stopped = |thread: fs::DirEntry| {
+            let status = fs::read_to_string(thread.path().join("status")).unwrap_or_default();
+            !status.contains("State:\tR") && !status.contains("State:\tS")
+        };
+        until(PAUSE_TIMEOUT, "all threads to stop", || {
+            fs::read_dir(&threads).map_or(true, |threads| threads.flatten().all(is_stopped))
+        })
     }
 
     /// Lets a paused process go on.

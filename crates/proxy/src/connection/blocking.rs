@@ -4,10 +4,10 @@
 //! returns a marker instead of a reply. The wait ends with the first of: the late reply, the timeout, CLIENT UNBLOCK,
 //! or a disconnect. A timeout also goes through the log, because the client may have been served meanwhile.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, poll_immediate, ready};
 use meridian_command::{
     Command, EngineCommand, Protocol, ReplyError, ReplyWriter,
     acl::Denial,
@@ -17,7 +17,7 @@ use meridian_router::{BlockedReply, BlockedReplyFuture, Link, ShardCall, with_de
 use meridian_rt::clock::Instant;
 use tokio::sync::oneshot;
 
-use super::{Connection, SLOW_WORDS, note_denial, requests::Requests};
+use super::{Connection, SLOW_WORDS, block_order::Place, note_denial, requests::Requests};
 use crate::{
     DatabaseState,
     admission::audit,
@@ -206,11 +206,10 @@ impl Connection {
     ) -> Option<Vec<u8>> {
         let mut record = blocking.record.clone();
         let mut deadline = None;
+        let mut place = self.db.block_order.place();
         loop {
-            let attempt = call(&self.db, self.session.id(), &blocking.link, blocking.slot_version, record);
-            // A command that blocks again gets a new timeout, because its client has asked to wait.
-            let until = if waited.has_blocked { self.db.process.router.deadline() } else { self.deadline() };
-            let attempt = Box::pin(with_deadline(until, attempt));
+            let attempt = self.submit(blocking, record, waited.has_blocked).await;
+            place.sent();
             let reply = self.unless_disconnected(reader, attempt).await?.unwrap_or_else(written);
             let Some(parked) = ParkedWaiter::read(&reply) else { return Some(reply) };
             deadline = deadline.or(parked.timeout.map(|timeout| started + timeout));
@@ -220,6 +219,7 @@ impl Connection {
             let link = link.unwrap_or_else(|| Arc::clone(&blocking.link));
             let mut awaited = link.await_reply(self.session.id(), parked.session, parked.sequence);
             let held = self.hold(blocking);
+            place.blocked(&blocking.keys, (parked.session, parked.sequence));
             self.session.client().set_blocked();
             waited.has_blocked = true;
             let parked_at = Instant::now();
@@ -231,6 +231,7 @@ impl Connection {
                     return Some(wire::Replies::new(&reply).next().unwrap_or_default().to_vec());
                 }
                 WaitEnd::Late(BlockedReply::Lost) => {
+                    self.wait_for_turn(reader, &place, &parked).await?;
                     record = parked.record;
                     continue;
                 }
@@ -263,6 +264,59 @@ impl Connection {
             let reply = if waited.ended_by_request { own } else { reply };
             return Some(reply).filter(|reply| !reply.is_empty());
         }
+    }
+
+    /// Puts the command into its link's queue, and returns the future of its reply.
+    async fn submit(
+        &mut self,
+        blocking: &BlockingCall,
+        record: Vec<u8>,
+        has_blocked: bool,
+    ) -> BoxFuture<'static, Result<Vec<u8>, ReplyError>> {
+        let attempt = call(&self.db, self.session.id(), &blocking.link, blocking.slot_version, record);
+        // A command that blocks again gets a new timeout, because its client has asked to wait.
+        let until = if has_blocked { self.db.process.router.deadline() } else { self.deadline() };
+        let mut attempt = Box::pin(with_deadline(until, attempt));
+        match poll_immediate(&mut attempt).await {
+            Some(reply) => Box::pin(ready(reply)),
+            None => attempt,
+        }
+    }
+
+    /// Waits until a client that the shard has dropped may resend its command. `None` if the client has disconnected.
+    async fn wait_for_turn(
+        &mut self,
+        reader: &mut impl Requests,
+        place: &Place,
+        parked: &ParkedWaiter,
+    ) -> Option<()> {
+        let mut turn = pin!(place.turn((parked.session, parked.sequence)));
+        loop {
+            // The input comes first: a client that has left while this process was frozen must take no element.
+            let reads = self.reads_while_blocked(reader);
+            tokio::select! {
+                biased;
+                read = reader.more(), if reads => self.received_while_blocked(read)?,
+                () = &mut turn => return Some(()),
+            }
+        }
+    }
+
+    /// A blocked client's input is buffered up to the limit of a request, since a disconnect is not visible behind unread
+    /// input.
+    fn reads_while_blocked(&self, reader: &impl Requests) -> bool {
+        (reader.buffered().bytes as u64) < self.settings.request_limit()
+    }
+
+    /// Accounts for a read of `length` bytes. `None` if the client has disconnected.
+    fn received_while_blocked(&mut self, length: usize) -> Option<()> {
+        if length == 0 {
+            debug_assert!(self.session.client().flags().contains(ClientFlags::BLOCKED), "it waits");
+            self.output.give_up();
+            return None;
+        }
+        self.received(length);
+        Some(())
     }
 
     /// Rechecks the blocked command against the user's current rules.
@@ -310,8 +364,7 @@ impl Connection {
         let client: Arc<ConnectedClient> = Arc::clone(self.session.client());
         let drain = self.db.process.drain.clone();
         loop {
-            // Buffer as much as a client may send ahead, since a disconnect is not visible behind unread input.
-            let reads = (reader.buffered().bytes as u64) < self.settings.request_limit();
+            let reads = self.reads_while_blocked(reader);
             tokio::select! {
                 biased;
                 late = awaited.reply() => return WaitEnd::Late(late),
@@ -326,14 +379,11 @@ impl Connection {
                 () = sleep_until(deadline) => return WaitEnd::TimedOut,
                 () = drain.cancelled() => return WaitEnd::Drained,
                 _ = self.output.flush(), if self.output.waiting_bytes() > 0 => {}
-                read = reader.more(), if reads => match read {
-                    length @ 1.. => _ = self.received(length),
-                    _ => {
-                        debug_assert!(client.flags().contains(ClientFlags::BLOCKED), "it waits");
-                        self.output.give_up();
+                read = reader.more(), if reads => {
+                    if self.received_while_blocked(read).is_none() {
                         return WaitEnd::Gone;
                     }
-                },
+                }
             }
         }
     }

@@ -5,7 +5,7 @@ use meridian_testkit::{Client, Setup, Value, until};
 
 use crate::{
     WITHIN, call_until_acknowledged,
-    waiting::{block, freeze, leader_of_data},
+    waiting::{block, leader_of_data},
 };
 
 const SETTING: &str = "command_timeout = \"2s\"";
@@ -26,7 +26,7 @@ fn a_frozen_process_does_not_apply_the_writes_in_its_sockets() {
         let mut client = cluster.client(frozen)?;
         let mut flusher = cluster.client(frozen)?;
         call_until_acknowledged(&mut client, &["SET", "key", "first"])?;
-        freeze(cluster, frozen)?;
+        cluster.node(frozen).pause()?;
         client.send(&["SET", "key", "older"])?;
         flusher.send(&["FLUSHDB"])?;
         // The clients wait for longer than the timeout.
@@ -47,7 +47,7 @@ fn a_write_at_the_end_of_a_long_pipeline_does_not_outlive_a_freeze() {
         let frozen = (leader + 1) % 3;
         let mut client = cluster.client(frozen)?;
         call_until_acknowledged(&mut client, &["SET", "key", "first"])?;
-        freeze(cluster, frozen)?;
+        cluster.node(frozen).pause()?;
         // These reads take longer than the half second in which all input dates from the freeze.
         let reads = "EVAL_RO 'for i = 1, 20000 do end' 0\r\n".repeat(1500);
         client.send_raw(format!("{reads}SET key older\r\nQUIT\r\n").as_bytes())?;
@@ -65,7 +65,7 @@ fn a_frozen_leader_does_not_apply_the_writes_that_have_timed_out_meanwhile() {
         let leader = leader_of_data(cluster)?;
         let mut client = cluster.client((leader + 1) % 3)?;
         call_until_acknowledged(&mut client, &["SET", "key", "first"])?;
-        freeze(cluster, leader)?;
+        cluster.node(leader).pause()?;
         let reply = client.call(&["SET", "key", "late"]);
         ensure!(reply.is_err(), "{reply:?}");
         cluster.node(leader).resume()?;

@@ -2,7 +2,7 @@
 //! and nothing happens twice.
 
 use std::{
-    fs, thread,
+    thread,
     time::{Duration, Instant},
 };
 
@@ -78,18 +78,6 @@ pub(crate) fn block(cluster: &Cluster, node: usize, command: &[&str]) -> Result<
     client.send(command)?;
     until(WITHIN, command[0], || blocked(cluster, node).is_ok_and(|now| now > before))?;
     Ok(client)
-}
-
-/// Pauses a node, and waits until all its threads stand still: a signal does not stop them at once.
-pub(crate) fn freeze(cluster: &mut Cluster, node: usize) -> Result<()> {
-    cluster.node(node).pause()?;
-    let threads = format!("/proc/{}/task", cluster.node(node).process_id().context("the node runs")?);
-    let is_stopped = |thread: fs::DirEntry| {
-        fs::read_to_string(thread.path().join("status")).is_ok_and(|status| status.contains("State:\tT"))
-    };
-    until(WITHIN, "all threads to stop", || {
-        fs::read_dir(&threads).is_ok_and(|threads| threads.flatten().all(is_stopped))
-    })
 }
 
 fn texts(value: &Value) -> Vec<String> {
@@ -190,12 +178,42 @@ fn a_frozen_worker_takes_no_job_after_a_second_and_works_again_when_it_thaws() {
         let frozen = (leader + 1) % 3;
         let mut worker = block(cluster, frozen, &["BRPOP", "jobs", "0"])?;
         let mut producer = cluster.client(leader)?;
-        freeze(cluster, frozen)?;
+        cluster.node(frozen).pause()?;
         producer.call(&["BLPOP", "nothing", BOUND])?;
         producer.call(&["LPUSH", "jobs", "a"])?;
         ensure!(producer.call(&["LLEN", "jobs"])? == Value::Integer(1), "the frozen worker took the job");
         cluster.node(frozen).resume()?;
         ensure!(texts(&worker.read()?) == ["jobs", "a"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn workers_that_were_dropped_during_a_freeze_take_the_waiting_jobs_in_their_order() {
+    Setup::new(3).run(|cluster| {
+        let leader = leader_of_data(cluster)?;
+        let frozen = (leader + 1) % 3;
+        let workers = (0..24).map(|_| block(cluster, frozen, &["BLPOP", "jobs", "0"]));
+        let mut workers = workers.collect::<Result<Vec<_>>>()?;
+        let mut producer = cluster.client(leader)?;
+        cluster.node(frozen).pause()?;
+        // The claim lapses after a second. The client behind the workers is served once the shard has dropped them.
+        let mut last = block(cluster, leader, &["BLPOP", "jobs", "0"])?;
+        producer.call(&["BLPOP", "nothing", "1.2"])?;
+        producer.call(&["RPUSH", "jobs", "probe"])?;
+        ensure!(texts(&last.read()?) == ["jobs", "probe"]);
+        // Every third worker gives up meanwhile, and must take no job with it.
+        let mut stays = [true, false, true].into_iter().cycle();
+        workers.retain(|_| stays.next() == Some(true));
+        let jobs: Vec<String> = (0..workers.len()).map(|job| job.to_string()).collect();
+        for job in &jobs {
+            producer.call(&["RPUSH", "jobs", job])?;
+        }
+        cluster.node(frozen).resume()?;
+        for (worker, job) in workers.iter_mut().zip(&jobs) {
+            let taken = texts(&worker.read()?);
+            ensure!(taken == ["jobs", job], "worker {job} got {taken:?}");
+        }
         Ok(())
     });
 }
