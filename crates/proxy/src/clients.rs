@@ -244,7 +244,8 @@ impl ConnectedClient {
         self.command.store(number, Ordering::Relaxed);
     }
 
-    fn command(&self) -> Option<Command> {
+    /// The last command that the client has sent; `None` before its first.
+    pub(crate) fn command(&self) -> Option<Command> {
         let number = self.command.load(Ordering::Relaxed);
         let id = number as u16;
         match number & !u32::from(u16::MAX) {

@@ -9,8 +9,8 @@ use crate::{
     session::Session,
 };
 
-/// The reply to `HELLO`: Lettuce asks the next Sentinel only after a failed handshake. `PING` still succeeds, because
-/// StackExchange.Redis would wait for it.
+/// The reply to a `HELLO` that opens a connection: Lettuce asks the next Sentinel only after a failed handshake. `PING` and
+/// a `HELLO` after `AUTH` still succeed, because StackExchange.Redis would wait out its connect timeout.
 const CUT_OFF: ReplyError = ReplyError::new("LOADING this Sentinel reaches no quorum, ask another");
 const NO_PUBLISH: ReplyError = ReplyError::new("ERR Only HELLO messages are accepted by Sentinel instances.");
 
@@ -27,7 +27,9 @@ pub(super) fn admit<'a>(
     let command = gate::intended_command(words);
     match command {
         Some(Command::Proxy(ProxyCommand::Publish)) => Err(GateRefusal::of(NO_PUBLISH, command)),
-        Some(Command::Proxy(ProxyCommand::Hello)) if db.process.quorum.is_cut_off() => {
+        Some(Command::Proxy(ProxyCommand::Hello))
+            if session.client().command().is_none() && db.process.quorum.is_cut_off() =>
+        {
             Err(GateRefusal::of(CUT_OFF, command))
         }
         Some(Command::Proxy(command)) if is_discovery(command) && may_discover(db, session) => {

@@ -89,7 +89,9 @@ fn a_process_without_a_quorum_names_no_master_and_sends_its_clients_away() {
                     ensure!(field(entry, "flags").is_some_and(|flags| flags.contains("s_down")), "{entry:?}");
                 }
             }
-            ensure!(refusal(&mut asking, &["HELLO", "2"]).as_deref() == Some("LOADING"));
+            let hello = ["HELLO", "2", "AUTH", &token.0, &token.1];
+            ensure!(refusal(&mut Client::connect(sentinel, WITHIN)?, &hello).as_deref() == Some("LOADING"));
+            logged_in(sentinel, &token)?.call(&["HELLO", "3"])?;
             ensure!(words(&direct.call(&["ROLE"])?)[0] == "slave");
 
             others.iter().try_for_each(|other| cluster.node(*other).resume())?;

@@ -119,6 +119,29 @@ fn only_public_masters_are_named_without_a_login() {
     });
 }
 
+#[test]
+fn neither_a_rate_limit_nor_a_pause_holds_up_discovery() {
+    Setup::new(1).sentinels().run(|cluster| {
+        let data = cluster.nodes()[0].client_listen();
+        let sentinel = cluster.nodes()[0].sentinel_listen();
+        let token = shop(cluster)?;
+        let address = cluster.nodes()[0].listen().to_string();
+        let limit = ["db", "alter", "shop", "--commands-per-second", "1", "--address", &address];
+        ensure!(cluster.command(&limit)?.status.success());
+        let mut client = logged_in(data, &token)?;
+        until(WITHIN, "the rate limit", || refusal(&mut client, &["GET", "k"]).is_some())?;
+        cluster.client(0)?.call(&["CLIENT", "PAUSE", "3600000", "ALL"])?;
+
+        for (mut client, name) in
+            [(logged_in(sentinel, &token)?, "shop"), (Client::connect(sentinel, WITHIN)?, "default")]
+        {
+            until(WITHIN, "the master", || master(&mut client, name) == Some(data))?;
+            ensure!((0..100).all(|_| master(&mut client, name) == Some(data)), "{name}");
+        }
+        Ok(())
+    });
+}
+
 /// Checks the role in every reply that has one, and for a master the number of replicas.
 fn check_role(address: SocketAddr, token: &(String, String), is_master: bool) -> Result<()> {
     let mut client = Client::connect(address, WITHIN)?;
