@@ -12,6 +12,7 @@ mod watched;
 
 pub(crate) use claims::Claims;
 pub(crate) use rank::Rank;
+pub use rank::is_resent;
 pub(crate) use waiters::{Awaits, Block, Empty, Origin, Waiter, Waiters, parked_reply};
 pub(crate) use watched::Watched;
 

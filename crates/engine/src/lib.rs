@@ -56,6 +56,7 @@ pub use entry::CorruptEntry;
 pub use eviction::{Evictor, MemoryLimit, Victim};
 pub use family::scripting::place::{in_place_of_reads, runs_on_leader_alone};
 pub use fence::encode_fence;
+pub use key_watch::is_resent;
 pub use keyspace::Size;
 pub use lazy_free::LazyFree;
 pub use observer::{Observed, Observer};

@@ -244,7 +244,7 @@ impl Shard {
 
     /// Takes a heartbeat from the proxy of `session`, whose stream `sink` stands for.
     pub(crate) fn renew_claim(&self, session: u64, sink: Arc<dyn OutcomeSink>) {
-        self.state.questions().claim(session, sink);
+        self.state.questions().claim(session, sink, claims::Heard::Alive);
     }
 
     /// Digest of the applied state and the log index it belongs to.
@@ -353,7 +353,11 @@ impl Replica for Shard {
         if batch.session != 0 {
             self.check_room(&batch.commands)?;
             if may_block(batch.count, &batch.commands) {
-                self.renew_claim(batch.session, Arc::clone(&batch.ticket.sink));
+                let heard = match meridian_engine::is_resent(&batch.commands) {
+                    true => claims::Heard::Resent,
+                    false => claims::Heard::Command { now_ms: self.now_ms() },
+                };
+                self.state.questions().claim(batch.session, Arc::clone(&batch.ticket.sink), heard);
             }
         }
         let database = batch.database;

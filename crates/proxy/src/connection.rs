@@ -11,7 +11,6 @@ mod assembly;
 mod backlog;
 mod batch;
 mod batch_builder;
-pub(crate) mod block_order;
 mod blocking;
 mod caller;
 mod dispatch;
@@ -29,7 +28,10 @@ mod script_report;
 mod socket;
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -205,6 +207,12 @@ impl Connection {
         }
     }
 
+    /// Ends a wait since `began` that the client or an administrator has asked for. It counts towards no deadline.
+    fn skip_wait(&mut self, began: Instant) {
+        let arrival = |read_at| self.db.process.router.arrival(self.output.counts_from(read_at));
+        self.arrivals.skip(began, Instant::now(), arrival);
+    }
+
     /// The time after which the current command must not be applied.
     fn deadline(&self) -> Instant {
         self.db.process.router.write_deadline(self.output.counts_from(self.arrivals.current()))
@@ -370,9 +378,10 @@ impl Connection {
         client.set(ClientFlags::BLOCKED, true);
         let db = Arc::clone(&self.db);
         let over = async move { db.pause.over(held.command).await };
+        let began = Instant::now();
         let waited = self.unless_disconnected(reader, Box::pin(over)).await;
         client.set(ClientFlags::BLOCKED, false);
-        self.arrivals.restart(Instant::now());
+        self.skip_wait(began);
         waited.map(|()| false)
     }
 
@@ -456,7 +465,7 @@ impl Connection {
         let took = if waits { Duration::ZERO } else { started.elapsed() };
         self.note_timeout(&reply, took);
         if waits {
-            self.arrivals.restart(Instant::now());
+            self.skip_wait(started);
         }
         self.arrivals.advance(|| reader.position());
         self.db.stats.executed(command, 1, took, u64::from(failed));
@@ -505,15 +514,24 @@ impl Connection {
     async fn unless_disconnected<T>(
         &mut self,
         reader: &mut impl Requests,
-        mut reply: BoxFuture<'static, T>,
+        reply: BoxFuture<'static, T>,
     ) -> Option<T> {
-        let mut ended = false;
+        self.unless_disconnected_noting(reader, reply, &AtomicBool::new(false)).await
+    }
+
+    /// Like [`Connection::unless_disconnected`], and sets `has_ended` at the end of the client's input.
+    async fn unless_disconnected_noting<T>(
+        &mut self,
+        reader: &mut impl Requests,
+        mut reply: BoxFuture<'static, T>,
+        has_ended: &AtomicBool,
+    ) -> Option<T> {
         let _serving = self.session.client().serve();
         loop {
             // Reading starts the deadlines of the commands, unless they wait behind a blocked one.
             let is_blocked = self.session.client().flags().contains(ClientFlags::BLOCKED);
-            let reads =
-                !ended && reader.buffered().bytes < if is_blocked { READ_BYTES_MAX } else { READ_BYTES };
+            let reads = !has_ended.load(Ordering::Relaxed)
+                && reader.buffered().bytes < if is_blocked { READ_BYTES_MAX } else { READ_BYTES };
             tokio::select! {
                 biased;
                 reply = &mut reply => return Some(reply),
@@ -527,7 +545,7 @@ impl Connection {
                         self.output.give_up();
                         return None;
                     }
-                    _ => ended = true,
+                    _ => has_ended.store(true, Ordering::Relaxed),
                 },
             }
         }

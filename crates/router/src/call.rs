@@ -1,6 +1,9 @@
 //! A typed call to one shard: commands in, replies out. For callers that await the replies instead of batching a pipeline.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use bytes::Bytes;
 use meridian_command::{
@@ -23,12 +26,21 @@ pub struct ShardCall {
     slot_version: Option<u64>,
     count: u32,
     records: Vec<u8>,
+    has_left: Option<Arc<AtomicBool>>,
 }
 
 impl ShardCall {
     /// A call without commands. It goes through the shard's log once it has a command that writes.
     pub fn new(database: DatabaseId) -> ShardCall {
-        ShardCall { database, logged: false, client: 0, slot_version: None, count: 0, records: Vec::new() }
+        ShardCall {
+            database,
+            logged: false,
+            client: 0,
+            slot_version: None,
+            count: 0,
+            records: Vec::new(),
+            has_left: None,
+        }
     }
 
     /// A call of one command on database index 0, with its reply in RESP2.
@@ -75,6 +87,13 @@ impl ShardCall {
         ShardCall { client, ..self }
     }
 
+    /// Marks the replies as unwanted once `has_left` is set. A blocking command is then no longer sent or resent, and fails.
+    /// A reply to a copy that is already at the leader is still returned.
+    #[must_use]
+    pub fn unless(self, has_left: Arc<AtomicBool>) -> ShardCall {
+        ShardCall { has_left: Some(has_left), ..self }
+    }
+
     /// Sets the slot version of the table that chose the shard ([`crate::RoutingTable::version_on`]). Commands with keys need it,
     /// so that the shard redirects them if their slots have moved since. The default is the current table's.
     #[must_use]
@@ -109,13 +128,13 @@ impl Router {
     /// The error reply if the shard does not answer before the command timeout, or before the deadline of the surrounding
     /// [`with_deadline`](crate::with_deadline) if the call is logged.
     pub async fn execute(&self, link: &Link, call: ShardCall) -> Result<ShardReplies, ReplyError> {
-        let ShardCall { database, logged, client, slot_version, count, records } = call;
+        let ShardCall { database, logged, client, slot_version, count, records, has_left } = call;
         let slot_version = slot_version.unwrap_or_else(|| self.table().version_on(database, link.shard()));
         let limit = deadline::current().filter(|_| logged);
         if limit.is_some_and(|limit| limit <= Instant::now()) {
             return Err(deadline::DEADLINE_PASSED);
         }
-        let (waiter, receiver) = CallWaiter::new(limit);
+        let (waiter, receiver) = CallWaiter::unless(limit, has_left);
         let commands = Bytes::from(records);
         let deadline = limit.unwrap_or_else(|| self.deadline());
         link.submit(BatchPart {
@@ -140,6 +159,7 @@ pub(crate) struct CallWaiter {
     sender: Mutex<Option<oneshot::Sender<Result<Bytes, ReplyError>>>>,
     collected: Mutex<CollectedReplies>,
     write_deadline: Option<Instant>,
+    has_left: Option<Arc<AtomicBool>>,
 }
 
 impl CallWaiter {
@@ -148,11 +168,19 @@ impl CallWaiter {
     pub(crate) fn new(
         write_deadline: Option<Instant>,
     ) -> (PartWaiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
+        CallWaiter::unless(write_deadline, None)
+    }
+
+    fn unless(
+        write_deadline: Option<Instant>,
+        has_left: Option<Arc<AtomicBool>>,
+    ) -> (PartWaiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
         let (sender, receiver) = oneshot::channel();
         let target = Arc::new(CallWaiter {
             sender: Mutex::new(Some(sender)),
             collected: Mutex::default(),
             write_deadline,
+            has_left,
         });
         (PartWaiter { target, part: 0 }, receiver)
     }
@@ -177,5 +205,6 @@ impl WaitFor for CallWaiter {
     fn is_wanted(&self) -> bool {
         self.sender.lock().as_ref().is_some_and(|sender| !sender.is_closed())
             && !self.collected.lock().is_full()
+            && !self.has_left.as_ref().is_some_and(|has_left| has_left.load(Ordering::Relaxed))
     }
 }

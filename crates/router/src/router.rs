@@ -251,10 +251,15 @@ impl Router {
         Instant::now() + self.deadline
     }
 
-    /// The deadline of a write that was read from its client at `read_at`. It is earlier if this process was frozen just
-    /// before, because the write may have waited in a socket.
+    /// When a command that was read from its client at `read_at` may have arrived. That is earlier if this process was
+    /// frozen just before, because the command may have waited in a socket.
+    pub fn arrival(&self, read_at: Instant) -> Instant {
+        self.freezes.lock().arrival(read_at)
+    }
+
+    /// The deadline of a write that was read from its client at `read_at`.
     pub fn write_deadline(&self, read_at: Instant) -> Instant {
-        self.freezes.lock().arrival(read_at) + self.deadline
+        self.arrival(read_at) + self.deadline
     }
 
     /// How often this process was frozen for longer than the command timeout.

@@ -26,6 +26,10 @@ pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWr
     let format = writer.format();
     let waiters = &mut writer.key_watch().waiters;
     let (Some(parking), Some(origin)) = (waiters.parking.take(), waiters.may_park) else { return };
+    // A resent command has not looked at its keys. It is served like any waiter, in its turn.
+    let mut ready = if writer.must_queue() { parking.keys.clone() } else { Vec::new() };
+    ready.retain(|key| parking.awaits.wakes(writer.type_of(writer.key(key))));
+    let waiters = &mut writer.key_watch().waiters;
     let look_ms = parking.look_after_ms.map(|after_ms| now_ms.saturating_add(after_ms));
     if waiters.keep(origin, look_ms) {
         return;
@@ -58,6 +62,7 @@ pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWr
     parked_reply(&waiter, parking.timeout_ms, &mut bytes);
     reply.raw(&bytes);
     waiters.park(waiter);
+    ready.iter().for_each(|key| waiters.touched(database, call.head.db_index, key));
 }
 
 /// Serves the clients blocked on keys that the last command made ready. Returns whether there were such keys.

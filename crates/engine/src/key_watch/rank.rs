@@ -9,6 +9,11 @@ use meridian_command::{
     wire::{self, Head, Record, Records},
 };
 
+/// Whether the first of `commands` is a blocking command that a proxy resends after a shard has forgotten its client.
+pub fn is_resent(commands: &[u8]) -> bool {
+    Rank::of(commands).is_some()
+}
+
 /// A blocked client's queue position. Lower ranks are served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {

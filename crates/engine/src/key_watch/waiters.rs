@@ -218,6 +218,11 @@ impl Waiters {
         self.rank.unwrap_or(Rank { since_ms: now_ms, number: self.next + 1 })
     }
 
+    /// Whether the current command has blocked before, and is not a waiter of this shard any more.
+    pub(crate) fn is_resent(&self) -> bool {
+        self.rank.is_some() && self.may_park.is_some_and(|origin| !self.waits(origin))
+    }
+
     /// Registers a waiter.
     pub(crate) fn park(&mut self, waiter: Waiter) {
         self.next += 1;

@@ -301,20 +301,23 @@ fn blocked_claims_are_served_in_fifo_order_as_entries_become_idle() {
     assert_eq!(shard.engine.next_due_ms(), None);
 }
 
+/// Every blocking command that takes an element, and a command that adds one.
+const TAKING: [(&str, &str); 10] = [
+    ("BLPOP k 0", "RPUSH k x"),
+    ("BRPOP k 0", "RPUSH k x"),
+    ("BLMOVE k to LEFT LEFT 0", "RPUSH k x"),
+    ("BRPOPLPUSH k to 0", "RPUSH k x"),
+    ("BLMPOP 0 1 k LEFT", "RPUSH k x"),
+    ("BZPOPMIN k 0", "ZADD k 1 x"),
+    ("BZPOPMAX k 0", "ZADD k 1 x"),
+    ("BZMPOP 0 1 k MIN", "ZADD k 1 x"),
+    ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "XADD s 1-1 x x"),
+    ("XREADGROUP GROUP g c BLOCK 0 NOACK STREAMS s >", "XADD s 1-1 x x"),
+];
+
 #[test]
 fn no_blocking_command_takes_an_element_for_a_session_without_a_claim() {
-    for (wait, add) in [
-        ("BLPOP k 0", "RPUSH k x"),
-        ("BRPOP k 0", "RPUSH k x"),
-        ("BLMOVE k to LEFT LEFT 0", "RPUSH k x"),
-        ("BRPOPLPUSH k to 0", "RPUSH k x"),
-        ("BLMPOP 0 1 k LEFT", "RPUSH k x"),
-        ("BZPOPMIN k 0", "ZADD k 1 x"),
-        ("BZPOPMAX k 0", "ZADD k 1 x"),
-        ("BZMPOP 0 1 k MIN", "ZADD k 1 x"),
-        ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "XADD s 1-1 x x"),
-        ("XREADGROUP GROUP g c BLOCK 0 NOACK STREAMS s >", "XADD s 1-1 x x"),
-    ] {
+    for (wait, add) in TAKING {
         let mut shard = Shard::new();
         shard.send("XGROUP CREATE s g 0 MKSTREAM");
         shard.park_in(1, wait);
@@ -327,6 +330,30 @@ fn no_blocking_command_takes_an_element_for_a_session_without_a_claim() {
         let served = shard.tick();
         assert!(matches!(&served[..], [(1, reply)] if reply.contains("$1\r\nx\r\n")), "{wait}: {served:?}");
         assert_eq!(shard.engine.next_due_ms(), None);
+    }
+}
+
+#[test]
+fn resent_commands_are_served_by_rank_in_whichever_order_they_arrive() {
+    for (wait, add) in TAKING {
+        let mut shard = Shard::new();
+        shard.send("XGROUP CREATE s g 0 MKSTREAM");
+        shard.send(add);
+        shard.claims = Some(Vec::new());
+        for number in [2_u64, 1] {
+            let rank = [500, number].map(u64::to_le_bytes);
+            let head =
+                wire::Head { command: EngineCommand::ExecuteOnce, protocol: Protocol::Resp2, db_index: 0 };
+            let mut record = Vec::new();
+            wire::encode(&mut record, head, [&[], rank.as_flattened(), &call(&words(wait))].into_iter());
+            assert!(meridian_engine::is_resent(&record) && !meridian_engine::is_resent(&call(&words(wait))));
+            shard.apply(&record, 1);
+        }
+        let lowest = shard.sequence;
+        shard.restored();
+        shard.claims = Some(vec![SESSION]);
+        let served: Vec<u64> = shard.apply(&[], 0).late.iter().map(|late| late.sequence).collect();
+        assert_eq!(served, [lowest], "{wait}");
     }
 }
 

@@ -19,7 +19,10 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Shard, claims::SessionClaims};
+use super::{
+    Shard,
+    claims::{Heard, PROBATION, SessionClaims},
+};
 
 /// How often a replica looks for abandoned clients while any client is blocked.
 const ABANDONED_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -56,8 +59,8 @@ impl LateReplyRequests {
     }
 
     /// Records that the proxy of `session`, which has blocking commands, has just been heard through `sink`.
-    pub(super) fn claim(&self, session: u64, sink: Arc<dyn OutcomeSink>) {
-        self.claims.renew(session, sink);
+    pub(super) fn claim(&self, session: u64, sink: Arc<dyn OutcomeSink>, heard: Heard) {
+        self.claims.renew(session, sink, heard);
         self.any.send_if_modified(|any| !std::mem::replace(any, true));
     }
 
@@ -84,7 +87,7 @@ impl LateReplyRequests {
             Waiting::Unknown => Err(BatchOutcome::WaiterUnknown),
             Waiting::Still => {
                 self.asked.lock().insert(origin, ticket.clone());
-                self.claim(origin.0, Arc::clone(&ticket.sink));
+                self.claim(origin.0, Arc::clone(&ticket.sink), Heard::Alive);
                 Ok(())
             }
         }
@@ -97,9 +100,26 @@ impl LateReplyRequests {
 
     /// Called after an entry is applied; wakes the supervisor if clients are blocked.
     pub(super) fn note(&self, engine: &Engine) {
-        if engine.waiters().len() > 0 && !*self.any.borrow() {
+        if engine.waiters().len() == 0 {
+            return;
+        }
+        self.claims.confirm_new(|session, first_ms| {
+            engine.waiters().any(|(own, _, since_ms)| own == session && since_ms < first_ms)
+        });
+        if !*self.any.borrow() {
             self.any.send_replace(true);
         }
+    }
+
+    /// Ends the probation of the sessions whose waiters from before it are all requested or cancelled.
+    fn confirm_returned(&self, engine: &Engine, now_ms: u64) {
+        let asked = self.asked.lock();
+        let since_max = now_ms.saturating_sub(PROBATION.as_millis() as u64);
+        self.claims.confirm_returned(|session| {
+            let mut earlier =
+                engine.waiters().filter(|(own, _, since_ms)| *own == session && *since_ms <= since_max);
+            earlier.all(|(_, sequence, _)| asked.contains_key(&(session, sequence)))
+        });
     }
 
     /// Fails all requests with `NotLeader` after a snapshot has replaced the state, so that the proxies repeat them.
@@ -169,6 +189,7 @@ pub(super) async fn supervise(shard: Weak<Shard>) {
                 lapsed.clear();
                 return (lost, Vec::new());
             }
+            questions.confirm_returned(engine, now_ms);
             (lost, questions.abandoned(engine, now_ms, in_grace_period, &mut lapsed))
         });
         // Complete these outside the engine lock: a sink has its own locks, whose holder may be waiting for the

@@ -1,7 +1,7 @@
 //! Remembers when a connection read its commands, from which the deadlines of their writes count.
 //!
 //! Every wait counts, except those that the client or an administrator has asked for: a blocked command, `WAIT`,
-//! `CLIENT PAUSE`, and replies that the client leaves unread. The commands behind such a wait count from its end.
+//! `CLIENT PAUSE`, and replies that the client leaves unread. The clock of the commands behind such a wait stops until its end.
 
 use std::collections::VecDeque;
 
@@ -34,6 +34,13 @@ impl Arrivals {
     pub(super) fn restart(&mut self, at: Instant) {
         self.current = at;
         self.ahead.clear();
+    }
+
+    /// Takes the time from `began` to `now` out of the age of all buffered input. `arrival` corrects the time of a read.
+    pub(super) fn skip(&mut self, began: Instant, now: Instant, arrival: impl Fn(Instant) -> Instant) {
+        for at in self.ahead.iter_mut().map(|(_, at)| at).chain([&mut self.current]) {
+            *at = arrival(*at).min(began) + (now - began);
+        }
     }
 
     /// Records that the input from `offset` on was read at `at`.
@@ -74,5 +81,19 @@ mod tests {
             arrivals.current()
         });
         assert_eq!(times, [0, 4, 4, 8].map(at));
+    }
+
+    #[test]
+    fn a_wait_adds_no_age_and_removes_none() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut arrivals = Arrivals::new();
+        arrivals.restart(at(9));
+        arrivals.read_ahead(100, at(15));
+        // The first read has followed a freeze that began at 1.
+        arrivals.skip(at(10), at(30), |read_at| if read_at == at(9) { at(1) } else { read_at });
+        assert_eq!(arrivals.current(), at(21));
+        arrivals.advance(|| 100);
+        assert_eq!(arrivals.current(), at(30));
     }
 }

@@ -4,10 +4,13 @@
 //! returns a marker instead of a reply. The wait ends with the first of: the late reply, the timeout, CLIENT UNBLOCK,
 //! or a disconnect. A timeout also goes through the log, because the client may have been served meanwhile.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, poll_immediate, ready};
+use futures_util::future::{BoxFuture, poll_immediate};
 use meridian_command::{
     Command, EngineCommand, Protocol, ReplyError, ReplyWriter,
     acl::Denial,
@@ -17,11 +20,11 @@ use meridian_router::{BlockedReply, BlockedReplyFuture, Link, ShardCall, with_de
 use meridian_rt::clock::Instant;
 use tokio::sync::oneshot;
 
-use super::{Connection, SLOW_WORDS, block_order::Place, note_denial, requests::Requests};
+use super::{Connection, SLOW_WORDS, note_denial, requests::Requests};
 use crate::{
     DatabaseState,
     admission::audit,
-    clients::{ClientFlags, ConnectedClient, Interruption, UnblockMode, UnblockRequest},
+    clients::{ConnectedClient, Interruption, UnblockMode, UnblockRequest},
     stats::held_keys::{HeldKey, HeldKeysGuard},
     tracking::keys_read,
 };
@@ -36,6 +39,11 @@ const UNBLOCKED: &[u8] = b"-UNBLOCKED ";
 const UNKNOWN: u8 = 1;
 /// Length of the fields after the first byte: kind of the empty reply, session, sequence number and timeout.
 const MARK_BYTES: usize = 25;
+/// A client whose input ends right behind a blocking command may have closed only its sending side, and gets a reply. If the
+/// command has waited for this long, the client has given up instead, and must take no element that was added since.
+const HALF_CLOSE_TIME: Duration = Duration::from_millis(250);
+
+type ShardAnswer = BoxFuture<'static, Result<Vec<u8>, ReplyError>>;
 
 /// A command that may block.
 #[derive(Debug)]
@@ -66,7 +74,8 @@ struct ParkedWaiter {
 /// How long a client was blocked, and whether CLIENT UNBLOCK ended the wait.
 #[derive(Default)]
 struct WaitOutcome {
-    has_blocked: bool,
+    /// When the client first blocked.
+    since: Option<Instant>,
     time: Duration,
     /// The channel to the CLIENT UNBLOCK that asked to end the wait, and whether that request ended it.
     unblocking: Option<oneshot::Sender<bool>>,
@@ -179,8 +188,8 @@ impl Connection {
         // Time spent blocked does not count as execution time.
         let took = started.elapsed().saturating_sub(waited.time);
         self.note_timeout(&reply, took);
-        if waited.has_blocked {
-            self.arrivals.restart(Instant::now());
+        if let Some(since) = waited.since {
+            self.skip_wait(since);
         }
         self.arrivals.advance(|| reader.position());
         if reply.starts_with(DENIED) {
@@ -206,11 +215,8 @@ impl Connection {
     ) -> Option<Vec<u8>> {
         let mut record = blocking.record.clone();
         let mut deadline = None;
-        let mut place = self.db.block_order.place();
         loop {
-            let attempt = self.submit(blocking, record, waited.has_blocked).await;
-            place.sent();
-            let reply = self.unless_disconnected(reader, attempt).await?.unwrap_or_else(written);
+            let reply = self.attempt(reader, blocking, record, waited.since.is_some()).await?;
             let Some(parked) = ParkedWaiter::read(&reply) else { return Some(reply) };
             deadline = deadline.or(parked.timeout.map(|timeout| started + timeout));
             // The waiter is on the shard that executed the command, which may differ from the planned one after a
@@ -219,10 +225,9 @@ impl Connection {
             let link = link.unwrap_or_else(|| Arc::clone(&blocking.link));
             let mut awaited = link.await_reply(self.session.id(), parked.session, parked.sequence);
             let held = self.hold(blocking);
-            place.blocked(&blocking.keys, (parked.session, parked.sequence));
             self.session.client().set_blocked();
-            waited.has_blocked = true;
             let parked_at = Instant::now();
+            waited.since.get_or_insert(parked_at);
             let end = self.end(reader, blocking, &mut awaited, deadline).await;
             waited.time += parked_at.elapsed();
             drop(held);
@@ -231,7 +236,6 @@ impl Connection {
                     return Some(wire::Replies::new(&reply).next().unwrap_or_default().to_vec());
                 }
                 WaitEnd::Late(BlockedReply::Lost) => {
-                    self.wait_for_turn(reader, &place, &parked).await?;
                     record = parked.record;
                     continue;
                 }
@@ -250,8 +254,7 @@ impl Connection {
                 }
                 WaitEnd::Denied(denial) => (&b"ERROR"[..], self.deny(blocking, denial)),
             };
-            let cancel = cancel_record(&parked, reason);
-            let cancel = call(&self.db, self.session.id(), &link, 0, cancel);
+            let cancel = self.cancel(&link, &parked, reason);
             let reply = match self.unless_disconnected(reader, cancel).await? {
                 Ok(reply) => reply,
                 // The cancellation is retried in the background, but the shard may already have served the client.
@@ -266,40 +269,30 @@ impl Connection {
         }
     }
 
-    /// Puts the command into its link's queue, and returns the future of its reply.
-    async fn submit(
-        &mut self,
-        blocking: &BlockingCall,
-        record: Vec<u8>,
-        has_blocked: bool,
-    ) -> BoxFuture<'static, Result<Vec<u8>, ReplyError>> {
-        let attempt = call(&self.db, self.session.id(), &blocking.link, blocking.slot_version, record);
-        // A command that blocks again gets a new timeout, because its client has asked to wait.
-        let until = if has_blocked { self.db.process.router.deadline() } else { self.deadline() };
-        let mut attempt = Box::pin(with_deadline(until, attempt));
-        match poll_immediate(&mut attempt).await {
-            Some(reply) => Box::pin(ready(reply)),
-            None => attempt,
-        }
-    }
-
-    /// Waits until a client that the shard has dropped may resend its command. `None` if the client has disconnected.
-    async fn wait_for_turn(
+    /// Sends the command once and returns the shard's answer. `None` if the client has left.
+    async fn attempt(
         &mut self,
         reader: &mut impl Requests,
-        place: &Place,
-        parked: &ParkedWaiter,
-    ) -> Option<()> {
-        let mut turn = pin!(place.turn((parked.session, parked.sequence)));
-        loop {
-            // The input comes first: a client that has left while this process was frozen must take no element.
-            let reads = self.reads_while_blocked(reader);
-            tokio::select! {
-                biased;
-                read = reader.more(), if reads => self.received_while_blocked(read)?,
-                () = &mut turn => return Some(()),
+        blocking: &BlockingCall,
+        record: Vec<u8>,
+        is_resent: bool,
+    ) -> Option<Vec<u8>> {
+        let router = &self.db.process.router;
+        // A command that blocks again gets a new timeout, because its client has asked to wait.
+        let until = if is_resent { router.deadline() } else { self.deadline() };
+        if is_resent || router.arrival(self.arrivals.current()).elapsed() > HALF_CLOSE_TIME {
+            while self.reads_while_blocked(reader)
+                && let Some(length) = poll_immediate(reader.more()).await
+            {
+                self.received_while_blocked(reader, length)?;
             }
         }
+        let has_left = Arc::new(AtomicBool::new(false));
+        let call = logged(&self.db, self.session.id(), record).planned_at(blocking.slot_version);
+        let call = execute(&self.db, &blocking.link, call.unless(Arc::clone(&has_left)));
+        let reply =
+            self.unless_disconnected_noting(reader, Box::pin(with_deadline(until, call)), &has_left).await?;
+        Some(reply.unwrap_or_else(written))
     }
 
     /// A blocked client's input is buffered up to the limit of a request, since a disconnect is not visible behind unread
@@ -309,13 +302,13 @@ impl Connection {
     }
 
     /// Accounts for a read of `length` bytes. `None` if the client has disconnected.
-    fn received_while_blocked(&mut self, length: usize) -> Option<()> {
+    fn received_while_blocked(&mut self, reader: &impl Requests, length: usize) -> Option<()> {
         if length == 0 {
-            debug_assert!(self.session.client().flags().contains(ClientFlags::BLOCKED), "it waits");
             self.output.give_up();
             return None;
         }
-        self.received(length);
+        let now = self.received(length);
+        self.arrivals.read_ahead(reader.buffered().bytes - length, now);
         Some(())
     }
 
@@ -338,6 +331,15 @@ impl Connection {
         error
     }
 
+    /// Ends a wait at its shard. The answer is the client's reply if it was served before.
+    fn cancel(&self, link: &Arc<Link>, parked: &ParkedWaiter, reason: &[u8]) -> ShardAnswer {
+        execute(
+            &self.db,
+            link,
+            logged(&self.db, self.session.id(), cancel_record(parked, reason)).planned_at(0),
+        )
+    }
+
     /// Cancels the wait at shutdown. The shard must know before the process exits, or an element could be handed to
     /// the dead client and lost. The client gets a reply only if it was served meanwhile; otherwise it is closed and
     /// retries elsewhere.
@@ -347,8 +349,7 @@ impl Connection {
         link: &Arc<Link>,
         parked: &ParkedWaiter,
     ) -> Result<Option<Vec<u8>>, ReplyError> {
-        let cancel = cancel_record(parked, b"TIMEOUT");
-        let reply = call(&self.db, self.session.id(), link, 0, cancel).await?;
+        let reply = self.cancel(link, parked, b"TIMEOUT").await?;
         let served = !matches!(reply.first(), Some(&UNKNOWN | b'-') | None);
         Ok(Some(reply).filter(|reply| served && *reply != timeout_reply(blocking.head.protocol)))
     }
@@ -380,7 +381,7 @@ impl Connection {
                 () = drain.cancelled() => return WaitEnd::Drained,
                 _ = self.output.flush(), if self.output.waiting_bytes() > 0 => {}
                 read = reader.more(), if reads => {
-                    if self.received_while_blocked(read).is_none() {
+                    if self.received_while_blocked(reader, read).is_none() {
                         return WaitEnd::Gone;
                     }
                 }
@@ -404,20 +405,15 @@ fn cancel_record(parked: &ParkedWaiter, reason: &[u8]) -> Vec<u8> {
     record
 }
 
-/// Executes one command that goes through the log.
-fn call(
-    db: &Arc<DatabaseState>,
-    client: u64,
-    link: &Arc<Link>,
-    slot_version: u64,
-    record: Vec<u8>,
-) -> BoxFuture<'static, Result<Vec<u8>, ReplyError>> {
+/// A call of one command that goes through the log.
+fn logged(db: &DatabaseState, client: u64, record: Vec<u8>) -> ShardCall {
+    ShardCall::encoded(db.id, true, 1, record).for_client(client)
+}
+
+fn execute(db: &Arc<DatabaseState>, link: &Arc<Link>, call: ShardCall) -> ShardAnswer {
     let db = Arc::clone(db);
     let link = Arc::clone(link);
-    Box::pin(async move {
-        let call = ShardCall::encoded(db.id, true, 1, record).for_client(client).planned_at(slot_version);
-        db.process.router.execute(&link, call).await?.first().map(<[u8]>::to_vec)
-    })
+    Box::pin(async move { db.process.router.execute(&link, call).await?.first().map(<[u8]>::to_vec) })
 }
 
 fn written(error: ReplyError) -> Vec<u8> {

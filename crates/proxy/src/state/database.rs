@@ -16,7 +16,6 @@ use crate::{
     auth::{acl_log::AclLog, users::Users},
     clients::{ClientRegistry, RemoteClients},
     cluster::departure,
-    connection::block_order::BlockOrder,
     follower_read::{access_samples::AccessSamples, session_token::TokenScope},
     pubsub::PubSub,
     script_sync::ScriptPresence,
@@ -58,7 +57,6 @@ pub struct DatabaseState {
     pub(crate) blocking_keys: Arc<HeldKeys>,
     /// The subset of `blocking_keys` whose deletion also unblocks a client.
     pub(crate) blocking_keys_on_none: Arc<HeldKeys>,
-    pub(crate) block_order: Arc<BlockOrder>,
     /// Which shards know which scripts.
     pub(crate) known_scripts: ScriptPresence,
     pub(crate) cluster: Arc<dyn ClusterView>,
@@ -154,7 +152,6 @@ impl DatabaseState {
             watched_keys: Arc::default(),
             blocking_keys: Arc::default(),
             blocking_keys_on_none: Arc::default(),
-            block_order: Arc::default(),
             known_scripts: ScriptPresence::default(),
             cluster,
             process,

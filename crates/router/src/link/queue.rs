@@ -4,6 +4,7 @@ use bytes::Bytes;
 use meridian_command::{EngineCommand, ReplyError};
 
 use super::*;
+use crate::local::may_block;
 
 impl LinkState {
     pub(super) fn push(&mut self, part: BatchPart, is_slice: bool) {
@@ -95,6 +96,22 @@ impl LinkState {
         // The cancellation of a blocked command must arrive, however late.
         if wire::commands(&item.commands).next() != Some(EngineCommand::RenewWaiters) {
             self.replace_commands(index, blocked::nothing(item.count));
+        }
+    }
+
+    /// Abandons a blocking command that is about to be sent or resent although its client has left. It would take an
+    /// element that nobody receives.
+    #[inline]
+    pub(super) fn withdraw_if_unwanted(&mut self, index: usize, answers: &mut CompletedParts) {
+        let item = &mut self.items[index];
+        if item.logged
+            && may_block(item.count, &item.commands)
+            && let Some(waiter) = item.waiter.take_if(|waiter| !waiter.target.is_wanted())
+        {
+            let error =
+                if item.sends == 0 { ReplyError::NOT_APPLIED_NO_LEADER } else { ReplyError::OUTCOME_UNKNOWN };
+            answers.push((waiter, Err(error)));
+            self.abandon(index);
         }
     }
 

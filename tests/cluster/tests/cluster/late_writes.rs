@@ -25,15 +25,19 @@ fn a_frozen_process_does_not_apply_the_writes_in_its_sockets() {
         let frozen = (leader + 1) % 3;
         let mut client = cluster.client(frozen)?;
         let mut flusher = cluster.client(frozen)?;
+        let mut waiter = cluster.client(frozen)?;
         call_until_acknowledged(&mut client, &["SET", "key", "first"])?;
         cluster.node(frozen).pause()?;
         client.send(&["SET", "key", "older"])?;
         flusher.send(&["FLUSHDB"])?;
+        // No third replica exists, so this waits beyond the half second in which all input dates from the freeze.
+        waiter.send_raw(b"WAIT 3 1000\r\nSET key older\r\n")?;
         // The clients wait for longer than the timeout.
         cluster.client(leader)?.call(&["BLPOP", "nothing", "3"])?;
         call_until_acknowledged(&mut cluster.client(leader)?, &["SET", "key", "newer"])?;
         cluster.node(frozen).resume()?;
-        for reply in [client.read()?, flusher.read()?] {
+        waiter.read()?;
+        for reply in [client.read()?, flusher.read()?, waiter.read()?] {
             ensure!(matches!(&reply, Value::Error(text) if text.starts_with("CLUSTERDOWN")), "{reply:?}");
         }
         expect_value(&mut client, "newer")

@@ -227,6 +227,10 @@ fn idempotency_keys_scripts_and_the_order_of_blocked_clients_survive_a_spread() 
                 .call(&["SUNION", lists[0], lists[1]])
                 .is_err_and(|error| error.to_string().contains("CROSSSLOT"))
         })?;
+        // These arrive before the clients have blocked again at the new shard.
+        for list in lists {
+            client.call(&["RPUSH", list, "0", "1", "2"])?;
+        }
         ensure!(client.pipeline(&delete)?[1] == Value::Integer(15));
         for key in &keys {
             ensure!(client.call(&["EVALSHA", &sha, "1", key])? == Value::Integer(1), "{key}");
@@ -243,13 +247,6 @@ fn idempotency_keys_scripts_and_the_order_of_blocked_clients_survive_a_spread() 
             );
         }
         client.call(&["EVAL", "return redis.call('KEYS', '{a}*')", "1", "{a}"])?;
-        // The order holds among the clients that have blocked again, which they do once their process reaches the new shard.
-        for (list, node) in lists.into_iter().flat_map(|list| [0, 1, 2].map(|node| (list, node))) {
-            cluster.client(node)?.call(&["BLPOP", &format!("{list}other"), "0.2"])?;
-        }
-        for list in lists {
-            client.call(&["RPUSH", list, "0", "1", "2"])?;
-        }
         for (at, waiter) in blocked.iter_mut().enumerate() {
             let reply = waiter.read()?;
             let element = reply.as_array().and_then(|pair| pair.get(1)?.as_str());

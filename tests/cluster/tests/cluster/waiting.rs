@@ -219,6 +219,40 @@ fn workers_that_were_dropped_during_a_freeze_take_the_waiting_jobs_in_their_orde
 }
 
 #[test]
+fn workers_that_leave_during_a_failover_take_no_job() {
+    Setup::new(3).run(|cluster| {
+        let leader = leader_of_data(cluster)?;
+        let follower = (leader + 1) % 3;
+        let mut producer = cluster.client((leader + 2) % 3)?;
+        let lists = ["a", "b", "c", "d", "e", "f", "late"];
+        let mut workers = Vec::new();
+        for (list, node) in lists[..6].iter().zip([leader, follower].into_iter().cycle()) {
+            workers.push(block(cluster, node, &["BLPOP", list, "0"])?);
+        }
+        // These keep their processes' claims alive.
+        let mut staying = Vec::new();
+        for node in [leader, follower] {
+            staying.push(block(cluster, node, &["BLPOP", "stays", "0"])?);
+        }
+        let mut late = cluster.client(follower)?;
+        cluster.node(leader).pause()?;
+        late.send(&["BLPOP", "late", "0"])?;
+        drop((workers, late));
+        for list in lists {
+            producer.call(&["RPUSH", list, "job"])?;
+        }
+        cluster.node(leader).resume()?;
+        producer.call(&["RPUSH", "stays", "x", "y"])?;
+        for worker in &mut staying {
+            worker.read()?;
+        }
+        let left = producer.call(&[&["EXISTS"], &lists[..]].concat())?;
+        ensure!(left == Value::Integer(7), "{left:?} of 7 jobs are left");
+        Ok(())
+    });
+}
+
+#[test]
 fn watched_keys_stay_watched_after_their_leader_has_gone() {
     with_leaders_leaving(|cluster, leaves, leader, [one, other]| {
         let kept = format!("{leaves:?}:kept");

@@ -27,7 +27,7 @@ fn pop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, end
     let timeout_ms = timeout_ms(timeout, writer.time_ms())?;
     for name in keys {
         let key = writer.key(name);
-        if writer.collection::<List>(key)?.is_some() {
+        if !writer.must_queue() && writer.collection::<List>(key)?.is_some() {
             reply.array(2);
             reply.bulk(name);
             pop_one(writer, key, reply, end)?;
@@ -54,7 +54,7 @@ fn move_or_wait(
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
     let timeout_ms = timeout_ms(timeout, writer.time_ms())?;
-    if transfer.apply(writer, reply)? {
+    if !writer.must_queue() && transfer.apply(writer, reply)? {
         return Ok(());
     }
     wait(writer, reply, vec![transfer.source], Empty::Bulk, timeout_ms)
@@ -63,7 +63,7 @@ fn move_or_wait(
 pub(crate) fn blmpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let options = LmpopOptions::read(args.from(1))?;
     let timeout_ms = timeout_ms(&args[0], writer.time_ms())?;
-    if options.pop(writer, reply)? {
+    if !writer.must_queue() && options.pop(writer, reply)? {
         return Ok(());
     }
     wait(writer, reply, options.keys.to_vec(), Empty::Array, timeout_ms)

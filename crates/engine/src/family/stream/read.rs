@@ -211,6 +211,9 @@ pub(crate) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
             },
         ));
     }
+    if options.block_ms.is_some() && writer.must_queue() {
+        wanted.clear();
+    }
     let mut served = 0;
     let mut body = Vec::new();
     let mut out = reply.beside(&mut body);

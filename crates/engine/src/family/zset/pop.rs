@@ -145,6 +145,9 @@ fn pop_or_wait(
 ) -> Outcome {
     let (timeout, keys) = args.as_slice().split_last().ok_or(ReplyError::SYNTAX)?;
     let timeout_ms = timeout_ms(timeout, writer.time_ms())?;
+    if writer.must_queue() {
+        return wait(writer, reply, keys.to_vec(), timeout_ms);
+    }
     for name in keys {
         let key = writer.key(name);
         let popped = from.pop(writer, key, 1)?.and_then(|mut popped| popped.pop());
@@ -162,7 +165,7 @@ fn pop_or_wait(
 pub(crate) fn bzmpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let options = ZmpopOptions::read(args.from(1))?;
     let timeout_ms = timeout_ms(&args[0], writer.time_ms())?;
-    if options.pop(writer, reply)? {
+    if !writer.must_queue() && options.pop(writer, reply)? {
         return Ok(());
     }
     wait(writer, reply, options.keys.to_vec(), timeout_ms)

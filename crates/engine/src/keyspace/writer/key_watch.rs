@@ -2,6 +2,7 @@
 
 use meridian_command::ReplyWriter;
 use meridian_topology::DatabaseId;
+use meridian_topology::Feature;
 
 use super::{Key, Keyspace, StoreContext, Writer};
 use crate::{
@@ -25,6 +26,12 @@ impl Writer<'_> {
             block.empty.write(reply);
         }
         Ok(())
+    }
+
+    /// Whether the current command must block without taking anything. A command that a proxy has resent goes back to its
+    /// place in the queue first, because clients with lower ranks may be waiting, or still on their way.
+    pub(crate) fn must_queue(&self) -> bool {
+        self.shared.key_watch.waiters.is_resent() && self.format().has(Feature::ClaimedWaiters)
     }
 
     /// The watched keys and blocked clients.

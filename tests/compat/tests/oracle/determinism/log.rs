@@ -348,6 +348,12 @@ impl Log {
                 let piece = Plain::List(vec![b"a".to_vec()]).payload(Dialect::Redis);
                 make(EngineCommand::RestorePiece, &[&key, &piece, b"0"])
             }
+            9 if self.format.has(Feature::WaiterRanks) && self.random.random_bool(0.5) => {
+                let pop =
+                    if self.random.random_bool(0.5) { EngineCommand::Blpop } else { EngineCommand::Bzpopmin };
+                let rank = [self.random.random_range(0..=self.time_ms), 1].map(u64::to_le_bytes);
+                make(EngineCommand::ExecuteOnce, &[&[], rank.as_flattened(), &make(pop, &[&key, b"0"]).1])
+            }
             8 | 9 => {
                 let whole = self.random.random_bool(0.3);
                 let mut record = if whole { self.transaction().1 } else { self.any_record().1 };
