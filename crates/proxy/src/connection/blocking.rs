@@ -40,8 +40,11 @@ const UNKNOWN: u8 = 1;
 /// Length of the fields after the first byte: kind of the empty reply, session, sequence number and timeout.
 const MARK_BYTES: usize = 25;
 /// A client whose input ends right behind a blocking command may have closed only its sending side, and gets a reply. If the
-/// command has waited for this long, the client has given up instead, and must take no element that was added since.
+/// command has waited for this long, the client may have given up instead, and must take no element that was added since.
 const HALF_CLOSE_TIME: Duration = Duration::from_millis(250);
+const INPUT_ENDED: ReplyError = ReplyError::new(
+    "UNBLOCKED the client has closed its connection while the command waited, nothing was applied",
+);
 
 type ShardAnswer = BoxFuture<'static, Result<Vec<u8>, ReplyError>>;
 
@@ -280,16 +283,21 @@ impl Connection {
         let router = &self.db.process.router;
         // A command that blocks again gets a new timeout, because its client has asked to wait.
         let until = if is_resent { router.deadline() } else { self.deadline() };
-        if is_resent || router.arrival(self.arrivals.current()).elapsed() > HALF_CLOSE_TIME {
+        let takes = blocking.head.command != EngineCommand::Xread;
+        if is_resent || takes && router.arrival(self.arrivals.current()).elapsed() > HALF_CLOSE_TIME {
             while self.reads_while_blocked(reader)
                 && let Some(length) = poll_immediate(reader.more()).await
             {
+                if length == 0 && !is_resent {
+                    return Some(written(INPUT_ENDED));
+                }
                 self.received_while_blocked(reader, length)?;
             }
         }
         let has_left = Arc::new(AtomicBool::new(false));
         let call = logged(&self.db, self.session.id(), record).planned_at(blocking.slot_version);
-        let call = execute(&self.db, &blocking.link, call.unless(Arc::clone(&has_left)));
+        let call = if takes { call.unless(Arc::clone(&has_left)) } else { call };
+        let call = execute(&self.db, &blocking.link, call);
         let reply =
             self.unless_disconnected_noting(reader, Box::pin(with_deadline(until, call)), &has_left).await?;
         Some(reply.unwrap_or_else(written))

@@ -1,5 +1,11 @@
 //! Clients and nodes that go away without a word: nobody else waits for them, and nothing is kept for them.
 
+use std::{
+    io::{Write, read_to_string},
+    net::{Shutdown, TcpStream},
+    time::Duration,
+};
+
 use anyhow::{bail, ensure};
 use meridian_testkit::{Setup, Value, until};
 
@@ -29,6 +35,29 @@ fn a_blocked_client_that_disconnects_is_released() {
             until(WITHIN, "nobody who waits", || blocked(cluster, 0).is_ok_and(|count| count == 0))?;
         }
         ensure!(other.call(&["PING"])?.as_str() == Some("PONG"));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_command_that_has_waited_takes_no_element_for_a_closed_connection() {
+    /// Long enough for the process to notice it.
+    const FREEZE: Duration = Duration::from_millis(1500);
+    Setup::new(1).run(|cluster| {
+        let mut other = cluster.client(0)?;
+        other.call(&["RPUSH", "jobs", "job"])?;
+        other.call(&["XADD", "stream", "1-1", "field", "value"])?;
+        let mut closed = TcpStream::connect(cluster.nodes()[0].client_listen())?;
+        closed.set_read_timeout(Some(FREEZE))?;
+        cluster.node(0).pause()?;
+        closed.write_all(b"XREAD BLOCK 0 STREAMS stream 0\r\nBLPOP jobs 0\r\nPING\r\n")?;
+        closed.shutdown(Shutdown::Write)?;
+        ensure!(closed.peek(&mut [0]).is_err(), "a frozen process answers");
+        closed.set_read_timeout(Some(WITHIN))?;
+        cluster.node(0).resume()?;
+        let replies = read_to_string(closed)?;
+        ensure!(replies.contains("value\r\n-UNBLOCKED ") && replies.ends_with("+PONG\r\n"), "{replies:?}");
+        ensure!(other.call(&["LLEN", "jobs"])? == Value::Integer(1));
         Ok(())
     });
 }
