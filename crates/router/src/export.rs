@@ -146,6 +146,8 @@ impl Router {
         let map = self.map();
         let known = map.databases.get(&database);
         let known = known.ok_or_else(|| Status::not_found("there is no such database any more"))?;
+        // Nodes take a request without any limit for one of an older program.
+        let retained_bytes_max = if retained_bytes_max == 0 { u64::MAX } else { retained_bytes_max };
         let mut requests: BTreeMap<ShardId, CopyRequest> = BTreeMap::new();
         for (run, shard) in known.slots.ranges() {
             let request = requests.entry(*shard).or_insert_with(|| CopyRequest {
