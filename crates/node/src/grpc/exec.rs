@@ -17,6 +17,7 @@ use std::{
 };
 
 use futures_util::{Stream, StreamExt, stream::BoxStream};
+use meridian_command::{EngineCommand, wire};
 use meridian_engine::{CallCount, ScriptStats};
 use meridian_proto::HEARTBEATS_HEADER;
 use meridian_proto::exec::{
@@ -284,7 +285,7 @@ pub struct Execution {
     taken: std::vec::IntoIter<ExecRequest>,
     /// Whether the next poll yields to other tasks.
     pauses: bool,
-    /// The caller has only the backup role: it may probe for the leader, and nothing else.
+    /// The caller has only the backup role: see [`is_for_backups`].
     probes_only: bool,
     arriving: RequestAssembler,
     completions: mpsc::UnboundedReceiver<ExecResponse>,
@@ -294,6 +295,19 @@ pub struct Execution {
     tracked: TrackedShards,
     next_clock_report: clock::Instant,
     ended: bool,
+}
+
+/// Whether a request only probes for the leader, or reads the replicated settings.
+fn is_for_backups(request: &ExecRequest) -> bool {
+    let reads_settings = || {
+        // The last piece of a split request would bring the commands of the earlier ones along.
+        (request.count, request.offset, request.rest) == (1, 0, 0)
+            && request.commands == wire::record(EngineCommand::Settings, &[])
+    };
+    request.session == 0
+        && !request.awaits
+        && request.tracking == 0
+        && (request.count == 0 || reads_settings())
 }
 
 impl Execution {
@@ -338,9 +352,7 @@ impl Stream for Execution {
         let mut is_tired = false;
         while bytes < RESPONSE_BYTES && this.large.bytes < LARGE_RESPONSES_BYTES_MAX && !is_tired {
             let Some(request) = this.next_request(cx) else { break };
-            if this.probes_only
-                && (request.count > 0 || request.session != 0 || request.awaits || request.tracking != 0)
-            {
+            if this.probes_only && !is_for_backups(&request) {
                 return Poll::Ready(Some(Err(Status::unauthenticated(
                     "the role backup executes no commands",
                 ))));

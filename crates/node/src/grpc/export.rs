@@ -16,8 +16,8 @@ use meridian_proto::{
         add_service, copies_server::Copies,
     },
 };
-use meridian_rt::{blocking, clock::Instant};
-use meridian_topology::{DatabaseId, ShardId, Slot};
+use meridian_rt::{blocking, clock::Instant, net::AUTHORIZATION};
+use meridian_topology::{AllowList, Database, DatabaseId, ShardId, Slot};
 use tonic::{Request, Response, Status, Streaming, service::Routes};
 
 use crate::{
@@ -68,18 +68,22 @@ impl Copies for ExportHandler {
     ) -> Result<Response<Self::CopyStream>, Status> {
         let member = self.member()?;
         let caller = GrpcCaller::of(&request);
+        let has_credential = request.metadata().contains_key(AUTHORIZATION);
         let mut requests = request.into_inner();
         let first = requests.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("the request names no database"))?;
         let names = vec![format!("database {}", first.database), format!("shard {}", first.shard)];
-        let name = member
-            .current_map
-            .map()
-            .databases
-            .get(&DatabaseId(first.database))
-            .map(|database| database.name.clone());
-        let event = caller.event("copy database", &name.unwrap_or_default(), names);
-        let mut copy = audited(&self.audit, event, begin(&member, first)).await?;
+        let map = member.current_map.map();
+        let database = map.databases.get(&DatabaseId(first.database));
+        let event = caller.event("copy database", database.map_or("", |database| &database.name), names);
+        let checked = async {
+            // Programs before format 5 send neither a credential nor a limit, and those since format 6 always send a limit.
+            if let Some(database) = database.filter(|_| !has_credential && first.retained_bytes_max == 0) {
+                check_no_access_rules(database)?;
+            }
+            begin(&member, first).await
+        };
+        let mut copy = audited(&self.audit, event, checked).await?;
         let (index, time_ms, timeline) = copy.position();
         let begun = CopyResponse {
             index,
@@ -108,6 +112,19 @@ impl Copies for ExportHandler {
     ) -> Result<Response<LastChangeResponse>, Status> {
         changes::last(&*self.member()?, request.into_inner()).map(Response::new)
     }
+}
+
+/// Refuses a database that a program before format 5 would back up without its allow-list or the expiry of a token.
+fn check_no_access_rules(database: &Database) -> Result<(), Status> {
+    let has_expiry = database.users.values().any(|user| user.token.expires_ms.is_some());
+    if !has_expiry && database.limits.allowed == AllowList::default() {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "the database \"{}\" has an allow-list or tokens that expire, which a copy by an older program could lose: run \
+         the cluster's version of meridian",
+        database.name
+    )))
 }
 
 async fn begin(member: &Member, request: CopyRequest) -> Result<Export, Status> {
