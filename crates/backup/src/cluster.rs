@@ -1,11 +1,14 @@
 //! The cluster that is backed up or restored into, and the selection of its databases.
 
+mod saved;
+
 use std::sync::Arc;
 
 use meridian_admin::ClusterClient;
 use meridian_router::Router;
 
 use crate::BackupError;
+pub use saved::SavedCluster;
 
 /// The two clients of one cluster that backups need.
 #[derive(Clone)]

@@ -65,10 +65,19 @@ pub(crate) struct Snapshot {
 pub(crate) trait SnapshotSource: Sync {
     /// Begins a snapshot. Only a [`BackupError::Export`], which has the `label`, is worth another attempt.
     async fn snapshot(&self, listed: &ListedDatabase, label: &str) -> Result<Snapshot, BackupError>;
+
+    /// The router through which the cluster's settings are read, if there is a cluster.
+    fn router(&self) -> Option<&Router> {
+        None
+    }
 }
 
 #[async_trait::async_trait]
 impl SnapshotSource for Router {
+    fn router(&self) -> Option<&Router> {
+        Some(self)
+    }
+
     async fn snapshot(&self, listed: &ListedDatabase, label: &str) -> Result<Snapshot, BackupError> {
         Snapshot::begin(self, listed, label, ExportOptions::default()).await
     }
@@ -106,6 +115,7 @@ pub(crate) struct DatabaseCopier<'c> {
 impl DatabaseCopier<'_> {
     /// Claims the backup's name, and prepares its encryption.
     pub(crate) async fn begin(&mut self, manifest: &mut Manifest, encrypt: bool) -> Result<(), BackupError> {
+        manifest.saved_cluster = self.source.router().map(|router| crate::SavedCluster::of(&router.map()));
         if encrypt {
             self.keys = Some(interruptible(self.stop, KeyRing::open(self.store)).await?);
             manifest.format = FORMAT_ENCRYPTED;
@@ -151,6 +161,10 @@ impl DatabaseCopier<'_> {
                 Ok(taken_ms) => {
                     if let Some(flaw) = saved.flaw() {
                         self.store.reporter.note(&format!("warning: {}: {flaw}", saved.name));
+                    }
+                    if let Some(router) = self.source.router() {
+                        let config = crate::config::for_backup(self.store, router, listed.id, &saved.name);
+                        saved.settings.config = interruptible(self.stop, config.map(Ok)).await?;
                     }
                     return Ok((saved, taken_ms));
                 }

@@ -76,9 +76,9 @@ pub enum BackupError {
          of the backup replace those of the same names with --replace"
     )]
     PartlyLost { database: String },
-    /// The database to restore into is closed, because a rewind is running or was interrupted.
+    /// The database to restore into is closed, because a restore is running or was interrupted.
     #[error(
-        "the database \"{database}\" is closed by a rewind that has not finished: restore it with --rewind"
+        "the database \"{database}\" is closed by a restore that has not finished: run the command that it has printed, or restore the database with --rewind"
     )]
     Closed { database: String },
     /// The keys of a rewind exceed the database's memory limit. Both sizes are in bytes.

@@ -68,6 +68,10 @@ impl JobSource for BackupCluster {
 
 #[async_trait::async_trait]
 impl SnapshotSource for BackupCluster {
+    fn router(&self) -> Option<&meridian_router::Router> {
+        Some(&self.router)
+    }
+
     async fn snapshot(&self, listed: &ListedDatabase, label: &str) -> Result<Snapshot, BackupError> {
         // Waiting for a shard that is down, once for each of its databases, would delay the others by hours.
         let shards = listed.database.slots.shards();

@@ -7,7 +7,9 @@
 //! Nothing here prints: progress and notes go to the [`BackupReporter`] of the [`BackupStore`].
 
 mod archive;
+mod choose;
 mod cluster;
+mod config;
 mod create;
 mod encryption;
 mod error;
@@ -32,7 +34,8 @@ pub use archive::{
     ARCHIVE_FOLDER, ArchiveChange, ArchiveEvent, ArchiveObject, ArchiveWriter, Block, DatabaseBlocks,
     DescribedDatabase, ListedObject, SegmentError, SegmentIndex,
 };
-pub use cluster::{BackupCluster, select_databases};
+pub use choose::{BackupIndex, ClusterCopies, choose_backups, is_backup_name};
+pub use cluster::{BackupCluster, SavedCluster, select_databases};
 pub use create::create;
 pub use error::BackupError;
 pub use job::run_job;
@@ -46,7 +49,7 @@ pub use progress::{BackupEvent, BackupReporter};
 pub use prune::{Pruned, prune, while_protected};
 pub use restore::{
     ExistingKeys, KeySource, Restore, RestoreCounts, RestoreOptions, RestoreTask, RestoredDatabase,
-    RestoredUsers,
+    RestoredSettings, RestoredUsers,
 };
 pub use store::{BackupState, BackupStore, ListedBackup, RETRY_TIMEOUT_MAX, StoredBackup};
 pub use throttle::ByteThrottle;

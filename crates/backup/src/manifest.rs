@@ -45,6 +45,9 @@ pub struct Manifest {
     pub meridian: String,
     /// The cluster id, as `meridian status` shows it.
     pub cluster: String,
+    /// Its databases, endpoints and prices. Absent from backups before format 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub saved_cluster: Option<crate::SavedCluster>,
     /// The start time, in RFC 3339 like all times here.
     pub begun: String,
     /// The time at which the last file was complete.
@@ -192,6 +195,7 @@ impl Manifest {
             format: FORMAT_PLAIN,
             meridian: env!("CARGO_PKG_VERSION").to_owned(),
             cluster,
+            saved_cluster: None,
             begun: timestamp(wall_ms()),
             ended: String::new(),
             databases: Vec::new(),
@@ -244,7 +248,7 @@ impl SavedDatabase {
     }
 
     /// Whether all its shards were recording its changes for the archive.
-    pub(crate) fn is_archived(&self) -> bool {
+    pub fn is_archived(&self) -> bool {
         !self.shards.is_empty() && self.shards.iter().all(|shard| shard.timeline != 0)
     }
 

@@ -127,6 +127,16 @@ impl RestorePoint {
             && map.backups.archive_generation != 0
     }
 
+    /// The time that leads to this point again from the same base; `None` if the base alone has its data.
+    pub fn replayed_until_ms(&self) -> Option<u64> {
+        Some(self.time_ms()).filter(|time_ms| *time_ms > self.chain.base.start_ms())
+    }
+
+    /// Whether the database was dropped at the point.
+    pub fn ends_with_drop(&self) -> bool {
+        self.chain.dropped_ms.is_some()
+    }
+
     /// Limits the bytes of keys that are in memory at once. One slot is never split.
     pub fn limit_memory(&mut self, bytes: u64) {
         self.memory_bytes_max = bytes;

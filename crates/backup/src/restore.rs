@@ -1,6 +1,10 @@
-//! Restores databases from a backup or to a point in time: first their settings, then their keys, and their users last.
+//! Restores databases from a backup or to a point in time: first their settings, then their keys.
+//!
+//! A new or rewound database is closed until it has all its keys. Any other gets its users last.
 
+mod clock;
 mod plan;
+mod settings;
 mod source;
 mod users;
 mod write;
@@ -9,7 +13,7 @@ use std::time::Duration;
 
 use meridian_admin::{AdminStub, NodeClient};
 use meridian_proto::admin::{RecordRestoreRequest, RecordRestoreResponse};
-use meridian_topology::{DatabaseChange, Feature, Limits, Placement, ReadLevel};
+use meridian_topology::Feature;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Response};
 
@@ -17,7 +21,9 @@ use crate::{
     BackupCluster, BackupError, BackupEvent, BackupStore, ByteThrottle, RestorePoint, StoredBackup,
     error::interruptible, format_time,
 };
+use clock::ClusterClock;
 pub use plan::{ExistingKeys, RestoreOptions, RestoreTask};
+pub use settings::RestoredSettings;
 pub use source::KeySource;
 pub use users::RestoredUsers;
 use write::KeyWriter;
@@ -36,7 +42,7 @@ pub struct Restore<'r> {
     pub point: Option<RestorePoint>,
     /// The cluster to restore into.
     pub cluster: &'r BackupCluster,
-    /// The node whose audit log records the restore.
+    /// The node whose audit log records the restore, and which tells the cluster time.
     pub audit_node: &'r NodeClient,
     /// Limits the verification and the restore.
     pub throttle: ByteThrottle,
@@ -53,6 +59,8 @@ pub struct RestoredDatabase {
     pub counts: RestoreCounts,
     /// Its users.
     pub users: RestoredUsers,
+    /// Its settings.
+    pub settings: RestoredSettings,
 }
 
 impl Restore<'_> {
@@ -77,13 +85,17 @@ impl Restore<'_> {
         if let Err(error) = self.audit(RecordRestoreRequest { ended: true, error, ..record }).await {
             self.store.reporter.note(&format!("the audit log lacks the end of the restore: {error}"));
         }
+        let state = match task.closes {
+            true => "the database may answer LOADING until its restore is finished",
+            false => "the database may be partly restored",
+        };
         restored.map_err(|cause| BackupError::PartlyRestored {
             database: task.name.clone(),
             remedy: match &cause {
                 BackupError::Key { reason, .. } if reason.starts_with("OOM") => {
-                    format!("raise its memory limit first; {}", task.existing.remedy())
+                    format!("raise its memory limit first; {state}")
                 }
-                _ => task.existing.remedy().to_owned(),
+                _ => state.to_owned(),
             },
             cause: Box::new(cause),
         })
@@ -107,19 +119,25 @@ impl Restore<'_> {
         let store = self.store;
         let cluster = self.cluster;
         let backup = self.backup;
-        let created = self.apply_settings(task).await?;
+        let clock =
+            ClusterClock::read(self.audit_node, cluster.router.map().cluster, &store.reporter).await?;
+        let mut settings = RestoredSettings::default();
+        let created = self.apply_settings(task, &mut settings).await?;
         let map = cluster.router.map();
         let (id, _) = map.database_named(name).ok_or(BackupError::DatabaseDropped)?;
-        let mut writer = KeyWriter::new(&cluster.router, id, task.existing != ExistingKeys::Keep);
+        let mut writer = KeyWriter::new(&cluster.router, id, task.existing != ExistingKeys::Keep, clock);
         let mut closed = None;
-        if task.existing == ExistingKeys::Rewind {
+        if task.closes {
             let fence = cluster.admin.close_database(name).await?;
             if fence.id != id {
                 return Err(BackupError::DatabaseDropped);
             }
-            // A repeated rewind finds the database, and would withhold its users.
+            // A repeated restore finds the database, and would withhold its users.
             let users = users::restore(cluster, task, id).await?;
-            writer.empty(fence.token).await?;
+            writer.token = Some(fence.token);
+            if task.empties().is_some() {
+                writer.empty().await?;
+            }
             closed = Some((fence, users));
         }
         let total = saved.keys;
@@ -150,40 +168,6 @@ impl Restore<'_> {
             // Users come last, so that applications cannot log in before all their data is there.
             None => users::restore(cluster, task, id).await?,
         };
-        Ok(RestoredDatabase { name: name.clone(), created, counts: writer.counts, users })
-    }
-
-    /// Creates the database if it is missing, and returns whether it was. An existing one gets the saved limits and read level
-    /// only where its own are still the defaults, as those of `default` are in a new cluster.
-    async fn apply_settings(&self, task: &RestoreTask) -> Result<bool, BackupError> {
-        let BackupCluster { router, admin } = self.cluster;
-        let name = &task.name;
-        let map = router.map();
-        let mut settings = task.saved.settings.check()?;
-        let existing = map.database_named(name).map(|(_, database)| database);
-        if let Some(existing) = existing {
-            if existing.slots.shards().into_iter().any(|shard| map.is_abandoned(shard)) {
-                admin.change_database(DatabaseChange::AcceptLoss { name: name.clone() }).await?;
-            }
-            if existing.reads == ReadLevel::default() && settings.reads != existing.reads {
-                let change = DatabaseChange::SetReads { name: name.clone(), reads: settings.reads };
-                admin.change_database(change).await?;
-            }
-            if existing.limits == Limits::default() && settings.limits != existing.limits {
-                let change = DatabaseChange::SetLimits { name: name.clone(), limits: settings.limits };
-                admin.change_database(change).await?;
-            }
-        } else {
-            let placement = &settings.placement;
-            if let Err(reason) = placement.check_consistent().and_then(|()| map.check_placement(placement)) {
-                self.store.reporter.note(&format!(
-                    "{name}: {reason}. It is spread over all regions now; `meridian db alter {name} --home` changes that"
-                ));
-                settings.placement = Placement::default();
-            }
-            admin.change_database(settings.creation(name)).await?;
-        }
-        router.follows(admin.map().await?.epoch).await;
-        Ok(existing.is_none())
+        Ok(RestoredDatabase { name: name.clone(), created, counts: writer.counts, users, settings })
     }
 }

@@ -7,10 +7,13 @@ mod create;
 mod events;
 mod export;
 mod list;
+pub(crate) mod lost_writes;
 mod prune;
 mod restore;
 mod rotate_key;
 mod schedule;
+mod shell;
+mod source;
 pub(crate) mod status;
 mod verify;
 
@@ -50,7 +53,7 @@ enum BackupVerb {
     Verify(verify::VerifyArguments),
     /// List the flushes, swaps and drops in the archive, for `restore --before`
     Events(events::EventsArguments),
-    /// Restore databases from a backup, or one database to a point in time
+    /// Restore databases from backups or to a point in time, or a whole lost cluster
     Restore(restore::RestoreArguments),
     /// Let the cluster make, test and prune backups by itself. Replaces the current schedule, and begins a backup
     Schedule(schedule::ScheduleArguments),
@@ -66,7 +69,7 @@ enum BackupVerb {
     RotateKey(rotate_key::RotateKeyArguments),
 }
 
-/// The location of backups, and the retry timeout for accessing it.
+/// The location that a command writes to, and the retry timeout for accessing it.
 #[derive(Debug, clap::Args)]
 struct StoreArguments {
     /// Backup location: a directory, or s3://BUCKET/PREFIX. S3 takes its credentials from AWS_ACCESS_KEY_ID and
@@ -74,7 +77,7 @@ struct StoreArguments {
     /// AWS_ENDPOINT_URL
     #[arg(value_parser = crate::config::expanded)]
     destination: String,
-    /// How long to retry an S3 request that fails or hangs, at most 14min [default: 10min; 20s for `list`]
+    /// How long to retry an S3 request that fails or hangs, at most 14min [default: 10min]
     #[arg(long, value_name = "DURATION", value_parser = retry_timeout)]
     retry_timeout: Option<Duration>,
 }
@@ -123,9 +126,11 @@ pub(crate) fn run(arguments: &BackupArguments) -> Result<(), Failure> {
             BackupVerb::Create(arguments) => {
                 Box::pin(create::run(arguments, reporter, &progress, &stop)).await
             }
-            BackupVerb::List(arguments) => interruptible(&stop, list::run(arguments, reporter)).await,
+            BackupVerb::List(arguments) => {
+                interruptible(&stop, Box::pin(list::run(arguments, reporter))).await
+            }
             BackupVerb::Verify(arguments) => {
-                interruptible(&stop, verify::run(arguments, reporter, &progress)).await
+                interruptible(&stop, Box::pin(verify::run(arguments, reporter, &progress))).await
             }
             BackupVerb::Events(arguments) => {
                 interruptible(&stop, Box::pin(events::run(arguments, reporter))).await
@@ -139,7 +144,9 @@ pub(crate) fn run(arguments: &BackupArguments) -> Result<(), Failure> {
             BackupVerb::Prune(arguments) => {
                 interruptible(&stop, Box::pin(prune::run(arguments, reporter))).await
             }
-            BackupVerb::Export(arguments) => interruptible(&stop, export::run(arguments, reporter)).await,
+            BackupVerb::Export(arguments) => {
+                interruptible(&stop, Box::pin(export::run(arguments, reporter))).await
+            }
             BackupVerb::RotateKey(arguments) => {
                 interruptible(&stop, rotate_key::run(arguments, reporter)).await
             }

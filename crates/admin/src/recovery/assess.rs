@@ -22,7 +22,8 @@ pub(super) struct LogEnd {
 /// A Raft group without a leader. Its text says how it would be recovered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderlessGroup {
-    pub(super) shard: ShardId,
+    /// The group.
+    pub shard: ShardId,
     /// The surviving replicas with a non-empty log, the most up-to-date first.
     pub(super) logs: Vec<LogEnd>,
     /// The lost voters.

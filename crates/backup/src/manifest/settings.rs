@@ -7,20 +7,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::settings::eviction;
 use meridian_topology::{
-    AllowList, Database, DatabaseChange, Limits, Placement, ReadLevel, Region, slot_count,
+    AllowList, Database, DatabaseChange, DatabaseId, Limits, Placement, ReadLevel, Region, slot_count,
 };
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::BackupError;
 
 /// The policy that [`Limits::eviction`] stores as an empty string.
 const NO_EVICTION: &str = "noeviction";
 
-/// The limits, placement and read level of a database.
+/// The limits, placement and read level of a database, and its settings from `CONFIG SET`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SavedSettings {
+    /// The values from `CONFIG SET` that differ from the defaults; those of `default` hold for the whole cluster. `None`:
+    /// unknown, as in the archive and in backups before format 6.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) config: Option<BTreeMap<String, String>>,
     limits: SavedLimits,
     name: String,
     placement: SavedPlacement,
@@ -93,6 +97,22 @@ impl CheckedSettings {
         let CheckedSettings { limits, placement, spread, reads } = self;
         DatabaseChange::Create { name: name.to_owned(), limits, users: Vec::new(), placement, spread, reads }
     }
+
+    /// The change that gives a database these settings, unless it has them. It fails after a concurrent change.
+    pub(crate) fn alteration(self, id: DatabaseId, database: &Database) -> Option<DatabaseChange> {
+        let limits = Some(self.limits).filter(|limits| *limits != database.limits);
+        let reads = Some(self.reads).filter(|reads| *reads != database.reads);
+        let placement = Some((self.placement, self.spread))
+            .filter(|(placement, spread)| (placement, *spread) != (&database.placement, database.spread));
+        let seen = (id, database.revision);
+        (limits.is_some() || reads.is_some() || placement.is_some()).then(|| DatabaseChange::Alter {
+            name: database.name.clone(),
+            seen,
+            limits,
+            reads,
+            placement,
+        })
+    }
 }
 
 impl SavedSettings {
@@ -101,6 +121,7 @@ impl SavedSettings {
         let Database { limits, placement, .. } = database;
         let eviction = if limits.eviction.is_empty() { NO_EVICTION } else { &limits.eviction };
         SavedSettings {
+            config: None,
             limits: SavedLimits {
                 allowed_ips: (limits.allowed != AllowList::default()).then(|| limits.allowed.networks()),
                 burst: limits.burst,
@@ -141,6 +162,23 @@ impl SavedSettings {
     /// [`BackupError::Settings`] for an unknown field or an invalid value.
     pub fn validate(&self) -> Result<(), BackupError> {
         self.check().map(drop)
+    }
+
+    /// The limits, placement and read level that differ from those in `other`, each as `name=value`.
+    pub(crate) fn differences(&self, other: &SavedSettings) -> Vec<String> {
+        let fields = |SavedSettings { limits, placement, project, reads, .. }: &SavedSettings| {
+            let parts = [json!(limits), json!(placement), json!({ "project": project, "reads": reads })];
+            let objects = parts.iter().filter_map(Value::as_object);
+            objects.flat_map(Clone::clone).collect::<BTreeMap<String, Value>>()
+        };
+        let [own, other] = [self, other].map(fields);
+        let names: BTreeSet<&String> = own.keys().chain(other.keys()).collect();
+        let differing = names.into_iter().filter(|name| own.get(*name) != other.get(*name));
+        let shown = differing.map(|name| match own.get(name) {
+            None | Some(Value::Null) => format!("{name}=unset"),
+            Some(value) => format!("{name}={}", value.to_string().replace('"', "")),
+        });
+        shown.collect()
     }
 
     pub(crate) fn check(&self) -> Result<CheckedSettings, BackupError> {
@@ -251,6 +289,17 @@ mod tests {
         database.reads = ReadLevel::Session;
         let text = serde_json::to_string(&SavedSettings::of(&database)).unwrap();
         assert_eq!(check(&text).unwrap(), settings_of(database));
+    }
+
+    #[test]
+    fn differences_name_the_values_of_one_side() {
+        let mut other = shop();
+        other.limits.memory_bytes = 0;
+        other.limits.allowed = AllowList::parse(["10.0.0.0/8"]).unwrap();
+        let [shop, other] = [shop(), other].map(|database| SavedSettings::of(&database));
+        assert_eq!(shop.differences(&other), ["allowed_ips=unset", "memory_bytes=67108864"]);
+        assert_eq!(other.differences(&shop), ["allowed_ips=[10.0.0.0/8]", "memory_bytes=0"]);
+        assert_eq!(shop.differences(&shop), [""; 0]);
     }
 
     #[test]

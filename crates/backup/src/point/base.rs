@@ -23,6 +23,7 @@ impl Base {
             missing: Vec::new(),
             meridian: manifest.meridian.clone(),
             cluster: manifest.cluster.clone(),
+            saved_cluster: None,
             begun: manifest.begun.clone(),
             ended: manifest.ended.clone(),
             ..*manifest

@@ -1,9 +1,9 @@
 //! The checks before a restore. They cover all databases, and write nothing.
 
-use meridian_topology::{DEFAULT_USER, DatabaseId, DatabaseMode, Feature};
+use meridian_topology::{DEFAULT_USER, DatabaseId, DatabaseMode, Feature, Limits, Placement, ReadLevel};
 use meridian_transfer::count_keys;
 
-use super::Restore;
+use super::{Restore, settings::SettingsScope};
 use crate::{BackupError, SavedDatabase, restore_test::test_restore, verify};
 
 /// The treatment of the keys that a database has before its restore.
@@ -18,19 +18,6 @@ pub enum ExistingKeys {
     Keep,
     /// The database is closed to clients, emptied, filled, and then opened.
     Rewind,
-}
-
-impl ExistingKeys {
-    /// The advice after a restore that has failed half way.
-    pub(super) fn remedy(self) -> &'static str {
-        match self {
-            ExistingKeys::Refuse | ExistingKeys::Replace => {
-                "the database may be partly restored: repeat the command with --replace"
-            }
-            ExistingKeys::Keep => "the database may be partly restored: repeat the command",
-            ExistingKeys::Rewind => "the database may answer LOADING until you repeat the command",
-        }
-    }
 }
 
 /// The options of a restore.
@@ -61,9 +48,36 @@ pub struct RestoreTask {
     pub(super) saved: SavedDatabase,
     /// Its name in the cluster.
     pub(super) name: String,
+    /// The database that had this name during the checks.
+    pub(super) target: Option<DatabaseId>,
+    pub(super) scope: SettingsScope,
+    /// Whether the database is closed while it is filled, so that neither a client nor a backup sees a part of its keys.
+    pub(super) closes: bool,
     pub(super) with_users: bool,
     pub(super) existing: ExistingKeys,
     pub(super) pattern: Option<Vec<u8>>,
+}
+
+impl RestoreTask {
+    /// The name of the database in the backup.
+    pub fn saved_name(&self) -> &str {
+        &self.saved.name
+    }
+
+    /// The name of the database in the cluster, if it exists and the restore deletes its keys.
+    pub fn empties(&self) -> Option<&str> {
+        (self.existing == ExistingKeys::Rewind && self.target.is_some()).then_some(&self.name)
+    }
+
+    /// The options that finish the restore after it has failed half way, with the result that it would have had.
+    pub fn options_to_finish(&self, options: &RestoreOptions) -> RestoreOptions {
+        let existing = match self.existing {
+            ExistingKeys::Rewind => ExistingKeys::Rewind,
+            ExistingKeys::Keep if !self.closes => ExistingKeys::Keep,
+            _ => ExistingKeys::Replace,
+        };
+        RestoreOptions { existing, users: self.with_users, ..options.clone() }
+    }
 }
 
 impl Restore<'_> {
@@ -93,18 +107,33 @@ impl Restore<'_> {
                     "the cluster has the database \"{name}\", whose users are newer than the archive's: leave out --users"
                 )));
             }
-            let is_new = self.check_target(name, options.existing).await?;
+            let is_new = self.check_target(name, options).await?;
             let with_users = options.rename_to.is_none() && (options.users || is_new);
             let saved = match &self.point {
-                Some(point) => point.described(self.store).await?,
+                Some(point) => {
+                    let mut described = point.described(self.store).await?;
+                    described.settings.config.clone_from(&saved.settings.config);
+                    described
+                }
                 None => {
                     SavedDatabase { users: self.store.users(&backup.name, saved).await?, ..saved.clone() }
                 }
             };
             saved.settings.validate()?;
-            let existing = options.existing;
-            let pattern = options.pattern.clone();
-            tasks.push(RestoreTask { saved, name: name.to_owned(), with_users, existing, pattern });
+            let map = self.cluster.router.map();
+            let target = map.database_named(name);
+            tasks.push(RestoreTask {
+                saved,
+                name: name.to_owned(),
+                target: target.map(|(id, _)| id),
+                scope: if is_new { self.scope_of_new(name) } else { SettingsScope::Nothing },
+                closes: options.existing == ExistingKeys::Rewind
+                    || target.is_some_and(|(_, database)| database.fence.is_closed())
+                    || is_new && options.pattern.is_none() && map.format.has(Feature::Modes),
+                with_users,
+                existing: options.existing,
+                pattern: options.pattern.clone(),
+            });
         }
         if let Some(point) = self.point.as_mut().filter(|_| !options.unchecked) {
             let checked = Box::pin(point.check(self.store, &mut self.throttle)).await;
@@ -122,6 +151,23 @@ impl Restore<'_> {
             Box::pin(self.check_memory(task, replayed_bytes)).await?;
         }
         Ok(tasks)
+    }
+
+    /// The settings that a new database gets. `default` keeps those that an administrator has given it.
+    fn scope_of_new(&self, name: &str) -> SettingsScope {
+        let map = self.cluster.router.map();
+        let Some((_, database)) = map.database_named(name) else { return SettingsScope::Database };
+        // Revisions stay 0 before format 5.
+        let is_untouched = database.revision == 0
+            && database.limits == Limits::default()
+            && database.reads == ReadLevel::default()
+            && database.placement == Placement::default()
+            && database.spread == 0;
+        match (is_untouched, map.databases.len()) {
+            (false, _) => SettingsScope::Nothing,
+            (true, 1) => SettingsScope::Cluster,
+            (true, _) => SettingsScope::Database,
+        }
     }
 
     /// Refuses a rewind that would empty a database and then fail at its memory limit, and warns of evictions.
@@ -163,7 +209,8 @@ impl Restore<'_> {
 
     /// Checks that the database `name` may be written. Returns whether it is new to the cluster, so that none of its saved
     /// users can have been revoked here.
-    async fn check_target(&self, name: &str, existing: ExistingKeys) -> Result<bool, BackupError> {
+    async fn check_target(&self, name: &str, options: &RestoreOptions) -> Result<bool, BackupError> {
+        let existing = options.existing;
         let map = self.cluster.router.map();
         let may_have_keys = existing != ExistingKeys::Refuse;
         let Some((id, database)) = map.database_named(name) else {
@@ -179,6 +226,7 @@ impl Restore<'_> {
         if !database.fence.is_open() {
             return match existing {
                 ExistingKeys::Rewind => Ok(false),
+                ExistingKeys::Replace if database.fence.is_closed() && options.pattern.is_none() => Ok(false),
                 _ => Err(BackupError::Closed { database: name.to_owned() }),
             };
         }

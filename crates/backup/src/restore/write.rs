@@ -14,10 +14,11 @@ use meridian_command::{
 };
 use meridian_engine::RdbItem;
 use meridian_router::{AllShardsCall, Link, Router, ShardCall};
-use meridian_rt::{Backoff, Retry, clock::wall_ms, random, retry::Expired};
+use meridian_rt::{Backoff, Retry, random, retry::Expired};
 use meridian_topology::{DatabaseId, ShardId, slot_of};
 use meridian_transfer::name_in_slot;
 
+use super::clock::ClusterClock;
 use crate::BackupError;
 
 /// A batch ends with the key that reaches this many bytes or keys.
@@ -52,7 +53,8 @@ pub(super) struct KeyWriter<'r> {
     /// Whether existing keys and libraries are replaced, or kept.
     replaces: bool,
     /// The fencing token, if the database is closed to clients.
-    token: Option<u64>,
+    pub(super) token: Option<u64>,
+    clock: ClusterClock,
     db_index: u8,
     batches: BTreeMap<KeyRoute, KeyBatch>,
     /// Each batch returns its counts of written and kept keys.
@@ -93,12 +95,18 @@ impl StagedKey {
 }
 
 impl<'r> KeyWriter<'r> {
-    pub(super) fn new(router: &'r Arc<Router>, database: DatabaseId, replaces: bool) -> KeyWriter<'r> {
+    pub(super) fn new(
+        router: &'r Arc<Router>,
+        database: DatabaseId,
+        replaces: bool,
+        clock: ClusterClock,
+    ) -> KeyWriter<'r> {
         KeyWriter {
             router,
             database,
             replaces,
             token: None,
+            clock,
             db_index: 0,
             batches: BTreeMap::new(),
             in_flight: FuturesUnordered::new(),
@@ -131,7 +139,7 @@ impl<'r> KeyWriter<'r> {
                 self.staged = Some(staged);
                 Ok(())
             }
-            RdbItem::Key { expires_at, .. } if expires_at.is_some_and(|at| at <= wall_ms()) => {
+            RdbItem::Key { expires_at, .. } if self.clock.has_passed(expires_at) => {
                 self.counts.expired += 1;
                 Ok(())
             }
@@ -175,12 +183,11 @@ impl<'r> KeyWriter<'r> {
         Ok(())
     }
 
-    /// Deletes all keys and function libraries of a database that was closed with `token`, which all later writes pass.
+    /// Deletes all keys and function libraries.
     ///
     /// # Errors
     /// As [`KeyWriter::write`].
-    pub(super) async fn empty(&mut self, token: u64) -> Result<(), BackupError> {
-        self.token = Some(token);
+    pub(super) async fn empty(&mut self) -> Result<(), BackupError> {
         for command in [EngineCommand::Flushall, EngineCommand::FunctionFlush] {
             if let Some(error) = self.call_all(command, &[b"ASYNC"]).await?.pop() {
                 return Err(BackupError::Shard(format!("the database was not emptied: {error}")));
@@ -197,7 +204,7 @@ impl<'r> KeyWriter<'r> {
         expires_at: Option<u64>,
     ) -> Result<(), BackupError> {
         // The length is 0 if all fields of a hash have expired.
-        if staged.length == b"0" || expires_at.is_some_and(|at| at <= wall_ms()) {
+        if staged.length == b"0" || self.clock.has_passed(expires_at) {
             self.counts.expired += 1;
             return self.execute_once(key, EngineCommand::Unlink, &[&staged.name]).await.map(drop);
         }

@@ -5,13 +5,13 @@ use meridian_rt::clock::wall_ms;
 use serde_json::{Value, json};
 use tabled::builder::Builder;
 
-use super::{KeyArguments, StoreArguments};
+use super::{KeyArguments, source::SourceArguments};
 use crate::{config::DurationSetting, failure::Failure, output};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct EventsArguments {
     #[command(flatten)]
-    store: StoreArguments,
+    source: SourceArguments,
     /// List only the events of the databases that have had this name
     #[arg(long = "db", value_name = "NAME")]
     database: Option<String>,
@@ -24,7 +24,7 @@ pub(super) struct EventsArguments {
 }
 
 pub(super) async fn run(arguments: &EventsArguments, reporter: BackupReporter) -> Result<(), Failure> {
-    let store = arguments.store.open(&KeyArguments { backup_key_file: None }, reporter)?;
+    let store = arguments.source.open(None, &KeyArguments { backup_key_file: None }, reporter).await?.store;
     let period_ms = arguments.since.and_then(|since| u64::try_from(since.0.as_millis()).ok());
     let since_ms = wall_ms().saturating_sub(period_ms.unwrap_or(u64::MAX));
     let events = list_events(&store, arguments.database.as_deref(), since_ms).await?;

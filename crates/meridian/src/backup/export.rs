@@ -6,18 +6,24 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use meridian_backup::{BackupError, BackupReporter, select_databases};
+use meridian_backup::{BackupError, BackupReporter, choose_backups};
 use tempfile::NamedTempFile;
 
-use super::{KeyArguments, StoreArguments};
+use super::{
+    KeyArguments,
+    source::{Source, SourceArguments},
+};
 use crate::{failure::Failure, output};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct BackupExportArguments {
     #[command(flatten)]
-    store: StoreArguments,
-    /// Name of the backup, as shown by `meridian backup list` [default: the latest finished backup]
+    source: SourceArguments,
+    /// Name of the backup, as shown by `meridian backup list` [default: the one with the database's newest good copy]
     backup: Option<String>,
+    /// Use only the backups of the cluster whose id begins like this, if several share the destination
+    #[arg(long, value_name = "ID", conflicts_with = "backup")]
+    cluster: Option<String>,
     /// Database to export
     #[arg(long = "db", value_name = "NAME", default_value = "default")]
     database: String,
@@ -32,10 +38,11 @@ pub(super) async fn run(arguments: &BackupExportArguments, reporter: BackupRepor
     let to = &arguments.to;
     let names = std::slice::from_ref(&arguments.database);
     check_output("--to", to)?;
-    let store = arguments.store.open(&arguments.key, reporter)?;
-    let backup = store.find(arguments.backup.as_deref()).await?;
-    backup.check_has(names)?;
-    let saved = select_databases(backup.manifest.databases, names, |saved| &saved.name)?.remove(0);
+    let Source { store, backup, .. } =
+        arguments.source.open(arguments.backup.as_deref(), &arguments.key, reporter).await?;
+    let mut backup =
+        choose_backups(&store, backup.as_deref(), arguments.cluster.as_deref(), names).await?.remove(0);
+    let saved = backup.manifest.databases.remove(0);
     write_whole(to, |out| meridian_backup::export(&store, &backup.name, &saved, Box::new(out))).await?;
     output::print(&format!(
         "{} keys of {} exported from {} to {}\n",

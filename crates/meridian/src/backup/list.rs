@@ -6,7 +6,7 @@ use meridian_backup::{BackupReporter, BackupState, BackupStore, ListedBackup, Ma
 use serde_json::{Value, json};
 use tabled::builder::Builder;
 
-use super::StoreArguments;
+use super::source::SourceArguments;
 use crate::{
     failure::Failure,
     output::{self, size},
@@ -18,14 +18,15 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug, clap::Args)]
 pub(super) struct BackupListArguments {
     #[command(flatten)]
-    store: StoreArguments,
+    source: SourceArguments,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 pub(super) async fn run(arguments: &BackupListArguments, reporter: BackupReporter) -> Result<(), Failure> {
-    let StoreArguments { destination, retry_timeout } = &arguments.store;
+    let destination = &arguments.source.destination().await?;
+    let retry_timeout = arguments.source.retry_timeout;
     let listed =
         BackupStore::open(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?.list().await?;
     if arguments.json {

@@ -1,56 +1,55 @@
-//! `meridian backup restore`: restores the databases of a backup, or one database to a point in time, into a running
-//! cluster or a file.
+//! `meridian backup restore`: restores databases from backups or to a point in time, into a running cluster or a file.
+//!
+//! This file has the arguments. [`steps`] chooses and restores, and [`report`] prints.
 
-use std::{
-    ffi::OsString,
-    os::unix::ffi::OsStrExt,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+mod report;
+mod steps;
 
-use meridian_admin::ClusterClient;
+use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
+
 use meridian_backup::{
-    BackupReporter, BackupStore, EventId, ExistingKeys, KeySource, PointInTime, Restore, RestoreCounts,
-    RestoreOptions, RestorePoint, RestoredDatabase, RestoredUsers, StoredBackup, format_time, parse_time,
-    select_databases, while_protected,
+    BackupReporter, EventId, ExistingKeys, PointInTime, RestoreOptions, format_time, parse_time,
 };
-use meridian_command::quotes::printable;
-use meridian_rt::{Backoff, Retry};
-use meridian_topology::AdminRole;
-use serde_json::{Value, json};
+use meridian_rt::clock::wall_ms;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    KeyArguments, StoreArguments,
-    cluster::ClusterConnection,
-    export::{check_output, write_whole},
-    interruptible, throttle,
+    KeyArguments,
+    export::check_output,
+    interruptible,
+    shell::{restore_command, word},
+    source::SourceArguments,
 };
 use crate::{
-    cluster::target::ClusterTarget, config::ByteSize, failure::Failure, output, progress::ProgressDisplay,
+    config::{ByteSize, DurationSetting},
+    failure::Failure,
+    progress::ProgressDisplay,
 };
-
-/// How long `--at latest` waits for the last changes of a dropped database, and how often it looks for them.
-const DROP_TIMEOUT: Duration = Duration::from_secs(60);
-const DROP_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
+use report::RestoreReport;
+use steps::RestoreRun;
 
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("point").args(["at", "before"]).requires("databases"))]
+#[command(group = clap::ArgGroup::new("point").args(["at", "before"]))]
 #[command(group = clap::ArgGroup::new("action").args(["replace", "missing", "rewind", "to_file"]))]
 pub(super) struct RestoreArguments {
     #[command(flatten)]
-    store: StoreArguments,
-    /// Name of the backup, as shown by `meridian backup list` [default: the latest finished backup; with --at or
-    /// --before, the latest one before that point]
+    source: SourceArguments,
+    /// Name of the backup, as shown by `meridian backup list` [default: the one with each database's newest good copy;
+    /// with --at or --before, the latest one before that point]
     backup: Option<String>,
+    /// Use only the backups of the cluster whose id begins like this, if several share the destination
+    #[arg(long, value_name = "ID", conflicts_with_all = ["backup", "before"])]
+    cluster: Option<String>,
     /// Restore only this database. Can be repeated
     #[arg(long = "db", value_name = "NAME")]
     databases: Vec<String>,
-    /// Restore the database as it was at this time, such as 2026-12-25T09:00:00Z, or at the `latest` archived time
+    /// Restore the database as it was at this time, such as 2026-12-25T09:00:00Z, "2026-12-25 10:00 +01" or
+    /// "10 minutes ago", or at its `latest` time. `latest` without --db restores a lost cluster: all its databases,
+    /// endpoints and prices
     #[arg(long, value_name = "TIME", value_parser = point_in_time)]
     at: Option<PointInTime>,
     /// Restore the database as it was just before this event of `meridian backup events`
-    #[arg(long, value_name = "EVENT")]
+    #[arg(long, value_name = "EVENT", requires = "databases")]
     before: Option<EventId>,
     /// Restore only the keys that match this pattern of SCAN, and no functions
     #[arg(long = "match", value_name = "PATTERN", conflicts_with = "rewind")]
@@ -73,6 +72,9 @@ pub(super) struct RestoreArguments {
     /// command has succeeded
     #[arg(long, requires = "databases", conflicts_with = "unchecked")]
     rewind: bool,
+    /// Do not ask before a rewind, which the command does on a terminal
+    #[arg(long)]
+    yes: bool,
     /// Also restore the backup's users into an existing database. Tokens revoked since the backup become valid again
     #[arg(long, conflicts_with = "renamed")]
     users: bool,
@@ -88,8 +90,6 @@ pub(super) struct RestoreArguments {
     memory: Option<ByteSize>,
     #[command(flatten)]
     key: KeyArguments,
-    #[command(flatten)]
-    target: ClusterTarget,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -117,21 +117,83 @@ impl RestoreArguments {
         }
     }
 
-    /// Prints a line that is not part of the JSON.
-    fn say(&self, line: &str) -> Result<(), Failure> {
-        if self.json {
-            output::note(line);
-            return Ok(());
+    fn check(&self) -> Result<(), Failure> {
+        let is_time = matches!(self.at, Some(PointInTime::At(_)));
+        let for_one = [
+            ("--as", self.renamed.is_some()),
+            ("--at", is_time || self.at.is_some() && !self.databases.is_empty()),
+            ("--before", self.before.is_some()),
+            ("--to-file", self.to_file.is_some()),
+            ("--rewind", self.rewind),
+        ];
+        if let Some((flag, _)) = for_one.iter().find(|(_, is_set)| *is_set && self.databases.len() != 1) {
+            return Err(Failure::usage(format!("{flag} takes one database: name it with --db")));
         }
-        output::print(&(printable(line.as_bytes()) + "\n"))
+        // Repeating an interrupted rewind would restore the database as that rewind has left it.
+        if self.rewind && self.at == Some(PointInTime::Latest) {
+            return Err(Failure::usage("--rewind needs a fixed point: give --at a time, or use --before"));
+        }
+        if is_time && self.cluster.is_some() {
+            return Err(Failure::usage(
+                "for a time, choose the cluster by the name of a backup to start from",
+            ));
+        }
+        self.to_file.iter().try_for_each(|to| check_output("--to-file", to))
+    }
+
+    /// A command that restores one database as this one does, and leaves nothing to choose.
+    fn command(
+        &self,
+        [destination, backup, database]: [&str; 3],
+        point: Option<PointInTime>,
+        options: &RestoreOptions,
+    ) -> String {
+        let action = match options.existing {
+            ExistingKeys::Refuse => None,
+            ExistingKeys::Replace => Some("--replace"),
+            ExistingKeys::Keep => Some("--missing"),
+            ExistingKeys::Rewind => Some("--rewind"),
+        };
+        let flags = [
+            point.map(|point| match point {
+                PointInTime::At(time_ms) => format!("--at {}", format_time(time_ms)),
+                PointInTime::Latest => "--at latest".to_owned(),
+                PointInTime::Before(event) => format!("--before {event}"),
+            }),
+            options.rename_to.as_ref().map(|name| format!("--as {}", word(name))),
+            options.pattern.as_ref().map(|pattern| format!("--match={}", word(pattern))),
+            action.map(str::to_owned),
+            options.users.then(|| "--users".to_owned()),
+            self.rate.map(|rate| format!("--rate {rate}")),
+            self.memory.filter(|_| point.is_some()).map(|memory| format!("--memory {memory}")),
+            self.key
+                .backup_key_file
+                .as_ref()
+                .map(|file| format!("--backup-key-file {}", word(file.as_os_str().as_bytes()))),
+        ];
+        let flags: String = flags.into_iter().flatten().map(|flag| format!(" {flag}")).collect();
+        let target = &self.source.target;
+        format!(
+            "{}{flags} --address {}{}",
+            restore_command(destination, backup, database),
+            word(&target.address),
+            target.access
+        )
     }
 }
 
 fn point_in_time(text: &str) -> Result<PointInTime, String> {
-    match text {
-        "latest" => Ok(PointInTime::Latest),
-        text => parse_time(text).map(PointInTime::At).map_err(|error| error.to_string()),
+    let lower = text.trim().to_ascii_lowercase();
+    if lower == "latest" {
+        return Ok(PointInTime::Latest);
     }
+    let Some(period) = lower.strip_suffix("ago") else {
+        return parse_time(text).map(PointInTime::At).map_err(|error| error.to_string());
+    };
+    let period = period.split_whitespace().collect::<String>().parse::<DurationSetting>()?.0;
+    let time_ms =
+        u64::try_from(period.as_millis()).ok().and_then(|period_ms| wall_ms().checked_sub(period_ms));
+    time_ms.map(PointInTime::At).ok_or_else(|| "that is before 1970".to_owned())
 }
 
 fn memory(text: &str) -> Result<ByteSize, String> {
@@ -146,222 +208,32 @@ pub(super) async fn run(
     progress: &ProgressDisplay,
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
-    let for_one = [
-        ("--as", arguments.renamed.is_some()),
-        ("--at", arguments.at.is_some()),
-        ("--before", arguments.before.is_some()),
-        ("--to-file", arguments.to_file.is_some()),
-        ("--rewind", arguments.rewind),
-    ];
-    if let Some((flag, _)) = for_one.iter().find(|(_, is_set)| *is_set && arguments.databases.len() != 1) {
-        return Err(Failure::usage(format!("{flag} takes one database: name it with --db")));
+    arguments.check()?;
+    let open = arguments.source.open(arguments.backup.as_deref(), &arguments.key, reporter);
+    let source = interruptible(stop, Box::pin(open)).await?;
+    let report = RestoreReport::new(arguments.json);
+    let mut run = RestoreRun { arguments, source: &source, progress, stop, report, connection: None };
+    match (arguments.point(), arguments.databases.first()) {
+        (None, _) => Box::pin(run.restore_copies()).await?,
+        (Some(wanted), Some(name)) => Box::pin(run.restore_point(name, wanted)).await?,
+        (Some(_), None) => Box::pin(run.restore_cluster()).await?,
     }
-    // Repeating an interrupted rewind would restore the database as that rewind has left it.
-    if arguments.rewind && arguments.at == Some(PointInTime::Latest) {
-        return Err(Failure::usage("--rewind needs a fixed point: give --at a time, or use --before"));
-    }
-    arguments.to_file.iter().try_for_each(|to| check_output("--to-file", to))?;
-    let store = arguments.store.open(&arguments.key, reporter)?;
-    let (backup, point) = match arguments.point() {
-        Some(wanted) => {
-            let point = interruptible(stop, Box::pin(find_point(arguments, &store, wanted))).await?;
-            (point.base().clone(), Some(point))
-        }
-        None => (interruptible(stop, find(arguments, &store)).await?, None),
-    };
-    let work = Box::pin(async {
-        if let Some(point) = &point {
-            interruptible(stop, async { Ok(point.check_not_pruned(&store).await?) }).await?;
-        }
-        match &arguments.to_file {
-            Some(to) => {
-                interruptible(stop, Box::pin(write_file(arguments, &store, &backup, point, to, progress)))
-                    .await
-            }
-            None => Box::pin(restore(arguments, &store, &backup, point, progress, stop)).await,
-        }
-    });
-    while_protected(&store, &backup, work).await?
+    run.report.finish()
 }
 
-async fn write_file(
-    arguments: &RestoreArguments,
-    store: &BackupStore,
-    backup: &StoredBackup,
-    mut point: Option<RestorePoint>,
-    to: &Path,
-    progress: &ProgressDisplay,
-) -> Result<(), Failure> {
-    let saved = &backup.manifest.databases[0];
-    let pattern = arguments.options().pattern;
-    let mut throttle = throttle(arguments.rate);
-    let mut summary = summary_json(backup, point.as_ref());
-    let mut source = KeySource {
-        store,
-        backup: &backup.name,
-        saved,
-        point: point.as_mut(),
-        pattern: pattern.as_deref(),
-        throttle: &mut throttle,
-    };
-    let keys = write_whole(to, |mut out| async move { source.write_file(&mut out).await }).await?;
-    progress.clear();
-    if arguments.json {
-        summary["databases"] = json!([{ "name": saved.name, "keys": keys, "file": to.to_string_lossy() }]);
-        return output::print(&format!("{summary}\n"));
-    }
-    arguments.say(&format!("{}: {keys} keys written to {}", saved.name, to.display()))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-async fn restore(
-    arguments: &RestoreArguments,
-    store: &BackupStore,
-    backup: &StoredBackup,
-    point: Option<RestorePoint>,
-    progress: &ProgressDisplay,
-    stop: &CancellationToken,
-) -> Result<(), Failure> {
-    let options = arguments.options();
-    let mut summary = summary_json(backup, point.as_ref());
-    let connection = interruptible(stop, async {
-        let connection = ClusterConnection::open(&arguments.target, AdminRole::Admin).await?;
-        let names: Vec<&str> = backup.manifest.databases.iter().map(|saved| options.name_of(saved)).collect();
-        Box::pin(connection.wait_serving(&names, true)).await?;
-        Ok(connection)
-    })
-    .await?;
-    let mut restore = Restore {
-        store,
-        backup,
-        point,
-        cluster: &connection.cluster,
-        audit_node: &connection.node,
-        throttle: throttle(arguments.rate),
-    };
-    let tasks = interruptible(stop, async { Ok(Box::pin(restore.plan(&options)).await?) }).await?;
-    let mut databases = Vec::new();
-    for task in &tasks {
-        let restored = Box::pin(restore.run(task, stop)).await?;
-        progress.clear();
-        if !arguments.json {
-            output::print(&text(&restored))?;
+    #[test]
+    fn a_time_may_be_relative() {
+        for text in ["90 minutes ago", "1 hour 30 min ago", "1h30m AGO"] {
+            let (before_ms, point, after_ms) = (wall_ms(), point_in_time(text), wall_ms());
+            let Ok(PointInTime::At(time_ms)) = point else { panic!("{text}: {point:?}") };
+            assert!((before_ms..=after_ms).contains(&(time_ms + 5_400_000)), "{text}");
         }
-        databases.push(restored_json(&restored));
-    }
-    if arguments.json {
-        summary["databases"] = databases.into();
-        return output::print(&format!("{summary}\n"));
-    }
-    Ok(())
-}
-
-/// Finds the backup and the segments that lead to a point in time, and prints them.
-async fn find_point(
-    arguments: &RestoreArguments,
-    store: &BackupStore,
-    wanted: PointInTime,
-) -> Result<RestorePoint, Failure> {
-    let name = &arguments.databases[0];
-    let mut retry = Retry::within(DROP_POLL_BACKOFF, DROP_TIMEOUT);
-    let mut point = loop {
-        // The map is read first: a dropped database leaves it only once the archive has its last changes.
-        let mut map = None;
-        if wanted == PointInTime::Latest && arguments.to_file.is_none() {
-            let read = arguments.target.run(async |seed| Ok(ClusterClient::from(seed.clone()).map().await?));
-            map = Some(Box::pin(read).await?);
+        for text in ["ago", "10 ago", "99999 days ago"] {
+            assert!(point_in_time(text).is_err(), "{text}");
         }
-        let point = RestorePoint::find(store, name, wanted, arguments.backup.as_deref()).await?;
-        if !map.is_some_and(|map| point.awaits_drop(&map)) {
-            break point;
-        }
-        if retry.next_poll().await.is_err() {
-            return Err(Failure::running(format!(
-                "the last changes of the dropped database are not archived yet: see `meridian backup status`, or do \
-                 without them with --at {}",
-                format_time(point.time_ms())
-            )));
-        }
-    };
-    if let Some(memory) = arguments.memory {
-        point.limit_memory(memory.0);
     }
-    let base = &point.base().name;
-    let time = format_time(point.time_ms());
-    let end = match wanted {
-        PointInTime::Before(event) => format!("{event} at {time}"),
-        PointInTime::At(_) | PointInTime::Latest => time,
-    };
-    arguments.say(&format!("using the backup {base} and the archive up to {end}"))?;
-    Ok(point)
-}
-
-/// Finds the backup, prints its name, and narrows its manifest to the databases selected by `--db`.
-async fn find(arguments: &RestoreArguments, store: &BackupStore) -> Result<StoredBackup, Failure> {
-    let found = store.find(arguments.backup.as_deref()).await?;
-    found.check_has(&arguments.databases)?;
-    let StoredBackup { name, mut manifest } = found;
-    arguments.say(&format!("using the backup {name}, made by meridian {}", manifest.meridian))?;
-    manifest.databases = select_databases(manifest.databases, &arguments.databases, |saved| &saved.name)?;
-    for saved in
-        manifest.databases.iter().filter(|saved| manifest.scheduled_ms.is_some() && saved.test_ms.is_none())
-    {
-        output::note(&format!("warning: this copy of {} has not passed its restore test", saved.name));
-    }
-    Ok(StoredBackup { name, manifest })
-}
-
-fn text(restored: &RestoredDatabase) -> String {
-    let RestoreCounts { keys, expired, kept, libraries } = restored.counts;
-    let RestoredUsers { added, left_out, unchanged, withheld } = &restored.users;
-    let created = if restored.created { "created, " } else { "" };
-    let mut text = format!("{}: {created}{keys} keys", restored.name);
-    let counts = [
-        (libraries, "function libraries"),
-        (added.len() as u64, "users"),
-        (kept, "existing keys were kept"),
-        (expired, "keys had expired"),
-    ];
-    for (count, label) in counts.into_iter().filter(|(count, _)| *count > 0) {
-        text += &format!(", {count} {label}");
-    }
-    let others: Vec<&str> =
-        left_out.iter().filter(|name| !unchanged.contains(name)).map(String::as_str).collect();
-    if !others.is_empty() {
-        text +=
-            &format!("; different users with these names already exist and were kept: {}", others.join(" "));
-    }
-    if !added.is_empty() {
-        text += &format!("; users added: {}", added.join(" "));
-    }
-    if !withheld.is_empty() {
-        text += &format!(
-            "; users not added, as they may have been revoked (--users adds them, except with --as): {}",
-            withheld.join(" ")
-        );
-    }
-    printable(text.as_bytes()) + "\n"
-}
-
-fn summary_json(backup: &StoredBackup, point: Option<&RestorePoint>) -> Value {
-    let mut summary = json!({ "backup": backup.name });
-    if let Some(point) = point {
-        summary["time"] = format_time(point.time_ms()).into();
-    }
-    summary
-}
-
-fn restored_json(restored: &RestoredDatabase) -> Value {
-    let RestoredDatabase { name, created, counts, users } = restored;
-    json!({
-        "name": name,
-        "created": created,
-        "keys": counts.keys,
-        "expired": counts.expired,
-        "kept": counts.kept,
-        "libraries": counts.libraries,
-        "users": users.added,
-        "users_left_out": users.left_out,
-        "users_unchanged": users.unchanged,
-        "users_withheld": users.withheld,
-    })
 }

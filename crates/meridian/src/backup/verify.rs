@@ -4,7 +4,11 @@ use meridian_backup::{BackupReporter, Manifest, SavedDatabase, StoredBackup};
 use serde_json::{Value, json};
 use tabled::builder::Builder;
 
-use super::{KeyArguments, StoreArguments, throttle};
+use super::{
+    KeyArguments,
+    source::{Source, SourceArguments},
+    throttle,
+};
 use crate::{
     config::ByteSize,
     failure::Failure,
@@ -15,7 +19,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub(super) struct VerifyArguments {
     #[command(flatten)]
-    store: StoreArguments,
+    source: SourceArguments,
     /// Name of the backup, as shown by `meridian backup list` [default: the latest finished backup]
     backup: Option<String>,
     /// Limit the transfer rate to this size per second, such as 50MB
@@ -33,8 +37,9 @@ pub(super) async fn run(
     reporter: BackupReporter,
     progress: &ProgressDisplay,
 ) -> Result<(), Failure> {
-    let store = arguments.store.open(&arguments.key, reporter)?;
-    let stored = store.find(arguments.backup.as_deref()).await?;
+    let Source { store, backup, .. } =
+        arguments.source.open(arguments.backup.as_deref(), &arguments.key, reporter).await?;
+    let stored = store.find(backup.as_deref()).await?;
     let damage = meridian_backup::verify(&store, &stored, &mut throttle(arguments.rate)).await?;
     progress.clear();
     let has_all = stored.check_has(&[]);

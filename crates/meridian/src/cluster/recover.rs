@@ -9,7 +9,9 @@ use meridian_admin::recovery::{
 use meridian_meta::plan::data_loss_remedy;
 use meridian_topology::{ClusterId, NodeId};
 
-use crate::{cluster::target, failure::Failure, output, process, security::tls::AdminAccess};
+use crate::{
+    backup::lost_writes, cluster::target, failure::Failure, output, process, security::tls::AdminAccess,
+};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoverArguments {
@@ -43,9 +45,12 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
         output::print(&report(&survivors, &groups))?;
         if arguments.confirm.is_some() {
             survivors.recover(&groups, print_event).await?;
-            return output::print(
+            output::print(
                 "Every surviving shard has a leader. The lost nodes are refused if they come back.\n",
-            );
+            )?;
+            let shards: Vec<_> = groups.iter().map(|group| group.shard).collect();
+            let connection = format!(" --address {}{}", arguments.address, arguments.access);
+            return output::print(&Box::pin(lost_writes::advice(&survivors.map, &shards, &connection)).await);
         }
         output::print(&format!(
             "\nNothing was changed. To recover without the lost nodes, run:\n  {} recover --address {}{} --lost {} --confirm {cluster}\n",

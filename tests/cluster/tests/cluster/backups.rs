@@ -3,6 +3,7 @@
 mod archive;
 mod faults;
 mod point_in_time;
+mod restore;
 mod s3;
 mod schedule;
 

@@ -1,0 +1,173 @@
+//! The part of a manifest that describes the cluster as a whole: its databases, endpoints and prices.
+
+use std::collections::BTreeMap;
+
+use meridian_topology::{ClusterMap, DatabaseChange, Endpoint, Money, Prices, Region, RegionEndpoints};
+use serde::{Deserialize, Serialize};
+
+use super::BackupCluster;
+use crate::{BackupError, RestoredSettings};
+
+/// The cluster at the start of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SavedCluster {
+    /// The epoch of the cluster map, which orders a cluster's backups without a clock.
+    pub(crate) epoch: u64,
+    /// The ids of all its databases by name, whether or not the backup has a copy of them.
+    pub(crate) databases: BTreeMap<String, u32>,
+    /// The URLs of each region.
+    endpoints: BTreeMap<String, Vec<String>>,
+    prices: Option<SavedPrices>,
+}
+
+/// All prices are in billionths of the currency.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct SavedPrices {
+    currency: String,
+    million_commands: u64,
+    input_gb: u64,
+    output_gb: u64,
+    region_gb: u64,
+    memory_gb_hour: u64,
+    storage_gb_hour: u64,
+}
+
+impl From<&Prices> for SavedPrices {
+    fn from(prices: &Prices) -> SavedPrices {
+        SavedPrices {
+            currency: prices.currency.clone(),
+            million_commands: prices.million_commands.0,
+            input_gb: prices.input_gb.0,
+            output_gb: prices.output_gb.0,
+            region_gb: prices.region_gb.0,
+            memory_gb_hour: prices.memory_gb_hour.0,
+            storage_gb_hour: prices.storage_gb_hour.0,
+        }
+    }
+}
+
+impl From<&SavedPrices> for Prices {
+    fn from(saved: &SavedPrices) -> Prices {
+        Prices {
+            currency: saved.currency.clone(),
+            million_commands: Money(saved.million_commands),
+            input_gb: Money(saved.input_gb),
+            output_gb: Money(saved.output_gb),
+            region_gb: Money(saved.region_gb),
+            memory_gb_hour: Money(saved.memory_gb_hour),
+            storage_gb_hour: Money(saved.storage_gb_hour),
+        }
+    }
+}
+
+impl SavedCluster {
+    pub(crate) fn of(map: &ClusterMap) -> SavedCluster {
+        let existing = map.databases.iter().filter(|(_, database)| !database.dropped);
+        let urls = |endpoints: &RegionEndpoints| endpoints.iter().map(Endpoint::to_string).collect();
+        SavedCluster {
+            epoch: map.epoch.0,
+            databases: existing.map(|(id, database)| (database.name.clone(), id.0)).collect(),
+            endpoints: map.endpoints.iter().map(|(region, all)| (region.to_string(), urls(all))).collect(),
+            prices: map.prices.as_ref().map(SavedPrices::from),
+        }
+    }
+
+    /// Sets the endpoints of the regions that have none, and the prices unless the cluster has some.
+    ///
+    /// # Errors
+    /// If the cluster is unavailable. A change that it refuses is part of the outcome.
+    #[meridian_rt::boxed(?Send)]
+    pub async fn restore(&self, cluster: &BackupCluster) -> Result<RestoredSettings, BackupError> {
+        let mut outcome = RestoredSettings::default();
+        let map = cluster.admin.map().await?;
+        for (what, change) in self.changes(&map) {
+            let reason = match change {
+                Ok(change) => match cluster.admin.change_database(change).await {
+                    Ok(_) => None,
+                    Err(error) if error.is_refusal() => Some(error.to_string()),
+                    Err(error) => return Err(error.into()),
+                },
+                Err(reason) => Some(reason),
+            };
+            outcome.add(what, reason);
+        }
+        Ok(outcome)
+    }
+
+    /// For each setting that `map` lacks: its description, and the change or the reason against it.
+    fn changes(&self, map: &ClusterMap) -> Vec<(String, Result<DatabaseChange, String>)> {
+        let present = SavedCluster::of(map);
+        let taken = || Err("the cluster has others".to_owned());
+        let mut changes = Vec::new();
+        for (region, urls) in &self.endpoints {
+            let change = match present.endpoints.get(region) {
+                Some(there) if there == urls => continue,
+                Some(_) => taken(),
+                None => parse_endpoints(urls).map(|endpoints| DatabaseChange::Endpoints {
+                    region: Region(region.as_str().into()),
+                    endpoints,
+                }),
+            };
+            changes.push((format!("the endpoints of {region} ({})", urls.join(" ")), change));
+        }
+        if let Some(prices) = self.prices.as_ref().filter(|_| self.prices != present.prices) {
+            let change = match present.prices {
+                Some(_) => taken(),
+                None => Ok(DatabaseChange::Prices(Some(prices.into()))),
+            };
+            changes.push(("the prices".to_owned(), change));
+        }
+        changes
+    }
+}
+
+fn parse_endpoints(urls: &[String]) -> Result<RegionEndpoints, String> {
+    let mut endpoints = RegionEndpoints::default();
+    for url in urls {
+        let endpoint = url.parse::<Endpoint>().map_err(|error| error.to_string())?;
+        endpoints.of_mut(endpoint.protocol).replace(endpoint);
+    }
+    Ok(endpoints)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn map(url: &str, currency: &str) -> ClusterMap {
+        let [million_commands, input_gb, output_gb, region_gb, memory_gb_hour, storage_gb_hour] =
+            [1, 2, 3, 4, 5, 6].map(Money);
+        let currency = currency.to_owned();
+        let prices = Prices {
+            currency,
+            million_commands,
+            input_gb,
+            output_gb,
+            region_gb,
+            memory_gb_hour,
+            storage_gb_hour,
+        };
+        let endpoints = [(Region("fra".into()), parse_endpoints(&[url.to_owned()]).unwrap())].into();
+        ClusterMap { endpoints, prices: Some(prices), ..ClusterMap::default() }
+    }
+
+    #[test]
+    fn endpoints_and_prices_are_set_only_where_there_are_none() {
+        let lost = map("rediss://kv.example:6380", "EUR");
+        let saved: SavedCluster = serde_json::from_value(serde_json::json!(SavedCluster::of(&lost))).unwrap();
+        let changes =
+            |map: &ClusterMap| saved.changes(map).into_iter().map(|(_, change)| change).collect::<Vec<_>>();
+        let (region, endpoints) = lost.endpoints.clone().pop_first().unwrap();
+        assert_eq!(
+            changes(&ClusterMap::default()),
+            [
+                Ok(DatabaseChange::Endpoints { region, endpoints }),
+                Ok(DatabaseChange::Prices(lost.prices.clone()))
+            ]
+        );
+        assert!(changes(&lost).is_empty());
+        assert!(matches!(changes(&map("redis://other.example", "USD"))[..], [Err(_), Err(_)]));
+    }
+}

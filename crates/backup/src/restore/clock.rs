@@ -1,0 +1,53 @@
+//! The cluster time, by which a restore judges whether a key has expired. The clock of its own machine may be wrong.
+
+use std::time::Duration;
+
+use meridian_admin::{AdminStub, NodeClient};
+use meridian_proto::{
+    admin::{InspectRequest, InspectResponse},
+    convert::bytes_of_u128,
+};
+use meridian_rt::clock::{Instant, wall_ms};
+use meridian_topology::ClusterId;
+use tonic::{Code, Response};
+
+use crate::{BackupError, BackupReporter};
+
+/// How long the node may take to answer.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// One reading of the cluster time, which a monotonic clock continues. It is never ahead of the cluster's.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClusterClock {
+    read_ms: u64,
+    read_at: Instant,
+}
+
+impl ClusterClock {
+    /// Asks a node. One before format 5 does not tell its time, and this machine's is used after a note.
+    pub(super) async fn read(
+        node: &NodeClient,
+        cluster: ClusterId,
+        reporter: &BackupReporter,
+    ) -> Result<ClusterClock, BackupError> {
+        let cluster = bytes_of_u128(cluster.0);
+        let request = InspectRequest { cluster, step_ms: 1000, steps: 1, ..InspectRequest::default() };
+        let call = |mut stub: AdminStub| async move {
+            match stub.inspect(request).await {
+                Err(status) if status.code() == Code::Unimplemented => {
+                    reporter.note("the node does not tell its time, so keys expire by this machine's clock");
+                    Ok(Response::new(InspectResponse { now_ms: wall_ms(), ..InspectResponse::default() }))
+                }
+                response => response,
+            }
+        };
+        let read_ms = node.call(READ_TIMEOUT, call).await?.now_ms;
+        Ok(ClusterClock { read_ms, read_at: Instant::now() })
+    }
+
+    /// Whether an expiry, in Unix milliseconds, has passed.
+    pub(super) fn has_passed(&self, expires_at: Option<u64>) -> bool {
+        let elapsed_ms = || u64::try_from(self.read_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        expires_at.is_some_and(|at| at <= self.read_ms.saturating_add(elapsed_ms()))
+    }
+}

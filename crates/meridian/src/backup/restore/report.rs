@@ -1,0 +1,156 @@
+//! Prints the outcome of a restore, and the commands that finish it after a failure.
+
+use meridian_backup::{RestoreCounts, RestoredDatabase, RestoredSettings, RestoredUsers, format_time};
+use meridian_command::quotes::printable;
+use serde_json::{Value, json};
+
+use crate::{failure::Failure, output};
+
+/// The outcome so far. Text is printed at once, and JSON at the end.
+pub(super) struct RestoreReport {
+    is_json: bool,
+    /// The fields of the JSON other than its lists of databases.
+    summary: Value,
+    databases: Vec<Value>,
+    failures: Vec<(String, Failure)>,
+}
+
+/// Where a database was restored from.
+#[derive(Clone, Copy)]
+pub(super) struct Origin<'o> {
+    pub(super) backup: &'o str,
+    /// The point in time, in Unix milliseconds.
+    pub(super) time_ms: Option<u64>,
+}
+
+impl RestoreReport {
+    pub(super) fn new(is_json: bool) -> RestoreReport {
+        RestoreReport { is_json, summary: json!({}), databases: Vec::new(), failures: Vec::new() }
+    }
+
+    /// Prints a line that is not part of the JSON.
+    pub(super) fn say(&self, line: &str) -> Result<(), Failure> {
+        if self.is_json {
+            output::note(line);
+            return Ok(());
+        }
+        output::print(&(printable(line.as_bytes()) + "\n"))
+    }
+
+    /// Adds a database with its line of text. The summary has the origin of the first one.
+    pub(super) fn add(&mut self, origin: Origin<'_>, line: &str, mut database: Value) -> Result<(), Failure> {
+        for object in
+            [&mut database].into_iter().chain(self.databases.is_empty().then_some(&mut self.summary))
+        {
+            object["backup"] = origin.backup.into();
+            if let Some(time_ms) = origin.time_ms {
+                object["time"] = format_time(time_ms).into();
+            }
+        }
+        self.databases.push(database);
+        if self.is_json { Ok(()) } else { self.say(line) }
+    }
+
+    pub(super) fn restored(
+        &mut self,
+        origin: Origin<'_>,
+        restored: &RestoredDatabase,
+    ) -> Result<(), Failure> {
+        self.add(origin, &text(restored), restored_json(restored))?;
+        self.settings(&restored.name, &restored.settings, " ")
+    }
+
+    /// Adds the endpoints and the prices.
+    pub(super) fn cluster(&mut self, settings: &RestoredSettings) -> Result<(), Failure> {
+        self.summary["settings"] = json!(settings.applied);
+        self.summary["settings_left_out"] = json!(settings.left_out);
+        self.settings("cluster", settings, ", ")
+    }
+
+    fn settings(&self, name: &str, settings: &RestoredSettings, separator: &str) -> Result<(), Failure> {
+        for setting in &settings.left_out {
+            output::note(&format!("{name}: not restored: {setting}"));
+        }
+        if self.is_json || settings.applied.is_empty() {
+            return Ok(());
+        }
+        self.say(&format!("{name}: settings: {}", settings.applied.join(separator)))
+    }
+
+    pub(super) fn failed(&mut self, database: &str, failure: Failure) {
+        self.failures.push((database.to_owned(), failure));
+    }
+
+    /// Prints the JSON and the failures.
+    ///
+    /// # Errors
+    /// If a database was not restored.
+    pub(super) fn finish(mut self) -> Result<(), Failure> {
+        if self.databases.is_empty() && self.failures.len() == 1 {
+            return Err(self.failures.remove(0).1);
+        }
+        if self.is_json {
+            let failed = self.failures.iter();
+            let failed = failed.map(|(name, failure)| json!({ "name": name, "error": failure.to_string() }));
+            self.summary["failed"] = failed.collect();
+            self.summary["databases"] = self.databases.into();
+            output::print(&format!("{}\n", self.summary))?;
+        }
+        self.failures.iter().for_each(|(_, failure)| output::complain(failure));
+        let names: Vec<&str> = self.failures.iter().map(|(name, _)| name.as_str()).collect();
+        match names[..] {
+            [] => Ok(()),
+            _ => Err(Failure::running(format!("these databases were not restored: {}", names.join(" ")))),
+        }
+    }
+}
+
+fn text(restored: &RestoredDatabase) -> String {
+    let RestoreCounts { keys, expired, kept, libraries } = restored.counts;
+    let RestoredUsers { added, left_out, unchanged, withheld } = &restored.users;
+    let created = if restored.created { "created, " } else { "" };
+    let mut text = format!("{}: {created}{keys} keys", restored.name);
+    let counts = [
+        (libraries, "function libraries"),
+        (added.len() as u64, "users"),
+        (kept, "existing keys were kept"),
+        (expired, "keys had expired"),
+    ];
+    for (count, label) in counts.into_iter().filter(|(count, _)| *count > 0) {
+        text += &format!(", {count} {label}");
+    }
+    let others: Vec<&str> =
+        left_out.iter().filter(|name| !unchanged.contains(name)).map(String::as_str).collect();
+    if !others.is_empty() {
+        text +=
+            &format!("; different users with these names already exist and were kept: {}", others.join(" "));
+    }
+    if !added.is_empty() {
+        text += &format!("; users added: {}", added.join(" "));
+    }
+    if !withheld.is_empty() {
+        text += &format!(
+            "; users not added, as they may have been revoked (--users adds them, except with --as): {}",
+            withheld.join(" ")
+        );
+    }
+    text
+}
+
+fn restored_json(restored: &RestoredDatabase) -> Value {
+    let RestoredDatabase { name, created, counts, users, settings } = restored;
+    json!({
+        "name": name,
+        "created": created,
+        "keys": counts.keys,
+        "expired": counts.expired,
+        "kept": counts.kept,
+        "libraries": counts.libraries,
+        "users": users.added,
+        "users_left_out": users.left_out,
+        "users_unchanged": users.unchanged,
+        "users_withheld": users.withheld,
+        "settings": settings.applied,
+        "settings_left_out": settings.left_out,
+    })
+}

@@ -1,0 +1,356 @@
+//! The steps of `meridian backup restore`: chooses the copies, keeps pruning away from them, checks, asks and restores.
+
+use std::{path::Path, time::Duration};
+
+use futures_util::future::LocalBoxFuture;
+use meridian_admin::ClusterClient;
+use meridian_backup::{
+    BackupError, BackupIndex, BackupStore, ClusterCopies, KeySource, PointInTime, Restore, RestorePoint,
+    RestoreTask, StoredBackup, choose_backups, format_time, while_protected,
+};
+use meridian_rt::{Backoff, Retry};
+use meridian_topology::AdminRole;
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    RestoreArguments,
+    report::{Origin, RestoreReport},
+};
+use crate::{
+    backup::{cluster::ClusterConnection, export::write_whole, interruptible, source::Source, throttle},
+    failure::Failure,
+    output,
+    progress::ProgressDisplay,
+};
+
+/// How long `--at latest` waits for the last changes of a dropped database, and how often it looks for them.
+const DROP_TIMEOUT: Duration = Duration::from_secs(60);
+const DROP_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
+/// How often a choice is made again because pruning has taken its backup or its segments.
+const PRUNED_RETRIES: u32 = 2;
+const PRUNED_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(250));
+
+/// One run of the command.
+pub(super) struct RestoreRun<'r> {
+    pub(super) arguments: &'r RestoreArguments,
+    pub(super) source: &'r Source,
+    pub(super) progress: &'r ProgressDisplay,
+    pub(super) stop: &'r CancellationToken,
+    pub(super) report: RestoreReport,
+    /// Opened when it is first needed.
+    pub(super) connection: Option<ClusterConnection>,
+}
+
+/// The outcome of work on protected backups. The outer error says that they were pruned, and nothing has begun.
+type Protected = Result<Result<(), Failure>, BackupError>;
+
+/// Runs `work` while pruning keeps away from all of these backups.
+fn protected<'p>(
+    store: &'p BackupStore,
+    backups: &'p [StoredBackup],
+    work: LocalBoxFuture<'p, Protected>,
+) -> LocalBoxFuture<'p, Protected> {
+    backups
+        .iter()
+        .fold(work, |work, backup| Box::pin(async move { while_protected(store, backup, work).await? }))
+}
+
+/// The result of an attempt, or `None` if it is to be repeated with a new choice.
+async fn unless_pruned(outcome: Protected, retry: &mut Retry) -> Option<Result<(), Failure>> {
+    match outcome {
+        Ok(result) => Some(result),
+        Err(error) if retry.wait().await.is_ok() => {
+            output::note(&format!("{error}; choosing again"));
+            None
+        }
+        Err(error) => Some(Err(error.into())),
+    }
+}
+
+impl RestoreRun<'_> {
+    /// Restores databases as their backups have them. All are checked before the first is written.
+    pub(super) async fn restore_copies(&mut self) -> Result<(), Failure> {
+        let RestoreRun { arguments, source: Source { store, backup, .. }, stop, .. } = *self;
+        let mut retry = Retry::times(PRUNED_BACKOFF, PRUNED_RETRIES);
+        loop {
+            let chosen =
+                choose_backups(store, backup.as_deref(), arguments.cluster.as_deref(), &arguments.databases);
+            let backups = interruptible(stop, async { Ok(chosen.await?) }).await?;
+            if let Some(result) = unless_pruned(self.attempt(&backups, None).await, &mut retry).await {
+                return result;
+            }
+        }
+    }
+
+    /// Restores one database to a point in time.
+    pub(super) async fn restore_point(&mut self, name: &str, wanted: PointInTime) -> Result<(), Failure> {
+        let RestoreRun { arguments, source: Source { store, backup, .. }, stop, .. } = *self;
+        let mut retry = Retry::times(PRUNED_BACKOFF, PRUNED_RETRIES);
+        loop {
+            let find = async {
+                let mut base = backup.clone();
+                if let Some(cluster) = arguments.cluster.as_deref().filter(|_| base.is_none()) {
+                    base =
+                        Some(BackupIndex::read(store, Some(cluster)).await?.copies_of(name)?.remove(0).name);
+                }
+                self.find_point(name, wanted, base.as_deref()).await
+            };
+            let point = interruptible(stop, Box::pin(find)).await?;
+            let outcome = self.attempt(&[point.base().clone()], Some(point)).await;
+            if let Some(result) = unless_pruned(outcome, &mut retry).await {
+                return result;
+            }
+        }
+    }
+
+    /// Restores the endpoints and prices of a lost cluster, and each database to its latest time. A database that fails
+    /// does not stop the others.
+    pub(super) async fn restore_cluster(&mut self) -> Result<(), Failure> {
+        let RestoreRun { arguments, source: Source { store, backup, .. }, stop, .. } = *self;
+        if backup.is_some() {
+            return Err(Failure::usage(
+                "--at latest takes the name of a backup only for one database: name it with --db",
+            ));
+        }
+        let read = async { Ok(BackupIndex::read(store, arguments.cluster.as_deref()).await?.cluster()?) };
+        let ClusterCopies { saved, databases } = interruptible(stop, read).await?;
+        let connection = connect(&mut self.connection, arguments, stop).await?;
+        if let Some(saved) = saved {
+            let restored =
+                interruptible(stop, async { Ok(saved.restore(&connection.cluster).await?) }).await?;
+            self.report.cluster(&restored)?;
+        } else {
+            output::note("cluster: not restored: endpoints and prices: the backup does not have them");
+        }
+        for (name, copies) in databases {
+            let restored = match copies {
+                Ok(copies) => Box::pin(self.restore_latest(&name, &copies)).await,
+                Err(error) => Err(error.into()),
+            };
+            if let Err(failure) = restored {
+                self.report.failed(&name, Failure::running(format!("{name}: {failure}")));
+            }
+        }
+        output::note("cluster: not restored: the backup schedule, and the tokens of administrators");
+        Ok(())
+    }
+
+    /// Restores the newest data of a database, unless the archive ends with its drop. `copies` are the newest first.
+    async fn restore_latest(&mut self, name: &str, copies: &[StoredBackup]) -> Result<(), Failure> {
+        let RestoreRun { arguments, source: Source { store, destination, .. }, stop, .. } = *self;
+        let is_base = |copy: &&StoredBackup| copy.manifest.databases[0].is_archived();
+        let mut refusal = None;
+        for copy in copies.iter().take_while(is_base) {
+            let find = RestorePoint::find(store, name, PointInTime::Latest, Some(&copy.name));
+            match stop.run_until_cancelled(find).await.unwrap_or(Err(BackupError::Interrupted)) {
+                Ok(point) if point.ends_with_drop() => {
+                    let time = format_time(point.time_ms());
+                    output::note(&format!("{name} was dropped at {time}, and is restored only with --db"));
+                    return Ok(());
+                }
+                Ok(point) => return self.attempt(&[point.base().clone()], Some(point)).await?,
+                // The copy's file is damaged, and the archive may lead from an older one to the same end.
+                Err(error @ BackupError::Invalid(_)) => refusal = refusal.or(Some(error)),
+                Err(error) => {
+                    let point = match error {
+                        BackupError::Unrestorable { earlier_ms, .. } => earlier_ms.map(PointInTime::At),
+                        _ => Some(PointInTime::Latest),
+                    };
+                    let command =
+                        arguments.command([destination, &copy.name, name], point, &arguments.options());
+                    return Err(Failure::from(error)
+                        .with_advice(&format!("to restore what there is, run: {command}")));
+                }
+            }
+        }
+        match refusal {
+            Some(error) => Err(error.into()),
+            None => self.attempt(&copies[..1], None).await?,
+        }
+    }
+
+    /// Finds the backup and the segments that lead to a point in time.
+    async fn find_point(
+        &self,
+        name: &str,
+        wanted: PointInTime,
+        base: Option<&str>,
+    ) -> Result<RestorePoint, Failure> {
+        let arguments = self.arguments;
+        let mut retry = Retry::within(DROP_POLL_BACKOFF, DROP_TIMEOUT);
+        loop {
+            // The map is read first: a dropped database leaves it only once the archive has its last changes.
+            let mut map = None;
+            if wanted == PointInTime::Latest && arguments.to_file.is_none() {
+                let read = arguments
+                    .source
+                    .target
+                    .run(async |seed| Ok(ClusterClient::from(seed.clone()).map().await?));
+                map = Some(Box::pin(read).await?);
+            }
+            let point = RestorePoint::find(&self.source.store, name, wanted, base).await?;
+            if !map.is_some_and(|map| point.awaits_drop(&map)) {
+                return Ok(point);
+            }
+            if retry.next_poll().await.is_err() {
+                return Err(Failure::running(format!(
+                    "the last changes of the dropped database are not archived yet: see `meridian backup status`, or do \
+                     without them with --at {}",
+                    format_time(point.time_ms())
+                )));
+            }
+        }
+    }
+
+    /// Prints the choice, protects it, and restores it. With a `point`, `backups` is only its base.
+    async fn attempt(&mut self, backups: &[StoredBackup], mut point: Option<RestorePoint>) -> Protected {
+        let RestoreRun { arguments, source: Source { store, .. }, stop, .. } = *self;
+        if let Err(failure) = self.announce(backups, point.as_ref()) {
+            return Ok(Err(failure));
+        }
+        if let Some((point, memory)) = point.as_mut().zip(arguments.memory) {
+            point.limit_memory(memory.0);
+        }
+        let work: LocalBoxFuture<'_, Protected> = Box::pin(async {
+            if let Some(point) = &point {
+                let Some(checked) = stop.run_until_cancelled(point.check_not_pruned(store)).await else {
+                    return Ok(Err(BackupError::Interrupted.into()));
+                };
+                checked?;
+            }
+            Ok(match &arguments.to_file {
+                Some(to) => interruptible(stop, Box::pin(self.write_file(&backups[0], point, to))).await,
+                None => Box::pin(self.write_cluster(backups, point)).await,
+            })
+        });
+        protected(store, backups, work).await
+    }
+
+    fn announce(&self, backups: &[StoredBackup], point: Option<&RestorePoint>) -> Result<(), Failure> {
+        for StoredBackup { name, manifest } in backups {
+            let names =
+                manifest.databases.iter().map(|saved| saved.name.as_str()).collect::<Vec<_>>().join(" ");
+            let rest = match (point.map(|point| format_time(point.time_ms())), self.arguments.before) {
+                (Some(time), Some(event)) => format!(" and the archive up to {event} at {time}"),
+                (Some(time), None) => format!(" and the archive up to {time}"),
+                (None, _) if backups.len() > 1 => {
+                    format!(", made by meridian {}, for {names}", manifest.meridian)
+                }
+                (None, _) => format!(", made by meridian {}", manifest.meridian),
+            };
+            self.report.say(&format!("using the backup {name}{rest}"))?;
+        }
+        Ok(())
+    }
+
+    async fn write_file(
+        &mut self,
+        backup: &StoredBackup,
+        mut point: Option<RestorePoint>,
+        to: &Path,
+    ) -> Result<(), Failure> {
+        let saved = &backup.manifest.databases[0];
+        let pattern = self.arguments.options().pattern;
+        let mut throttle = throttle(self.arguments.rate);
+        let origin = Origin { backup: &backup.name, time_ms: point.as_ref().map(RestorePoint::time_ms) };
+        let mut source = KeySource {
+            store: &self.source.store,
+            backup: &backup.name,
+            saved,
+            point: point.as_mut(),
+            pattern: pattern.as_deref(),
+            throttle: &mut throttle,
+        };
+        let keys = write_whole(to, |mut out| async move { source.write_file(&mut out).await }).await?;
+        self.progress.clear();
+        let line = format!("{}: {keys} keys written to {}", saved.name, to.display());
+        self.report.add(
+            origin,
+            &line,
+            json!({ "name": saved.name, "keys": keys, "file": to.to_string_lossy() }),
+        )
+    }
+
+    /// Checks all databases, and then restores them. A failure after the checks goes into the report.
+    async fn write_cluster(
+        &mut self,
+        backups: &[StoredBackup],
+        mut point: Option<RestorePoint>,
+    ) -> Result<(), Failure> {
+        let RestoreRun { arguments, source: Source { store, destination, .. }, progress, stop, .. } = *self;
+        let options = arguments.options();
+        let connection = connect(&mut self.connection, arguments, stop).await?;
+        let saved = backups.iter().flat_map(|backup| &backup.manifest.databases);
+        let names: Vec<&str> = saved.map(|saved| options.name_of(saved)).collect();
+        interruptible(stop, Box::pin(connection.wait_serving(&names, true))).await?;
+        let time_ms = point.as_ref().map(RestorePoint::time_ms);
+        let fixed = match arguments.point() {
+            Some(PointInTime::Latest) => {
+                point.as_ref().and_then(RestorePoint::replayed_until_ms).map(PointInTime::At)
+            }
+            fixed => fixed,
+        };
+        let mut planned = Vec::new();
+        for backup in backups {
+            let (cluster, audit_node) = (&connection.cluster, &connection.node);
+            let throttle = throttle(arguments.rate);
+            let mut restore = Restore { store, backup, point: point.take(), cluster, audit_node, throttle };
+            let tasks = interruptible(stop, async { Ok(Box::pin(restore.plan(&options)).await?) }).await?;
+            planned.push((restore, tasks));
+        }
+        progress.clear();
+        for name in planned.iter().flat_map(|(_, tasks)| tasks).filter_map(RestoreTask::empties) {
+            interruptible(stop, confirm_rewind(name, arguments)).await?;
+        }
+        for (restore, tasks) in &mut planned {
+            let backup = restore.backup.name.as_str();
+            for task in &*tasks {
+                let (error, options) = match stop.is_cancelled() {
+                    true => (format!("{}: interrupted before it began", task.saved_name()), options.clone()),
+                    false => match Box::pin(restore.run(task, stop)).await {
+                        Ok(restored) => {
+                            progress.clear();
+                            self.report.restored(Origin { backup, time_ms }, &restored)?;
+                            continue;
+                        }
+                        Err(error) => (error.to_string(), task.options_to_finish(&options)),
+                    },
+                };
+                let command = arguments.command([destination, backup, task.saved_name()], fixed, &options);
+                self.report.failed(
+                    task.saved_name(),
+                    Failure::running(format!("{error}. To finish it, run: {command}")),
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn connect<'c>(
+    connection: &'c mut Option<ClusterConnection>,
+    arguments: &RestoreArguments,
+    stop: &CancellationToken,
+) -> Result<&'c ClusterConnection, Failure> {
+    let open = match connection.take() {
+        Some(open) => open,
+        None => {
+            interruptible(stop, Box::pin(ClusterConnection::open(&arguments.source.target, AdminRole::Admin)))
+                .await?
+        }
+    };
+    Ok(connection.insert(open))
+}
+
+async fn confirm_rewind(name: &str, arguments: &RestoreArguments) -> Result<(), Failure> {
+    if arguments.yes {
+        return Ok(());
+    }
+    let address = &arguments.source.target.address;
+    output::note(&format!(
+        "the rewind deletes all keys of {name} in the cluster at {address}, and its clients get LOADING until it is restored"
+    ));
+    // On a thread, so that a signal still ends the command.
+    tokio::task::spawn_blocking(output::confirm).await.map_err(Failure::running)?
+}

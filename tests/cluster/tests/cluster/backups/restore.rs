@@ -1,0 +1,299 @@
+//! The choices of a restore: which backup, which settings and which clock, and what it says after a failure.
+
+use std::{
+    fs,
+    io::Write,
+    process::{Command, Output, Stdio},
+};
+
+use anyhow::{Context, Result, ensure};
+use meridian_testkit::{Client, Dev, Release, Setup, WallClock, binary, until, within};
+use serde_json::{Value as Json, json};
+
+use super::{backup, command, command_at, done, refused};
+use crate::{WITHIN, consistency::number, databases::login, read_back, write};
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn ask(dev: &Dev, line: &str) -> Result<String> {
+    dev.ask(&words(line))
+}
+
+fn json_of(dev: &Dev, line: &str) -> Result<Json> {
+    Ok(serde_json::from_str(&ask(dev, &format!("{line} --json"))?)?)
+}
+
+fn run(dev: &Dev, line: &str) -> Result<Output> {
+    Ok(command(dev, &words(line))?.output()?)
+}
+
+fn credentials(dev: &Dev, database: &str) -> Result<(String, String)> {
+    login(&dev.ask(&["db", "env", database])?)
+}
+
+fn connect(dev: &Dev, (user, password): &(String, String)) -> Result<Client> {
+    let mut client = dev.client()?;
+    client.call(&["AUTH", user, password])?;
+    Ok(client)
+}
+
+fn config(client: &mut Client, name: &str) -> Result<String> {
+    let reply = client.call(&["CONFIG", "GET", name])?;
+    Ok(reply.as_array().and_then(|pair| pair.get(1)?.as_str()).context("no such setting")?.to_owned())
+}
+
+fn settings(dev: &Dev, database: &str) -> Result<Json> {
+    let shown = json_of(dev, &format!("db show {database}"))?;
+    Ok(json!([shown["limits"], shown["reads"], shown["placement"]]))
+}
+
+/// Runs the command that a message gives after `lead`.
+fn follow(message: &str, lead: &str) -> Result<String> {
+    let (_, advice) = message.split_once(lead).with_context(|| format!("no advice in {message}"))?;
+    let line = advice.trim_start().lines().next().context("no command")?;
+    done(Command::new("bash").args(["-c", line]).stdin(Stdio::null()).output()?)
+}
+
+/// Waits until the cluster at `address` has a good backup of each of its `count` databases.
+fn await_backups(address: &str, count: usize) -> Result<()> {
+    until(WITHIN, "a backup of every database", || {
+        let output = command_at(address, &["status", "--json"]).and_then(|mut status| Ok(status.output()?));
+        let status = output.ok().and_then(|output| serde_json::from_slice::<Json>(&output.stdout).ok());
+        status.is_some_and(|status| (0..count).all(|at| status["databases"][at]["backup"].is_string()))
+    })
+}
+
+/// Waits until the latest time of a database has this many keys.
+fn await_archive(place: &str, database: &str, keys: usize) -> Result<()> {
+    let line = format!("backup restore {place} --db {database} --at latest --to-file {place}.rdb");
+    until(WITHIN, "the archive", || {
+        let output = binary().and_then(|binary| done(Command::new(binary).args(words(&line)).output()?));
+        output.is_ok_and(|said| said.contains(&format!(": {keys} keys")))
+    })
+}
+
+#[test]
+fn an_existing_database_keeps_its_settings_and_a_new_one_gets_all() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let dev = Dev::start(&["--nodes", "1"])?;
+    ask(&dev, "db create shop --memory 1mb --eviction allkeys-lru --reads eventual --allow-ip 127.0.0.0/8")?;
+    let saved = settings(&dev, "shop")?;
+    let mut shop = connect(&dev, &credentials(&dev, "shop")?)?;
+    shop.call(&["CONFIG", "SET", "notify-keyspace-events", "Kg"])?;
+    shop.call(&["SET", "config", "precious"])?;
+    // The least role reads the settings too.
+    let token = ask(&dev, "admin token create nightly --role backup")?;
+    dev.ask_with(&words(&format!("backup create {place}")), &[("MERIDIAN_ADMIN_TOKEN", token.trim())])?;
+    ask(&dev, "db alter shop --memory 0 --eviction noeviction --reads linearizable --allow-ip any")?;
+    shop.call(&["CONFIG", "SET", "notify-keyspace-events", ""])?;
+    let lifted = settings(&dev, "shop")?;
+    for how in ["", " --missing --match config", " --replace", " --rewind"] {
+        shop.call(&["DEL", "config"])?;
+        let notes = refused(&run(&dev, &format!("restore {place} --db shop{how}"))?, 0)?;
+        ensure!(notes.contains("memory_bytes=1048576") && notes.contains("keeps its own"), "{how}: {notes}");
+        ensure!(
+            settings(&dev, "shop")? == lifted && config(&mut shop, "notify-keyspace-events")?.is_empty(),
+            "{how}"
+        );
+        ensure!(shop.call(&["GET", "config"])?.as_str() == Some("precious"), "{how}");
+    }
+    let said = done(run(&dev, &format!("restore {place} --db shop --as copy"))?)?;
+    ensure!(said.contains("copy: settings: ") && said.contains("reads=eventual"), "{said}");
+    ensure!(settings(&dev, "copy")? == saved);
+    ensure!(config(&mut connect(&dev, &credentials(&dev, "copy")?)?, "notify-keyspace-events")? == "gK");
+    Ok(())
+}
+
+#[test]
+fn one_command_brings_a_lost_cluster_back() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().join("vault").display().to_string();
+    let options = ["--nodes", "1", "--regions", "fra"];
+    let lost = Dev::start(&options)?;
+    for line in [
+        "db alter default --home fra --spread 2",
+        "db create shop --memory 64mb",
+        "db create plain --archive off",
+        "db create gone",
+        "db create broken --archive off",
+        "endpoint set fra redis://kv.example:6380",
+        "prices set --currency EUR --million-commands 0.25",
+    ] {
+        ask(&lost, line)?;
+    }
+    let [shop, plain] = [credentials(&lost, "shop")?, credentials(&lost, "plain")?];
+    lost.client()?.call(&["CONFIG", "SET", "maxmemory", "1gb", "hash-max-listpack-entries", "7"])?;
+    write(&mut connect(&lost, &plain)?, "key", 5)?;
+    ask(&lost, &format!("backup schedule {place} --every 24h --keep 7d --archive 7d"))?;
+    await_backups(lost.node_address()?, 5)?;
+    ask(&lost, "db drop gone --yes")?;
+    write(&mut connect(&lost, &shop)?, "key", 30)?;
+    await_archive(&place, "shop", 30)?;
+    until(WITHIN, "the drop", || ask(&lost, "backup events").is_ok_and(|said| said.contains("DROP")))?;
+    let wanted = [settings(&lost, "default")?, settings(&lost, "shop")?, json_of(&lost, "prices show")?];
+    let cluster = json_of(&lost, "backup list")?[0]["cluster"].take();
+    drop(lost);
+    for entry in fs::read_dir(&place)? {
+        let file = entry?.path().join("broken.rdb");
+        if file.exists() {
+            fs::write(&file, vec![0; usize::try_from(fs::metadata(&file)?.len())?])?;
+        }
+    }
+
+    // The new cluster has backed up its empty `default` before the restore.
+    let new = Dev::start(&options)?;
+    ask(&new, &format!("backup schedule {place} --every 24h --keep 7d --archive 7d"))?;
+    await_backups(new.node_address()?, 1)?;
+    let cluster = cluster.as_str().context("no cluster")?;
+    for line in ["restore", "restore --at latest", "restore --db default"] {
+        let said = refused(&run(&new, line)?, 2)?;
+        ensure!(said.contains(cluster) && said.contains("--cluster"), "{line}: {said}");
+    }
+    let said = refused(&run(&new, &format!("restore --at latest --cluster {}", &cluster[..8]))?, 1)?;
+    ensure!(said.contains("gone was dropped") && said.ends_with("were not restored: broken\n"), "{said}");
+    read_back(&mut connect(&new, &shop)?, "key", 30)?;
+    read_back(&mut connect(&new, &plain)?, "key", 5)?;
+    ensure!([settings(&new, "default")?, settings(&new, "shop")?, json_of(&new, "prices show")?] == wanted);
+    ensure!(
+        ask(&new, "endpoint list")?.contains("redis://kv.example:6380") && ask(&new, "db show gone").is_err()
+    );
+    let mut client = new.client()?;
+    ensure!(config(&mut client, "maxmemory")? == "1073741824");
+    ensure!(config(&mut client, "hash-max-listpack-entries")? == "7");
+    Ok(())
+}
+
+#[test]
+fn an_interrupted_restore_is_no_backup_and_its_advice_finishes_it() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().join("a vault").display().to_string();
+    let dev = Dev::start(&["--nodes", "1"])?;
+    ask(&dev, "db create shop")?;
+    let shop = credentials(&dev, "shop")?;
+    write(&mut connect(&dev, &shop)?, "key", 100)?;
+    backup(&dev, &["schedule", &place, "--every", "24h", "--keep", "7d", "--archive", "7d"])?;
+    await_backups(dev.node_address()?, 2)?;
+    write(&mut connect(&dev, &shop)?, "key", 200)?;
+    ask(&dev, "db drop shop --yes")?;
+    // The rate holds the command up before its first key.
+    let mut slow = command(&dev, &words("restore --db shop --at latest --unchecked --rate 1B"))?;
+    let slow = slow.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    let closed = until(WITHIN, "the closed database", || {
+        json_of(&dev, "db show shop").is_ok_and(|shown| shown["mode"] == "loading")
+    });
+    ensure!(Command::new("kill").args(["-INT", &slow.id().to_string()]).status()?.success());
+    let said = refused(&slow.wait_with_output()?, 1)?;
+    closed?;
+    ensure!(said.contains(" --db shop --at 2") && said.contains(" --replace --users "), "{said}");
+    let elsewhere = folder.path().join("manual").display().to_string();
+    refused(&run(&dev, &format!("create {elsewhere} --db shop"))?, 1)?;
+    follow(&said.replace(" --rate 1B", ""), "To finish it, run:")?;
+    read_back(&mut connect(&dev, &shop)?, "key", 200)?;
+
+    // Two databases have had the name now.
+    let name = within(WITHIN, "a backup of the successor", || {
+        json_of(&dev, "backup status").ok()?["databases"][1]["backup"].as_str().map(str::to_owned)
+    })?;
+    backup(&dev, &["create", &place])?;
+    let said = refused(&run(&dev, "restore --db shop --as copy")?, 2)?;
+    ensure!(said.contains("database 1, 100 keys") && said.contains("database 2, 200 keys"), "{said}");
+    ensure!(done(run(&dev, &format!("restore {name} --db shop --as copy"))?)?.contains("copy: created"));
+    Ok(())
+}
+
+#[test]
+fn a_rewind_asks_on_a_terminal() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let dev = Dev::start(&["--nodes", "1"])?;
+    ask(&dev, &format!("backup create {place}"))?;
+    let address = dev.node_address()?;
+    let typed =
+        format!("{} backup restore {place} --db default --rewind --address {address}", binary()?.display());
+    let mut client = dev.client()?;
+    for (flag, answer, code) in [("", "\n", 1), ("", "y\n", 0), (" --yes", "", 0)] {
+        client.call(&["SET", "live", "1"])?;
+        let mut terminal = Command::new("script");
+        terminal.args(["--quiet", "--return", "--command", &format!("{typed}{flag}"), "/dev/null"]);
+        let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let mut keyboard = terminal.stdin.take().context("no input")?;
+        keyboard.write_all(answer.as_bytes())?;
+        let output = terminal.wait_with_output()?;
+        let shown = String::from_utf8_lossy(&output.stdout);
+        ensure!(output.status.code() == Some(code) && shown.contains("[y/N]") == flag.is_empty(), "{shown}");
+        ensure!(client.call(&["DBSIZE"])?.as_integer() == Some(code.into()), "{shown}");
+    }
+    Ok(())
+}
+
+#[test]
+fn keys_expire_by_the_cluster_time() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let mut client = dev.client()?;
+    client.call(&["SET", "session", "1", "EX", "3600"])?;
+    client.call(&[&["RPUSH", "long"][..], &["x"; 9000]].concat())?;
+    client.call(&["EXPIRE", "long", "3600"])?;
+    ask(&dev, &format!("backup create {place}"))?;
+    client.call(&["FLUSHALL"])?;
+    let clock = WallClock::new(folder.path(), 86_400)?;
+    let said = done(command(&dev, &words(&format!("restore {place}")))?.envs(clock.environment()).output()?)?;
+    ensure!(said.ends_with("default: 2 keys\n"), "{said}");
+    ensure!(client.call(&["EXISTS", "session", "long"])?.as_integer() == Some(2));
+    Ok(())
+}
+
+#[test]
+fn an_older_program_copies_no_database_whose_access_rules_it_would_lose() -> Result<()> {
+    let Some(release) = Release::find("0b414c3")? else { return Ok(()) };
+    let folder = tempfile::tempdir()?;
+    let dev = Dev::start(&["--nodes", "1"])?;
+    for line in
+        ["db create listed --allow-ip 127.0.0.0/8", "db create brief", "db token create brief --expires 1h"]
+    {
+        ask(&dev, line)?;
+    }
+    for (name, code) in [("listed", 1), ("brief", 1), ("default", 0)] {
+        let line = format!("backup create {} --db {name}", folder.path().join(name).display());
+        let output = Command::new(release.binary())
+            .args(words(&line))
+            .args(["--address", dev.node_address()?])
+            .output()?;
+        let said = refused(&output, code)?;
+        ensure!(said.contains("version of meridian") == (code == 1), "{name}: {said}");
+    }
+    ask(&dev, &format!("backup create {}", folder.path().join("all").display())).map(drop)
+}
+
+#[test]
+fn recover_prints_the_command_that_brings_lost_writes_back() {
+    Setup::new(3).shards(1).expect_error("lost their majority").run(|cluster| {
+        let place = cluster.nodes()[0].folder().join("vault").display().to_string();
+        let [first, _, last] = [0, 1, 2].map(|node| cluster.nodes()[node].listen().to_string());
+        let schedule = format!("schedule {place} --every 24h --keep 7d --archive 7d");
+        done(command_at(&first, &words(&schedule))?.output()?)?;
+        await_backups(&first, 1)?;
+        // Every process has the record of that backup once it confirms a later change.
+        done(cluster.command(&["prices", "set", "--address", &first, "--input-gb", "1"])?)?;
+        let id = cluster.status(0)?.cluster().to_owned();
+        let lost = [number(cluster, 0)?, number(cluster, 1)?].join(",");
+        cluster.node(2).kill();
+        crate::call_until_acknowledged(&mut cluster.client(0)?, &["SET", "key:0", "value 0"])?;
+        write(&mut cluster.client(0)?, "key", 50)?;
+        await_archive(&place, "default", 50)?;
+        cluster.node(0).kill();
+        cluster.node(1).kill();
+        cluster.start_node(2)?;
+        let said = within(WITHIN, "the recovery", || {
+            done(cluster.command(&["recover", "--address", &last, "--lost", &lost, "--confirm", &id]).ok()?)
+                .ok()
+        })?;
+        ensure!(cluster.client(2)?.call(&["DBSIZE"])?.as_integer() == Some(0));
+        follow(&said, "absent now, run:")?;
+        read_back(&mut cluster.client(2)?, "key", 50)
+    });
+}
