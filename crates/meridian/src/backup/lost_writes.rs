@@ -1,63 +1,129 @@
 //! Finds the commands that bring back, from the archive, the writes that `meridian recover` has lost.
+//!
+//! The backup to start from is searched at the destination: a surviving node may not know the last ones, and the recovered
+//! cluster makes a new one at once.
 
 use std::time::Duration;
 
-use meridian_backup::{BackupError, BackupReporter, BackupStore, PointInTime, RestorePoint, format_time};
-use meridian_topology::{ClusterMap, ShardId};
-use tokio::time::{Instant, timeout_at};
+use meridian_admin::{AdminStub, ClusterClient, NodeClient};
+use meridian_backup::{
+    BackupError, BackupReporter, BackupState, BackupStore, ListedBackup, PointInTime, RestorePoint,
+    SavedDatabase, format_time,
+};
+use meridian_proto::{admin::InspectRequest, convert::bytes_of_u128};
+use meridian_rt::clock::wall_ms;
+use meridian_topology::{ClusterId, ClusterMap, DatabaseId, ShardId};
+use tokio::time::timeout;
 
 use super::shell::restore_command;
+use crate::{cluster::target::RPC_TIMEOUT, failure::Failure, output};
 
 /// How long the destination is searched, for all databases together.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long one request to S3 is retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The advice for the databases on these shards. `map` is from before the recovery, and `connection` has the flags that
-/// select the cluster. It is empty if none of them has an archive.
-pub(crate) async fn advice(map: &ClusterMap, shards: &[ShardId], connection: &str) -> String {
-    let Some(schedule) = &map.backups.schedule else { return String::new() };
-    let store = BackupStore::open(&schedule.destination, SEARCH_TIMEOUT, BackupReporter::new(|_| ()));
-    let key = if schedule.key.is_some() { " --backup-key-file FILE" } else { "" };
-    let deadline = Instant::now() + SEARCH_TIMEOUT;
-    let mut lines = String::new();
-    for (id, record) in map.backups.databases.iter().filter(|(_, record)| record.is_archived) {
-        let Some((database, base)) = map.databases.get(id).zip(record.tested.as_ref()) else { continue };
-        if !database.slots.shards().iter().any(|shard| shards.contains(shard)) {
-            continue;
-        }
-        let end = match &store {
-            Ok(store) => timeout_at(deadline, end_ms(store, &database.name, &base.name))
-                .await
-                .unwrap_or_else(|_| Err("the destination does not answer".to_owned())),
-            Err(error) => Err(error.to_string()),
-        };
-        let command = restore_command(&schedule.destination, &base.name, &database.name);
-        let point = match end {
-            Ok(Some(time_ms)) => format!(" --at {}", format_time(time_ms)),
-            Ok(None) => String::new(),
-            Err(reason) => {
-                lines += &format!(
-                    "  # The archive was not read ({reason}). If this is refused, use the time that it names:\n"
-                );
-                " --at latest".to_owned()
-            }
-        };
-        lines += &format!("  {command}{point} --missing{key}{connection}\n");
-    }
-    if lines.is_empty() {
-        return lines;
-    }
-    format!(
-        "\nThe archive may have writes that were lost. To add the keys that are absent now, run:\n{lines}To compare changed \
-         values too, write --as NAME instead of --missing.\n"
-    )
+/// The shards that a recovery may take back.
+pub(crate) struct LostWrites {
+    shards: Vec<ShardId>,
+    /// The cluster time before the recovery, in Unix milliseconds. Earlier copies are of the lost history.
+    before_ms: u64,
 }
 
-/// The last time that the archive reaches from a backup of the lost history; `None` if it adds nothing to that backup.
-async fn end_ms(store: &BackupStore, database: &str, backup: &str) -> Result<Option<u64>, String> {
-    match RestorePoint::find(store, database, PointInTime::Latest, Some(backup)).await {
-        Ok(point) => Ok(point.replayed_until_ms()),
-        // The recovered shard has begun another timeline.
-        Err(BackupError::Unrestorable { earlier_ms, .. }) => Ok(earlier_ms),
-        Err(error) => Err(error.to_string()),
+impl LostWrites {
+    /// Call it before the recovery. This machine's clock stands in for a node that does not tell its time.
+    pub(crate) async fn before(seed: &NodeClient, cluster: ClusterId, shards: Vec<ShardId>) -> LostWrites {
+        let cluster = bytes_of_u128(cluster.0);
+        let request = InspectRequest { cluster, step_ms: 1000, steps: 1, ..InspectRequest::default() };
+        let answer =
+            seed.call(RPC_TIMEOUT, |mut stub: AdminStub| async move { stub.inspect(request).await }).await;
+        LostWrites { shards, before_ms: answer.map_or_else(|_| wall_ms(), |answer| answer.now_ms) }
+    }
+
+    /// Prints a command for each archived database on the shards. `connection` has the flags that select the cluster. The
+    /// recovery has succeeded, so a search that fails is only a warning.
+    ///
+    /// # Errors
+    /// If standard output fails.
+    pub(crate) async fn advise(&self, seed: &NodeClient, connection: &str) -> Result<(), Failure> {
+        let found = timeout(SEARCH_TIMEOUT, Box::pin(self.commands(seed))).await;
+        match found.unwrap_or_else(|_| Err(Failure::running("timed out"))) {
+            Ok(commands) if commands.is_empty() => Ok(()),
+            Ok(commands) => {
+                let lines: String =
+                    commands.iter().map(|command| format!("  {command}{connection}\n")).collect();
+                output::print(&format!(
+                    "\nThe archive may have writes that were lost. To add the keys that are absent now, run:\n{lines}To \
+                     compare changed values too, write --as NAME instead of --missing.\n"
+                ))
+            }
+            Err(failure) => {
+                output::note(&format!(
+                    "warning: the archive may have lost writes, but was not searched: {failure}. Where it can be read, run \
+                     `meridian backup restore --db NAME --at {} --missing{connection}`, which names the end of the lost \
+                     history if it is refused",
+                    format_time(self.before_ms)
+                ));
+                Ok(())
+            }
+        }
+    }
+
+    async fn commands(&self, seed: &NodeClient) -> Result<Vec<String>, Failure> {
+        let map = ClusterClient::from(seed.clone()).map().await?;
+        let affected = map.databases.iter().filter(|(id, database)| {
+            map.backups.databases.get(id).is_some_and(|record| record.is_archived)
+                && database.slots.shards().iter().any(|shard| self.shards.contains(shard))
+        });
+        let affected: Vec<_> = affected.map(|(id, database)| (*id, database.name.as_str())).collect();
+        let Some(schedule) = map.backups.schedule.as_ref().filter(|_| !affected.is_empty()) else {
+            return Ok(Vec::new());
+        };
+        let store = BackupStore::open(&schedule.destination, RETRY_TIMEOUT, BackupReporter::new(|_| ()))?;
+        let listed = store.list().await?;
+        let mut commands = Vec::new();
+        for (id, name) in affected {
+            let Some((backup, saved)) = self.last_base(&listed, &map, id, name) else {
+                output::note(&format!("the archive of {name} has no backup from before the recovery"));
+                continue;
+            };
+            let end_ms = match RestorePoint::find(&store, name, PointInTime::Latest, Some(backup)).await {
+                Ok(point) => point.replayed_until_ms(),
+                // The recovered shard has begun another timeline.
+                Err(BackupError::Unrestorable { earlier_ms, .. }) => earlier_ms,
+                Err(error) => return Err(error.into()),
+            };
+            let point = end_ms.map(|end_ms| format!(" --at {}", format_time(end_ms))).unwrap_or_default();
+            let key = if saved.encryption.is_some() { " --backup-key-file FILE" } else { "" };
+            commands.push(format!(
+                "{}{point} --missing{key}",
+                restore_command(&schedule.destination, backup, name)
+            ));
+        }
+        Ok(commands)
+    }
+
+    /// The newest good copy of a database that the lost history continues, and the name of its backup.
+    fn last_base<'l>(
+        &self,
+        listed: &'l [ListedBackup],
+        map: &ClusterMap,
+        id: DatabaseId,
+        name: &str,
+    ) -> Option<(&'l str, &'l SavedDatabase)> {
+        let cluster = map.cluster.to_string();
+        let time_ms =
+            |saved: &SavedDatabase| saved.shards.iter().map(|shard| shard.time_ms).max().unwrap_or(0);
+        let copies = listed.iter().filter_map(|backup| match &backup.state {
+            BackupState::Complete(manifest) if manifest.cluster == cluster => {
+                let saved =
+                    manifest.databases.iter().find(|saved| saved.id == Some(id.0) && saved.name == name)?;
+                let is_tested = manifest.scheduled_ms.is_none() || saved.test_ms.is_some();
+                (is_tested && saved.is_archived() && saved.flaw().is_none())
+                    .then_some((backup.name.as_str(), saved))
+            }
+            _ => None,
+        });
+        copies.filter(|(_, saved)| time_ms(saved) < self.before_ms).max_by_key(|(_, saved)| time_ms(saved))
     }
 }

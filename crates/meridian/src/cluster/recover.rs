@@ -10,7 +10,8 @@ use meridian_meta::plan::data_loss_remedy;
 use meridian_topology::{ClusterId, NodeId};
 
 use crate::{
-    backup::lost_writes, cluster::target, failure::Failure, output, process, security::tls::AdminAccess,
+    backup::lost_writes::LostWrites, cluster::target, failure::Failure, output, process,
+    security::tls::AdminAccess,
 };
 
 #[derive(Debug, clap::Args)]
@@ -44,13 +45,14 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
         let groups = survivors.assess().await?;
         output::print(&report(&survivors, &groups))?;
         if arguments.confirm.is_some() {
+            let shards = groups.iter().map(|group| group.shard).collect();
+            let lost_writes = Box::pin(LostWrites::before(&seed, cluster, shards)).await;
             survivors.recover(&groups, print_event).await?;
             output::print(
                 "Every surviving shard has a leader. The lost nodes are refused if they come back.\n",
             )?;
-            let shards: Vec<_> = groups.iter().map(|group| group.shard).collect();
             let connection = format!(" --address {}{}", arguments.address, arguments.access);
-            return output::print(&Box::pin(lost_writes::advice(&survivors.map, &shards, &connection)).await);
+            return lost_writes.advise(&seed, &connection).await;
         }
         output::print(&format!(
             "\nNothing was changed. To recover without the lost nodes, run:\n  {} recover --address {}{} --lost {} --confirm {cluster}\n",
