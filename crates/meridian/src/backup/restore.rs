@@ -228,9 +228,10 @@ mod tests {
     #[test]
     fn a_time_may_be_relative() {
         for text in ["90 minutes ago", "1 hour 30 min ago", "1h30m AGO"] {
-            let (before_ms, point, after_ms) = (wall_ms(), point_in_time(text), wall_ms());
+            let before_ms = wall_ms();
+            let point = point_in_time(text);
             let Ok(PointInTime::At(time_ms)) = point else { panic!("{text}: {point:?}") };
-            assert!((before_ms..=after_ms).contains(&(time_ms + 5_400_000)), "{text}");
+            assert!((before_ms..=wall_ms()).contains(&(time_ms + 5_400_000)), "{text}");
         }
         for text in ["ago", "10 ago", "99999 days ago"] {
             assert!(point_in_time(text).is_err(), "{text}");

@@ -293,7 +293,7 @@ impl RestoreRun<'_> {
         };
         let mut planned = Vec::new();
         for backup in backups {
-            let (cluster, audit_node) = (&connection.cluster, &connection.node);
+            let ClusterConnection { cluster, node: audit_node, .. } = connection;
             let throttle = throttle(arguments.rate);
             let mut restore = Restore { store, backup, point: point.take(), cluster, audit_node, throttle };
             let tasks = interruptible(stop, async { Ok(Box::pin(restore.plan(&options)).await?) }).await?;
