@@ -9,7 +9,10 @@ use meridian_admin::recovery::{
 use meridian_meta::plan::data_loss_remedy;
 use meridian_topology::{ClusterId, NodeId};
 
-use crate::{cluster::target, failure::Failure, output, process, security::tls::AdminAccess};
+use crate::{
+    backup::lost_writes::LostWrites, cluster::target, failure::Failure, output, process,
+    security::tls::AdminAccess,
+};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoverArguments {
@@ -42,10 +45,14 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
         let groups = survivors.assess().await?;
         output::print(&report(&survivors, &groups))?;
         if arguments.confirm.is_some() {
+            let shards = groups.iter().map(|group| group.shard).collect();
+            let lost_writes = Box::pin(LostWrites::before(&seed, cluster, shards)).await;
             survivors.recover(&groups, print_event).await?;
-            return output::print(
+            output::print(
                 "Every surviving shard has a leader. The lost nodes are refused if they come back.\n",
-            );
+            )?;
+            let connection = format!(" --address {}{}", arguments.address, arguments.access);
+            return lost_writes.advise(&seed, &connection).await;
         }
         output::print(&format!(
             "\nNothing was changed. To recover without the lost nodes, run:\n  {} recover --address {}{} --lost {} --confirm {cluster}\n",
