@@ -1,10 +1,10 @@
 //! Detects diverged replicas of the shards that this node leads, and has them quarantined and rebuilt.
 //!
 //! Every second the leader compares [rolling hashes](hashes). A [full check](check) compares digests of the data:
-//! daily, after an upgrade, when a replica is new, when hashes differ, and on an administrator's request. The
-//! [verdict](judge) is written to the shard's log, so it quarantines replicas (no reads, no leadership) on every node, and
-//! a [rebuild] continues after a failover. The [meta group](meta) has no verdict. A replica that does not respond
-//! counts as *not compared*, never as equal.
+//! daily, after an upgrade, when a replica is new, after a [restart or a change of leader](restarts), when hashes differ,
+//! and on an administrator's request. The [verdict](judge) is written to the shard's log, so it quarantines replicas (no
+//! reads, no leadership) on every node, and a [rebuild] continues after a failover. The [meta group](meta) has no
+//! verdict. A replica that does not respond counts as *not compared*, never as equal.
 
 mod check;
 mod digests;
@@ -12,6 +12,7 @@ mod hashes;
 mod judge;
 mod meta;
 mod rebuild;
+mod restarts;
 mod salvage;
 mod service;
 
@@ -25,7 +26,7 @@ use std::{
 use meridian_audit::Audit;
 use meridian_proto::admin::ConsistencyStatus;
 use meridian_raft::GroupStatus;
-use meridian_rt::{Backoff, clock::Instant, disk::Disk, net::Dialer};
+use meridian_rt::{Backoff, Retry, clock::Instant, disk::Disk, net::Dialer};
 use meridian_storage::Keyring;
 use meridian_topology::{ClusterId, ClusterMap, NodeId, ShardId};
 use parking_lot::Mutex;
@@ -34,7 +35,7 @@ use tokio::{
     task::JoinSet,
     time::MissedTickBehavior,
 };
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::{
     NodeOptions, Shard, Shards, cluster_map::current::CurrentMap, grpc::peers::PeerClients,
@@ -42,6 +43,7 @@ use crate::{
 };
 use hashes::PolledHashes;
 use judge::CheckCause;
+use restarts::{ComparedProcesses, Generations};
 pub(crate) use salvage::SALVAGE_FOLDER;
 use salvage::SalvageFolder;
 
@@ -53,6 +55,11 @@ const POLLS_PER_META_CHECK: u64 = 10;
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of routine checks that a node runs concurrently.
 const ROUTINE_CHECKS_MAX: usize = 2;
+/// The maximum number of digests that a node computes concurrently for the routine checks of other nodes. After its
+/// restart, the leaders of all its shards ask at once.
+const ROUTINE_DIGESTS_MAX: usize = 4;
+/// Backoff while a member is at that limit: initial and maximum delay.
+const BUSY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// Backoff after a failed step: initial and maximum delay.
 const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
 
@@ -69,6 +76,7 @@ pub struct Checker {
     audit: Audit,
     tracked: Mutex<BTreeMap<ShardId, Arc<ShardChecks>>>,
     routine: Semaphore,
+    routine_digests: Arc<Semaphore>,
 }
 
 /// This node's in-memory state for the checks of one shard. The verdict is in the shard's replicated state.
@@ -87,6 +95,7 @@ struct CheckProgress {
     term: u64,
     /// For each replica, the log index up to which its hash matches the leader's.
     equal: BTreeMap<NodeId, u64>,
+    processes: ComparedProcesses,
     /// How many times a replica was found to have diverged.
     mismatches: u64,
     /// The kinds of step that have a running task.
@@ -134,6 +143,7 @@ impl Checker {
             audit: options.audit.clone(),
             tracked: Mutex::default(),
             routine: Semaphore::new(ROUTINE_CHECKS_MAX),
+            routine_digests: Arc::new(Semaphore::new(ROUTINE_DIGESTS_MAX)),
         })
     }
 
@@ -159,6 +169,7 @@ impl Checker {
             audit: Audit::default(),
             tracked: Mutex::default(),
             routine: Semaphore::new(ROUTINE_CHECKS_MAX),
+            routine_digests: Arc::new(Semaphore::new(ROUTINE_DIGESTS_MAX)),
         })
     }
 
@@ -186,9 +197,7 @@ impl Checker {
                 if poll % POLLS_PER_META_CHECK == 0 && !shard.strays(&self.current_map.map()).is_empty() {
                     self.begin(&mut tasks, &shard, CheckStep::Sweep);
                 }
-                if let Some(step) =
-                    next_step(&shard, self.node, polled.remove(&shard.id()).unwrap_or_default())
-                {
+                if let Some(step) = self.next_step(&shard, polled.remove(&shard.id()).unwrap_or_default()) {
                     self.begin(&mut tasks, &shard, step);
                 }
             }
@@ -248,23 +257,63 @@ impl Checker {
             }
             CheckStep::Check => {
                 let _permit = self.routine.acquire().await;
-                let _turn = tracked.turn.lock().await;
-                if !is_due(shard, self.node) {
-                    return Ok(());
-                }
-                tokio::select! {
-                    biased;
-                    () = tracked.preempt.notified() => return Ok(()),
-                    checked = self.check(shard, CheckCause::Routine) => checked?,
-                };
-                if is_due(shard, self.node) {
-                    Err(Status::unavailable("a replica was not compared"))
-                } else {
-                    Ok(())
+                let mut retry = Retry::forever(BUSY_BACKOFF);
+                loop {
+                    match self.check_if_due(shard, tracked).await {
+                        Err(status) if status.code() == Code::ResourceExhausted => retry.wait().await,
+                        checked => return checked,
+                    }
                 }
             }
             CheckStep::Sweep => self.sweep(shard).await,
         }
+    }
+
+    /// Runs a routine check. It ends early for an urgent step, and with the term, after which its verdict is void.
+    async fn check_if_due(&self, shard: &Arc<Shard>, tracked: &ShardChecks) -> Result<(), Status> {
+        let _turn = tracked.turn.lock().await;
+        let mut leadership = shard.group().leadership();
+        let term = leadership.borrow().term;
+        if !self.is_due(shard) {
+            return Ok(());
+        }
+        let deposed = async { leadership.wait_for(|now| now.term != term || !now.ready).await.is_ok() };
+        tokio::select! {
+            biased;
+            () = tracked.preempt.notified() => return Ok(()),
+            _ = deposed => return Ok(()),
+            checked = self.check(shard, CheckCause::Routine) => checked?,
+        };
+        if self.is_due(shard) { Err(Status::unavailable("a replica was not compared")) } else { Ok(()) }
+    }
+
+    fn next_step(&self, shard: &Shard, polled: PolledHashes) -> Option<CheckStep> {
+        let verdict = shard.verdict();
+        if verdict.quarantined.contains(&self.node) {
+            Some(CheckStep::HandOver)
+        } else if !polled.differing.is_empty() {
+            Some(CheckStep::Trace(polled.differing))
+        } else if verdict.is_repairing() {
+            Some(CheckStep::Rebuild(polled))
+        } else {
+            self.is_due(shard).then_some(CheckStep::Check)
+        }
+    }
+
+    fn is_due(&self, shard: &Shard) -> bool {
+        let status = shard.group().status();
+        let running = self.generations(&status);
+        let restarted = self.tracked(shard.id()).progress.lock().processes.lacking(status.term, &running);
+        let following = following(&status, self.node);
+        !status.changing
+            && judge::is_due(&shard.verdict(), &members(&status), &following, &restarted, shard.now_ms())
+    }
+
+    /// The generations of a group's members. A node that the map lacks yet has 0, below any that it will announce.
+    fn generations(&self, status: &GroupStatus) -> Generations {
+        let map = self.current_map.map();
+        let generation = |node: NodeId| (node, map.nodes.get(&node).map_or(0, |info| info.generation));
+        members(status).into_iter().map(generation).collect()
     }
 
     fn tracked(&self, shard: ShardId) -> Arc<ShardChecks> {
@@ -305,25 +354,6 @@ impl ShardChecks {
         self.preempt.notify_waiters();
         self.turn.lock().await
     }
-}
-
-fn next_step(shard: &Shard, leader: NodeId, polled: PolledHashes) -> Option<CheckStep> {
-    let verdict = shard.verdict();
-    if verdict.quarantined.contains(&leader) {
-        Some(CheckStep::HandOver)
-    } else if !polled.differing.is_empty() {
-        Some(CheckStep::Trace(polled.differing))
-    } else if verdict.is_repairing() {
-        Some(CheckStep::Rebuild(polled))
-    } else {
-        is_due(shard, leader).then_some(CheckStep::Check)
-    }
-}
-
-fn is_due(shard: &Shard, leader: NodeId) -> bool {
-    let status = shard.group().status();
-    !status.changing
-        && judge::is_due(&shard.verdict(), &members(&status), &following(&status, leader), shard.now_ms())
 }
 
 fn members(status: &GroupStatus) -> BTreeSet<NodeId> {

@@ -20,7 +20,7 @@ use super::{
 use crate::{Shard, shard::consistency::DatabaseRuns};
 
 /// Rate limits for scanning a replica's state: for routine checks, and for all others.
-const ROUTINE_BYTES_PER_SECOND: u64 = 8 << 20;
+pub(super) const ROUTINE_BYTES_PER_SECOND: u64 = 8 << 20;
 const URGENT_BYTES_PER_SECOND: u64 = 64 << 20;
 /// The maximum number of differences reported to an administrator.
 const DIFFERENCES_MAX: usize = 1000;
@@ -63,6 +63,7 @@ impl Checker {
         cause: CheckCause,
     ) -> Result<ReplicaDigests, Status> {
         let status = shard.group().status();
+        let mut generations = self.generations(&status);
         let rate =
             if cause == CheckCause::Routine { ROUTINE_BYTES_PER_SECOND } else { URGENT_BYTES_PER_SECOND };
         let digests = self.digests(shard, &DatabaseRuns::new(), rate).await?;
@@ -110,6 +111,8 @@ impl Checker {
             }
         }
         shard.propose_verdict(round.term, &after).await.map_err(not_proposed)?;
+        generations.retain(|node, _| round.totals.contains_key(node));
+        self.tracked(shard.id()).progress.lock().processes.record(round.term, generations);
         log(shard.id(), &before, &after, &found);
         Ok(digests)
     }

@@ -33,7 +33,8 @@ impl Checker {
     /// Has all members compute a digest, with per-key checksums for the slot runs in `detail`.
     ///
     /// # Errors
-    /// If this node does not lead the shard.
+    /// If this node does not lead the shard. `RESOURCE_EXHAUSTED` if a member is busy with other routine checks; no
+    /// replica has begun to scan then.
     pub(super) async fn digests(
         &self,
         shard: &Shard,
@@ -51,6 +52,10 @@ impl Checker {
         let others: Vec<NodeId> =
             members(&shard.group().status()).into_iter().filter(|node| *node != self.node).collect();
         let streams = join_all(others.iter().map(|node| self.open_digest(*node, request.clone()))).await;
+        let is_busy = |status: &&Status| status.code() == tonic::Code::ResourceExhausted;
+        if let Some(busy) = streams.iter().filter_map(|stream| stream.as_ref().err()).find(is_busy) {
+            return Err(busy.clone());
+        }
         let own = shard.expect_check(id, detail.clone());
         let index = shard.propose_check(id).await.map_err(not_proposed)?;
         let read = streams.into_iter().map(|stream| async move { read_digest(stream?).await });

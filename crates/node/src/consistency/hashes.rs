@@ -43,6 +43,7 @@ impl Checker {
             let mut progress = tracked.progress.lock();
             if std::mem::replace(&mut progress.term, status.term) != status.term {
                 progress.equal.clear();
+                (progress.backoff, progress.retry_at) = (None, None);
             }
             let is_open = |node: &NodeId| match verdict.quarantined.contains(node) {
                 true => verdict.rebuilding == Some(*node),

@@ -47,17 +47,20 @@ pub(super) struct CheckRound {
     pub(super) totals: BTreeMap<NodeId, u128>,
 }
 
-/// Whether a routine check is due and could yield new information. `following` are the members able to take part.
+/// Whether a routine check is due and could yield new information. `following` are the members able to take part,
+/// and `restarted` those that were not compared since their start or in this term.
 pub(super) fn is_due(
     verdict: &Verdict,
     members: &BTreeSet<NodeId>,
     following: &BTreeSet<NodeId>,
+    restarted: &BTreeSet<NodeId>,
     now_ms: u64,
 ) -> bool {
     if verdict.is_repairing() || following.len() < members.len().min(2) {
         return false;
     }
     following.iter().any(|node| !verdict.compared.contains(node) && !verdict.quarantined.contains(node))
+        || members.len() > 1 && !restarted.is_disjoint(following)
         || verdict.recheck && verdict.quarantined.intersection(members).all(|node| following.contains(node))
         || !verdict.quarantined.is_subset(members)
         || verdict.inherited && verdict.quarantined.is_empty() && following == members
@@ -179,8 +182,8 @@ mod tests {
             (after.passed_ms, &after.compared, &after.quarantined),
             (0, &nodes(&[1, 2]), &nodes(&[3]))
         );
-        assert!(!is_due(&after, &nodes(&[1, 2, 3]), &nodes(&[1, 2]), NOW_MS));
-        assert!(is_due(&after, &nodes(&[1, 2, 3]), &nodes(&[1, 2, 3]), NOW_MS));
+        assert!(!is_due(&after, &nodes(&[1, 2, 3]), &nodes(&[1, 2]), &nodes(&[]), NOW_MS));
+        assert!(is_due(&after, &nodes(&[1, 2, 3]), &nodes(&[1, 2, 3]), &nodes(&[]), NOW_MS));
         let after = judge(&after, &round([5, 5, 5]), &CheckCause::Routine).unwrap();
         assert_eq!((after.is_suspect(), after.passed_ms, after.snapshot_index), (false, NOW_MS, 50));
     }
@@ -188,12 +191,21 @@ mod tests {
     #[test]
     fn a_shard_is_checked_daily_and_when_a_replica_is_new() {
         let due = |members: &[u64], later_ms| {
-            is_due(&passed(), &nodes(members), &nodes(members), NOW_MS + later_ms)
+            is_due(&passed(), &nodes(members), &nodes(members), &nodes(&[]), NOW_MS + later_ms)
         };
         assert_eq!(
             [due(&[1, 2, 3], 1000), due(&[1, 2, 3], CHECK_INTERVAL_MS), due(&[1, 2, 4], 0)],
             [false, true, true]
         );
+    }
+
+    #[test]
+    fn a_restart_makes_a_check_due_once_the_replica_can_be_compared() {
+        let due = |members: &[u64], following: &[u64], restarted: &[u64]| {
+            is_due(&passed(), &nodes(members), &nodes(following), &nodes(restarted), NOW_MS)
+        };
+        assert!(due(&[1, 2, 3], &[1, 2, 3], &[3]) && due(&[1, 2, 3], &[1, 2], &[1, 2, 3]));
+        assert!(!due(&[1, 2, 3], &[1, 2], &[3]) && !due(&[1, 2, 3], &[1], &[1]) && !due(&[1], &[1], &[1]));
     }
 
     #[test]

@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status, service::Routes};
 
 use super::{
     Checker,
+    check::ROUTINE_BYTES_PER_SECOND,
     digests::{part_to_wire, run_from_wire},
 };
 use crate::{
@@ -95,8 +96,16 @@ impl Consistency for ConsistencyHandler {
             return Err(Status::invalid_argument("a check needs a nonzero id"));
         }
         let detail = detail.into_iter().filter_map(run_from_wire).collect();
-        let digesting = self.checker(&cluster)?.replica(shard)?.expect_check(id, detail);
-        let steps = stream::unfold(Some(digesting.finish(bytes_per_second).boxed()), async |finishing| {
+        let checker = self.checker(&cluster)?;
+        let is_routine = bytes_per_second <= ROUTINE_BYTES_PER_SECOND;
+        let permit = is_routine.then(|| Arc::clone(&checker.routine_digests).try_acquire_owned()).transpose();
+        let permit = permit.map_err(|_| Status::resource_exhausted("the node is busy with other checks"))?;
+        let pending = checker.replica(shard)?.expect_check(id, detail);
+        let digesting = async move {
+            let _permit = permit;
+            pending.finish(bytes_per_second).await
+        };
+        let steps = stream::unfold(Some(digesting.boxed()), async |finishing| {
             let mut finishing = finishing?;
             Some(match tokio::time::timeout(DIGEST_KEEPALIVE_INTERVAL, &mut finishing).await {
                 Err(_) => (vec![Ok(DigestResponse::default())], Some(finishing)),

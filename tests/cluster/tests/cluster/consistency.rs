@@ -140,6 +140,40 @@ fn a_difference_of_unknown_origin_is_quarantined_until_an_administrator_chooses(
     });
 }
 
+/// Waits until the cluster reports a difference by itself.
+fn wait_diverged(cluster: &Cluster) -> Result<()> {
+    let has_found = |log: String| log.contains("replicas differ");
+    until(WITHIN, "a difference", || {
+        cluster.nodes().iter().any(|node| fs::read_to_string(node.log()).is_ok_and(has_found))
+    })
+}
+
+#[test]
+fn a_value_that_changes_in_a_restart_is_found_unasked() {
+    let Some(setup) = corruptible() else { return };
+    setup.run(|cluster| {
+        cluster.client(0)?.call(&["SET", "key", "corrupt-me"])?;
+        wait_equal(cluster)?;
+        // The replay of its log changes the value, which the rolling hash does not cover.
+        let follower = (leader_of_data(cluster)? + 1) % 3;
+        cluster.node(follower).kill();
+        cluster.node(follower).set_environment([("CORRUPT_REPLICA", "1")]);
+        cluster.start_node(follower)?;
+        wait_diverged(cluster)
+    });
+}
+
+#[test]
+fn a_wrong_value_is_found_unasked_after_a_failover() {
+    let Some(setup) = corruptible() else { return };
+    setup.run(|cluster| {
+        let (leader, _) = with_corrupt_follower(cluster)?;
+        cluster.client(leader)?.call(&["SET", "key", "corrupt-me"])?;
+        cluster.node(leader).kill();
+        wait_diverged(cluster)
+    });
+}
+
 #[test]
 fn a_silent_replica_is_not_compared() {
     Setup::new(3).shards(2).run(|cluster| {
