@@ -1,5 +1,4 @@
-//! Runs encryption at rest on a node: unlocks its data directory, rewrites files after a change of keys, and reports
-//! which keys they use.
+//! Runs encryption at rest on a node: rewrites files after a change of keys, and reports which keys they use.
 
 use std::{
     io,
@@ -11,40 +10,15 @@ use std::{
 use meridian_cipher::KeyId;
 use meridian_proto::admin::{KeyStatusResponse, KeyedFile};
 use meridian_rt::{Backoff, Retry, blocking, disk::Disk};
-use meridian_storage::{DataDir, Envelope, PLAIN, ReencryptError, reencrypt};
-use meridian_topology::{Feature, ShardId};
+use meridian_storage::{Envelope, PLAIN, ReencryptError, reencrypt};
+use meridian_topology::ShardId;
 
-use crate::{
-    cluster_map::file::MapFile,
-    consistency::SALVAGE_FOLDER,
-    member::Member,
-    node::{NodeOptions, StartError},
-};
+use crate::{consistency::SALVAGE_FOLDER, member::Member, node::NodeOptions};
 
 /// Backoff between passes over files that are still in use or cannot be rewritten: initial and maximum delay.
 const PASS_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(5));
 /// The maximum number of files listed in a status.
 const FILES_MAX: usize = 10_000;
-
-/// Loads the keys of a locked data directory, and creates the first one if encryption is new. Blocks on the disk.
-///
-/// # Errors
-/// If a key is wrong or missing, in which case nothing was written; or if the disk fails.
-pub(crate) fn unlock(options: &NodeOptions, directory: &mut DataDir) -> Result<(), StartError> {
-    options.keys.unlock(Arc::clone(&options.disk), &options.data).map_err(StartError::Storage)?;
-    if !options.keys.has_master() {
-        return Ok(());
-    }
-    if directory.identity().is_some() {
-        // The map may have another master key than the data keys, if a rotation was interrupted.
-        MapFile::of(options).load().map_err(StartError::Disk)?;
-    }
-    directory.raise_format(Feature::Encryption.format()).map_err(StartError::Storage)?;
-    options.keys.activate().map_err(|error| {
-        let text = format!("{}: the data keys cannot be written: {error}", options.data.display());
-        StartError::Disk(io::Error::new(error.kind(), text))
-    })
-}
 
 /// Rewrites the node's files at the start and after every change of keys, until none uses an older key. Never returns.
 pub(crate) async fn follow(member: Arc<Member>) {

@@ -18,6 +18,7 @@ mod member;
 mod node;
 pub mod shard;
 mod slot_move;
+mod storage;
 mod tasks;
 
 pub use archiver::ARCHIVE_INTERVAL;
@@ -30,7 +31,9 @@ pub use health::clock::{ClockStanding, NodeClock};
 pub use health::status::NodeObserver;
 pub use member::{BackupProbe, BackupRunner, ClientListeners, Member, SpoolUsage};
 pub use meridian_storage::{Keyring, Latency};
-pub use node::{InitError, LogLimits, Node, NodeOptions, REBALANCE_AFTER, REPLACE_AFTER, StartError};
+pub use node::{
+    InitError, LogLimits, Node, NodeOptions, PreparedNode, REBALANCE_AFTER, REPLACE_AFTER, StartError,
+};
 pub use shard::{Shard, Shards, WriteStage, backlog::NodeBacklogs};
 
 /// The version of the program.

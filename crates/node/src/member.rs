@@ -20,16 +20,11 @@ use meridian_proto::admin::Review;
 use meridian_raft::{Applying, HostOptions, RaftHost};
 use meridian_router::local::Replicas;
 use meridian_rt::{
-    blocking, clock,
+    clock,
     net::{Dialer, Pool},
 };
-use meridian_storage::{
-    Completions, DataDir, Keyring, LOG_FOLDER, Log, LogOptions, SNAPSHOTS_FOLDER, SPOOL_FOLDER, Snapshots,
-    Spool,
-};
-use meridian_topology::{
-    ClusterId, ClusterMap, Epoch, Feature, Format, NodeId, NodeInfo, ShardId, SlotRange, WrittenFormat,
-};
+use meridian_storage::{DataDir, Keyring, Log, Snapshots, Storage};
+use meridian_topology::{ClusterId, ClusterMap, Epoch, NodeId, NodeInfo, ShardId, SlotRange, WrittenFormat};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -49,9 +44,9 @@ use crate::{
     lifecycle::{
         decommission, format,
         membership::{MembershipLocks, ShardLeaderClient},
-        reconcile::{LocalReplicas, has_other_voters},
+        reconcile::LocalReplicas,
     },
-    node::{LogLimits, NodeOptions, StartError},
+    node::{NodeOptions, StartError},
     shard::{Shards, WriteStage},
     slot_move,
     tasks::MemberTasks,
@@ -119,13 +114,14 @@ impl Member {
         self.shards.write_parts().into_iter().chain(in_log).collect()
     }
 
-    /// Opens the data directory's storage, and starts the member's background tasks.
+    /// Starts the member's background tasks on the node's open storage.
     ///
     /// Starts from the map saved on disk, so that replicas open and elect leaders without the meta group. The parts are
-    /// built bottom up: map, peer clients, log and snapshots, Raft host, [`LocalReplicas`]. No replica is open on return;
+    /// built bottom up: map, peer clients, Raft host, [`LocalReplicas`]. No replica is open on return;
     /// the reconciler task opens them.
-    pub(crate) async fn start(
+    pub(crate) fn start(
         options: &NodeOptions,
+        storage: Storage,
         cluster: ClusterId,
         id: NodeId,
     ) -> Result<Arc<Member>, StartError> {
@@ -135,7 +131,7 @@ impl Member {
         let generation = begin_generation(options, id, &mut map);
         let current_map = Arc::new(CurrentMap::new(map));
         let peers = Arc::new(PeerClients::new(Arc::clone(&current_map), options.dialer.clone()));
-        let (log, snapshots, spool) = open_storage(options, &saved, id).await?;
+        let Storage { log, snapshots, spool } = storage;
         let raft = start_raft(options, cluster, id, &current_map, &log, &snapshots);
         let leader_client = Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers)));
         let shards = Arc::new(Shards::new(options.limits.backlog_bytes, options.limits.spool_bytes));
@@ -195,14 +191,18 @@ impl Member {
             dialer: options.dialer.clone(),
             archive_gaps: AtomicU64::new(0),
         });
-        let on_disk = member.raft.shards_on_disk().map_err(StartError::Disk)?;
-        member.spawn_tasks(options, on_disk, saved);
+        member.spawn_tasks(options, saved);
         Ok(member)
     }
 
-    /// Starts the background tasks. The reconciler compares `on_disk`, the shards with replica data here, with `saved`,
-    /// the map as loaded from disk, and with every later map.
-    fn spawn_tasks(self: &Arc<Member>, options: &NodeOptions, on_disk: Vec<ShardId>, saved: ClusterMap) {
+    /// Starts the background tasks. The reconciler compares the shards that have replica data here with `saved`, the
+    /// map as loaded from disk, and with every later map.
+    fn spawn_tasks(self: &Arc<Member>, options: &NodeOptions, saved: ClusterMap) {
+        // The start has written by now, so it goes on. A replica whose vote is unreadable fails to open.
+        let on_disk = self.raft.shards_on_disk().unwrap_or_else(|error| {
+            tracing::error!(%error, "the data of removed replicas cannot be listed, and stays on disk");
+            Vec::new()
+        });
         self.shards.served().set_region(options.region.clone());
         let heartbeats = HeartbeatSender {
             cluster: self.cluster,
@@ -250,11 +250,7 @@ impl Member {
         let follow = format::follow(self.current_map.watch(), directory, self.format.clone());
         let member = Arc::clone(self);
         self.tasks.spawn("format", async move {
-            let unknown = follow.await;
-            let why = format!(
-                "the cluster writes format {unknown}, and this version reads at most {}",
-                Format::NEWEST
-            );
+            let why = format::too_new(follow.await);
             member.incompatibility.send_replace(Some(why));
         });
     }
@@ -415,43 +411,6 @@ fn start_raft(
     })
 }
 
-/// Opens the log, the snapshots and the spool. Damage is an error if the saved map shows no other copy of the data.
-async fn open_storage(
-    options: &NodeOptions,
-    map: &ClusterMap,
-    id: NodeId,
-) -> Result<(Log, Snapshots, Spool), StartError> {
-    let disk = Arc::clone(&options.disk);
-    let data = options.data.clone();
-    let keys = options.keys.clone();
-    // Before format 5 a node may be downgraded to a version that does not record which segments exist.
-    let is_only_copy =
-        map.format.has(Feature::RecordedSegments) && map.shards.values().any(|info| info.voters().eq([id]));
-    let log_options = LogOptions { is_only_copy, keys: keys.clone(), ..log_options(options.limits) };
-    let saved = map.clone();
-    let opened = blocking::offload(move || {
-        let log = Log::open(Arc::clone(&disk), &data.join(LOG_FOLDER), log_options)?;
-        let has_copies = |group| has_other_voters(&saved, ShardId(group), id);
-        Ok((log, Snapshots::open_with(disk, &data.join(SNAPSHOTS_FOLDER), keys, has_copies)?))
-    });
-    let (log, snapshots) = opened.await.map_err(StartError::Storage)?;
-    Ok((log, snapshots, open_spool(options, map, id).await?))
-}
-
-/// Opens the archive's spool, without the files of replicas that the saved map does not place here.
-async fn open_spool(options: &NodeOptions, map: &ClusterMap, id: NodeId) -> Result<Spool, StartError> {
-    let disk = Arc::clone(&options.disk);
-    let folder = options.data.join(SPOOL_FOLDER);
-    let keys = options.keys.clone();
-    let map = map.clone();
-    let bytes_max = options.limits.spool_bytes;
-    let is_placed =
-        move |group| map.shards.get(&ShardId(group)).is_some_and(|info| info.replicas.contains_key(&id));
-    blocking::offload(move || Spool::open(disk, &folder, keys, bytes_max, is_placed)).await.map_err(|error| {
-        StartError::Disk(std::io::Error::new(error.kind(), format!("the folder {SPOOL_FOLDER}: {error}")))
-    })
-}
-
 /// Follows the map through the local meta replica while that is up to date, and through other nodes otherwise.
 async fn follow_map(member: Arc<Member>, seeds: Vec<String>) {
     let mut control = member.local_replicas.control.subscribe();
@@ -491,26 +450,6 @@ async fn follow_here(current_map: &CurrentMap, here: Option<&Control>) {
         if maps.changed().await.is_err() {
             return;
         }
-    }
-}
-
-/// Builds the log's options. Multiple completions of one fsync run together in one runtime task, which costs a single
-/// cross-thread wakeup; the tasks that they wake need no further one. A single completion runs inline and wakes its
-/// waiter directly.
-fn log_options(limits: LogLimits) -> LogOptions {
-    let runtime = tokio::runtime::Handle::current();
-    let runner = move |completions: Completions| {
-        if completions.count() > 1 {
-            runtime.spawn(async move { completions.run() });
-        } else {
-            completions.run();
-        }
-    };
-    LogOptions {
-        segment_bytes: limits.segment_bytes,
-        cache_bytes: limits.cache_bytes,
-        runner: Some(Arc::new(runner)),
-        ..LogOptions::default()
     }
 }
 

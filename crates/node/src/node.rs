@@ -30,7 +30,7 @@ use meridian_rt::{
     net::{self, Dialer, TcpListener, tls},
     random,
 };
-use meridian_storage::{DataDir, Identity, Keyring, LogOptions, OpenError, durable};
+use meridian_storage::{DataDir, Identity, Keyring, LogOptions, OpenError, Storage, durable};
 use meridian_topology::{
     ClusterId, ClusterMap, Epoch, Format, NodeId, NodeInfo, NodeState, Region, ShardId, Zone,
 };
@@ -43,7 +43,6 @@ use crate::{
     Secrets, VERSION,
     cluster_map::{current::CurrentMap, file::MapFile},
     drills::{FaultHooks, InjectedFaults},
-    encryption,
     grpc::{
         admin::AdminHandler,
         exec, export,
@@ -55,6 +54,7 @@ use crate::{
     health::status::NodeObserver,
     lifecycle::bootstrap::{self, SeedNodes},
     member::Member,
+    storage::{self, VerifiedDirectory},
 };
 
 /// Name of the file that holds the token with which a process joins.
@@ -208,6 +208,7 @@ pub(crate) struct NodeProcess {
     pub(crate) member: watch::Sender<Option<Arc<Member>>>,
     /// Released when the process stops, so that another process can open it.
     directory: Arc<Mutex<Option<DataDir>>>,
+    storage: Storage,
     /// Only the cell, not the router: that holds this process, and would form a reference cycle.
     door: MemberRoutesCell,
     pub(crate) faults: InjectedFaults,
@@ -226,23 +227,30 @@ pub struct Node {
     server: JoinHandle<()>,
 }
 
-impl Node {
-    /// Opens the data directory and serves on `listener`. Must be called within a Tokio runtime.
+/// A node whose data directory is locked and verified, but unchanged. A process makes its own checks at this point, so
+/// that no refusal follows a write.
+pub struct PreparedNode {
+    options: NodeOptions,
+    directory: VerifiedDirectory,
+}
+
+impl PreparedNode {
+    /// Why the saved map excludes this process from its cluster, as a sentence whose subject is the directory: the node
+    /// was removed, or the cluster writes a format that this version cannot read.
+    pub fn incompatibility(&self) -> Option<&str> {
+        self.directory.incompatibility.as_deref()
+    }
+
+    /// Opens the data directory for writing, and serves on `listener`.
     ///
     /// # Errors
-    /// If the directory cannot be used: it is locked by another process, belongs to another cluster, is damaged, or
-    /// needs another key.
-    pub fn start(
-        options: NodeOptions,
-        listener: TcpListener,
-    ) -> BoxFuture<'static, Result<Node, StartError>> {
+    /// If the disk fails.
+    pub fn start(self, listener: TcpListener) -> BoxFuture<'static, Result<Node, StartError>> {
         async move {
-            let opened = blocking::offload(move || {
-                let opened = DataDir::open(Arc::clone(&options.disk), &options.data, Format::NEWEST);
-                let mut directory = opened.map_err(StartError::Storage)?;
-                encryption::unlock(&options, &mut directory).map(|()| (options, directory))
-            });
-            let (options, directory) = opened.await?;
+            let PreparedNode { options, directory } = self;
+            let verified = directory.storage;
+            let opened = blocking::offload(move || verified.open()).await;
+            let (directory, storage) = opened.map_err(StartError::Storage)?;
             let process = Arc::new(NodeProcess {
                 options,
                 started: Instant::now(),
@@ -251,6 +259,7 @@ impl Node {
                     .is_ok_and(|local| local.ip().to_canonical().is_loopback()),
                 member: watch::Sender::new(None),
                 directory: Arc::new(Mutex::new(Some(directory))),
+                storage,
                 door: MemberRoutesCell::default(),
                 faults: InjectedFaults::default(),
                 becoming: tokio::sync::Mutex::default(),
@@ -283,6 +292,32 @@ impl Node {
             Ok(Node { process, stop, server })
         }
         .boxed()
+    }
+}
+
+impl Node {
+    /// Locks and verifies the data directory, and writes nothing. Must be called within a Tokio runtime.
+    ///
+    /// # Errors
+    /// If the directory cannot be used: it is locked by another process, is damaged or incomplete, has a newer format,
+    /// or needs another key.
+    pub fn prepare(options: NodeOptions) -> BoxFuture<'static, Result<PreparedNode, StartError>> {
+        async move {
+            let directory = storage::verify(&options).await?;
+            Ok(PreparedNode { options, directory })
+        }
+        .boxed()
+    }
+
+    /// Opens the data directory and serves on `listener`.
+    ///
+    /// # Errors
+    /// As [`Node::prepare`] and [`PreparedNode::start`].
+    pub fn start(
+        options: NodeOptions,
+        listener: TcpListener,
+    ) -> BoxFuture<'static, Result<Node, StartError>> {
+        async move { Node::prepare(options).await?.start(listener).await }.boxed()
     }
 
     /// Creates a new cluster with this process as its first node. It is safe to retry after a failure, and to call
@@ -337,6 +372,8 @@ impl Node {
             let _becoming = self.process.becoming.lock().await;
             if let Some(member) = self.member_now() {
                 member.halt().await;
+            } else if let Err(error) = self.process.storage.log.close().await {
+                tracing::error!(%error, "the log was not closed cleanly");
             }
             let mut server = self.server;
             if tokio::time::timeout(SHUTDOWN_DRAIN_TIMEOUT, &mut server).await.is_err() {
@@ -444,7 +481,7 @@ impl NodeProcess {
     }
 
     async fn become_member(&self, cluster: ClusterId, node: NodeId) -> Result<Arc<Member>, StartError> {
-        let member = Member::start(&self.options, cluster, node).await?;
+        let member = Member::start(&self.options, self.storage.clone(), cluster, node)?;
         member.follow_format(Arc::clone(&self.directory));
         if member.current_map.map().epoch == Epoch(0) {
             // The first node crashed before it saved a map; the meta group's log may have one.

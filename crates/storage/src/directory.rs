@@ -15,7 +15,7 @@ use std::{
 use meridian_rt::disk::{Disk, Lock};
 use meridian_topology::Format;
 
-use crate::OpenError;
+use crate::{OpenError, read_only::ReadOnlyDisk};
 
 /// The folder of the log, inside the data directory.
 pub const LOG_FOLDER: &str = "log";
@@ -24,6 +24,9 @@ pub const SNAPSHOTS_FOLDER: &str = "snapshots";
 /// The folder of the archive's spool, inside the data directory.
 pub const SPOOL_FOLDER: &str = "spool";
 
+pub(crate) const IDENTITY_FILE: &str = "identity";
+const LOCK_FILE: &str = "lock";
+
 const TITLE: &str = "meridian data directory, format ";
 /// The maximum size of an identity file, in bytes.
 const IDENTITY_BYTES: usize = 512;
@@ -31,8 +34,8 @@ const IDENTITY_BYTES: usize = 512;
 /// The entries that a process may create in its data directory, and the one that a file system creates at its root.
 const OWN_ENTRIES: [&str; 18] = [
     "applying",
-    "lock",
-    "identity",
+    LOCK_FILE,
+    IDENTITY_FILE,
     "identity.tmp",
     "keys",
     "keys.next",
@@ -83,6 +86,58 @@ pub struct DataDir {
     _lock: Box<dyn Lock>,
 }
 
+/// A data directory as a start has found it.
+pub(crate) struct FoundDirectory {
+    pub(crate) path: PathBuf,
+    pub(crate) identity: Option<Identity>,
+    pub(crate) format: Format,
+    /// `None` if the file `lock` is missing, so that no process holds the directory.
+    lock: Option<Box<dyn Lock>>,
+}
+
+impl FoundDirectory {
+    /// Locks the directory if it has a lock file, and reads its identity.
+    pub(crate) fn read(
+        disk: &ReadOnlyDisk,
+        path: &Path,
+        newest: Format,
+    ) -> Result<FoundDirectory, OpenError> {
+        let lock = match take_lock(disk, path) {
+            Err(OpenError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => None,
+            lock => Some(lock?),
+        };
+        let (identity, format) = match read_identity(disk, &path.join(IDENTITY_FILE), newest)? {
+            Some((identity, format)) => (Some(identity), format),
+            None => (None, Format::FIRST),
+        };
+        Ok(FoundDirectory { path: path.to_owned(), identity, format, lock })
+    }
+
+    /// Creates the directory and its lock file if they are missing, and restricts it to its owner.
+    pub(crate) fn open(self, disk: Arc<dyn Disk>) -> Result<DataDir, OpenError> {
+        let FoundDirectory { path, identity, format, lock } = self;
+        let lock = match lock {
+            Some(lock) => lock,
+            // Another process has come since the directory was read, and may have changed it.
+            None if disk.open(&path.join(LOCK_FILE), false).is_ok() => return Err(OpenError::InUse { path }),
+            None => {
+                disk.create_dir_all(&path).map_err(OpenError::io(&path))?;
+                take_lock(&*disk, &path)?
+            }
+        };
+        make_private(&*disk, &path);
+        Ok(DataDir { disk, path, identity, format, _lock: lock })
+    }
+}
+
+fn take_lock(disk: &dyn Disk, directory: &Path) -> Result<Box<dyn Lock>, OpenError> {
+    let path = directory.join(LOCK_FILE);
+    disk.lock(&path).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => OpenError::InUse { path: directory.to_owned() },
+        _ => OpenError::io(&path)(error),
+    })
+}
+
 impl DataDir {
     /// Opens and locks a data directory, and creates it if it is missing. `newest` is the newest format that this
     /// version can read.
@@ -91,18 +146,7 @@ impl DataDir {
     /// If another process holds the lock, the directory has a newer format, its identity file is corrupt, or the disk
     /// fails.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, newest: Format) -> Result<DataDir, OpenError> {
-        disk.create_dir_all(path).map_err(OpenError::io(path))?;
-        let lock_path = path.join("lock");
-        let lock = disk.lock(&lock_path).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => OpenError::InUse { path: path.to_owned() },
-            _ => OpenError::io(&lock_path)(error),
-        })?;
-        make_private(&*disk, path);
-        let (identity, format) = match read_identity(&*disk, &path.join("identity"), newest)? {
-            Some((identity, format)) => (Some(identity), format),
-            None => (None, Format::FIRST),
-        };
-        Ok(DataDir { disk, path: path.to_owned(), identity, format, _lock: lock })
+        FoundDirectory::read(&ReadOnlyDisk::of(&disk), path, newest)?.open(disk)
     }
 
     /// The directory's owner, or `None` if it was never claimed.
@@ -159,7 +203,7 @@ impl DataDir {
     }
 
     fn write_identity(&self, identity: Identity, format: Format) -> Result<(), OpenError> {
-        let path = self.path.join("identity");
+        let path = self.path.join(IDENTITY_FILE);
         let write = || {
             let temporary = self.path.join("identity.tmp");
             let file = self.disk.open(&temporary, true)?;

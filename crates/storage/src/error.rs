@@ -36,12 +36,30 @@ pub enum OpenError {
         /// The file.
         path: PathBuf,
     },
-    /// The first or last segment is missing from a log that is the only copy of its data.
-    #[error("{}: missing, and no other node has a copy of its data", path.display())]
+    /// The first or last segment of the log is missing.
+    #[error("{}: missing, so the log is incomplete", path.display())]
     Lost {
         /// The file.
         path: PathBuf,
     },
+    /// The file that lists the log's segments is missing or damaged.
+    #[error(
+        "{}: missing or damaged, so the log may be incomplete. Put the file back, or replace the node. To start with the log \
+         as it is, write the word `accept` into the file", path.display()
+    )]
+    NoHead {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The directory has replicas, but no file that names their node.
+    #[error("{}: missing, though the directory holds replicas. Put the file back, or empty the directory", path.display())]
+    NoIdentity {
+        /// The file.
+        path: PathBuf,
+    },
+    /// A file cannot be read with the keys in `keys`, and its copy holds other ones.
+    #[error("{0}. The files `keys` and `keys.copy` differ: if `keys` belongs to another node, move it away")]
+    KeysDiffer(Box<OpenError>),
     /// A newer version of meridian wrote the file.
     #[error("{}: has format {found}, but this version reads at most format {known}", path.display())]
     NewerFormat {

@@ -27,7 +27,9 @@ use self::file::KeysFile;
 use crate::{
     OpenError,
     directory::{LOG_FOLDER, SNAPSHOTS_FOLDER, SPOOL_FOLDER},
-    log, snapshot, spool,
+    log,
+    read_only::ReadOnlyDisk,
+    snapshot, spool,
 };
 
 /// The number that stands for no data key.
@@ -60,6 +62,8 @@ struct State {
     file: Option<KeysFile>,
     /// Whether both copies of the file are intact, and wrapped by the current master key.
     is_saved: bool,
+    /// Whether the start found two intact copies of the file that differ.
+    had_other_copy: bool,
 }
 
 /// The keys in use at one moment.
@@ -141,7 +145,7 @@ impl fmt::Debug for Keyring {
 }
 
 impl Keyring {
-    /// A keyring without data keys. A node calls [`Keyring::unlock`] and [`Keyring::activate`] before it opens its log.
+    /// A keyring without data keys. [`Inspection::begin`](crate::Inspection::begin) loads those of a node.
     pub fn new(masters: Option<MasterKeys>) -> Keyring {
         let has_master = masters.is_some();
         let state = Mutex::new(State {
@@ -153,6 +157,7 @@ impl Keyring {
             rotations: 0,
             file: None,
             is_saved: true,
+            had_other_copy: false,
         });
         let current = AtomicU32::new(PLAIN);
         let changed = watch::Sender::new(());
@@ -192,16 +197,16 @@ impl Keyring {
     /// # Errors
     /// If the master key is missing, a file names a data key that the directory lacks, both copies of the file `keys`
     /// are damaged, or the disk fails.
-    pub fn unlock(&self, disk: Arc<dyn Disk>, directory: &Path) -> Result<(), OpenError> {
+    pub(crate) fn unlock(&self, disk: Arc<dyn Disk>, directory: &Path) -> Result<(), OpenError> {
         let state = &mut *self.0.state.lock();
-        let file = KeysFile { disk, directory: directory.to_owned() };
-        let loaded = file.load(state.masters.as_deref())?;
+        let found = KeysFile { disk: Arc::new(ReadOnlyDisk::of(&disk)), directory: directory.to_owned() };
+        let loaded = found.load(state.masters.as_deref())?;
         state.keys.extend(loaded.keys.into_iter().map(|(number, key)| (number, Arc::new(Some(key)))));
         state.newest = state.keys.keys().next_back().copied().unwrap_or(PLAIN);
-        state.is_saved = loaded.is_current;
+        (state.is_saved, state.had_other_copy) = (loaded.is_current, loaded.has_other_copy);
         state.older = state.keys.keys().copied().filter(|number| *number != PLAIN).collect();
         if self.has_master() {
-            for used in uses(&file).map_err(OpenError::io(directory))? {
+            for used in uses(&found).map_err(OpenError::io(directory))? {
                 if used.is_needed && !state.keys.contains_key(&used.number) {
                     return Err(OpenError::MissingDataKey { path: used.path, number: used.number });
                 }
@@ -210,16 +215,27 @@ impl Keyring {
         }
         state.older.remove(&state.newest);
         self.0.current.store(state.newest, Relaxed);
-        state.file = Some(file);
+        state.file = Some(KeysFile { disk, ..found });
         Ok(())
     }
 
-    /// Completes the start after [`Keyring::unlock`]. With a master key, it creates the first data key, or wraps the
-    /// existing ones again if the master key is new or a copy of their file is damaged.
+    /// Adds advice to an error of a start if the file `keys` of another node can have caused it.
+    pub(crate) fn explain(&self, error: OpenError) -> OpenError {
+        let fits = matches!(error, OpenError::Corrupt { .. } | OpenError::MissingDataKey { .. });
+        if fits && self.0.state.lock().had_other_copy {
+            OpenError::KeysDiffer(Box::new(error))
+        } else {
+            error
+        }
+    }
+
+    /// Completes the start. With a master key, it creates the first data key, or wraps the existing ones again if the
+    /// master key is new or a copy of their file is damaged. That overwrites both copies, so the keys must have opened
+    /// the log before.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn activate(&self) -> io::Result<()> {
+    pub(crate) fn activate(&self) -> io::Result<()> {
         if self.has_master() && self.current() == PLAIN {
             return self.rotate().map(drop);
         }

@@ -11,9 +11,11 @@ mod envelope;
 mod error;
 mod keyring;
 mod log;
+mod read_only;
 mod reencrypt;
 mod snapshot;
 mod spool;
+mod start;
 
 pub use directory::{DataDir, Identity, LOG_FOLDER, SNAPSHOTS_FOLDER, SPOOL_FOLDER, make_private};
 pub use envelope::Envelope;
@@ -26,3 +28,4 @@ pub use log::{
 pub use reencrypt::{ReencryptError, reencrypt};
 pub use snapshot::{SnapshotFile, SnapshotReader, SnapshotWriter, Snapshots};
 pub use spool::Spool;
+pub use start::{GroupFilter, Inspection, Storage, StorageOptions, Verified};

@@ -11,6 +11,7 @@ mod batch;
 mod cache;
 mod group;
 mod head;
+mod open;
 mod read;
 mod record;
 mod recover;
@@ -33,26 +34,22 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_rt::{
-    disk::Disk,
-    worker::{self, Sender},
-};
+use meridian_rt::{disk::Disk, worker::Sender};
 use parking_lot::MutexGuard;
 
-pub(crate) use self::segment::key_use;
 use self::{
     group::{Groups, Memory, SharedGroup},
-    recover::Recovered,
     segment::Segments,
     spare::Spares,
     stats::Counters,
-    writer::{Active, LogWriter, Op, WriterParts, begin_segment},
+    writer::Op,
 };
+pub(crate) use self::{open::FoundLog, segment::key_use};
 pub use self::{
     record::PAYLOAD_MAX as ENTRY_BYTES_MAX,
     stats::{Latency, LogStats, Times},
 };
-use crate::{Keyring, OpenError};
+use crate::{Keyring, OpenError, read_only::ReadOnlyDisk};
 
 /// An entry of a group's log; clones share the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,9 +103,9 @@ pub struct LogOptions {
     /// The executor for completions. With `None` they run on the log's own thread, which suits callbacks that only
     /// wake a task.
     pub runner: Option<Runner>,
-    /// Whether no other node holds this data. No peer could then detect a lost first or last segment, or a truncated
-    /// one, so opening checks for such a loss and fails.
-    pub is_only_copy: bool,
+    /// Whether the log was opened before, and last by a version that keeps the file `head`. Opening then fails without
+    /// that file, without the first or last segment, and if the last one is truncated.
+    pub requires_head: bool,
     /// The keys of encrypted segments.
     pub keys: Keyring,
 }
@@ -119,16 +116,11 @@ impl Default for LogOptions {
             segment_bytes: 64 << 20,
             cache_bytes: 64 << 20,
             runner: None,
-            is_only_copy: false,
+            requires_head: false,
             keys: Keyring::default(),
         }
     }
 }
-
-/// A segment is limited to 1/`SEGMENT_PARTS` of the disk, but the limit is never below `SEGMENT_BYTES_MIN`. Two
-/// segment files exist even when the log is empty.
-const SEGMENT_PARTS: u64 = 32;
-const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 
 /// An id that no group has. The next id, `u32::MAX`, is reserved for the node's own records.
 const NOBODY: u32 = u32::MAX - 1;
@@ -153,56 +145,7 @@ impl Log {
     /// # Errors
     /// If the disk fails, or acknowledged data is corrupt or missing. The error names the file.
     pub fn open(disk: Arc<dyn Disk>, directory: &Path, options: LogOptions) -> Result<Log, OpenError> {
-        let mut options = options;
-        options.segment_bytes = options.segment_bytes.clamp(4 << 10, 1 << 30);
-        disk.create_dir_all(directory).map_err(OpenError::io(directory))?;
-        let total = disk.space(directory).map_err(OpenError::io(directory))?.total;
-        options.segment_bytes = options.segment_bytes.min((total / SEGMENT_PARTS).max(SEGMENT_BYTES_MIN));
-        let keys = options.keys.clone();
-        let recovered = recover::recover(&*disk, directory, &keys)?;
-        if options.is_only_copy {
-            head::check(&*disk, directory, &recovered)?;
-        }
-        let Recovered { groups, segments, mut usage, spares, newest } = recovered;
-        let failed = || OpenError::io(directory);
-        let spares =
-            Spares::start(disk.clone(), directory, spares, options.segment_bytes).map_err(failed())?;
-        let begin = |generation| {
-            begin_segment(&*disk, directory, &keys, &spares, &segments, generation, spares.first_bytes())
-        };
-        let (active, rotate) = match newest {
-            None => {
-                spares.create_first().map_err(failed())?;
-                (begin(1).map_err(failed())?, false)
-            }
-            Some((segment, end)) if end.sealed => {
-                (begin(segment.stamp.generation + 1).map_err(failed())?, false)
-            }
-            Some((segment, end)) => {
-                let capacity = segment.file.len().map_err(OpenError::io(&segment.path))?;
-                // The remains of a torn batch must never follow new records. And offsets are nonces: those behind the
-                // end may have been used before, by a torn write or before the disk was rolled back.
-                let rotate = end.remains || segment.stamp.is_encrypted;
-                (Active { offset: end.offset, batch: end.batch, capacity, segment, grows: false }, rotate)
-            }
-        };
-        usage.segments.entry(active.segment.stamp.generation).or_default().used = active.offset;
-        let counters = Arc::new(Counters::default());
-        counters.durable.store(active.mark().0, Relaxed);
-        let mut writer = LogWriter::new(WriterParts {
-            disk: disk.clone(),
-            directory: directory.to_owned(),
-            options,
-            groups: groups.clone(),
-            segments: segments.clone(),
-            counters: counters.clone(),
-            spares: spares.clone(),
-            active,
-            usage,
-        });
-        writer.start(rotate).map_err(failed())?;
-        let queue = worker::spawn("log", writer).map_err(failed())?;
-        Ok(Log(Arc::new(LogState { groups, segments, counters, spares, keys, queue })))
+        FoundLog::read(&ReadOnlyDisk::of(&disk), directory, &options)?.open(disk, options)
     }
 
     /// The log of one group, recovered or new.

@@ -31,7 +31,11 @@ use parking_lot::Mutex;
 use self::format::{SnapshotHeader, Trailer};
 pub(crate) use self::rewrite::key_use;
 pub use self::{read::SnapshotReader, write::SnapshotWriter};
-use crate::{Keyring, OpenError, keyring::FileCipher};
+use crate::{
+    Keyring, OpenError,
+    keyring::FileCipher,
+    read_only::{ReadOnlyDisk, names},
+};
 
 /// A handle to a node's snapshot store; clones share it.
 #[derive(Clone)]
@@ -89,40 +93,28 @@ impl Snapshots {
         keys: Keyring,
         has_other_copies: impl Fn(u32) -> bool,
     ) -> Result<Snapshots, OpenError> {
+        let (state, obsolete) = scan(&disk, directory, &keys, &has_other_copies)?;
         disk.create_dir_all(directory).map_err(OpenError::io(directory))?;
-        let mut newest: BTreeMap<u32, u64> = BTreeMap::new();
-        let mut obsolete = Vec::new();
-        for name in disk.list(directory).map_err(OpenError::io(directory))? {
-            match parse_name(&name) {
-                Named::Whole(group, number) => {
-                    if let Some(older) = newest.insert(group, number) {
-                        obsolete.push(whole_path(directory, group, older));
-                    }
-                }
-                Named::Temporary => obsolete.push(directory.join(name)),
-                Named::Partial(_) | Named::Other => {}
-            }
-        }
         for path in obsolete {
             disk.remove(&path).map_err(OpenError::io(&path))?;
         }
         // A killed process may have left an unsynced rename, which the node relies on from now on.
         disk.sync_dir(directory).map_err(OpenError::io(directory))?;
-        let mut state = StoreState::default();
-        for (group, number) in newest {
-            let path = whole_path(directory, group, number);
-            match open_whole(&disk, &keys, path.clone(), group) {
-                Err(error @ OpenError::Corrupt { .. }) if has_other_copies(group) => {
-                    state.damaged.insert(group, (path, error.to_string()));
-                }
-                file => {
-                    state.latest.insert(group, Numbered { number, file: file? });
-                }
-            }
-        }
         let directory = directory.to_owned();
         let temporaries = AtomicU64::new(0);
         Ok(Snapshots(Arc::new(Store { disk, directory, keys, temporaries, state: Mutex::new(state) })))
+    }
+
+    /// Fails if [`Snapshots::open_with`] would reject the files. Returns whether there is any snapshot.
+    pub(crate) fn verify(
+        disk: &ReadOnlyDisk,
+        directory: &Path,
+        keys: &Keyring,
+        has_other_copies: &dyn Fn(u32) -> bool,
+    ) -> Result<bool, OpenError> {
+        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        let (state, _) = scan(&disk, directory, keys, has_other_copies)?;
+        Ok(!state.latest.is_empty() || !state.damaged.is_empty())
     }
 
     /// The newest snapshot of a group.
@@ -314,6 +306,41 @@ impl Drop for Opened {
             tracing::info!(path = %self.path.display(), %error, "an old snapshot stays until the next start");
         }
     }
+}
+
+/// Opens the newest snapshot of each group. Also returns the paths of the older and the unfinished ones.
+fn scan(
+    disk: &Arc<dyn Disk>,
+    directory: &Path,
+    keys: &Keyring,
+    has_other_copies: &dyn Fn(u32) -> bool,
+) -> Result<(StoreState, Vec<PathBuf>), OpenError> {
+    let mut newest: BTreeMap<u32, u64> = BTreeMap::new();
+    let mut obsolete = Vec::new();
+    for name in names(&**disk, directory).map_err(OpenError::io(directory))? {
+        match parse_name(&name) {
+            Named::Whole(group, number) => {
+                if let Some(older) = newest.insert(group, number) {
+                    obsolete.push(whole_path(directory, group, older));
+                }
+            }
+            Named::Temporary => obsolete.push(directory.join(name)),
+            Named::Partial(_) | Named::Other => {}
+        }
+    }
+    let mut state = StoreState::default();
+    for (group, number) in newest {
+        let path = whole_path(directory, group, number);
+        match open_whole(disk, keys, path.clone(), group) {
+            Err(error @ OpenError::Corrupt { .. }) if has_other_copies(group) => {
+                state.damaged.insert(group, (path, error.to_string()));
+            }
+            file => {
+                state.latest.insert(group, Numbered { number, file: file? });
+            }
+        }
+    }
+    Ok((state, obsolete))
 }
 
 fn open_whole(

@@ -25,7 +25,10 @@ use bytes::Bytes;
 use meridian_rt::disk::Disk;
 use parking_lot::Mutex;
 
-use crate::{Keyring, PLAIN};
+use crate::{
+    Keyring, PLAIN,
+    read_only::{ReadOnlyDisk, names},
+};
 pub(crate) use file::key_use;
 use file::{Chunks, Encoder, FileId};
 
@@ -79,6 +82,28 @@ fn unless_missing(outcome: io::Result<()>) -> io::Result<()> {
     outcome.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
+/// Returns the synced files of the wanted groups, and the paths of all other files.
+fn scan(
+    disk: &dyn Disk,
+    folder: &Path,
+    is_wanted: &dyn Fn(u32) -> bool,
+) -> io::Result<(Files, Vec<PathBuf>)> {
+    let mut files = Files::new();
+    let mut obsolete = Vec::new();
+    for name in names(disk, folder)? {
+        let path = folder.join(&name);
+        match FileId::parse_synced(&name).filter(|(id, _)| is_wanted(id.group) && !files.contains_key(id)) {
+            Some((id, last)) => {
+                let bytes = disk.open(&path, false)?.len()?;
+                let key = key_use(disk, &path)?.map_or(PLAIN, |used| used.number);
+                files.insert(id, SpoolFile { last, bytes, key, is_synced: true, encoder: None });
+            }
+            None => obsolete.push(path),
+        }
+    }
+    Ok((files, obsolete))
+}
+
 impl Spool {
     /// Opens a spool of at most `bytes_max`, with the synced files of the groups that are `wanted`, and deletes all
     /// others. The folder is created by the first append.
@@ -92,23 +117,8 @@ impl Spool {
         bytes_max: u64,
         is_wanted: impl Fn(u32) -> bool,
     ) -> io::Result<Spool> {
-        let names = match disk.list(folder) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            names => names?,
-        };
-        let mut files = Files::new();
-        for name in names {
-            let path = folder.join(&name);
-            match FileId::parse_synced(&name).filter(|(id, _)| is_wanted(id.group) && !files.contains_key(id))
-            {
-                Some((id, last)) => {
-                    let bytes = disk.open(&path, false)?.len()?;
-                    let key = key_use(&*disk, &path)?.map_or(PLAIN, |used| used.number);
-                    files.insert(id, SpoolFile { last, bytes, key, is_synced: true, encoder: None });
-                }
-                None => disk.remove(&path)?,
-            }
-        }
+        let (files, obsolete) = scan(&*disk, folder, &is_wanted)?;
+        obsolete.iter().try_for_each(|path| disk.remove(path))?;
         Ok(Spool(Arc::new(Shared {
             disk,
             folder: folder.to_owned(),
@@ -119,6 +129,15 @@ impl Spool {
             dropped_bytes: AtomicU64::new(0),
             files: Mutex::new(files),
         })))
+    }
+
+    /// Fails if [`Spool::open`] could not read the files.
+    pub(crate) fn verify(
+        disk: &ReadOnlyDisk,
+        folder: &Path,
+        is_wanted: &dyn Fn(u32) -> bool,
+    ) -> io::Result<()> {
+        scan(disk, folder, is_wanted).map(drop)
     }
 
     /// The size of all files.

@@ -114,24 +114,19 @@ fn export_options(config: &Config) -> ExportOptions {
     }
 }
 
-/// Opens the audit log, and then lets `hangups` reload the master keys, which the log records. `port` is the client
-/// port of a proxy without a node.
-async fn open_audit_log(
-    context: &StartContext<'_>,
-    port: Option<u16>,
-    hangups: Signal,
-) -> Result<(), Failure> {
-    let StartContext { config, keys, audit, .. } = context;
+/// Opens the audit log. `port` is the client port of a proxy without a node.
+async fn open_audit_log(context: &StartContext<'_>, port: Option<u16>) -> Result<(), Failure> {
+    let StartContext { config, audit, .. } = context;
     let path = (!config.audit_log.is_empty()).then(|| Path::new(&config.audit_log));
-    audit_log::open(
-        audit,
-        AuditLogOptions { data: &config.data, path, limit: config.audit_log_size.0, port },
-    )
-    .await?;
-    if let Some(source) = key::source::of(config) {
-        key_reload::follow(source, keys, audit, hangups);
+    let options = AuditLogOptions { data: &config.data, path, limit: config.audit_log_size.0, port };
+    Ok(audit_log::open(audit, options).await?)
+}
+
+/// Lets `hangups` reload the master keys. The audit log must be open, because it records that.
+fn reload_keys(context: &StartContext<'_>, hangups: Signal) {
+    if let Some(source) = key::source::of(context.config) {
+        key_reload::follow(source, &context.keys, &context.audit, hangups);
     }
-    Ok(())
 }
 
 /// Adds the emulated latency of the setting `wan` to the dialer of a node. Returns `None` if there is nothing to
@@ -201,12 +196,16 @@ async fn run_node(
     } else {
         tracing::info!(%address, join = ?config.join, "listening for other nodes");
     }
-    let node = Node::start(options, listener).await.map_err(Failure::usage)?;
+    let prepared = Node::prepare(options).await.map_err(Failure::usage)?;
+    if let Some(reason) = prepared.incompatibility() {
+        return Err(Failure::usage(format!("{} {reason}", config.data.display())));
+    }
+    // The last step that can refuse the start, and the first that writes.
+    open_audit_log(context, None).await?;
+    let node = prepared.start(listener).await.map_err(Failure::usage)?;
     telemetry.watch_node(node.observer());
-    let result = match open_audit_log(context, None, hangups).await {
-        Ok(()) => serve(context, &node, places, clients, ordered.subscribe()).await,
-        Err(failure) => Err(failure),
-    };
+    reload_keys(context, hangups);
+    let result = serve(context, &node, places, clients, ordered.subscribe()).await;
     node.shutdown().await;
     audit.flush().await;
     result
@@ -312,7 +311,8 @@ async fn run_proxy(context: &StartContext<'_>, hangups: Signal) -> Result<Server
         dialer,
     );
     let follower = follower.await.map_err(Failure::usage)?;
-    open_audit_log(context, Some(listen.first().port()), hangups).await?;
+    open_audit_log(context, Some(listen.first().port())).await?;
+    reload_keys(context, hangups);
     tracing::info!(join = ?config.join, "waiting for the cluster map from a node");
     tokio::select! {
         () = follower.ready() => {}

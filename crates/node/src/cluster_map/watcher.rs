@@ -62,9 +62,10 @@ impl MapWatcher {
             let opened = cache.clone();
             let directory = data.to_owned();
             let map = blocking::offload(move || {
+                let map = opened.load()?;
                 disk.create_dir_all(&directory)?;
                 meridian_storage::make_private(&*disk, &directory);
-                opened.load()
+                Ok(map)
             });
             let current_map = Arc::new(CurrentMap::new(map.await.map_err(StartError::Disk)?));
             let peers = Arc::new(PeerClients::new(Arc::clone(&current_map), dialer));

@@ -12,6 +12,11 @@ use tokio::sync::watch;
 /// Delay before retrying after a disk error.
 const DISK_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
 
+/// The reason why this build cannot be a member of a cluster that writes `format`.
+pub(crate) fn too_new(format: Format) -> String {
+    format!("the cluster writes format {format}, and this version reads at most {}", Format::NEWEST)
+}
+
 /// Keeps raising `written` to the map's format. Returns only if the map has a format that this build cannot read, and
 /// returns that format.
 ///

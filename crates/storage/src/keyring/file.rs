@@ -30,6 +30,8 @@ pub(super) struct Loaded {
     pub(super) keys: Vec<(u32, DataKey)>,
     /// Whether both copies are equal, and wrapped by the current master key.
     pub(super) is_current: bool,
+    /// Whether both copies are intact, but differ.
+    pub(super) has_other_copy: bool,
 }
 
 impl KeysFile {
@@ -38,13 +40,14 @@ impl KeysFile {
         let path = self.directory.join(NAMES[0]);
         let [first, copy] = NAMES.map(|name| durable::read(&*self.disk, &self.directory, name));
         let mut is_current = matches!((&first, &copy), (Ok(first), Ok(copy)) if first == copy);
+        let has_other_copy = matches!((&first, &copy), (Ok(Some(first)), Ok(Some(copy))) if first != copy);
         let bytes = match (first, copy) {
             (Ok(Some(bytes)), _) => bytes,
             (_, Ok(Some(bytes))) => {
                 tracing::warn!(path = %path.display(), "this file is missing or damaged: using its copy");
                 bytes
             }
-            (Ok(None), Ok(None)) => return Ok(Loaded { keys: Vec::new(), is_current }),
+            (Ok(None), Ok(None)) => return Ok(Loaded { keys: Vec::new(), is_current, has_other_copy }),
             (Err(error), _) | (_, Err(error)) => return Err(OpenError::io(&self.directory)(error)),
         };
         let invalid = || OpenError::corrupt(&path, 0, "not a valid file of data keys");
@@ -61,7 +64,7 @@ impl KeysFile {
             let key = wrapped.open(masters, &context(number)).ok().filter(|_| number != PLAIN);
             keys.push((number, key.ok_or_else(invalid)?));
         }
-        Ok(Loaded { keys, is_current })
+        Ok(Loaded { keys, is_current, has_other_copy })
     }
 
     /// Durably replaces both copies, or deletes them if there are no keys.

@@ -17,7 +17,11 @@ use super::{
     segment::{Named, Segment, Segments, name, segment_path},
     usage::{Markers, SegmentUsage, Usage},
 };
-use crate::{Keyring, OpenError, keyring::KeyHeader};
+use crate::{
+    Keyring, OpenError,
+    keyring::KeyHeader,
+    read_only::{ReadOnlyDisk, names},
+};
 
 /// The state recovered from disk.
 pub(super) struct Recovered {
@@ -42,10 +46,11 @@ struct Replay {
     groups: BTreeMap<u32, Replayed>,
 }
 
-pub(super) fn recover(disk: &dyn Disk, directory: &Path, keys: &Keyring) -> Result<Recovered, OpenError> {
+/// Reads the log in `directory`, which need not exist. The files of the segments reject writes.
+pub(super) fn recover(disk: &ReadOnlyDisk, directory: &Path, keys: &Keyring) -> Result<Recovered, OpenError> {
     let mut generations = Vec::new();
     let mut spares = Vec::new();
-    for file in disk.list(directory).map_err(OpenError::io(directory))? {
+    for file in names(disk, directory).map_err(OpenError::io(directory))? {
         match name(&file) {
             Named::Segment(generation) => generations.push(generation),
             Named::Spare => spares.push(directory.join(file)),
@@ -60,7 +65,7 @@ pub(super) fn recover(disk: &dyn Disk, directory: &Path, keys: &Keyring) -> Resu
     let mut newest = None;
     for &generation in &generations {
         let is_newest = generations.last() == Some(&generation);
-        let segment = open_segment(disk, directory, keys, generation, is_newest)?;
+        let segment = open_segment(disk, directory, keys, generation)?;
         if is_newest {
             // A killed process may have left unsynced writes, which the node relies on from now on, so sync them. The
             // page cache is then dropped: after a failed sync it still shows data that the disk lacks, and a second
@@ -74,7 +79,6 @@ pub(super) fn recover(disk: &dyn Disk, directory: &Path, keys: &Keyring) -> Resu
         segments.insert(segment.clone());
         newest = Some((segment, end));
     }
-    disk.sync_dir(directory).map_err(OpenError::io(directory))?;
     let groups = Groups::default();
     for (id, replayed) in replay.groups {
         let (memory, markers) = replayed.into_memory(id, directory, &mut usage)?;
@@ -98,11 +102,9 @@ fn open_segment(
     directory: &Path,
     keys: &Keyring,
     generation: u32,
-    is_newest: bool,
 ) -> Result<Arc<Segment>, OpenError> {
     let path = segment_path(directory, generation);
-    let file = if is_newest { disk.open_sequential(&path) } else { disk.open(&path, false) };
-    let file = file.map_err(OpenError::io(&path))?;
+    let file = disk.open(&path, false).map_err(OpenError::io(&path))?;
     let (stamp, key) = read_header(&path, &*file)?;
     if stamp.generation != generation {
         let what = format!("generation {} in the header does not match the file name", stamp.generation);

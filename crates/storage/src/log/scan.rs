@@ -116,12 +116,14 @@ pub(super) fn read_segment(
             break;
         }
         let keep = header.kind != RecordKind::Entry;
-        let mut payload = if keep { payload.to_vec() } else { Vec::new() };
-        // The checksum matches, so this is no torn write. Entries are authenticated when they are read.
-        if keep && !header.open(segment.cipher.key(), offset, &mut payload) {
+        // Entries are authenticated when they are read, but the first record proves the segment's key.
+        let is_opened = keep || offset == stamp.header_bytes();
+        let mut payload = if is_opened { payload.to_vec() } else { Vec::new() };
+        // The checksum matches, so this is no torn write.
+        if is_opened && !header.open(segment.cipher.key(), offset, &mut payload) {
             return Err(OpenError::corrupt(path, offset, "the record was changed, or has another key"));
         }
-        payload.truncate(header.length as usize);
+        payload.truncate(if keep { header.length as usize } else { 0 });
         batch.push(ScannedRecord { header, offset, payload });
         offset += stamp.record_bytes(header.length as usize);
         if header.last {
@@ -142,14 +144,6 @@ pub(super) fn read_segment(
     end.remains = remains_end > offset || !batch.is_empty();
     let torn_end = offset + window.torn_bytes(offset, stamp).map_err(OpenError::io(path))?;
     end.cut_bytes = remains_end.max(torn_end) - end.offset;
-    if end.cut_bytes > 0 {
-        // Later corruption of the last batch looks the same as a torn write, and only other replicas could tell the
-        // difference.
-        let path = path.display();
-        let offset = end.offset;
-        let bytes = end.cut_bytes;
-        tracing::warn!(%path, offset, bytes, "truncated a torn write at the end of the log");
-    }
     Ok(end)
 }
 

@@ -22,8 +22,8 @@ use std::{
 use bytes::Bytes;
 use meridian_rt::{clock::Instant, disk::Disk, worker::Work};
 
-use self::collect::Moved;
 pub(super) use self::rotate::begin_segment;
+use self::{collect::Moved, rotate::HeadState};
 use super::{
     Completions, LogEntry, LogOptions, LogPosition, Mark, SyncCallback,
     batch::RecordBatch,
@@ -161,6 +161,7 @@ pub(super) struct LogWriter {
     pub(super) usage: Usage,
     pub(super) cache: Cache,
     pub(super) flight: Flight,
+    head_state: HeadState,
 }
 
 /// The batch in flight, from its write until its completion.
@@ -225,7 +226,7 @@ impl Work for LogWriter {
                     self.counters.durable.store(self.active.mark().0, Release);
                     self.tell_appends();
                     self.account();
-                    self.note_growth();
+                    self.refresh_head();
                     self.retire();
                     self.spares.want(self.next_capacity());
                 }
@@ -426,6 +427,7 @@ impl LogWriter {
             usage,
             cache,
             flight,
+            head_state: HeadState::Untried,
         }
     }
 
@@ -434,9 +436,7 @@ impl LogWriter {
         if rotate {
             self.rotate()?;
         }
-        if self.save_head() {
-            self.disk.sync_dir(&self.directory)?;
-        }
+        self.save_head();
         self.retire();
         self.publish();
         self.spares.want(self.next_capacity());

@@ -49,7 +49,7 @@ impl Node {
         let keys = Keyring::new(masters(master_keys));
         let disk = disk.mount();
         let data = Path::new("/data");
-        let is_only_copy = disk.list(&data.join("log")).is_ok_and(|names| !names.is_empty());
+        let requires_head = disk.list(&data.join("log")).is_ok_and(|names| !names.is_empty());
         disk.create_dir_all(data)?;
         keys.unlock(disk.clone(), data)?;
         keys.activate()?;
@@ -57,7 +57,7 @@ impl Node {
             segment_bytes: 8 << 10,
             cache_bytes: 0,
             runner: None,
-            is_only_copy,
+            requires_head,
             keys: keys.clone(),
         };
         let log = Log::open(disk.clone(), &data.join("log"), options)?;

@@ -11,7 +11,7 @@ use meridian_testkit::{Cluster, Setup, within};
 use crate::{WITHIN, read_back, write};
 
 /// The segments of a node's log, the newest last.
-fn segments(data: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn segments(data: &Path) -> Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(data.join("log"))? {
         let path = entry?.path();
@@ -38,7 +38,7 @@ fn change(cluster: &mut Cluster, node: usize, how: impl FnOnce(&mut Vec<u8>)) ->
 }
 
 /// Starts a node, which has to refuse with one line that says all of `says`.
-fn refused(cluster: &mut Cluster, node: usize, says: &[&str]) -> Result<()> {
+pub(crate) fn refused(cluster: &mut Cluster, node: usize, says: &[&str]) -> Result<()> {
     cluster.start_node(node)?;
     let exit = cluster.node(node).wait_exit(WITHIN)?;
     let complaints: Vec<&str> = exit.log.lines().filter(|line| line.starts_with("meridian: ")).collect();

@@ -57,6 +57,7 @@ mod protected;
 mod quotas;
 mod redirects;
 mod redis_replicas;
+mod refused_starts;
 mod replacement;
 mod reports;
 mod rights;

@@ -110,7 +110,7 @@ fn advertised(
 /// joined a cluster, but a port conflict should be reported at startup.
 ///
 /// # Errors
-/// Fails if an address is in use or does not belong to this machine.
+/// Fails if an address is in use, is given twice, or does not belong to this machine.
 pub(super) async fn listen(config: &Config) -> Result<ListenAddresses, Failure> {
     let at = async |setting: &str, address: &String| match address.is_empty() {
         true => Ok(Vec::new()),
@@ -136,12 +136,34 @@ pub(super) async fn listen(config: &Config) -> Result<ListenAddresses, Failure> 
             tls: listener.tls,
         });
     }
-    Ok(ListenAddresses {
+    let listen = ListenAddresses {
         named,
         redis: at("client_listen", &config.client_listen).await?,
         redis_tls: at("client_tls_listen", &config.client_tls_listen).await?,
         http: at("http_listen", &config.http_listen).await?,
         https: at("https_listen", &config.https_listen).await?,
+    };
+    match shared_address(&listen) {
+        Some(address) => Err(Failure::usage(format!("{address} is given to two listeners"))),
+        None => Ok(listen),
+    }
+}
+
+/// An address that two listeners would both bind.
+fn shared_address(listen: &ListenAddresses) -> Option<SocketAddr> {
+    let ListenAddresses { redis, redis_tls, http, https, named } = listen;
+    let lists: Vec<_> =
+        [redis, redis_tls, http, https].into_iter().chain(named.iter().map(|one| &one.addresses)).collect();
+    let overlap = |one: &SocketAddr, other: &SocketAddr| {
+        let is_wildcard = one.ip().is_unspecified() || other.ip().is_unspecified();
+        one.port() != 0
+            && one.port() == other.port()
+            && (one.ip() == other.ip() || is_wildcard && one.is_ipv4() == other.is_ipv4())
+    };
+    lists.iter().enumerate().find_map(|(at, list)| {
+        let is_taken =
+            |one: &SocketAddr| lists[..at].iter().copied().flatten().any(|other| overlap(one, other));
+        list.iter().copied().find(is_taken)
     })
 }
 

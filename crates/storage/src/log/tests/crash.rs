@@ -174,7 +174,9 @@ fn reopen(disk: &SimDisk, is_encrypted: bool) -> Log {
         keys.unlock(disk.mount(), Path::new("/node")).unwrap();
         keys.rotate().unwrap();
     }
-    open_with(disk, LogOptions { keys, ..small() }).unwrap()
+    // No crash may look like the loss of a segment or of the file `head`.
+    let requires_head = disk.mount().list(Path::new(DIRECTORY)).is_ok();
+    open_with(disk, LogOptions { keys, requires_head, ..small() }).unwrap()
 }
 
 fn live(disk: &SimDisk, model: Model, life: &Life, is_encrypted: bool, unique: &mut u64) -> Model {

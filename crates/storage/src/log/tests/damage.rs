@@ -156,9 +156,12 @@ fn an_entry_damaged_while_the_log_is_open_is_an_error_and_not_data() {
 fn recovery_counts_truncated_bytes() {
     let (whole, ends) = few_batches();
     let cut_bytes = |bytes: &[u8]| {
-        let recovered =
-            recover::recover(&*disk_with(1, bytes).mount(), Path::new(DIRECTORY), &Keyring::default())
-                .unwrap();
+        let recovered = recover::recover(
+            &ReadOnlyDisk::of(&disk_with(1, bytes).mount()),
+            Path::new(DIRECTORY),
+            &Keyring::default(),
+        )
+        .unwrap();
         recovered.newest.unwrap().1.cut_bytes
     };
     assert_eq!(cut_bytes(&whole), 0);
@@ -173,7 +176,7 @@ fn recovery_counts_truncated_bytes() {
 }
 
 #[test]
-fn the_only_copy_is_refused_without_its_first_or_last_segment_or_the_end_of_one() {
+fn a_log_is_refused_without_its_first_or_last_segment_or_the_end_of_one() {
     let filled = || {
         let disk = SimDisk::new(1);
         let log = open_with(&disk, small()).unwrap();
@@ -186,7 +189,7 @@ fn the_only_copy_is_refused_without_its_first_or_last_segment_or_the_end_of_one(
         disk.crash();
         (disk, newest)
     };
-    let open = |disk: &SimDisk| open_with(disk, LogOptions { is_only_copy: true, ..small() });
+    let open = |disk: &SimDisk| open_with(disk, LogOptions { requires_head: true, ..small() });
     assert_eq!(everything(&open(&filled().0).unwrap().group(1)).len(), 30);
     for is_first in [true, false] {
         let (disk, newest) = filled();
@@ -197,5 +200,5 @@ fn the_only_copy_is_refused_without_its_first_or_last_segment_or_the_end_of_one(
     let (disk, newest) = filled();
     put(&disk, newest, &bytes(&disk, newest)[..100]);
     assert!(matches!(open(&disk), Err(OpenError::Corrupt { path: named, .. }) if named == path(newest)));
-    assert!(open_with(&disk, small()).is_ok(), "other replicas would notice");
+    assert!(open_with(&disk, small()).is_ok(), "an older version may have written the log");
 }

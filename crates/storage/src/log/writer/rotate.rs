@@ -10,13 +10,21 @@ use crate::{
     Keyring,
     log::{
         batch::RecordBatch,
-        head::{self, Head},
+        head::Head,
         record::{KEY_PURPOSE, RecordHeader, RecordKind, Stamp, encode_segment_header},
         segment::{Segment, Segments, segment_path},
         spare::Spares,
         usage::SegmentUsage,
     },
 };
+
+/// The outcome of this writer's last attempt to save the file `head`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum HeadState {
+    Untried,
+    Saved,
+    Failed,
+}
 
 impl LogWriter {
     /// Whether `bytes` bytes and a seal record fit into the active segment. An empty segment accepts a batch of any
@@ -66,27 +74,33 @@ impl LogWriter {
         }
     }
 
-    /// Durably records the range of segments in the file `head`. If that fails, it deletes the file, which must not
-    /// list a segment that is about to be released. Returns false if a stale file may remain.
-    pub(super) fn save_head(&self) -> bool {
-        let written = self.active.segment.file.len().and_then(|length| {
+    /// Durably records the range of segments in the file `head`, and returns whether that succeeded. An older record
+    /// stays true as long as no segment is released.
+    pub(super) fn save_head(&mut self) -> bool {
+        let mut written = self.active.segment.file.len().and_then(|length| {
             // A growing file may be padded beyond the synced data, so its length is not a reliable lower bound.
             let length = if length == self.active.capacity { length } else { 0 };
             self.head(length).write(&*self.disk, &self.directory, true)
         });
-        let Err(error) = written else { return true };
-        tracing::warn!(%error, "the loss of a log segment may go unnoticed: the file that lists them was not written");
-        let removed = self.disk.remove(&self.directory.join(head::FILE));
-        removed
-            .and_then(|()| self.disk.sync_dir(&self.directory))
-            .err()
-            .is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
+        if self.head_state != HeadState::Saved {
+            // The file may be new.
+            written = written.and_then(|()| self.disk.sync_dir(&self.directory));
+        }
+        if let Err(error) = &written
+            && self.head_state != HeadState::Failed
+        {
+            tracing::warn!(%error, "no log segment is released until the file that lists them can be written");
+        }
+        self.head_state = if written.is_ok() { HeadState::Saved } else { HeadState::Failed };
+        written.is_ok()
     }
 
-    /// Records the write position of a segment that was not preallocated, because its truncation would otherwise be
-    /// undetectable.
-    pub(super) fn note_growth(&self) {
-        if self.active.grows
+    /// Retries a failed write of the file `head`. Also records the write position of a segment that was not
+    /// preallocated, because its truncation would otherwise be undetectable.
+    pub(super) fn refresh_head(&mut self) {
+        if self.head_state == HeadState::Failed {
+            self.save_head();
+        } else if self.active.grows
             && let Err(error) = self.head(0).write(&*self.disk, &self.directory, false)
         {
             tracing::debug!(%error, "failed to record the length of the newest log segment");

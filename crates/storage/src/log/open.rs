@@ -1,0 +1,119 @@
+//! Opens a log in two steps: reads and verifies it without a write, and then prepares it for appends.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use meridian_rt::{disk::Disk, worker};
+
+use super::{
+    Log, LogOptions, LogState, head,
+    recover::{Recovered, recover},
+    scan::SegmentEnd,
+    segment::Segment,
+    spare::Spares,
+    stats::Counters,
+    writer::{Active, LogWriter, WriterParts, begin_segment},
+};
+use crate::{OpenError, read_only::ReadOnlyDisk};
+
+/// A segment is limited to 1/`SEGMENT_PARTS` of the disk, but the limit is never below `SEGMENT_BYTES_MIN`. Two
+/// segment files exist even when the log is empty.
+const SEGMENT_PARTS: u64 = 32;
+const SEGMENT_BYTES_MIN: u64 = 1 << 20;
+
+/// A log that was read and verified.
+pub(crate) struct FoundLog {
+    directory: PathBuf,
+    recovered: Recovered,
+}
+
+impl FoundLog {
+    /// Fails if the disk does, or if acknowledged data is corrupt or missing.
+    pub(crate) fn read(
+        disk: &ReadOnlyDisk,
+        directory: &Path,
+        options: &LogOptions,
+    ) -> Result<FoundLog, OpenError> {
+        let recovered = recover(disk, directory, &options.keys)?;
+        if options.requires_head {
+            head::check(disk, directory, &recovered)?;
+        }
+        Ok(FoundLog { directory: directory.to_owned(), recovered })
+    }
+
+    /// Whether any group has stored state.
+    pub(crate) fn has_groups(&self) -> bool {
+        self.recovered.groups.all().iter().any(|cell| !cell.memory.lock().is_empty())
+    }
+
+    /// Starts the writer. Fails only if the disk does.
+    pub(crate) fn open(self, disk: Arc<dyn Disk>, mut options: LogOptions) -> Result<Log, OpenError> {
+        let directory = self.directory.as_path();
+        options.segment_bytes = options.segment_bytes.clamp(4 << 10, 1 << 30);
+        disk.create_dir_all(directory).map_err(OpenError::io(directory))?;
+        // A killed process may have left an unsynced rename, which the node relies on from now on.
+        disk.sync_dir(directory).map_err(OpenError::io(directory))?;
+        let total = disk.space(directory).map_err(OpenError::io(directory))?.total;
+        options.segment_bytes = options.segment_bytes.min((total / SEGMENT_PARTS).max(SEGMENT_BYTES_MIN));
+        let keys = options.keys.clone();
+        let Recovered { groups, segments, mut usage, spares, newest } = self.recovered;
+        let failed = || OpenError::io(directory);
+        let spares =
+            Spares::start(disk.clone(), directory, spares, options.segment_bytes).map_err(failed())?;
+        let begin = |generation| {
+            begin_segment(&*disk, directory, &keys, &spares, &segments, generation, spares.first_bytes())
+        };
+        let (active, rotate) = match newest {
+            None => {
+                spares.create_first().map_err(failed())?;
+                (begin(1).map_err(failed())?, false)
+            }
+            Some((segment, end)) if end.sealed => {
+                (begin(segment.stamp.generation + 1).map_err(failed())?, false)
+            }
+            Some((found, end)) => {
+                let file = disk.open_sequential(&found.path).map_err(OpenError::io(&found.path))?;
+                let segment = Arc::new(Segment {
+                    path: found.path.clone(),
+                    stamp: found.stamp,
+                    cipher: found.cipher.clone(),
+                    file,
+                });
+                segments.insert(Arc::clone(&segment));
+                warn_if_torn(&segment.path, &end);
+                let capacity = segment.file.len().map_err(OpenError::io(&segment.path))?;
+                // The remains of a torn batch must never follow new records. And offsets are nonces: those behind the
+                // end may have been used before, by a torn write or before the disk was rolled back.
+                let rotate = end.remains || segment.stamp.is_encrypted;
+                (Active { offset: end.offset, batch: end.batch, capacity, segment, grows: false }, rotate)
+            }
+        };
+        usage.segments.entry(active.segment.stamp.generation).or_default().used = active.offset;
+        let counters = Arc::new(Counters::default());
+        counters.durable.store(active.mark().0, Relaxed);
+        let mut writer = LogWriter::new(WriterParts {
+            disk: disk.clone(),
+            directory: directory.to_owned(),
+            options,
+            groups: groups.clone(),
+            segments: segments.clone(),
+            counters: counters.clone(),
+            spares: spares.clone(),
+            active,
+            usage,
+        });
+        writer.start(rotate).map_err(failed())?;
+        let queue = worker::spawn("log", writer).map_err(failed())?;
+        Ok(Log(Arc::new(LogState { groups, segments, counters, spares, keys, queue })))
+    }
+}
+
+/// Later corruption of the last batch looks the same as a torn write, and only other replicas could tell the difference.
+fn warn_if_torn(path: &Path, end: &SegmentEnd) {
+    if end.cut_bytes > 0 {
+        let (offset, bytes) = (end.offset, end.cut_bytes);
+        tracing::warn!(path = %path.display(), offset, bytes, "truncated a torn write at the end of the log");
+    }
+}
