@@ -2,15 +2,17 @@
 
 use std::{sync::Arc, time::Duration};
 
-use meridian_node::{InitError, Keyring, LogLimits, Node, NodeOptions, Secrets};
+use meridian_node::{InitError, Keyring, LogLimits, Node, NodeOptions, Secrets, StartError};
 use meridian_raft::Timing;
 use meridian_rt::{
     Backoff, Retry,
     net::{Dialer, TcpListener},
 };
+use meridian_storage::OpenError;
 use meridian_topology::{NodeId, Zone};
 
 use super::{
+    comparisons,
     scenario::{Action, region},
     world::World,
 };
@@ -32,6 +34,13 @@ pub(super) async fn live(world: Arc<World>, host: NodeId) -> turmoil::Result {
     let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
     let next = match Node::start(options(&world, host), listener).await {
         Ok(node) => Box::pin(serve(&world, host, &node)).await,
+        Err(StartError::Storage(error)) if !matches!(error, OpenError::Io { .. }) => {
+            world.fail(Violation::new(
+                "no fault of a run makes a node refuse",
+                format!("host {host}: {error}"),
+            ));
+            Action::Kill(host)
+        }
         // Its disk may be full.
         Err(error) => {
             world.note(format!("host {host} does not start: {error}"));
@@ -53,6 +62,7 @@ async fn serve(world: &World, host: NodeId, node: &Node) -> Action {
     }
     let member = node.member().await;
     world.note(format!("host {host} is node {}", member.id));
+    comparisons::note_start(world, &member);
     world.members.lock().insert(host, Arc::clone(&member));
     if let Some(restores) = &world.restores {
         restores.attach(&member);

@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{
-    remedies,
+    comparisons, remedies,
     scenario::{CALM, Command},
     world::{World, node_on},
     writer,
@@ -80,6 +80,10 @@ pub(super) async fn work(world: Arc<World>) -> turmoil::Result {
     sleep_until(begun + CALM).await;
     let end = match Box::pin(remedies::follow(&mut operator)).await {
         Ok(()) => writer::verify(&world, &operator.router).await,
+        failed => failed,
+    };
+    let end = match end {
+        Ok(()) => comparisons::verify(&world).await,
         failed => failed,
     };
     end.unwrap_or_else(|violation| world.fail(violation));

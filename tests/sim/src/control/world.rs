@@ -14,6 +14,7 @@ use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId};
 use parking_lot::Mutex;
 
 use super::{
+    comparisons::ChecksBeforeStart,
     restores,
     scenario::{Action, Scenario},
 };
@@ -26,6 +27,7 @@ pub(super) struct World {
     pub(super) skews: BTreeMap<NodeId, Skew>,
     /// The running nodes that belong to the cluster.
     pub(super) members: Mutex<BTreeMap<NodeId, Arc<Member>>>,
+    pub(super) checks_before_start: Mutex<ChecksBeforeStart>,
     pub(super) destroyed: Mutex<BTreeSet<NodeId>>,
     pub(super) misadvertised: Mutex<Option<NodeId>>,
     /// Actions that the driver takes at its next step.
@@ -53,6 +55,7 @@ impl World {
             trace,
             skews: scenario.hosts().map(|host| (host, Skew::default())).collect(),
             members: Mutex::default(),
+            checks_before_start: Mutex::default(),
             destroyed: Mutex::default(),
             misadvertised: Mutex::default(),
             requested: Mutex::default(),
