@@ -21,7 +21,9 @@ pub(crate) struct VerifiedDirectory {
 
 /// Locks and reads the directory. It writes nothing.
 pub(crate) async fn verify(options: &NodeOptions) -> Result<VerifiedDirectory, StartError> {
-    let (disk, data, keys) = (Arc::clone(&options.disk), options.data.clone(), options.keys.clone());
+    let disk = Arc::clone(&options.disk);
+    let data = options.data.clone();
+    let keys = options.keys.clone();
     let log = log_options(options.limits);
     let spool_bytes = options.limits.spool_bytes;
     blocking::offload(move || {

@@ -113,7 +113,8 @@ impl FoundLog {
 /// Later corruption of the last batch looks the same as a torn write, and only other replicas could tell the difference.
 fn warn_if_torn(path: &Path, end: &SegmentEnd) {
     if end.cut_bytes > 0 {
-        let (offset, bytes) = (end.offset, end.cut_bytes);
+        let offset = end.offset;
+        let bytes = end.cut_bytes;
         tracing::warn!(path = %path.display(), offset, bytes, "truncated a torn write at the end of the log");
     }
 }
