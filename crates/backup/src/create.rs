@@ -147,7 +147,13 @@ impl DatabaseCopier<'_> {
                     self.store.reporter.note(&format!("{error}; retrying the copy"));
                     attempts += 1;
                 }
-                copied => return copied.map(|taken_ms| (saved, taken_ms)),
+                Err(error) => return Err(error),
+                Ok(taken_ms) => {
+                    if let Some(flaw) = saved.flaw() {
+                        self.store.reporter.note(&format!("warning: {}: {flaw}", saved.name));
+                    }
+                    return Ok((saved, taken_ms));
+                }
             }
         }
     }
@@ -191,6 +197,7 @@ impl DatabaseCopier<'_> {
             upload.finish().await
         };
         saved.sha256 = store.write_unless_stopped(stop, finish.map_err(store_failed)).await?;
+        saved.diverged = shards.iter().any(|shard| shard.diverged);
         (saved.taken, saved.bytes, saved.shards) = (timestamp(taken_ms), upload.bytes, shards);
         Ok(taken_ms)
     }

@@ -81,6 +81,16 @@ pub struct SavedDatabase {
     /// Its number in the cluster that was backed up. Absent from backups of earlier versions, like `shards`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<u32>,
+    /// Tells it from another database that has got the same number after a recovery or a rollback of the disks. 0 for
+    /// `default`, and for a database that was created before format 6.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub uid: u64,
+    /// The replicas of one of its shards differed, so the file may have wrong values.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub diverged: bool,
+    /// A restore had not finished filling it, so the file may lack keys and users.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unfinished: bool,
     /// The point in the log of each shard that the file reflects.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<SavedShard>,
@@ -96,7 +106,7 @@ pub struct SavedDatabase {
 }
 
 /// The point in a shard's log at which it was copied.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedShard {
     /// The shard's id.
     pub shard: u32,
@@ -107,6 +117,13 @@ pub struct SavedShard {
     /// The archive's timeline that has the database's changes after that entry; 0 if they were not recorded.
     #[serde(default)]
     pub timeline: u64,
+    /// The id of the log's branch that has that entry. A segment continues the copy only if it has the same id there.
+    /// 0 before format 6.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub branch: u64,
+    /// The shard's replicas differed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub diverged: bool,
     /// The database's slot version at which the shard had `slots`.
     pub slot_version: u64,
     /// The first and the last slot of each of its ranges.
@@ -115,9 +132,9 @@ pub struct SavedShard {
 
 impl From<&ShardPosition> for SavedShard {
     fn from(position: &ShardPosition) -> SavedShard {
-        let ShardPosition { shard, index, time_ms, timeline, slot_version, .. } = *position;
+        let ShardPosition { shard, index, time_ms, timeline, diverged, slot_version, .. } = *position;
         let slots = position.slots.iter().map(|range| [range.first.number(), range.last.number()]).collect();
-        SavedShard { shard: shard.0, index, time_ms, timeline, slot_version, slots }
+        SavedShard { shard: shard.0, index, time_ms, timeline, branch: 0, diverged, slot_version, slots }
     }
 }
 
@@ -214,6 +231,18 @@ impl Manifest {
 }
 
 impl SavedDatabase {
+    /// Why the copy is not good, even if its file passes the restore test. Such a copy is no base, displaces no other
+    /// copy, and is restored only by the name of its backup.
+    pub fn flaw(&self) -> Option<&'static str> {
+        if self.diverged {
+            Some("the replicas of its shard have diverged, so the copy may have wrong values")
+        } else if self.unfinished {
+            Some("a restore has not finished filling it, so the copy may lack keys")
+        } else {
+            None
+        }
+    }
+
     /// Whether all its shards were recording its changes for the archive.
     pub(crate) fn is_archived(&self) -> bool {
         !self.shards.is_empty() && self.shards.iter().all(|shard| shard.timeline != 0)
@@ -222,6 +251,11 @@ impl SavedDatabase {
     pub(crate) fn damaged(&self, backup: &str, reason: String) -> BackupError {
         BackupError::Damaged { backup: backup.to_owned(), file: self.file.clone(), reason }
     }
+}
+
+/// Whether a field is left out of the JSON.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// A Unix time in milliseconds in RFC 3339, to the second.

@@ -56,6 +56,8 @@ pub struct ShardPosition {
     pub time_ms: u64,
     /// The archive's timeline that has the database's changes after that entry; 0 if they are not recorded.
     pub timeline: u64,
+    /// Whether the consistency check had found that the shard's replicas differ.
+    pub diverged: bool,
     /// The database's slot version at which the shard had `slots`.
     pub slot_version: u64,
     /// The slots that were copied from the shard.
@@ -189,8 +191,9 @@ impl Router {
         });
         let mut rest =
             copies::Client::new(channel, MessageLimits::DEFAULT).copy(requests).await?.into_inner();
-        let CopyResponse { libraries, rdb_version, index, time_ms, timeline, .. } = answer(&mut rest).await?;
-        let position = ShardPosition { shard, index, time_ms, timeline, slot_version, slots };
+        let CopyResponse { libraries, rdb_version, index, time_ms, timeline, diverged, .. } =
+            answer(&mut rest).await?;
+        let position = ShardPosition { shard, index, time_ms, timeline, diverged, slot_version, slots };
         Ok(PausedShard { go_on, libraries, rdb_version, position, rest })
     }
 }

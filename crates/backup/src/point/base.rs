@@ -15,9 +15,9 @@ pub(crate) struct Base {
 }
 
 impl Base {
-    /// `None` unless all shards of the copy were recording it.
+    /// `None` unless all shards of the copy were recording it, and it has no [flaw](SavedDatabase::flaw).
     pub(crate) fn new(name: &str, manifest: &Manifest, saved: &SavedDatabase) -> Option<Base> {
-        let id = saved.id.filter(|_| saved.is_archived())?;
+        let id = saved.id.filter(|_| saved.is_archived() && saved.flaw().is_none())?;
         let manifest = Manifest {
             databases: vec![saved.clone()],
             missing: Vec::new(),

@@ -85,6 +85,7 @@ impl Copies for ExportHandler {
             index,
             time_ms,
             timeline,
+            diverged: copy.has_diverged(),
             rdb_version: copy.rdb_version().into(),
             libraries: copy.take_libraries().into_iter().map(Into::into).collect(),
             ..CopyResponse::default()

@@ -81,6 +81,11 @@ impl Export {
         (self.copying.index, self.copying.time_ms, self.copying.timeline)
     }
 
+    /// Whether the shard's replicas are known to differ.
+    pub(crate) fn has_diverged(&self) -> bool {
+        !self.shard.verdict().quarantined.is_empty()
+    }
+
     /// Takes the source code of the database's function libraries.
     pub(crate) fn take_libraries(&mut self) -> Vec<Vec<u8>> {
         std::mem::take(&mut self.copying.libraries)

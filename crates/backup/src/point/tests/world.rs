@@ -327,6 +327,7 @@ impl World {
                 timeline: *timeline,
                 slot_version: 1 + u64::from(self.is_spread),
                 slots: vec![[slots.first(), slots.last()].map(|slot| slot.unwrap().number())],
+                ..SavedShard::default()
             });
         }
         let mut writer = RdbWriter::new(14);
