@@ -129,6 +129,13 @@ groups:
           summary: "the disk of node {{ $labels.node }} is full"
 
       # The meta leader reports the problems of backups, and the aggregation carries an alert over to the next leader.
+      - alert: MeridianBackupDestinationLost
+        expr: max by (job, problem) (meridian_backup_problem{problem="destination_lost"}) == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "the destination of backups is not mounted, was emptied or cannot be reached"
+
       - alert: MeridianBackupTooOld
         expr: max by (job, database, problem) (meridian_backup_problem{problem="too_old"}) == 1
         for: 5m

@@ -311,6 +311,18 @@ tests:
           - { value: 1, labels: 'ALERTS{alertname="MeridianOverBudget", alertstate="firing", job="meridian", severity="warning", database="shop"}' }
       - { eval_time: 4m, expr: 'ALERTS{alertname="MeridianOverBudget", alertstate="firing"}' }
 
+  - name: the destination of backups is lost
+    interval: 1m
+    input_series:
+      - { series: 'meridian_backup_problem{job="meridian", instance="a", database="shop", problem="destination_lost"}', values: _ 1x2 stale }
+    promql_expr_test:
+      - { eval_time: 2m, expr: 'ALERTS{alertname="MeridianBackupDestinationLost", alertstate="firing"}' }
+      - eval_time: 3m
+        expr: 'ALERTS{alertname="MeridianBackupDestinationLost", alertstate="firing"}'
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="MeridianBackupDestinationLost", alertstate="firing", job="meridian", severity="critical", problem="destination_lost"}' }
+      - { eval_time: 4m, expr: 'ALERTS{alertname="MeridianBackupDestinationLost", alertstate="firing"}' }
+
   - name: an archive lags
     interval: 1m
     input_series:

@@ -3,6 +3,8 @@
 //!
 //! A database that fails does not discard the others: the manifest names it as missing. The manifest follows the tests, so
 //! it says which copies are good, and pruning needs nothing else.
+//!
+//! An *extra* job is due only because some databases have no base. It copies those alone, and prunes nothing.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,6 +14,7 @@ use meridian_rt::{Backoff, Retry, clock::wall_ms};
 use meridian_topology::{
     BackupJob, BackupOutcome, BackupResult, ClusterMap, DatabaseId, ListedDatabase, TestedBackup,
 };
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -21,12 +24,15 @@ use crate::{
     manifest::{MANIFEST_FILE, timestamp},
     name::scheduled_name,
     point::compare::test_archives,
-    prune,
+    prune::{prune_after_job, ranges_of},
     restore_test::test_restore,
 };
 
 /// A shard gives a copy up once it retains this many bytes for it, or a quarter of the database's size if that is more.
 const RETAINED_BYTES_MAX: u64 = 256 << 20;
+/// A cluster that is no larger than this is always copied whole: that costs next to nothing, and renews every base.
+const SMALL_BYTES_MAX: u64 = 1 << 20;
+const SMALL_DATABASES_MAX: usize = 8;
 /// How often, and at which intervals, a copy is begun until its shards record the database's changes.
 const RECORDING_ATTEMPTS: u32 = 12;
 const RECORDING_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(250));
@@ -110,8 +116,11 @@ struct JobRun<'j> {
 
 impl JobRun<'_> {
     async fn run(&self, databases: &[ListedDatabase]) -> BackupOutcome {
-        let mut outcome = BackupOutcome { job: self.job.number, ..BackupOutcome::default() };
-        match Box::pin(self.back_up(databases)).await {
+        let begun = Instant::now();
+        let only = self.only_due(databases);
+        let mut outcome =
+            BackupOutcome { job: self.job.number, is_extra: only.is_some(), ..BackupOutcome::default() };
+        match Box::pin(self.back_up(databases, only.as_deref())).await {
             Ok(results) => outcome.databases = results,
             Err(error) => outcome.error = Some(error.to_string()),
         }
@@ -122,18 +131,37 @@ impl JobRun<'_> {
         let test = Box::pin(test_archives(self.store, self.map, &name, &mut outcome.databases));
         // Without the test's result in the manifest, pruning could take a backup for dispensable that is not.
         let pruned = match interruptible(self.stop, test).await {
-            Ok(()) => self.prune().await.map_err(|error| format!("pruning: {error}")),
+            Ok(()) => self
+                .prune(only.as_deref(), begun.elapsed())
+                .await
+                .map_err(|error| format!("pruning: {error}")),
             Err(error) => Err(format!("the test of the archive: {error}")),
         };
         match pruned {
-            Ok(pruned) => outcome.ranges = pruned.ranges,
+            Ok(pruned) => {
+                outcome.error = pruned.error().map(|error| format!("pruning: {error}"));
+                outcome.ranges = pruned.ranges;
+            }
             Err(error) => outcome.error = Some(error),
         }
         outcome
     }
 
-    async fn prune(&self) -> Result<Pruned, BackupError> {
-        let pruned = interruptible(self.stop, Box::pin(prune(self.store, self.map, false))).await?;
+    /// The databases that an extra job copies; `None` for any other job.
+    fn only_due(&self, databases: &[ListedDatabase]) -> Option<Vec<DatabaseId>> {
+        let bytes: u64 = databases.iter().map(|listed| listed.memory_bytes).sum();
+        self.map
+            .backups
+            .only_due()
+            .filter(|_| databases.len() > SMALL_DATABASES_MAX || bytes > SMALL_BYTES_MAX)
+    }
+
+    /// Prunes, or with `only` just finds the ranges of those databases.
+    async fn prune(&self, only: Option<&[DatabaseId]>, took: Duration) -> Result<Pruned, BackupError> {
+        if let Some(only) = only {
+            return interruptible(self.stop, Box::pin(ranges_of(self.store, self.map, only))).await;
+        }
+        let pruned = interruptible(self.stop, prune_after_job(self.store, self.map, took)).await?;
         let reporter = &self.store.reporter;
         pruned.backups.iter().for_each(|name| reporter.note(&format!("pruned the backup {name}")));
         if pruned.segments > 0 {
@@ -146,17 +174,26 @@ impl JobRun<'_> {
     async fn back_up(
         &self,
         databases: &[ListedDatabase],
+        only: Option<&[DatabaseId]>,
     ) -> Result<BTreeMap<DatabaseId, BackupResult>, BackupError> {
         let JobRun { store, source, map, job, stop } = *self;
         let name = scheduled_name(map.cluster, job);
-        let mut manifest =
-            Manifest { scheduled_ms: Some(job.begun_ms), ..Manifest::begin(map.cluster.to_string()) };
+        let mut manifest = Manifest {
+            scheduled_ms: Some(job.begun_ms),
+            extra: only.is_some(),
+            ..Manifest::begin(map.cluster.to_string())
+        };
         let mut copier =
             DatabaseCopier { store, source, backup: &name, keys: None, throttle: ByteThrottle::new(0), stop };
         copier.begin(&mut manifest, self.check_key()?).await?;
         store.create_private_folder(&name)?;
         let mut results = BTreeMap::new();
         for listed in databases {
+            if only.is_some_and(|only| !only.contains(&listed.id)) {
+                // A reader that does not know extra backups then refuses to take this one for the whole cluster.
+                manifest.missing.push(listed.database.name.clone());
+                continue;
+            }
             let result = Box::pin(self.copy_and_test(&mut copier, listed, &mut manifest)).await;
             if stop.is_cancelled() {
                 return Err(store.discard(&name, BackupError::Interrupted).await);
@@ -203,7 +240,11 @@ impl JobRun<'_> {
         listed: &ListedDatabase,
         manifest: &mut Manifest,
     ) -> Option<BackupResult> {
-        let copied = copier.copy(listed, &listed.database.name).await;
+        // The upload of a file would create a folder that is no longer there.
+        let copied = match interruptible(self.stop, self.store.check_marker()).await {
+            Ok(()) => copier.copy(listed, &listed.database.name).await,
+            Err(error) => Err(error),
+        };
         // Its shards may have freed its keys before the snapshot, which would then displace its last good copy.
         if self.source.is_dropped(listed).await {
             return None;
@@ -215,6 +256,10 @@ impl JobRun<'_> {
                 return Some(BackupResult::CopyFailed(error.to_string()));
             }
         };
+        if let Some(flaw) = saved.flaw() {
+            manifest.databases.push(saved);
+            return Some(BackupResult::TestFailed(flaw.to_owned()));
+        }
         let stopwatch = self.store.pace.stopwatch();
         let result = match interruptible(self.stop, test_restore(self.store, copier.backup, &saved)).await {
             Ok(_) => {
@@ -235,4 +280,4 @@ impl JobRun<'_> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

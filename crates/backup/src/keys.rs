@@ -15,7 +15,7 @@ use crate::{
     encryption::{Decryptor, Encryptor, USERS},
 };
 
-const KEYS_FOLDER: &str = "keys";
+pub(crate) const KEYS_FOLDER: &str = "keys";
 
 /// A data key, and the name of its object.
 #[derive(Clone)]

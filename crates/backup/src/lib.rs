@@ -43,12 +43,12 @@ pub use manifest::{
 pub use point::{DatabaseEvent, EventId, EventKind, PointInTime, RestorePoint, keys_at, list_events};
 pub use probe::probe;
 pub use progress::{BackupEvent, BackupReporter};
-pub use prune::{Pruned, prune, while_protected};
+pub use prune::{Pruned, Surveyor, check_destination, prune, while_protected};
 pub use restore::{
     ExistingKeys, KeySource, Restore, RestoreCounts, RestoreOptions, RestoreTask, RestoredDatabase,
     RestoredUsers,
 };
-pub use store::{BackupState, BackupStore, ListedBackup, RETRY_TIMEOUT_MAX, StoredBackup};
+pub use store::{BackupState, BackupStore, Damage, ListedBackup, RETRY_TIMEOUT_MAX, StoredBackup};
 pub use throttle::ByteThrottle;
 pub use time::{format_time, parse_time};
 pub use verify::{export, verify};

@@ -57,6 +57,9 @@ pub struct Manifest {
     /// The databases that a scheduled backup lacks, because they could not be copied.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
+    /// Its job has copied only the databases that had no base for the archive. The others are listed in `missing`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub extra: bool,
 }
 
 /// The manifest's entry for one database.
@@ -197,6 +200,7 @@ impl Manifest {
             databases: Vec::new(),
             scheduled_ms: None,
             missing: Vec::new(),
+            extra: false,
         }
     }
 

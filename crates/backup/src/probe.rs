@@ -4,18 +4,21 @@ use meridian_proto::admin::{ProbeBackupsRequest, ProbeStep};
 
 use crate::{BackupError, BackupStore};
 
-/// Takes one step. All nodes must have finished a step before any takes the next.
+/// Takes one step, and returns whether it has looked for the marker in vain. All nodes must have finished a step before
+/// any takes the next.
 ///
 /// # Errors
 /// If a request fails, or the probe of another node is not there.
 #[meridian_rt::boxed(?Send)]
-pub async fn probe(store: &BackupStore, request: &ProbeBackupsRequest) -> Result<(), BackupError> {
+pub async fn probe(store: &BackupStore, request: &ProbeBackupsRequest) -> Result<bool, BackupError> {
     let name = |node: u64| format!("probe.{:016x}.{node}", request.probe);
     let own = name(request.node);
     match request.step() {
         ProbeStep::Unspecified => Err(BackupError::Invalid("the step of the probe is not known".to_owned())),
-        ProbeStep::Write => store.put(&[&own], own.clone().into_bytes()).await,
-        ProbeStep::Delete => store.delete(&[&own]).await,
+        ProbeStep::FindMarker => Ok(!store.has_marker(request.marker).await?),
+        ProbeStep::WriteMarker => store.write_marker(request.marker).await.map(|()| false),
+        ProbeStep::Write => store.put(&[&own], own.clone().into_bytes()).await.map(|()| false),
+        ProbeStep::Delete => store.delete(&[&own]).await.map(|()| false),
         ProbeStep::Read => {
             let listed = store.objects_in(&[]).await?;
             for node in &request.nodes {
@@ -27,7 +30,7 @@ pub async fn probe(store: &BackupStore, request: &ProbeBackupsRequest) -> Result
                     return Err(store.error_at("", reason));
                 }
             }
-            Ok(())
+            Ok(false)
         }
     }
 }

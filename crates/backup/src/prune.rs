@@ -3,7 +3,11 @@
 //! A restore writes a marker and then checks the manifest. Pruning deletes the manifest and then checks the markers. So
 //! either the restore fails before it has written anything, or its files stay.
 
+mod inventory;
+mod ledger;
+mod links;
 mod retention;
+mod survey;
 mod window;
 
 use std::{
@@ -17,12 +21,15 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     BackupError, BackupState, BackupStore, ListedBackup, SavedDatabase, StoredBackup,
-    manifest::MANIFEST_FILE, name::BackupName, point::base::Base, store::CLEANUP_TIMEOUT,
+    manifest::MANIFEST_FILE, point::catalog::Catalog, store::CLEANUP_TIMEOUT,
 };
-use retention::Candidate;
+use inventory::Inventory;
+use ledger::Ledger;
+pub use survey::{Surveyor, check_destination};
 use window::Window;
 
-/// A marker is the empty object `restoring.BACKUP.EXPIRY`, with its expiry in Unix milliseconds.
+/// A marker is the empty object `restoring.BACKUP.EXPIRY`, with its expiry in Unix milliseconds by the clock of the
+/// restore's machine. Only earlier versions go by that expiry. This one counts from when a job has first seen the marker.
 const MARKER_PREFIX: &str = "restoring.";
 const MARKER_LIFETIME_MS: u64 = 3_600_000;
 const MARKER_RENEWAL: Duration = Duration::from_secs(600);
@@ -36,103 +43,170 @@ pub struct Pruned {
     pub segments: usize,
     /// For each archived database that has a base, the latest times without a gap that are left.
     pub ranges: BTreeMap<DatabaseId, RestorableRange>,
+    /// The number of steps that have failed without stopping the others, and the first error.
+    failures: Option<(usize, String)>,
+}
+
+impl Pruned {
+    /// Why something is left that should have been deleted.
+    pub fn error(&self) -> Option<String> {
+        self.failures.as_ref().map(|(count, first)| match count {
+            1 => first.clone(),
+            _ => format!("{count} objects are left, such as {first}"),
+        })
+    }
+
+    /// Whether a step has succeeded. Notes its error otherwise.
+    fn succeeds(&mut self, step: Result<(), BackupError>) -> bool {
+        let Err(error) = step else { return true };
+        self.failures.get_or_insert_with(|| (0, error.to_string())).0 += 1;
+        false
+    }
 }
 
 /// Deletes the backups and segments of the map's cluster that its schedule does not keep. With `dry_run`, only finds
-/// them. Manual backups, and those that cannot be read, are never deleted.
+/// them. Manual backups, and those that cannot be read, are never deleted. Damage is reported as a note first.
 ///
 /// # Errors
-/// If the cluster has no schedule, or the store fails. A backup that is then partly deleted has no manifest.
+/// If the cluster has no schedule, or the destination cannot be examined. A failed deletion stops no other, and is
+/// reported by [`Pruned::error`]. A backup that is partly deleted has no manifest.
 #[meridian_rt::boxed(?Send)]
 pub async fn prune(store: &BackupStore, map: &ClusterMap, dry_run: bool) -> Result<Pruned, BackupError> {
-    let no_schedule =
-        || BackupError::Invalid("no backups are scheduled, so there is nothing to prune".to_owned());
-    let schedule = map.backups.schedule.as_ref().ok_or_else(no_schedule)?;
-    let keep = schedule.keep;
-    let mut names = store.names().await?;
-    names.retain(|name| job_of(name, map).is_some());
-    names.sort_by_key(|name| job_of(name, map));
-    let listed = store.states(names).await;
-    let mut bases = Base::all(&listed);
-    bases.retain(|base| base.cluster() == map.cluster.to_string());
-    // The segments of such a backup may be needed, and it does not say which they are.
-    let has_unreadable = listed.iter().any(|one| matches!(one.state, BackupState::Unreadable(_)));
-    let candidates: Vec<Candidate> =
-        listed.into_iter().filter_map(|one| candidate(store, map, one)).collect();
-    let existing = map.backups.databases.keys().copied().collect();
-    let end_ms = candidates.iter().rfind(|backup| backup.is_complete).map_or(0, |backup| backup.time_ms);
-    // An archive that was switched off expires like a dropped database.
-    let length_ms = schedule.archive_ms.unwrap_or(keep.finest_span_ms());
-    let window = Box::pin(Window::examine(store, map, &bases, (end_ms, length_ms))).await?;
-    let (mut protected, stale_markers) = markers(store).await?;
-    protected.extend(window.backups.iter().cloned());
-    // `backup status` names these, until the outcome of a newer job is recorded.
-    protected.extend(
-        map.backups.databases.values().filter_map(|record| Some(record.tested.as_ref()?.name.clone())),
-    );
-    let mut pruned = Vec::new();
-    for name in
-        retention::expired(&candidates, keep, &existing).into_iter().filter(|name| !protected.contains(*name))
-    {
-        if !dry_run {
-            store.delete(&[name, MANIFEST_FILE]).await?;
-            if markers(store).await?.0.contains(name) {
-                continue;
-            }
-            store.remove(name).await?;
-        }
-        pruned.push(name.to_owned());
-    }
-    for marker in stale_markers.iter().filter(|_| !dry_run) {
-        store.delete(&[marker]).await?;
-    }
-    let segments = if has_unreadable { 0 } else { Box::pin(window.delete_segments(store, dry_run)).await? };
-    Ok(Pruned { backups: pruned, segments, ranges: window.ranges })
+    Box::pin(run(store, map, dry_run, None)).await
 }
 
-/// `None` for a job that the map does not know. A cluster whose disks were rolled back uses numbers again, and the backups
-/// from before must not pass for newer than its own.
-fn job_of(name: &str, map: &ClusterMap) -> Option<u64> {
-    BackupName::parse(name)?.job_of(map.cluster).filter(|job| *job <= map.backups.last_job)
-}
-
-/// `None` for a backup that must be left alone.
-fn candidate(
+/// As [`prune`], at the end of a job that has taken this long. Only a job writes the [`Ledger`].
+pub(crate) async fn prune_after_job(
     store: &BackupStore,
     map: &ClusterMap,
-    ListedBackup { name, state }: ListedBackup,
-) -> Option<Candidate> {
-    let job = job_of(&name, map)?;
-    let (manifest, is_complete) = match state {
-        BackupState::Complete(manifest) => (manifest, true),
-        BackupState::Damaged(manifest, _) => (manifest, false),
-        BackupState::Incomplete => return Some(Candidate { name, job, ..Candidate::default() }),
-        BackupState::Unreadable(reason) => {
-            store.reporter.note(&format!("the backup {name} is not pruned, nor is the archive: {reason}"));
-            return None;
-        }
-    };
-    let time_ms = manifest.scheduled_ms.filter(|_| manifest.cluster == map.cluster.to_string())?;
-    let copies = manifest
-        .databases
-        .iter()
-        .map(|saved| Some((DatabaseId(saved.id?), is_complete && saved.test_ms.is_some())));
-    Some(Candidate { name, job, time_ms, is_complete, copies: copies.collect::<Option<_>>()? })
+    took: Duration,
+) -> Result<Pruned, BackupError> {
+    Box::pin(run(store, map, false, Some(took))).await
 }
 
-/// The backups that restores are reading, and the markers that have expired.
-async fn markers(store: &BackupStore) -> Result<(BTreeSet<String>, Vec<String>), BackupError> {
-    let mut protected = BTreeSet::new();
-    let mut stale = Vec::new();
-    for marker in store.objects_in(&[]).await? {
-        let parts = marker.strip_prefix(MARKER_PREFIX).and_then(|rest| rest.split_once('.'));
-        match parts.and_then(|(backup, expiry)| Some((backup, expiry.parse::<u64>().ok()?))) {
-            Some((backup, expires_ms)) if expires_ms > wall_ms() => drop(protected.insert(backup.to_owned())),
-            Some(_) => stale.push(marker),
-            None => {}
+/// The restorable ranges of these databases. Deletes nothing.
+pub(crate) async fn ranges_of(
+    store: &BackupStore,
+    map: &ClusterMap,
+    databases: &[DatabaseId],
+) -> Result<Pruned, BackupError> {
+    let inventory = Inventory::take(store, map, Duration::ZERO).await?;
+    let catalog = Catalog::list(store, &map.cluster.to_string()).await?;
+    let ranges = Window::examine(store, &catalog, &inventory, |id| databases.contains(&id)).await?.ranges;
+    Ok(Pruned { ranges, ..Pruned::default() })
+}
+
+async fn run(
+    store: &BackupStore,
+    map: &ClusterMap,
+    dry_run: bool,
+    job_took: Option<Duration>,
+) -> Result<Pruned, BackupError> {
+    let inventory = Inventory::take(store, map, job_took.unwrap_or_default()).await?;
+    report_damage(store, &inventory.listed);
+    let catalog = Catalog::list(store, &map.cluster.to_string()).await?;
+    let mut window = Window::examine(store, &catalog, &inventory, |_| true).await?;
+    let markers: Vec<String> = markers(store).await?.into_iter().map(|(marker, _)| marker).collect();
+    let restores = Restores::new(&inventory, &markers);
+    let mut pruned = Pruned { ranges: std::mem::take(&mut window.ranges), ..Pruned::default() };
+    if let Some((took, (newest, _))) = job_took.zip(inventory.newest()) {
+        let before = &inventory.ledger;
+        let end_ms = inventory.end_ms.max(before.end_ms);
+        let seen_ms =
+            |marker: &String| before.markers.get(marker).copied().unwrap_or(end_ms + took.as_millis() as u64);
+        let markers = markers.iter().map(|marker| (marker.clone(), seen_ms(marker))).collect();
+        let ledger =
+            Ledger { backup: newest.to_owned(), end_ms, markers, links: std::mem::take(&mut window.links) };
+        pruned.succeeds(ledger.write(store, map.cluster).await);
+    }
+    let read = restores.backups(store).await?;
+    for name in
+        expired(&inventory).into_iter().filter(|name| !window.backups.contains(name) && !read.contains(name))
+    {
+        if !dry_run {
+            let is_unlisted = pruned.succeeds(store.delete(&[&name, MANIFEST_FILE]).await);
+            if !is_unlisted
+                || restores.backups(store).await?.contains(&name)
+                || !pruned.succeeds(store.remove(&name).await)
+            {
+                continue;
+            }
+        }
+        pruned.backups.push(name);
+    }
+    for marker in restores.stale.iter().filter(|_| !dry_run) {
+        pruned.succeeds(store.delete(&[marker]).await);
+    }
+    // The segments of an unreadable backup may be needed, and it does not say which they are.
+    if inventory.unreadable().is_empty() {
+        let deleted = Box::pin(window.delete_segments(store, &restores, dry_run, &mut pruned)).await;
+        pruned.succeeds(deleted);
+    }
+    Ok(pruned)
+}
+
+fn report_damage(store: &BackupStore, listed: &[ListedBackup]) {
+    for ListedBackup { name, state } in listed {
+        match state {
+            BackupState::Damaged(_, damage) => {
+                store.reporter.note(&format!("warning: the backup {name} is damaged: {damage}"))
+            }
+            BackupState::Unreadable(reason) => {
+                store
+                    .reporter
+                    .note(&format!("the backup {name} is not pruned, nor is the archive: {reason}"));
+            }
+            BackupState::Complete(_) | BackupState::Incomplete => {}
         }
     }
-    Ok((protected, stale))
+}
+
+/// The names of the backups that retention does not keep, the oldest first.
+fn expired(inventory: &Inventory<'_>) -> Vec<String> {
+    let records = &inventory.map.backups.databases;
+    let existing = inventory.existing();
+    // A damaged copy takes no older one's place, and expires no earlier than if it were intact.
+    let [mut expired, if_intact] = [true, false].map(|sees_damage| {
+        let candidates = inventory.candidates(sees_damage);
+        let expired = retention::expired(&candidates, inventory.schedule.keep, &existing, inventory.end_ms);
+        expired.into_iter().map(str::to_owned).collect::<Vec<_>>()
+    });
+    let mut protected = inventory.backups_of(&inventory.diverged());
+    // `backup status` names these, until the outcome of a newer job is recorded.
+    protected.extend(records.values().filter_map(|record| Some(record.tested.as_ref()?.name.clone())));
+    expired.retain(|name| if_intact.contains(name) && !protected.contains(name));
+    expired
+}
+
+/// The markers of restores, each with the name of its backup.
+async fn markers(store: &BackupStore) -> Result<Vec<(String, String)>, BackupError> {
+    let parse = |marker: String| {
+        let (backup, expiry) = marker.strip_prefix(MARKER_PREFIX)?.split_once('.')?;
+        let backup = expiry.parse::<u64>().is_ok().then(|| backup.to_owned())?;
+        Some((marker, backup))
+    };
+    Ok(store.objects_in(&[]).await?.into_iter().filter_map(parse).collect())
+}
+
+/// Tells the markers of running restores from those that a killed one has left. A restore keeps writing new ones.
+struct Restores {
+    stale: BTreeSet<String>,
+}
+
+impl Restores {
+    fn new(inventory: &Inventory<'_>, markers: &[String]) -> Restores {
+        let is_stale = |marker: &&String| {
+            let seen_ms = inventory.ledger.markers.get(*marker);
+            seen_ms.is_some_and(|seen_ms| inventory.end_ms.saturating_sub(*seen_ms) > MARKER_LIFETIME_MS)
+        };
+        Restores { stale: markers.iter().filter(is_stale).cloned().collect() }
+    }
+
+    /// The names of the backups that are being read now.
+    async fn backups(&self, store: &BackupStore) -> Result<BTreeSet<String>, BackupError> {
+        let markers = markers(store).await?.into_iter();
+        Ok(markers.filter(|(marker, _)| !self.stale.contains(marker)).map(|(_, backup)| backup).collect())
+    }
 }
 
 /// Runs `work` while a marker keeps pruning away from a backup and the segments after it. Without the permission to write there, `work`
@@ -162,7 +236,7 @@ pub async fn while_protected<T>(
     };
     for marker in &written {
         if !matches!(timeout(CLEANUP_TIMEOUT, store.delete(&[marker])).await, Ok(Ok(()))) {
-            store.reporter.note(&format!("{marker} could not be deleted; it expires within an hour"));
+            store.reporter.note(&format!("{marker} could not be deleted; pruning removes it later"));
         }
     }
     outcome

@@ -1,5 +1,7 @@
 //! The destination of backups: a folder or an S3 bucket, behind the same operations.
 
+mod damage;
+mod marker;
 mod objects;
 mod s3;
 mod upload;
@@ -18,13 +20,14 @@ use meridian_cipher::MasterKeys;
 use object_store::{
     Error, ObjectStore, ObjectStoreExt, PutMode, local::LocalFileSystem, path::Path as ObjectPath,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    BackupError, BackupReporter, Manifest, error::interruptible, manifest::MANIFEST_FILE, name::BackupName,
-    pace::Pace,
+    BackupError, BackupReporter, Manifest, SavedDatabase, error::interruptible, manifest::MANIFEST_FILE,
+    name::BackupName, pace::Pace,
 };
+pub use damage::Damage;
 pub use s3::RETRY_TIMEOUT_MAX;
 pub(crate) use upload::FileUpload;
 
@@ -32,7 +35,7 @@ const S3: &str = "s3://";
 /// The longest prefix, in bytes. Keys of S3 have 1024 at most.
 const PREFIX_BYTES_MAX: usize = 900;
 /// An empty object that is written first in S3, where unfinished uploads are not listed.
-const MARKER_FILE: &str = "begun";
+const BEGUN_FILE: &str = "begun";
 /// The size of one range request.
 const READ_BYTES: u64 = 8 << 20;
 const READS_IN_FLIGHT: usize = 2;
@@ -40,6 +43,8 @@ const READS_IN_FLIGHT: usize = 2;
 const MANIFESTS_IN_FLIGHT: usize = 8;
 /// How long each step of cleaning up after a failure may take: the outage that caused it may last.
 pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
+/// A deletion that takes longer to fail was retried: the store is away, and has not refused this one object.
+pub(crate) const REFUSAL_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A folder or a prefix of a bucket that holds backups.
 #[derive(Debug)]
@@ -51,6 +56,8 @@ pub struct BackupStore {
     prefix: ObjectPath,
     /// `None` for a bucket.
     folder: Option<PathBuf>,
+    /// The id of the marker without which nothing is written.
+    marker: Option<u64>,
     pub(crate) master_keys: Option<MasterKeys>,
     pub(crate) reporter: BackupReporter,
     pub(crate) pace: Pace,
@@ -95,8 +102,8 @@ pub struct ListedBackup {
 pub enum BackupState {
     /// All of its files are there, with their sizes.
     Complete(Manifest),
-    /// A file is missing or has another size, as the text says.
-    Damaged(Manifest, String),
+    /// The files of some databases are missing or have another size. The others are not affected.
+    Damaged(Manifest, Damage),
     /// Its manifest or its listing cannot be read, for this reason.
     Unreadable(String),
     /// It has no manifest.
@@ -148,6 +155,7 @@ impl BackupStore {
             prefix: ObjectPath::default(),
             pace: Pace::default(),
             folder: Some(PathBuf::from(destination)),
+            marker: None,
             master_keys: None,
             reporter,
         })
@@ -182,6 +190,7 @@ impl BackupStore {
             objects,
             prefix,
             folder: None,
+            marker: None,
             master_keys: None,
             reporter,
             pace: Pace::default(),
@@ -243,7 +252,7 @@ impl BackupStore {
         let Some(manifest) = self.manifest(backup).await? else { return Ok(BackupState::Incomplete) };
         let listed = self.objects.list_with_delimiter(Some(&self.path(&[backup]))).await;
         let files = listed.map_err(|error| root_cause(&error))?.objects;
-        let damage = manifest.databases.iter().find_map(|saved| {
+        let damage = |saved: &SavedDatabase| {
             let path = self.path(&[backup, &saved.file]);
             match files.iter().find(|file| file.location == path) {
                 Some(file) if file.size == saved.bytes => None,
@@ -252,11 +261,8 @@ impl BackupStore {
                 }
                 None => Some(format!("{} is missing", saved.file)),
             }
-        });
-        Ok(match damage {
-            Some(why) => BackupState::Damaged(manifest, why),
-            None => BackupState::Complete(manifest),
-        })
+        };
+        Ok(BackupState::Complete(manifest).with_damage(damage))
     }
 
     /// The manifest of a backup; `None` if it has none. The error says why it cannot be read.
@@ -290,6 +296,9 @@ impl BackupStore {
         }
         for name in self.names().await?.into_iter().rev() {
             match self.manifest(&name).await {
+                Ok(Some(manifest)) if manifest.extra => self.reporter.note(&format!(
+                    "the backup {name} is skipped: it has only databases that were new"
+                )),
                 Ok(Some(manifest)) => return Ok(StoredBackup { name, manifest }),
                 Ok(None) => self.reporter.note(&format!(
                     "the backup {name} is skipped: it has no manifest, so it was interrupted or is being written"
@@ -322,11 +331,12 @@ impl BackupStore {
     /// # Errors
     /// If the name is taken, or the destination cannot be written.
     pub(crate) async fn begin(&self, backup: &str) -> Result<(), BackupError> {
+        self.check_marker().await?;
         let taken = || BackupError::NameTaken(backup.to_owned());
         if let Some(folder) = &self.folder {
             return if folder.join(backup).exists() { Err(taken()) } else { Ok(()) };
         }
-        let marker = self.path(&[backup, MARKER_FILE]);
+        let marker = self.path(&[backup, BEGUN_FILE]);
         // Uses GET, because the response to HEAD has no body with the error code.
         let mode = match self.objects.get(&marker).await {
             Ok(_) => return Err(taken()),
@@ -344,6 +354,7 @@ impl BackupStore {
 
     /// Creates the folder of a backup for its owner alone: a node's umask may let others read its files.
     pub(crate) fn create_private_folder(&self, backup: &str) -> Result<(), BackupError> {
+        self.check_folder()?;
         let created = self
             .folder
             .iter()
@@ -383,7 +394,7 @@ impl BackupStore {
         }
     }
 
-    /// Removes all files of a backup.
+    /// Removes all files of a backup. In a bucket, a file that cannot be deleted keeps no other.
     ///
     /// # Errors
     /// If files may be left.
@@ -396,10 +407,17 @@ impl BackupStore {
                 _ => Ok(()),
             };
         }
+        let mut outcome = Ok(());
         for file in self.objects_in(&[backup]).await? {
-            self.delete(&[backup, &file]).await?;
+            let begun = Instant::now();
+            let deleted = self.delete(&[backup, &file]).await;
+            let is_outage = deleted.is_err() && begun.elapsed() >= REFUSAL_TIME_MAX;
+            outcome = outcome.and(deleted);
+            if is_outage {
+                break;
+            }
         }
-        Ok(())
+        outcome
     }
 
     /// The size of a file in bytes, and a stream of its chunks.

@@ -52,7 +52,7 @@ enum BackupVerb {
     Events(events::EventsArguments),
     /// Restore databases from a backup, or one database to a point in time
     Restore(restore::RestoreArguments),
-    /// Let the cluster make, test and prune backups by itself. Replaces the current schedule, and begins a backup
+    /// Let the cluster make, test and prune backups by itself. Sets or changes the schedule, and begins a backup
     Schedule(schedule::ScheduleArguments),
     /// Remove the schedule. Existing backups are kept
     Unschedule(ClusterTarget),

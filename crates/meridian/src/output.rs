@@ -1,7 +1,7 @@
 //! Writes to standard output and standard error, and formats tables, lists and sizes.
 
 use std::{
-    io::{self, Write},
+    io::{self, IsTerminal, Write},
     time::Duration,
 };
 
@@ -38,7 +38,7 @@ pub(crate) fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
 /// As [`print()`].
 pub(crate) fn print_screen(text: &str) -> Result<(), Failure> {
     const CLEAR: &str = "\x1b[H\x1b[2J";
-    print(&format!("{}{text}", if io::IsTerminal::is_terminal(&io::stdout()) { CLEAR } else { "" }))
+    print(&format!("{}{text}", if io::stdout().is_terminal() { CLEAR } else { "" }))
 }
 
 /// Prints a failure to standard error.
@@ -57,6 +57,23 @@ pub(crate) fn help(text: &str) {
 pub(crate) fn note(line: &str) {
     // A failure of standard error cannot be reported anywhere.
     let _ = writeln!(io::stderr().lock(), "meridian: {}", printable(line.as_bytes()));
+}
+
+/// Asks whether to continue, if there is a terminal. Blocks until the answer.
+///
+/// # Errors
+/// Fails unless the answer is yes.
+pub(crate) fn confirm() -> Result<(), Failure> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(());
+    }
+    note("continue? [y/N]");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(Failure::running)?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::running("nothing was changed")),
+    }
 }
 
 /// Renders a table with two spaces between columns. Control characters in cells are escaped.

@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use meridian_topology::{BackupChange, BackupJob, BackupOutcome, ClusterMap, NodeId};
+use meridian_proto::meta::{ChangeBackups, change_backups::Change, command::Kind};
+use meridian_topology::{BackupChange, BackupJob, BackupOutcome, ClusterMap, Feature, NodeId};
 
 /// A job is given up after this long, or after the schedule's interval if that is longer. A write to a network file
 /// system can hang for ever.
 const JOB_TIMEOUT_MS: u64 = 12 * 3_600_000;
-/// The longest wait, because the wall clock may jump meanwhile.
+/// The longest wait, because the cluster time is slewed meanwhile.
 const WAIT_MS_MAX: u64 = 60_000;
 /// How far the clocks of two meta leaders may differ before a due time counts as wrong.
 const CLOCK_TOLERANCE_MS: u64 = 60_000;
@@ -20,7 +21,21 @@ pub(crate) enum BackupStep {
     Wait(Duration),
 }
 
-/// The next action at the Unix time `now_ms`, given the nodes that are alive. `None` without a schedule.
+/// The feature without which some nodes cannot read the change.
+pub(crate) fn needed_feature(change: &ChangeBackups) -> Feature {
+    match &change.change {
+        Some(Change::Check(_) | Change::Survey(_)) => Feature::DestinationMarkers,
+        Some(Change::Schedule(schedule)) if schedule.marker.is_some() => Feature::DestinationMarkers,
+        _ => Feature::BackupSchedule,
+    }
+}
+
+/// Whether the command's time is compared with the start of a job, which is a cluster time.
+pub(crate) fn takes_cluster_time(kind: &Kind) -> bool {
+    matches!(kind, Kind::ChangeBackups(ChangeBackups { change: Some(Change::End(_)) }))
+}
+
+/// The next action at the cluster time `now_ms`, given the nodes that are alive. `None` without a schedule.
 pub(crate) fn next_step(map: &ClusterMap, present: &BTreeSet<NodeId>, now_ms: u64) -> Option<BackupStep> {
     let backups = &map.backups;
     let every_ms = map.backups.schedule.as_ref()?.every_ms;

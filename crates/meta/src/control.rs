@@ -83,7 +83,7 @@ fn needed_feature(kind: &Kind) -> Feature {
         Kind::SetEndpoints(_) => Feature::Endpoints,
         Kind::RecordDatabase(_) => Feature::Feeds,
         Kind::SetPrices(_) => Feature::UsageHistory,
-        Kind::ChangeBackups(_) => Feature::BackupSchedule,
+        Kind::ChangeBackups(change) => crate::backups::needed_feature(change),
         Kind::AlterDatabase(_) => Feature::AtomicAlter,
         Kind::AbandonShards(_) | Kind::AcceptLoss(_) => Feature::LossRecovery,
         Kind::SetFence(_) => Feature::Modes,
@@ -457,7 +457,9 @@ impl ControlContext {
     /// Proposes a command. A non-empty `request` id makes retries idempotent.
     async fn propose_once(&self, kind: Kind, request: Bytes) -> Result<AppliedMetaCommand, ControlError> {
         let format = self.machine.map().borrow().format.number();
-        let command = Command { time_ms: clock::wall_ms(), kind: Some(kind), format, request };
+        let time_ms = self.time_ms().filter(|_| crate::backups::takes_cluster_time(&kind));
+        let command =
+            Command { time_ms: time_ms.unwrap_or_else(clock::wall_ms), kind: Some(kind), format, request };
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result: Result<meridian_raft::ProposalReply, ProposeError>| {
             // The proposer may have been cancelled.

@@ -21,10 +21,7 @@ use meridian_proto::{
         RemoveShards, command::Kind,
     },
 };
-use meridian_rt::{
-    Backoff,
-    clock::{Instant, wall_ms},
-};
+use meridian_rt::{Backoff, clock::Instant};
 use meridian_topology::{ClusterMap, Database, Epoch, Feature, NodeId, NodeInfo, NodeState, ShardId};
 use tokio::{sync::watch, task::JoinSet};
 
@@ -302,7 +299,11 @@ impl PlanDriver<'_> {
 
     /// Starts the backup job that is due, or gives up one whose node is gone. Returns when to look again.
     async fn assign_backups(&self, view: &View<'_>, now: Instant) -> Result<Option<Instant>, ControlError> {
-        let change = match backups::next_step(view.map, view.present, wall_ms()) {
+        // A job's time names its backup and ends the archive's window, so this node's wall clock must not decide it.
+        let Some(now_ms) = self.shared.time_ms() else {
+            return Ok(view.map.backups.schedule.as_ref().map(|_| now + REPORT_INTERVAL));
+        };
+        let change = match backups::next_step(view.map, view.present, now_ms) {
             None => return Ok(None),
             Some(BackupStep::Wait(pause)) => return Ok(Some(now + pause)),
             Some(BackupStep::Propose(change)) => change,

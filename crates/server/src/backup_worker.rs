@@ -1,8 +1,10 @@
-//! A node's part in scheduled backups: runs the jobs that the cluster map assigns to it, serves probes, and uploads
-//! the archive.
+//! A node's part in scheduled backups: runs the jobs that the cluster map assigns to it, serves probes, uploads
+//! the archive, and [watches](destination) the destination.
 //!
 //! Each job and probe gets its own thread and runtime, and a job its own router, as `meridian backup create` has. Hashing,
 //! encryption and a destination that hangs therefore never occupy a thread that serves clients.
+
+mod destination;
 
 use std::{error::Error, path::PathBuf, sync::Arc, thread, time::Duration};
 
@@ -11,7 +13,7 @@ use meridian_backup::{
     ArchiveWriter, BackupCluster, BackupError, BackupEvent, BackupReporter, BackupStore, run_job,
 };
 use meridian_node::{ARCHIVE_INTERVAL, Member};
-use meridian_proto::admin::{ProbeBackupsRequest, ProbeBackupsResponse};
+use meridian_proto::admin::{ProbeBackupsRequest, ProbeBackupsResponse, ProbeStep};
 use meridian_router::{Router, RouterOptions};
 use meridian_rt::net::Dialer;
 use meridian_security::key_source::load_backup_keys;
@@ -38,6 +40,12 @@ const ARCHIVE_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Lets a node take part in scheduled backups until it stops. `key_file` may be empty, and is read for every job.
 pub fn attach(member: &Arc<Member>, dialer: Dialer, key_file: PathBuf) {
+    let node = member.id;
+    let maps = member.map();
+    let watch_dialer = dialer.clone();
+    member.attach_destination_watch(move |schedule, stop| {
+        destination::watch(node, schedule, maps.clone(), watch_dialer.clone(), stop).boxed()
+    });
     let worker = Worker { maps: member.map(), dialer, key_file: key_file.clone() };
     let archive_keys = key_file.clone();
     let writer = ArchiveWriter::new(move |schedule| {
@@ -45,7 +53,7 @@ pub fn attach(member: &Arc<Member>, dialer: Dialer, key_file: PathBuf) {
         let keys = keys.map_err(|error| BackupError::Invalid(error.to_string()))?;
         let store =
             BackupStore::open(&schedule.destination, ARCHIVE_RETRY_TIMEOUT, BackupReporter::new(|_| ()))?;
-        Ok(store.with_keys(keys))
+        Ok(store.with_keys(keys).expecting(schedule.marker))
     });
     member.attach_archive(Arc::new(writer), ARCHIVE_INTERVAL);
     let probe = move |request| {
@@ -62,10 +70,16 @@ async fn probe(
 ) -> Result<ProbeBackupsResponse, JobError> {
     let no_key = || JobError::from("--encrypt needs the setting backup_key_file");
     let keys = request.encrypt.then(|| load_backup_keys(key_file)?.ok_or_else(no_key)).transpose()?;
+    // A missing folder is not created for this step: its file system may not be mounted.
+    let is_missing =
+        || request.destination.starts_with('/') && !std::path::Path::new(&request.destination).exists();
+    if request.step() == ProbeStep::FindMarker && is_missing() {
+        return Ok(ProbeBackupsResponse { key: None, lacks_marker: true });
+    }
     let store = BackupStore::open_or_create(&request.destination, PROBE_RETRY_TIMEOUT, reporter())?;
     let probed = timeout(PROBE_TIMEOUT, meridian_backup::probe(&store, request)).await;
-    probed.map_err(|_| format!("{} does not answer", request.destination))??;
-    Ok(ProbeBackupsResponse { key: keys.map(|keys| keys.current().to_string()) })
+    let lacks_marker = probed.map_err(|_| format!("{} does not answer", request.destination))??;
+    Ok(ProbeBackupsResponse { key: keys.map(|keys| keys.current().to_string()), lacks_marker })
 }
 
 #[derive(Clone)]
@@ -104,7 +118,7 @@ impl Worker {
         let keys = if schedule.key.is_some() { load_backup_keys(&self.key_file)? } else { None };
         // A missing folder is not created: its file system may not be mounted.
         let store = BackupStore::open(&schedule.destination, JOB_RETRY_TIMEOUT, reporter())?;
-        let store = store.with_keys(keys).in_background();
+        let store = store.with_keys(keys).expecting(schedule.marker).in_background();
         let router = Router::new(RouterOptions {
             map: self.maps,
             local: None,

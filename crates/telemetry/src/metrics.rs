@@ -126,7 +126,7 @@ metrics! {
     BackupAge: Gauge "meridian_backup_age_seconds" ["database"];
     /// Duration of the restore test of the database's last good backup.
     BackupTest: Gauge "meridian_backup_test_duration_seconds" ["database"];
-    /// 1 for each problem of scheduled backups: `too_old`, `failed`, `test_failed`, `archive_lags`, `rpo_missed` or
+    /// 1 for each problem of scheduled backups: `destination_lost`, `too_old`, `failed`, `test_failed`, `archive_lags`, `rpo_missed` or
     /// `rto_missed`. `failed` without a `database` means that the last job failed as a whole, or that its pruning did.
     BackupProblem: Gauge "meridian_backup_problem" ["database", "problem"];
     /// Monthly budget of the database, in the currency of the price list. Like the next one, only from the meta leader.

@@ -62,6 +62,16 @@ impl Retention {
         spans.map(|(count, period)| u64::from(count) * period).find(|span| *span > 0).unwrap_or(0)
     }
 
+    /// The counts with their units spelled out: `7 daily and 12 monthly backups`.
+    pub fn in_words(self) -> String {
+        let used =
+            self.0.into_iter().zip(["hourly", "daily", "weekly", "monthly"]).filter(|(count, _)| *count > 0);
+        let mut parts: Vec<String> = used.map(|(count, unit)| format!("{count} {unit}")).collect();
+        let last = parts.pop().unwrap_or_default();
+        let list = if parts.is_empty() { last } else { format!("{} and {last}", parts.join(", ")) };
+        format!("{list} {}", if self.0.iter().sum::<u32>() == 1 { "backup" } else { "backups" })
+    }
+
     fn is_valid(self) -> bool {
         self != Retention::default() && self.0.iter().all(|count| *count <= Self::COUNT_MAX)
     }
@@ -73,6 +83,7 @@ impl FromStr for Retention {
     fn from_str(text: &str) -> Result<Retention, BackupChangeError> {
         let mut keep = Retention::default();
         for part in text.split(',').map(str::trim) {
+            let part = if part.ends_with("mo") { &part[..part.len() - 1] } else { part };
             let count_of = |unit| part.strip_suffix(unit)?.parse::<u32>().ok().filter(|count| *count > 0);
             match keep.0.iter_mut().zip(Self::UNITS).find_map(|(kept, unit)| Some((kept, count_of(unit)?))) {
                 Some((kept, count)) if *kept == 0 => *kept = count,
@@ -105,6 +116,9 @@ pub struct BackupSchedule {
     pub key: Option<String>,
     /// Set if changes are archived: how far back a database can be restored to any time.
     pub archive_ms: Option<u64>,
+    /// The random id in the name of the object that identifies the destination. Since format 6; a schedule of an earlier
+    /// version gets one with its first [`DestinationCheck`].
+    pub marker: Option<u64>,
 }
 
 impl BackupSchedule {
@@ -133,6 +147,12 @@ impl BackupSchedule {
         }
     }
 
+    /// Whether both name the same place, and it has not been marked anew.
+    pub fn has_destination_of(&self, other: &BackupSchedule) -> bool {
+        self.destination == other.destination
+            && self.marker.zip(other.marker).is_none_or(|(one, other)| one == other)
+    }
+
     /// When the job is due that follows one that began at `begun_ms`: later, by one interval at most.
     fn next_after(&self, begun_ms: u64) -> u64 {
         let next_ms = begun_ms.saturating_add(self.every_ms);
@@ -149,7 +169,7 @@ pub struct BackupJob {
     pub node: NodeId,
     /// The [generation](crate::NodeInfo::generation) of that node. A restarted node never resumes a job.
     pub generation: u64,
-    /// When the meta leader assigned the job.
+    /// When the meta leader assigned the job, in cluster time.
     pub begun_ms: u64,
 }
 
@@ -199,6 +219,31 @@ pub struct BackupOutcome {
     pub ranges: BTreeMap<DatabaseId, RestorableRange>,
     /// Why the job has failed as a whole, or why pruning has.
     pub error: Option<String>,
+    /// The job has copied only databases that had no base. It has pruned nothing, and does not replace a job of the
+    /// schedule. Since format 6.
+    pub is_extra: bool,
+}
+
+/// Whether the destination has its marker. Since format 6.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DestinationCheck {
+    /// The destination that was checked.
+    pub destination: String,
+    /// The schedule's marker, or the one that was just written because the schedule has none.
+    pub marker: Option<u64>,
+    /// Why the destination cannot be used.
+    pub error: Option<String>,
+}
+
+/// The contents of the destination between two jobs, where they differ from the records. Since format 6.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DestinationSurvey {
+    /// The number of the job that it has followed.
+    pub job: u64,
+    /// The new ranges; `None` for a database that has none left.
+    pub ranges: BTreeMap<DatabaseId, Option<RestorableRange>>,
+    /// The databases whose last good backup is no longer intact, each with the reason.
+    pub lost: BTreeMap<DatabaseId, String>,
 }
 
 /// The state of one database's scheduled backups.
@@ -214,7 +259,7 @@ pub struct BackupRecord {
     pub test_error: Option<String>,
     /// Whether its changes are archived.
     pub is_archived: bool,
-    /// Its range in the archive, as of the last job that has made a backup.
+    /// Its range in the archive, as of the last job that has made a backup, or of a survey since.
     pub restorable: Option<RestorableRange>,
 }
 
@@ -243,6 +288,10 @@ pub struct Backups {
     pub rested_ms: u64,
     /// When a shard has last reported a gap in the archive.
     pub gap_ms: Option<u64>,
+    /// The jobs up to this number copy all databases. Always 0 without a marker.
+    pub whole_job: u64,
+    /// Why the last check has not found the destination's marker.
+    pub destination_error: Option<String>,
 }
 
 /// A change of [`Backups`].
@@ -256,6 +305,14 @@ pub enum BackupChange {
     End(BackupOutcome),
     /// Notes that a shard's archive has a gap, and asks for a job. Ignored without an archive.
     Gap,
+    /// Records a check. Ignored for any other destination than the schedule's.
+    Check(DestinationCheck),
+    /// Records a survey, and asks for a job if something is lost. Ignored once another job has begun.
+    Survey(DestinationSurvey),
+}
+
+fn cut(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
 impl Backups {
@@ -265,14 +322,16 @@ impl Backups {
     /// If a schedule is invalid, or a job is not the next. Nothing has changed then.
     pub fn change(&mut self, change: BackupChange, time_ms: u64) -> Result<(), BackupChangeError> {
         match change {
-            BackupChange::Schedule(schedule) => {
+            BackupChange::Schedule(mut schedule) => {
                 schedule.as_ref().map_or(Ok(()), BackupSchedule::check)?;
                 let Backups { schedule: before, last_job, databases, archive_generation, gap_ms, .. } =
                     std::mem::take(self);
-                let pair = before.as_ref().zip(schedule.as_ref());
-                if pair.is_some_and(|(before, after)| before.destination == after.destination) {
-                    self.databases = databases;
-                    if schedule.as_ref().is_some_and(|schedule| schedule.archive_ms.is_some()) {
+                if let Some((before, after)) = before.as_ref().zip(schedule.as_mut())
+                    && before.has_destination_of(after)
+                {
+                    // The command of an earlier version knows no marker.
+                    (self.databases, after.marker) = (databases, after.marker.or(before.marker));
+                    if after.archive_ms.is_some() {
                         (self.archive_generation, self.gap_ms) = (archive_generation, gap_ms);
                     }
                 }
@@ -286,6 +345,8 @@ impl Backups {
             }
             BackupChange::End(outcome) => self.end(outcome, time_ms),
             BackupChange::Gap => self.note_gap(time_ms),
+            BackupChange::Check(check) => self.note_check(check),
+            BackupChange::Survey(survey) => self.note_survey(survey, time_ms),
         }
         Ok(())
     }
@@ -294,7 +355,65 @@ impl Backups {
     pub fn note_gap(&mut self, time_ms: u64) {
         if self.archive_generation != 0 {
             (self.needs_base, self.gap_ms) = (true, Some(time_ms));
+            if self.schedule.as_ref().is_some_and(|schedule| schedule.marker.is_some()) {
+                self.whole_job = self.last_job + 1;
+            }
         }
+    }
+
+    fn note_check(&mut self, DestinationCheck { destination, marker, error }: DestinationCheck) {
+        let Some(schedule) = self.schedule.as_mut().filter(|schedule| schedule.destination == destination)
+        else {
+            return;
+        };
+        if schedule.marker.is_none() && marker.is_some() {
+            // A base may be due for a gap from before.
+            (schedule.marker, self.whole_job) = (marker, self.last_job + u64::from(self.needs_base));
+        }
+        if schedule.marker == marker {
+            self.destination_error = error.as_deref().map(cut);
+        }
+    }
+
+    /// Whether a job has ended since the schedule was set, and none is running.
+    pub fn is_between_jobs(&self) -> bool {
+        self.running.is_none() && self.next_ms != 0
+    }
+
+    fn note_survey(&mut self, DestinationSurvey { job, ranges, lost }: DestinationSurvey, time_ms: u64) {
+        if job != self.last_job || !self.is_between_jobs() {
+            return;
+        }
+        let grows = |range: Option<RestorableRange>| range.is_some_and(|range| range.is_growing);
+        for (id, range) in ranges {
+            let Some(record) = self.databases.get_mut(&id).filter(|record| record.is_archived) else {
+                continue;
+            };
+            if grows(std::mem::replace(&mut record.restorable, range)) && !grows(range) {
+                self.note_gap(time_ms);
+            }
+        }
+        for (id, reason) in lost {
+            let Some(record) = self.databases.get_mut(&id) else { continue };
+            (record.tested, record.test_error) = (None, Some(cut(&reason)));
+            self.next_ms = self.next_ms.min(self.rested_ms);
+        }
+    }
+
+    /// The databases that the running job must copy, if it is due only because they have no base. `None` if it must
+    /// copy all.
+    pub fn only_due(&self) -> Option<Vec<DatabaseId>> {
+        let (schedule, job) = self.schedule.as_ref().zip(self.running)?;
+        let is_early = (1..=schedule.every_ms).contains(&self.next_ms.saturating_sub(job.begun_ms));
+        let lacks_base = |record: &BackupRecord| {
+            record.tested.is_none()
+                || record.is_archived && !record.restorable.is_some_and(|range| range.is_growing)
+        };
+        let due: Vec<DatabaseId> =
+            self.databases.iter().filter(|(_, record)| lacks_base(record)).map(|(id, _)| *id).collect();
+        let is_enough =
+            schedule.marker.is_some() && is_early && self.failures == 0 && job.number > self.whole_job;
+        (is_enough && (1..self.databases.len()).contains(&due.len())).then_some(due)
     }
 
     /// When the next job is due, once none is running.
@@ -304,10 +423,10 @@ impl Backups {
 
     fn end(&mut self, outcome: BackupOutcome, time_ms: u64) {
         let Some(job) = self.running.take_if(|job| job.number == outcome.job) else { return };
-        let cut = |text: &str| text.chars().take(TEXT_CHARS_MAX).collect::<String>();
         let mut has_failed = outcome.databases.is_empty();
         if outcome.databases.values().any(|result| !matches!(result, BackupResult::CopyFailed(_))) {
-            for (id, record) in &mut self.databases {
+            let is_covered = |id: &DatabaseId| !outcome.is_extra || outcome.databases.contains_key(id);
+            for (id, record) in self.databases.iter_mut().filter(|(id, _)| is_covered(id)) {
                 record.restorable = outcome.ranges.get(id).copied().filter(|_| record.is_archived);
             }
         }
@@ -325,8 +444,10 @@ impl Backups {
                 BackupResult::TestFailed(error) => record.test_error = Some(cut(&error)),
             }
         }
-        self.error = outcome.error.as_deref().map(cut);
-        self.next_ms = self.schedule.as_ref().map_or(0, |schedule| schedule.next_after(job.begun_ms));
+        self.error = outcome.error.as_deref().map(cut).or(self.error.take().filter(|_| outcome.is_extra));
+        if !outcome.is_extra {
+            self.next_ms = self.schedule.as_ref().map_or(0, |schedule| schedule.next_after(job.begun_ms));
+        }
         let rest_ms = time_ms.saturating_sub(job.begun_ms).saturating_mul(REST_FACTOR);
         self.rested_ms = time_ms.saturating_add(rest_ms.min(HOUR_MS));
         if has_failed {
@@ -377,6 +498,7 @@ mod tests {
             keep: Retention([0, 7, 0, 0]),
             key: None,
             archive_ms: None,
+            marker: None,
         }
     }
 
@@ -384,7 +506,9 @@ mod tests {
     fn a_retention_survives_text_and_nonsense_is_refused() {
         let keep: Retention = "12m, 7d,4w".parse().unwrap();
         assert_eq!((keep.to_string(), keep.finest_span_ms()), ("7d,4w,12m".to_owned(), 7 * DAY_MS));
-        for text in ["", "7", "d", "0d", "7d,", "7d,8d", "1001d", "-1d", "1y", "7ä"] {
+        assert_eq!(keep.in_words(), "7 daily, 4 weekly and 12 monthly backups");
+        assert_eq!("1mo".parse().map(Retention::in_words), Ok("1 monthly backup".to_owned()));
+        for text in ["", "mo", "7", "d", "0d", "7d,", "7d,8d", "1001d", "-1d", "1y", "7ä"] {
             assert_eq!(text.parse::<Retention>(), Err(BackupChangeError::Retention), "{text}");
         }
     }

@@ -30,7 +30,7 @@ pub use administrators::{AdminRole, Administrator, AdministratorChange, Administ
 pub use allow_list::{AllowList, AllowListError};
 pub use backups::{
     BackupChange, BackupChangeError, BackupJob, BackupOutcome, BackupRecord, BackupResult, BackupSchedule,
-    Backups, RestorableRange, Retention, TestedBackup,
+    Backups, DestinationCheck, DestinationSurvey, RestorableRange, Retention, TestedBackup,
 };
 pub use billing::{Consumption, GB, InvalidMoney, Money, Prices, is_label};
 pub use copy_on_write::CopyOnWrite;

@@ -33,6 +33,12 @@ const SPANS: [UnitNames; 5] = [
     (&["h", "hr", "hrs", "hour", "hours"], 3_600_000),
     (&["d", "day", "days"], 86_400_000),
 ];
+/// Long units, which are accepted as input but never printed. A month has 30 days, and a year 365.
+const LONG_SPANS: [UnitNames; 3] = [
+    (&["w", "week", "weeks"], 7 * 86_400_000),
+    (&["mo", "month", "months"], 30 * 86_400_000),
+    (&["y", "year", "years"], 365 * 86_400_000),
+];
 const SIZES: [UnitNames; 4] = [
     (&["B", "byte", "bytes"], 1),
     (&["KB", "KiB"], 1 << 10),
@@ -76,11 +82,25 @@ fn lacks_unit(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') && times(text, 0).is_some()
 }
 
-/// Writes `amount` in the largest unit that divides it evenly.
-fn write(amount: u64, units: &[UnitNames], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+/// The largest unit that divides `amount` evenly.
+fn largest_unit(amount: u64, units: &[UnitNames]) -> UnitNames {
     let fits = units.iter().rev().find(|(_, unit)| amount >= *unit && amount.is_multiple_of(*unit));
-    let (names, unit) = fits.unwrap_or(&units[0]);
+    *fits.unwrap_or(&units[0])
+}
+
+fn write(amount: u64, units: &[UnitNames], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let (names, unit) = largest_unit(amount, units);
     write!(f, "{}{}", amount / unit, names[0])
+}
+
+impl DurationSetting {
+    /// The duration with its unit spelled out: `3 minutes`.
+    pub fn in_words(self) -> String {
+        let millis = u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX);
+        let (names, unit) = largest_unit(millis, &SPANS);
+        // The last two names of a span are its singular and its plural.
+        format!("{} {}", millis / unit, names[names.len() - 1 - usize::from(millis == unit)])
+    }
 }
 
 impl FromStr for DurationSetting {
@@ -88,7 +108,7 @@ impl FromStr for DurationSetting {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        match parse(text, &SPANS) {
+        match parse(text, &[&SPANS[..], &LONG_SPANS].concat()) {
             Some(millis) => Ok(DurationSetting(Duration::from_millis(millis))),
             None if lacks_unit(text) => {
                 Err(format!("the unit is missing, write \"{text}s\" or \"{text}ms\""))
@@ -186,6 +206,15 @@ mod tests {
         }
         for text in ["512B", "64KB", "3MB", "1GB"] {
             assert_eq!(text.parse::<ByteSize>().unwrap().to_string(), text);
+        }
+    }
+
+    #[test]
+    fn minutes_and_months_are_told_apart_in_words() {
+        for (text, words) in
+            [("3m", "3 minutes"), ("3mo", "90 days"), ("24h", "1 day"), ("1w", "7 days"), ("1y", "365 days")]
+        {
+            assert_eq!(text.parse().map(DurationSetting::in_words), Ok(words.to_owned()));
         }
     }
 

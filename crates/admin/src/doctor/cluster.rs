@@ -147,6 +147,11 @@ fn of_node(node: &NodeSummary) -> Vec<Finding> {
 fn backups(status: &BackupStatus) -> Vec<Finding> {
     const REMEDY: &str =
         "`meridian backup status` has the details; check the destination, its credentials and its free space";
+    // All other findings would follow from this one.
+    if let Some(error) = &status.destination_error {
+        let remedy = "mount or repair the destination; if its contents are gone, begin anew with `meridian backup schedule DESTINATION`";
+        return vec![Finding::new("backup_failed", Critical, "backups", error, remedy)];
+    }
     let errors = [("backups", &status.error), ("archive", &status.archive_error)];
     let errors = errors.into_iter().filter_map(|(subject, error)| {
         Some(Finding::new("backup_failed", Warning, subject, error.as_ref()?, REMEDY))
@@ -176,6 +181,7 @@ fn describe(database: &DatabaseBackups, problem: BackupProblem) -> String {
         None => "it has no good backup".to_owned(),
     };
     match problem {
+        BackupProblem::DestinationLost => "the destination of its backups is lost".to_owned(),
         BackupProblem::TooOld => age,
         BackupProblem::Failed => "its last backup has failed".to_owned(),
         BackupProblem::TestFailed => "its last backup has failed the restore test".to_owned(),

@@ -2,7 +2,7 @@
 //! `backup status`, `meridian status` and the metrics.
 
 use meridian_proto::admin::Review;
-use meridian_topology::{BackupRecord, ClusterMap, Database, RestorableRange, ShardId};
+use meridian_topology::{BackupRecord, BackupSchedule, ClusterMap, Database, RestorableRange, ShardId};
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
@@ -22,6 +22,8 @@ pub struct BackupStatus {
     pub next_in_ms: Option<u64>,
     /// Why the last job has failed as a whole, or why its pruning has.
     pub error: Option<String>,
+    /// Why the destination is not the one that the backups went to, or cannot be reached.
+    pub destination_error: Option<String>,
     /// Why uploads to the archive fail, for one of the shards whose uploads do.
     pub archive_error: Option<String>,
     /// The archive has a gap, and some database has no good backup since.
@@ -45,6 +47,19 @@ pub struct ScheduleSummary {
     pub key: Option<String>,
     /// The archive's window, if changes are archived.
     pub archive_ms: Option<u64>,
+}
+
+impl From<&BackupSchedule> for ScheduleSummary {
+    fn from(schedule: &BackupSchedule) -> ScheduleSummary {
+        ScheduleSummary {
+            destination: schedule.destination.clone(),
+            every_ms: schedule.every_ms,
+            at: schedule.at_ms.map(|at_ms| format!("{:02}:{:02}", at_ms / 3_600_000, at_ms / 60_000 % 60)),
+            keep: schedule.keep.to_string(),
+            key: schedule.key.clone(),
+            archive_ms: schedule.archive_ms,
+        }
+    }
 }
 
 /// A job in progress.
@@ -90,11 +105,13 @@ pub struct DatabaseBackups {
 /// A reason to look at a database's backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupProblem {
+    /// The destination lacks its marker or cannot be reached, so nothing is known to be restorable.
+    DestinationLost,
     /// The last good backup is older than the interval allows.
     TooOld,
     /// The last attempt to copy the database has failed.
     Failed,
-    /// The last copy has failed its restore test, or the archive before it has.
+    /// The last copy has failed its restore test or was damaged since, or the archive before it has failed its test.
     TestFailed,
     /// The archive is more than a minute behind.
     ArchiveLags,
@@ -108,6 +125,7 @@ impl BackupProblem {
     /// Its name in JSON and in metrics.
     pub fn as_str(self) -> &'static str {
         match self {
+            BackupProblem::DestinationLost => "destination_lost",
             BackupProblem::TooOld => "too_old",
             BackupProblem::Failed => "failed",
             BackupProblem::TestFailed => "test_failed",
@@ -146,20 +164,16 @@ impl BackupStatus {
                     resolved_ms: reports.iter().flatten().map(|report| report.resolved_ms).min(),
                     has_gap: record.is_some_and(precedes_gap),
                 };
-                DatabaseBackups::new(database, record.zip(every_ms), archive, now_ms)
+                let mut found = DatabaseBackups::new(database, record.zip(every_ms), archive, now_ms);
+                if backups.destination_error.is_some() {
+                    found.restorable_ms = None;
+                    found.problems.insert(0, BackupProblem::DestinationLost);
+                }
+                found
             })
             .filter(|database| every_ms.is_some() || !database.problems.is_empty());
         BackupStatus {
-            schedule: backups.schedule.as_ref().map(|schedule| ScheduleSummary {
-                destination: schedule.destination.clone(),
-                every_ms: schedule.every_ms,
-                at: schedule
-                    .at_ms
-                    .map(|at_ms| format!("{:02}:{:02}", at_ms / 3_600_000, at_ms / 60_000 % 60)),
-                keep: schedule.keep.to_string(),
-                key: schedule.key.clone(),
-                archive_ms: schedule.archive_ms,
-            }),
+            schedule: backups.schedule.as_ref().map(ScheduleSummary::from),
             running: backups.running.map(|job| RunningBackup {
                 job: job.number,
                 node: job.node.0,
@@ -168,6 +182,7 @@ impl BackupStatus {
             next_in_ms: (every_ms.is_some() && backups.running.is_none())
                 .then(|| backups.due_ms().saturating_sub(now_ms)),
             error: backups.error.clone(),
+            destination_error: backups.destination_error.clone(),
             archive_error: archives.iter().find_map(|archive| archive.error.clone()),
             archive_gap: backups.databases.values().any(precedes_gap),
             databases: databases.collect(),

@@ -31,8 +31,15 @@ fn target(key: Option<String>) -> ArchiveTarget {
     let mut map = ClusterMap { databases: [(SHOP, shop.into())].into(), ..ClusterMap::default() };
     let destination = "s3://b/p".to_owned();
     let keep = Retention([1, 0, 0, 0]);
-    map.backups.schedule =
-        Some(BackupSchedule { destination, every_ms: 1000, at_ms: None, keep, key, archive_ms: Some(1000) });
+    map.backups.schedule = Some(BackupSchedule {
+        destination,
+        every_ms: 1000,
+        at_ms: None,
+        keep,
+        key,
+        archive_ms: Some(1000),
+        marker: None,
+    });
     ArchiveTarget { map: Arc::new(map), shard: ShardId(1), timeline: 4 }
 }
 

@@ -1,4 +1,5 @@
-mod faulty_store;
+mod destination;
+pub(crate) mod faulty_store;
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,12 +16,16 @@ use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 use proptest::prelude::*;
 
 use super::*;
-use crate::{BackupReporter, BackupState, export, probe, rotate_keys, verify, while_protected};
+use crate::{
+    BackupReporter, BackupState, SavedShard, export, probe, prune, rotate_keys, verify, while_protected,
+};
 use faulty_store::{Fault, FaultyStore};
 
 const DAY_MS: u64 = 86_400_000;
 const SHOP: DatabaseId = DatabaseId(1);
 const SECRET: &[u8] = b"planted-secret";
+/// The shard of a database with this recovery time objective has diverged.
+const DIVERGED: u64 = 99;
 
 /// The body of an RDB file and its number of keys, for each database that can be copied.
 struct Files(BTreeMap<DatabaseId, (Vec<u8>, u64)>);
@@ -34,7 +39,9 @@ impl SnapshotSource for Files {
         let head = writer.begin(0, "7.4.0", &[]);
         writer.add(&body);
         let chunks = [head, body, writer.end()].map(|chunk| Ok((Bytes::from(chunk), keys)));
-        Ok(Snapshot { shards: Vec::new(), chunks: stream::iter(chunks).boxed() })
+        let diverged = listed.database.limits.rto_seconds == DIVERGED;
+        let shard = SavedShard { diverged, ..SavedShard::default() };
+        Ok(Snapshot { shards: vec![shard], chunks: stream::iter(chunks).boxed() })
     }
 }
 
@@ -78,6 +85,7 @@ impl World {
             keep: Retention([0, 2, 0, 0]),
             key,
             archive_ms: None,
+            marker: None,
         };
         map.backups.change(BackupChange::Schedule(Some(schedule)), 0).unwrap();
         map.update_backup_records(0);
@@ -250,7 +258,10 @@ async fn a_node_that_has_lost_its_job_harms_nothing() {
         world.record(outcome);
         assert!(world.map.backups.databases[&SHOP].tested.as_ref().unwrap().name.ends_with("-2"));
         assert!(world.store.find(None).await.unwrap().name.ends_with("-2"));
-        assert_eq!(world.jobs().await, [2], "told: {is_told}");
+        // The late job's backup has lost a file to pruning. Its other copy is good, and expires like any other.
+        assert_eq!(world.jobs().await, if is_told { vec![2] } else { vec![1, 2] });
+        world.next_day().await;
+        assert_eq!(world.jobs().await, [2, 3], "told: {is_told}");
         world.check().await;
     }
 }
@@ -301,7 +312,8 @@ async fn pruning_leaves_manual_backups_and_those_of_other_clusters() {
     }
     let names = world.store.names().await.unwrap();
     assert!(names.len() == 4 && names[..2] == others, "{names:?}");
-    assert_eq!(world.store.objects_in(&[]).await.unwrap(), [""; 0], "an expired marker stays");
+    let left = world.store.objects_in(&[]).await.unwrap();
+    assert!(!left.iter().any(|name| name.starts_with("restoring.")), "a stale marker stays");
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use meridian_engine::ReplayBase;
 use meridian_topology::{ShardId, Slot, SlotRange};
 
-use crate::{BackupState, ListedBackup, Manifest, SavedDatabase, StoredBackup};
+use crate::{ListedBackup, Manifest, SavedDatabase, StoredBackup};
 
 /// One database of a backup, whose changes were being recorded when it was copied.
 #[derive(Clone, Debug)]
@@ -30,11 +30,11 @@ impl Base {
         Some(Base { backup: StoredBackup { name: name.to_owned(), manifest }, id })
     }
 
-    /// The bases in complete backups, in the order of the backups. A copy that has failed its test is none.
+    /// The bases in the order of their backups. A copy that is damaged or has failed its test is none.
     pub(crate) fn all(listed: &[ListedBackup]) -> Vec<Base> {
         let mut bases = Vec::new();
         for ListedBackup { name, state } in listed {
-            let BackupState::Complete(manifest) = state else { continue };
+            let Some(manifest) = &state.intact() else { continue };
             let good = manifest
                 .databases
                 .iter()

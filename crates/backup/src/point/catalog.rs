@@ -90,7 +90,7 @@ impl Catalog {
     }
 
     /// Lists the archive again.
-    pub(super) async fn refresh(&mut self, store: &BackupStore) -> Result<(), BackupError> {
+    pub(crate) async fn refresh(&mut self, store: &BackupStore) -> Result<(), BackupError> {
         self.objects = store.list_archive(&self.cluster).await?;
         // Read last, so that it explains every object that pruning has taken from the listing.
         self.pruned_ms = pruned_times(store, &self.cluster).await?.pop_last().unwrap_or(0);

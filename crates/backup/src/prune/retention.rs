@@ -8,11 +8,14 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use meridian_topology::{DatabaseId, Retention};
+use meridian_topology::Retention;
 
 use crate::manifest::timestamp;
 
 const HOUR_MS: u64 = 3_600_000;
+
+/// A database's id and [uid](crate::SavedDatabase::uid). The id alone is used again after a recovery.
+pub(super) type Identity = (u32, u64);
 
 /// A scheduled backup of the cluster.
 #[derive(Clone, Debug, Default)]
@@ -22,10 +25,10 @@ pub(super) struct Candidate {
     pub(super) job: u64,
     /// The start of its job in Unix milliseconds; 0 without a manifest.
     pub(super) time_ms: u64,
-    /// It has its manifest and all its files.
+    /// It has its manifest.
     pub(super) is_complete: bool,
     /// Its databases, each with whether its copy is good.
-    pub(super) copies: BTreeMap<DatabaseId, bool>,
+    pub(super) copies: BTreeMap<Identity, bool>,
 }
 
 /// The hour, day, week and month of a time, in UTC. Weeks begin on Monday.
@@ -40,22 +43,23 @@ fn periods(time_ms: u64) -> [String; 4] {
     ]
 }
 
-/// The names of the backups that are not needed, in their order. `existing` are the databases that are not dropped.
+/// The names of the backups that are not needed, in their order. `existing` are the databases that are not dropped,
+/// and `end_ms` is the end of the window.
 pub(super) fn expired<'c>(
     backups: &'c [Candidate],
     keep: Retention,
-    existing: &BTreeSet<DatabaseId>,
+    existing: &BTreeSet<Identity>,
+    end_ms: u64,
 ) -> Vec<&'c str> {
     let mut newest_first: Vec<&Candidate> = backups.iter().collect();
     newest_first.sort_by_key(|backup| Reverse((backup.job, backup.time_ms)));
-    let newest_ms = newest_first.iter().find(|backup| backup.is_complete).map_or(0, |backup| backup.time_ms);
     let mut needed = BTreeSet::new();
     let mut copied = BTreeSet::new();
     let mut last_good = BTreeMap::new();
-    let mut kept_periods: BTreeMap<DatabaseId, [BTreeSet<String>; 4]> = BTreeMap::new();
+    let mut kept_periods: BTreeMap<Identity, [BTreeSet<String>; 4]> = BTreeMap::new();
     for backup in newest_first {
         let periods = periods(backup.time_ms);
-        let is_recent = newest_ms.saturating_sub(backup.time_ms) <= keep.finest_span_ms();
+        let is_recent = end_ms.saturating_sub(backup.time_ms) <= keep.finest_span_ms();
         for (&id, &is_good) in &backup.copies {
             let is_last_good = is_good && !last_good.contains_key(&id);
             if is_last_good {
@@ -92,9 +96,10 @@ mod tests {
     use super::*;
 
     const DAY_MS: u64 = 24 * HOUR_MS;
-    const SHOP: DatabaseId = DatabaseId(1);
+    const DEFAULT: Identity = (0, 0);
+    const SHOP: Identity = (1, 0);
 
-    fn backup(job: u64, time_ms: u64, copies: impl IntoIterator<Item = (DatabaseId, bool)>) -> Candidate {
+    fn backup(job: u64, time_ms: u64, copies: impl IntoIterator<Item = (Identity, bool)>) -> Candidate {
         Candidate {
             name: job.to_string(),
             job,
@@ -104,12 +109,10 @@ mod tests {
         }
     }
 
-    fn pruned(
-        mut backups: Vec<Candidate>,
-        keep: Retention,
-        existing: &BTreeSet<DatabaseId>,
-    ) -> Vec<Candidate> {
-        let expired: Vec<String> = expired(&backups, keep, existing).into_iter().map(str::to_owned).collect();
+    fn pruned(mut backups: Vec<Candidate>, keep: Retention, existing: &BTreeSet<Identity>) -> Vec<Candidate> {
+        let end_ms = backups.iter().rfind(|backup| backup.is_complete).map_or(0, |backup| backup.time_ms);
+        let expired: Vec<String> =
+            expired(&backups, keep, existing, end_ms).into_iter().map(str::to_owned).collect();
         backups.retain(|backup| !expired.contains(&backup.name));
         backups
     }
@@ -117,17 +120,17 @@ mod tests {
     #[test]
     fn a_year_of_daily_backups_thins_out_and_a_dropped_database_stays_for_a_week() {
         let keep = "7d,4w,3m".parse().unwrap();
-        let existing = BTreeSet::from([DatabaseId::DEFAULT]);
+        let existing = BTreeSet::from([DEFAULT]);
         let mut backups = Vec::new();
         // Day 364 is Thursday, 31 December 1970.
         for day in 0..365 {
             let shop = (day <= 357).then_some((SHOP, true));
-            backups.push(backup(day, day * DAY_MS, shop.into_iter().chain([(DatabaseId::DEFAULT, true)])));
+            backups.push(backup(day, day * DAY_MS, shop.into_iter().chain([(DEFAULT, true)])));
             backups = pruned(backups, keep, &existing);
         }
         let days = |backups: &[Candidate]| backups.iter().map(|backup| backup.job).collect::<Vec<_>>();
         assert_eq!(days(&backups), [303, 333, 346, 353, 357, 358, 359, 360, 361, 362, 363, 364]);
-        backups.push(backup(365, 365 * DAY_MS, [(DatabaseId::DEFAULT, true)]));
+        backups.push(backup(365, 365 * DAY_MS, [(DEFAULT, true)]));
         assert_eq!(days(&pruned(backups, keep, &existing))[..4], [333, 346, 353, 359]);
     }
 
@@ -143,7 +146,7 @@ mod tests {
             jobs in vec(job(), 0..40),
             keep in [0_u32..3, 0..3, 0..3, 1..3].prop_map(Retention),
         ) {
-            let existing = BTreeSet::from([DatabaseId::DEFAULT, SHOP]);
+            let existing = BTreeSet::from([DEFAULT, SHOP]);
             let mut all = Vec::new();
             let mut kept = Vec::new();
             let mut time_ms = 20_000 * DAY_MS;
@@ -153,7 +156,7 @@ mod tests {
             };
             for (number, (pause, is_complete, tests)) in (1..).zip(jobs) {
                 time_ms = time_ms.saturating_add_signed(pause);
-                let copies = (0..).zip(tests).filter_map(|(id, is_good)| Some((DatabaseId(id), is_good?)));
+                let copies = (0..).zip(tests).filter_map(|(id, is_good)| Some(((id, 0), is_good?)));
                 let incomplete = Candidate { name: number.to_string(), job: number, ..Candidate::default() };
                 all.push(if is_complete { backup(number, time_ms, copies) } else { incomplete });
                 kept.extend(all.last().cloned());

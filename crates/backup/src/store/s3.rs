@@ -3,19 +3,21 @@
 //! All values are checked here, before the first request: `object_store` panics on a URL or a header that is not valid, and
 //! asks the metadata address of EC2 whenever it lacks a complete source of credentials.
 
+mod checksums;
 mod transport;
 
 use std::{collections::HashMap, ffi::OsString, fs, time::Duration};
 
 use object_store::{
     BackoffConfig, Certificate, ClientConfigKey, ClientOptions, Error, RetryConfig,
-    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key},
+    aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum},
 };
 use reqwest::Url;
 use rustls::crypto::CryptoProvider;
 
 use super::root_cause;
 use crate::BackupReporter;
+use checksums::ChecksumsOnDemand;
 use transport::S3Connector;
 
 /// The longest retry timeout. A retry carries the signature of the first attempt, which S3 accepts for 15 minutes.
@@ -48,7 +50,7 @@ pub(super) fn bucket(
     variables: impl IntoIterator<Item = (OsString, OsString)>,
     retry_timeout: Duration,
     reporter: BackupReporter,
-) -> Result<AmazonS3, String> {
+) -> Result<ChecksumsOnDemand, String> {
     let settings = S3Settings::read(variables)?;
     settings.check_bucket(name)?;
     settings.check_credentials()?;
@@ -66,7 +68,11 @@ pub(super) fn bucket(
         .with_http_connector(S3Connector { adaptive_timeout: !own_timeout, reporter })
         .with_disable_bulk_delete(true);
     let options = settings.client_options()?;
-    let build = |options| builder.clone().with_client_options(options).build();
+    let build = |options| {
+        let builder = builder.clone().with_client_options(options);
+        let with_checksums = builder.clone().with_checksum_algorithm(Checksum::SHA256);
+        builder.build().map(|plain| ChecksumsOnDemand::new(plain, with_checksums))
+    };
     // The HTTP client demands the system's root certificates even if it will never use TLS.
     let built = match build(options.clone()) {
         Err(_) if settings.is_plain_http() => build(options.with_no_system_certificates(true)),

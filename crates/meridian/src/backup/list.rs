@@ -44,12 +44,14 @@ pub(super) async fn run(arguments: &BackupListArguments, reporter: BackupReporte
                 let bytes = manifest.bytes();
                 let names: Vec<&str> = manifest.databases.iter().map(|saved| saved.name.as_str()).collect();
                 let mut names = names.join(" ");
-                if !manifest.missing.is_empty() {
+                if !manifest.missing.is_empty() && !manifest.extra {
                     names += &format!("; missing: {}", manifest.missing.join(" "));
                 }
                 [state_name(&manifest).to_owned(), keys.to_string(), size(bytes), names]
             }
-            BackupState::Damaged(_, reason) => ["damaged".to_owned(), unknown(), unknown(), reason],
+            BackupState::Damaged(_, reason) => {
+                ["damaged".to_owned(), unknown(), unknown(), reason.to_string()]
+            }
             BackupState::Unreadable(reason) => ["unreadable".to_owned(), unknown(), unknown(), reason],
             BackupState::Incomplete => ["incomplete".to_owned(), unknown(), unknown(), unknown()],
         };
@@ -64,7 +66,7 @@ fn listed_json(listed: &ListedBackup) -> Value {
         BackupState::Damaged(manifest, reason) => {
             let mut object = manifest_json(&listed.name, manifest);
             object["state"] = json!("damaged");
-            object["error"] = json!(reason);
+            object["error"] = json!(reason.to_string());
             object
         }
         BackupState::Unreadable(reason) => {
@@ -75,7 +77,11 @@ fn listed_json(listed: &ListedBackup) -> Value {
 }
 
 fn state_name(manifest: &Manifest) -> &'static str {
-    if manifest.missing.is_empty() { "complete" } else { "partial" }
+    match (manifest.extra, manifest.missing.is_empty()) {
+        (true, _) => "extra",
+        (false, true) => "complete",
+        (false, false) => "partial",
+    }
 }
 
 /// Renders a complete backup as JSON. Omits settings, and omits users because they include password hashes.

@@ -23,15 +23,17 @@ pub(super) async fn run(arguments: &PruneArguments, reporter: BackupReporter) ->
     let map = arguments.target.run(async |seed| Ok(ClusterClient::from(seed.clone()).map().await?)).await?;
     let schedule =
         map.backups.schedule.as_ref().ok_or_else(|| Failure::running("no backups are scheduled"))?;
-    let store = BackupStore::open(&schedule.destination, RETRY_TIMEOUT, reporter)?;
-    let Pruned { backups, segments, .. } =
-        Box::pin(meridian_backup::prune(&store, &map, arguments.dry_run)).await?;
+    let store = BackupStore::open(&schedule.destination, RETRY_TIMEOUT, reporter)?.expecting(schedule.marker);
+    let pruned = Box::pin(meridian_backup::prune(&store, &map, arguments.dry_run)).await?;
+    let error = pruned.error();
+    let Pruned { backups, segments, .. } = pruned;
     let verb = if arguments.dry_run { "would delete" } else { "deleted" };
-    if arguments.json {
-        let pruned = json!({ "dry_run": arguments.dry_run, "backups": backups, "segments": segments });
-        return output::print(&format!("{pruned}\n"));
-    }
-    let segments = (segments > 0).then(|| format!("{segments} segments of the archive"));
-    let lines: String = backups.into_iter().chain(segments).map(|name| format!("{verb} {name}\n")).collect();
-    output::print(if lines.is_empty() { "nothing to delete\n" } else { &lines })
+    let text = if arguments.json {
+        format!("{}\n", json!({ "dry_run": arguments.dry_run, "backups": backups, "segments": segments }))
+    } else {
+        let segments = (segments > 0).then(|| format!("{segments} segments of the archive"));
+        backups.into_iter().chain(segments).map(|name| format!("{verb} {name}\n")).collect()
+    };
+    output::print(if text.is_empty() && error.is_none() { "nothing to delete\n" } else { &text })?;
+    error.map_or(Ok(()), |error| Err(Failure::running(error)))
 }

@@ -1,68 +1,44 @@
 //! `meridian backup schedule` and `unschedule`. A schedule is recorded only after every node has probed its destination.
 
+mod options;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::join_all;
 use meridian_admin::{AdminStub, ClusterClient, NodeClient};
 use meridian_proto::{
-    admin::{ProbeBackupsRequest, ProbeStep},
+    admin::{ProbeBackupsRequest, ProbeBackupsResponse, ProbeStep},
     convert::bytes_of_u128,
 };
 use meridian_rt::random;
 use meridian_server::backup_worker::PROBE_TIMEOUT;
-use meridian_topology::{
-    BackupChange, BackupSchedule, ClusterMap, DatabaseChange, Feature, NodeInfo, Retention,
-};
+use meridian_topology::{BackupChange, BackupSchedule, ClusterMap, DatabaseChange, Feature, NodeInfo};
 
+use super::status::describe;
 use crate::{
     cluster::target::{ClusterTarget, RPC_TIMEOUT, apply_change},
-    config::DurationSetting,
     failure::Failure,
     output::{self, abbreviate_list},
 };
+use options::{ScheduleOptions, losses};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ScheduleArguments {
-    /// Backup location: the absolute path of a directory that all nodes share, or s3://BUCKET/PREFIX. Each node takes the
-    /// AWS_ variables from its own environment
-    destination: String,
-    /// Interval between backups, such as 24h
-    #[arg(long, value_name = "DURATION")]
-    every: DurationSetting,
-    /// Time of day in UTC at which a backup begins
-    #[arg(long, value_name = "HH:MM", value_parser = time_of_day_ms)]
-    at: Option<u64>,
-    /// Numbers of hourly, daily, weekly and monthly backups to keep, such as 24h,7d,4w,12m. All others are deleted
-    #[arg(long, value_name = "COUNTS")]
-    keep: Retention,
-    /// Also archive every change, so that a database can be restored to any time this far back, such as 7d
-    #[arg(long, value_name = "DURATION")]
-    archive: Option<DurationSetting>,
-    /// Encrypt the backups and the archive with the key that the setting backup_key_file names on every node
+    #[command(flatten)]
+    options: ScheduleOptions,
+    /// Do not ask before less is kept or encryption ends. Only a terminal is asked
     #[arg(long)]
-    encrypt: bool,
+    yes: bool,
     #[command(flatten)]
     target: ClusterTarget,
 }
 
-fn time_of_day_ms(text: &str) -> Result<u64, String> {
-    let below = |digits: &str, limit: u64| digits.parse::<u64>().ok().filter(|number| *number < limit);
-    let minutes =
-        text.split_once(':').and_then(|(hour, minute)| Some(below(hour, 24)? * 60 + below(minute, 60)?));
-    minutes.map(|minutes| minutes * 60_000).ok_or_else(|| "write a time of day in UTC, like 02:30".to_owned())
-}
-
 pub(super) async fn set(arguments: &ScheduleArguments) -> Result<(), Failure> {
-    let millis = |DurationSetting(time)| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let mut schedule = BackupSchedule {
-        destination: arguments.destination.trim_end_matches('/').to_owned(),
-        every_ms: millis(arguments.every),
-        at_ms: arguments.at,
-        keep: arguments.keep,
-        key: None,
-        archive_ms: arguments.archive.map(millis),
-    };
-    schedule.check().map_err(Failure::usage)?;
+    let options = &arguments.options;
+    if options.is_whole() {
+        // A slip is reported even if no node answers.
+        options.applied_to(None)?;
+    }
     let scheduled = arguments.target.run(async |seed| {
         let map = ClusterClient::from(seed.clone()).map().await?;
         if !map.format.has(Feature::BackupSchedule) {
@@ -70,6 +46,7 @@ pub(super) async fn set(arguments: &ScheduleArguments) -> Result<(), Failure> {
                 "a backup schedule needs all nodes to run this version: `meridian status` names the others",
             ));
         }
+        let (mut schedule, encrypt) = options.applied_to(map.backups.schedule.as_ref())?;
         let nodes: Vec<&NodeInfo> =
             map.nodes.values().filter(|node| !map.is_decommissioned(node.id)).collect();
         let request = ProbeBackupsRequest {
@@ -77,63 +54,113 @@ pub(super) async fn set(arguments: &ScheduleArguments) -> Result<(), Failure> {
             destination: schedule.destination.clone(),
             probe: random::next_u64(),
             nodes: nodes.iter().map(|node| node.id.0).collect(),
-            encrypt: arguments.encrypt,
+            encrypt,
             ..ProbeBackupsRequest::default()
         };
-        schedule.key = probe(seed, &nodes, &request)
+        let mut probe = Probe { seed, nodes: &nodes, request };
+        Box::pin(prepare(arguments, &map, &mut schedule, &mut probe))
             .await
             .map_err(|failure| failure.with_advice("the schedule is unchanged"))?;
         apply_change(seed, DatabaseChange::Backups(BackupChange::Schedule(Some(schedule.clone())))).await?;
-        warn(&map, &schedule);
-        Ok(nodes.len())
+        Ok((nodes.len(), schedule.key))
     });
-    let count = Box::pin(scheduled).await?;
+    let (count, key) = Box::pin(scheduled).await?;
     output::print(&format!(
         "all {count} nodes can write, read, list and delete there; the first backup begins now\n"
     ))?;
-    let key = schedule.key.map(|key| {
+    let key = key.map(|key| {
         format!("without the master key {key}, nothing can be restored: keep a copy outside the cluster\n")
     });
     output::print(&key.unwrap_or_default())
 }
 
-/// Takes all nodes through the steps of a probe. Returns the id of their backup key, if the request asks for it.
-async fn probe(
-    seed: &NodeClient,
-    nodes: &[&NodeInfo],
-    request: &ProbeBackupsRequest,
-) -> Result<Option<String>, Failure> {
-    let on_all = async |step: ProbeStep| {
-        let calls = nodes.iter().map(|node| async move {
-            let request = ProbeBackupsRequest { node: node.id.0, step: step.into(), ..request.clone() };
-            let call = |mut stub: AdminStub| async move { stub.probe_backups(request).await };
-            let answer = async { seed.to(&node.address)?.call(PROBE_TIMEOUT + RPC_TIMEOUT, call).await };
-            answer
-                .await
-                .map(|answer| answer.key)
-                .map_err(|error| Failure::running(format!("node {}: {error}", node.id)))
-        });
-        join_all(calls).await.into_iter().collect::<Result<BTreeSet<_>, _>>()
-    };
-    let checked = async {
-        on_all(ProbeStep::Write).await?;
-        on_all(ProbeStep::Read).await
-    };
-    // The probes are deleted after a failure too.
-    let keys = checked.await;
-    let deleted = on_all(ProbeStep::Delete).await;
-    let keys: Vec<String> = keys.and_then(|keys| deleted.map(|_| keys))?.into_iter().flatten().collect();
-    if keys.len() > 1 {
-        return Err(Failure::running(format!(
-            "the nodes' backup_key_file begin with different keys: {}",
-            keys.join(", ")
-        )));
+/// Says what the schedule means, asks before anything is lost, probes the destination, and fills in the key and the marker.
+async fn prepare(
+    arguments: &ScheduleArguments,
+    map: &ClusterMap,
+    schedule: &mut BackupSchedule,
+    probe: &mut Probe<'_>,
+) -> Result<(), Failure> {
+    let before = map.backups.schedule.as_ref();
+    let mut losses = losses(before, schedule, probe.request.encrypt);
+    let same_place = before.filter(|before| before.destination == schedule.destination);
+    if let Some(marker) = same_place.and_then(|before| before.marker) {
+        probe.request.marker = marker;
+        let answers = probe.on_all(ProbeStep::FindMarker).await?;
+        let lacking = probe.nodes.iter().zip(answers).filter(|(_, answer)| answer.lacks_marker);
+        let lacking: Vec<String> = lacking.map(|(node, _)| format!("node {}", node.id)).collect();
+        let lost = format!("{} lacks its marker on {}", schedule.destination, abbreviate_list(&lacking));
+        if lacking.is_empty() {
+            schedule.marker = Some(marker);
+        } else if lacking.len() < probe.nodes.len() {
+            return Err(Failure::running(format!("{lost}: mount it there")));
+        } else if arguments.options.destination.is_none() {
+            return Err(Failure::running(format!(
+                "{lost}: mount it, or name the DESTINATION to begin anew there"
+            )));
+        } else {
+            losses.push(format!(
+                "{lost}, so it is not mounted or was emptied: the backups and the archive begin anew"
+            ));
+        }
     }
-    Ok(keys.into_iter().next())
+    output::note(&format!("backups will go to {}", describe(&(&*schedule).into())));
+    warn_of_objectives(map, schedule);
+    losses.iter().for_each(|loss| output::note(&format!("warning: {loss}")));
+    if !losses.is_empty() && !arguments.yes {
+        // On a thread, so that Ctrl-C still ends the command.
+        tokio::task::spawn_blocking(output::confirm).await.map_err(Failure::running)??;
+    }
+    schedule.key = probe.check_access().await?;
+    if schedule.marker.is_none() && map.format.has(Feature::DestinationMarkers) {
+        probe.request.marker = *schedule.marker.insert(random::next_u64());
+        probe.on_all(ProbeStep::WriteMarker).await?;
+    }
+    Ok(())
 }
 
-/// Warns of objectives that a new schedule cannot meet, and of the end of encryption or of the archive.
-fn warn(before: &ClusterMap, schedule: &BackupSchedule) {
+/// The check of a destination by all nodes.
+struct Probe<'p> {
+    seed: &'p NodeClient,
+    nodes: &'p [&'p NodeInfo],
+    request: ProbeBackupsRequest,
+}
+
+impl Probe<'_> {
+    /// Has all nodes take a step, and returns their answers in their order.
+    async fn on_all(&self, step: ProbeStep) -> Result<Vec<ProbeBackupsResponse>, Failure> {
+        let calls = self.nodes.iter().map(|node| async move {
+            let request = ProbeBackupsRequest { node: node.id.0, step: step.into(), ..self.request.clone() };
+            let call = |mut stub: AdminStub| async move { stub.probe_backups(request).await };
+            let answer = async { self.seed.to(&node.address)?.call(PROBE_TIMEOUT + RPC_TIMEOUT, call).await };
+            answer.await.map_err(|error| Failure::running(format!("node {}: {error}", node.id)))
+        });
+        join_all(calls).await.into_iter().collect()
+    }
+
+    /// Has all nodes write, read and delete. Returns the id of their backup key, if the request asks for it.
+    async fn check_access(&self) -> Result<Option<String>, Failure> {
+        let checked = async {
+            self.on_all(ProbeStep::Write).await?;
+            self.on_all(ProbeStep::Read).await
+        };
+        // The probes are deleted after a failure too.
+        let answers = checked.await;
+        let deleted = self.on_all(ProbeStep::Delete).await;
+        let answers = answers.and_then(|answers| deleted.map(|_| answers))?;
+        let keys: BTreeSet<String> = answers.into_iter().filter_map(|answer| answer.key).collect();
+        if keys.len() > 1 {
+            return Err(Failure::running(format!(
+                "the nodes' backup_key_file begin with different keys: {}",
+                Vec::from_iter(keys).join(", ")
+            )));
+        }
+        Ok(keys.into_iter().next())
+    }
+}
+
+/// Warns of objectives that a new schedule cannot meet.
+fn warn_of_objectives(before: &ClusterMap, schedule: &BackupSchedule) {
     let every = Duration::from_millis(schedule.every_ms);
     let existing = before.databases.values().filter(|database| !database.dropped);
     let existing = existing.filter(|database| schedule.archive_ms.is_none() || database.limits.is_unarchived);
@@ -141,12 +168,6 @@ fn warn(before: &ClusterMap, schedule: &BackupSchedule) {
     let names: Vec<&str> = too_strict.map(|database| database.name.as_str()).collect();
     if !names.is_empty() {
         output::note(&format!("warning: this interval cannot meet the --rpo of {}", abbreviate_list(&names)));
-    }
-    if schedule.key.is_none() && before.backups.schedule.as_ref().is_some_and(|before| before.key.is_some()) {
-        output::note("warning: without --encrypt, new backups are no longer encrypted");
-    }
-    if schedule.archive_ms.is_none() && before.backups.archive_generation != 0 {
-        output::note("warning: without --archive, changes are no longer archived");
     }
 }
 

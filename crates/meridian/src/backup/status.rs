@@ -9,6 +9,7 @@ use meridian_admin::{
 use meridian_backup::format_time;
 use meridian_command::quotes::printable;
 use meridian_rt::clock::wall_ms;
+use meridian_topology::Retention;
 use tabled::builder::Builder;
 
 use crate::{
@@ -66,6 +67,12 @@ pub(crate) fn summary(status: &BackupStatus) -> String {
 
 /// All problems in one line, if there are any.
 fn problems(status: &BackupStatus) -> Option<String> {
+    // All other problems would follow from this one.
+    if let Some(error) = &status.destination_error {
+        return Some(format!(
+            "the destination of backups is lost: {error}; bring it back, or begin anew with `meridian backup schedule DESTINATION`"
+        ));
+    }
     let affected = status.databases.iter().filter(|database| !database.problems.is_empty());
     let affected: Vec<String> =
         affected.map(|database| format!("{} ({})", database.name, state(database))).collect();
@@ -79,18 +86,21 @@ fn problems(status: &BackupStatus) -> Option<String> {
     parts.into_iter().flatten().reduce(|line, part| format!("{line}; {part}"))
 }
 
-fn describe(
+/// The schedule in one line. Units are spelled out, because `m` means months in `--keep` and minutes elsewhere.
+pub(super) fn describe(
     ScheduleSummary { destination, every_ms, at, keep, key, archive_ms }: &ScheduleSummary,
 ) -> String {
     let at = at.as_ref().map(|at| format!(" at {at} UTC")).unwrap_or_default();
     let key = key.as_ref().map(|key| format!(", encrypted with the master key {key}")).unwrap_or_default();
-    let duration = |ms| DurationSetting(Duration::from_millis(ms));
-    let archive = archive_ms.map(|ms| format!(" and {} of changes", duration(ms))).unwrap_or_default();
+    let duration = |ms| DurationSetting(Duration::from_millis(ms)).in_words();
+    let keep = keep.parse().map_or(keep.clone(), Retention::in_words);
+    let archive = archive_ms.map(|ms| format!(", and {} of changes", duration(ms))).unwrap_or_default();
     format!("{destination} every {}{at}, keeping {keep}{archive}{key}", duration(*every_ms))
 }
 
 fn state(database: &DatabaseBackups) -> String {
     let words = database.problems.iter().map(|problem| match problem {
+        BackupProblem::DestinationLost => "destination lost",
         BackupProblem::TooOld => "too old",
         BackupProblem::Failed => "failed",
         BackupProblem::TestFailed => "test failed",

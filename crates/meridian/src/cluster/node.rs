@@ -1,9 +1,6 @@
 //! `meridian node`: lists, drains and decommissions nodes.
 
-use std::{
-    collections::BTreeSet,
-    io::{self, IsTerminal},
-};
+use std::collections::BTreeSet;
 
 use meridian_admin::{LeaderView, NodeClient, NodeLiveness, convergence::ChangeScope, recovery::group_name};
 use meridian_meta::plan;
@@ -186,16 +183,7 @@ fn confirm(arguments: &NodesArguments, wanted: NodeState, map: &ClusterMap) -> R
     // The cluster rejects a change that leaves no active node, so that case needs no warning.
     let Some(loss) = loss(map, &after).filter(|_| !after.regions().is_empty()) else { return Ok(()) };
     output::note(&format!("warning: {loss}"));
-    if arguments.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Ok(());
-    }
-    output::note("continue? [y/N]");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).map_err(Failure::running)?;
-    match answer.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::running("nothing was changed")),
-    }
+    if arguments.yes { Ok(()) } else { output::confirm() }
 }
 
 /// Describes the first shard that would have less redundancy under the map `after` than under `before`, and counts the

@@ -66,7 +66,7 @@ impl Control {
 
 impl ControlContext {
     /// The cluster time in milliseconds since 1970, once it is established.
-    fn time_ms(&self) -> Option<u64> {
+    pub(crate) fn time_ms(&self) -> Option<u64> {
         self.clocks.lock().time_us(clock::steady_micros()).map(|micros| micros / 1000)
     }
 

@@ -3,7 +3,8 @@
 
 use meridian_proto::meta::command::Kind;
 use meridian_topology::{
-    BackupChange, BackupOutcome, BackupResult, BackupSchedule, RestorableRange, Retention, TestedBackup,
+    BackupChange, BackupOutcome, BackupResult, BackupSchedule, DestinationCheck, DestinationSurvey,
+    RestorableRange, Retention, TestedBackup,
 };
 use proptest::prelude::*;
 
@@ -25,6 +26,10 @@ pub(super) enum BackupEvent {
     Report(u64, u32),
     /// A shard reports a gap in the archive.
     Gap,
+    /// A check of this destination finds this marker, or reports it as lost.
+    Check(&'static str, Option<u64>, bool),
+    /// A survey after the job that is this much older than the newest finds that nothing is left.
+    Survey(u64),
 }
 
 pub(super) fn event() -> impl Strategy<Value = BackupEvent> {
@@ -32,6 +37,9 @@ pub(super) fn event() -> impl Strategy<Value = BackupEvent> {
     prop_oneof![
         1 => prop::sample::select(destinations).prop_map(BackupEvent::Schedule),
         1 => Just(BackupEvent::Gap),
+        1 => (prop::sample::select(vec!["/a", "s3://b"]), prop::option::of(0_u64..2), any::<bool>())
+            .prop_map(|(destination, marker, is_lost)| BackupEvent::Check(destination, marker, is_lost)),
+        1 => (0_u64..2).prop_map(BackupEvent::Survey),
         2 => (0..30 * EVERY_MS).prop_map(BackupEvent::Tick),
         2 => (0_u64..2, 0_u32..4).prop_map(|(age, results)| BackupEvent::Report(age, results)),
     ]
@@ -55,6 +63,34 @@ impl ClusterModel {
         }
     }
 
+    fn check_destination(&mut self, destination: &str, marker: Option<u64>, is_lost: bool) {
+        let before = self.map().backups.clone();
+        let error = is_lost.then(|| "lost".to_owned());
+        let check = DestinationCheck { destination: destination.to_owned(), marker, error };
+        assert!(self.change_backups(BackupChange::Check(check)));
+        let is_current = before.schedule.as_ref().is_some_and(|schedule| {
+            schedule.destination == destination && (schedule.marker.is_none() || schedule.marker == marker)
+        });
+        let after = &self.map().backups;
+        assert!(if is_current { after.destination_error.is_some() == is_lost } else { *after == before });
+    }
+
+    fn lose_everything(&mut self, age: u64) {
+        let before = self.map().backups.clone();
+        let job = before.last_job.saturating_sub(age);
+        let ranges = before.databases.keys().map(|id| (*id, None)).collect();
+        let lost = before.databases.keys().map(|id| (*id, "lost".to_owned())).collect();
+        assert!(self.change_backups(BackupChange::Survey(DestinationSurvey { job, ranges, lost })));
+        let after = &self.map().backups;
+        if job == before.last_job && before.is_between_jobs() {
+            assert!(
+                after.databases.values().all(|record| record.tested.is_none() && record.restorable.is_none())
+            );
+        } else {
+            assert_eq!(*after, before);
+        }
+    }
+
     pub(super) fn happen_to_backups(&mut self, event: BackupEvent) {
         match event {
             BackupEvent::Schedule(destination) => {
@@ -65,6 +101,7 @@ impl ClusterModel {
                     keep: Retention([0, 7, 4, 0]),
                     key: Some("key".to_owned()).filter(|_| self.time_ms.is_multiple_of(3)),
                     archive_ms: Some(EVERY_MS).filter(|_| !self.time_ms.is_multiple_of(5)),
+                    marker: Some(self.time_ms % 2).filter(|_| !self.time_ms.is_multiple_of(7)),
                 });
                 let is_valid = destination != Some("relative");
                 assert_eq!(self.change_backups(BackupChange::Schedule(schedule)), is_valid);
@@ -73,6 +110,10 @@ impl ClusterModel {
                 assert!(self.change_backups(BackupChange::Gap));
                 assert_eq!(self.map().backups.needs_base, self.map().backups.archive_generation != 0);
             }
+            BackupEvent::Check(destination, marker, is_lost) => {
+                self.check_destination(destination, marker, is_lost)
+            }
+            BackupEvent::Survey(age) => self.lose_everything(age),
             BackupEvent::Tick(time_ms) => {
                 self.time_ms = time_ms;
                 self.take_backup_step();
@@ -93,7 +134,8 @@ impl ClusterModel {
                     }
                 });
                 let error = (results == 0).then(|| "job".to_owned());
-                let outcome = BackupOutcome { job, databases: databases.collect(), ranges, error };
+                let is_extra = before.only_due().is_some();
+                let outcome = BackupOutcome { job, databases: databases.collect(), ranges, error, is_extra };
                 assert!(self.change_backups(BackupChange::End(outcome)));
                 let after = &self.map().backups;
                 assert_eq!(*after != before, before.running.is_some_and(|running| running.number == job));

@@ -10,7 +10,9 @@ use meridian_admin::ClusterClient;
 use meridian_engine::ArchiveSink;
 use meridian_proto::admin::{ProbeBackupsRequest, ProbeBackupsResponse};
 use meridian_rt::{Backoff, Retry, net::Pool};
-use meridian_topology::{BackupChange, BackupJob, BackupOutcome, ClusterMap, DatabaseChange};
+use meridian_topology::{
+    BackupChange, BackupJob, BackupOutcome, BackupSchedule, ClusterMap, DatabaseChange, Feature, ShardId,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::Member;
@@ -59,6 +61,41 @@ impl Member {
         if self.backup_probe.set(probe).is_ok() {
             self.tasks.spawn("backups", Arc::clone(self).run_backup_jobs(runner));
         }
+    }
+
+    /// Runs `watch` while this node leads the meta group, anew for every schedule. To end it, its token is cancelled and
+    /// its future dropped. Call it once.
+    pub fn attach_destination_watch(
+        self: &Arc<Member>,
+        watch: impl Fn(BackupSchedule, CancellationToken) -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) {
+        let id = self.id;
+        let watched = move |map: &ClusterMap| {
+            let leads = map.shards.get(&ShardId::META).is_some_and(|meta| meta.leader_hint == Some(id));
+            map.backups.schedule.clone().filter(|_| leads && map.format.has(Feature::DestinationMarkers))
+        };
+        let mut maps = self.map();
+        self.tasks.spawn("destination watch", async move {
+            loop {
+                let current = watched(&maps.borrow_and_update());
+                let stop = CancellationToken::new();
+                let _stop_on_drop = stop.clone().drop_guard();
+                let run = async {
+                    let Some(schedule) = &current else { return std::future::pending().await };
+                    let mut retry = Retry::forever(REPORT_BACKOFF);
+                    // It ends by itself only after a failure, which it has logged.
+                    loop {
+                        watch(schedule.clone(), stop.clone()).await;
+                        retry.wait().await;
+                    }
+                };
+                let changed = async { maps.wait_for(|map| watched(map) != current).await.is_ok() };
+                tokio::select! {
+                    is_open = changed => if !is_open { return },
+                    () = run => {}
+                }
+            }
+        });
     }
 
     /// The backup job that `map` assigns to this start of this node.

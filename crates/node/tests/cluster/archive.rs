@@ -115,6 +115,7 @@ async fn followers_upload_for_a_leader_that_lacks_changes_and_an_overflow_of_all
         keep: Retention([1, 0, 0, 0]),
         key: None,
         archive_ms: Some(3_600_000),
+        marker: None,
     };
     let admin = ClusterClient::from_map(members[0].map(), Pool::new(Dialer::direct()));
     admin.change_database(DatabaseChange::Backups(BackupChange::Schedule(Some(schedule)))).await.unwrap();

@@ -2,7 +2,7 @@
 
 use meridian_topology::{
     BackupChange, BackupJob, BackupOutcome, BackupRecord, BackupResult, BackupSchedule, Backups, DatabaseId,
-    NodeId, RestorableRange, TestedBackup,
+    DestinationCheck, DestinationSurvey, NodeId, RestorableRange, TestedBackup,
 };
 
 use super::InvalidField;
@@ -22,6 +22,8 @@ impl From<Backups> for meta::Backups {
             needs_base,
             rested_ms,
             gap_ms,
+            whole_job,
+            destination_error,
         } = backups;
         let databases = databases.into_iter().map(|(id, record)| {
             let BackupRecord { since_ms, tested, copy_error, test_error, is_archived, restorable } = record;
@@ -50,6 +52,8 @@ impl From<Backups> for meta::Backups {
             needs_base,
             rested_ms,
             gap_ms,
+            whole_job,
+            destination_error,
         }
     }
 }
@@ -70,6 +74,8 @@ impl TryFrom<meta::Backups> for Backups {
             needs_base,
             rested_ms,
             gap_ms,
+            whole_job,
+            destination_error,
         } = backups;
         let databases = databases.into_iter().map(|record| {
             let meta::BackupRecord {
@@ -108,13 +114,17 @@ impl TryFrom<meta::Backups> for Backups {
             needs_base,
             rested_ms,
             gap_ms,
+            whole_job,
+            destination_error,
         })
     }
 }
 
 impl From<BackupSchedule> for meta::BackupSchedule {
-    fn from(BackupSchedule { destination, every_ms, at_ms, keep, key, archive_ms }: BackupSchedule) -> Self {
-        meta::BackupSchedule { destination, every_ms, at_ms, keep: keep.to_string(), key, archive_ms }
+    fn from(
+        BackupSchedule { destination, every_ms, at_ms, keep, key, archive_ms, marker }: BackupSchedule,
+    ) -> Self {
+        meta::BackupSchedule { destination, every_ms, at_ms, keep: keep.to_string(), key, archive_ms, marker }
     }
 }
 
@@ -122,9 +132,9 @@ impl TryFrom<meta::BackupSchedule> for BackupSchedule {
     type Error = InvalidField;
 
     fn try_from(schedule: meta::BackupSchedule) -> Result<Self, InvalidField> {
-        let meta::BackupSchedule { destination, every_ms, at_ms, keep, key, archive_ms } = schedule;
+        let meta::BackupSchedule { destination, every_ms, at_ms, keep, key, archive_ms, marker } = schedule;
         let keep = keep.parse().map_err(|_| InvalidField::at("BackupSchedule.keep"))?;
-        let schedule = BackupSchedule { destination, every_ms, at_ms, keep, key, archive_ms };
+        let schedule = BackupSchedule { destination, every_ms, at_ms, keep, key, archive_ms, marker };
         schedule.check().map(|()| schedule).map_err(|_| InvalidField::at("Backups.schedule"))
     }
 }
@@ -165,6 +175,24 @@ impl From<meta::RestorableRange> for RestorableRange {
     }
 }
 
+impl From<DestinationSurvey> for meta::DestinationSurvey {
+    fn from(DestinationSurvey { job, ranges, lost }: DestinationSurvey) -> Self {
+        let ranges = ranges
+            .into_iter()
+            .map(|(id, range)| meta::DatabaseRange { database: id.0, range: range.map(Into::into) });
+        let lost = lost.into_iter().map(|(id, reason)| meta::LostBackup { database: id.0, reason });
+        meta::DestinationSurvey { job, ranges: ranges.collect(), lost: lost.collect() }
+    }
+}
+
+impl From<meta::DestinationSurvey> for DestinationSurvey {
+    fn from(meta::DestinationSurvey { job, ranges, lost }: meta::DestinationSurvey) -> Self {
+        let ranges = ranges.into_iter().map(|one| (DatabaseId(one.database), one.range.map(Into::into)));
+        let lost = lost.into_iter().map(|one| (DatabaseId(one.database), one.reason));
+        DestinationSurvey { job, ranges: ranges.collect(), lost: lost.collect() }
+    }
+}
+
 impl From<BackupChange> for meta::ChangeBackups {
     fn from(change: BackupChange) -> Self {
         let result = |(id, result): (DatabaseId, BackupResult)| meta::BackupResult {
@@ -183,13 +211,18 @@ impl From<BackupChange> for meta::ChangeBackups {
             BackupChange::Schedule(Some(schedule)) => Change::Schedule(schedule.into()),
             BackupChange::Schedule(None) => Change::Unschedule(true),
             BackupChange::Gap => Change::Gap(true),
+            BackupChange::Check(DestinationCheck { destination, marker, error }) => {
+                Change::Check(meta::DestinationCheck { destination, marker, error })
+            }
+            BackupChange::Survey(survey) => Change::Survey(survey.into()),
             BackupChange::Begin(job) => Change::Begin(job.into()),
-            BackupChange::End(BackupOutcome { job, databases, ranges, error }) => {
+            BackupChange::End(BackupOutcome { job, databases, ranges, error, is_extra }) => {
                 Change::End(meta::BackupOutcome {
                     job,
                     ranges: ranges.into_iter().map(range).collect(),
                     databases: databases.into_iter().map(result).collect(),
                     error,
+                    is_extra,
                 })
             }
         };
@@ -213,12 +246,16 @@ impl TryFrom<meta::ChangeBackups> for BackupChange {
             Change::Schedule(schedule) => BackupChange::Schedule(Some(schedule.try_into()?)),
             Change::Unschedule(_) => BackupChange::Schedule(None),
             Change::Gap(_) => BackupChange::Gap,
+            Change::Check(meta::DestinationCheck { destination, marker, error }) => {
+                BackupChange::Check(DestinationCheck { destination, marker, error })
+            }
+            Change::Survey(survey) => BackupChange::Survey(survey.into()),
             Change::Begin(job) => BackupChange::Begin(job.into()),
-            Change::End(meta::BackupOutcome { job, databases, ranges, error }) => {
+            Change::End(meta::BackupOutcome { job, databases, ranges, error, is_extra }) => {
                 let ranges =
                     ranges.into_iter().filter_map(|one| Some((DatabaseId(one.database), one.range?.into())));
                 let databases = databases.into_iter().map(result).collect::<Result<_, InvalidField>>()?;
-                BackupChange::End(BackupOutcome { job, databases, ranges: ranges.collect(), error })
+                BackupChange::End(BackupOutcome { job, databases, ranges: ranges.collect(), error, is_extra })
             }
         })
     }

@@ -177,6 +177,9 @@ features! {
     SentinelProbes = 6,
     /// `redis.REDIS_VERSION` in scripts is 8.8.0, as in `INFO`; in older formats it is 7.4.0.
     ScriptVersion = 6,
+    /// The destination of backups has a marker and is checked between jobs, and a job may copy only new databases; older
+    /// formats reject the marker.
+    DestinationMarkers = 6,
 }
 
 #[cfg(test)]
@@ -259,7 +262,7 @@ mod tests {
                 Sentinel,
             ],
         ),
-        (6, &[ClaimedWaiters, SentinelProbes, ScriptVersion]),
+        (6, &[ClaimedWaiters, SentinelProbes, ScriptVersion, DestinationMarkers]),
     ];
 
     #[test]

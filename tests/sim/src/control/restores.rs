@@ -260,6 +260,7 @@ impl Run {
             keep: Retention([1, 0, 0, 0]),
             key: plan.encrypts.then(|| master_keys().current().to_string()),
             archive_ms: Some(HOUR_MS),
+            marker: None,
         };
         self.change(DatabaseChange::Backups(BackupChange::Schedule(Some(schedule)))).await
     }

@@ -11,7 +11,7 @@ use object_store::{
 use parking_lot::Mutex;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     /// The request is not executed.
     Fail,
     /// The request is executed, and reported as failed.
@@ -26,13 +26,17 @@ pub(super) enum Fault {
 type Plan = Box<dyn FnMut(&str) -> Option<Fault> + Send>;
 
 #[derive(Clone, Default)]
-pub(super) struct FaultyStore {
-    pub(super) objects: Arc<InMemory>,
+pub(crate) struct FaultyStore {
+    pub(crate) objects: Arc<InMemory>,
     plan: Arc<Mutex<Option<Plan>>>,
 }
 
 impl FaultyStore {
-    pub(super) fn inject(&self, plan: impl FnMut(&str) -> Option<Fault> + Send + 'static) {
+    pub(crate) fn over(objects: Arc<InMemory>) -> FaultyStore {
+        FaultyStore { objects, plan: Arc::default() }
+    }
+
+    pub(crate) fn inject(&self, plan: impl FnMut(&str) -> Option<Fault> + Send + 'static) {
         *self.plan.lock() = Some(Box::new(plan));
     }
 

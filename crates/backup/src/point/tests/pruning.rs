@@ -1,5 +1,7 @@
 //! Pruning keeps every time of the window restorable, and spares a restore that is running.
 
+mod between_jobs;
+
 use proptest::prelude::*;
 
 use super::*;

@@ -140,6 +140,7 @@ impl World {
             keep,
             key,
             archive_ms: Some(window_ms),
+            marker: None,
         };
         map.backups.change(BackupChange::Schedule(Some(schedule)), 0).unwrap();
         let shard = || Shard {

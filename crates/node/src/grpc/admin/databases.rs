@@ -85,6 +85,7 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
                 BackupChange::Schedule(schedule) => ("backup schedule", vec![schedule.destination.clone()]),
                 BackupChange::Unschedule(_) => ("backup unschedule", Vec::new()),
                 BackupChange::Gap(_) => ("backup gap", Vec::new()),
+                BackupChange::Check(_) | BackupChange::Survey(_) => ("backup check", Vec::new()),
                 BackupChange::Begin(meta::BackupJob { number: job, .. })
                 | BackupChange::End(meta::BackupOutcome { job, .. }) => ("backup job", vec![job.to_string()]),
             };

@@ -108,7 +108,7 @@ fn an_encrypted_archive_is_unbroken_through_a_failover_and_begins_anew_after_a_r
         until(UPLOADED_WITHIN, "no lag, and none for the cache", || {
             metric(cluster, "meridian_archive_lag_seconds", &[]) == [0.0]
         })?;
-        ensure!(ask(cluster, &["status"])?.contains("and 1d of changes"));
+        ensure!(ask(cluster, &["status"])?.contains("and 1 day of changes"));
 
         let last = (leader + 2) % 3;
         cluster.node(last).kill();

@@ -1,13 +1,15 @@
 //! Backups where the destination fails or holds something unexpected.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::Dev;
+use meridian_testkit::{Dev, until};
+use serde_json::{Value as Json, json};
 
 use super::{
     backup, command, done, only, refused,
     s3::{BUCKET, S3},
+    schedule::{is_all_good, status_when},
 };
 
 const OLD: &str = "2020-01-01T00-00-00Z";
@@ -69,6 +71,9 @@ fn faults_of_s3_are_retried_or_named() -> Result<()> {
 
     // A part is refused, and so is cleaning up: the first error is the one that counts.
     dev.client()?.call(&["SET", "large", &"v".repeat(17 << 20)])?;
+    s3.state().denied.clear();
+    s3.state().is_locked = true;
+    done(run("create", "locked", &[])?.output()?)?;
     s3.state().denied = vec![("PUT", ".rdb", "QuotaExceeded"), ("DELETE", "", "AccessDenied")];
     let said = refused(&run("create", "full", &[])?.output()?, 1)?;
     ensure!(
@@ -76,5 +81,50 @@ fn faults_of_s3_are_retried_or_named() -> Result<()> {
         "{said}"
     );
     ensure!(done(run("list", "full", &[])?.output()?)?.contains("incomplete"));
+    Ok(())
+}
+
+#[test]
+fn an_unmounted_destination_is_reported_gets_no_write_and_loses_no_change() -> Result<()> {
+    const REPORTED_WITHIN: Duration = Duration::from_secs(60);
+    let folder = tempfile::tempdir()?;
+    let [vault, away, file] = ["vault", "away", "restored.rdb"].map(|name| folder.path().join(name));
+    let place = vault.to_str().context("a path")?;
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let status = || {
+        let output = command(&dev, &["status", "--json"]).ok()?.output().ok()?;
+        serde_json::from_slice::<Json>(&output.stdout).ok()
+    };
+    let is_lost = || status().is_some_and(|status| status["destination_error"].is_string());
+    backup(&dev, &["schedule", place])?;
+    status_when(dev.node_address()?, "a good backup", is_all_good)?;
+
+    fs::rename(&vault, &away)?;
+    dev.client()?.call(&["SET", "during", "1"])?;
+    until(REPORTED_WITHIN, "the report, and a refused upload", || {
+        is_lost() && status().is_some_and(|status| status["archive_error"].is_string())
+    })?;
+    let database = status().context("no status")?["databases"][0].clone();
+    ensure!(
+        database["restorable_ms"].is_null() && database["problems"][0] == json!("destination_lost"),
+        "{database}"
+    );
+    ensure!(refused(&command(&dev, &["status"])?.output()?, 1)?.contains("not mounted"));
+    ensure!(
+        refused(&command(&dev, &["schedule", "--at", "02:30"])?.output()?, 1)?.contains("lacks its marker")
+    );
+    ensure!(!vault.exists(), "something was written to the local disk");
+
+    fs::rename(&away, &vault)?;
+    until(REPORTED_WITHIN, "the write in the archive", || {
+        status().is_some_and(|status| is_all_good(&status) && status["databases"][0]["lag_ms"] == 0)
+    })?;
+    let to_file = ["--db", "default", "--at", "latest", "--to-file", file.to_str().context("a path")?];
+    ensure!(backup(&dev, &[&["restore", place], &to_file[..]].concat())?.contains("1 keys"));
+
+    fs::remove_dir_all(&vault)?;
+    ensure!(refused(&command(&dev, &["schedule", place])?.output()?, 0)?.contains("begin anew"));
+    status_when(dev.node_address()?, "a new backup", is_all_good)?;
+    backup(&dev, &["verify", place])?;
     Ok(())
 }

@@ -42,6 +42,8 @@ pub(super) struct State {
     pub(super) stuck: Option<&'static str>,
     /// Requests with one of these methods, for keys that end like this, are refused with 403 and this code.
     pub(super) denied: Vec<(&'static str, &'static str, &'static str)>,
+    /// Uploads without a checksum are refused, as with a default Object Lock retention.
+    pub(super) is_locked: bool,
     next: usize,
 }
 
@@ -190,6 +192,8 @@ fn refusal(request: &Request, state: &mut State) -> Option<Reply> {
         state.denied.iter().find(|(methods, end, _)| methods.contains(method.as_str()) && key.ends_with(end))
     {
         (403, *code, "Denied")
+    } else if state.is_locked && method == "PUT" && !headers.contains_key("x-amz-checksum-sha256") {
+        (400, "InvalidRequest", "An upload needs a Content-MD5 or x-amz-checksum- header with Object Lock.")
     } else if state.busy > 0 && method == "PUT" {
         state.busy -= 1;
         (503, "SlowDown", "Please reduce your request rate.")

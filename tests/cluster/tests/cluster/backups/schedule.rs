@@ -19,7 +19,11 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 }
 
 /// Waits until `backup status --json` satisfies the condition, and returns it with the command's output.
-fn status_when(address: &str, what: &str, condition: impl Fn(&Json) -> bool) -> Result<(Json, Output)> {
+pub(super) fn status_when(
+    address: &str,
+    what: &str,
+    condition: impl Fn(&Json) -> bool,
+) -> Result<(Json, Output)> {
     let mut last = anyhow!("it was not asked");
     let found = within(WITHIN, what, || {
         let output = command_at(address, &["status", "--json"]).ok()?.output().ok()?;
@@ -29,7 +33,7 @@ fn status_when(address: &str, what: &str, condition: impl Fn(&Json) -> bool) -> 
     found.map_err(|error| error.context(last.to_string()))
 }
 
-fn is_all_good(status: &Json) -> bool {
+pub(super) fn is_all_good(status: &Json) -> bool {
     let is_good = |database: &Json| database["backup"].is_string() && database["problems"] == json!([]);
     status["error"].is_null() && status["databases"].as_array().is_some_and(|all| all.iter().all(is_good))
 }
@@ -79,13 +83,16 @@ fn a_schedule_backs_up_every_type_into_a_folder_and_watches_the_objectives() -> 
         done(output)?;
         names.push(name(&status));
     }
-    ensure!(dev.ask(&["status"])?.contains(&format!("backups go to {place} every 1h, keeping 7d")));
+    ensure!(
+        dev.ask(&["status"])?
+            .contains(&format!("backups go to {place} every 1 hour, keeping 7 daily backups"))
+    );
     // A job spares the last good backup that the map names, so the second one is left to `prune`. At midnight, one of
     // them is the last of its day.
     if names[0][..10] == names[2][..10] {
         ensure!(backup(&dev, &["prune", "--dry-run"])? == format!("would delete {}\n", names[1]));
         ensure!(backup(&dev, &["prune"])? == format!("deleted {}\n", names[1]));
-        ensure!(super::only(&vault)? == vault.join(&names[2]));
+        ensure!(backup(&dev, &["list", place])?.lines().count() == 2);
     }
     ensure!(contains(&fs::read(vault.join(&names[2]).join("default.rdb"))?, PLANTED[1]));
 
@@ -210,4 +217,46 @@ fn survive_faults(cluster: &mut Cluster, s3: &S3, place: &str) -> Result<String>
     })?;
     ask(cluster, other, &["backup", "unschedule"])?;
     Ok(addresses[other].clone())
+}
+
+#[test]
+fn a_destination_alone_is_a_schedule_whose_options_change_one_by_one() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().to_str().context("a path")?;
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let address = dev.node_address()?;
+    let schedule =
+        |options: &[&str], code| refused(&command(&dev, &[&["schedule"], options].concat())?.output()?, code);
+    ensure!(schedule(&["--at", "02:30"], 2)?.contains("name a DESTINATION"));
+    // A smaller cluster is always copied whole.
+    dev.client()?.call(&["SET", "large", &"v".repeat(2 << 20)])?;
+    until(WITHIN, "the size of the database", || {
+        let shown = dev.ask(&["db", "show", "default", "--json"]).unwrap_or_default();
+        serde_json::from_str::<Json>(&shown)
+            .is_ok_and(|shown| shown["usage"]["memory_bytes"].as_u64() > Some(1 << 20))
+    })?;
+    let said = schedule(&[place], 0)?;
+    ensure!(
+        said.contains("every 1 day, keeping 7 daily, 4 weekly and 12 monthly backups, and 7 days of"),
+        "{said}"
+    );
+    let (first, _) = status_when(address, "a good backup", is_all_good)?;
+
+    dev.ask(&["db", "create", "shop"])?;
+    let (second, _) =
+        status_when(address, "a base", |status| status["databases"][1]["restorable_ms"].is_array())?;
+    ensure!(second["databases"][0]["backup"] == first["databases"][0]["backup"], "{first} {second}");
+    let listed: Json = serde_json::from_str(&backup(&dev, &["list", place, "--json"])?)?;
+    let extra = listed.as_array().and_then(|all| all.last()).context("no backups")?;
+    ensure!(extra["state"] == "extra" && extra["databases"].as_array().map(Vec::len) == Some(1), "{listed}");
+
+    let said = schedule(&["--at", "02:30"], 0)?;
+    ensure!(
+        said.contains("at 02:30 UTC") && said.contains("7 days of") && !said.contains("warning"),
+        "{said}"
+    );
+    // Without a terminal, nobody is asked.
+    ensure!(schedule(&["--archive", "3m"], 0)?.contains("shrinks from 7 days to 3 minutes"));
+    ensure!(schedule(&[place, "--every", "24h", "--keep", "7d"], 0)?.contains("no longer archived"));
+    Ok(())
 }

@@ -1,0 +1,127 @@
+//! Checks and surveys the destination of backups on the meta leader, and records the findings in the cluster map.
+
+use std::{sync::Arc, time::Duration};
+
+use meridian_admin::ClusterClient;
+use meridian_backup::{BackupReporter, BackupStore, Surveyor, check_destination};
+use meridian_rt::{
+    net::{Dialer, Pool},
+    random,
+};
+use meridian_topology::{BackupChange, BackupSchedule, ClusterMap, DatabaseChange, DestinationCheck, NodeId};
+use tokio::{
+    sync::{OnceCell, watch::Receiver},
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{JobError, PROBE_RETRY_TIMEOUT, PROBE_TIMEOUT, on_own_thread};
+
+/// With [`PROBE_TIMEOUT`], this must stay well below the minute within which a lost destination is reported.
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Watches the schedule's destination until `stop` is cancelled.
+pub(super) async fn watch(
+    node: NodeId,
+    schedule: BackupSchedule,
+    maps: Receiver<Arc<ClusterMap>>,
+    dialer: Dialer,
+    stop: CancellationToken,
+) {
+    let watched = on_own_thread(async move || {
+        let admin = ClusterClient::from_map(maps.clone(), Pool::new(dialer));
+        let watcher = Watcher { node, schedule, maps, admin, store: OnceCell::new() };
+        // A survey may take minutes, and must not delay the checks.
+        let both =
+            async { tokio::join!(Box::pin(watcher.keep_checking()), Box::pin(watcher.keep_surveying())) };
+        stop.run_until_cancelled(both).await;
+        Ok(())
+    });
+    if let Err(error) = watched.await {
+        tracing::warn!(error, "the destination of backups is not being watched");
+    }
+}
+
+struct Watcher {
+    node: NodeId,
+    schedule: BackupSchedule,
+    maps: Receiver<Arc<ClusterMap>>,
+    admin: ClusterClient,
+    /// Set by the first check that can open the destination.
+    store: OnceCell<BackupStore>,
+}
+
+impl Watcher {
+    fn map(&self) -> Arc<ClusterMap> {
+        Arc::clone(&self.maps.borrow())
+    }
+
+    /// Returns whether the change is recorded.
+    async fn record(&self, change: BackupChange) -> bool {
+        let changed = self.admin.change_database(DatabaseChange::Backups(change)).await;
+        changed
+            .inspect_err(
+                |error| tracing::warn!(%error, "the state of the backups' destination is not recorded yet"),
+            )
+            .is_ok()
+    }
+
+    async fn keep_checking(&self) {
+        let BackupSchedule { destination, marker, .. } = &self.schedule;
+        let new_marker = random::next_u64();
+        loop {
+            let map = self.map();
+            let late = |_| Err(format!("{destination} does not answer").into());
+            let checked = timeout(PROBE_TIMEOUT, self.check(&map, new_marker)).await.unwrap_or_else(late);
+            let check = checked.unwrap_or_else(|error| DestinationCheck {
+                destination: destination.clone(),
+                marker: *marker,
+                error: Some(
+                    format!("node {}: {error}", self.node).split_whitespace().collect::<Vec<_>>().join(" "),
+                ),
+            });
+            let was_lost = map.backups.destination_error.is_some();
+            match &check.error {
+                Some(error) if !was_lost => tracing::warn!(error, "the destination of backups is lost"),
+                None if was_lost => tracing::info!("the destination of backups is back"),
+                _ => {}
+            }
+            if check.error.is_some() != was_lost || check.marker != *marker {
+                self.record(BackupChange::Check(check)).await;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn check(&self, map: &ClusterMap, new_marker: u64) -> Result<DestinationCheck, JobError> {
+        let open = async || {
+            let BackupSchedule { destination, marker, .. } = self.schedule.clone();
+            let open =
+                move || BackupStore::open(&destination, PROBE_RETRY_TIMEOUT, BackupReporter::new(|_| ()));
+            Ok::<_, JobError>(spawn_blocking(open).await??.expecting(marker))
+        };
+        let store = self.store.get_or_try_init(open).await?;
+        Ok(check_destination(store, &map.backups, new_marker).await?)
+    }
+
+    async fn keep_surveying(&self) {
+        let mut surveyor = Surveyor::default();
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let Some(store) = self.store.get().filter(|_| self.schedule.marker.is_some()) else { continue };
+            match surveyor.step(store, &self.map()).await {
+                Ok(None) => {}
+                Ok(Some(survey)) => {
+                    for (database, reason) in &survey.lost {
+                        tracing::warn!(%database, reason, "a backup was lost at the destination");
+                    }
+                    if !self.record(BackupChange::Survey(survey)).await {
+                        surveyor = Surveyor::default();
+                    }
+                }
+                Err(error) => tracing::warn!(%error, "the destination of backups could not be surveyed"),
+            }
+        }
+    }
+}
