@@ -87,13 +87,6 @@ fn flaw(manifest: &Manifest, saved: &SavedDatabase) -> Option<&'static str> {
     saved.flaw().or(is_untested.then_some("the copy has not passed its restore test"))
 }
 
-fn manifest_of(listed: &ListedBackup) -> Option<&Manifest> {
-    match &listed.state {
-        BackupState::Complete(manifest) | BackupState::Damaged(manifest, _) => Some(manifest),
-        BackupState::Unreadable(_) | BackupState::Incomplete => None,
-    }
-}
-
 /// The backups to restore `databases` from, or all databases if that is empty. Each manifest has only the databases that
 /// are taken from it.
 ///
@@ -162,13 +155,13 @@ impl<'s> BackupIndex<'s> {
                 )));
             }
             let is_chosen = |manifest: &Manifest| manifest.cluster.starts_with(start);
-            index.listed.retain(|listed| manifest_of(listed).is_none_or(is_chosen));
+            index.listed.retain(|listed| listed.state.manifest().is_none_or(is_chosen));
         }
         Ok(index)
     }
 
     fn manifests(&self) -> impl DoubleEndedIterator<Item = (usize, &Manifest)> {
-        self.listed.iter().enumerate().filter_map(|(place, listed)| Some((place, manifest_of(listed)?)))
+        self.listed.iter().enumerate().filter_map(|(place, listed)| Some((place, listed.state.manifest()?)))
     }
 
     fn describe_clusters(&self) -> String {
@@ -284,6 +277,7 @@ impl<'s> BackupIndex<'s> {
             *place > newest.place
                 && manifest.cluster == newest.manifest.cluster
                 && manifest.missing.contains(name)
+                && !manifest.extra
         };
         let skipped = flaw_of(last).map(|reason| (last.backup, reason)).or_else(|| {
             self.manifests()

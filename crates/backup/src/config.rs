@@ -8,14 +8,12 @@ use meridian_command::{
     wire::{self, Replies},
 };
 use meridian_router::{AllShardsCall, Router, ShardCall};
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, Feature};
 
 use crate::{BackupError, BackupStore};
 
 /// The only setting of a database other than `default`. Its `maxmemory` and its policy follow from its limits.
 pub(crate) const OWN_SETTING: &str = "notify-keyspace-events";
-/// Nodes before this format end the stream of a caller that reads the settings with the role `backup`.
-const READ_FORMAT_MIN: u32 = 6;
 
 /// The settings for a manifest. `None` if the cluster's format is too old, or after a warning if no shard answers: the keys
 /// are worth a backup without them.
@@ -25,7 +23,7 @@ pub(crate) async fn for_backup(
     database: DatabaseId,
     name: &str,
 ) -> Option<BTreeMap<String, String>> {
-    if router.map().format.number() < READ_FORMAT_MIN {
+    if !router.map().format.has(Feature::SavedConfig) {
         return None;
     }
     let warn = |error: &BackupError| {

@@ -55,7 +55,7 @@ enum BackupVerb {
     Events(events::EventsArguments),
     /// Restore databases from backups or to a point in time, or a whole lost cluster
     Restore(restore::RestoreArguments),
-    /// Let the cluster make, test and prune backups by itself. Replaces the current schedule, and begins a backup
+    /// Let the cluster make, test and prune backups by itself. Sets or changes the schedule, and begins a backup
     Schedule(schedule::ScheduleArguments),
     /// Remove the schedule. Existing backups are kept
     Unschedule(ClusterTarget),

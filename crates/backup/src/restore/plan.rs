@@ -204,7 +204,9 @@ impl Restore<'_> {
     fn has_database(&self, saved: &SavedDatabase) -> bool {
         let map = self.cluster.router.map();
         self.backup.manifest.cluster == map.cluster.to_string()
-            && map.database_named(&saved.name).is_some_and(|(id, _)| Some(id.0) == saved.id)
+            && map.database_named(&saved.name).is_some_and(|(id, found)| {
+                Some(id.0) == saved.id && (saved.uid == 0 || saved.uid == found.uid)
+            })
     }
 
     /// Checks that the database `name` may be written. Returns whether it is new to the cluster, so that none of its saved

@@ -180,6 +180,11 @@ features! {
     /// Databases, timelines and the branches of a log have random ids, which backups and segments carry; older formats
     /// identify them by counters, which a recovery or a rollback of the disks can take back.
     Lineage = 6,
+    /// The destination of backups has a marker and is checked between jobs, and a job may copy only new databases; older
+    /// formats reject the marker.
+    DestinationMarkers = 6,
+    /// The role `backup` may read the settings of `CONFIG SET`; older nodes end the stream of such a caller.
+    SavedConfig = 6,
 }
 
 #[cfg(test)]
@@ -262,7 +267,7 @@ mod tests {
                 Sentinel,
             ],
         ),
-        (6, &[ClaimedWaiters, SentinelProbes, ScriptVersion, Lineage]),
+        (6, &[ClaimedWaiters, SentinelProbes, ScriptVersion, Lineage, DestinationMarkers, SavedConfig]),
     ];
 
     #[test]
