@@ -42,7 +42,7 @@ use meridian_rt::{
 use meridian_storage::Times;
 use meridian_topology::{DatabaseId, Format, NodeId, ShardId, WrittenFormat};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 
 use linger::Linger;
 use pacing::{ENTRIES_IN_FLIGHT_MAX, EntryPacer};
@@ -84,6 +84,7 @@ pub(super) struct Proposer {
     queue: Arc<ProposalQueue>,
     state: Arc<ShardState>,
     group: Group,
+    leadership: watch::Receiver<Leadership>,
 }
 
 #[derive(Debug)]
@@ -199,7 +200,7 @@ impl Proposer {
             times: WriteTimes::default(),
         });
         tokio::spawn(run(shard, node, Arc::downgrade(&queue), Arc::clone(&state), group.clone()));
-        Proposer { queue, state, group }
+        Proposer { queue, state, leadership: group.leadership(), group }
     }
 
     /// Queues a batch. Returns it if the queue is full or closed, or its commands need a format that this node does
@@ -217,6 +218,10 @@ impl Proposer {
     fn propose_alone(&self) -> bool {
         let queue = &self.queue;
         if queue.in_flight.load(Ordering::Acquire) > 0 || !self.state.clock().is_known() {
+            return false;
+        }
+        // Raft rejects a new leader's proposals until a quorum has answered it. The queue's task waits for that.
+        if !self.leadership.borrow().ready {
             return false;
         }
         // The caller holds its link's lock and must not wait for the engine, so evictions are left to the queue's
