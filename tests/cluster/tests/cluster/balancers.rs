@@ -238,7 +238,10 @@ impl Site<'_> {
         for node in OWN_NODES {
             let address = self.cluster.nodes()[node].client_listen();
             let clients = self.application.redis_client(address)?.call(&["CLIENT", "LIST"])?;
-            if clients.as_str().context("CLIENT LIST is no text")?.contains(" cmd=xread ") {
+            // The list has the clients of all nodes.
+            let own = format!(" laddr={}:", address.ip());
+            let mut lines = clients.as_str().context("CLIENT LIST is no text")?.lines();
+            if lines.any(|line| line.contains(" cmd=xread ") && line.contains(&own)) {
                 return Ok(Some(node));
             }
         }
