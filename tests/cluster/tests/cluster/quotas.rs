@@ -16,12 +16,16 @@ fn a_rate_limit_tears_no_transaction_and_loses_no_select() {
         let mut client = team.client(cluster, 0)?;
         let round = ["SELECT 1", "MULTI", "DECR a", "INCR b", "EXEC", "SELECT 0", "INCR c"];
         let round: Vec<Vec<&str>> = round.iter().map(|call| call.split(' ').collect()).collect();
+        // A client that awaits every round stays below the limit on a slow disk.
+        let rounds = vec![round.clone(); 100].concat();
         let mut applied = 0;
         let mut refused = 0;
         while applied < 1000 || refused < 1000 {
-            match client.pipeline(&round)?[4] {
-                Value::Array(_) => applied += 1,
-                _ => refused += 1,
+            for replies in client.pipeline(&rounds)?.chunks(round.len()) {
+                match replies[4] {
+                    Value::Array(_) => applied += 1,
+                    _ => refused += 1,
+                }
             }
         }
         let reply = team.http(cluster, 0)?.get("/ping")?;
