@@ -88,7 +88,7 @@ impl ShardCall {
     }
 
     /// Marks the replies as unwanted once `has_left` is set. A blocking command is then no longer sent or resent, and fails.
-    /// A reply to a copy that is already at the leader is still returned.
+    /// A copy that is already at the leader is still answered, unless the link loses that leader: its outcome is then unknown.
     #[must_use]
     pub fn unless(self, has_left: Arc<AtomicBool>) -> ShardCall {
         ShardCall { has_left: Some(has_left), ..self }

@@ -1,8 +1,7 @@
 //! Implements the writer's support for WATCH, for blocking commands, and for SWAPDB, which affects both.
 
 use meridian_command::ReplyWriter;
-use meridian_topology::DatabaseId;
-use meridian_topology::Feature;
+use meridian_topology::{DatabaseId, Feature};
 
 use super::{Key, Keyspace, StoreContext, Writer};
 use crate::{
