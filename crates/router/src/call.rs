@@ -87,8 +87,8 @@ impl ShardCall {
         ShardCall { client, ..self }
     }
 
-    /// Marks the replies as unwanted once `has_left` is set. A blocking command is then no longer sent or resent, and fails.
-    /// A copy that is already at the leader is still answered, unless the link loses that leader: its outcome is then unknown.
+    /// Marks the replies as unwanted once `has_left` is set. A blocking command is then no longer sent or resent. Its reply
+    /// is that of a copy that was applied before, or else `OK`.
     #[must_use]
     pub fn unless(self, has_left: Arc<AtomicBool>) -> ShardCall {
         ShardCall { has_left: Some(has_left), ..self }

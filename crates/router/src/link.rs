@@ -517,7 +517,7 @@ impl Link {
             if state.items[index].resolved || state.items[index].moved_to.is_some() {
                 continue;
             }
-            state.withdraw_if_unwanted(index, answers);
+            state.withdraw_if_unwanted(index);
             if state.items[index].placed {
                 // No write has this sequence number yet, so the condition holds; and a read with a condition goes
                 // through the leader's queue. If an earlier write fails, this link learns of that first and resends

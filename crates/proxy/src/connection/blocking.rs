@@ -300,6 +300,8 @@ impl Connection {
         let call = execute(&self.db, &blocking.link, call);
         let reply =
             self.unless_disconnected_noting(reader, Box::pin(with_deadline(until, call)), &has_left).await?;
+        // No blocking command answers OK, but the no-op that the link has sent in its place does.
+        let reply = reply.and_then(|reply| if reply == b"+OK\r\n" { Err(INPUT_ENDED) } else { Ok(reply) });
         Some(reply.unwrap_or_else(written))
     }
 

@@ -99,18 +99,15 @@ impl LinkState {
         }
     }
 
-    /// Abandons a blocking command that is about to be sent or resent although its client has left. It would take an
-    /// element that nobody receives.
+    /// Replaces a blocking command that is about to be sent or resent by a no-op, if its client has left. It would take an
+    /// element that nobody receives. If an earlier copy was applied, the shard still answers with that copy's reply.
     #[inline]
-    pub(super) fn withdraw_if_unwanted(&mut self, index: usize, answers: &mut CompletedParts) {
-        let item = &mut self.items[index];
+    pub(super) fn withdraw_if_unwanted(&mut self, index: usize) {
+        let item = &self.items[index];
         if item.logged
             && may_block(item.count, &item.commands)
-            && let Some(waiter) = item.waiter.take_if(|waiter| !waiter.target.is_wanted())
+            && item.waiter.as_ref().is_some_and(|waiter| !waiter.target.is_wanted())
         {
-            let error =
-                if item.sends == 0 { ReplyError::NOT_APPLIED_NO_LEADER } else { ReplyError::OUTCOME_UNKNOWN };
-            answers.push((waiter, Err(error)));
             self.abandon(index);
         }
     }
