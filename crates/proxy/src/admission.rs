@@ -192,11 +192,12 @@ fn check<'a>(
     stage: AdmissionStage,
     words: &'a [&'a [u8]],
 ) -> Result<(AdmittedCall<'a>, Option<Slot>), GateRefusal> {
-    let call = match session.listener().is_sentinel() {
+    let mut call = match session.listener().is_sentinel() {
         true => sentinel_port::admit(session, db, words)?,
         false => gate::admit(session, words)?,
     };
-    let refuse = |error| GateRefusal::of(error, Some(call.command));
+    let command = call.command;
+    let refuse = |error| GateRefusal::of(error, Some(command));
     let spec = call.command.spec();
     // Most commands exist in format 1, so the cluster map is rarely consulted.
     if spec.format != Format::FIRST && !db.process.router.map().format.includes(spec.format) {
@@ -213,6 +214,6 @@ fn check<'a>(
         };
         db.limiter.admit(words, role).map_err(|error| GateRefusal { is_for_limit: true, ..refuse(error) })?;
     }
-    let slot = redirect::check(session, db, table, &call, words).map_err(refuse)?;
+    let slot = redirect::check(session, db, table, &mut call, words).map_err(refuse)?;
     Ok((call, slot))
 }

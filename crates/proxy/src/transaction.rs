@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_command::{
-    Command, EngineCommand, Protocol, ProxyCommand, ReplyError, acl::Denial, number::parse_i64, wire,
+    Command, EngineCommand, Protocol, ProxyCommand, ReplyError, Route, acl::Denial, lookup,
+    number::parse_i64, wire,
 };
 use meridian_router::{
     BatchPart, Link, PartWaiter, RoutingTable, ShardCall, WaitFor,
@@ -330,7 +331,11 @@ impl Transaction {
             return;
         }
         for queued in &mut self.queued {
-            queued.denied = account.rules.check(queued.command, &queued.words(), queued.name).err();
+            let words = queued.words();
+            // A replica runs a script in its read-only form, but the rules are about the command that was sent.
+            let sent = lookup(words[0]).filter(|_| queued.command.spec().route == Route::Script);
+            let denied = account.rules.check(sent.unwrap_or(queued.command), &words, queued.name).err();
+            queued.denied = denied;
         }
     }
 

@@ -39,7 +39,7 @@ const NO_SWAPDB: ReplyError = ReplyError::new("ERR SWAPDB is not allowed in clus
 const NO_COPY: ReplyError = ReplyError::new("ERR Copying to another database is not allowed in cluster mode");
 
 /// Checks whether the client's listener accepts a call that has passed the gate. On a cluster listener, returns the
-/// slot of the call's keys.
+/// slot of the call's keys. At a replica, a script becomes one that only reads.
 ///
 /// # Errors
 /// `MOVED`, `CROSSSLOT`, `READONLY`, or the Redis error for a command that is unavailable with, or without, cluster mode.
@@ -47,16 +47,15 @@ pub(crate) fn check(
     session: &mut Session,
     db: &DatabaseState,
     table: &RoutingTable,
-    call: &AdmittedCall<'_>,
+    call: &mut AdmittedCall<'_>,
     words: &[&[u8]],
 ) -> Result<Option<Slot>, ReplyError> {
     let spec = call.command.spec();
     if !session.listener().is_cluster() {
         if session.listener().kind == ListenerKind::Monitored
             && role::note(session, db) == ReportedRole::Replica
-            && spec.access == Access::Write
         {
-            return Err(ReplyError::READ_ONLY);
+            call.command = at_replica(call.command)?;
         }
         let is_disabled = spec.group == Group::Cluster
             && spec.parent() == Some("CLUSTER")
@@ -83,6 +82,18 @@ pub(crate) fn check(
         transaction.note_slot(slot);
     }
     Ok(slot)
+}
+
+/// The command that a monitored replica runs for this one.
+#[cold]
+fn at_replica(command: Command) -> Result<Command, ReplyError> {
+    match command {
+        Command::Engine(EngineCommand::Eval) => Ok(Command::Engine(EngineCommand::EvalRo)),
+        Command::Engine(EngineCommand::Evalsha) => Ok(Command::Engine(EngineCommand::EvalshaRo)),
+        Command::Engine(EngineCommand::Fcall) => Ok(Command::Engine(EngineCommand::FcallRo)),
+        _ if command.spec().access == Access::Write => Err(ReplyError::READ_ONLY),
+        _ => Ok(command),
+    }
 }
 
 /// The slot of all keys of a call; `None` if it has none.
