@@ -1,8 +1,8 @@
-//! Detects that the client of an HTTP/1 event stream has disconnected.
+//! Detects that an HTTP/1 client has disconnected during an event stream or a blocking command.
 //!
 //! A client may half-close its connection after a request and still get the response, so hyper does not read while it
 //! responds. An event stream never ends, however, so without this check its subscription would last until a write
-//! fails.
+//! fails. A blocked `XREADGROUP` would take entries for a client that has left.
 
 use std::{
     io::{self, IoSlice},
@@ -12,6 +12,7 @@ use std::{
 };
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::sync::CancellationToken;
 
 use crate::peer::HttpConnection;
 
@@ -48,11 +49,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for HangupDetector<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for HangupDetector<S> {
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
-        if self.ahead.is_none() && self.peer.streams_events.load(Ordering::Relaxed) {
+        let streams_events = self.peer.streams_events.load(Ordering::Relaxed);
+        if self.ahead.is_none() && (streams_events || self.peer.input_end.lock().is_some()) {
             let mut byte = [0];
             let mut buffer = ReadBuf::new(&mut byte);
             if Pin::new(&mut self.stream).poll_read(cx, &mut buffer)?.is_ready() {
-                self.ahead = Some(*buffer.filled().first().ok_or(io::ErrorKind::UnexpectedEof)?);
+                match buffer.filled().first() {
+                    Some(byte) => self.ahead = Some(*byte),
+                    None if streams_events => return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
+                    None => self.peer.input_end.lock().take().iter().for_each(CancellationToken::cancel),
+                }
             }
         }
         Poll::Ready(Ok(()))

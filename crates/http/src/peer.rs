@@ -39,6 +39,8 @@ pub(crate) struct HttpConnection {
     pub(crate) is_cut: CancellationToken,
     /// Whether the current response is an event stream over HTTP/1.
     pub(crate) streams_events: AtomicBool,
+    /// Set while a request over HTTP/1 has to know when the client's input ends, and cancelled then.
+    pub(crate) input_end: Mutex<Option<CancellationToken>>,
     /// For each large response in flight, the time at which the client last accepted a chunk.
     sending: Mutex<Vec<Weak<Mutex<Instant>>>>,
 }
@@ -94,6 +96,7 @@ impl HttpConnection {
             leaves,
             is_cut: CancellationToken::new(),
             streams_events: AtomicBool::new(false),
+            input_end: Mutex::default(),
             sending: Mutex::default(),
         })
     }

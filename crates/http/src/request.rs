@@ -68,6 +68,8 @@ pub(crate) struct RequestCommands {
     pub(crate) calls: Calls,
     /// The replies to the commands that this crate answers itself, by their position in the request.
     pub(crate) answered: BTreeMap<usize, LocalReply>,
+    /// Whether a command may wait for stream entries and take them, which it must not do for a client that has left.
+    pub(crate) takes_entries: bool,
 }
 
 /// The error line for a body that cannot be parsed into commands.
@@ -92,7 +94,7 @@ const MANY: &str = r#"[["SET","key","value"],["GET","key"]]"#;
 impl RequestCommands {
     /// An empty list with room for the words in a JSON body.
     fn for_body(body: &[u8]) -> RequestCommands {
-        RequestCommands { calls: Calls::with_capacity(body.len()), answered: BTreeMap::new() }
+        RequestCommands { calls: Calls::with_capacity(body.len()), ..RequestCommands::default() }
     }
 
     /// The number of commands, including those answered locally.
@@ -112,6 +114,8 @@ impl RequestCommands {
     fn add(&mut self, words: &mut [Cow<'_, [u8]>], largest_word: u64) {
         match admit(words, largest_word) {
             Ok(()) => {
+                self.takes_entries |=
+                    words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"XREADGROUP"));
                 words.iter().for_each(|word| self.calls.word(word));
                 self.calls.end();
             }

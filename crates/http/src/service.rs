@@ -122,6 +122,7 @@ impl HttpConnection {
         let in_flight = self.begin();
         let version = request.version();
         self.streams_events.store(false, Ordering::Relaxed);
+        *self.input_end.lock() = None;
         let is_command = matches!(*request.method(), Method::GET | Method::HEAD | Method::POST | Method::PUT)
             && HealthProbe::of(request.method(), request.uri().path()).is_none()
             && !manage::is_for(request.uri().path())
@@ -179,7 +180,7 @@ impl HttpConnection {
         let answered = match level.transpose() {
             Ok(level) => {
                 caller.read_at(level);
-                respond(&mut caller, head, &headers, body).await
+                respond(self, &mut caller, head, &headers, body).await
             }
             Err(error) => Err(refuse(format!("ERR {error}").as_bytes())),
         };
@@ -285,6 +286,7 @@ enum RequestOutcome {
 }
 
 async fn respond(
+    peer: &HttpConnection,
     caller: &mut Caller,
     head: &Parts,
     headers: &ApiHeaders<'_>,
@@ -303,9 +305,11 @@ async fn respond(
     let has_body = matches!(head.method, Method::POST | Method::PUT);
     let malformed = |error: request::MalformedBody| refuse(error.to_string().as_bytes());
     let key = headers.idempotency_key.map(HeaderValue::as_bytes);
-    let apply_idempotency_key = |commands: &mut RequestCommands| match key {
-        Some(key) => commands.set_idempotency_key(key).map_err(|error| refuse(error.line())),
-        None => Ok(()),
+    let prepare = |commands: &mut RequestCommands| {
+        if commands.takes_entries && head.version < Version::HTTP_2 {
+            commands.calls.input_end = Some(peer.input_end.lock().get_or_insert_default().clone());
+        }
+        key.map_or(Ok(()), |key| commands.set_idempotency_key(key).map_err(|error| refuse(error.line())))
     };
     let endpoint = RestEndpoint::of(head.uri.path());
     let is_in_path = matches!(&endpoint, RestEndpoint::Command(words) if !words.is_empty());
@@ -319,7 +323,7 @@ async fn respond(
     let response = match endpoint {
         RestEndpoint::Command(_) => {
             let mut commands = parse(endpoint)?;
-            apply_idempotency_key(&mut commands)?;
+            prepare(&mut commands)?;
             single_command(caller, &mut commands, format).await
         }
         RestEndpoint::Pipeline | RestEndpoint::Transaction if !has_body => {
@@ -330,7 +334,7 @@ async fn respond(
         }
         RestEndpoint::Pipeline => {
             let mut commands = parse(endpoint)?;
-            apply_idempotency_key(&mut commands)?;
+            prepare(&mut commands)?;
             pipeline(caller, commands, format).await
         }
         RestEndpoint::Transaction => {

@@ -41,6 +41,7 @@ use meridian_command::{Command, ProxyCommand, ReplyError};
 use meridian_router::with_deadline;
 use meridian_rt::clock::Instant;
 use meridian_topology::ReadLevel;
+use tokio::sync::watch;
 
 use crate::{
     DatabaseState, ListenerKind, ProcessSettings,
@@ -85,6 +86,8 @@ struct Connection {
     guard: OutputGuard,
     backlog: Backlog,
     arrivals: Arrivals,
+    /// Signals leader changes to a blocked client of a socket, whose role may change with them.
+    leaders: Option<watch::Receiver<()>>,
 }
 
 /// Detects when a connection has occupied its thread long enough and should yield.
@@ -155,6 +158,7 @@ impl Connection {
             guard: OutputGuard::default(),
             backlog: Backlog::new(),
             arrivals: Arrivals::new(),
+            leaders: None,
         }
     }
 
@@ -516,36 +520,43 @@ impl Connection {
         reader: &mut impl Requests,
         reply: BoxFuture<'static, T>,
     ) -> Option<T> {
-        self.unless_disconnected_noting(reader, reply, &AtomicBool::new(false)).await
+        self.unless_disconnected_noting(reader, reply, None).await
     }
 
-    /// Like [`Connection::unless_disconnected`], and sets `has_ended` at the end of the client's input.
+    /// Like [`Connection::unless_disconnected`]. With `noted`, it reads as far as for a blocked client, and always waits for
+    /// the reply. At the end of the input it sets `noted`, and polls `reply` again at once.
     async fn unless_disconnected_noting<T>(
         &mut self,
         reader: &mut impl Requests,
         mut reply: BoxFuture<'static, T>,
-        has_ended: &AtomicBool,
+        noted: Option<&AtomicBool>,
     ) -> Option<T> {
+        let mut has_ended = false;
         let _serving = self.session.client().serve();
         loop {
             // Reading starts the deadlines of the commands, unless they wait behind a blocked one.
             let is_blocked = self.session.client().flags().contains(ClientFlags::BLOCKED);
-            let reads = !has_ended.load(Ordering::Relaxed)
-                && reader.buffered().bytes < if is_blocked { READ_BYTES_MAX } else { READ_BYTES };
+            let has_room = match noted {
+                Some(_) => self.reads_while_blocked(reader),
+                None => reader.buffered().bytes < if is_blocked { READ_BYTES_MAX } else { READ_BYTES },
+            };
             tokio::select! {
                 biased;
                 reply = &mut reply => return Some(reply),
                 _ = self.output.flush(), if self.output.waiting_bytes() > 0 => {}
-                read = reader.more(), if reads => match read {
+                read = reader.more(), if has_room && !has_ended => match read {
                     length @ 1.. => {
                         let now = self.received(length);
                         self.arrivals.read_ahead(reader.buffered().bytes - length, now);
                     }
-                    _ if self.session.client().flags().contains(ClientFlags::BLOCKED) => {
+                    _ if noted.is_none() && self.session.client().flags().contains(ClientFlags::BLOCKED) => {
                         self.output.give_up();
                         return None;
                     }
-                    _ => has_ended.store(true, Ordering::Relaxed),
+                    _ => {
+                        has_ended = true;
+                        noted.iter().for_each(|noted| noted.store(true, Ordering::Relaxed));
+                    }
                 },
             }
         }

@@ -73,7 +73,7 @@ impl ShardCall {
         ShardCall { logged, ..self }
     }
 
-    /// Passes the fence of a database that was closed with `token`. With any other token, and in an open database,
+    /// Passes the fence of a database that was closed or claimed with `token`. With any other token,
     /// each command is answered with [`ReplyError::FENCED`]. Call it after the last `push`; the call must stay logged.
     /// For an [`AllShardsCall`](crate::AllShardsCall), use [`wire::fenced()`].
     #[must_use]

@@ -355,6 +355,11 @@ impl Router {
         self.all_links().into_iter().find(|link| link.has_session(session))
     }
 
+    /// The link, the session and the sequence of a client's blocking command that a shard may have, but has not answered.
+    pub fn sent_blocking(&self, client: u64) -> Option<(Arc<Link>, (u64, u64))> {
+        self.all_links().into_iter().find_map(|link| link.sent_blocking(client).map(|origin| (link, origin)))
+    }
+
     pub(crate) fn all_links(&self) -> Vec<Arc<Link>> {
         self.links.read().values().cloned().collect()
     }

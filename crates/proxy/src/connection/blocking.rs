@@ -5,12 +5,17 @@
 //! or a disconnect. A timeout also goes through the log, because the client may have been served meanwhile.
 
 use std::{
-    sync::{Arc, atomic::AtomicBool},
+    future::poll_fn,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::Poll,
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, poll_immediate};
+use futures_util::future::{BoxFuture, OptionFuture, poll_immediate};
 use meridian_command::{
     Command, EngineCommand, Protocol, ReplyError, ReplyWriter,
     acl::Denial,
@@ -20,11 +25,12 @@ use meridian_router::{BlockedReply, BlockedReplyFuture, Link, ShardCall, with_de
 use meridian_rt::clock::Instant;
 use tokio::sync::oneshot;
 
-use super::{Connection, SLOW_WORDS, note_denial, requests::Requests};
+use super::{Connection, SLOW_WORDS, note_denial, requests::Requests, socket::next_change};
 use crate::{
     DatabaseState,
     admission::audit,
     clients::{ConnectedClient, Interruption, UnblockMode, UnblockRequest},
+    cluster::sentinel::role,
     stats::held_keys::{HeldKey, HeldKeysGuard},
     tracking::keys_read,
 };
@@ -44,6 +50,9 @@ const MARK_BYTES: usize = 25;
 const HALF_CLOSE_TIME: Duration = Duration::from_millis(250);
 const INPUT_ENDED: ReplyError = ReplyError::new(
     "UNBLOCKED the client has closed its connection while the command waited, nothing was applied",
+);
+const ROLE_CHANGED: ReplyError = ReplyError::new(
+    "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
 );
 
 type ShardAnswer = BoxFuture<'static, Result<Vec<u8>, ReplyError>>;
@@ -101,10 +110,12 @@ enum WaitEnd {
     Unblocked(UnblockRequest),
     /// The client's user has lost permission for the command.
     Denied(Denial),
-    /// The client has disconnected.
+    /// The client has disconnected, or closed its sending side.
     Gone,
     /// This process is shutting down.
     Drained,
+    /// The role that this process has reported to the client is out of date.
+    RoleChanged,
 }
 
 impl BlockingCall {
@@ -242,7 +253,21 @@ impl Connection {
                     record = parked.record;
                     continue;
                 }
-                WaitEnd::Gone => return None,
+                WaitEnd::Gone => {
+                    let mut served = Box::pin(self.leave(blocking, &link, &parked));
+                    let answered = poll_immediate(&mut served).await;
+                    // The link must not name this client to a new leader while the cancellation is in flight.
+                    drop(awaited);
+                    let served = match answered {
+                        Some(served) => served,
+                        None => served.await,
+                    };
+                    let served = served.ok().flatten();
+                    if served.is_none() {
+                        self.output.give_up();
+                    }
+                    return served;
+                }
                 WaitEnd::Drained => {
                     let served = self.leave(blocking, &link, &parked).await;
                     if served.is_ok() {
@@ -256,9 +281,12 @@ impl Connection {
                     ending(how, blocking.head.protocol)
                 }
                 WaitEnd::Denied(denial) => (&b"ERROR"[..], self.deny(blocking, denial)),
+                WaitEnd::RoleChanged => (&b"ERROR"[..], written(ROLE_CHANGED)),
             };
             let cancel = self.cancel(&link, &parked, reason);
-            let reply = match self.unless_disconnected(reader, cancel).await? {
+            // A client that closes its sending side now may have been served already.
+            let has_left = AtomicBool::new(false);
+            let reply = match self.unless_disconnected_noting(reader, cancel, Some(&has_left)).await? {
                 Ok(reply) => reply,
                 // The cancellation is retried in the background, but the shard may already have served the client.
                 Err(_) => return Some(written(ReplyError::OUTCOME_UNKNOWN)),
@@ -288,18 +316,27 @@ impl Connection {
             while self.reads_while_blocked(reader)
                 && let Some(length) = poll_immediate(reader.more()).await
             {
-                if length == 0 && !is_resent {
-                    return Some(written(INPUT_ENDED));
+                match length {
+                    0 if is_resent => {
+                        self.output.give_up();
+                        return None;
+                    }
+                    0 => return Some(written(INPUT_ENDED)),
+                    _ => self.received_while_blocked(reader, length),
                 }
-                self.received_while_blocked(reader, length)?;
             }
         }
         let has_left = Arc::new(AtomicBool::new(false));
         let call = logged(&self.db, self.session.id(), record).planned_at(blocking.slot_version);
         let call = if takes { call.unless(Arc::clone(&has_left)) } else { call };
-        let call = execute(&self.db, &blocking.link, call);
-        let reply =
-            self.unless_disconnected_noting(reader, Box::pin(with_deadline(until, call)), &has_left).await?;
+        let call = Box::pin(with_deadline(until, execute(&self.db, &blocking.link, call)));
+        let call =
+            Box::pin(cancel_on_leave(Arc::clone(&self.db), self.session.id(), call, Arc::clone(&has_left)));
+        let Some(reply) = self.unless_disconnected_noting(reader, call, Some(&has_left)).await?.transpose()
+        else {
+            self.output.give_up();
+            return None;
+        };
         // No blocking command answers OK, but the no-op that the link has sent in its place does.
         let reply = reply.and_then(|reply| if reply == b"+OK\r\n" { Err(INPUT_ENDED) } else { Ok(reply) });
         Some(reply.unwrap_or_else(written))
@@ -307,19 +344,14 @@ impl Connection {
 
     /// A blocked client's input is buffered up to the limit of a request, since a disconnect is not visible behind unread
     /// input.
-    fn reads_while_blocked(&self, reader: &impl Requests) -> bool {
+    pub(super) fn reads_while_blocked(&self, reader: &impl Requests) -> bool {
         (reader.buffered().bytes as u64) < self.settings.request_limit()
     }
 
-    /// Accounts for a read of `length` bytes. `None` if the client has disconnected.
-    fn received_while_blocked(&mut self, reader: &impl Requests, length: usize) -> Option<()> {
-        if length == 0 {
-            self.output.give_up();
-            return None;
-        }
+    /// Accounts for a read of `length` bytes.
+    fn received_while_blocked(&mut self, reader: &impl Requests, length: usize) {
         let now = self.received(length);
         self.arrivals.read_ahead(reader.buffered().bytes - length, now);
-        Some(())
     }
 
     /// Rechecks the blocked command against the user's current rules.
@@ -346,11 +378,12 @@ impl Connection {
         execute(
             &self.db,
             link,
-            logged(&self.db, self.session.id(), cancel_record(parked, reason)).planned_at(0),
+            logged(&self.db, self.session.id(), cancel_record((parked.session, parked.sequence), reason))
+                .planned_at(0),
         )
     }
 
-    /// Cancels the wait at shutdown. The shard must know before the process exits, or an element could be handed to
+    /// Cancels the wait before the connection is closed. The shard must know before the process exits, or an element could be handed to
     /// the dead client and lost. The client gets a reply only if it was served meanwhile; otherwise it is closed and
     /// retries elsewhere.
     async fn leave(
@@ -374,6 +407,7 @@ impl Connection {
     ) -> WaitEnd {
         let client: Arc<ConnectedClient> = Arc::clone(self.session.client());
         let drain = self.db.process.drain.clone();
+        let mut leaders = self.leaders.clone().filter(|_| self.session.role.is_some());
         loop {
             let reads = self.reads_while_blocked(reader);
             tokio::select! {
@@ -389,11 +423,17 @@ impl Connection {
                 },
                 () = sleep_until(deadline) => return WaitEnd::TimedOut,
                 () = drain.cancelled() => return WaitEnd::Drained,
+                Some(()) = OptionFuture::from(leaders.as_mut().map(|leaders| next_change(leaders, None))) => {
+                    if role::has_changed(&self.session, &self.db) {
+                        return WaitEnd::RoleChanged;
+                    }
+                }
                 _ = self.output.flush(), if self.output.waiting_bytes() > 0 => {}
                 read = reader.more(), if reads => {
-                    if self.received_while_blocked(reader, read).is_none() {
+                    if read == 0 {
                         return WaitEnd::Gone;
                     }
+                    self.received_while_blocked(reader, read);
                 }
             }
         }
@@ -407,10 +447,39 @@ async fn sleep_until(deadline: Option<Instant>) {
     }
 }
 
-fn cancel_record(parked: &ParkedWaiter, reason: &[u8]) -> Vec<u8> {
+/// Awaits the answer to a blocking command. `None` if the command has blocked for a client that has left, and was cancelled.
+///
+/// The cancellation follows the command into the log as soon as `has_left` is set. Sent only after the answer, it would
+/// let the commands that arrive meanwhile hand their elements to that client.
+async fn cancel_on_leave(
+    db: Arc<DatabaseState>,
+    client: u64,
+    mut answer: ShardAnswer,
+    has_left: Arc<AtomicBool>,
+) -> Result<Option<Vec<u8>>, ReplyError> {
+    // The connection polls this future when it has set the flag.
+    let left = poll_fn(|_| if has_left.load(Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending });
+    tokio::select! {
+        biased;
+        reply = &mut answer => return reply.map(Some),
+        () = left => {}
+    }
+    let Some((link, origin)) = db.process.router.sent_blocking(client) else { return answer.await.map(Some) };
+    let cancel = execute(&db, &link, logged(&db, client, cancel_record(origin, b"ERROR")).planned_at(0));
+    let (reply, cancelled) = tokio::join!(answer, cancel);
+    let reply = reply?;
+    if ParkedWaiter::read(&reply).is_none_or(|parked| (parked.session, parked.sequence) != origin) {
+        return Ok(Some(reply));
+    }
+    // A client that has only closed its sending side may have been served before the cancellation.
+    let served = cancelled.map_err(|_| ReplyError::OUTCOME_UNKNOWN)?;
+    Ok(Some(served).filter(|served| !matches!(served.first(), Some(&UNKNOWN | b'-') | None)))
+}
+
+fn cancel_record((session, sequence): (u64, u64), reason: &[u8]) -> Vec<u8> {
     let head = Head { command: EngineCommand::CancelWaiter, protocol: Protocol::Resp2, db_index: 0 };
     let mut record = Vec::new();
-    let args = [&parked.session.to_le_bytes()[..], &parked.sequence.to_le_bytes(), reason];
+    let args = [&session.to_le_bytes()[..], &sequence.to_le_bytes(), reason];
     wire::encode(&mut record, head, args.into_iter());
     record
 }

@@ -13,6 +13,7 @@ use meridian_resp::RequestLimits;
 use meridian_rt::clock::Instant;
 use meridian_topology::ReadLevel;
 use thiserror::Error;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     Connection, Output,
@@ -43,6 +44,8 @@ pub struct Calls {
     taken: usize,
     /// The idempotency key of each command; empty if there are none.
     keys: Vec<ScopedIdempotencyKey>,
+    /// Cancelled when the client's input ends, which ends a blocking command as it does on a socket.
+    pub input_end: Option<CancellationToken>,
 }
 
 impl Calls {
@@ -319,6 +322,9 @@ impl Caller {
             open = self.connection.answer(&mut handed) => open,
         };
         if self.connection.output.is_broken() {
+            if calls.input_end.as_ref().is_some_and(CancellationToken::is_cancelled) {
+                return Err(CallError::Closed);
+            }
             return Err(CallError::TooLarge {
                 limit: self.limit.min(self.connection.db.stats.pools.replies.bound().saturating_mul(2)),
             });
@@ -414,7 +420,11 @@ impl Requests for CallerRequests<'_> {
     }
 
     async fn more(&mut self) -> usize {
-        std::future::pending().await
+        match &self.calls.input_end {
+            Some(ended) => Box::pin(ended.cancelled()).await,
+            None => std::future::pending().await,
+        }
+        0
     }
 }
 

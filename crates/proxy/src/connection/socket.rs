@@ -81,7 +81,7 @@ async fn pause() {
 }
 
 /// Waits for the next leader change, or until `deadline`. Once leaders are no longer watched, none changes.
-async fn next_change(leaders: &mut watch::Receiver<()>, deadline: Option<Instant>) {
+pub(super) async fn next_change(leaders: &mut watch::Receiver<()>, deadline: Option<Instant>) {
     let changed = async {
         if leaders.changed().await.is_err() {
             std::future::pending().await
@@ -146,6 +146,7 @@ pub(crate) async fn run(
     let output = Output::new(writer, Arc::clone(&db.stats));
     let mut connection = Connection::new(registration, output, db);
     connection.session.set_listener(listener);
+    connection.leaders = Some(leaders.clone());
     let mut socket = SocketInput {
         reader,
         parser: RequestParser::new(),

@@ -211,6 +211,14 @@ impl Link {
         BlockedReplyFuture { link: Arc::clone(self), origin, answer, over: false }
     }
 
+    /// The session and sequence of a client's blocking command that was sent, and has no answer yet.
+    pub(crate) fn sent_blocking(&self, client: u64) -> Option<CommandSequence> {
+        let state = self.state.lock();
+        let mut sent = state.items.iter().filter(|item| item.first_sequence > 0 && !item.resolved);
+        let item = sent.find(|item| item.client == client && may_block(item.count, &item.commands))?;
+        Some((state.session, item.first_sequence))
+    }
+
     /// Resends all pending polls to a new leader.
     pub(super) fn ask_again(&self, state: &mut LinkState) {
         let origins: Vec<CommandSequence> = state.waiting.asked.keys().copied().collect();

@@ -1,7 +1,14 @@
 //! Tests a [`Link`] against a fake replica: command order, retries after a failover, deduplication by session and
 //! sequence number, and whether a failed command is reported as "not applied" or as "outcome unknown".
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{
+    mem,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use meridian_command::{EngineCommand, ReplyError, wire};
@@ -275,6 +282,43 @@ async fn a_write_that_has_timed_out_is_not_resent() {
     let resent = world.fake.take();
     assert_eq!(resent[0].commands, blocked::nothing(2));
     assert_ne!(resent[1].commands, blocked::nothing(1));
+}
+
+#[tokio::test]
+async fn a_pop_whose_client_has_left_is_not_resent_but_gets_the_reply_of_an_applied_copy() {
+    #[derive(Debug, Default)]
+    struct Departed(Client, AtomicBool);
+
+    impl WaitFor for Departed {
+        fn part_advanced(&self, _: usize, _: Bytes) {}
+
+        fn part_done(self: Arc<Self>, part: usize, result: Result<Bytes, ReplyError>) {
+            self.0.0.lock().push((part, result));
+        }
+
+        fn is_wanted(&self) -> bool {
+            !self.1.load(Ordering::Relaxed)
+        }
+    }
+
+    let world = world();
+    world.lead();
+    let client = Arc::new(Departed::default());
+    let commands = wire::record(EngineCommand::Blpop, &[b"jobs", b"0"]);
+    let waiter = PartWaiter { target: Arc::clone(&client) as _, part: 0 };
+    world.link.submit(BatchPart { commands: commands.clone(), waiter, ..world.part(0) });
+    let first = world.fake.take().remove(0);
+    assert_eq!(first.commands, commands);
+    client.1.store(true, Ordering::Relaxed);
+    first.ticket.sink.complete(first.ticket.number, BatchOutcome::NotLeader(None));
+    world.lead();
+    let resent = world.fake.take().remove(0);
+    assert_eq!((resent.first_sequence, &resent.commands), (first.first_sequence, &blocked::nothing(1)));
+    // The new leader has the first copy in its log, and answers the sequence number from its reply cache.
+    let mut replies = Vec::new();
+    wire::Replies::put(&mut replies, b"*2\r\n$4\r\njobs\r\n$1\r\na\r\n");
+    resent.ticket.sink.complete(resent.ticket.number, BatchOutcome::Done(replies.clone().into()));
+    assert_eq!(client.0.answers(), [(0, Ok(replies.into()))]);
 }
 
 #[tokio::test]

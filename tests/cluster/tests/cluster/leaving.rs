@@ -11,7 +11,8 @@ use meridian_testkit::{Setup, Value, until};
 
 use crate::{
     WITHIN,
-    waiting::{blocked, leader_of_data},
+    databases::{Application, db},
+    waiting::{block, blocked, leader_of_data},
 };
 
 /// Clients that wait at a node that dies.
@@ -40,6 +41,36 @@ fn a_blocked_client_that_disconnects_is_released() {
 }
 
 #[test]
+fn a_blocked_http_client_that_disconnects_takes_no_entry() {
+    /// Less than the time after which a request stops waiting anyway.
+    const RELEASE: Duration = Duration::from_secs(8);
+    Setup::new(1).http().run(|cluster| {
+        db(cluster, &["create", "shop"])?;
+        let application = Application::new(cluster, "shop")?;
+        let mut other = application.client(cluster, 0)?;
+        other.call(&["XGROUP", "CREATE", "jobs", "workers", "$", "MKSTREAM"])?;
+        let mut await_blocked = |count: &str| {
+            until(RELEASE, "the blocked clients", || {
+                other.call(&["INFO", "clients"]).is_ok_and(|info| {
+                    info.as_str().is_some_and(|info| info.contains(&format!("\nblocked_clients:{count}\r")))
+                })
+            })
+        };
+        let mut leaves = application.http(cluster, 0)?;
+        leaves.send("POST", "/xreadgroup/GROUP/workers/a/BLOCK/0/NOACK/STREAMS/jobs/%3E", &[], "")?;
+        await_blocked("1")?;
+        drop(leaves);
+        await_blocked("0")?;
+        other.call(&["XADD", "jobs", "1-1", "kind", "mail"])?;
+        let mut stays = application.http(cluster, 0)?;
+        let reply = stays.get("/xreadgroup/GROUP/workers/b/BLOCK/0/STREAMS/jobs/%3E")?;
+        ensure!(reply.body.contains("mail"), "{}", reply.body);
+        ensure!(stays.get("/ping")?.status == 200);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_command_that_has_waited_takes_no_element_for_a_closed_connection() {
     /// Long enough for the process to notice it.
     const FREEZE: Duration = Duration::from_millis(1500);
@@ -58,6 +89,39 @@ fn a_command_that_has_waited_takes_no_element_for_a_closed_connection() {
         let replies = read_to_string(closed)?;
         ensure!(replies.contains("value\r\n-UNBLOCKED ") && replies.ends_with("+PONG\r\n"), "{replies:?}");
         ensure!(other.call(&["LLEN", "jobs"])? == Value::Integer(1));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_client_that_leaves_before_its_shard_has_answered_takes_no_later_element() {
+    Setup::new(3).run(|cluster| {
+        let leader = leader_of_data(cluster)?;
+        let follower = (leader + 1) % 3;
+        let mut producer = cluster.client(follower)?;
+        let _staying = block(cluster, follower, &["BLPOP", "other", "0"])?;
+        // Unread input hides the end of a connection.
+        for (list, behind) in [("short", String::new()), ("long", format!("ECHO {}\r\n", "x".repeat(40_000)))]
+        {
+            let mut closed = TcpStream::connect(cluster.nodes()[follower].client_listen())?;
+            cluster.node(leader).pause()?;
+            closed.write_all(format!("BLPOP {list} 0\r\n{behind}").as_bytes())?;
+            closed.set_read_timeout(Some(Duration::from_millis(100)))?;
+            // These waits are short, so that the leader usually stays. No result depends on that.
+            let _ = closed.peek(&mut [0]);
+            closed.shutdown(Shutdown::Write)?;
+            let _ = closed.peek(&mut [0]);
+            producer.send(&["RPUSH", list, "job"])?;
+            cluster.node(leader).resume()?;
+            producer.read()?;
+            closed.set_read_timeout(Some(WITHIN))?;
+            let is_delivered = read_to_string(closed).is_ok_and(|replies| replies.contains("job"));
+            let left = producer.call(&["LLEN", list])?;
+            ensure!(
+                left == Value::Integer((!is_delivered).into()),
+                "{list}: {left:?}, delivered: {is_delivered}"
+            );
+        }
         Ok(())
     });
 }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Cluster, Node, Setup, Value, until};
+use meridian_testkit::{Client, Cluster, Node, Setup, Value, until, within};
 
 use super::{field, listed, logged_in, master, refusal, shop, words};
 use crate::WITHIN;
@@ -155,6 +155,10 @@ fn check_role(address: SocketAddr, token: &(String, String), is_master: bool) ->
     ensure!(version.as_str() == Some(&*info(&mut client, "redis_version")?));
     if !is_master {
         ensure!(refusal(&mut client, &["SET", "k", "w"]).as_deref() == Some("READONLY"));
+        let write = ["EVAL", "return redis.call('SET', KEYS[1], 'w')", "1", "k"];
+        ensure!(refusal(&mut client, &write).is_some(), "a script writes at a replica");
+        client.pipeline(&[vec!["MULTI"], write.to_vec(), vec!["EXEC"]])?;
+        ensure!(client.call(&["EVAL", "return redis.call('GET', KEYS[1])", "1", "k"])?.as_str() == Some("v"));
         ensure!(client.call(&["GET", "k"])?.as_str() == Some("v"));
         return Ok(());
     }
@@ -170,6 +174,30 @@ fn check_role(address: SocketAddr, token: &(String, String), is_master: bool) ->
         ensure!(!info(&mut client, replica)?.starts_with(&own), "a master is its own replica");
     }
     Ok(())
+}
+
+#[test]
+fn a_blocked_client_of_a_master_is_closed_when_that_becomes_a_replica() {
+    Setup::new(3).monitored().run(|cluster| {
+        let token = shop(cluster)?;
+        let leader = cluster.busiest()?;
+        let mut client = within(WITHIN, "a master", || {
+            let mut client = logged_in(cluster.nodes()[leader].monitored_listen(), &token).ok()?;
+            client.call(&["SET", "k", "v"]).is_ok().then_some(client)
+        })?;
+        client.send(&["BLPOP", "jobs", "0"])?;
+        until(WITHIN, "a blocked client", || {
+            let other = logged_in(cluster.nodes()[leader].client_listen(), &token);
+            other.and_then(|mut other| info(&mut other, "blocked_clients")).is_ok_and(|count| count == "1")
+        })?;
+        let mut other = logged_in(cluster.nodes()[(leader + 1) % 3].client_listen(), &token)?;
+        cluster.node(leader).pause()?;
+        crate::call_until_acknowledged(&mut other, &["SET", "k", "w"])?;
+        cluster.node(leader).resume()?;
+        let reply = client.read();
+        ensure!(format!("{reply:?}").contains("UNBLOCKED force unblock"), "{reply:?}");
+        Ok(client.wait_closed()?)
+    });
 }
 
 #[test]
