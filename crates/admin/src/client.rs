@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use meridian_proto::convert::bytes_of_u128;
 use meridian_rt::{Retry, net::Pool};
-use meridian_topology::{ClusterMap, NodeId, ShardId};
+use meridian_topology::{ClusterMap, JobAttempt, NodeId, ShardId};
 use tokio::sync::watch;
 use tonic::{Response, Status};
 
@@ -25,6 +25,8 @@ pub(crate) const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct ClusterClient {
     pub(crate) pool: Pool,
     pub(crate) discovery: Discovery,
+    /// The attempt of a job on whose behalf all changes are made.
+    pub(crate) attempt: Option<JobAttempt>,
 }
 
 /// How a client learns of the cluster's nodes.
@@ -38,7 +40,11 @@ pub(crate) enum Discovery {
 
 impl From<NodeClient> for ClusterClient {
     fn from(seed: NodeClient) -> ClusterClient {
-        ClusterClient { pool: seed.pool().clone(), discovery: Discovery::Seeds(Arc::new([seed])) }
+        ClusterClient {
+            pool: seed.pool().clone(),
+            discovery: Discovery::Seeds(Arc::new([seed])),
+            attempt: None,
+        }
     }
 }
 
@@ -49,12 +55,12 @@ impl ClusterClient {
     /// [`AdminError::Invalid`] if an address is not a `host:port`.
     pub fn from_seeds(seeds: &[String], pool: Pool) -> Result<ClusterClient, AdminError> {
         let seeds = seeds.iter().map(|address| NodeClient::new(address, &pool)).collect::<Result<_, _>>()?;
-        Ok(ClusterClient { pool, discovery: Discovery::Seeds(seeds) })
+        Ok(ClusterClient { pool, discovery: Discovery::Seeds(seeds), attempt: None })
     }
 
     /// A client for a process that follows the cluster map.
     pub fn from_map(maps: watch::Receiver<Arc<ClusterMap>>, pool: Pool) -> ClusterClient {
-        ClusterClient { pool, discovery: Discovery::Map(maps) }
+        ClusterClient { pool, discovery: Discovery::Map(maps), attempt: None }
     }
 
     /// The map that this process follows, or else the meta leader's.

@@ -28,6 +28,9 @@ const NEEDS_ACCESS_FORMAT: &str = "labels, expiries, allow-lists, endpoints, bac
 /// The error for a change of a database's mode, in a cluster with an older format.
 const NEEDS_MODES_FORMAT: &str = "a database can be closed, opened and migrated only when all nodes run this version: `meridian status` names the others";
 
+/// The error for a job, in a cluster with an older format.
+const NEEDS_JOBS_FORMAT: &str = "jobs need all nodes to run this version: `meridian status` names the others";
+
 /// The result of [`ClusterClient::alter_database`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AlterOutcome {
@@ -128,6 +131,7 @@ impl ClusterClient {
                 cluster: self.cluster_id(),
                 change: Some(change.into()),
                 request: id,
+                attempt: self.attempt.map(Into::into),
             };
             let call = |mut stub: AdminStub| {
                 let request = request.clone();
@@ -218,6 +222,9 @@ fn commands(change: DatabaseChange, format: Format) -> Result<Vec<DatabaseChange
         && !format.has(Feature::Modes)
     {
         return Err(AdminError::invalid(NEEDS_MODES_FORMAT));
+    }
+    if matches!(change, DatabaseChange::Job(_)) && !format.has(Feature::Jobs) {
+        return Err(AdminError::invalid(NEEDS_JOBS_FORMAT));
     }
     Ok(change.for_format(format))
 }

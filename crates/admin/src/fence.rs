@@ -49,6 +49,16 @@ impl ClusterClient {
         self.set_mode(name, DatabaseMode::Loading).await
     }
 
+    /// Sets a database's mode to `loading` in the cluster map only, for a database with shards that cannot enforce it.
+    ///
+    /// # Errors
+    /// As [`ClusterClient::close_database`].
+    #[meridian_rt::boxed]
+    pub async fn close_in_map(&self, database: DatabaseId, seen: u64) -> Result<(), AdminError> {
+        let fence = Fence::new(DatabaseMode::Loading, self.next_token(seen).await?);
+        self.change_database(DatabaseChange::SetFence { database, seen, fence }).await.map(drop)
+    }
+
     /// Opens a database after its restore, and returns once all of its shards serve clients.
     ///
     /// # Errors
@@ -70,6 +80,17 @@ impl ClusterClient {
     #[meridian_rt::boxed]
     pub async fn force_open_database(&self, name: &str) -> Result<(), AdminError> {
         self.set_mode(name, DatabaseMode::Open).await.map(drop)
+    }
+
+    /// Gives an open database a new fencing token, and returns it once all shards enforce it. Writes with this token pass
+    /// like those of clients, until the next change of the fence. Only for the [worker](ClusterClient::for_attempt) of a
+    /// job, which cannot open a database that somebody else has closed.
+    ///
+    /// # Errors
+    /// As [`ClusterClient::close_database`].
+    #[meridian_rt::boxed]
+    pub async fn claim_database(&self, name: &str) -> Result<u64, AdminError> {
+        self.set_mode(name, DatabaseMode::Open).await.map(|claimed| claimed.token)
     }
 
     async fn set_mode(&self, name: &str, mode: DatabaseMode) -> Result<ClosedDatabase, AdminError> {
@@ -100,12 +121,11 @@ impl ClusterClient {
     }
 
     /// Waits until the shards of a database enforce a fence that the cluster map has.
-    pub(crate) async fn await_fence(
-        &self,
-        name: &str,
-        id: DatabaseId,
-        fence: Fence,
-    ) -> Result<(), AdminError> {
+    ///
+    /// # Errors
+    /// A refusal if the database is gone, or a shard enforces a later fence; otherwise [`AdminError::Unknown`].
+    #[meridian_rt::boxed]
+    pub async fn await_fence(&self, name: &str, id: DatabaseId, fence: Fence) -> Result<(), AdminError> {
         let check = || self.check_enforced(name, id, fence.token);
         match Retry::within(POLL_BACKOFF, ENFORCE_TIMEOUT).run(check, |error| !error.is_refusal()).await {
             Err(error) if !error.is_refusal() => Err(AdminError::Unknown(format!(

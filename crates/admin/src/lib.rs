@@ -15,6 +15,7 @@ mod error;
 mod error_kind;
 pub mod explain;
 mod fence;
+pub mod jobs;
 mod json_fields;
 pub mod keys;
 pub mod leader;
@@ -26,6 +27,7 @@ pub mod recovery;
 pub mod regions;
 pub mod spec;
 pub mod status;
+pub mod time;
 pub mod usage;
 mod users;
 

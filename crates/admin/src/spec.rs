@@ -64,7 +64,15 @@ impl DatabaseSpec {
     /// The change that creates a database with these settings.
     pub fn creation(self, name: &str, users: Vec<UserChange>) -> DatabaseChange {
         let DatabaseSpec { limits, placement, spread, reads } = self;
-        DatabaseChange::Create { name: name.to_owned(), limits, users, placement, spread, reads }
+        DatabaseChange::Create {
+            name: name.to_owned(),
+            limits,
+            users,
+            placement,
+            spread,
+            reads,
+            closed: false,
+        }
     }
 
     /// The change that gives `before` these settings, or `None` if it has them already. Unchanged parts are left out,

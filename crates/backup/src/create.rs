@@ -16,6 +16,7 @@ use crate::{
     keys::{KeyRing, NamedKey},
     manifest::{FORMAT_ENCRYPTED, timestamp},
     name::manual_name,
+    requested::record::JobRecord,
     store::{CLEANUP_TIMEOUT, FileUpload, root_cause},
 };
 
@@ -35,11 +36,28 @@ pub async fn create(
     throttle: ByteThrottle,
     stop: &CancellationToken,
 ) -> Result<StoredBackup, BackupError> {
+    create_for(store, router, databases, encrypt, throttle, stop, None).await
+}
+
+/// As [`create`]. A `job` records the backup's name before its first file, so that its next attempt can remove the files.
+pub(crate) async fn create_for(
+    store: &BackupStore,
+    router: &Router,
+    databases: &[ListedDatabase],
+    encrypt: bool,
+    throttle: ByteThrottle,
+    stop: &CancellationToken,
+    job: Option<&JobRecord>,
+) -> Result<StoredBackup, BackupError> {
     let mut manifest = Manifest::begin(router.map().cluster.to_string());
     let name = manual_name(&manifest.begun);
     let mut copier = DatabaseCopier { store, source: router, backup: &name, keys: None, throttle, stop };
     copier.begin(&mut manifest, encrypt).await?;
+    job.map_or(Ok(()), |_| store.create_private_folder(&name))?;
     let created = async {
+        if let Some(job) = job {
+            interruptible(stop, job.commit(|report| report.backup = Some(name.clone()))).await?;
+        }
         for (index, listed) in databases.iter().enumerate() {
             let label = format!("{} ({} of {})", listed.database.name, index + 1, databases.len());
             manifest.databases.push(copier.copy(listed, &label).await?.0);
@@ -90,6 +108,15 @@ impl Snapshot {
         label: &str,
         options: ExportOptions<'_>,
     ) -> Result<Snapshot, BackupError> {
+        // The shards of a new database may not enforce its fence yet, and would give an empty copy.
+        let map = router.map();
+        let fences =
+            map.databases.get(&listed.id).map(|known| known.fence).into_iter().chain([listed.database.fence]);
+        if fences.max_by_key(|fence| fence.token).is_some_and(|fence| fence.is_closed()) {
+            return Err(BackupError::Shard(format!(
+                "{label}: the database is closed: a restore is loading it"
+            )));
+        }
         let label = label.to_owned();
         let failed = move |cause| BackupError::Export { label: label.clone(), cause };
         let file = RdbStream::with_options(router, listed.id, options).await.map_err(&failed)?;

@@ -83,10 +83,16 @@ pub enum BackupError {
     Closed { database: String },
     /// The keys of a rewind exceed the database's memory limit. Both sizes are in bytes.
     #[error(
-        "the keys need about {needed} bytes, but the database \"{database}\" is limited to {limit}: raise that with \
+        "the keys of a shard need about {needed} bytes, but the database \"{database}\" is limited to {limit}: raise that with \
          `meridian db alter {database} --memory`; nothing was restored"
     )]
     TooLarge { database: String, needed: u64, limit: u64 },
+    /// After a rewind, a node would hold more than `maxmemory`. Both sizes are in bytes.
+    #[error(
+        "with these keys a node needs about {needed} bytes, but `maxmemory` is {limit}: raise that with CONFIG SET; nothing \
+         was restored"
+    )]
+    NodeTooSmall { needed: u64, limit: u64 },
     /// An administrative call failed.
     #[error(transparent)]
     Admin(#[from] meridian_admin::AdminError),

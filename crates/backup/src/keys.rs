@@ -91,7 +91,7 @@ impl BackupStore {
     }
 
     /// Whether the store has the master key with this id.
-    pub(crate) fn has_master(&self, id: &str) -> bool {
+    pub fn has_master(&self, id: &str) -> bool {
         self.master_keys.iter().flat_map(|keys| keys.ids()).any(|known| known.to_string() == id)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A backup has one RDB file per database and a [`Manifest`]. The manifest is written last, so a backup without one is
 //! incomplete. Data moves through a router of the cluster ([`BackupCluster`]), so no Redis client or password is needed.
-//! [`run_job`] makes one backup of the schedule: it also tests every copy, and prunes.
+//! [`run_job`] makes one backup of the schedule: it also tests every copy, and prunes. [`run_attempt`] runs a requested job.
 //! A [`RestorePoint`] combines a backup with the archive of changes.
 //! Nothing here prints: progress and notes go to the [`BackupReporter`] of the [`BackupStore`].
 
@@ -23,12 +23,13 @@ mod probe;
 mod progress;
 mod prune;
 mod read;
+mod requested;
 mod restore;
 mod restore_test;
 mod store;
 mod throttle;
-mod time;
 mod verify;
+mod watch;
 
 pub use archive::{
     ARCHIVE_FOLDER, ArchiveChange, ArchiveEvent, ArchiveObject, ArchiveWriter, ArchivedFence, Block,
@@ -43,15 +44,18 @@ pub use keys::{KeyRotation, rotate_keys};
 pub use manifest::{
     Manifest, ManifestError, SavedDatabase, SavedEncryption, SavedSettings, SavedShard, SavedUser,
 };
+pub use meridian_admin::time::{format_time, parse_time};
+pub use meridian_topology::ExistingKeys;
 pub use point::{DatabaseEvent, EventId, EventKind, PointInTime, RestorePoint, keys_at, list_events};
 pub use probe::probe;
 pub use progress::{BackupEvent, BackupReporter};
 pub use prune::{Pruned, Surveyor, check_destination, prune, while_protected};
+pub use requested::run_attempt;
 pub use restore::{
-    ExistingKeys, KeySource, Restore, RestoreCounts, RestoreOptions, RestoreTask, RestoredDatabase,
-    RestoredSettings, RestoredUsers,
+    KeySource, Restore, RestoreCounts, RestoreOptions, RestoreTask, RestoredDatabase, RestoredSettings,
+    RestoredUsers,
 };
 pub use store::{BackupState, BackupStore, Damage, ListedBackup, RETRY_TIMEOUT_MAX, StoredBackup};
 pub use throttle::ByteThrottle;
-pub use time::{format_time, parse_time};
 pub use verify::{export, verify};
+pub use watch::watch_destination;

@@ -11,6 +11,7 @@ mod dispute;
 mod events;
 pub(crate) mod replay;
 mod search;
+mod settled;
 
 use meridian_engine::{RdbItem, Replay};
 use meridian_topology::{ClusterMap, DatabaseId, SlotRange, all_slots};
@@ -176,7 +177,7 @@ impl RestorePoint {
     }
 
     /// Whether `map` shows that the database was dropped, and its last changes are still to be uploaded.
-    pub fn awaits_drop(&self, map: &ClusterMap) -> bool {
+    fn awaits_drop(&self, map: &ClusterMap) -> bool {
         self.catalog.cluster == map.cluster.to_string()
             && map.databases.get(&DatabaseId(self.chain.base.id)).is_some_and(|database| database.dropped)
             && map.backups.archive_generation != 0

@@ -138,10 +138,15 @@ async fn run(
         pruned.succeeds(store.delete(&[marker]).await);
     }
     // The segments of an unreadable backup may be needed, and it does not say which they are.
-    if inventory.unreadable().is_empty() {
-        let deleted = Box::pin(window.delete_segments(store, &restores, dry_run, &mut pruned)).await;
-        pruned.succeeds(deleted);
-    }
+    let deleted = match inventory.unreadable().first() {
+        None => Box::pin(window.delete_segments(store, &restores, dry_run, &mut pruned)).await,
+        Some(_) if catalog.objects.is_empty() => Ok(()),
+        Some(name) => Err(store.error_at(
+            name,
+            "its manifest cannot be read, so no segment is deleted: repair or delete it".into(),
+        )),
+    };
+    pruned.succeeds(deleted);
     Ok(pruned)
 }
 

@@ -1,8 +1,9 @@
 //! Restores databases from a backup or to a point in time: first their settings, then their keys.
 //!
-//! A new or rewound database is closed until it has all its keys. Any other gets its users last.
+//! A new, empty or rewound database is closed until it has all its keys. Any other gets its users last.
 
 mod clock;
+mod memory;
 mod plan;
 mod settings;
 mod source;
@@ -11,18 +12,18 @@ mod write;
 
 use std::time::Duration;
 
-use meridian_admin::{AdminStub, NodeClient};
+use meridian_admin::{AdminStub, ClosedDatabase, NodeClient};
 use meridian_proto::admin::{RecordRestoreRequest, RecordRestoreResponse};
-use meridian_topology::Feature;
+use meridian_topology::{DatabaseChange, DatabaseId, ExistingKeys, Feature};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Response};
 
 use crate::{
     BackupCluster, BackupError, BackupEvent, BackupStore, ByteThrottle, RestorePoint, StoredBackup,
-    error::interruptible, format_time,
+    error::interruptible, format_time, requested::record::JobRecord,
 };
 use clock::ClusterClock;
-pub use plan::{ExistingKeys, RestoreOptions, RestoreTask};
+pub use plan::{RestoreOptions, RestoreTask};
 pub use settings::RestoredSettings;
 pub use source::KeySource;
 pub use users::RestoredUsers;
@@ -67,7 +68,8 @@ impl Restore<'_> {
     /// Restores one database, between two records in the audit log.
     ///
     /// # Errors
-    /// [`BackupError::Admin`] if the first record is not written, and nothing was restored; otherwise
+    /// [`BackupError::Admin`] if the first record is not written, or [`BackupError::NotEmpty`] if a client has written since
+    /// the checks: nothing was restored then. Otherwise
     /// [`BackupError::PartlyRestored`].
     #[meridian_rt::boxed(?Send)]
     pub async fn run(
@@ -75,15 +77,29 @@ impl Restore<'_> {
         task: &RestoreTask,
         stop: &CancellationToken,
     ) -> Result<RestoredDatabase, BackupError> {
+        self.run_for(task, stop, None).await
+    }
+
+    /// As [`Restore::run`]. For a `job`, all writes carry a fencing token, and the result is recorded before the database
+    /// is opened.
+    pub(crate) async fn run_for(
+        &mut self,
+        task: &RestoreTask,
+        stop: &CancellationToken,
+        job: Option<&JobRecord>,
+    ) -> Result<RestoredDatabase, BackupError> {
         let time = self.point.as_ref().map(|point| format!(" to {}", format_time(point.time_ms())));
         let backup = self.backup.name.clone() + &time.unwrap_or_default();
         let database = task.name.clone();
         let record = RecordRestoreRequest { backup, database, ..Default::default() };
         self.audit(record.clone()).await?;
-        let restored = interruptible(stop, Box::pin(self.restore_database(task))).await;
+        let restored = interruptible(stop, Box::pin(self.restore_database(task, job))).await;
         let error = restored.as_ref().err().map(ToString::to_string);
         if let Err(error) = self.audit(RecordRestoreRequest { ended: true, error, ..record }).await {
             self.store.reporter.note(&format!("the audit log lacks the end of the restore: {error}"));
+        }
+        if matches!(restored, Err(BackupError::NotEmpty { .. })) {
+            return restored;
         }
         let state = match task.closes {
             true => "the database may answer LOADING until its restore is finished",
@@ -114,13 +130,90 @@ impl Restore<'_> {
         self.audit_node.call(AUDIT_TIMEOUT, call).await.map(drop)
     }
 
-    async fn restore_database(&mut self, task: &RestoreTask) -> Result<RestoredDatabase, BackupError> {
+    /// Replaces the lost shards of the database, if it exists. Its clients must not find the new ones open.
+    async fn accept_loss(&self, task: &RestoreTask) -> Result<(), BackupError> {
+        let BackupCluster { admin, router, .. } = self.cluster;
+        let map = router.map();
+        task.check_target(&map)?;
+        let lost =
+            map.database_named(&task.name).filter(|(_, database)| plan::has_lost_shard(&map, database));
+        let Some((id, database)) = lost else { return Ok(()) };
+        if task.closes {
+            admin.close_in_map(id, database.fence.token).await?;
+        }
+        admin.change_database(DatabaseChange::AcceptLoss { name: task.name.clone() }).await?;
+        router.follows(admin.map().await?.epoch).await;
+        Ok(())
+    }
+
+    /// Closes the database. Opens it again if it has to be empty, and a client has written to it since the checks.
+    async fn close(
+        &self,
+        task: &RestoreTask,
+        id: DatabaseId,
+        job: Option<&JobRecord>,
+    ) -> Result<ClosedDatabase, BackupError> {
+        let admin = &self.cluster.admin;
+        let fence = admin.close_database(&task.name).await?;
+        if fence.id != id {
+            return Err(BackupError::DatabaseDropped);
+        }
+        if task.counts_keys
+            && let keys @ 1.. = write::count_closed(&self.cluster.router, &fence).await?
+        {
+            if let Some(job) = job {
+                job.commit(|report| report.finish = None).await?;
+            }
+            admin.open_database(&fence).await?;
+            return Err(BackupError::NotEmpty { database: task.name.clone(), keys });
+        }
+        Ok(fence)
+    }
+
+    /// Makes a closed database ready for its keys.
+    async fn prepare(
+        &self,
+        task: &RestoreTask,
+        id: DatabaseId,
+        writer: &mut KeyWriter<'_>,
+        job: Option<&JobRecord>,
+    ) -> Result<RestoredUsers, BackupError> {
+        // A repeated restore finds the database, and would withhold its users.
+        let users = users::restore(self.cluster, task, id).await?;
+        task.has_users.set(true);
+        if let Some(job) = job {
+            let commit = job.commit(|report| {
+                if let Some(finish) = &mut report.finish {
+                    finish.users = false;
+                    if task.counts_keys {
+                        finish.existing = ExistingKeys::Replace;
+                    }
+                }
+            });
+            commit.await?;
+        }
+        if task.empties().is_some() {
+            writer.empty().await?;
+        }
+        Ok(users)
+    }
+
+    async fn restore_database(
+        &mut self,
+        task: &RestoreTask,
+        job: Option<&JobRecord>,
+    ) -> Result<RestoredDatabase, BackupError> {
         let RestoreTask { saved, name, .. } = task;
         let store = self.store;
         let cluster = self.cluster;
         let backup = self.backup;
         let clock =
             ClusterClock::read(self.audit_node, cluster.router.map().cluster, &store.reporter).await?;
+        Box::pin(self.accept_loss(task)).await?;
+        let fence = match task.target.filter(|_| task.closes) {
+            Some(id) => Some(Box::pin(self.close(task, id, job)).await?),
+            None => None,
+        };
         let mut settings = RestoredSettings::default();
         let created = self.apply_settings(task, &mut settings).await?;
         let map = cluster.router.map();
@@ -128,19 +221,17 @@ impl Restore<'_> {
         let mut writer = KeyWriter::new(&cluster.router, id, task.existing != ExistingKeys::Keep, clock);
         let mut closed = None;
         if task.closes {
-            let fence = cluster.admin.close_database(name).await?;
-            if fence.id != id {
-                return Err(BackupError::DatabaseDropped);
-            }
-            // A repeated restore finds the database, and would withhold its users.
-            let users = users::restore(cluster, task, id).await?;
+            let fence = match fence {
+                Some(fence) => fence,
+                None => Box::pin(self.close(task, id, job)).await?,
+            };
             writer.token = Some(fence.token);
-            if task.empties().is_some() {
-                writer.empty().await?;
-            }
-            closed = Some((fence, users));
+            closed = Some((fence, Box::pin(self.prepare(task, id, &mut writer, job)).await?));
+        } else if job.is_some() {
+            writer.token = Some(cluster.admin.claim_database(name).await?);
         }
         let total = saved.keys;
+        store.reporter.report(BackupEvent::Restored { database: name, keys: 0, total });
         let mut source = KeySource {
             store,
             backup: &backup.name,
@@ -163,11 +254,19 @@ impl Restore<'_> {
         });
         read.await?;
         writer.finish().await?;
-        let users = match closed {
-            Some((fence, users)) => cluster.admin.open_database(&fence).await.map(|()| users)?,
+        let (fence, users) = match closed {
+            Some((fence, users)) => (Some(fence), users),
             // Users come last, so that applications cannot log in before all their data is there.
-            None => users::restore(cluster, task, id).await?,
+            None => (None, users::restore(cluster, task, id).await?),
         };
-        Ok(RestoredDatabase { name: name.clone(), created, counts: writer.counts, users, settings })
+        let restored =
+            RestoredDatabase { name: name.clone(), created, counts: writer.counts, users, settings };
+        if let Some(job) = job {
+            job.commit_restored(&restored, saved.bytes).await?;
+        }
+        if let Some(fence) = fence {
+            cluster.admin.open_database(&fence).await?;
+        }
+        Ok(restored)
     }
 }

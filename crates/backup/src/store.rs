@@ -457,6 +457,15 @@ fn is_like_url(destination: &str) -> bool {
     destination.contains("://") || first.starts_with("s3:") || first.ends_with(':') || lacks_colon
 }
 
+/// Whether the bucket or the file system has refused a request for lack of a permission.
+pub(crate) fn is_denied(error: &Error) -> bool {
+    let causes = std::iter::successors(Some(error as &dyn std::error::Error), |cause| cause.source());
+    let mut kinds =
+        causes.filter_map(|cause| cause.downcast_ref::<std::io::Error>()).map(std::io::Error::kind);
+    matches!(error, Error::PermissionDenied { .. })
+        || kinds.any(|kind| kind == std::io::ErrorKind::PermissionDenied)
+}
+
 /// The innermost cause of an error: the message of the disk, the network or the service, without S3's XML.
 pub(crate) fn root_cause(error: &Error) -> String {
     let mut last: &dyn std::error::Error = error;

@@ -12,7 +12,7 @@ use meridian_command::{
     Access, Args, EngineCommand, ReplyError, ReplyWriter,
     wire::{self, FollowState, Record as Call},
 };
-use meridian_topology::{DatabaseMode, Fence, ServerVersion};
+use meridian_topology::{DatabaseMode, Feature, Fence, ServerVersion};
 
 use crate::{
     family::Outcome,
@@ -56,6 +56,12 @@ pub(crate) fn set(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWrit
 /// The handler of an `EXECUTE-FENCED` that is malformed or nested. A section unwraps the others.
 pub(crate) fn not_unwrapped(_: &mut Writer<'_>, _: Args<'_>, _: &mut ReplyWriter<'_>) -> Outcome {
     Err(ReplyError::INTERNAL_MALFORMED)
+}
+
+/// Whether this is the token of an open database. Its writer then has the rights of a client, until the next fence.
+pub(crate) fn writes_beside_clients(writer: &Writer<'_>, token: u64) -> bool {
+    let fence = writer.fence();
+    fence.is_open() && token == fence.token && token > 0 && writer.format().has(Feature::Jobs)
 }
 
 /// The error for a command that may not pass `fence`. `token` is the one that it was wrapped with.

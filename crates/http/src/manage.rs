@@ -1,6 +1,7 @@
 //! The management API for provisioning tools and the console, `/v1/…`: authorizes a request, and records it in the audit log.
 
 mod access;
+mod jobs;
 mod openapi;
 mod operations;
 mod reports;
@@ -104,18 +105,19 @@ async fn execute_audited(request: ManageRequest, event: Event) -> Result<ManageO
     if route.access != RouteAccess::Admin {
         return work.await;
     }
-    let database = parameters.first().cloned().or_else(|| requested_name(body));
+    let (database, ids) = parameters.split_at(usize::from(route.path.contains("{name}")));
+    let database = database.first().cloned().or_else(|| requested_name(body));
     let event = Event {
         command: format!("{} {}", route.method, route.path),
         database: shortened(&database.unwrap_or_default()),
-        names: parameters.iter().skip(1).map(|name| shortened(name)).collect(),
+        names: ids.iter().map(|id| shortened(id)).collect(),
         ..event
     };
     let recorded = process.audit().record(vec![event.clone()]).await;
     recorded.map_err(|error| ManageFailure::new(StatusCode::SERVICE_UNAVAILABLE, error))?;
     let result = work.await;
-    let new_token = if let Ok(ManageOutput::Json(created)) = &result { created["id"].as_str() } else { None };
-    let event = Event { names: new_token.map_or(event.names, |id| vec![id.to_owned()]), ..event };
+    let new_id = if let Ok(ManageOutput::Json(created)) = &result { created["id"].as_str() } else { None };
+    let event = Event { names: new_id.map_or(event.names, |id| vec![id.to_owned()]), ..event };
     process.audit().conclude(event.ended(result.as_ref().err().map(|failure| shortened(&failure.line))));
     result
 }

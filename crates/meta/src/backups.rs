@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use meridian_proto::meta::{ChangeBackups, change_backups::Change, command::Kind};
-use meridian_topology::{BackupChange, BackupJob, BackupOutcome, ClusterMap, Feature, NodeId};
+use meridian_topology::{BackupChange, BackupJob, BackupOutcome, ClusterMap, Feature, NodeId, NodeInfo};
 
 /// A job is given up after this long, or after the schedule's interval if that is longer. A write to a network file
 /// system can hang for ever.
@@ -41,8 +41,7 @@ pub(crate) fn next_step(map: &ClusterMap, present: &BTreeSet<NodeId>, now_ms: u6
     let every_ms = map.backups.schedule.as_ref()?.every_ms;
     let wait = |ms: u64| Some(BackupStep::Wait(Duration::from_millis(ms.min(WAIT_MS_MAX))));
     if let Some(job) = backups.running {
-        let is_same_process = map.nodes.get(&job.node).is_some_and(|node| node.generation == job.generation);
-        let reason = if !is_same_process || !present.contains(&job.node) {
+        let reason = if !is_running(map, present, job.node, job.generation) {
             "stopped during the backup"
         } else if now_ms.abs_diff(job.begun_ms) > JOB_TIMEOUT_MS.max(every_ms) {
             "did not finish the backup in time"
@@ -55,18 +54,11 @@ pub(crate) fn next_step(map: &ClusterMap, present: &BTreeSet<NodeId>, now_ms: u6
         return Some(BackupStep::Propose(BackupChange::End(outcome)));
     }
     // A due time beyond one interval comes from a clock that was ahead, and must not suspend the backups.
-    let left_ms = backups.due_ms().saturating_sub(now_ms);
+    let left_ms = map.backup_due_ms().saturating_sub(now_ms);
     if (1..=every_ms + CLOCK_TOLERANCE_MS).contains(&left_ms) {
         return wait(left_ms);
     }
-    // The nodes take turns, so one that cannot reach the destination only delays a backup.
-    let nodes: Vec<_> = map
-        .nodes
-        .values()
-        .filter(|node| present.contains(&node.id) && !map.is_decommissioned(node.id))
-        .collect();
-    let Some(turn) = backups.last_job.checked_rem(nodes.len() as u64) else { return wait(WAIT_MS_MAX) };
-    let node = nodes[turn as usize];
+    let Some(node) = take_turn(map, present, backups.last_job) else { return wait(WAIT_MS_MAX) };
     let job = BackupJob {
         number: backups.last_job + 1,
         node: node.id,
@@ -74,4 +66,28 @@ pub(crate) fn next_step(map: &ClusterMap, present: &BTreeSet<NodeId>, now_ms: u6
         begun_ms: now_ms,
     };
     Some(BackupStep::Propose(BackupChange::Begin(job)))
+}
+
+/// Whether this start of a node is still alive.
+pub(crate) fn is_running(
+    map: &ClusterMap,
+    present: &BTreeSet<NodeId>,
+    node: NodeId,
+    generation: u64,
+) -> bool {
+    present.contains(&node) && map.nodes.get(&node).is_some_and(|info| info.generation == generation)
+}
+
+/// The node whose turn it is. The nodes take turns, so one that cannot reach the destination only delays a job.
+pub(crate) fn take_turn<'m>(
+    map: &'m ClusterMap,
+    present: &BTreeSet<NodeId>,
+    turn: u64,
+) -> Option<&'m NodeInfo> {
+    let nodes: Vec<_> = map
+        .nodes
+        .values()
+        .filter(|node| present.contains(&node.id) && !map.is_decommissioned(node.id))
+        .collect();
+    Some(nodes[turn.checked_rem(nodes.len() as u64)? as usize])
 }

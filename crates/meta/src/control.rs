@@ -84,6 +84,7 @@ fn needed_feature(kind: &Kind) -> Feature {
         Kind::RecordDatabase(_) => Feature::Feeds,
         Kind::SetPrices(_) => Feature::UsageHistory,
         Kind::ChangeBackups(change) => crate::backups::needed_feature(change),
+        Kind::ChangeJob(_) => Feature::Jobs,
         Kind::AlterDatabase(_) => Feature::AtomicAlter,
         Kind::AbandonShards(_) | Kind::AcceptLoss(_) => Feature::LossRecovery,
         Kind::SetFence(_) => Feature::Modes,
@@ -238,6 +239,7 @@ impl Control {
     }
 
     /// Creates, alters or drops a database. A retry with the same `request` id returns the original result.
+    /// With `job`, the command takes effect only while that attempt is running.
     ///
     /// # Errors
     /// As [`Control::propose`], and if a node runs a version that cannot read the command.
@@ -245,13 +247,14 @@ impl Control {
         &self,
         kind: Kind,
         request: Bytes,
+        job: Option<meta::JobAttempt>,
     ) -> Result<AppliedMetaCommand, ControlError> {
         self.check_leads()?;
         if let Some(answer) = self.shared.machine.answered(&request) {
             return Ok(answer);
         }
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        let needed = needed_feature(&kind);
+        let needed = if job.is_some() { Feature::Jobs } else { needed_feature(&kind) };
         if !map.format.has(needed) && map.epoch > Epoch(0) {
             return Err(ControlError::OlderNodes(self.shared.liveness.lock().older(&map, needed)));
         }
@@ -260,7 +263,7 @@ impl Control {
             map.check_users(DatabaseId(change.database), &changes).map_err(CommandRejection::from)?;
         }
         self.check_placement(&kind, &map)?;
-        self.shared.propose_once(self.with_founders(kind, &map), request).await
+        self.shared.propose_once(self.with_founders(kind, &map), request, job).await
     }
 
     /// Rejects placements that the state machine has to accept, because earlier versions did or because it has no
@@ -451,15 +454,25 @@ impl Control {
 
 impl ControlContext {
     pub(crate) async fn propose(&self, kind: Kind) -> Result<AppliedMetaCommand, ControlError> {
-        self.propose_once(kind, Bytes::new()).await
+        self.propose_once(kind, Bytes::new(), None).await
     }
 
     /// Proposes a command. A non-empty `request` id makes retries idempotent.
-    async fn propose_once(&self, kind: Kind, request: Bytes) -> Result<AppliedMetaCommand, ControlError> {
+    async fn propose_once(
+        &self,
+        kind: Kind,
+        request: Bytes,
+        job: Option<meta::JobAttempt>,
+    ) -> Result<AppliedMetaCommand, ControlError> {
         let format = self.machine.map().borrow().format.number();
         let time_ms = self.time_ms().filter(|_| crate::backups::takes_cluster_time(&kind));
-        let command =
-            Command { time_ms: time_ms.unwrap_or_else(clock::wall_ms), kind: Some(kind), format, request };
+        let command = Command {
+            time_ms: time_ms.unwrap_or_else(clock::wall_ms),
+            kind: Some(kind),
+            format,
+            request,
+            job,
+        };
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result: Result<meridian_raft::ProposalReply, ProposeError>| {
             // The proposer may have been cancelled.

@@ -2,6 +2,7 @@
 //! the desired state or in blockers, and the remedy of a blocker removes it.
 
 mod backups;
+mod jobs;
 mod live;
 mod usage;
 
@@ -51,6 +52,7 @@ enum ClusterEvent {
     /// Records a database for some seconds.
     Record(usize, u32),
     Backup(backups::BackupEvent),
+    Job((usize, jobs::JobEvent, bool)),
     Usage(usage::UsageEvent),
     /// Closes or opens a database. The change is based on its current fence, or on the one before.
     Fence {
@@ -104,6 +106,7 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
         2 => (0_usize..3, 1_u32..1000).prop_map(|(name, seconds)| ClusterEvent::Record(name, seconds)),
         4 => (0_usize..3, live::step()).prop_map(|(name, step)| ClusterEvent::Live(name, step)),
         8 => backups::event().prop_map(ClusterEvent::Backup),
+        14 => jobs::event().prop_map(ClusterEvent::Job),
         24 => (0_usize..50).prop_map(ClusterEvent::Step),
     ]
 }
@@ -371,6 +374,7 @@ impl ClusterModel {
         let node = |index: usize| nodes[index % nodes.len()];
         match event {
             ClusterEvent::Backup(event) => self.happen_to_backups(event),
+            ClusterEvent::Job(event) => self.happen_to_job(event),
             ClusterEvent::Usage(event) => self.happen_to_usage(event),
             ClusterEvent::Endpoint(region, port) => {
                 let http =
@@ -597,6 +601,7 @@ proptest! {
         let mut world = ClusterModel::new(&regions);
         events.into_iter().for_each(|event| world.happen(event));
         world.check_backups();
+        world.check_jobs();
         world.end_live_migrations();
         for _ in 0..40 {
             world.settle();

@@ -179,8 +179,9 @@ impl PlanDriver<'_> {
         let removal = self.remove_shards(&map, now).await?;
         let overload = self.relieve_shards(&view, now).await?;
         let backup = self.assign_backups(&view, now).await?;
+        let job = self.assign_jobs(&view, now).await?;
         let pauses = self.shards.values().filter(|pending| !pending.running && pending.until > now);
-        let others = [present.until, handover, retry, removal, overload, backup].into_iter().flatten();
+        let others = [present.until, handover, retry, removal, overload, backup, job].into_iter().flatten();
         Ok(pauses.map(|pending| pending.until).chain(others).min())
     }
 
@@ -315,6 +316,20 @@ impl PlanDriver<'_> {
         tracing::info!(?change, "changing the backup job");
         // No timer is needed: the map changes.
         self.shared.propose(Kind::ChangeBackups(change.into())).await.map(|_| None)
+    }
+
+    /// Gives a requested job to a node, or takes it from one that is gone. Returns when to look again.
+    async fn assign_jobs(&self, view: &View<'_>, now: Instant) -> Result<Option<Instant>, ControlError> {
+        let Some(change) = crate::jobs::next_step(view.map, view.present) else { return Ok(None) };
+        if !self.shared.liveness.lock().is_past_grace_period(view.map, now) {
+            return Ok(Some(now + REPORT_INTERVAL));
+        }
+        tracing::info!(?change, "changing a requested job");
+        match self.shared.propose(Kind::ChangeJob(change.into())).await {
+            // No timer is needed: the map changes, or the job was cancelled meanwhile.
+            Ok(_) | Err(ControlError::Refused(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Removes unused shards from the map after their grace period, once their changes are archived. Returns when to

@@ -14,6 +14,7 @@ pub mod control;
 #[cfg(test)]
 mod convergence;
 mod driver;
+mod jobs;
 mod liveness;
 mod loads;
 pub mod machine;

@@ -21,8 +21,8 @@ use meridian_proto::{
 };
 use meridian_topology::{
     AdministratorError, BackupChangeError, ChangeDatabaseError, ChangeUsersError, ClusterId, ClusterMap,
-    Database, DatabaseId, EndpointError, Epoch, Feature, Format, NodeId, NodeInfo, NodeState, ReplicaRole,
-    SLOT_COUNT, ShardId, ShardInfo, SlotMap, SlotMoveError, SlotRange,
+    Database, DatabaseId, EndpointError, Epoch, Feature, Format, JobAttempt, JobError, NodeId, NodeInfo,
+    NodeState, ReplicaRole, SLOT_COUNT, ShardId, ShardInfo, SlotMap, SlotMoveError, SlotRange,
 };
 use prost::Message;
 
@@ -142,6 +142,9 @@ pub enum CommandRejection {
     /// The change of the backup schedule or its jobs is invalid.
     #[error(transparent)]
     Backups(#[from] BackupChangeError),
+    /// The change of a job is invalid, or its worker may no longer change the map.
+    #[error(transparent)]
+    Job(#[from] JobError),
     /// The change of endpoints is invalid.
     #[error(transparent)]
     Endpoints(#[from] EndpointError),
@@ -206,6 +209,8 @@ impl MetaState {
         if let Kind::AdoptMap(map) = kind {
             return self.adopt_map(map);
         }
+        let attempt = command.job.map(JobAttempt::from);
+        attempt.into_iter().try_for_each(|attempt| self.map.check_attempt(attempt))?;
         let before = self.map.clone();
         let time_ms = self.time_ms.max(command.time_ms);
         self.fit_to_format(&mut kind, time_ms);
@@ -217,6 +222,11 @@ impl MetaState {
             Kind::ChangeBackups(change) => {
                 let invalid = |_| CommandRejection::Invalid("the change of the backup schedule is invalid");
                 self.map.backups.change(change.try_into().map_err(invalid)?, command.time_ms)?;
+                None
+            }
+            Kind::ChangeJob(change) => {
+                let invalid = |_| CommandRejection::Invalid("the change of the job is invalid");
+                self.map.change_job(change.try_into().map_err(invalid)?, command.time_ms)?;
                 None
             }
             Kind::CreateDatabase(create) => {
@@ -233,6 +243,7 @@ impl MetaState {
             }
         };
         self.time_ms = time_ms;
+        attempt.into_iter().for_each(|attempt| self.map.note_change_by(attempt));
         // A recovery may take back log entries, so that the position of a feed would name other ones.
         let ended_ms = if self.declares_loss(&before) { u64::MAX } else { time_ms };
         self.map.end_recordings(ended_ms);
@@ -260,6 +271,7 @@ impl MetaState {
             | Kind::AdoptMap(_)
             | Kind::CreateDatabase(_)
             | Kind::ChangeBackups(_)
+            | Kind::ChangeJob(_)
             | Kind::ChangeLiveMigration(_) => {}
             Kind::PlaceReplicas(command) => self.place_replicas(&command)?,
             Kind::RecordGroups(command) => self.record_groups(&command)?,

@@ -4,6 +4,7 @@
 mod announce;
 mod backups;
 mod handover;
+mod jobs;
 
 use std::{
     collections::BTreeMap,
@@ -53,6 +54,7 @@ use crate::{
 };
 pub use announce::ClientListeners;
 pub use backups::{BackupProbe, BackupRunner, SpoolUsage};
+pub use jobs::JobRunner;
 
 /// How often a node that is unfit to lead transfers its leaderships. If no node is fit, this limits how fast they
 /// circulate.

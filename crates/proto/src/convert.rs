@@ -9,6 +9,7 @@ mod billing;
 mod cluster_map;
 mod database;
 mod endpoint;
+mod jobs;
 mod live_migration;
 mod manage;
 mod node;

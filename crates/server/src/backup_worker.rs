@@ -1,26 +1,29 @@
-//! A node's part in scheduled backups: runs the jobs that the cluster map assigns to it, serves probes, uploads
-//! the archive, and [watches](destination) the destination.
+//! A node's part in backups: runs the scheduled and the requested jobs that the cluster map assigns to it, serves probes,
+//! uploads the archive, and watches the destination.
 //!
 //! Each job and probe gets its own thread and runtime, and a job its own router, as `meridian backup create` has. Hashing,
 //! encryption and a destination that hangs therefore never occupy a thread that serves clients.
 
-mod destination;
-
 use std::{error::Error, path::PathBuf, sync::Arc, thread, time::Duration};
 
 use futures_util::FutureExt;
+use meridian_admin::ClusterClient;
 use meridian_backup::{
-    ArchiveWriter, BackupCluster, BackupError, BackupEvent, BackupReporter, BackupStore, run_job,
+    ArchiveWriter, BackupCluster, BackupError, BackupEvent, BackupReporter, BackupStore, run_attempt,
+    run_job, watch_destination,
 };
 use meridian_node::{ARCHIVE_INTERVAL, Member};
 use meridian_proto::admin::{ProbeBackupsRequest, ProbeBackupsResponse, ProbeStep};
 use meridian_router::{Router, RouterOptions};
-use meridian_rt::net::Dialer;
+use meridian_rt::net::{Dialer, Pool};
 use meridian_security::key_source::load_backup_keys;
-use meridian_topology::{BackupJob, BackupOutcome, BackupResult, ClusterMap};
+use meridian_topology::{
+    AttemptEnd, BackupJob, BackupOutcome, BackupResult, BackupSchedule, ClusterMap, Job, JobWork, NodeId,
+};
 use tokio::{
     runtime::Builder,
     sync::{oneshot, watch},
+    task::spawn_blocking,
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
@@ -40,13 +43,11 @@ const ARCHIVE_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Lets a node take part in scheduled backups until it stops. `key_file` may be empty, and is read for every job.
 pub fn attach(member: &Arc<Member>, dialer: Dialer, key_file: PathBuf) {
-    let node = member.id;
-    let maps = member.map();
-    let watch_dialer = dialer.clone();
-    member.attach_destination_watch(move |schedule, stop| {
-        destination::watch(node, schedule, maps.clone(), watch_dialer.clone(), stop).boxed()
-    });
-    let worker = Worker { maps: member.map(), dialer, key_file: key_file.clone() };
+    let worker = Worker { node: member.id, maps: member.map(), dialer, key_file: key_file.clone() };
+    let watcher = worker.clone();
+    member.attach_destination_watch(move |schedule, stop| watcher.clone().watch(schedule, stop).boxed());
+    let runner = worker.clone();
+    member.attach_jobs(Box::new(move |job, stop| runner.clone().attempt(job, stop).boxed()));
     let archive_keys = key_file.clone();
     let writer = ArchiveWriter::new(move |schedule| {
         let keys = if schedule.key.is_some() { load_backup_keys(&archive_keys) } else { Ok(None) };
@@ -58,7 +59,7 @@ pub fn attach(member: &Arc<Member>, dialer: Dialer, key_file: PathBuf) {
     member.attach_archive(Arc::new(writer), ARCHIVE_INTERVAL);
     let probe = move |request| {
         let key_file = key_file.clone();
-        on_own_thread(async move || probe(&request, &key_file).await).boxed()
+        on_own_thread(Priority::Lowest, async move || probe(&request, &key_file).await).boxed()
     };
     let run = move |map, job, stop| worker.clone().run(map, job, stop).boxed();
     member.attach_backups(Box::new(probe), Box::new(run));
@@ -84,6 +85,7 @@ async fn probe(
 
 #[derive(Clone)]
 struct Worker {
+    node: NodeId,
     maps: watch::Receiver<Arc<ClusterMap>>,
     dialer: Dialer,
     key_file: PathBuf,
@@ -94,7 +96,8 @@ impl Worker {
         tracing::info!(job = job.number, "making a scheduled backup");
         let worker = self;
         let assigning = Arc::clone(&map);
-        let outcome = on_own_thread(async move || worker.back_up(&assigning, job, &stop).await).await;
+        let outcome =
+            on_own_thread(Priority::Lowest, async move || worker.back_up(&assigning, job, &stop).await).await;
         let failed =
             |error| BackupOutcome { job: job.number, error: Some(error), ..BackupOutcome::default() };
         let mut outcome = outcome.unwrap_or_else(failed);
@@ -119,14 +122,80 @@ impl Worker {
         // A missing folder is not created: its file system may not be mounted.
         let store = BackupStore::open(&schedule.destination, JOB_RETRY_TIMEOUT, reporter())?;
         let store = store.with_keys(keys).expecting(schedule.marker).in_background();
-        let router = Router::new(RouterOptions {
-            map: self.maps,
-            local: None,
-            dialer: self.dialer,
-            deadline: COMMAND_TIMEOUT,
+        Ok(Box::pin(run_job(&store, &self.cluster(), map, job, stop)).await)
+    }
+
+    fn cluster(self) -> BackupCluster {
+        let options =
+            RouterOptions { map: self.maps, local: None, dialer: self.dialer, deadline: COMMAND_TIMEOUT };
+        let router = Router::new(options);
+        BackupCluster { admin: router.admin(), router }
+    }
+
+    /// Runs an attempt of a requested job.
+    async fn attempt(self, job: Job, stop: CancellationToken) -> AttemptEnd {
+        let id = job.id;
+        let node = self.node;
+        tracing::info!(job = %id, attempt = job.attempts, "running a requested job");
+        let work = async move || {
+            let store = self.store_of(&job)?;
+            Ok(run_attempt(store, &self.cluster(), &job, &stop).await)
+        };
+        // Somebody waits for this job, and on a busy machine the lowest priority gets almost no time.
+        let end = match on_own_thread(Priority::Usual, work).await.unwrap_or_else(AttemptEnd::Retry) {
+            AttemptEnd::Retry(error) => AttemptEnd::Retry(format!("node {node}: {error}")),
+            end => end,
+        };
+        tracing::info!(job = %id, ?end, "an attempt of a requested job has ended");
+        end
+    }
+
+    fn store_of(&self, job: &Job) -> Result<BackupStore, JobError> {
+        let destination = &job.request.destination;
+        let schedule = self.maps.borrow().backups.schedule.clone();
+        let schedule =
+            schedule.filter(|one| one.destination.trim_end_matches('/') == destination.trim_end_matches('/'));
+        // A missing folder is not created: its file system may not be mounted.
+        let store = BackupStore::open(destination, JOB_RETRY_TIMEOUT, reporter())?;
+        let store = store.expecting(schedule.as_ref().and_then(|schedule| schedule.marker));
+        let JobWork::Backup { encrypt, .. } = job.request.work else {
+            return Ok(store.with_keys(load_backup_keys(&self.key_file)?));
+        };
+        if !encrypt {
+            return Ok(store);
+        }
+        let keys = load_backup_keys(&self.key_file)?.ok_or("`encrypt` needs the setting backup_key_file")?;
+        let store = store.with_keys(Some(keys));
+        match schedule.and_then(|schedule| schedule.key).filter(|key| !store.has_master(key)) {
+            Some(key) => Err(format!("backup_key_file lacks the schedule's master key {key}").into()),
+            None => Ok(store),
+        }
+    }
+
+    /// Watches the schedule's destination until `stop` is cancelled.
+    async fn watch(self, schedule: BackupSchedule, stop: CancellationToken) {
+        let destination = schedule.destination.clone();
+        let open = move || {
+            let destination = destination.clone();
+            let open =
+                move || BackupStore::open(&destination, PROBE_RETRY_TIMEOUT, BackupReporter::new(|_| ()));
+            async move { spawn_blocking(open).await? }.boxed()
+        };
+        let watched = on_own_thread(Priority::Lowest, async move || {
+            let admin = ClusterClient::from_map(self.maps.clone(), Pool::new(self.dialer));
+            stop.run_until_cancelled(watch_destination(
+                self.node,
+                schedule,
+                self.maps,
+                admin,
+                Box::new(open),
+            ))
+            .await;
+            Ok(())
         });
-        let cluster = BackupCluster { admin: router.admin(), router };
-        Ok(Box::pin(run_job(&store, &cluster, map, job, stop)).await)
+        if let Err(error) = watched.await {
+            tracing::warn!(error, "the destination of backups is not being watched");
+        }
     }
 }
 
@@ -163,15 +232,27 @@ fn reporter() -> BackupReporter {
     })
 }
 
+/// The priority of the blocking threads of a job.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Priority {
+    Usual,
+    Lowest,
+}
+
 /// Runs `work` in a new single-threaded runtime. Dropping the future does not cancel it.
 async fn on_own_thread<T: Send + 'static>(
+    priority: Priority,
     work: impl AsyncFnOnce() -> Result<T, JobError> + Send + 'static,
 ) -> Result<T, String> {
     let (sender, receiver) = oneshot::channel();
     let run = move || {
         let runtime = Builder::new_current_thread()
             .thread_name("backup")
-            .on_thread_start(lower_priority)
+            .on_thread_start(move || {
+                if priority == Priority::Lowest {
+                    lower_priority()
+                }
+            })
             .enable_all()
             .build();
         let outcome = runtime.map_err(JobError::from).and_then(|runtime| {

@@ -101,6 +101,11 @@ impl fmt::Display for Retention {
     }
 }
 
+/// Whether a destination means the same on every node, and fits into the map.
+pub(crate) fn is_destination(text: &str) -> bool {
+    (text.starts_with('/') || text.starts_with("s3://")) && text.len() <= DESTINATION_BYTES_MAX
+}
+
 /// When and where the cluster backs up its databases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSchedule {
@@ -128,9 +133,8 @@ impl BackupSchedule {
     /// Names the first invalid field.
     pub fn check(&self) -> Result<(), BackupChangeError> {
         let BackupSchedule { destination, every_ms, at_ms, keep, key, .. } = self;
-        let is_absolute = destination.starts_with('/') || destination.starts_with("s3://");
         let fits_days = DAY_MS.is_multiple_of(*every_ms) || every_ms.is_multiple_of(DAY_MS);
-        if !is_absolute || destination.len() > DESTINATION_BYTES_MAX {
+        if !is_destination(destination) {
             Err(BackupChangeError::Destination)
         } else if !INTERVALS_MS.contains(every_ms) {
             Err(BackupChangeError::Interval)
@@ -405,20 +409,18 @@ impl Backups {
     pub fn only_due(&self) -> Option<Vec<DatabaseId>> {
         let (schedule, job) = self.schedule.as_ref().zip(self.running)?;
         let is_early = (1..=schedule.every_ms).contains(&self.next_ms.saturating_sub(job.begun_ms));
-        let lacks_base = |record: &BackupRecord| {
-            record.tested.is_none()
-                || record.is_archived && !record.restorable.is_some_and(|range| range.is_growing)
-        };
-        let due: Vec<DatabaseId> =
-            self.databases.iter().filter(|(_, record)| lacks_base(record)).map(|(id, _)| *id).collect();
+        let due: Vec<DatabaseId> = self.without_base().collect();
         let is_enough =
             schedule.marker.is_some() && is_early && self.failures == 0 && job.number > self.whole_job;
         (is_enough && (1..self.databases.len()).contains(&due.len())).then_some(due)
     }
 
-    /// When the next job is due, once none is running.
-    pub fn due_ms(&self) -> u64 {
-        if self.needs_base { self.next_ms.min(self.rested_ms) } else { self.next_ms }
+    fn without_base(&self) -> impl Iterator<Item = DatabaseId> {
+        let lacks_base = |record: &BackupRecord| {
+            record.tested.is_none()
+                || record.is_archived && !record.restorable.is_some_and(|range| range.is_growing)
+        };
+        self.databases.iter().filter(move |(_, record)| lacks_base(record)).map(|(id, _)| *id)
     }
 
     fn end(&mut self, outcome: BackupOutcome, time_ms: u64) {
@@ -459,6 +461,21 @@ impl Backups {
 }
 
 impl ClusterMap {
+    /// When the next job of the schedule is due, once none is running. A database that a restore is filling cannot be
+    /// copied, so its base waits.
+    pub fn backup_due_ms(&self) -> u64 {
+        let backups = &self.backups;
+        let is_closed =
+            |id: DatabaseId| self.databases.get(&id).is_some_and(|database| database.fence.is_closed());
+        let waits = || {
+            backups.schedule.as_ref().is_some_and(|schedule| schedule.marker.is_some())
+                && backups.whole_job <= backups.last_job
+                && backups.without_base().next().is_some()
+                && backups.without_base().all(is_closed)
+        };
+        if backups.needs_base && !waits() { backups.next_ms.min(backups.rested_ms) } else { backups.next_ms }
+    }
+
     /// Completes a change of the map, once its epoch is raised. Gives new databases a [`BackupRecord`] that starts at
     /// `time_ms`, removes those of dropped ones, and asks for a base if a database's archive has begun.
     pub fn update_backup_records(&mut self, time_ms: u64) {

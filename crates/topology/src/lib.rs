@@ -13,6 +13,7 @@ mod endpoint;
 mod fence;
 mod format;
 mod id;
+mod jobs;
 mod live_migration;
 mod manage;
 mod map;
@@ -39,6 +40,10 @@ pub use endpoint::{Endpoint, EndpointError, EndpointProtocol, RegionEndpoints, U
 pub use fence::{DatabaseMode, Fence, ServerVersion};
 pub use format::{Feature, Format, WrittenFormat};
 pub use id::{ClusterId, DatabaseId, Epoch, NodeId, ParseClusterIdError, Region, ShardId, Zone};
+pub use jobs::{
+    AttemptEnd, ExistingKeys, Job, JobAttempt, JobChange, JobError, JobId, JobOutcome, JobPhase, JobProgress,
+    JobReport, JobRequest, JobResult, JobTarget, JobWork, JobWorker, RequestedPoint, RestoreRequest,
+};
 pub use live_migration::{
     LiveChange, LiveMethod, LiveMigration, LiveMigrationError, LiveProgress, LiveRunner, LiveStep, LiveStream,
 };

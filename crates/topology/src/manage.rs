@@ -24,6 +24,8 @@ pub enum DatabaseChange {
         spread: u32,
         /// The default read level.
         reads: ReadLevel,
+        /// The database begins closed, for a restore. Ignored before format 6.
+        closed: bool,
     },
     /// Changes the fields that are set, unless the database's revision has changed since it was read.
     Alter {
@@ -107,6 +109,8 @@ pub enum DatabaseChange {
     Administrators(AdministratorChange),
     /// Changes the backup schedule, or ends one of its jobs.
     Backups(BackupChange),
+    /// Requests a backup or a restore, or changes its state.
+    Job(crate::JobChange),
     /// Replaces or removes the price list.
     Prices(Option<crate::Prices>),
     /// Replaces the public endpoints of a region.
@@ -137,6 +141,7 @@ impl DatabaseChange {
             DatabaseChange::Users { changes, .. } => changes.iter().any(is_new),
             DatabaseChange::Administrators(_)
             | DatabaseChange::Backups(_)
+            | DatabaseChange::Job(_)
             | DatabaseChange::Prices(_)
             | DatabaseChange::Endpoints { .. } => true,
             DatabaseChange::SetPlacement { .. }

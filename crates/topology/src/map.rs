@@ -41,6 +41,8 @@ pub struct ClusterMap {
     pub endpoints: BTreeMap<Region, RegionEndpoints>,
     /// The backup schedule and the state of its jobs. Since format 5.
     pub backups: CopyOnWrite<Backups>,
+    /// The requested backups and restores that run, and the last ones that have ended. Since format 6.
+    pub jobs: CopyOnWrite<Vec<crate::Job>>,
     /// The price list, if the operator has supplied one. Since format 5.
     pub prices: Option<crate::Prices>,
 }

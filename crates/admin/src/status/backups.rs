@@ -1,7 +1,7 @@
 //! Judges the scheduled backups and the archive from the cluster map and the meta leader's review, for
 //! `backup status`, `meridian status` and the metrics.
 
-use meridian_proto::admin::Review;
+use meridian_proto::admin::{Review, ShardArchive};
 use meridian_topology::{BackupRecord, BackupSchedule, ClusterMap, Database, RestorableRange, ShardId};
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
@@ -10,6 +10,8 @@ use serde::{Serialize, Serializer};
 const GRACE_MS_MIN: u64 = 10 * 60_000;
 /// An archive that is further behind than this lags.
 const LAG_MS_MAX: u64 = 60_000;
+/// The lag in a shard's report may be this old.
+const REPORT_AGE_MS_MAX: u64 = 3000;
 
 /// The state of the scheduled backups. Fields that end in `_ms` are durations or Unix times, in milliseconds.
 #[derive(Debug, Default, Serialize, JsonSchema)]
@@ -150,6 +152,8 @@ impl BackupStatus {
         let existing = map.databases.iter().filter(|(_, database)| !database.dropped);
         let archives = review.map_or(&[][..], |review| &review.archives);
         let archive_of = |shard: &ShardId| archives.iter().find(|archive| archive.shard == shard.0);
+        // The map does not say which shards a database has left, and one of them may not have uploaded its last changes.
+        let all_ms = uploaded_everywhere_ms(archives, now_ms);
         let precedes_gap = |record: &BackupRecord| {
             record.is_archived && backups.gap_ms > record.tested.as_ref().map(|tested| tested.taken_ms)
         };
@@ -159,9 +163,11 @@ impl BackupStatus {
                 let reports: Option<Vec<_>> = record
                     .filter(|record| record.is_archived)
                     .and_then(|_| database.slots.shards().iter().map(archive_of).collect());
+                let own_ms = reports.iter().flatten().map(|report| report.resolved_ms).min();
                 let archive = ArchiveFacts {
                     lag_ms: reports.iter().flatten().map(|report| report.lag_ms).max(),
-                    resolved_ms: reports.iter().flatten().map(|report| report.resolved_ms).min(),
+                    resolved_ms: own_ms
+                        .map(|own_ms| if database.version > 1 { own_ms.min(all_ms) } else { own_ms }),
                     has_gap: record.is_some_and(precedes_gap),
                 };
                 let mut found = DatabaseBackups::new(database, record.zip(every_ms), archive, now_ms);
@@ -180,7 +186,7 @@ impl BackupStatus {
                 elapsed_ms: now_ms.saturating_sub(job.begun_ms),
             }),
             next_in_ms: (every_ms.is_some() && backups.running.is_none())
-                .then(|| backups.due_ms().saturating_sub(now_ms)),
+                .then(|| map.backup_due_ms().saturating_sub(now_ms)),
             error: backups.error.clone(),
             destination_error: backups.destination_error.clone(),
             archive_error: archives.iter().find_map(|archive| archive.error.clone()),
@@ -188,6 +194,14 @@ impl BackupStatus {
             databases: databases.collect(),
         }
     }
+}
+
+/// A time up to which no shard has changes that are not uploaded.
+fn uploaded_everywhere_ms(archives: &[ShardArchive], now_ms: u64) -> u64 {
+    let uploaded_ms = |report: &ShardArchive| {
+        report.resolved_ms.max(now_ms.saturating_sub(report.lag_ms.saturating_add(REPORT_AGE_MS_MAX)))
+    };
+    archives.iter().filter(|report| report.lag_ms > 0).map(uploaded_ms).min().unwrap_or(u64::MAX)
 }
 
 /// The state of one database's archive.
@@ -295,6 +309,33 @@ mod tests {
         assert_eq!(range(9, true, false), Some([10, 30]));
         assert_eq!([range(20, true, true), range(20, false, false)], [Some([10, 20]); 2]);
         assert_eq!(range(9, true, true), None);
+    }
+
+    #[test]
+    fn the_range_of_a_moved_database_waits_for_the_shard_that_it_has_left() {
+        let report = |shard, resolved_ms, lag_ms| ShardArchive { shard, resolved_ms, lag_ms, error: None };
+        let until_ms = |version, left: ShardArchive| {
+            let id = meridian_topology::DatabaseId(1);
+            let database = Database { version, ..Database::new("shop", SlotMap::spread(&[ShardId(2)])) };
+            let mut map = ClusterMap { databases: [(id, database.into())].into(), ..ClusterMap::default() };
+            let restorable = Some(RestorableRange { from_ms: 1, until_ms: 1, is_growing: true });
+            let record = BackupRecord { restorable, is_archived: true, ..BackupRecord::default() };
+            map.backups.databases.insert(id, record);
+            map.backups.schedule = Some(BackupSchedule {
+                destination: "/b".to_owned(),
+                every_ms: HOUR_MS,
+                at_ms: None,
+                keep: "1d".parse().unwrap(),
+                key: None,
+                archive_ms: Some(HOUR_MS),
+                marker: None,
+            });
+            let review = Review { archives: vec![left, report(2, 90_000, 0)], ..Review::default() };
+            BackupStatus::new(&map, Some(&review), 91_000).databases[0].restorable_ms.unwrap()[1]
+        };
+        assert_eq!(until_ms(2, report(1, 60_000, 30_000)), 60_000);
+        assert_eq!(until_ms(2, report(1, 60_000, 0)), 90_000);
+        assert_eq!(until_ms(1, report(1, 60_000, 30_000)), 90_000);
     }
 
     #[test]

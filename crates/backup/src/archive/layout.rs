@@ -11,7 +11,10 @@ use meridian_topology::ShardId;
 use object_store::{ObjectStoreExt, PutPayload, path::Path as ObjectPath};
 
 use super::segment::{Block, DatabaseBlocks, DescribedDatabase, SegmentError, SegmentIndex};
-use crate::{BackupError, BackupStore};
+use crate::{
+    BackupError, BackupStore,
+    store::{is_denied, root_cause},
+};
 
 /// The folder of a destination that holds the archives of all clusters.
 pub const ARCHIVE_FOLDER: &str = "archive";
@@ -216,7 +219,14 @@ impl BackupStore {
             return Ok(Bytes::new());
         }
         let read = self.objects.get_range(&self.archive_path(path), start..end).await;
-        read.map_err(|error| self.failed(path, &error))
+        // Unlike an outage, a refusal does not pass, and must not keep pruning from all other objects.
+        read.map_err(|error| match is_denied(&error) {
+            true => BackupError::Segment {
+                path: path.to_owned(),
+                cause: SegmentError::Denied(root_cause(&error)),
+            },
+            false => self.failed(path, &error),
+        })
     }
 
     /// Writes a segment or a gap.

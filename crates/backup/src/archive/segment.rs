@@ -53,6 +53,9 @@ pub enum SegmentError {
     /// The object holds another segment than its name says.
     #[error("its contents belong under another name")]
     Misplaced,
+    /// The destination refuses to give this object, for this reason.
+    #[error("it cannot be read: {0}")]
+    Denied(String),
     /// A batch is malformed.
     #[error(transparent)]
     Changes(#[from] CorruptChanges),

@@ -15,7 +15,7 @@ pub struct SavedCluster {
     /// The epoch of the cluster map, which orders a cluster's backups without a clock.
     pub(crate) epoch: u64,
     /// The ids of all its databases by name, whether or not the backup has a copy of them.
-    pub(crate) databases: BTreeMap<String, u32>,
+    pub databases: BTreeMap<String, u32>,
     /// The URLs of each region.
     endpoints: BTreeMap<String, Vec<String>>,
     prices: Option<SavedPrices>,

@@ -93,9 +93,17 @@ pub(crate) struct CheckedSettings {
 
 impl CheckedSettings {
     /// The change that creates a database with these settings and no users.
-    pub(crate) fn creation(self, name: &str) -> DatabaseChange {
+    pub(crate) fn creation(self, name: &str, closed: bool) -> DatabaseChange {
         let CheckedSettings { limits, placement, spread, reads } = self;
-        DatabaseChange::Create { name: name.to_owned(), limits, users: Vec::new(), placement, spread, reads }
+        DatabaseChange::Create {
+            name: name.to_owned(),
+            limits,
+            users: Vec::new(),
+            placement,
+            spread,
+            reads,
+            closed,
+        }
     }
 
     /// The change that gives a database these settings, unless it has them. It fails after a concurrent change.

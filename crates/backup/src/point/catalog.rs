@@ -11,8 +11,8 @@ use meridian_topology::ShardId;
 use parking_lot::Mutex;
 
 use crate::{
-    ARCHIVE_FOLDER, ArchiveEvent, ArchiveObject, ArchivedFence, BackupError, BackupStore, ListedObject,
-    SegmentIndex, archive::branch_at,
+    ARCHIVE_FOLDER, ArchiveEvent, ArchivedFence, BackupError, BackupStore, ListedObject, SegmentIndex,
+    archive::branch_at,
 };
 
 /// How many indexes are read at the same time.
@@ -96,7 +96,8 @@ pub(crate) struct Catalog {
     pub(crate) objects: Vec<ListedObject>,
     /// The time in the last [`PRUNED_PREFIX`] object; 0 without one.
     pub(crate) pruned_ms: u64,
-    examined: Mutex<BTreeMap<ArchiveObject, Examined>>,
+    /// By name and size, so that a segment that was truncated is read again.
+    examined: Mutex<BTreeMap<ListedObject, Examined>>,
 }
 
 /// The times of a cluster's [`PRUNED_PREFIX`] objects.
@@ -142,6 +143,15 @@ impl Catalog {
             .any(|name| (name.resolved_ms, name.timeline) > (resolved_ms, timeline))
     }
 
+    /// If the shard has left a timeline for another: the last resolved time of the one, and the first of the other.
+    pub(super) fn succession(&self, shard: ShardId, timeline: u64) -> Option<[u64; 2]> {
+        let end_ms = self.timeline(shard, timeline).iter().map(|object| object.name.resolved_ms).max()?;
+        let start = self.objects.partition_point(|object| object.name.shard < shard);
+        let names =
+            self.objects[start..].iter().map(|object| object.name).take_while(|name| name.shard == shard);
+        Some([end_ms, names.map(|name| name.resolved_ms).filter(|next_ms| *next_ms > end_ms).min()?])
+    }
+
     /// Whether the shard had segments in another timeline within these times.
     pub(super) fn has_left(&self, shard: ShardId, timeline: u64, times_ms: RangeInclusive<u64>) -> bool {
         self.objects.iter().any(|ListedObject { name, .. }| {
@@ -169,17 +179,17 @@ impl Catalog {
         segment: &ListedObject,
         following: &[ListedObject],
     ) -> Result<Examined, BackupError> {
-        if let Some(examined) = self.examined.lock().get(&segment.name) {
+        if let Some(examined) = self.examined.lock().get(segment) {
             return Ok(examined.clone());
         }
         let is_wanted = |object: &&ListedObject| {
-            *object != segment && !object.name.is_gap && !self.examined.lock().contains_key(&object.name)
+            *object != segment && !object.name.is_gap && !self.examined.lock().contains_key(*object)
         };
         let ahead = following.iter().take(INDEXES_IN_FLIGHT).filter(is_wanted);
         let reads = std::iter::once(segment).chain(ahead).map(|object| async move {
             match store.segment_index(&self.cluster, object).await {
-                Ok(index) => Ok(Some((object.name, Ok(Arc::new(Summary::from(index)))))),
-                Err(error @ BackupError::Segment { .. }) => Ok(Some((object.name, Err(error.to_string())))),
+                Ok(index) => Ok(Some((*object, Ok(Arc::new(Summary::from(index)))))),
+                Err(error @ BackupError::Segment { .. }) => Ok(Some((*object, Err(error.to_string())))),
                 Err(error) if object == segment => Err(error),
                 // It is requested again if it is needed.
                 Err(_) => Ok(None),
@@ -188,6 +198,6 @@ impl Catalog {
         let read = try_join_all(reads.collect::<Vec<_>>()).await?;
         let mut examined = self.examined.lock();
         examined.extend(read.into_iter().flatten());
-        Ok(examined[&segment.name].clone())
+        Ok(examined[segment].clone())
     }
 }

@@ -169,7 +169,7 @@ impl Chain {
             wall_offset_ms: 0,
             fences: Vec::new(),
         };
-        let mut tracer = Tracer { store, catalog, chain, handovers: Vec::new() };
+        let mut tracer = Tracer { store, catalog, chain, handovers: Vec::new(), restarts: Vec::new() };
         if base.saved().is_archived() && base.earliest_ms() < catalog.pruned_ms {
             tracer.give_up(0, BreakKind::Gap, "that part of the archive has been pruned".to_owned());
             return Ok(tracer.chain);
@@ -192,6 +192,7 @@ impl Chain {
                 tracer.follow(leg).await?;
             }
         }
+        tracer.separate_histories();
         Ok(tracer.chain)
     }
 
@@ -199,6 +200,12 @@ impl Chain {
     pub(crate) fn ends_early(&self) -> Option<u64> {
         let until_ms = self.broken.as_ref().map(|broken| broken.until_ms);
         until_ms.or(self.dropped_ms.filter(|dropped_ms| *dropped_ms < self.cut.time_ms))
+    }
+
+    /// Whether two restores have closed the database since this time.
+    pub(super) fn is_closed_twice_since(&self, since_ms: u64) -> bool {
+        let closed = self.fences.iter().filter(|fence| fence.is_closed && fence.time_ms >= since_ms);
+        closed.map(|fence| fence.token).collect::<BTreeSet<_>>().len() > 1
     }
 
     /// If a restore was filling the database at a time up to the cut's: since when.
@@ -215,6 +222,15 @@ struct Tracer<'t> {
     catalog: &'t Catalog,
     chain: Chain,
     handovers: Vec<Handover>,
+    restarts: Vec<Restart>,
+}
+
+/// A segment of the chain in which another leader has taken over, as one does after a rollback of the disks.
+struct Restart {
+    shard: ShardId,
+    timeline: u64,
+    /// The resolved times before and after the segment.
+    times_ms: [u64; 2],
 }
 
 impl Tracer<'_> {
@@ -224,6 +240,30 @@ impl Tracer<'_> {
             (broken.kind, broken.reason) = (kind, reason);
         }
         broken.until_ms = broken.until_ms.min(until_ms);
+    }
+
+    /// Ends the chain before one shard's lost history meets another shard's next one.
+    ///
+    /// A shard that has uploaded nothing since the image of its disks finds no foreign segment after a rollback, and goes on
+    /// in its timeline. Its next segment then covers the times of the lost history, without that history's writes.
+    fn separate_histories(&mut self) {
+        if self.restarts.is_empty() || self.chain.shards.len() < 2 {
+            return;
+        }
+        let timelines = self.chain.shards.iter().map(|(shard, part)| (*shard, part.timeline));
+        let left: Vec<_> = timelines
+            .filter_map(|(shard, timeline)| Some((shard, self.catalog.succession(shard, timeline)?)))
+            .collect();
+        for Restart { shard, timeline, times_ms: [before_ms, after_ms] } in std::mem::take(&mut self.restarts)
+        {
+            let own_end_ms = self.catalog.succession(shard, timeline).map_or(u64::MAX, |[end_ms, _]| end_ms);
+            let is_lost = |(other, [end_ms, next_ms]): &&(ShardId, [u64; 2])| {
+                *other != shard && before_ms < *end_ms && *end_ms < after_ms && *next_ms <= own_end_ms
+            };
+            if let Some((other, _)) = left.iter().find(is_lost) {
+                self.give_up(before_ms, BreakKind::Gap, two_histories(*other));
+            }
+        }
     }
 
     async fn follow(&mut self, mut leg: Leg) -> Result<(), BackupError> {
@@ -398,6 +438,14 @@ impl Tracer<'_> {
                 std::cmp::max_by_key(self.chain.wall_offset_ms, summary.wall_offset_ms, |offset| {
                     offset.unsigned_abs()
                 });
+        }
+        // A position of the cut has its branch, which proves the history by itself.
+        if end.is_none() && summary.branch_at(leg.next - 1) != summary.branch_at(segment.name.last) {
+            self.restarts.push(Restart {
+                shard,
+                timeline: leg.timeline,
+                times_ms: [leg.resolved_ms, resolved_ms],
+            });
         }
         let is_newest = self.chain.description.is_none_or(|known| known.name.resolved_ms <= resolved_ms);
         if summary.described.contains_key(&id) && resolved_ms <= time_ms && is_newest {

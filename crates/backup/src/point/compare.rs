@@ -16,7 +16,7 @@ use super::{
     replay::{self, Passes},
 };
 use crate::{
-    BackupError, BackupStore, ByteThrottle,
+    BackupError, BackupStore, ByteThrottle, SavedShard,
     name::BackupName,
     pace::Burst,
     read::{FileReader, IN_PLACE_BYTES_MAX},
@@ -117,6 +117,17 @@ impl ArchiveTester<'_> {
 
     async fn compare(&mut self, previous: &Base, new: &Base) -> Result<ArchiveTest, BackupError> {
         let store = self.store;
+        let has_left = |before: &SavedShard| {
+            new.saved()
+                .shards
+                .iter()
+                .any(|after| after.shard == before.shard && after.timeline != before.timeline)
+        };
+        if previous.saved().shards.iter().any(has_left) {
+            return Ok(ArchiveTest::Skipped(
+                "a shard has begun a new timeline since the last backup".to_owned(),
+            ));
+        }
         let mut wanted = None;
         loop {
             let chain = Chain::trace(store, &self.catalog, previous, Cut::of(new)).await?;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    EventId, PointInTime,
+    EventId, EventKind, PointInTime,
     base::Base,
     catalog::Catalog,
     chain::{BreakKind, Chain, Cut, LogPosition},
@@ -208,8 +208,14 @@ impl Search<'_> {
             return Err(self.refusal(event.time_ms, None).await?);
         };
         let chain = self.trace(base, cut).await?;
+        // Only the flush with which the first restore begins finds the database as its clients have left it.
+        let is_partial = chain.closed_since(chain.cut.time_ms).is_some_and(|since_ms| match event.kind {
+            EventKind::FlushAll => chain.is_closed_twice_since(since_ms),
+            _ => since_ms < event.time_ms,
+        });
         match chain.broken {
             Some(_) => Err(self.refusal(event.time_ms, Some(&chain)).await?),
+            None if is_partial => self.unless_closed(chain).await,
             None => Ok(chain),
         }
     }

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use meridian_cipher::WrappedKey;
 use meridian_topology::{BackupSchedule, ClusterMap, DatabaseId};
 
 use super::{
@@ -53,10 +54,13 @@ async fn list(store: &BackupStore, map: &ClusterMap) -> Result<Vec<ListedBackup>
     if manifests.flat_map(|manifest| &manifest.databases).all(|saved| saved.encryption.is_none()) {
         return Ok(listed);
     }
-    let keys: BTreeSet<String> = store.objects_in(&[KEYS_FOLDER]).await?.into_iter().collect();
+    let objects = store.list_folder(&[KEYS_FOLDER]).await?.objects;
+    let whole = objects.iter().filter(|object| object.size == WrappedKey::BYTES as u64);
+    let keys: BTreeSet<&str> = whole.filter_map(|object| object.location.filename()).collect();
     let lacks_key = |saved: &SavedDatabase| {
         let key = &saved.encryption.as_ref()?.key;
-        (!keys.contains(key)).then(|| format!("the data key {KEYS_FOLDER}/{key} is missing"))
+        (!keys.contains(key.as_str()))
+            .then(|| format!("the data key {KEYS_FOLDER}/{key} is missing or truncated"))
     };
     Ok(listed
         .into_iter()
@@ -148,15 +152,19 @@ impl<'i> Inventory<'i> {
         self.copies().filter(|(.., saved)| is_wanted(saved)).map(|(one, ..)| one.name.clone()).collect()
     }
 
-    /// Why the backup `name` no longer has an intact copy of the database. `None` if it has, or cannot be read.
+    /// Why the backup `name` no longer has an intact copy of the database. `None` if it has.
     pub(super) fn loss(&self, name: &str, id: DatabaseId) -> Option<String> {
         let state = self
             .listed
             .iter()
             .find(|one| one.name == name)
             .map_or(&BackupState::Incomplete, |one| &one.state);
-        if matches!(state, BackupState::Incomplete) {
-            return Some(format!("its last good backup {name} is gone"));
+        match state {
+            BackupState::Incomplete => return Some(format!("its last good backup {name} is gone")),
+            BackupState::Unreadable(reason) => {
+                return Some(format!("its last good backup {name} cannot be read: {reason}"));
+            }
+            BackupState::Complete(_) | BackupState::Damaged(..) => {}
         }
         let saved = state.manifest()?.databases.iter().find(|saved| saved.id == Some(id.0))?;
         Some(format!("its last good backup {name} is damaged: {}", state.damage_of(saved)?))

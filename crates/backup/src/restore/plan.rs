@@ -1,24 +1,15 @@
 //! The checks before a restore. They cover all databases, and write nothing.
 
-use meridian_topology::{DEFAULT_USER, DatabaseId, DatabaseMode, Feature, Limits, Placement, ReadLevel};
+use std::cell::Cell;
+
+use meridian_topology::{
+    ClusterMap, DEFAULT_USER, Database, DatabaseId, DatabaseMode, ExistingKeys, Feature, Limits, Placement,
+    ReadLevel,
+};
 use meridian_transfer::count_keys;
 
 use super::{Restore, settings::SettingsScope};
-use crate::{BackupError, SavedDatabase, restore_test::test_restore, verify};
-
-/// The treatment of the keys that a database has before its restore.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ExistingKeys {
-    /// The database must be empty.
-    #[default]
-    Refuse,
-    /// Restored keys replace those of the same names.
-    Replace,
-    /// Only keys whose names are free are restored.
-    Keep,
-    /// The database is closed to clients, emptied, filled, and then opened.
-    Rewind,
-}
+use crate::{BackupError, SavedDatabase, verify};
 
 /// The options of a restore.
 #[derive(Clone, Debug, Default)]
@@ -50,10 +41,16 @@ pub struct RestoreTask {
     pub(super) name: String,
     /// The database that had this name during the checks.
     pub(super) target: Option<DatabaseId>,
+    /// The revision of its settings then.
+    pub(super) revision: u64,
     pub(super) scope: SettingsScope,
     /// Whether the database is closed while it is filled, so that neither a client nor a backup sees a part of its keys.
     pub(super) closes: bool,
+    /// Whether the database has to be empty, which a client may change until it is closed.
+    pub(crate) counts_keys: bool,
     pub(super) with_users: bool,
+    /// The users are added. Adding them again would revive those that were revoked since.
+    pub(super) has_users: Cell<bool>,
     pub(super) existing: ExistingKeys,
     pub(super) pattern: Option<Vec<u8>>,
 }
@@ -69,6 +66,22 @@ impl RestoreTask {
         (self.existing == ExistingKeys::Rewind && self.target.is_some()).then_some(&self.name)
     }
 
+    /// Checks that the name still belongs to the database that has passed the checks.
+    pub(super) fn check_target(&self, map: &ClusterMap) -> Result<(), BackupError> {
+        if map.database_named(&self.name).map(|(id, _)| id) == self.target {
+            return Ok(());
+        }
+        Err(BackupError::Shard(format!(
+            "the database \"{}\" was created or dropped after the checks",
+            self.name
+        )))
+    }
+
+    /// Notes that an earlier attempt of the same job has created the database, and may have ended before its `CONFIG SET`.
+    pub(crate) fn resume_creation(&mut self) {
+        self.scope = SettingsScope::Config;
+    }
+
     /// The options that finish the restore after it has failed half way, with the result that it would have had.
     pub fn options_to_finish(&self, options: &RestoreOptions) -> RestoreOptions {
         let existing = match self.existing {
@@ -76,8 +89,12 @@ impl RestoreTask {
             ExistingKeys::Keep if !self.closes => ExistingKeys::Keep,
             _ => ExistingKeys::Replace,
         };
-        RestoreOptions { existing, users: self.with_users, ..options.clone() }
+        RestoreOptions { existing, users: self.with_users && !self.has_users.get(), ..options.clone() }
     }
+}
+
+pub(super) fn has_lost_shard(map: &ClusterMap, database: &Database) -> bool {
+    database.slots.shards().into_iter().any(|shard| map.is_abandoned(shard))
 }
 
 impl Restore<'_> {
@@ -88,16 +105,7 @@ impl Restore<'_> {
     #[meridian_rt::boxed(?Send)]
     pub async fn plan(&mut self, options: &RestoreOptions) -> Result<Vec<RestoreTask>, BackupError> {
         let backup = self.backup;
-        if options.rename_to.is_some() && backup.manifest.databases.len() != 1 {
-            return Err(BackupError::Invalid("only one database can be renamed".to_owned()));
-        }
-        if options.existing == ExistingKeys::Rewind && (options.pattern.is_some() || options.unchecked) {
-            return Err(BackupError::Invalid("a rewind restores all keys, and checks them first".to_owned()));
-        }
-        if options.existing == ExistingKeys::Rewind && !self.cluster.router.map().format.has(Feature::Archive)
-        {
-            return Err(BackupError::Invalid("a rewind needs all nodes to run this version".to_owned()));
-        }
+        self.check_options(options)?;
         let mut tasks = Vec::new();
         let mut replayed_bytes = None;
         for saved in &backup.manifest.databases {
@@ -122,15 +130,22 @@ impl Restore<'_> {
             saved.settings.validate()?;
             let map = self.cluster.router.map();
             let target = map.database_named(name);
+            let is_empty = is_new || options.existing == ExistingKeys::Refuse;
+            let closes = options.existing == ExistingKeys::Rewind
+                || target.is_some_and(|(_, database)| database.fence.is_closed())
+                || is_empty && options.pattern.is_none() && map.format.has(Feature::Modes);
             tasks.push(RestoreTask {
                 saved,
                 name: name.to_owned(),
                 target: target.map(|(id, _)| id),
+                revision: target.map_or(0, |(_, database)| database.revision),
                 scope: if is_new { self.scope_of_new(name) } else { SettingsScope::Nothing },
-                closes: options.existing == ExistingKeys::Rewind
-                    || target.is_some_and(|(_, database)| database.fence.is_closed())
-                    || is_new && options.pattern.is_none() && map.format.has(Feature::Modes),
+                closes,
+                counts_keys: closes
+                    && options.existing == ExistingKeys::Refuse
+                    && target.is_some_and(|(_, database)| !has_lost_shard(&map, database)),
                 with_users,
+                has_users: Cell::new(false),
                 existing: options.existing,
                 pattern: options.pattern.clone(),
             });
@@ -153,6 +168,20 @@ impl Restore<'_> {
         Ok(tasks)
     }
 
+    fn check_options(&self, options: &RestoreOptions) -> Result<(), BackupError> {
+        let rewinds = options.existing == ExistingKeys::Rewind;
+        let reason = if options.rename_to.is_some() && self.backup.manifest.databases.len() != 1 {
+            "only one database can be renamed"
+        } else if rewinds && (options.pattern.is_some() || options.unchecked) {
+            "a rewind restores all keys, and checks them first"
+        } else if rewinds && !self.cluster.router.map().format.has(Feature::Archive) {
+            "a rewind needs all nodes to run this version"
+        } else {
+            return Ok(());
+        };
+        Err(BackupError::Invalid(reason.to_owned()))
+    }
+
     /// The settings that a new database gets. `default` keeps those that an administrator has given it.
     fn scope_of_new(&self, name: &str) -> SettingsScope {
         let map = self.cluster.router.map();
@@ -168,36 +197,6 @@ impl Restore<'_> {
             (true, 1) => SettingsScope::Cluster,
             (true, _) => SettingsScope::Database,
         }
-    }
-
-    /// Refuses a rewind that would empty a database and then fail at its memory limit, and warns of evictions.
-    async fn check_memory(&self, task: &RestoreTask, replayed_bytes: Option<u64>) -> Result<(), BackupError> {
-        let map = self.cluster.router.map();
-        let name = &task.name;
-        let Some((_, database)) = map.database_named(name) else { return Ok(()) };
-        let limit = database.limits.memory_bytes;
-        let evicts = !["", "noeviction"].contains(&database.limits.eviction.as_str());
-        let kept_bytes = match task.existing {
-            ExistingKeys::Rewind if limit > 0 => 0,
-            ExistingKeys::Keep if limit > 0 && evicts => {
-                self.cluster.admin.database(name).await?.memory_bytes
-            }
-            _ => return Ok(()),
-        };
-        let needed = match replayed_bytes {
-            Some(bytes) => bytes,
-            None => test_restore(self.store, &self.backup.name, &task.saved).await?,
-        };
-        if needed.saturating_add(kept_bytes) <= limit {
-            return Ok(());
-        }
-        if !evicts {
-            return Err(BackupError::TooLarge { database: name.clone(), needed, limit });
-        }
-        self.store.reporter.note(&format!(
-            "warning: the keys may exceed the memory limit of {name}, which then evicts keys, newer ones too"
-        ));
-        Ok(())
     }
 
     /// Whether the cluster has the very database that was saved, and not only one of its name.

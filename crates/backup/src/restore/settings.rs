@@ -1,6 +1,6 @@
 //! Gives a new database its saved settings. A database that exists keeps all of its own.
 
-use meridian_topology::{Database, DatabaseChange, DatabaseId, Placement, ShardId, SlotMap};
+use meridian_topology::{Database, DatabaseId, Placement, ShardId, SlotMap};
 
 use super::{Restore, RestoreTask};
 use crate::{BackupError, SavedSettings, config};
@@ -30,6 +30,8 @@ impl RestoredSettings {
 pub(super) enum SettingsScope {
     /// None, because the database exists.
     Nothing,
+    /// Those of `CONFIG SET`, because the database was created with the others.
+    Config,
     /// Those of the database.
     Database,
     /// Those of `default`, and the cluster-wide ones of `CONFIG SET`.
@@ -47,24 +49,25 @@ impl Restore<'_> {
         let name = &task.name;
         let map = self.cluster.router.map();
         let existing = map.database_named(name);
-        if existing.map(|(id, _)| id) != task.target {
-            let reason = format!("the database \"{name}\" was created or dropped after the checks");
-            return Err(BackupError::Shard(reason));
-        }
-        if let Some((_, existing)) = existing
-            && existing.slots.shards().into_iter().any(|shard| map.is_abandoned(shard))
-        {
-            admin.change_database(DatabaseChange::AcceptLoss { name: name.clone() }).await?;
-        }
+        task.check_target(&map)?;
+        // An administrator may have given `default` settings since the checks.
+        let is_altered = existing.is_some_and(|(_, database)| database.revision != task.revision);
+        let scope = if is_altered && task.scope != SettingsScope::Config {
+            SettingsScope::Nothing
+        } else {
+            task.scope
+        };
         let blank = Database::new(name, SlotMap::spread(&[ShardId::META]));
         let before = SavedSettings::of(existing.map_or(&blank, |(_, database)| database));
-        if let Some((id, _)) = existing.filter(|_| task.scope == SettingsScope::Nothing) {
+        if let Some((id, _)) =
+            existing.filter(|_| matches!(scope, SettingsScope::Nothing | SettingsScope::Config))
+        {
             let differences = task.saved.settings.differences(&before);
-            if !differences.is_empty() {
+            if !differences.is_empty() && scope == SettingsScope::Nothing {
                 outcome.add(differences.join(" "), Some(EXISTS.to_owned()));
             }
             self.cluster.router.follows(admin.map().await?.epoch).await;
-            return self.apply_config(task, id, outcome).await.map(|()| false);
+            return self.apply_config(task, scope, id, outcome).await.map(|()| false);
         }
         let mut settings = task.saved.settings.check()?;
         let placement = &settings.placement;
@@ -77,7 +80,7 @@ impl Restore<'_> {
         }
         let change = match existing {
             Some((id, database)) => settings.alteration(id, database),
-            None => Some(settings.creation(name)),
+            None => Some(settings.creation(name, task.closes)),
         };
         if let Some(change) = change {
             admin.change_database(change).await?;
@@ -86,7 +89,7 @@ impl Restore<'_> {
         self.cluster.router.follows(map.epoch).await;
         let (id, database) = map.database_named(name).ok_or(BackupError::DatabaseDropped)?;
         outcome.applied.extend(SavedSettings::of(database).differences(&before));
-        self.apply_config(task, id, outcome).await?;
+        self.apply_config(task, scope, id, outcome).await?;
         Ok(existing.is_none())
     }
 
@@ -94,6 +97,7 @@ impl Restore<'_> {
     async fn apply_config(
         &self,
         task: &RestoreTask,
+        scope: SettingsScope,
         id: DatabaseId,
         outcome: &mut RestoredSettings,
     ) -> Result<(), BackupError> {
@@ -101,7 +105,7 @@ impl Restore<'_> {
         let saved = task.saved.settings.config.iter().flatten();
         let saved: Vec<_> =
             saved.filter(|(name, _)| id == DatabaseId::DEFAULT || *name == config::OWN_SETTING).collect();
-        if task.scope == SettingsScope::Cluster && task.saved.settings.config.is_none() {
+        if scope == SettingsScope::Cluster && task.saved.settings.config.is_none() {
             outcome.add("those of CONFIG SET".to_owned(), Some("the backup does not have them".to_owned()));
         }
         if saved.is_empty() {
@@ -112,8 +116,8 @@ impl Restore<'_> {
             let refusal = match present.get(name) {
                 Some(there) if there == value => continue,
                 Some(there) => Some(format!("the cluster has set it to {there}")),
-                None if task.scope == SettingsScope::Nothing => Some(EXISTS.to_owned()),
-                None if task.scope != SettingsScope::Cluster && name != config::OWN_SETTING => {
+                None if scope == SettingsScope::Nothing => Some(EXISTS.to_owned()),
+                None if scope != SettingsScope::Cluster && name != config::OWN_SETTING => {
                     Some("it would affect the cluster's other databases".to_owned())
                 }
                 None => config::write(router, id, name, value).await?,

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use meridian_admin::ClosedDatabase;
 use meridian_command::{
     EngineCommand, Protocol, ReplyError,
     wire::{Head, Replies, encode, fenced},
@@ -52,7 +53,7 @@ pub(super) struct KeyWriter<'r> {
     database: DatabaseId,
     /// Whether existing keys and libraries are replaced, or kept.
     replaces: bool,
-    /// The fencing token, if the database is closed to clients.
+    /// The fencing token, if the database is closed to clients or a job writes it.
     pub(super) token: Option<u64>,
     clock: ClusterClock,
     db_index: u8,
@@ -354,6 +355,28 @@ fn key_failed(key: &[u8], reason: &str) -> BackupError {
 
 fn unavailable(error: &ReplyError) -> BackupError {
     BackupError::Shard(error.text().into_owned())
+}
+
+/// The number of keys that a closed database has.
+///
+/// # Errors
+/// If a shard is unavailable, or the database has another fence.
+pub(super) async fn count_closed(router: &Router, closed: &ClosedDatabase) -> Result<u64, BackupError> {
+    let table = router.table();
+    let mut keys = 0;
+    for link in table.owners(closed.id) {
+        let mut call = ShardCall::new(closed.id);
+        (0..DB_INDEX_COUNT)
+            .for_each(|index| call.push(head(EngineCommand::Dbsize, index), std::iter::empty()));
+        let replies = router.execute(table.link(link), call.fenced(closed.token)).await;
+        for reply in replies.map_err(|error| unavailable(&error))?.iter() {
+            let text = String::from_utf8_lossy(reply);
+            let count = text.trim_end().strip_prefix(':').and_then(|count| count.parse::<u64>().ok());
+            keys +=
+                count.ok_or_else(|| BackupError::Shard(text.trim_matches(['-', '\r', '\n']).to_owned()))?;
+        }
+    }
+    Ok(keys)
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ impl BackupStore {
         }
     }
 
-    pub(super) async fn list_folder(&self, folder: &[&str]) -> Result<ListResult, BackupError> {
+    pub(crate) async fn list_folder(&self, folder: &[&str]) -> Result<ListResult, BackupError> {
         let path = Some(self.path(folder)).filter(|path| !path.as_ref().is_empty());
         self.objects
             .list_with_delimiter(path.as_ref())

@@ -205,6 +205,7 @@ impl Engine {
 /// The error for a command that the database's fence or its full memory keeps from running.
 #[inline]
 fn refusal(writer: &mut Writer<'_>, token: Option<u64>, call: &Call<'_>) -> Option<ReplyError> {
+    let token = token.filter(|token| !fence::writes_beside_clients(writer, *token));
     if let Some(error) = fence::refusal(writer.fence(), token, call) {
         exec::end_watches_of(writer, call);
         return Some(error);

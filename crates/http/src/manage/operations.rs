@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 
 use super::{
     access::Principal,
-    openapi, reports,
+    jobs, openapi, reports,
     routes::{ManageOperation, RouteMatch},
 };
 
@@ -162,10 +162,7 @@ pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, Man
             let map = admin.map().await?;
             json!(DatabaseList(listed.iter().map(|listed| ReachableDatabase::of(&map, listed)).collect()))
         }
-        ManageOperation::Create => {
-            let created = create_database(admin, NewDatabase::parse(body)?).await?;
-            json!(created)
-        }
+        ManageOperation::Create => json!(create_database(admin, NewDatabase::parse(body)?).await?),
         ManageOperation::Show => json!(ReachableDatabase::named(admin, name).await?),
         ManageOperation::Alter => {
             admin.alter_database(name, &DatabasePatch::parse(body)?).await?;
@@ -175,24 +172,28 @@ pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, Man
             admin.change_database(DatabaseChange::Drop { name: name.to_owned() }).await?;
             Value::Null
         }
-        ManageOperation::ListTokens => {
-            let listed = admin.database(name).await?;
-            json!(TokenList(TokenDescription::all(&listed)))
-        }
-        ManageOperation::CreateToken => {
-            let credential = NewToken::parse(body)?.generate(name)?;
-            let database = admin.database(name).await?.id;
-            let changes = vec![new_user(&credential)?];
-            admin.change_database(DatabaseChange::Users { database, changes }).await?;
-            json!(CreatedToken::from(&credential))
-        }
+        ManageOperation::ListTokens => json!(TokenList(TokenDescription::all(&admin.database(name).await?))),
+        ManageOperation::CreateToken => json!(create_token(admin, name, body).await?),
         ManageOperation::RevokeToken => {
             revoke_token(admin, name, parameter(1)).await?;
             Value::Null
         }
+        ManageOperation::BackUp => json!(jobs::back_up(request).await?),
+        ManageOperation::Restore => json!(jobs::restore(request, name).await?),
+        ManageOperation::ListJobs => json!(jobs::list(request)),
+        ManageOperation::ShowJob => json!(jobs::show(admin, parameter(0)).await?),
+        ManageOperation::CancelJob => json!(jobs::cancel(admin, parameter(0)).await?),
         ManageOperation::ListRegions => json!(RegionList(admin.regions().await?)),
         ManageOperation::Document => openapi::document(),
     }))
+}
+
+async fn create_token(admin: &ClusterClient, name: &str, body: &[u8]) -> Result<CreatedToken, ManageFailure> {
+    let credential = NewToken::parse(body)?.generate(name)?;
+    let database = admin.database(name).await?.id;
+    let changes = vec![new_user(&credential)?];
+    admin.change_database(DatabaseChange::Users { database, changes }).await?;
+    Ok(CreatedToken::from(&credential))
 }
 
 async fn revoke_token(admin: &ClusterClient, database: &str, token_id: &str) -> Result<(), AdminError> {

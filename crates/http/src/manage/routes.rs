@@ -6,6 +6,7 @@ use meridian_admin::{
     credentials::{CreatedToken, NewToken},
     doctor::FindingReport,
     explain::Explanation,
+    jobs::{JobDescription, NewBackup, NewRestore},
     spec::{DatabasePatch, NewDatabase},
     status::{BackupStatus, DatabaseBackups},
     usage::{PriceList, UsageReport},
@@ -14,6 +15,7 @@ use schemars::{Schema, SchemaGenerator};
 
 use super::{
     access::{Principal, RouteAccess},
+    jobs::JobList,
     openapi::OpenApiDocument,
     operations::{CreatedDatabase, DatabaseList, Environment, ReachableDatabase, RegionList, TokenList},
     reports::ClusterReport,
@@ -42,6 +44,11 @@ pub(super) enum ManageOperation {
     DatabaseActivity,
     Backups,
     DatabaseBackups,
+    BackUp,
+    Restore,
+    ListJobs,
+    ShowJob,
+    CancelJob,
     Usage,
     DatabaseUsage,
     ShowPrices,
@@ -267,6 +274,26 @@ pub(super) const ROUTES: &[ManageRoute] = {
             View,
             "Show the state of the scheduled backups",
         ),
+        Route::change(Method::POST, "/v1/backups", Op::BackUp, "Start a job that makes a backup now")
+            .takes::<NewBackup>()
+            .returns::<JobDescription>(StatusCode::ACCEPTED),
+        Route::change(
+            Method::POST,
+            "/v1/databases/{name}/restore",
+            Op::Restore,
+            "Start a job that restores the database with this name in the backups",
+        )
+        .takes::<NewRestore>()
+        .returns::<JobDescription>(StatusCode::ACCEPTED),
+        Route::read::<JobList>(
+            "/v1/jobs",
+            Op::ListJobs,
+            View,
+            "List the jobs that run, and the last that have ended",
+        ),
+        Route::read::<JobDescription>("/v1/jobs/{id}", Op::ShowJob, View, "Show a job with its progress"),
+        Route::change(Method::DELETE, "/v1/jobs/{id}", Op::CancelJob, "Cancel a job")
+            .returns::<JobDescription>(StatusCode::OK),
         Route::read::<UsageReport>("/v1/usage", Op::Usage, View, "Show a month's usage of all databases")
             .with_query(USAGE_QUERY),
         Route::read::<PriceList>("/v1/prices", Op::ShowPrices, View, "Show the price list"),
@@ -288,7 +315,7 @@ pub(super) const ROUTES: &[ManageRoute] = {
 #[derive(Debug)]
 pub(super) struct RouteMatch {
     pub(super) route: &'static ManageRoute,
-    /// The decoded path parameters: the name of the database, then the id of the token.
+    /// The decoded path parameters: the name of the database if the path has one, then the id of a token or a job.
     pub(super) parameters: Vec<String>,
 }
 

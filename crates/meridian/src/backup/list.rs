@@ -48,6 +48,11 @@ pub(super) async fn run(arguments: &BackupListArguments, reporter: BackupReporte
                 if !manifest.missing.is_empty() && !manifest.extra {
                     names += &format!("; missing: {}", manifest.missing.join(" "));
                 }
+                let diverged = manifest.databases.iter().filter(|saved| saved.diverged);
+                let diverged: Vec<&str> = diverged.map(|saved| saved.name.as_str()).collect();
+                if !diverged.is_empty() {
+                    names += &format!("; diverged: {}", diverged.join(" "));
+                }
                 [state_name(&manifest).to_owned(), keys.to_string(), size(bytes), names]
             }
             BackupState::Damaged(_, reason) => {
@@ -91,7 +96,7 @@ pub(super) fn manifest_json(backup: &str, manifest: &Manifest) -> Value {
         let SavedDatabase { name, taken, keys, bytes, sha256, encryption, test_ms, .. } = saved;
         json!({
             "name": name, "taken": taken, "keys": keys, "bytes": bytes, "sha256": sha256,
-            "encrypted": encryption.is_some(), "test_ms": test_ms,
+            "encrypted": encryption.is_some(), "test_ms": test_ms, "diverged": saved.diverged,
         })
     });
     json!({

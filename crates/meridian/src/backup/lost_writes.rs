@@ -75,32 +75,60 @@ impl LostWrites {
             map.backups.databases.get(id).is_some_and(|record| record.is_archived)
                 && database.slots.shards().iter().any(|shard| self.shards.contains(shard))
         });
-        let affected: Vec<_> = affected.map(|(id, database)| (*id, database.name.as_str())).collect();
-        let Some(schedule) = map.backups.schedule.as_ref().filter(|_| !affected.is_empty()) else {
+        let Some(schedule) = map.backups.schedule.as_ref().filter(|schedule| schedule.archive_ms.is_some())
+        else {
             return Ok(Vec::new());
         };
         let store = BackupStore::open(&schedule.destination, RETRY_TIMEOUT, BackupReporter::new(|_| ()))?;
         let listed = store.list().await?;
         let mut commands = Vec::new();
-        for (id, name) in affected {
+        let affected = affected.map(|(id, database)| (*id, database.name.as_str()));
+        for (id, name) in affected.chain(self.unknown(&listed, &map)) {
             let Some((backup, saved)) = self.last_base(&listed, &map, id, name) else {
                 output::note(&format!("the archive of {name} has no backup from before the recovery"));
                 continue;
             };
-            let end_ms = match RestorePoint::find(&store, name, PointInTime::Latest, Some(backup)).await {
-                Ok(point) => point.replayed_until_ms(),
-                // The recovered shard has begun another timeline.
-                Err(BackupError::Unrestorable { earlier_ms, .. }) => earlier_ms,
-                Err(error) => return Err(error.into()),
+            let end_ms = if saved.is_archived() {
+                match RestorePoint::find(&store, name, PointInTime::Latest, Some(backup)).await {
+                    Ok(point) if point.ends_with_drop() => continue,
+                    Ok(point) => point.replayed_until_ms(),
+                    // The recovered shard has begun another timeline.
+                    Err(BackupError::Unrestorable { earlier_ms, .. }) => earlier_ms,
+                    Err(error) => return Err(error.into()),
+                }
+            } else if map.databases.keys().all(|known| *known < id) {
+                None
+            } else {
+                // The survivors know a later database, so they have seen this one, and its drop.
+                continue;
             };
             let point = end_ms.map(|end_ms| format!(" --at {}", format_time(end_ms))).unwrap_or_default();
             let key = if saved.encryption.is_some() { " --backup-key-file FILE" } else { "" };
-            commands.push(format!(
-                "{}{point} --missing{key}",
-                restore_command(&schedule.destination, backup, name)
-            ));
+            let into = match map.database_named(name) {
+                Some((other, _)) if other != id => format!("--as {name}-lost"),
+                _ => "--missing".to_owned(),
+            };
+            commands
+                .push(format!("{}{point} {into}{key}", restore_command(&schedule.destination, backup, name)));
         }
         Ok(commands)
+    }
+
+    /// The databases that the lost history had at its last backup, and that the survivors do not know.
+    fn unknown<'l>(&self, listed: &'l [ListedBackup], map: &ClusterMap) -> Vec<(DatabaseId, &'l str)> {
+        let cluster = map.cluster.to_string();
+        let lost = listed.iter().filter_map(|backup| match &backup.state {
+            BackupState::Complete(manifest) if manifest.cluster == cluster => {
+                let time_ms = manifest.scheduled_ms.filter(|time_ms| *time_ms < self.before_ms)?;
+                Some((time_ms, manifest.saved_cluster.as_ref()?))
+            }
+            _ => None,
+        });
+        let databases =
+            lost.max_by_key(|(time_ms, _)| *time_ms).into_iter().flat_map(|(_, saved)| &saved.databases);
+        let unknown =
+            databases.filter(|(name, id)| map.database_named(name).is_none_or(|(known, _)| known.0 < **id));
+        unknown.map(|(name, id)| (DatabaseId(*id), name.as_str())).collect()
     }
 
     /// The newest good copy of a database that the lost history continues, and the name of its backup.
@@ -119,8 +147,10 @@ impl LostWrites {
                 let saved =
                     manifest.databases.iter().find(|saved| saved.id == Some(id.0) && saved.name == name)?;
                 let is_tested = manifest.scheduled_ms.is_none() || saved.test_ms.is_some();
-                (is_tested && saved.is_archived() && saved.flaw().is_none())
-                    .then_some((backup.name.as_str(), saved))
+                (is_tested
+                    && (saved.is_archived() || !map.databases.contains_key(&id))
+                    && saved.flaw().is_none())
+                .then_some((backup.name.as_str(), saved))
             }
             _ => None,
         });

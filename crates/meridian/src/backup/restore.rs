@@ -212,7 +212,15 @@ pub(super) async fn run(
     let open = arguments.source.open(arguments.backup.as_deref(), &arguments.key, reporter);
     let source = interruptible(stop, Box::pin(open)).await?;
     let report = RestoreReport::new(arguments.json);
-    let mut run = RestoreRun { arguments, source: &source, progress, stop, report, connection: None };
+    let mut run = RestoreRun {
+        arguments,
+        source: &source,
+        progress,
+        stop,
+        report,
+        connection: None,
+        found_damage: false,
+    };
     match (arguments.point(), arguments.databases.first()) {
         (None, _) => Box::pin(run.restore_copies()).await?,
         (Some(wanted), Some(name)) => Box::pin(run.restore_point(name, wanted)).await?,

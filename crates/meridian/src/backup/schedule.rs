@@ -61,6 +61,14 @@ pub(super) async fn set(arguments: &ScheduleArguments) -> Result<(), Failure> {
         Box::pin(prepare(arguments, &map, &mut schedule, &mut probe))
             .await
             .map_err(|failure| failure.with_advice("the schedule is unchanged"))?;
+        // The question may have waited for long, and the new schedule has the other options from before it.
+        let unmarked =
+            |map: &ClusterMap| map.backups.schedule.clone().map(|one| BackupSchedule { marker: None, ..one });
+        if unmarked(&*ClusterClient::from(seed.clone()).map().await?) != unmarked(&map) {
+            return Err(Failure::running(
+                "somebody else has changed the schedule meanwhile: run the command again",
+            ));
+        }
         apply_change(seed, DatabaseChange::Backups(BackupChange::Schedule(Some(schedule.clone())))).await?;
         Ok((nodes.len(), schedule.key))
     });

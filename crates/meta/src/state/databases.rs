@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_proto::meta;
 use meridian_topology::{
-    ChangeDatabaseError, ClusterMap, Database, DatabaseId, Feature, NodeId, Placement, ReplicaRole, ShardId,
-    ShardInfo, SlotMap, SlotMove, SlotMoveError, User, UserChange, are_all_slots,
+    ChangeDatabaseError, ClusterMap, Database, DatabaseId, DatabaseMode, Feature, Fence, NodeId, Placement,
+    ReplicaRole, ShardId, ShardInfo, SlotMap, SlotMove, SlotMoveError, User, UserChange, are_all_slots,
 };
 
 use super::{CommandRejection, MetaState};
@@ -40,8 +40,10 @@ impl MetaState {
         let placement = command.placement.map(Placement::from).unwrap_or_default();
         let limits = super::access::limits_of(command.limits)?;
         let shards = self.shards_for(&placement, command.spread, &command.founders)?;
+        let is_closed = command.closed && self.map.format.has(Feature::Jobs);
         let database = Database {
             uid,
+            fence: if is_closed { Fence::new(DatabaseMode::Loading, epoch) } else { Fence::default() },
             users,
             limits,
             placement,

@@ -31,7 +31,7 @@ use meridian_proto::{
     meta::{self, command::Kind},
 };
 use meridian_rt::blocking;
-use meridian_topology::{ChangeDatabaseError, ChangeUsersError, Epoch, NodeId, NodeInfo, ShardId};
+use meridian_topology::{ChangeDatabaseError, ChangeUsersError, Epoch, JobError, NodeId, NodeInfo, ShardId};
 use tonic::{Code, Request, Response, Status};
 
 use crate::{
@@ -106,6 +106,10 @@ fn refused(error: control::ControlError) -> Status {
         control::ControlError::Refused(CommandRejection::Databases(ChangeDatabaseError::Exists(_))) => {
             ErrorKind::Exists
         }
+        control::ControlError::Refused(CommandRejection::Job(JobError::Unknown)) => ErrorKind::NotFound,
+        control::ControlError::Refused(CommandRejection::Job(
+            JobError::Busy(_) | JobError::TooMany | JobError::Ended,
+        )) => ErrorKind::Exists,
         control::ControlError::Refused(_) | control::ControlError::OlderNodes(_) => ErrorKind::Invalid,
     };
     // Another node would not find a quorum either, so the code does not invite a failover.

@@ -17,7 +17,7 @@ use meridian_proto::{
     },
 };
 use meridian_rt::{blocking, clock::Instant, net::AUTHORIZATION};
-use meridian_topology::{AllowList, Database, DatabaseId, ShardId, Slot};
+use meridian_topology::{AllowList, Database, DatabaseId, Feature, ShardId, Slot};
 use tonic::{Request, Response, Status, Streaming, service::Routes};
 
 use crate::{
@@ -78,7 +78,10 @@ impl Copies for ExportHandler {
         let event = caller.event("copy database", database.map_or("", |database| &database.name), names);
         let checked = async {
             // Programs before format 5 send neither a credential nor a limit, and those since format 6 always send a limit.
-            if let Some(database) = database.filter(|_| !has_credential && first.retained_bytes_max == 0) {
+            // Until the upgrade is complete, the caller may also be a node of format 5.
+            let may_be_old =
+                !has_credential && first.retained_bytes_max == 0 && map.format.has(Feature::Lineage);
+            if let Some(database) = database.filter(|_| may_be_old) {
                 check_no_access_rules(database)?;
             }
             begin(&member, first).await

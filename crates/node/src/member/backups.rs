@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::Member;
 use crate::archiver;
 
-const REPORT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
+pub(super) const REPORT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 /// Runs a job that the map assigns. If the job is given up, the token is cancelled and the future dropped.
 pub type BackupRunner = Box<

@@ -32,6 +32,7 @@ impl From<&ClusterMap> for meta::ClusterMap {
             removed: map.removed.iter().map(|node| node.0).collect(),
             protected: map.protected,
             prices: map.prices.clone().map(Into::into),
+            jobs: map.jobs.iter().cloned().map(Into::into).collect(),
             backups: (*map.backups != Backups::default()).then(|| Backups::clone(&map.backups).into()),
             expected_nodes: map.expected_nodes,
             endpoints: map
@@ -71,6 +72,7 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
                 .map(meta::RegionEndpoints::parsed)
                 .collect::<Result<_, _>>()?,
             prices: map.prices.map(Into::into),
+            jobs: map.jobs.into_iter().map(TryInto::try_into).collect::<Result<Vec<_>, _>>()?.into(),
             backups: Backups::try_from(map.backups.unwrap_or_default())?.into(),
             ..ClusterMap::default()
         };
@@ -220,6 +222,7 @@ mod tests {
                 region_gb: meridian_topology::Money(7),
                 ..Default::default()
             }),
+            jobs: Vec::new().into(),
             backups: Backups { last_job: 4, ..Backups::default() }.into(),
         }
     }

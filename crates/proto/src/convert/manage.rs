@@ -11,8 +11,9 @@ use crate::{
 impl From<DatabaseChange> for Change {
     fn from(change: DatabaseChange) -> Change {
         match change {
-            DatabaseChange::Create { name, limits, users, placement, spread, reads } => {
+            DatabaseChange::Create { name, limits, users, placement, spread, reads, closed } => {
                 Change::Create(meta::CreateDatabase {
+                    closed,
                     name,
                     limits: Some(limits.into()),
                     users: users.into_iter().map(Into::into).collect(),
@@ -54,6 +55,7 @@ impl From<DatabaseChange> for Change {
                 Change::Administrators(meta::ChangeAdministrators { change: Some(change.into()) })
             }
             DatabaseChange::Backups(change) => Change::Backups(change.into()),
+            DatabaseChange::Job(change) => Change::Job(change.into()),
             DatabaseChange::Prices(prices) => {
                 Change::Prices(meta::SetPrices { prices: prices.map(Into::into) })
             }

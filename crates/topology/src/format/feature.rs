@@ -185,6 +185,9 @@ features! {
     DestinationMarkers = 6,
     /// The role `backup` may read the settings of `CONFIG SET`; older nodes end the stream of such a caller.
     SavedConfig = 6,
+    /// The cluster runs backups and restores on request, a database can be created closed, and the token of an open
+    /// database admits a writer; older formats reject the job and the writer, and create the database open.
+    Jobs = 6,
 }
 
 #[cfg(test)]
@@ -267,7 +270,7 @@ mod tests {
                 Sentinel,
             ],
         ),
-        (6, &[ClaimedWaiters, SentinelProbes, ScriptVersion, Lineage, DestinationMarkers, SavedConfig]),
+        (6, &[ClaimedWaiters, SentinelProbes, ScriptVersion, Lineage, DestinationMarkers, SavedConfig, Jobs]),
     ];
 
     #[test]

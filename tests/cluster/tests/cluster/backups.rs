@@ -2,6 +2,7 @@
 
 mod archive;
 mod faults;
+mod jobs;
 mod point_in_time;
 mod restore;
 mod s3;

@@ -103,7 +103,22 @@ async fn a_survey_finds_deleted_keys_and_asks_for_a_job() {
     let survey = surveyor.step(&world.store, &world.map).await.unwrap().unwrap();
     assert!(survey.lost.len() == 2 && survey.lost[&SHOP].contains("data key"), "{survey:?}");
     world.change(BackupChange::Survey(survey));
-    assert!(world.map.backups.databases[&SHOP].tested.is_none() && world.map.backups.due_ms() < DAY_MS);
+    assert!(world.map.backups.databases[&SHOP].tested.is_none() && world.map.backup_due_ms() < DAY_MS);
+}
+
+#[tokio::test]
+async fn a_survey_finds_an_emptied_key_or_manifest() {
+    for (part, reason) in [("keys/", "truncated"), ("manifest.json", "cannot be read")] {
+        let mut world = World::new(Some(masters("a")));
+        world.mark().await;
+        world.next_day().await;
+        let emptied = world.take(part).await.into_iter().map(|(path, _)| (path, Bytes::new()));
+        world.put_back(emptied.collect()).await;
+        let mut surveyor = Surveyor::default();
+        let first = surveyor.step(&world.store, &world.map).await.unwrap();
+        let survey = first.or(surveyor.step(&world.store, &world.map).await.unwrap()).unwrap();
+        assert!(survey.lost[&SHOP].contains(reason), "{survey:?}");
+    }
 }
 
 #[tokio::test]

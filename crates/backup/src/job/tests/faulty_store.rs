@@ -14,6 +14,8 @@ use parking_lot::Mutex;
 pub(crate) enum Fault {
     /// The request is not executed.
     Fail,
+    /// The request is refused for lack of a permission.
+    Deny,
     /// The request is executed, and reported as failed.
     LoseAnswer,
     /// The request is executed after this time.
@@ -48,6 +50,9 @@ impl FaultyStore {
 async fn suffer<T>(fault: Option<Fault>, request: impl Future<Output = Result<T>>) -> Result<T> {
     match fault {
         Some(Fault::Fail) => {}
+        Some(Fault::Deny) => {
+            return Err(Error::PermissionDenied { path: String::new(), source: "denied".into() });
+        }
         Some(Fault::LoseAnswer) => drop(request.await),
         Some(Fault::Delay(delay)) => {
             tokio::time::sleep(delay).await;

@@ -59,7 +59,7 @@ async fn two_histories_in_one_timeline_are_never_mixed() {
     let lengths: [&[usize]; 4] = [&[5], &[1, 1, 9], &[2, 2, 2, 2], &[20]];
     for has_branches in [true, false] {
         for (of_lost, of_current) in lengths.into_iter().flat_map(|one| lengths.map(|other| (one, other))) {
-            let [mut lost, mut current] = twins(has_branches).await;
+            let [mut lost, mut current] = Box::pin(twins(has_branches)).await;
             live(&mut lost, "undone", of_lost).await;
             live(&mut current, "current", of_current).await;
             share(&lost, &current).await;
@@ -73,8 +73,33 @@ async fn two_histories_in_one_timeline_are_never_mixed() {
 }
 
 #[tokio::test]
+async fn the_lost_history_of_one_shard_is_not_joined_to_the_next_of_another() {
+    let [mut lost, mut current] = [(); 2].map(|()| World::new(false, WEEK_MS));
+    for world in [&mut lost, &mut current] {
+        world.spread();
+        world.back_up().await;
+        world.write("SET b 0");
+        world.next_second().await;
+    }
+    // The second shard, which has `a`, uploads nothing of the lost history.
+    lost.write("SET a lost;SET b lost");
+    lost.time_ms += 2000;
+    let run = lost.take_run(0);
+    lost.upload_run(0, run).await;
+    current.time_ms += 10_000;
+    current.shards[0].timeline = 2;
+    for shard in &mut current.shards {
+        shard.lineage.branches.push(Branch { first: shard.engine.index() + 1, id: 2 });
+    }
+    current.next_second().await;
+    share(&lost, &current).await;
+    assert_eq!(names(&current, second(0)).await, "b");
+    assert!(complaint(&current, second(2)).await.contains("another history"));
+}
+
+#[tokio::test]
 async fn a_base_takes_the_segments_of_its_own_history() {
-    let [mut lost, mut current] = twins(true).await;
+    let [mut lost, mut current] = Box::pin(twins(true)).await;
     for (world, key) in [(&mut lost, "undone"), (&mut current, "current")] {
         world.write(&format!("SET {key} 0"));
         world.back_up().await;
@@ -88,7 +113,7 @@ async fn a_base_takes_the_segments_of_its_own_history() {
 
 #[tokio::test]
 async fn a_backup_of_a_lost_history_is_passed_over() {
-    let [mut lost, mut current] = twins(true).await;
+    let [mut lost, mut current] = Box::pin(twins(true)).await;
     lost.write("SET undone 1");
     lost.back_up().await;
     live(&mut current, "current", &[5]).await;
@@ -184,6 +209,7 @@ async fn no_time_is_restored_at_which_a_restore_was_filling_the_database() {
     world.next_second().await;
     assert!(complaint(&world, PointInTime::Latest).await.contains("had not finished filling it"));
     fence(&mut world, 6, true);
+    world.write("FLUSHALL;SET half 1");
     world.next_second().await;
     assert_eq!(refused(&world, 9, "has not uploaded").await, [Some(1999), None]);
     world.write("SET whole 1");
@@ -191,8 +217,11 @@ async fn no_time_is_restored_at_which_a_restore_was_filling_the_database() {
     world.next_second().await;
     assert_eq!(refused(&world, 3, "had not finished filling it").await, [Some(1999), Some(4000)]);
     assert_eq!(names(&world, PointInTime::Latest).await, "half whole");
-    let flush = list_events(&world.store, None, 0).await.unwrap()[0].id();
-    assert_eq!(names(&world, PointInTime::Before(flush)).await, "b");
+    let flushes = list_events(&world.store, None, 0).await.unwrap();
+    assert_eq!(names(&world, PointInTime::Before(flushes[0].id())).await, "b");
+    assert!(
+        complaint(&world, PointInTime::Before(flushes[1].id())).await.contains("had not finished filling it")
+    );
 }
 
 #[tokio::test]

@@ -24,9 +24,6 @@ use crate::{
     progress::ProgressDisplay,
 };
 
-/// How long `--at latest` waits for the last changes of a dropped database, and how often it looks for them.
-const DROP_TIMEOUT: Duration = Duration::from_secs(60);
-const DROP_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
 /// How often a choice is made again because pruning has taken its backup or its segments.
 const PRUNED_RETRIES: u32 = 2;
 const PRUNED_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(250));
@@ -40,6 +37,8 @@ pub(super) struct RestoreRun<'r> {
     pub(super) report: RestoreReport,
     /// Opened when it is first needed.
     pub(super) connection: Option<ClusterConnection>,
+    /// The last verification has found a damaged file or segment.
+    pub(super) found_damage: bool,
 }
 
 /// The outcome of work on protected backups. The outer error says that they were pruned, and nothing has begun.
@@ -85,18 +84,9 @@ impl RestoreRun<'_> {
 
     /// Restores one database to a point in time.
     pub(super) async fn restore_point(&mut self, name: &str, wanted: PointInTime) -> Result<(), Failure> {
-        let RestoreRun { arguments, source: Source { store, backup, .. }, stop, .. } = *self;
         let mut retry = Retry::times(PRUNED_BACKOFF, PRUNED_RETRIES);
         loop {
-            let find = async {
-                let mut base = backup.clone();
-                if let Some(cluster) = arguments.cluster.as_deref().filter(|_| base.is_none()) {
-                    base =
-                        Some(BackupIndex::read(store, Some(cluster)).await?.copies_of(name)?.remove(0).name);
-                }
-                self.find_point(name, wanted, base.as_deref()).await
-            };
-            let point = interruptible(stop, Box::pin(find)).await?;
+            let point = interruptible(self.stop, Box::pin(self.find_point(name, wanted))).await?;
             let outcome = self.attempt(&[point.base().clone()], Some(point)).await;
             if let Some(result) = unless_pruned(outcome, &mut retry).await {
                 return result;
@@ -149,9 +139,17 @@ impl RestoreRun<'_> {
                     output::note(&format!("{name} was dropped at {time}, and is restored only with --db"));
                     return Ok(());
                 }
-                Ok(point) => return self.attempt(&[point.base().clone()], Some(point)).await?,
+                Ok(point) => {
+                    let fixed = point.replayed_until_ms().map(PointInTime::At);
+                    match self.attempt_with_advice(point.base().clone(), Some(point), fixed).await {
+                        Err(failure) if std::mem::take(&mut self.found_damage) => {
+                            refusal = refusal.or(Some(failure))
+                        }
+                        restored => return restored,
+                    }
+                }
                 // The copy's file is damaged, and the archive may lead from an older one to the same end.
-                Err(error @ BackupError::Invalid(_)) => refusal = refusal.or(Some(error)),
+                Err(error @ BackupError::Invalid(_)) => refusal = refusal.or(Some(error.into())),
                 Err(error) => {
                     let point = match error {
                         BackupError::Unrestorable { earlier_ms, .. } => earlier_ms.map(PointInTime::At),
@@ -165,42 +163,42 @@ impl RestoreRun<'_> {
             }
         }
         match refusal {
-            Some(error) => Err(error.into()),
-            None => self.attempt(&copies[..1], None).await?,
+            Some(failure) => Err(failure),
+            None => self.attempt_with_advice(copies[0].clone(), None, None).await,
         }
     }
 
+    /// Restores the only database of a copy. An error before the first write names the command that tries it again.
+    async fn attempt_with_advice(
+        &mut self,
+        copy: StoredBackup,
+        point: Option<RestorePoint>,
+        fixed: Option<PointInTime>,
+    ) -> Result<(), Failure> {
+        let RestoreRun { arguments, source: Source { destination, .. }, .. } = *self;
+        let name = &copy.manifest.databases[0].name;
+        let command = arguments.command([destination, &copy.name, name], fixed, &arguments.options());
+        self.found_damage = false;
+        let restored = self.attempt(std::slice::from_ref(&copy), point).await;
+        let restored = restored.unwrap_or_else(|pruned| Err(pruned.into()));
+        restored.map_err(|failure| failure.with_advice(&format!("to try again, run: {command}")))
+    }
+
     /// Finds the backup and the segments that lead to a point in time.
-    async fn find_point(
-        &self,
-        name: &str,
-        wanted: PointInTime,
-        base: Option<&str>,
-    ) -> Result<RestorePoint, Failure> {
-        let arguments = self.arguments;
-        let mut retry = Retry::within(DROP_POLL_BACKOFF, DROP_TIMEOUT);
-        loop {
-            // The map is read first: a dropped database leaves it only once the archive has its last changes.
-            let mut map = None;
-            if wanted == PointInTime::Latest && arguments.to_file.is_none() {
-                let read = arguments
-                    .source
-                    .target
-                    .run(async |seed| Ok(ClusterClient::from(seed.clone()).map().await?));
-                map = Some(Box::pin(read).await?);
-            }
-            let point = RestorePoint::find(&self.source.store, name, wanted, base).await?;
-            if !map.is_some_and(|map| point.awaits_drop(&map)) {
-                return Ok(point);
-            }
-            if retry.next_poll().await.is_err() {
-                return Err(Failure::running(format!(
-                    "the last changes of the dropped database are not archived yet: see `meridian backup status`, or do \
-                     without them with --at {}",
-                    format_time(point.time_ms())
-                )));
-            }
+    async fn find_point(&self, name: &str, wanted: PointInTime) -> Result<RestorePoint, Failure> {
+        let RestoreRun { arguments, source: Source { store, backup, .. }, .. } = *self;
+        let mut admin = None;
+        if wanted == PointInTime::Latest && arguments.to_file.is_none() {
+            let reach = arguments.source.target.run(async |seed| {
+                let admin = ClusterClient::from(seed.clone());
+                admin.map().await?;
+                Ok(admin)
+            });
+            admin = Some(Box::pin(reach).await?);
         }
+        let cluster = arguments.cluster.as_deref();
+        Ok(RestorePoint::find_settled(store, name, wanted, backup.as_deref(), cluster, admin.as_ref())
+            .await?)
     }
 
     /// Prints the choice, protects it, and restores it. With a `point`, `backups` is only its base.
@@ -296,8 +294,9 @@ impl RestoreRun<'_> {
             let ClusterConnection { cluster, node: audit_node, .. } = connection;
             let throttle = throttle(arguments.rate);
             let mut restore = Restore { store, backup, point: point.take(), cluster, audit_node, throttle };
-            let tasks = interruptible(stop, async { Ok(Box::pin(restore.plan(&options)).await?) }).await?;
-            planned.push((restore, tasks));
+            let tasks = interruptible(stop, async { Ok(Box::pin(restore.plan(&options)).await) }).await?;
+            self.found_damage = matches!(tasks, Err(BackupError::NothingRestored(_)));
+            planned.push((restore, tasks?));
         }
         progress.clear();
         for name in planned.iter().flat_map(|(_, tasks)| tasks).filter_map(RestoreTask::empties) {
@@ -312,6 +311,10 @@ impl RestoreRun<'_> {
                         Ok(restored) => {
                             progress.clear();
                             self.report.restored(Origin { backup, time_ms }, &restored)?;
+                            continue;
+                        }
+                        Err(error @ BackupError::NotEmpty { .. }) => {
+                            self.report.failed(task.saved_name(), error.into());
                             continue;
                         }
                         Err(error) => (error.to_string(), task.options_to_finish(&options)),

@@ -126,6 +126,16 @@ pub(super) fn losses(before: Option<&BackupSchedule>, after: &BackupSchedule, en
         let [old, new] = [before.keep, after.keep].map(Retention::in_words);
         losses.push(format!("the schedule keeps {new} instead of {old}, and the others are deleted"));
     }
+    if after.keep.finest_span_ms() < before.keep.finest_span_ms() {
+        let [old, new] = [before.keep, after.keep].map(|keep| in_words(keep.finest_span_ms()));
+        losses.push(format!("the last backup of a dropped database is deleted after {new} instead of {old}"));
+    }
+    if before.destination != after.destination && before.archive_ms.is_some() {
+        let old = &before.destination;
+        losses.push(format!(
+            "the archive in {old} ends, and the changes that are not uploaded yet are discarded"
+        ));
+    }
     if before.key.is_some() && !encrypts {
         losses.push("without --encrypt, new backups are no longer encrypted".to_owned());
     }
@@ -175,6 +185,8 @@ mod tests {
             ("--archive 3m", "from 30 days to 3 minutes"),
             ("--archive off", "no longer archived"),
             ("--keep 7d", "7 daily backups instead of 7 daily, 4 weekly and 12 monthly"),
+            ("--keep 24h,7d,4w,12m", "after 1 day instead of 7 days"),
+            ("/c", "the archive in /b ends"),
             ("--no-encrypt", "no longer encrypted"),
         ] {
             assert!(change(line).1.contains(loss), "{line}: {}", change(line).1);

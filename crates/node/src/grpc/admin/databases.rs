@@ -9,21 +9,40 @@ use meridian_proto::{
         change_database_request::Change,
     },
     convert::{bytes_of_u128, range_of},
-    meta::{self, change_backups::Change as BackupChange, command::Kind},
+    meta::{self, change_backups::Change as BackupChange, change_job::Change as JobChange, command::Kind},
 };
 use meridian_topology::{
-    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, Database, DatabaseId, LiveChange,
-    ShardId,
+    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, Database, DatabaseId, JobId,
+    LiveChange, ShardId,
 };
 use tonic::Status;
 
 use super::{nodes::check_cluster, refused};
 use crate::{grpc::access::GrpcCaller, member::Member};
 
-/// Whether a request only reports the progress of a live migration. The audit log omits these.
+/// Whether a request only reports the progress of a live migration or a job. The audit log omits these.
 pub(super) fn is_report(request: &ChangeDatabaseRequest) -> bool {
-    let Some(Change::Live(live)) = &request.change else { return false };
-    matches!(live.change, Some(meta::change_live_migration::Change::Report(_)))
+    match &request.change {
+        Some(Change::Live(live)) => {
+            matches!(live.change, Some(meta::change_live_migration::Change::Report(_)))
+        }
+        Some(Change::Job(job)) => matches!(job.change, Some(JobChange::Report(_))),
+        _ => false,
+    }
+}
+
+fn describe_job(caller: &GrpcCaller, change: &meta::ChangeJob) -> Event {
+    let id = JobId(change.attempt.unwrap_or_default().job).to_string();
+    match &change.change {
+        Some(JobChange::Request(meta::JobRequest { destination, restore, .. })) => {
+            let name =
+                restore.as_ref().map(|restore| restore.rename_to.as_ref().unwrap_or(&restore.database));
+            let command = if restore.is_some() { "job restore" } else { "job backup" };
+            caller.event(command, name.map_or("", String::as_str), vec![id, destination.clone()])
+        }
+        Some(JobChange::Cancel(_)) => caller.event("job cancel", "", vec![id]),
+        _ => caller.event("job attempt", "", vec![id]),
+    }
 }
 
 /// The audit record of a request.
@@ -91,6 +110,7 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
             };
             caller.event(command, "", names)
         }
+        Some(Change::Job(change)) => describe_job(caller, change),
         Some(Change::Prices(meta::SetPrices { prices: Some(_) })) => {
             caller.event("prices set", "", Vec::new())
         }
@@ -121,11 +141,12 @@ pub(super) async fn change(
         Some(Change::Administrators(change)) => Kind::ChangeAdministrators(change),
         Some(Change::Endpoints(endpoints)) => Kind::SetEndpoints(endpoints),
         Some(Change::Backups(change)) => Kind::ChangeBackups(change),
+        Some(Change::Job(change)) => Kind::ChangeJob(change),
         Some(Change::Prices(change)) => Kind::SetPrices(change),
         None => return Err(Status::invalid_argument("the request changes nothing")),
     };
     let result = match member.control() {
-        Some(control) => control.change_database(kind, request.request.clone()).await,
+        Some(control) => control.change_database(kind, request.request.clone(), request.attempt).await,
         None => Err(control::ControlError::NotLeader(None)),
     };
     match result {

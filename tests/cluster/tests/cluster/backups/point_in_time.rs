@@ -3,6 +3,8 @@
 use std::{fs, process::Stdio};
 
 use anyhow::{Context, Result, ensure};
+use meridian_admin::time::format_time;
+use meridian_rt::clock::wall_ms;
 use meridian_testkit::{Client, Dev, until, within};
 use serde_json::{Value as Json, json};
 
@@ -99,10 +101,15 @@ fn a_flush_a_drop_and_a_rewind_are_undone() -> Result<()> {
 
     // The new databases have caused further jobs, which have tested the archive across the slot move.
     let flushed = text(&flush["time"])?;
-    let shown = within(WITHIN, "a later backup, and a range that begins before the flush", || {
+    // A time at which a rewind had closed the database is refused.
+    let reopened = format_time(wall_ms());
+    let shown = within(WITHIN, "a later backup, and a range from before the flush to the present", || {
         let begins_before =
             |line: &str| line.split_whitespace().nth(3).is_some_and(|from| ("2"..flushed).contains(&from));
-        let is_later = |line: &str| line.starts_with("shop ") && !line.contains("-1 ") && begins_before(line);
+        let ends_after = |line: &str| line.split_whitespace().nth(5).is_some_and(|to| to > reopened.as_str());
+        let is_later = |line: &str| {
+            line.starts_with("shop ") && !line.contains("-1 ") && begins_before(line) && ends_after(line)
+        };
         backup(&dev, &["status"]).ok().filter(|shown| shown.lines().any(is_later))
     })?;
     for entry in fs::read_dir(&vault)? {

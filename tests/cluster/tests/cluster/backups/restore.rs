@@ -2,12 +2,12 @@
 
 use std::{
     fs,
-    io::Write,
+    io::{BufRead, BufReader, Write},
     process::{Command, Output, Stdio},
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Dev, Release, Setup, WallClock, binary, until, within};
+use meridian_testkit::{Client, Dev, Release, Setup, Value, WallClock, binary, until, within};
 use serde_json::{Value as Json, json};
 
 use super::{backup, command, command_at, done, refused};
@@ -187,7 +187,7 @@ fn an_interrupted_restore_is_no_backup_and_its_advice_finishes_it() -> Result<()
     ensure!(Command::new("kill").args(["-INT", &slow.id().to_string()]).status()?.success());
     let said = refused(&slow.wait_with_output()?, 1)?;
     closed?;
-    ensure!(said.contains(" --db shop --at 2") && said.contains(" --replace --users "), "{said}");
+    ensure!(said.contains(" --db shop --at 2") && said.contains(" --replace "), "{said}");
     let elsewhere = folder.path().join("manual").display().to_string();
     refused(&run(&dev, &format!("create {elsewhere} --db shop"))?, 1)?;
     follow(&said.replace(" --rate 1B", ""), "To finish it, run:")?;
@@ -201,6 +201,71 @@ fn an_interrupted_restore_is_no_backup_and_its_advice_finishes_it() -> Result<()
     let said = refused(&run(&dev, "restore --db shop --as copy")?, 2)?;
     ensure!(said.contains("database 1, 100 keys") && said.contains("database 2, 200 keys"), "{said}");
     ensure!(done(run(&dev, &format!("restore {name} --db shop --as copy"))?)?.contains("copy: created"));
+    Ok(())
+}
+
+#[test]
+fn a_rewind_that_exceeds_maxmemory_deletes_nothing() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let mut client = dev.client()?;
+    client.call(&["SETRANGE", "large", "6000000", "x"])?;
+    ask(&dev, &format!("backup create {place}"))?;
+    client.call(&["SET", "large", "newer"])?;
+    client.call(&["CONFIG", "SET", "maxmemory", "3mb"])?;
+    let said = refused(&run(&dev, &format!("restore {place} --db default --rewind"))?, 1)?;
+    ensure!(said.contains("`maxmemory` is 3145728"), "{said}");
+    ensure!(client.call(&["GET", "large"])?.as_str() == Some("newer"));
+    Ok(())
+}
+
+#[test]
+fn a_rewind_compares_the_memory_limit_with_the_fullest_shard() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let dev = Dev::start(&["--nodes", "1"])?;
+    ask(&dev, "db create shop --spread 3")?;
+    let mut client = connect(&dev, &credentials(&dev, "shop")?)?;
+    let [even, skewed] = ["even", "skewed"].map(|name| folder.path().join(name).display().to_string());
+    for (place, tag) in [(&even, ""), (&skewed, "{tag}")] {
+        client.call(&["FLUSHALL"])?;
+        for number in 0..60 {
+            client.call(&["SETRANGE", &format!("{tag}key:{number}"), "50000", "x"])?;
+        }
+        ask(&dev, &format!("backup create {place} --db shop"))?;
+    }
+    client.call(&["FLUSHALL"])?;
+    ask(&dev, "db alter shop --memory 2mb")?;
+    done(run(&dev, &format!("restore {even} --db shop --rewind"))?)?;
+    let said = refused(&run(&dev, &format!("restore {skewed} --db shop --rewind"))?, 1)?;
+    ensure!(said.contains("limited to 2097152"), "{said}");
+    ensure!(client.call(&["DBSIZE"])? == Value::Integer(60));
+    Ok(())
+}
+
+#[test]
+fn keys_and_settings_from_the_time_of_the_verification_stay() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let lost = Dev::start(&["--nodes", "1"])?;
+    ask(&lost, "db alter default --memory 100mb")?;
+    ask(&lost, "db create second")?;
+    write(&mut lost.client()?, "key", 10)?;
+    ask(&lost, &format!("backup create {place}"))?;
+    let dev = Dev::start(&["--nodes", "1"])?;
+    // The rate holds the verification up for three seconds, between the two files.
+    let file = super::only(folder.path())?.join("default.rdb");
+    let size = fs::metadata(&file)?.len();
+    let mut slow = command(&dev, &words(&format!("restore {place} --rate {}B", size / 3)))?;
+    let mut slow = slow.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let mut chosen = String::new();
+    BufReader::new(slow.stdout.as_mut().context("no output")?).read_line(&mut chosen)?;
+    dev.client()?.call(&["BLPOP", "nothing", "1"]).ok();
+    let is_written = dev.client()?.call(&["SET", "key:0", "newer"]).is_ok();
+    ask(&dev, "db alter default --memory 900mb")?;
+    let output = slow.wait_with_output()?;
+    ensure!(json_of(&dev, "db show default")?["limits"]["memory_bytes"] == 900 << 20);
+    ensure!(!is_written || dev.client()?.call(&["GET", "key:0"])?.as_str() == Some("newer"), "{output:?}");
     Ok(())
 }
 

@@ -392,7 +392,7 @@ impl Log {
         records
     }
 
-    /// Rarely changes the mode of the database. In another mode: the writes of a restore or a migration, which may have
+    /// Rarely changes the mode of the database. Mostly in another mode: the writes of a restore or a migration, which may have
     /// been superseded, or the next fence, which may be outdated.
     fn restore(&mut self) -> Option<(EngineCommand, Vec<u8>)> {
         let fence = self.engine.fence(DatabaseId::DEFAULT);
@@ -413,7 +413,7 @@ impl Log {
                 wire::fenced(fence.token - missed * u64::from(self.random.random_bool(0.2)), &record),
             ));
         }
-        if !fence.is_open() && self.random.random_bool(0.6) {
+        if fence.token > 0 && self.random.random_bool(if fence.is_open() { 0.25 } else { 0.6 }) {
             let (_, record) =
                 if self.random.random_bool(0.2) { self.transaction() } else { self.any_record() };
             return Some((EngineCommand::ExecuteFenced, wire::fenced(fence.token - missed, &record)));

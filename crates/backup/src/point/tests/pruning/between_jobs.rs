@@ -137,6 +137,32 @@ async fn a_segment_that_cannot_be_deleted_keeps_no_other_nor_hides_the_range() {
 }
 
 #[tokio::test]
+async fn a_segment_that_cannot_be_read_is_passed_by_the_window() {
+    let mut hourly = Hourly::new(2);
+    hourly.hours(1).await;
+    hourly.pass().await;
+    let (_, denied) = hourly.world.segments(0).await.pop().unwrap();
+    hourly.bucket.inject(move |request| (request == format!("GET {denied}")).then_some(Fault::Deny));
+    hourly.hours(5).await;
+    assert_eq!(hourly.range().unwrap().from_ms, hourly.world.time_ms - 2 * HOUR_MS);
+}
+
+#[tokio::test]
+async fn a_survey_finds_a_segment_that_was_truncated_after_it_has_read_it() {
+    let mut hourly = Hourly::new(24);
+    hourly.hours(1).await;
+    hourly.pass().await;
+    let mut surveyor = Surveyor::default();
+    surveyor.step(&hourly.store, &hourly.world.map).await.unwrap();
+    let (_, path) = hourly.world.segments(0).await.pop().unwrap();
+    hourly.store.put(&path.as_ref().split('/').collect::<Vec<_>>(), vec![0; 5]).await.unwrap();
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(3600)).await;
+    let survey = surveyor.step(&hourly.store, &hourly.world.map).await.unwrap().unwrap();
+    assert!(survey.ranges[&hourly.world.id].is_none_or(|range| !range.is_growing), "{survey:?}");
+}
+
+#[tokio::test]
 async fn a_base_whose_file_is_put_back_still_has_its_segments() {
     let mut hourly = Hourly::new(24);
     hourly.hours(2).await;

@@ -2,45 +2,35 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use meridian_admin::ClusterClient;
-use meridian_backup::{BackupReporter, BackupStore, Surveyor, check_destination};
-use meridian_rt::{
-    net::{Dialer, Pool},
-    random,
-};
+use meridian_rt::random;
 use meridian_topology::{BackupChange, BackupSchedule, ClusterMap, DatabaseChange, DestinationCheck, NodeId};
 use tokio::{
     sync::{OnceCell, watch::Receiver},
-    task::spawn_blocking,
     time::{sleep, timeout},
 };
-use tokio_util::sync::CancellationToken;
 
-use super::{JobError, PROBE_RETRY_TIMEOUT, PROBE_TIMEOUT, on_own_thread};
+use crate::{BackupError, BackupStore, Surveyor, check_destination};
 
-/// With [`PROBE_TIMEOUT`], this must stay well below the minute within which a lost destination is reported.
+/// Together, these must stay well below the minute within which a lost destination is reported.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Watches the schedule's destination until `stop` is cancelled.
-pub(super) async fn watch(
+type OpenStore = Box<dyn Fn() -> BoxFuture<'static, Result<BackupStore, BackupError>>>;
+
+/// Watches the schedule's destination, which `open` opens, until the future is dropped.
+#[meridian_rt::boxed(?Send)]
+pub async fn watch_destination(
     node: NodeId,
     schedule: BackupSchedule,
     maps: Receiver<Arc<ClusterMap>>,
-    dialer: Dialer,
-    stop: CancellationToken,
+    admin: ClusterClient,
+    open: OpenStore,
 ) {
-    let watched = on_own_thread(async move || {
-        let admin = ClusterClient::from_map(maps.clone(), Pool::new(dialer));
-        let watcher = Watcher { node, schedule, maps, admin, store: OnceCell::new() };
-        // A survey may take minutes, and must not delay the checks.
-        let both =
-            async { tokio::join!(Box::pin(watcher.keep_checking()), Box::pin(watcher.keep_surveying())) };
-        stop.run_until_cancelled(both).await;
-        Ok(())
-    });
-    if let Err(error) = watched.await {
-        tracing::warn!(error, "the destination of backups is not being watched");
-    }
+    let watcher = Watcher { node, schedule, maps, admin, open, store: OnceCell::new() };
+    // A survey may take minutes, and must not delay the checks.
+    tokio::join!(Box::pin(watcher.keep_checking()), Box::pin(watcher.keep_surveying()));
 }
 
 struct Watcher {
@@ -48,6 +38,7 @@ struct Watcher {
     schedule: BackupSchedule,
     maps: Receiver<Arc<ClusterMap>>,
     admin: ClusterClient,
+    open: OpenStore,
     /// Set by the first check that can open the destination.
     store: OnceCell<BackupStore>,
 }
@@ -72,8 +63,10 @@ impl Watcher {
         let new_marker = random::next_u64();
         loop {
             let map = self.map();
-            let late = |_| Err(format!("{destination} does not answer").into());
-            let checked = timeout(PROBE_TIMEOUT, self.check(&map, new_marker)).await.unwrap_or_else(late);
+            let late = |_| {
+                Err(BackupError::Store { path: destination.clone(), reason: "it does not answer".to_owned() })
+            };
+            let checked = timeout(CHECK_TIMEOUT, self.check(&map, new_marker)).await.unwrap_or_else(late);
             let check = checked.unwrap_or_else(|error| DestinationCheck {
                 destination: destination.clone(),
                 marker: *marker,
@@ -94,15 +87,9 @@ impl Watcher {
         }
     }
 
-    async fn check(&self, map: &ClusterMap, new_marker: u64) -> Result<DestinationCheck, JobError> {
-        let open = async || {
-            let BackupSchedule { destination, marker, .. } = self.schedule.clone();
-            let open =
-                move || BackupStore::open(&destination, PROBE_RETRY_TIMEOUT, BackupReporter::new(|_| ()));
-            Ok::<_, JobError>(spawn_blocking(open).await??.expecting(marker))
-        };
-        let store = self.store.get_or_try_init(open).await?;
-        Ok(check_destination(store, &map.backups, new_marker).await?)
+    async fn check(&self, map: &ClusterMap, new_marker: u64) -> Result<DestinationCheck, BackupError> {
+        let open = async || (self.open)().await.map(|store| store.expecting(self.schedule.marker));
+        check_destination(self.store.get_or_try_init(open).await?, &map.backups, new_marker).await
     }
 
     async fn keep_surveying(&self) {

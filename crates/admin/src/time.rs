@@ -2,7 +2,7 @@
 
 use meridian_rt::clock::rfc3339;
 
-use crate::BackupError;
+use crate::AdminError;
 
 const FORM: &str = "0000-00-00T00:00:00";
 /// The lengths of [`FORM`] up to its day and up to its minute.
@@ -20,9 +20,9 @@ pub fn format_time(time_ms: u64) -> String {
 /// between its parts, no seconds, `UTC` for `Z`, and an offset like `+0100` or `+01`.
 ///
 /// # Errors
-/// [`BackupError::Invalid`] if it is malformed, is before 1970, or has no time zone.
-pub fn parse_time(text: &str) -> Result<u64, BackupError> {
-    let invalid = |why: &str| BackupError::Invalid(why.to_owned());
+/// [`AdminError::Invalid`] if it is malformed, is before 1970, or has no time zone.
+pub fn parse_time(text: &str) -> Result<u64, AdminError> {
+    let invalid = |why: &str| AdminError::Invalid(why.to_owned());
     let malformed = || invalid("write a time like 2026-12-25T09:00:00Z or \"2026-12-25 10:00 +01:00\"");
     let mut text = text.trim().to_ascii_uppercase();
     if text.as_bytes().get(DATE_BYTES) == Some(&b' ') {

@@ -1,0 +1,209 @@
+//! The JSON bodies that request a job. Their doc comments become descriptions in the OpenAPI document.
+
+use meridian_topology::{ClusterMap, ExistingKeys, JobRequest, JobWork, RequestedPoint, RestoreRequest};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    AdminError,
+    json_fields::{JsonFields, invalid},
+    time::{format_time, parse_time},
+};
+
+const LATEST: &str = "latest";
+
+/// A backup to make now.
+#[derive(Debug, Default, Serialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct NewBackup {
+    /// A folder that all nodes share, or `s3://BUCKET/PREFIX`. The default is the schedule's.
+    destination: Option<String>,
+    /// The names of the databases. The default is all.
+    databases: Vec<String>,
+    /// Encrypts the backup with the nodes' `backup_key_file`. The default is the schedule's choice.
+    encrypt: Option<bool>,
+    /// The limit in bytes per second.
+    rate: Option<u64>,
+}
+
+/// The treatment of the keys that the database has.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum RestoreMode {
+    /// The database must be new or empty.
+    #[default]
+    Empty,
+    /// Only keys whose names are free are restored.
+    Missing,
+    /// Restored keys replace those of the same names.
+    Replace,
+    /// The database is closed, emptied, filled and opened.
+    Rewind,
+}
+
+/// The restore of one database.
+#[derive(Debug, Default, Serialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct NewRestore {
+    /// A folder that all nodes share, or `s3://BUCKET/PREFIX`. The default is the schedule's.
+    destination: Option<String>,
+    /// The name of a backup. The default is the database's newest good copy, or the last one before `at` or `before`.
+    backup: Option<String>,
+    /// The start of a cluster's id, if several share the destination.
+    cluster: Option<String>,
+    /// A time with its zone, such as `2026-12-25T09:00:00Z`, or `latest`.
+    at: Option<String>,
+    /// The id of a flush, swap or drop.
+    before: Option<String>,
+    /// Another name for the restored database.
+    #[serde(rename = "as")]
+    rename_to: Option<String>,
+    /// The default is `empty`.
+    mode: RestoreMode,
+    /// Restores only the keys that match this pattern of `SCAN`.
+    #[serde(rename = "match")]
+    pattern: Option<String>,
+    /// Also adds the saved users to an existing database, including those that were revoked since.
+    users: bool,
+    /// The limit in bytes per second.
+    rate: Option<u64>,
+}
+
+fn destination(fields: &mut JsonFields, map: &ClusterMap) -> Result<Option<String>, AdminError> {
+    let scheduled = || map.backups.schedule.as_ref().map(|schedule| schedule.destination.clone());
+    Ok(fields.take("destination")?.or_else(scheduled))
+}
+
+fn no_destination() -> AdminError {
+    invalid("`destination` is missing, and the cluster has no backup schedule")
+}
+
+impl NewBackup {
+    /// Reads a body. The map's schedule gives the defaults.
+    ///
+    /// # Errors
+    /// [`AdminError::Invalid`] for a wrong field; [`AdminError::NotFound`] for a database that the map lacks.
+    pub fn parse(body: &[u8], map: &ClusterMap) -> Result<JobRequest, AdminError> {
+        let mut fields = JsonFields::parse(body)?;
+        let destination = destination(&mut fields, map)?;
+        let databases: Vec<String> = fields.take("databases")?.unwrap_or_default();
+        let is_encrypted = map.backups.schedule.as_ref().is_some_and(|schedule| schedule.key.is_some());
+        let encrypt = fields.take("encrypt")?.unwrap_or(is_encrypted);
+        let rate = fields.count("rate")?.unwrap_or(0);
+        fields.finish()?;
+        if let Some(unknown) = databases.iter().find(|name| map.database_named(name).is_none()) {
+            return Err(AdminError::no_database(unknown));
+        }
+        let work = JobWork::Backup { databases, encrypt };
+        Ok(JobRequest { destination: destination.ok_or_else(no_destination)?, rate, work })
+    }
+
+    pub(super) fn of(request: &JobRequest, databases: &[String], encrypt: bool) -> NewBackup {
+        NewBackup {
+            destination: Some(request.destination.clone()),
+            databases: databases.to_vec(),
+            encrypt: Some(encrypt),
+            rate: Some(request.rate).filter(|rate| *rate > 0),
+        }
+    }
+}
+
+impl NewRestore {
+    /// Reads a body. `database` is the name in the backup, and the map's schedule gives the default destination.
+    ///
+    /// # Errors
+    /// [`AdminError::Invalid`] for a wrong field.
+    pub fn parse(body: &[u8], database: &str, map: &ClusterMap) -> Result<JobRequest, AdminError> {
+        let mut fields = JsonFields::parse(body)?;
+        let destination = destination(&mut fields, map)?;
+        let point = match (fields.take::<String>("at")?, fields.take("before")?) {
+            (Some(_), Some(_)) => return Err(invalid("`at` and `before` exclude each other")),
+            (Some(at), None) if at.trim().eq_ignore_ascii_case(LATEST) => Some(RequestedPoint::Latest),
+            (Some(at), None) => {
+                Some(RequestedPoint::At(parse_time(&at).map_err(|error| invalid(format!("`at`: {error}")))?))
+            }
+            (None, before) => before.map(RequestedPoint::Before),
+        };
+        let restore = RestoreRequest {
+            database: database.to_owned(),
+            rename_to: fields.take("as")?,
+            backup: fields.take("backup")?,
+            cluster: fields.take("cluster")?,
+            point,
+            existing: match fields.take("mode")?.unwrap_or_default() {
+                RestoreMode::Empty => ExistingKeys::Refuse,
+                RestoreMode::Missing => ExistingKeys::Keep,
+                RestoreMode::Replace => ExistingKeys::Replace,
+                RestoreMode::Rewind => ExistingKeys::Rewind,
+            },
+            pattern: fields.take("match")?,
+            users: fields.take("users")?.unwrap_or_default(),
+        };
+        let rate = fields.count("rate")?.unwrap_or(0);
+        fields.finish()?;
+        let work = JobWork::Restore(Box::new(restore));
+        Ok(JobRequest { destination: destination.ok_or_else(no_destination)?, rate, work })
+    }
+
+    pub(super) fn of(request: &JobRequest, restore: &RestoreRequest) -> NewRestore {
+        let (at, before) = match &restore.point {
+            None => (None, None),
+            Some(RequestedPoint::At(time_ms)) => (Some(format_time(*time_ms)), None),
+            Some(RequestedPoint::Latest) => (Some(LATEST.to_owned()), None),
+            Some(RequestedPoint::Before(event)) => (None, Some(event.clone())),
+        };
+        NewRestore {
+            destination: Some(request.destination.clone()),
+            backup: restore.backup.clone(),
+            cluster: restore.cluster.clone(),
+            at,
+            before,
+            rename_to: restore.rename_to.clone(),
+            mode: match restore.existing {
+                ExistingKeys::Refuse => RestoreMode::Empty,
+                ExistingKeys::Keep => RestoreMode::Missing,
+                ExistingKeys::Replace => RestoreMode::Replace,
+                ExistingKeys::Rewind => RestoreMode::Rewind,
+            },
+            pattern: restore.pattern.clone(),
+            users: restore.users,
+            rate: Some(request.rate).filter(|rate| *rate > 0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(body: &str) -> Result<JobRequest, AdminError> {
+        NewRestore::parse(body.as_bytes(), "shop", &ClusterMap::default())
+    }
+
+    #[test]
+    fn a_shown_request_can_be_sent_again() {
+        for fields in [
+            r#""at": "2026-12-25 10:00 +01", "as": "copy", "rate": 5"#,
+            r#""at": "LATEST", "cluster": "ab", "mode": "missing", "match": "a*""#,
+            r#""before": "e1.2.3", "backup": "b", "mode": "rewind", "users": true"#,
+        ] {
+            let request = parse(&format!(r#"{{"destination": "/b", {fields}}}"#)).unwrap();
+            let JobWork::Restore(restore) = &request.work else { panic!("{request:?}") };
+            let shown = serde_json::to_string(&NewRestore::of(&request, restore)).unwrap();
+            assert_eq!(parse(&shown).unwrap(), request);
+        }
+    }
+
+    #[test]
+    fn a_wrong_field_is_named() {
+        for (body, field) in [
+            ("{}", "`destination`"),
+            (r#"{"at": "2026-12-25 10:00"}"#, "`at`"),
+            (r#"{"at": "latest", "before": "e1.2.3"}"#, "`before`"),
+            (r#"{"mode": "all"}"#, "`mode`"),
+            (r#"{"rewind": true}"#, "`rewind`"),
+        ] {
+            assert!(parse(body).unwrap_err().to_string().contains(field), "{body}");
+        }
+    }
+}

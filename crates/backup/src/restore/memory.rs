@@ -1,0 +1,151 @@
+//! Refuses a rewind that would empty a database and then fail at a memory limit, and warns of evictions.
+
+use std::collections::BTreeMap;
+
+use meridian_engine::RdbItem;
+use meridian_topology::{
+    ClusterMap, Database, DatabaseId, ExistingKeys, NodeId, SLOT_COUNT, ShardId, slot_count, slot_of,
+};
+
+use super::{KeySource, Restore, RestoreTask};
+use crate::{BackupError, ByteThrottle, config, restore_test::test_restore};
+
+/// About the memory that a key takes besides its name and its value.
+const KEY_OVERHEAD_BYTES: u64 = 48;
+
+type ShardBytes = BTreeMap<ShardId, u64>;
+
+fn evicts(policy: &str) -> bool {
+    !["", "noeviction"].contains(&policy)
+}
+
+/// The parts of a database's `bytes`, if its keys are spread evenly over the slots.
+fn evenly(database: &Database, bytes: u64) -> ShardBytes {
+    let slots = |shard| slot_count(&database.slots.runs_of(shard)) as u64;
+    let part = |shard| (shard, bytes.saturating_mul(slots(shard)) / u64::from(SLOT_COUNT));
+    database.slots.shards().into_iter().map(part).collect()
+}
+
+fn bytes_on(map: &ClusterMap, node: NodeId, parts: &ShardBytes) -> u64 {
+    let is_held = |shard| map.shards.get(shard).is_some_and(|info| info.replicas.contains_key(&node));
+    parts.iter().filter(|(shard, _)| is_held(*shard)).map(|(_, bytes)| *bytes).fold(0, u64::saturating_add)
+}
+
+impl Restore<'_> {
+    /// `replayed_bytes` is the size of the keys, if a replay has measured it.
+    pub(super) async fn check_memory(
+        &mut self,
+        task: &RestoreTask,
+        replayed_bytes: Option<u64>,
+    ) -> Result<(), BackupError> {
+        let map = self.cluster.router.map();
+        let name = &task.name;
+        let Some((id, database)) = map.database_named(name) else { return Ok(()) };
+        let limit = database.limits.memory_bytes;
+        let may_evict = evicts(&database.limits.eviction);
+        let (kept_bytes, node_limit) = match task.existing {
+            ExistingKeys::Rewind => (0, self.node_limit(&map).await?),
+            ExistingKeys::Keep if limit > 0 && may_evict => {
+                (self.cluster.admin.database(name).await?.memory_bytes, None)
+            }
+            _ => return Ok(()),
+        };
+        let needed = match replayed_bytes {
+            _ if limit == 0 && node_limit.is_none() => return Ok(()),
+            Some(bytes) => bytes,
+            None => test_restore(self.store, &self.backup.name, &task.saved).await?,
+        };
+        // The limit of a database applies to each of its shards.
+        let mut parts = Box::pin(self.split_by_shard(task, database, needed)).await?;
+        let kept = evenly(database, kept_bytes);
+        let needed = parts.iter().map(|(shard, bytes)| bytes.saturating_add(kept[shard])).max().unwrap_or(0);
+        let is_over = limit > 0 && needed > limit;
+        if is_over && !may_evict {
+            return Err(BackupError::TooLarge { database: name.clone(), needed, limit });
+        }
+        let warn = |limit: &str| {
+            let warning =
+                format!("warning: the keys may exceed {limit}, which then evicts keys, newer ones too");
+            self.store.reporter.note(&warning);
+        };
+        if is_over {
+            warn(&format!("the memory limit of {name}"));
+            parts.values_mut().for_each(|bytes| *bytes = limit.min(*bytes));
+        }
+        let Some((limit_per_node, nodes_evict)) = node_limit else { return Ok(()) };
+        match self.fullest_node(&map, id, &parts).await? {
+            needed if needed <= limit_per_node => {}
+            _ if nodes_evict => warn("the `maxmemory` of a node"),
+            needed => return Err(BackupError::NodeTooSmall { needed, limit: limit_per_node }),
+        }
+        Ok(())
+    }
+
+    /// Splits the `bytes` of the restored keys by their sizes in the backup. Hash tags may put most of them on one shard.
+    async fn split_by_shard(
+        &mut self,
+        task: &RestoreTask,
+        database: &Database,
+        bytes: u64,
+    ) -> Result<ShardBytes, BackupError> {
+        let mut sizes = evenly(database, 0);
+        if sizes.len() == 1 {
+            return Ok(evenly(database, bytes));
+        }
+        let mut source = KeySource {
+            store: self.store,
+            backup: &self.backup.name,
+            saved: &task.saved,
+            point: self.point.as_mut(),
+            pattern: None,
+            throttle: &mut ByteThrottle::new(0),
+        };
+        let read = source.read(true, async |items| {
+            for item in items {
+                if let RdbItem::Key { key, payload, .. } | RdbItem::Piece { key, payload, .. } = item
+                    && let Some(shard) = database.slots.shard_of(slot_of(&key))
+                {
+                    *sizes.entry(shard).or_default() +=
+                        (key.len() + payload.len()) as u64 + KEY_OVERHEAD_BYTES;
+                }
+            }
+            Ok(())
+        });
+        read.await?;
+        let total = u128::from(sizes.values().sum::<u64>().max(1));
+        let part = |size| u64::try_from(u128::from(bytes) * u128::from(size) / total).unwrap_or(bytes);
+        Ok(sizes.into_iter().map(|(shard, size)| (shard, part(size))).collect())
+    }
+
+    /// `maxmemory` if it is set, and whether its policy evicts. Without the first shard of `default`, nobody can tell.
+    async fn node_limit(&self, map: &ClusterMap) -> Result<Option<(u64, bool)>, BackupError> {
+        let mut shards =
+            map.databases.get(&DatabaseId::DEFAULT).into_iter().flat_map(|first| first.slots.shards());
+        if shards.any(|shard| map.is_abandoned(shard)) {
+            self.store
+                .reporter
+                .note("warning: `maxmemory` is not checked, because `default` has lost a shard");
+            return Ok(None);
+        }
+        let settings = config::read(&self.cluster.router, DatabaseId::DEFAULT).await?;
+        let may_evict = settings.get("maxmemory-policy").is_some_and(|policy| evicts(policy));
+        Ok(settings.get("maxmemory").and_then(|bytes| Some((bytes.parse().ok()?, may_evict))))
+    }
+
+    /// The bytes on the fullest of a database's nodes, once its shards have these sizes.
+    async fn fullest_node(
+        &self,
+        map: &ClusterMap,
+        id: DatabaseId,
+        parts: &ShardBytes,
+    ) -> Result<u64, BackupError> {
+        let listed = self.cluster.admin.list_databases(None).await?;
+        let others = listed.iter().filter(|one| one.id != id);
+        let others: Vec<ShardBytes> = others.map(|one| evenly(&one.database, one.memory_bytes)).collect();
+        let held = |node| {
+            others.iter().chain([parts]).map(|parts| bytes_on(map, node, parts)).fold(0, u64::saturating_add)
+        };
+        let own = map.nodes.keys().copied().filter(|node| bytes_on(map, *node, parts) > 0);
+        Ok(own.map(held).max().unwrap_or(0))
+    }
+}
