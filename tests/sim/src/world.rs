@@ -278,6 +278,7 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
         expected_nodes: 0,
         endpoints: BTreeMap::new(),
         backups: Backups::default().into(),
+        jobs: Default::default(),
         removed: BTreeSet::new(),
         administrators: Administrators::default().into(),
         prices: None,

@@ -35,10 +35,11 @@ pub(super) async fn live(world: Arc<World>, host: NodeId) -> turmoil::Result {
     let next = match Node::start(options(&world, host), listener).await {
         Ok(node) => Box::pin(serve(&world, host, &node)).await,
         Err(StartError::Storage(error)) if !matches!(error, OpenError::Io { .. }) => {
-            world.fail(Violation::new(
-                "no fault of a run makes a node refuse",
-                format!("host {host}: {error}"),
-            ));
+            let refusal = format!("host {host} refuses: {error}");
+            match world.must_refuse.lock().take_if(|damaged| *damaged == host) {
+                Some(_) => world.note(refusal),
+                None => world.fail(Violation::new("no fault of a run makes a node refuse", refusal)),
+            }
             Action::Kill(host)
         }
         // Its disk may be full.

@@ -12,6 +12,7 @@ use meridian_rt::disk::{Disk, SimDisk};
 const FOLDERS: [&str; 4] = ["/data", "/data/log", "/data/snapshots", "/data/spool"];
 
 /// The contents of all files, by path.
+#[derive(PartialEq, Eq)]
 pub(super) struct DiskImage(BTreeMap<PathBuf, Vec<u8>>);
 
 fn files(disk: &dyn Disk) -> io::Result<Vec<PathBuf>> {
@@ -37,6 +38,15 @@ impl DiskImage {
             image.insert(path, bytes);
         }
         Ok(DiskImage(image))
+    }
+
+    /// A copy that lacks the last of the files whose paths end like this.
+    pub(super) fn without_last(&self, suffix: &str) -> DiskImage {
+        let mut files = self.0.clone();
+        files.remove(
+            self.0.keys().rfind(|path| path.to_string_lossy().ends_with(suffix)).expect("it has one"),
+        );
+        DiskImage(files)
     }
 
     pub(super) fn put_back(&self, disk: &SimDisk) -> io::Result<()> {

@@ -229,6 +229,7 @@ fn create_or_alter(map: &ClusterMap, name: &str, placement: Placement, spread: u
             placement,
             spread,
             reads: Default::default(),
+            closed: false,
         },
     }
 }

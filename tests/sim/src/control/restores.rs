@@ -1,14 +1,19 @@
 //! Simulates point-in-time restore. Nodes back up and archive three databases into a faulty [`bucket`], while
 //! [`clients`] write and [`faults`] strike. Then every second of the run is restored and compared with the [`history`].
-//! A fourth database is the target of a live [`migration`] meanwhile. Some runs end with a [`rollback`] of all disks.
+//! A fourth database is the target of a live [`migration`] meanwhile. A run ends with a [`rollback`] of all disks,
+//! with requested [`jobs`], or with harm to the [`destination`], and then with the [`refusal`] of a damaged node.
 
 mod bucket;
 mod clients;
+mod destination;
 mod faults;
 mod history;
+mod jobs;
 mod migration;
+mod refusal;
 mod rollback;
 mod verify;
+mod workers;
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +25,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::try_join_all};
-use meridian_backup::{ArchiveWriter, BackupCluster, BackupReporter, BackupStore, run_job};
+use meridian_backup::{BackupReporter, BackupStore};
 use meridian_node::{ARCHIVE_INTERVAL, Member};
 use meridian_router::{Router, RouterOptions};
 use meridian_rt::{Backoff, Retry, net::Dialer};
@@ -30,8 +35,7 @@ use meridian_topology::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::{broadcast, mpsc, oneshot, watch},
-    task::spawn_local,
+    sync::{broadcast, watch},
     time::sleep,
 };
 
@@ -56,7 +60,16 @@ const MOVED: &str = "moved";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a cluster without faults may take to form, to make a backup, or to archive an idle shard.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+const DESTINATION: &str = "s3://bucket";
 const HOUR_MS: u64 = 3_600_000;
+
+/// The last part of a run.
+#[derive(Clone, Copy, Debug)]
+enum Ending {
+    Rollback,
+    Jobs,
+    Destination,
+}
 
 /// The settings of a run. Each rare one has its own residue of the seed, so that a few seeds cover all.
 #[derive(Clone, Debug)]
@@ -70,8 +83,7 @@ pub(super) struct Plan {
     skew_ms: u64,
     /// A database is dropped before it is restored.
     drops: bool,
-    /// The run ends with a rollback of all disks.
-    rolls_back: bool,
+    ending: Ending,
     backup_every_ms: u64,
     archive_interval: Duration,
 }
@@ -92,7 +104,7 @@ pub(super) fn scenario(seed: u64) -> Scenario {
         outage_ms: (overflows || draw.percent(50)).then(|| draw.between(8000, 14_000)),
         skew_ms: if seed % 7 == 3 { 1500 } else { 0 },
         drops: seed % 3 == 2,
-        rolls_back: seed.is_multiple_of(3),
+        ending: [Ending::Rollback, Ending::Jobs, Ending::Destination][(seed % 3) as usize],
         backup_every_ms: *draw.pick(&[7000, 15_000, HOUR_MS]),
         archive_interval: *draw.pick(&[ARCHIVE_INTERVAL, Duration::from_secs(2)]),
     };
@@ -119,44 +131,13 @@ impl Shared {
     fn store(&self) -> BackupStore {
         let objects = Arc::new(self.bucket.clone());
         let reporter = BackupReporter::new(|_| ());
-        let store = BackupStore::in_bucket("s3://bucket", objects, Default::default(), reporter);
+        let store = BackupStore::in_bucket(DESTINATION, objects, Default::default(), reporter);
         store.with_keys(self.plan.encrypts.then(master_keys))
     }
 
-    /// Lets a node make backups and archive its changes, as the binary does, but without threads.
+    /// Gives a node its [`workers`], and passes the orders for slot moves to it.
     pub(super) fn attach(self: &Arc<Shared>, member: &Arc<Member>) {
-        let shared = Arc::clone(self);
-        let writer = ArchiveWriter::new(move |_| Ok(shared.store()));
-        member.attach_archive(Arc::new(writer), self.plan.archive_interval);
-        // A job is not `Send`, and only this task can spawn local ones.
-        let (jobs, mut queue) = mpsc::unbounded_channel();
-        let run = move |map, job, stop| {
-            let (done, outcome) = oneshot::channel();
-            // Either channel closes only when the host is going down.
-            drop(jobs.send((map, job, stop, done)));
-            async move {
-                match outcome.await {
-                    Ok(outcome) => outcome,
-                    Err(_) => std::future::pending().await,
-                }
-            }
-            .boxed()
-        };
-        let shared = Arc::clone(self);
-        let maps = member.map();
-        spawn_local(async move {
-            while let Some((map, job, stop, done)) = queue.recv().await {
-                let map: Arc<ClusterMap> = map;
-                let store = shared.store();
-                let router = router(maps.clone());
-                let cluster = BackupCluster { admin: router.admin(), router };
-                spawn_local(async move {
-                    drop(done.send(Box::pin(run_job(&store, &cluster, &map, job, &stop)).await))
-                });
-            }
-        });
-        let probe = |_| async { Err("the simulation sends no probes".to_owned()) }.boxed();
-        member.attach_backups(Box::new(probe), Box::new(run));
+        workers::attach(self, member);
         let member = Arc::clone(member);
         let mut moves = self.moves.subscribe();
         tokio::spawn(async move {
@@ -196,8 +177,8 @@ pub(super) async fn work(world: Arc<World>, shared: Arc<Shared>) -> turmoil::Res
         outcome = Box::pin(run.load_and_verify()) => outcome,
         violation = run.watch() => Err(violation),
     };
-    if outcome.is_ok() && run.shared.plan.rolls_back {
-        outcome = Box::pin(rollback::live_twice(&run)).await;
+    if outcome.is_ok() {
+        outcome = Box::pin(run.end()).await;
     }
     outcome.unwrap_or_else(|violation| run.world.fail(violation));
     Ok(())
@@ -219,7 +200,10 @@ impl Run {
     }
 
     async fn create(&self, name: &str, spread: u32) -> Result<DatabaseId, Violation> {
-        let limits = Limits::default();
+        self.create_with(name, spread, Limits::default()).await
+    }
+
+    async fn create_with(&self, name: &str, spread: u32, limits: Limits) -> Result<DatabaseId, Violation> {
         let placement = Placement::default();
         let reads = ReadLevel::default();
         let users = Vec::new();
@@ -230,6 +214,7 @@ impl Run {
             placement,
             spread,
             reads,
+            closed: false,
         })
         .await?;
         self.until("a new database", |map| map.database_named(name).is_some()).await?;
@@ -250,7 +235,9 @@ impl Run {
         }
         let migration = async { if migrates { Box::pin(migration::follow(self)).await } else { Ok(()) } };
         let storm = async {
-            self.schedule().await?;
+            // Failures begin with the storm: the backoff of failed jobs could exceed the wait for the first backups.
+            self.shared.bucket.set_health(Health::Flaky(0));
+            self.schedule(self.shared.plan.backup_every_ms).await?;
             let has_backup = |id: &DatabaseId| self.first_backups_ms.lock().contains_key(id);
             self.until("first backups", |_| databases.values().all(has_backup)).await?;
             faults::storm(self).await;
@@ -259,6 +246,16 @@ impl Run {
         };
         tokio::try_join!(clients, migration, storm)?;
         verify::every_second(self, &databases).await
+    }
+
+    async fn end(&self) -> Result<(), Violation> {
+        match self.shared.plan.ending {
+            // This run's router ignores the maps of a cluster that was rolled back, but the refusal needs none.
+            Ending::Rollback => Box::pin(rollback::live_twice(self)).await?,
+            Ending::Jobs => Box::pin(jobs::survive_their_nodes(self)).await?,
+            Ending::Destination => Box::pin(destination::suffer(self)).await?,
+        }
+        refusal::start_without_a_file(self).await
     }
 
     /// Waits for the cluster to form, and creates the databases.
@@ -272,13 +269,11 @@ impl Run {
         Ok(databases)
     }
 
-    async fn schedule(&self) -> Result<(), Violation> {
-        let Shared { plan, bucket, .. } = &*self.shared;
-        // Failures begin with the storm: the backoff of failed jobs could exceed the wait for the first backups.
-        bucket.set_health(Health::Flaky(0));
+    async fn schedule(&self, every_ms: u64) -> Result<(), Violation> {
+        let plan = &self.shared.plan;
         let schedule = BackupSchedule {
-            destination: "s3://bucket".to_owned(),
-            every_ms: plan.backup_every_ms,
+            destination: DESTINATION.to_owned(),
+            every_ms,
             at_ms: None,
             keep: Retention([1, 0, 0, 0]),
             key: plan.encrypts.then(|| master_keys().current().to_string()),

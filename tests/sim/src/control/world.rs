@@ -30,6 +30,8 @@ pub(super) struct World {
     pub(super) checks_before_start: Mutex<ChecksBeforeStart>,
     pub(super) destroyed: Mutex<BTreeSet<NodeId>>,
     pub(super) misadvertised: Mutex<Option<NodeId>>,
+    /// A host whose disk is damaged, until it has refused to start.
+    pub(super) must_refuse: Mutex<Option<NodeId>>,
     /// Actions that the driver takes at its next step.
     pub(super) requested: Mutex<Vec<Action>>,
     /// The keys whose writes were acknowledged.
@@ -58,6 +60,7 @@ impl World {
             checks_before_start: Mutex::default(),
             destroyed: Mutex::default(),
             misadvertised: Mutex::default(),
+            must_refuse: Mutex::default(),
             requested: Mutex::default(),
             acknowledged: Mutex::default(),
             may_have_few_copies: AtomicBool::new(false),

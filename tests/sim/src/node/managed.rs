@@ -158,6 +158,7 @@ async fn create_database(router: &Router) {
             placement: Placement::default(),
             spread: 0,
             reads: Default::default(),
+            closed: false,
         };
         if router.admin().change_database(create).await.is_err() {
             retry.wait().await;

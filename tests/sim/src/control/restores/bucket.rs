@@ -49,11 +49,14 @@ struct BucketState {
     health: Health,
     draw: Draw,
     late: Vec<(Path, PutPayload, PutOptions)>,
+    /// The objects whose paths begin like this cannot be deleted.
+    locked: Option<String>,
 }
 
 impl Bucket {
     pub(in crate::control) fn new(seed: u64, trace: Arc<Trace>) -> Bucket {
-        let state = BucketState { health: Health::Sound, draw: Draw::new(seed, 6), late: Vec::new() };
+        let state =
+            BucketState { health: Health::Sound, draw: Draw::new(seed, 6), late: Vec::new(), locked: None };
         Bucket { objects: Arc::default(), state: Arc::new(Mutex::new(state)), trace }
     }
 
@@ -68,6 +71,24 @@ impl Bucket {
         for (path, payload, options) in late {
             let landed = self.objects.put_opts(&path, payload, options).await.is_ok();
             self.trace.add(now(), format!("bucket: late PUT {}: {landed}", shown(&path)));
+        }
+    }
+
+    /// Refuses to delete the objects whose paths begin with `prefix`.
+    pub(super) fn lock(&self, prefix: Option<String>) {
+        self.state.lock().locked = prefix;
+    }
+
+    /// The paths of all objects.
+    pub(super) async fn paths(&self) -> Vec<String> {
+        let paths = self.objects.list(None).map_ok(|object| object.location.to_string()).try_collect();
+        paths.await.expect("the bucket is in memory")
+    }
+
+    /// Deletes objects behind the cluster's back.
+    pub(super) async fn remove(&self, is_chosen: impl Fn(&str) -> bool) {
+        for path in self.paths().await.into_iter().filter(|path| is_chosen(path)) {
+            self.objects.delete(&Path::from(path)).await.expect("the bucket is in memory");
         }
     }
 
@@ -153,6 +174,10 @@ impl ObjectStore for Bucket {
             let bucket = bucket.clone();
             async move {
                 let path = path?;
+                if bucket.state.lock().locked.as_ref().is_some_and(|prefix| path.as_ref().starts_with(prefix))
+                {
+                    return Err(Error::Generic { store: "simulated", source: "the object is locked".into() });
+                }
                 suffer(bucket.draw("DELETE", &path), bucket.objects.delete(&path)).await?;
                 Ok(path)
             }

@@ -56,6 +56,11 @@ impl Contents {
         }
         Ok(contents)
     }
+
+    /// The names of the groups that have keys, in order.
+    pub(super) fn groups(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -105,14 +105,15 @@ async fn live(before: &Run, action: Action, label: &str, draw: &mut Draw) -> Res
     }
 }
 
-async fn backup_of(run: &Run, id: DatabaseId) -> Result<String, Violation> {
+/// Waits for the first good backup of a database, and returns its name.
+pub(super) async fn backup_of(run: &Run, id: DatabaseId) -> Result<String, Violation> {
     let tested = || run.router.map().backups.databases.get(&id)?.tested.clone();
     run.until("a backup of a new database", |_| tested().is_some()).await?;
     Ok(tested().expect("it has one").name)
 }
 
 /// Sets a new key in the group `label`.
-async fn set(
+pub(super) async fn set(
     run: &Run,
     id: DatabaseId,
     history: &mut History,

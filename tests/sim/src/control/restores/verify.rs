@@ -110,7 +110,7 @@ fn may_have_gaps(run: &Run) -> bool {
 }
 
 /// The live data. It fails while slots move.
-async fn export(run: &Run, id: DatabaseId) -> Result<Contents, String> {
+pub(super) async fn export(run: &Run, id: DatabaseId) -> Result<Contents, String> {
     let mut stream = RdbStream::begin(&run.router, id).await.map_err(|error| error.to_string())?;
     let mut bytes = Vec::new();
     while let Some(chunk) = stream.next().await.map_err(|error| error.to_string())? {
