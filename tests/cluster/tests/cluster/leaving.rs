@@ -59,6 +59,7 @@ fn a_blocked_http_client_that_disconnects_takes_no_entry() {
         let mut leaves = application.http(cluster, 0)?;
         leaves.send("POST", "/xreadgroup/GROUP/workers/a/BLOCK/0/NOACK/STREAMS/jobs/%3E", &[], "")?;
         await_blocked("1")?;
+        leaves.send("GET", "/ping", &[], "")?;
         drop(leaves);
         await_blocked("0")?;
         other.call(&["XADD", "jobs", "1-1", "kind", "mail"])?;
