@@ -49,14 +49,14 @@ impl ClusterClient {
         self.set_mode(name, DatabaseMode::Loading).await
     }
 
-    /// Sets a database's mode to `loading` in the cluster map only, for a database with shards that cannot enforce it.
+    /// Sets a database's mode to `loading` in the cluster map, without waiting for its shards, which may be lost.
     ///
     /// # Errors
-    /// As [`ClusterClient::close_database`].
+    /// [`AdminError::Conflict`] if its fencing token is no longer `seen`; otherwise as [`ClusterClient::close_database`].
     #[meridian_rt::boxed]
-    pub async fn close_in_map(&self, database: DatabaseId, seen: u64) -> Result<(), AdminError> {
+    pub async fn close_in_map(&self, database: DatabaseId, seen: u64) -> Result<Fence, AdminError> {
         let fence = Fence::new(DatabaseMode::Loading, self.next_token(seen).await?);
-        self.change_database(DatabaseChange::SetFence { database, seen, fence }).await.map(drop)
+        self.change_database(DatabaseChange::SetFence { database, seen, fence }).await.map(|_| fence)
     }
 
     /// Opens a database after its restore, and returns once all of its shards serve clients.

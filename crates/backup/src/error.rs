@@ -87,6 +87,11 @@ pub enum BackupError {
          `meridian db alter {database} --memory`; nothing was restored"
     )]
     TooLarge { database: String, needed: u64, limit: u64 },
+    /// The database was closed or opened between the checks and the restore.
+    #[error(
+        "another restore or migration has begun on the database \"{database}\" since the checks; nothing was restored"
+    )]
+    Overtaken { database: String },
     /// After a rewind, a node would hold more than `maxmemory`. Both sizes are in bytes.
     #[error(
         "with these keys a node needs about {needed} bytes, but `maxmemory` is {limit}: raise that with CONFIG SET; nothing \

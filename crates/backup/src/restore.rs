@@ -12,9 +12,9 @@ mod write;
 
 use std::time::Duration;
 
-use meridian_admin::{AdminStub, ClosedDatabase, NodeClient};
+use meridian_admin::{AdminError, AdminStub, ClosedDatabase, NodeClient};
 use meridian_proto::admin::{RecordRestoreRequest, RecordRestoreResponse};
-use meridian_topology::{DatabaseChange, DatabaseId, ExistingKeys, Feature};
+use meridian_topology::{ClusterMap, DatabaseChange, DatabaseId, ExistingKeys, Feature};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Response};
 
@@ -23,6 +23,7 @@ use crate::{
     error::interruptible, format_time, requested::record::JobRecord,
 };
 use clock::ClusterClock;
+pub(crate) use plan::has_lost_shard;
 pub use plan::{RestoreOptions, RestoreTask};
 pub use settings::RestoredSettings;
 pub use source::KeySource;
@@ -68,8 +69,8 @@ impl Restore<'_> {
     /// Restores one database, between two records in the audit log.
     ///
     /// # Errors
-    /// [`BackupError::Admin`] if the first record is not written, or [`BackupError::NotEmpty`] if a client has written since
-    /// the checks: nothing was restored then. Otherwise
+    /// [`BackupError::Admin`] if the first record is not written, or [`BackupError::NotEmpty`] or
+    /// [`BackupError::Overtaken`] if the database has changed since the checks: nothing was restored then. Otherwise
     /// [`BackupError::PartlyRestored`].
     #[meridian_rt::boxed(?Send)]
     pub async fn run(
@@ -98,7 +99,7 @@ impl Restore<'_> {
         if let Err(error) = self.audit(RecordRestoreRequest { ended: true, error, ..record }).await {
             self.store.reporter.note(&format!("the audit log lacks the end of the restore: {error}"));
         }
-        if matches!(restored, Err(BackupError::NotEmpty { .. })) {
+        if matches!(restored, Err(BackupError::NotEmpty { .. } | BackupError::Overtaken { .. })) {
             return restored;
         }
         let state = match task.closes {
@@ -117,7 +118,7 @@ impl Restore<'_> {
         })
     }
 
-    async fn audit(&self, record: RecordRestoreRequest) -> Result<(), meridian_admin::AdminError> {
+    async fn audit(&self, record: RecordRestoreRequest) -> Result<(), AdminError> {
         let call = |mut stub: AdminStub| async move {
             match stub.record_restore(record).await {
                 // Earlier versions do not audit restores.
@@ -130,44 +131,56 @@ impl Restore<'_> {
         self.audit_node.call(AUDIT_TIMEOUT, call).await.map(drop)
     }
 
-    /// Replaces the lost shards of the database, if it exists. Its clients must not find the new ones open.
-    async fn accept_loss(&self, task: &RestoreTask) -> Result<(), BackupError> {
-        let BackupCluster { admin, router, .. } = self.cluster;
-        let map = router.map();
-        task.check_target(&map)?;
-        let lost =
-            map.database_named(&task.name).filter(|(_, database)| plan::has_lost_shard(&map, database));
-        let Some((id, database)) = lost else { return Ok(()) };
-        if task.closes {
-            admin.close_in_map(id, database.fence.token).await?;
-        }
-        admin.change_database(DatabaseChange::AcceptLoss { name: task.name.clone() }).await?;
-        router.follows(admin.map().await?.epoch).await;
-        Ok(())
-    }
-
-    /// Closes the database. Opens it again if it has to be empty, and a client has written to it since the checks.
-    async fn close(
+    /// Closes a database that exists, if the task asks for that, and replaces its lost shards. Opens it again if it has to
+    /// be empty, and a client has written to it since the checks.
+    async fn take_over(
         &self,
         task: &RestoreTask,
         id: DatabaseId,
         job: Option<&JobRecord>,
-    ) -> Result<ClosedDatabase, BackupError> {
-        let admin = &self.cluster.admin;
-        let fence = admin.close_database(&task.name).await?;
-        if fence.id != id {
-            return Err(BackupError::DatabaseDropped);
+    ) -> Result<Option<ClosedDatabase>, BackupError> {
+        let BackupCluster { admin, router, .. } = self.cluster;
+        let name = &task.name;
+        let is_lost =
+            |map: &ClusterMap| map.databases.get(&id).is_some_and(|found| has_lost_shard(map, found));
+        let map = admin.map().await?;
+        task.check_target(&map)?;
+        let mut fence = None;
+        if task.counts_keys || task.closes && is_lost(&map) {
+            // The keys of another restore must not pass for a client's, and clients must not find new shards open.
+            let seen = if task.counts_keys { task.token } else { map.databases[&id].fence.token };
+            fence = Some(admin.close_in_map(id, seen).await.map_err(|error| match error {
+                AdminError::Conflict => BackupError::Overtaken { database: name.clone() },
+                error => error.into(),
+            })?);
         }
+        let was_lost = is_lost(&*admin.map().await?);
+        if was_lost {
+            admin.change_database(DatabaseChange::AcceptLoss { name: name.clone() }).await?;
+            router.follows(admin.map().await?.epoch).await;
+        }
+        let Some(fence) = fence else {
+            return if task.closes { self.close(task, id).await.map(Some) } else { Ok(None) };
+        };
+        admin.await_fence(name, id, fence).await?;
+        router.follows(admin.map().await?.epoch).await;
+        let closed = ClosedDatabase { name: name.clone(), id, token: fence.token };
         if task.counts_keys
-            && let keys @ 1.. = write::count_closed(&self.cluster.router, &fence).await?
+            && !was_lost
+            && let keys @ 1.. = write::count_closed(router, &closed).await?
         {
             if let Some(job) = job {
                 job.commit(|report| report.finish = None).await?;
             }
-            admin.open_database(&fence).await?;
-            return Err(BackupError::NotEmpty { database: task.name.clone(), keys });
+            admin.open_database(&closed).await?;
+            return Err(BackupError::NotEmpty { database: name.clone(), keys });
         }
-        Ok(fence)
+        Ok(Some(closed))
+    }
+
+    async fn close(&self, task: &RestoreTask, id: DatabaseId) -> Result<ClosedDatabase, BackupError> {
+        let closed = self.cluster.admin.close_database(&task.name).await?;
+        if closed.id == id { Ok(closed) } else { Err(BackupError::DatabaseDropped) }
     }
 
     /// Makes a closed database ready for its keys.
@@ -209,9 +222,8 @@ impl Restore<'_> {
         let backup = self.backup;
         let clock =
             ClusterClock::read(self.audit_node, cluster.router.map().cluster, &store.reporter).await?;
-        Box::pin(self.accept_loss(task)).await?;
-        let fence = match task.target.filter(|_| task.closes) {
-            Some(id) => Some(Box::pin(self.close(task, id, job)).await?),
+        let fence = match task.target {
+            Some(id) => Box::pin(self.take_over(task, id, job)).await?,
             None => None,
         };
         let mut settings = RestoredSettings::default();
@@ -223,7 +235,7 @@ impl Restore<'_> {
         if task.closes {
             let fence = match fence {
                 Some(fence) => fence,
-                None => Box::pin(self.close(task, id, job)).await?,
+                None => Box::pin(self.close(task, id)).await?,
             };
             writer.token = Some(fence.token);
             closed = Some((fence, Box::pin(self.prepare(task, id, &mut writer, job)).await?));

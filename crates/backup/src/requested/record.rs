@@ -123,12 +123,13 @@ impl JobRecord {
         bytes: u64,
     ) -> Result<(), BackupError> {
         let RestoredDatabase { counts, users, settings, .. } = restored;
+        let taken = users.left_out.iter().filter(|name| !users.unchanged.contains(name)).cloned().collect();
         let lists = [
             ("settings", &settings.applied),
             ("settings not restored", &settings.left_out),
             ("users", &users.added),
             ("users not restored, because they may have been revoked", &users.withheld),
-            ("users whose names are taken", &users.left_out),
+            ("users whose names are taken", &taken),
         ];
         let result = JobResult { keys: counts.keys, expired: counts.expired, kept: counts.kept, bytes };
         let change = |report: &mut JobReport| {

@@ -13,7 +13,7 @@ use meridian_topology::{ExistingKeys, JobTarget, RequestedPoint, RestoreRequest}
 use super::Attempt;
 use crate::{
     BackupError, PointInTime, Restore, RestoreOptions, RestorePoint, StoredBackup, choose_backups,
-    error::interruptible, while_protected,
+    error::interruptible, restore::has_lost_shard, while_protected,
 };
 
 /// The limit for the keys of one pass of a replay. The node's memory is needed for its replicas.
@@ -29,19 +29,25 @@ impl Attempt<'_> {
         if let Some(target) = job.target.filter(|_| job.attempts > 1) {
             interruptible(stop, self.check_fence(name, target)).await?;
         }
-        let request = match (job.has_claimed, &job.report.finish) {
-            (true, Some(finish)) => finish,
+        let mut request = match (job.has_claimed, &job.report.finish) {
+            (true, Some(finish)) => RestoreRequest::clone(finish),
             // The predecessor has found keys of clients, and has written nothing.
             (true, None) => return interruptible(stop, self.give_back(name)).await,
-            (false, _) => asked,
+            (false, _) => asked.clone(),
         };
-        if let Some(target) =
-            job.target.filter(|_| job.has_claimed && request.existing == ExistingKeys::Refuse)
-        {
-            interruptible(stop, self.reopen(name, target)).await?;
+        let is_uncounted = job.has_claimed && request.existing == ExistingKeys::Refuse;
+        if let Some(target) = job.target.filter(|_| is_uncounted) {
+            let map = self.cluster.router.map();
+            let is_lost =
+                map.databases.get(&target.database).is_some_and(|found| has_lost_shard(&map, found));
+            if !is_lost {
+                interruptible(stop, self.reopen(name, target)).await?;
+            } else if target.fence.is_closed() {
+                request.existing = ExistingKeys::Replace;
+            }
         }
-        let (backup, point) = interruptible(stop, Box::pin(self.choose(request))).await?;
-        while_protected(store, &backup, Box::pin(self.write(request, &backup, point))).await?
+        let (backup, point) = interruptible(stop, Box::pin(self.choose(&request))).await?;
+        while_protected(store, &backup, Box::pin(self.write(&request, &backup, point))).await?
     }
 
     async fn open(

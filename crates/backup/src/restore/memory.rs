@@ -19,6 +19,11 @@ fn evicts(policy: &str) -> bool {
     !["", "noeviction"].contains(&policy)
 }
 
+/// Whether a policy can always make room. The `volatile` ones find no key to evict if none expires.
+fn makes_room(policy: &str) -> bool {
+    policy.starts_with("allkeys")
+}
+
 /// The parts of a database's `bytes`, if its keys are spread evenly over the slots.
 fn evenly(database: &Database, bytes: u64) -> ShardBytes {
     let slots = |shard| slot_count(&database.slots.runs_of(shard)) as u64;
@@ -42,10 +47,9 @@ impl Restore<'_> {
         let name = &task.name;
         let Some((id, database)) = map.database_named(name) else { return Ok(()) };
         let limit = database.limits.memory_bytes;
-        let may_evict = evicts(&database.limits.eviction);
         let (kept_bytes, node_limit) = match task.existing {
             ExistingKeys::Rewind => (0, self.node_limit(&map).await?),
-            ExistingKeys::Keep if limit > 0 && may_evict => {
+            ExistingKeys::Keep if limit > 0 && evicts(&database.limits.eviction) => {
                 (self.cluster.admin.database(name).await?.memory_bytes, None)
             }
             _ => return Ok(()),
@@ -60,7 +64,7 @@ impl Restore<'_> {
         let kept = evenly(database, kept_bytes);
         let needed = parts.iter().map(|(shard, bytes)| bytes.saturating_add(kept[shard])).max().unwrap_or(0);
         let is_over = limit > 0 && needed > limit;
-        if is_over && !may_evict {
+        if is_over && task.existing == ExistingKeys::Rewind && !makes_room(&database.limits.eviction) {
             return Err(BackupError::TooLarge { database: name.clone(), needed, limit });
         }
         let warn = |limit: &str| {
@@ -117,7 +121,7 @@ impl Restore<'_> {
         Ok(sizes.into_iter().map(|(shard, size)| (shard, part(size))).collect())
     }
 
-    /// `maxmemory` if it is set, and whether its policy evicts. Without the first shard of `default`, nobody can tell.
+    /// `maxmemory` if it is set, and whether its policy makes room. Without the first shard of `default`, nobody can tell.
     async fn node_limit(&self, map: &ClusterMap) -> Result<Option<(u64, bool)>, BackupError> {
         let mut shards =
             map.databases.get(&DatabaseId::DEFAULT).into_iter().flat_map(|first| first.slots.shards());
@@ -128,7 +132,7 @@ impl Restore<'_> {
             return Ok(None);
         }
         let settings = config::read(&self.cluster.router, DatabaseId::DEFAULT).await?;
-        let may_evict = settings.get("maxmemory-policy").is_some_and(|policy| evicts(policy));
+        let may_evict = settings.get("maxmemory-policy").is_some_and(|policy| makes_room(policy));
         Ok(settings.get("maxmemory").and_then(|bytes| Some((bytes.parse().ok()?, may_evict))))
     }
 

@@ -43,6 +43,8 @@ pub struct RestoreTask {
     pub(super) target: Option<DatabaseId>,
     /// The revision of its settings then.
     pub(super) revision: u64,
+    /// Its fencing token then.
+    pub(super) token: u64,
     pub(super) scope: SettingsScope,
     /// Whether the database is closed while it is filled, so that neither a client nor a backup sees a part of its keys.
     pub(super) closes: bool,
@@ -93,7 +95,7 @@ impl RestoreTask {
     }
 }
 
-pub(super) fn has_lost_shard(map: &ClusterMap, database: &Database) -> bool {
+pub(crate) fn has_lost_shard(map: &ClusterMap, database: &Database) -> bool {
     database.slots.shards().into_iter().any(|shard| map.is_abandoned(shard))
 }
 
@@ -139,14 +141,17 @@ impl Restore<'_> {
                 name: name.to_owned(),
                 target: target.map(|(id, _)| id),
                 revision: target.map_or(0, |(_, database)| database.revision),
+                token: target.map_or(0, |(_, database)| database.fence.token),
                 scope: if is_new { self.scope_of_new(name) } else { SettingsScope::Nothing },
                 closes,
-                counts_keys: closes
-                    && options.existing == ExistingKeys::Refuse
-                    && target.is_some_and(|(_, database)| !has_lost_shard(&map, database)),
+                counts_keys: closes && options.existing == ExistingKeys::Refuse && target.is_some(),
                 with_users,
                 has_users: Cell::new(false),
-                existing: options.existing,
+                existing: match options.existing {
+                    // The database stays open, so a key that is there by now is a client's.
+                    ExistingKeys::Refuse if options.pattern.is_some() => ExistingKeys::Keep,
+                    existing => existing,
+                },
                 pattern: options.pattern.clone(),
             });
         }

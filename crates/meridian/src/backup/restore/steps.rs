@@ -313,7 +313,7 @@ impl RestoreRun<'_> {
                             self.report.restored(Origin { backup, time_ms }, &restored)?;
                             continue;
                         }
-                        Err(error @ BackupError::NotEmpty { .. }) => {
+                        Err(error @ (BackupError::NotEmpty { .. } | BackupError::Overtaken { .. })) => {
                             self.report.failed(task.saved_name(), error.into());
                             continue;
                         }

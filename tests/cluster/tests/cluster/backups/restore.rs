@@ -237,14 +237,21 @@ fn a_rewind_compares_the_memory_limit_with_the_fullest_shard() -> Result<()> {
     client.call(&["FLUSHALL"])?;
     ask(&dev, "db alter shop --memory 2mb")?;
     done(run(&dev, &format!("restore {even} --db shop --rewind"))?)?;
-    let said = refused(&run(&dev, &format!("restore {skewed} --db shop --rewind"))?, 1)?;
-    ensure!(said.contains("limited to 2097152"), "{said}");
+    for policy in ["noeviction", "volatile-lru"] {
+        ask(&dev, &format!("db alter shop --eviction {policy}"))?;
+        let said = refused(&run(&dev, &format!("restore {skewed} --db shop --rewind"))?, 1)?;
+        ensure!(said.contains("limited to 2097152"), "{policy}: {said}");
+    }
     ensure!(client.call(&["DBSIZE"])? == Value::Integer(60));
     Ok(())
 }
 
 #[test]
 fn keys_and_settings_from_the_time_of_the_verification_stay() -> Result<()> {
+    ["", " --match key:*"].into_iter().try_for_each(write_during_the_verification)
+}
+
+fn write_during_the_verification(options: &str) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = folder.path().display();
     let lost = Dev::start(&["--nodes", "1"])?;
@@ -256,7 +263,7 @@ fn keys_and_settings_from_the_time_of_the_verification_stay() -> Result<()> {
     // The rate holds the verification up for three seconds, between the two files.
     let file = super::only(folder.path())?.join("default.rdb");
     let size = fs::metadata(&file)?.len();
-    let mut slow = command(&dev, &words(&format!("restore {place} --rate {}B", size / 3)))?;
+    let mut slow = command(&dev, &words(&format!("restore {place} --rate {}B{options}", size / 3)))?;
     let mut slow = slow.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let mut chosen = String::new();
     BufReader::new(slow.stdout.as_mut().context("no output")?).read_line(&mut chosen)?;
