@@ -84,7 +84,7 @@ impl ClusterClient {
 
     /// Gives an open database a new fencing token, and returns it once all shards enforce it. Writes with this token pass
     /// like those of clients, until the next change of the fence. Only for the [worker](ClusterClient::for_attempt) of a
-    /// job, which cannot open a database that somebody else has closed.
+    /// job, which cannot open a database that another request has closed.
     ///
     /// # Errors
     /// As [`ClusterClient::close_database`].

@@ -11,7 +11,7 @@ pub use description::JobDescription;
 pub use request::{NewBackup, NewRestore};
 
 impl ClusterClient {
-    /// A client for the worker of a job. The meta group refuses its changes once the attempt is over, or somebody else has
+    /// A client for the worker of a job. The meta group refuses its changes once the attempt is over, or another request has
     /// changed the job's database. Only for a client that follows the map.
     #[must_use]
     pub fn for_attempt(self, attempt: JobAttempt) -> ClusterClient {

@@ -141,7 +141,7 @@ impl Worker {
             let store = self.store_of(&job)?;
             Ok(run_attempt(store, &self.cluster(), &job, &stop).await)
         };
-        // Somebody waits for this job, and on a busy machine the lowest priority gets almost no time.
+        // An operator waits for this job, and on a busy machine the lowest priority gets almost no time.
         let end = match on_own_thread(Priority::Usual, work).await.unwrap_or_else(AttemptEnd::Retry) {
             AttemptEnd::Retry(error) => AttemptEnd::Retry(format!("node {node}: {error}")),
             end => end,

@@ -66,7 +66,7 @@ pub enum JobError {
     /// The attempt is not the job's current one.
     #[error("the job has ended, or runs on another node")]
     Superseded,
-    /// Somebody else has changed the database that the job writes.
+    /// Another request has changed the database that the job writes.
     #[error(
         "the database \"{0}\" was created, dropped, opened or closed by somebody else since the job was requested"
     )]

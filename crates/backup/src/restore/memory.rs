@@ -121,7 +121,7 @@ impl Restore<'_> {
         Ok(sizes.into_iter().map(|(shard, size)| (shard, part(size))).collect())
     }
 
-    /// `maxmemory` if it is set, and whether its policy makes room. Without the first shard of `default`, nobody can tell.
+    /// `maxmemory` if it is set, and whether its policy makes room. `None` if `default` has lost a shard.
     async fn node_limit(&self, map: &ClusterMap) -> Result<Option<(u64, bool)>, BackupError> {
         let mut shards =
             map.databases.get(&DatabaseId::DEFAULT).into_iter().flat_map(|first| first.slots.shards());
