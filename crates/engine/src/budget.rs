@@ -2,14 +2,19 @@
 //!
 //! A transaction or a script counts as one command. All measures are logical (elements, bytes of data), so they are
 //! equal on all replicas. A command is rejected *before* it changes anything; in a transaction or script, that is a
-//! runtime error of the inner command. [`cost`] prices commands, and [`throttle`] bounds a whole log entry.
+//! runtime error of the inner command. [`cost`] prices arguments and replies, [`tally`] counts the work of the data
+//! structures, and [`throttle`] bounds a whole log entry.
 
 pub(crate) mod cost;
+mod price_list;
+pub(crate) mod tally;
 pub(crate) mod throttle;
 
 use std::cell::Cell;
 
 use meridian_command::{ReplyError, Steps, settings::Settings};
+use meridian_topology::{Feature, Format};
+use tally::{Exceeded, Terms};
 
 /// Maximum size of a reply in bytes: the largest possible value plus its RESP framing.
 pub(crate) const REPLY_BYTES_MAX: usize = (512 << 20) + 1024;
@@ -127,10 +132,29 @@ impl Spent {
     }
 }
 
+/// The permission to run a command's handler, from [`cost::admit`]. It is empty if the data structures do not charge
+/// the command.
+#[derive(Clone, Copy, Debug)]
+#[must_use]
+pub(crate) struct Admitted(Option<Admission>);
+
+#[derive(Clone, Copy, Debug)]
+struct Admission {
+    is_light: bool,
+    is_write: bool,
+    arguments: usize,
+    /// Bytes of data that the earlier commands of the transaction or script have added.
+    grown: usize,
+}
+
 /// Measures the resources that the commands of a log entry or read batch use, one command at a time.
 #[derive(Debug)]
 pub(crate) struct Meter {
     limits: Cell<CommandLimits>,
+    /// Whether the format lets the data structures charge.
+    is_metering: bool,
+    /// Whether a handler is running, whose charges are in the [`tally`] and not yet in `work`.
+    is_running: Cell<bool>,
     work: Cell<u64>,
     replied: Cell<usize>,
     grown: Cell<usize>,
@@ -144,9 +168,11 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    pub(crate) fn new(limits: CommandLimits, on_long: Option<fn()>) -> Meter {
+    pub(crate) fn new(format: Format, limits: CommandLimits, on_long: Option<fn()>) -> Meter {
         Meter {
             limits: Cell::new(limits),
+            is_metering: format.has(Feature::MeteredData),
+            is_running: Cell::new(false),
             work: Cell::new(0),
             replied: Cell::new(0),
             grown: Cell::new(0),
@@ -159,7 +185,7 @@ impl Meter {
 
     /// A meter without limits.
     pub(crate) fn unlimited() -> Meter {
-        Meter::new(CommandLimits::NONE, None)
+        Meter::new(Format::NEWEST, CommandLimits::NONE, None)
     }
 
     pub(crate) fn limits(&self) -> CommandLimits {
@@ -173,6 +199,51 @@ impl Meter {
     /// Whether any limits apply. Without limits, prices need not be calculated.
     pub(crate) fn is_enforced(&self) -> bool {
         self.limits().work != u64::MAX
+    }
+
+    /// Whether the data structures charge for their work, which they do from format 6 on.
+    #[inline]
+    pub(crate) fn is_metering(&self) -> bool {
+        self.is_metering
+    }
+
+    /// Runs the handler of an admitted command, and charges the work and the memory of the data structures.
+    ///
+    /// # Errors
+    /// Returns the handler's error. Also fails if the command exceeds the budget, in which case it has changed nothing.
+    #[inline]
+    pub(crate) fn run(
+        &self,
+        admitted: Admitted,
+        handler: impl FnOnce() -> Result<(), ReplyError>,
+    ) -> Result<(), ReplyError> {
+        let Admitted(Some(admission)) = admitted else { return handler() };
+        let CommandLimits { work, memory, growth, .. } = self.limits();
+        let terms = Terms {
+            work: if admission.is_light { with_reserve(work) } else { work }.saturating_sub(self.work.get()),
+            bytes: if admission.is_write { growth.saturating_sub(admission.grown) } else { memory },
+            arguments: admission.arguments,
+            on_long: self.on_long.get(),
+        };
+        self.is_running.set(true);
+        let (outcome, usage) = tally::run(terms, handler);
+        self.is_running.set(false);
+        self.add(usage.work);
+        if usage.grown > 0 {
+            // The arguments and the handler have declared a part of the same data in advance.
+            self.note_growth(usage.grown.saturating_sub(self.grown.get() - admission.grown));
+        }
+        outcome.unwrap_or_else(|limit| Err(self.aborted(limit, admission.is_write)))
+    }
+
+    /// The error for a command that was aborted at a limit.
+    #[cold]
+    fn aborted(&self, limit: Exceeded, is_write: bool) -> ReplyError {
+        match limit {
+            Exceeded::Work => self.exhaust(),
+            Exceeded::Bytes if is_write => ReplyError::too_much_growth(self.limits().growth),
+            Exceeded::Bytes => self.out_of_memory(),
+        }
     }
 
     /// The callback for long-running work, unless it has already been called.
@@ -201,8 +272,9 @@ impl Meter {
     }
 
     /// Units of work that the current command has used so far.
+    #[inline]
     pub(crate) fn work(&self) -> u64 {
-        self.work.get()
+        self.work.get().saturating_add(if self.is_running.get() { tally::work() } else { 0 })
     }
 
     /// Whether the work budget is exhausted while temporary memory is still within its limit.
@@ -212,12 +284,21 @@ impl Meter {
 
     /// Units of work that are left.
     pub(crate) fn left(&self) -> u64 {
-        self.limits().work.saturating_sub(self.work.get())
+        self.limits().work.saturating_sub(self.work())
     }
 
     /// Charges work that is already done or cannot be rejected.
     #[inline]
     pub(crate) fn note(&self, units: u64) {
+        if self.is_running.get() {
+            tally::shorten(units);
+        }
+        self.add(units);
+    }
+
+    /// Like [`Meter::note`], while no handler is running.
+    #[inline]
+    fn add(&self, units: u64) {
         let work = self.work.get().saturating_add(units);
         self.work.set(work);
         if work.saturating_add(self.earlier.get()) > QUICK_WORK
@@ -241,15 +322,27 @@ impl Meter {
         Ok(())
     }
 
+    /// Checks that the budget has room for work that a data structure is about to do. Before format 6, also charges
+    /// it.
+    ///
+    /// # Errors
+    /// Fails if the work exceeds the remaining budget.
+    pub(crate) fn expect(&self, units: usize) -> Result<(), ReplyError> {
+        match self.is_metering {
+            true if units as u64 >= self.left() && self.is_enforced() => Err(self.exhaust()),
+            true => Ok(()),
+            false => self.spend(units),
+        }
+    }
+
     /// Like [`Meter::spend`], but may exceed the limit by half, so that the cheap commands of a transaction still run
     /// after an expensive one has failed, as they would in Redis.
     #[inline]
     fn spend_reserve(&self, units: usize) -> Result<(), ReplyError> {
-        let limit = self.limits().work;
-        if self.work.get().saturating_add(units as u64) > limit.saturating_add(limit / 2) {
+        if self.work.get().saturating_add(units as u64) > with_reserve(self.limits().work) {
             return Err(self.exhaust());
         }
-        self.note(units as u64);
+        self.add(units as u64);
         Ok(())
     }
 
@@ -257,7 +350,7 @@ impl Meter {
     #[cold]
     pub(crate) fn exhaust(&self) -> ReplyError {
         self.refused.set(true);
-        self.work.set(self.work.get().max(self.limits().work));
+        self.work.set(self.work.get().saturating_add(self.left()));
         ReplyError::too_much_work(self.limits().work)
     }
 
@@ -336,4 +429,10 @@ impl Meter {
         }
         self.matching(|steps| steps.glob(pattern, text, nocase))
     }
+}
+
+/// The work limit for cheap commands, see [`Meter::spend_reserve`].
+#[inline]
+fn with_reserve(work: u64) -> u64 {
+    work.saturating_add(work / 2)
 }

@@ -19,7 +19,7 @@ mod tenure;
 pub use batch::{ChangeArgs, ChangeBatch, ChangeRecord, CorruptChanges, DataChange, KeyChange};
 pub use feed::{FeedError, RedisFeed};
 pub use merge::{FeedMerger, FeedPosition, FeedWait};
-pub(crate) use recorder::Recorder;
+pub(crate) use recorder::{Recorder, price_of_value};
 pub use replay::{Replay, ReplayError, ReplayStep};
 pub(crate) use short_form::ShortForm;
 pub use tenure::ReplayBase;

@@ -78,6 +78,8 @@ pub struct Applied {
     pub lazy_free: LazyFree,
     /// Whether a database has overrun its budget. Its expensive commands are deferred until an entry readmits them.
     pub overrun: bool,
+    /// Units of work that the entry's commands were charged.
+    pub work: u64,
     /// The id of a consistency check that must digest the state as of this entry.
     pub check: Option<u64>,
     /// One batch for each [recorded](Engine::record_changes) database that the entry has changed.
@@ -151,8 +153,9 @@ impl Engine {
     /// changed, and the replica must stop. Commands that the leader proposes must have passed
     /// [`crate::entry::check_commands`].
     pub fn apply(&mut self, index: u64, entry: &[u8]) -> Result<Applied, CorruptEntry> {
-        self.store.shared.changes.begin_entry(index, entry.len());
+        let entry_bytes = entry.len();
         let entry = Entry::parse(entry)?;
+        self.store.shared.changes.begin_entry(index, entry.format, entry_bytes);
         let last_ms = self.time_ms;
         self.time_ms = last_ms.max(entry.header.time_ms);
         let first = std::mem::replace(&mut self.index, index).wrapping_add(1);
@@ -169,16 +172,19 @@ impl Engine {
         self.store.reclaim(self.time_ms, reclaim_budget(self.time_ms - last_ms));
         self.look_ahead_in(&entry);
         let _scripts = meridian_script::RunBatch::begin();
-        let mut run =
-            EntryRun::new(entry.format, entry.header.seed, Meter::new(CommandLimits::NONE, self.on_long));
+        let meter = Meter::new(entry.format, CommandLimits::NONE, self.on_long);
+        let mut run = EntryRun::new(entry.format, entry.header.seed, meter);
         let mut applied = Applied::default();
         self.store.shared.key_watch.waiters.look_again(self.time_ms);
-        serve::all(&mut self.store, &run, self.time_ms, &mut applied.late);
+        serve::all(&mut self.store, &mut run, self.time_ms, &mut applied.late);
         let mut sections = entry.sections();
         while let Some((head, commands)) = sections.next()? {
+            self.store.shared.changes.declare(sections.is_recorded());
             let section = self.section(&mut run, &head, commands, &mut applied.late)?;
             applied.sections.push(section);
         }
+        self.store.shared.changes.declare(false);
+        applied.work = run.work();
         for database in run.overruns() {
             self.store.shared.throttle.note_overrun(database, index);
             applied.overrun = true;

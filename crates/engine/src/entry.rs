@@ -3,7 +3,8 @@
 //! Layout, little endian: `format u8 | time_ms u64 | seed u64 | admitted u64 | claims u32 | session u64 per claim`,
 //! then per section `database u32 | session u64 | first_sequence u64 | watermark u64 | count u32 | slot version u64 |
 //! lane u32 | length u32 | command records`. Format 1 has no slot version and no lane, formats 1 to 4 have no
-//! `admitted` (see [`Builder::admit`]), and formats 1 to 5 have no claims (see [`Builder::claim`]).
+//! `admitted` (see [`Builder::admit`]), and formats 1 to 5 have no claims (see [`Builder::claim`]). From format 6 on,
+//! the highest bit of `count` marks a section of [`Builder::recorded_section`].
 //! An entry without sections is a tick: it only advances time. The leader encodes an entry once, and the bytes are the
 //! same on disk and on every replica.
 //!
@@ -18,6 +19,8 @@ use meridian_topology::{DatabaseId, Feature, Format};
 const HEADER_BYTES: usize = 17;
 /// The number of claims that stands for all sessions.
 const ALL_CLAIMED: u32 = u32::MAX;
+/// The bit of a section's count that marks its changes as recorded.
+const RECORDED: u32 = 1 << 31;
 /// The most sessions that an entry can name in [`Builder::claim`].
 pub const CLAIMS_MAX: usize = 16 << 10;
 
@@ -149,6 +152,16 @@ impl Builder {
 
     /// Appends a section. `commands` must have passed [`check_commands`] with the head's count.
     pub fn section(&mut self, head: SectionHead, commands: &[u8]) {
+        self.put_section(head, commands, 0);
+    }
+
+    /// Appends a section of a database whose changes the leader [records](crate::Engine::record_changes). From format 6
+    /// on, its commands pay for their change records, on every replica.
+    pub fn recorded_section(&mut self, head: SectionHead, commands: &[u8]) {
+        self.put_section(head, commands, if self.format.has(Feature::MeteredData) { RECORDED } else { 0 });
+    }
+
+    fn put_section(&mut self, head: SectionHead, commands: &[u8], flags: u32) {
         let length =
             u32::try_from(commands.len()).expect("a section is bounded far below 4 GiB by its sender");
         self.bytes.reserve(SectionHead::bytes(self.format) + commands.len());
@@ -156,7 +169,7 @@ impl Builder {
         self.bytes.extend_from_slice(&head.session.to_le_bytes());
         self.bytes.extend_from_slice(&head.first_sequence.to_le_bytes());
         self.bytes.extend_from_slice(&head.watermark.to_le_bytes());
-        self.bytes.extend_from_slice(&head.count.to_le_bytes());
+        self.bytes.extend_from_slice(&(head.count | flags).to_le_bytes());
         if self.format.has(Feature::Lanes) {
             self.bytes.extend_from_slice(&head.slot_version.to_le_bytes());
             self.bytes.extend_from_slice(&head.lane.to_le_bytes());
@@ -267,7 +280,7 @@ impl<'a> Entry<'a> {
 
     /// Iterates over the sections.
     pub(crate) fn sections(&self) -> Sections<'a> {
-        Sections { format: self.format, rest: self.sections }
+        Sections { format: self.format, rest: self.sections, is_recorded: false }
     }
 }
 
@@ -276,9 +289,15 @@ impl<'a> Entry<'a> {
 pub(crate) struct Sections<'a> {
     format: Format,
     rest: &'a [u8],
+    is_recorded: bool,
 }
 
 impl<'a> Sections<'a> {
+    /// Whether the section that was returned last is one of [`Builder::recorded_section`].
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.is_recorded
+    }
+
     /// The next section with its command records, or `None` at the end.
     pub(crate) fn next(&mut self) -> Result<Option<(SectionHead, &'a [u8])>, CorruptEntry> {
         if self.rest.is_empty() {
@@ -296,6 +315,10 @@ impl<'a> Sections<'a> {
         if self.format.has(Feature::Lanes) {
             head.slot_version = u64::from_le_bytes(take(rest)?);
             head.lane = u32::from_le_bytes(take(rest)?);
+        }
+        self.is_recorded = head.count >= RECORDED && self.format.has(Feature::MeteredData);
+        if self.is_recorded {
+            head.count -= RECORDED;
         }
         let length = u32::from_le_bytes(take(rest)?) as usize;
         let (commands, after) = rest.split_at_checked(length).ok_or(CorruptEntry::Malformed)?;

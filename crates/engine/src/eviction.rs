@@ -153,7 +153,7 @@ impl Evictor {
         }
         let mut victims = Vec::new();
         let mut freed = 0;
-        let mut dues = store.shared.expiries[KEYS].iter();
+        let mut dues = store.shared.expiries[KEYS].due(u64::MAX);
         while freed < bytes && victims.len() < count_max {
             let next = match policy.order {
                 // The expiry index covers all databases, so a single database is sampled as under the other policies.
@@ -299,9 +299,7 @@ impl Evictor {
         let Some(keyspace) = keyspace(store, database, db_index) else { return };
         let share = self.random.next() as u32;
         let index = &store.shared.expiries[KEYS];
-        let here = |due: &Due| due.database == database && due.db_index == db_index;
-        let dues =
-            index.iter_from_share(share).chain(index.iter()).take(samples * LOOKS_PER_SAMPLE).filter(here);
+        let dues = index.around(database, db_index, share).take(samples * LOOKS_PER_SAMPLE);
         let mut seen = 0;
         for due in dues {
             let Some(table) = keyspace.table(due.place.slot) else { continue };

@@ -11,9 +11,10 @@ mod waiters;
 mod watched;
 
 pub(crate) use claims::Claims;
+pub(crate) use names::KeySet;
 pub(crate) use rank::Rank;
 pub use rank::is_resent;
-pub(crate) use waiters::{Awaits, Block, Empty, Origin, Waiter, Waiters, parked_reply};
+pub(crate) use waiters::{Awaits, Block, Empty, Origin, Parking, Waiter, Waiters, parked_reply};
 pub(crate) use watched::Watched;
 
 use meridian_topology::Format;
@@ -34,11 +35,10 @@ impl KeyWatch {
         self.waiters.touched(database, db_index, key);
     }
 
-    /// Records a change to every watched or awaited key of a numbered database for which `concerned` is true.
-    pub(crate) fn touched_all(&mut self, database: u32, db_index: u8, concerned: impl Fn(&[u8]) -> bool) {
-        let mut keys = self.watched.keys_in(database, db_index);
-        keys.extend(self.waiters.keys_in(database, db_index));
-        keys.retain(|key| concerned(key));
+    /// Records a change to every watched or awaited key of a numbered database that is among `changed`.
+    pub(crate) fn touched_all(&mut self, database: u32, db_index: u8, changed: &impl KeySet) {
+        let mut keys = self.watched.keys_among(database, db_index, changed);
+        keys.extend(self.waiters.keys_among(database, db_index, changed));
         for key in keys {
             self.touched(database, db_index, &key);
         }

@@ -23,7 +23,7 @@ pub(crate) use large::LargeKeyExport;
 pub use portable::{Dialect, PlainJson};
 pub(crate) use read::read;
 pub use stream::{PlainConsumer, PlainGroup, PlainPending, PlainProducers, PlainStream};
-pub(crate) use value::{NotRestored, extend, plain, restored};
+pub(crate) use value::{NotRestored, extend, plain, price_of_encoding, restored};
 pub(crate) use write::write;
 
 /// The newest RDB version that is accepted: that of Redis 8.8.

@@ -1,5 +1,8 @@
 //! The value types that a key can hold. These are data structures only: command syntax and replies live elsewhere.
 //!
+//! Every operation charges its work to the running command ([`tally`](crate::budget::tally)), by the contents and the
+//! replicated encoding of the value alone.
+//!
 //! To add a type, implement [`Collection`] in a file under `value/` and add one line to `collections!` below. The
 //! macro generates the dispatch for type name, copying, snapshots, digest and size.
 
@@ -65,6 +68,10 @@ pub(crate) trait Collection: Variant + Clone + Debug {
     fn whole_amount(&self) -> Amount {
         self.amount()
     }
+
+    /// Estimates the units of work that one argument of a command causes here, such as a member to add or remove. The
+    /// writer checks a command with many arguments against this before it changes anything.
+    fn price_per_argument(&self) -> usize;
 
     /// The name that `OBJECT ENCODING` reports.
     fn encoding_name(&self, settings: &EngineSettings) -> &'static str;

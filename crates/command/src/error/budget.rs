@@ -22,6 +22,13 @@ impl ReplyError {
         ))
     }
 
+    /// The blocked commands of a database would keep more than `limit` bytes on a shard.
+    pub fn too_much_blocked(limit: usize) -> ReplyError {
+        ReplyError::from_text(format!(
+            "OOM the blocked commands of this database would take more than {limit} bytes (command-max-memory)"
+        ))
+    }
+
     /// A command would add more than `limit` bytes of data.
     pub fn too_much_growth(limit: usize) -> ReplyError {
         ReplyError::from_text(format!(

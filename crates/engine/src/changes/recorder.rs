@@ -3,11 +3,15 @@
 //! A key that is about to change becomes *unrecorded*. A short form may then describe the change. Otherwise the key's
 //! new value or its deletion is recorded, when the command ends or turns to another key. A missing short form
 //! therefore costs bytes, never correctness.
+//!
+//! A replica decides for itself whether it keeps a database's records, but their price must be the same on all. The log
+//! therefore says when a database is *charged*: it is in the shard's archive, or its section is marked as recorded.
+//! Every replica then goes through the same steps and charges for them, even if it drops the bytes.
 
 use std::{collections::BTreeSet, mem};
 
 use meridian_command::{Args, EngineCommand};
-use meridian_topology::{DatabaseId, SlotRange};
+use meridian_topology::{DatabaseId, Feature, Format, SlotRange};
 
 use super::{
     batch::{CONTINUES, CREATES, ChangeBatch, Stamp, VERSION, kind},
@@ -15,12 +19,12 @@ use super::{
 };
 use crate::{
     archive::ArchiveScope,
-    budget::Meter,
+    budget::{Meter, tally},
     keyspace::{Database, KeyLocation, Record},
     rdb,
     slot_move::put_runs,
     snapshot::{put_bytes, put_varint},
-    value::ValueRef,
+    value::{Amount, ValueRef},
 };
 
 /// The default for the bytes by which an entry's records may exceed the size of the entry.
@@ -32,13 +36,31 @@ const SPARE_BYTES: usize = 64 << 10;
 /// Encoding a value of this many bytes takes milliseconds.
 const LONG_BYTES: usize = 1 << 20;
 
+/// Bytes of a record per unit of work. They are copied here, and again by each reader of the records.
+const RECORDED_PER_UNIT: usize = 32;
+
+/// Units of work to record a whole value of this amount. A value that is too large for a record costs nothing.
+pub(crate) fn price_of_value(value: &ValueRef<'_>, amount: Amount) -> usize {
+    match value {
+        _ if amount.stored_bytes() > EXCESS_BYTES => 0,
+        ValueRef::Str { .. } => amount.bytes / RECORDED_PER_UNIT,
+        _ => rdb::price_of_encoding(value, amount),
+    }
+}
+
 /// Writes the change records of a shard. It is local to the replica.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     /// Whether changes are recorded at this moment. While it is false, nothing is unrecorded.
     is_on: bool,
-    /// Whether any database is recorded.
+    /// Whether any database is recorded or charged.
     is_wanted: bool,
+    /// Whether the format of the current entry has charges for records.
+    may_charge: bool,
+    /// Whether the current section is marked as recorded.
+    is_declared: bool,
+    /// Whether the current database is charged. If so, only [`Recorder::pause`] clears `is_on`.
+    is_charged: bool,
     databases: BTreeSet<u32>,
     /// While the shard has an archive, all databases but these are recorded too.
     unarchived: Option<BTreeSet<DatabaseId>>,
@@ -89,6 +111,9 @@ impl Default for Recorder {
         Recorder {
             is_on: false,
             is_wanted: false,
+            may_charge: false,
+            is_declared: false,
+            is_charged: false,
             databases: BTreeSet::new(),
             unarchived: None,
             excess_bytes: EXCESS_BYTES,
@@ -150,7 +175,19 @@ impl Recorder {
     }
 
     fn note_wanted(&mut self) {
-        self.is_wanted = !self.databases.is_empty() || self.unarchived.is_some();
+        self.is_wanted = !self.databases.is_empty() || self.unarchived.is_some() || self.is_declared;
+    }
+
+    /// Sets whether the next section is marked as recorded.
+    #[inline]
+    pub(crate) fn declare(&mut self, is_declared: bool) {
+        if is_declared != self.is_declared {
+            self.is_declared = is_declared;
+            self.note_wanted();
+            if !self.is_wanted {
+                self.take_batches();
+            }
+        }
     }
 
     /// Sets the bytes by which an entry's records may exceed the size of the entry.
@@ -165,8 +202,9 @@ impl Recorder {
         self.note_wanted();
     }
 
-    pub(crate) fn begin_entry(&mut self, index: u64, entry_bytes: usize) {
+    pub(crate) fn begin_entry(&mut self, index: u64, format: Format, entry_bytes: usize) {
         self.index = index;
+        self.may_charge = format.has(Feature::MeteredData);
         self.bytes_max = self.excess_bytes.saturating_add(entry_bytes);
         self.room = self.bytes_max;
     }
@@ -178,7 +216,7 @@ impl Recorder {
     }
 
     fn take_batches(&mut self) -> Vec<ChangeBatch> {
-        self.is_on = false;
+        (self.is_on, self.is_charged) = (false, false);
         if self.unrecorded.key.len() > SPARE_BYTES {
             self.unrecorded = Unrecorded::default();
         }
@@ -201,7 +239,9 @@ impl Recorder {
     fn switch_to(&mut self, database: u32, stamp: Stamp) {
         let is_archived =
             self.unarchived.as_ref().is_some_and(|others| !others.contains(&DatabaseId(database)));
-        self.is_on = is_archived || self.databases.contains(&database);
+        let is_kept = is_archived || self.databases.contains(&database);
+        self.is_charged = self.may_charge && (is_archived || self.is_declared);
+        self.is_on = is_kept || self.is_charged;
         if !self.is_on {
             return;
         }
@@ -213,7 +253,13 @@ impl Recorder {
             self.others.extend(left.first.is_some().then_some(left));
             self.measure_room();
         }
-        (self.is_on, self.stamp, self.group_flag) = (!self.current.has_gap, stamp, 0);
+        if !is_kept {
+            // Nothing fits into this draft, and without a first record it yields no batch.
+            self.current.give_up();
+            self.measure_room();
+        }
+        (self.stamp, self.group_flag) = (stamp, 0);
+        self.resume();
     }
 
     /// Whether the changes of the current database are recorded. The methods below may be called only if they are.
@@ -222,13 +268,18 @@ impl Recorder {
         self.is_on
     }
 
+    /// Whether the current database pays for its records.
+    pub(crate) fn is_charged(&self) -> bool {
+        self.is_charged
+    }
+
     /// Records nothing until [`Recorder::resume`].
     pub(crate) fn pause(&mut self) {
         self.is_on = false;
     }
 
     pub(crate) fn resume(&mut self) {
-        self.is_on = !self.current.has_gap;
+        self.is_on = self.is_charged || !self.current.has_gap;
     }
 
     /// Ends an atomic group.
@@ -340,18 +391,21 @@ impl Recorder {
     fn put_record(&mut self, db_index: u8, record: &Record, meter: &Meter) {
         let key = record.key();
         let value = record.value();
+        let amount = value.whole_amount();
+        tally::charge(price_of_value(&value, amount));
         if let ValueRef::Str { bytes, .. } = value {
             return self.put_value(kind::STRING, db_index, key, bytes, record.expiry());
         }
         // Encoding needs a multiple of the value's size, so an estimate must fit first.
-        let estimate = value.whole_amount().stored_bytes();
+        let estimate = amount.stored_bytes();
         if !self.fits(estimate) {
             return;
         }
         if let Some(on_long) = meter.on_long().filter(|_| self.current.bytes.len() + estimate > LONG_BYTES) {
             on_long();
         }
-        self.put_value(kind::VALUE, db_index, key, &rdb::write(&rdb::plain(value, 0)), record.expiry());
+        let (payload, _) = tally::aside(|| rdb::write(&rdb::plain(value, 0)));
+        self.put_value(kind::VALUE, db_index, key, &payload, record.expiry());
     }
 
     /// Records that a key now holds a string, whatever it held before.
@@ -404,10 +458,9 @@ impl Recorder {
     }
 
     pub(crate) fn functions<'t>(&mut self, libraries: impl Iterator<Item = &'t [u8]>) {
-        if self.begin(kind::FUNCTIONS, 0, 0).is_some() {
-            libraries.for_each(|text| self.put_arg(text));
-            self.end_args();
-        }
+        self.begin(kind::FUNCTIONS, 0, 0);
+        libraries.for_each(|text| self.put_arg(text));
+        self.end_args();
     }
 
     #[inline]
@@ -420,6 +473,7 @@ impl Recorder {
 
     #[inline]
     pub(super) fn put_arg(&mut self, arg: &[u8]) {
+        tally::charge(1 + arg.len() / RECORDED_PER_UNIT);
         if self.fits(arg.len()) {
             put_varint(&mut self.current.bytes, arg.len() as u64 + 1);
             self.current.bytes.extend_from_slice(arg);
@@ -428,7 +482,9 @@ impl Recorder {
 
     #[inline]
     pub(super) fn end_args(&mut self) {
-        self.current.bytes.push(0);
+        if !self.current.has_gap {
+            self.current.bytes.push(0);
+        }
     }
 
     /// Writes the head of a record with about `bytes` of fields, and returns the buffer for them; `None` after a gap.
@@ -478,7 +534,9 @@ impl Recorder {
                 None => {
                     self.current.first.get_or_insert(self.stamp);
                     self.current.give_up();
-                    (self.is_on, self.unrecorded.writes) = (false, 0);
+                    if !self.is_charged {
+                        (self.is_on, self.unrecorded.writes) = (false, 0);
+                    }
                 }
             }
             self.measure_room();

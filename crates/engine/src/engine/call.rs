@@ -93,20 +93,20 @@ fn handle(
     {
         return Err(ReplyError::OUT_OF_MEMORY);
     }
-    cost::admit(writer.meter(), command, args, is_nested, || writer.reader())?;
-    let answered = match handler(command) {
+    let meter = writer.meter();
+    let admitted = cost::admit(meter, command, args, is_nested, || writer.reader())?;
+    let answered = meter.run(admitted, || match handler(command) {
         Handler::Read(read) => writer.reading(|reader| read(reader, args, reply)),
         Handler::Local(read) => {
             writer.chain().skip_reply();
             writer.reading(|reader| answer_locally(read, reader, args, reply))
         }
         Handler::Write(write) | Handler::ReadOrBlock(_, write) => write(writer, args, reply),
-    };
+    });
     writer.end_command(command, args, answered.is_ok());
     writer.count_change();
     answered?;
-    serve::park(writer, call, reply);
-    Ok(())
+    serve::park(writer, call, reply)
 }
 
 /// Answers a read outside the log, and appends the reply with its length prefix. Returns false, and appends nothing,
@@ -126,12 +126,13 @@ pub(crate) fn answer_read(
     reader.leave_untouched(untouched(call));
     framed(reader.meter(), call, replies, |reply| {
         reply.set_lenient(call.manner.lenient);
-        cost::admit(reader.meter(), call.head.command, call.args(), is_nested, || reader.again())?;
-        match handler {
+        let meter = reader.meter();
+        let admitted = cost::admit(meter, call.head.command, call.args(), is_nested, || reader.again())?;
+        meter.run(admitted, || match handler {
             Handler::Read(read) | Handler::ReadOrBlock(read, _) => read(reader, call.args(), reply),
             Handler::Local(read) => answer_locally(read, reader, call.args(), reply),
             Handler::Write(_) => Err(ReplyError::INTERNAL_MALFORMED),
-        }
+        })
     });
     true
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use meridian_command::wire::{self, Records, deferred};
-use meridian_topology::{DatabaseId, Feature};
+use meridian_topology::{DatabaseId, Feature, Format};
 
 use super::{
     Engine,
@@ -126,7 +126,7 @@ impl Engine {
         }
         let fence = database.map(|database| database.fence).unwrap_or_default();
         let limits = self.store.shared.limits(database);
-        let meter = Meter::new(limits.within(mode.allowance), None);
+        let meter = Meter::new(Format::NEWEST, limits.within(mode.allowance), None);
         let mut reader =
             Reader::new(id, database, &self.store.shared, &random, &meter, entry_ms, now_ms.max(entry_ms));
         if moment == Moment::LastEntry {

@@ -71,6 +71,18 @@ impl EntryRun {
         limits
     }
 
+    /// Units of work of all databases so far.
+    pub(super) fn work(&self) -> u64 {
+        self.work
+    }
+
+    /// Charges a database for work outside its sections.
+    pub(super) fn charge(&mut self, database: u32, spent: Spent) {
+        let account = self.account(database);
+        self.databases[account].spent.add(spent);
+        self.work = self.work.saturating_add(spent.work);
+    }
+
     /// The databases that have overrun their budget.
     pub(super) fn overruns(&self) -> impl Iterator<Item = u32> {
         self.databases.iter().filter(|account| account.has_overrun).map(|account| account.database)

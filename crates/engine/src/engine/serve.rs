@@ -5,6 +5,8 @@
 //! further keys ready (BLMOVE), which are handled in the next round. A key's queue stops at a suspended client
 //! (`key_watch/claims.rs`).
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use meridian_command::{
     ReplyError, ReplyWriter,
@@ -14,18 +16,43 @@ use meridian_topology::{Feature, slot_of};
 
 use super::{LateReply, call::execute, section::EntryRun};
 use crate::{
-    key_watch::{Waiter, parked_reply},
-    keyspace::{Database, Store, Writer},
+    budget::tally,
+    family::Outcome,
+    key_watch::{Origin, Parking, Waiter, parked_reply},
+    keyspace::{Database, Placing, Store, Writer},
 };
+
+/// Units of work to look at one client of a ready key.
+const VISIT: usize = 8;
+/// After retries by timer, a database's timers rest for a millisecond per this many units of work: four times as long
+/// as the retries took.
+const WORK_PER_REST_MS: u64 = 25_000;
 
 /// If the current command asked to block, registers its client as a waiter, and writes an internal "parked" reply
 /// instead of a real one.
-pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWriter<'_>) {
+///
+/// # Errors
+/// Fails if the database's blocked commands have no room for it.
+#[inline]
+pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let waiters = &mut writer.key_watch().waiters;
+    if let (Some(parking), Some(origin)) = (waiters.parking.take(), waiters.may_park) {
+        writer.admit_waiter(call.args())?;
+        register(writer, call, parking, origin, reply);
+    }
+    Ok(())
+}
+
+fn register(
+    writer: &mut Writer<'_>,
+    call: &Call<'_>,
+    parking: Parking,
+    origin: Origin,
+    reply: &mut ReplyWriter<'_>,
+) {
     let database = writer.database();
     let now_ms = writer.time_ms();
     let format = writer.format();
-    let waiters = &mut writer.key_watch().waiters;
-    let (Some(parking), Some(origin)) = (waiters.parking.take(), waiters.may_park) else { return };
     // A resent command has not looked at its keys. It is served like any waiter, in its turn.
     let mut ready = if writer.must_queue() { parking.keys.clone() } else { Vec::new() };
     ready.retain(|key| parking.awaits.wakes(writer.type_of(writer.key(key))));
@@ -66,34 +93,58 @@ pub(super) fn park(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWr
 }
 
 /// Serves the clients blocked on keys that the last command made ready. Returns whether there were such keys.
+#[inline]
 pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) -> bool {
     let any = writer.key_watch().waiters.has_ready();
-    while writer.key_watch().waiters.has_ready() {
-        for (database, db_index, key) in writer.key_watch().waiters.take_ready() {
-            let mut is_held = false;
-            for number in writer.key_watch().waiters.of_key(database, db_index, &key) {
-                writer.select(db_index);
-                let type_name = writer.type_of(writer.key(&key));
-                let waiters = &mut writer.key_watch().waiters;
-                let woken = waiters.get(number).filter(|waiter| waiter.awaits.wakes(type_name));
-                let Some(waiter) = woken.filter(|waiter| !(is_held && waiter.awaits.consumes())).cloned()
-                else {
-                    continue;
-                };
-                if waiter.awaits.consumes() && !waiters.claims.covers(waiter.origin.session) {
-                    waiters.claims.hold(waiter.origin.session, (database, db_index, key.clone()));
-                    is_held = true;
-                } else {
-                    late.extend(serve(writer, number, &waiter));
-                }
-            }
-        }
+    if any {
+        serve_ready(writer, late);
     }
     any
 }
 
+fn serve_ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
+    let is_metering = writer.meter().is_metering();
+    let mut work = 0;
+    // The clients whose retry has failed. Until another is served, a retry for their other keys would fail too.
+    let mut unserved = BTreeSet::new();
+    while writer.key_watch().waiters.has_ready() {
+        for (database, db_index, key) in writer.key_watch().waiters.take_ready() {
+            let mut is_held = false;
+            let mut known_type = None;
+            for number in writer.key_watch().waiters.of_key(database, db_index, &key) {
+                work += VISIT;
+                let type_name = *known_type.get_or_insert_with(|| {
+                    work += Placing::price(&key);
+                    writer.select(db_index);
+                    writer.type_of(writer.key(&key))
+                });
+                let waiters = &mut writer.key_watch().waiters;
+                let woken = waiters.get(number).filter(|waiter| waiter.awaits.wakes(type_name));
+                let Some(waiter) = woken.filter(|waiter| !(is_held && waiter.awaits.consumes())) else {
+                    continue;
+                };
+                let (origin, record) = (waiter.origin, waiter.record.clone());
+                if waiter.awaits.consumes() && !waiters.claims.covers(origin.session) {
+                    waiters.claims.hold(origin.session, (database, db_index, key.clone()));
+                    is_held = true;
+                } else if !is_metering || unserved.insert(number) {
+                    known_type = None;
+                    work += tally::copying(record.len());
+                    if let Some(reply) = serve(writer, number, origin, &record) {
+                        late.push(reply);
+                        unserved.clear();
+                    }
+                }
+            }
+        }
+    }
+    if is_metering {
+        writer.meter().note(work as u64);
+    }
+}
+
 /// Serves the clients blocked on keys that became ready through the passing of time or a claim, in all databases.
-pub(super) fn all(store: &mut Store, run: &EntryRun, time_ms: u64, late: &mut Vec<LateReply>) {
+pub(super) fn all(store: &mut Store, run: &mut EntryRun, time_ms: u64, late: &mut Vec<LateReply>) {
     if !store.shared.key_watch.waiters.has_ready() {
         return;
     }
@@ -106,7 +157,13 @@ pub(super) fn all(store: &mut Store, run: &EntryRun, time_ms: u64, late: &mut Ve
         let database = store.databases.entry(id).or_insert_with(|| Database::new(id));
         run.enter(database, &store.shared);
         ready(&mut Writer::new(database, &mut store.shared, &run.random, &run.meter, time_ms), late);
-        run.meter.take();
+        let spent = run.meter.take();
+        if run.meter.is_metering() {
+            // No command has asked for this work, so deferring commands would not limit it.
+            let rest_ms = spent.work / WORK_PER_REST_MS;
+            store.shared.key_watch.waiters.postpone(id, time_ms.saturating_add(rest_ms));
+            run.charge(id, spent);
+        }
     }
 }
 
@@ -129,21 +186,21 @@ pub(super) fn refuse_all(writer: &mut Writer<'_>, error: &ReplyError, late: &mut
 }
 
 /// Retries a waiter's command. If it would block again, the waiter keeps its place in the queue.
-fn serve(writer: &mut Writer<'_>, number: u64, waiter: &Waiter) -> Option<LateReply> {
-    let call = Records::new(&waiter.record).next()?.ok()?;
+fn serve(writer: &mut Writer<'_>, number: u64, origin: Origin, record: &[u8]) -> Option<LateReply> {
+    let call = Records::new(record).next()?.ok()?;
     // Under an older format, a BLMOVE could stay blocked after its destination had moved to another shard.
     let format = writer.format();
     let home = writer.home();
     if format.has(Feature::SlotOwnership)
         && home.lacks_some()
-        && waiter.names_any(|key| home.lacks(slot_of(key)))
+        && call.keys().into_iter().any(|key| home.lacks(slot_of(key)))
     {
         return None;
     }
     let mut reply = Vec::new();
     let ready = writer.key_watch().waiters.ready_count();
-    writer.done_by(waiter.origin);
-    execute(writer, &call, Some(waiter.origin), &mut reply);
+    writer.done_by(origin);
+    execute(writer, &call, Some(origin), &mut reply);
     if reply.len() <= 4 {
         // An unsuccessful retry must not wake other clients, or two of them could wake each other forever.
         writer.key_watch().waiters.forget_ready(ready);
@@ -153,6 +210,6 @@ fn serve(writer: &mut Writer<'_>, number: u64, waiter: &Waiter) -> Option<LateRe
     let reply = Bytes::from(reply);
     let waiters = &mut writer.key_watch().waiters;
     waiters.remove(number);
-    waiters.answered(waiter.origin, reply.clone(), now_ms);
-    Some(LateReply { session: waiter.origin.session, sequence: waiter.origin.sequence, reply })
+    waiters.answered(origin, reply.clone(), now_ms);
+    Some(LateReply { session: origin.session, sequence: origin.sequence, reply })
 }

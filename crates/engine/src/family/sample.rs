@@ -6,7 +6,10 @@ use std::collections::BTreeSet;
 use meridian_command::{ReplyError, ReplyWriter};
 
 use super::{Outcome, integer};
-use crate::{budget::Meter, keyspace::Reader};
+use crate::{
+    budget::{Meter, tally},
+    keyspace::Reader,
+};
 
 /// A sample of more than 1 / `DRAWN_PART` of a collection is taken by copying and shuffling it. A smaller one is drawn
 /// element by element, skipping duplicates.
@@ -102,5 +105,7 @@ pub(crate) fn pay(meter: &Meter, wanted: i64, length: usize) -> Outcome {
     let draws = usize::try_from(wanted.unsigned_abs()).unwrap_or(usize::MAX);
     let draws = if wanted < 0 && length > 0 { draws } else { draws.min(length) };
     // A draw scans a small collection up to the element, and takes several tries in a large one.
-    meter.spend(draws.saturating_mul(10 + length.min(200) / 2))
+    meter.expect(draws.saturating_mul(10 + length.min(200) / 2))?;
+    tally::charge(draws.saturating_mul(10));
+    Ok(())
 }

@@ -10,6 +10,7 @@ mod idle;
 pub(crate) mod info;
 pub(crate) mod nack;
 pub(crate) mod pending;
+mod plan;
 pub(crate) mod range;
 pub(crate) mod read;
 mod record;
@@ -19,12 +20,14 @@ mod syntax;
 use meridian_command::{EngineCommand, ReplyError, ReplyWriter};
 
 use crate::{
+    budget::tally,
     keyspace::{Key, Writer},
     value::stream::{ConsumerGroup, ConsumerId, Stream, StreamEntry, StreamId},
 };
 
 /// Writes a stream id in the form `ms-seq`.
 fn reply_id(id: StreamId, reply: &mut ReplyWriter<'_>) {
+    tally::charge(6);
     reply.bulk(id.to_string().as_bytes());
 }
 

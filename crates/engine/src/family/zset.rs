@@ -28,6 +28,7 @@ use meridian_command::{
 use meridian_topology::Feature;
 
 use crate::{
+    budget::tally,
     effect::EventClass,
     keyspace::{Key, Writer},
     value::{Collection, SortedSet},
@@ -35,6 +36,7 @@ use crate::{
 
 /// Formats a score for a reply: in the shortest form, or with 17 digits in log entries before format 5.
 fn score_text(reply: &ReplyWriter<'_>, score: f64) -> String {
+    tally::charge(10);
     if reply.format().has(Feature::ShortestDoubles) {
         return shortest(score);
     }

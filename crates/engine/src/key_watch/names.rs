@@ -1,6 +1,22 @@
 //! Provides a map whose keys are keys of numbered databases, with lookups that do not allocate.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::budget::tally;
+
+/// Keys that can be both searched and walked.
+pub(crate) trait KeySet {
+    /// The number of keys that [`KeySet::keys`] yields.
+    fn count(&self) -> usize;
+    fn contains(&self, key: &[u8]) -> bool;
+    /// All keys, in any order and possibly with repeats.
+    fn keys(&self) -> impl Iterator<Item = &[u8]>;
+}
+
+/// Units of work to look up a key.
+pub(super) fn price(key: &[u8]) -> usize {
+    15 + tally::hashing(key.len())
+}
 
 /// A map from keys, qualified by their database, to values.
 #[derive(Debug)]
@@ -23,11 +39,15 @@ impl<T> Names<T> {
     }
 
     pub(super) fn get(&self, database: u32, db_index: u8, key: &[u8]) -> Option<&T> {
-        self.spaces.get(&(database, db_index))?.get(key)
+        let space = self.spaces.get(&(database, db_index))?;
+        tally::charge(price(key));
+        space.get(key)
     }
 
     pub(super) fn get_mut(&mut self, database: u32, db_index: u8, key: &[u8]) -> Option<&mut T> {
-        self.spaces.get_mut(&(database, db_index))?.get_mut(key)
+        let space = self.spaces.get_mut(&(database, db_index))?;
+        tally::charge(price(key));
+        space.get_mut(key)
     }
 
     pub(super) fn get_or_insert(
@@ -69,8 +89,16 @@ impl<T> Names<T> {
         self.spaces.retain(|_, space| !space.is_empty());
     }
 
-    pub(super) fn keys_in(&self, database: u32, db_index: u8) -> Vec<Box<[u8]>> {
-        self.spaces.get(&(database, db_index)).map_or_else(Vec::new, |space| space.keys().cloned().collect())
+    /// The keys of a numbered database that are also in `others`, in order. Walks the smaller of the two.
+    pub(super) fn keys_among(&self, database: u32, db_index: u8, others: &impl KeySet) -> Vec<Box<[u8]>> {
+        let Some(space) = self.spaces.get(&(database, db_index)) else { return Vec::new() };
+        let charge = |key: &&[u8]| tally::charge(price(key));
+        if space.len() <= others.count() {
+            let keys = space.keys().map(|key| &**key).inspect(charge);
+            return keys.filter(|key| others.contains(key)).map(Into::into).collect();
+        }
+        let keys = others.keys().inspect(charge).filter(|key| space.contains_key(*key));
+        keys.collect::<BTreeSet<_>>().into_iter().map(Into::into).collect()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, u8, &[u8], &T)> {

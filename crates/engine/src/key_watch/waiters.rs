@@ -8,10 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use meridian_command::{Protocol, ReplyWriter, wire::Records};
+use meridian_command::{Args, Protocol, ReplyWriter, wire::Records};
 use meridian_topology::{Feature, Format};
 
-use super::{Claims, Rank, names::Names};
+use super::{
+    Claims, Rank,
+    claims::AwaitedKey,
+    names::{self, KeySet, Names},
+};
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
 /// An unacknowledged late reply is discarded after this time.
@@ -19,6 +23,10 @@ const LATE_MS_MAX: u64 = 15 * 60 * 1000;
 
 /// While keys are held, an entry is due after this time, so that an idle shard notices a claim too.
 const HELD_RETRY_MS: u64 = 20;
+
+/// Bytes of a waiter besides its command and its keys, and of an awaited key besides its name.
+const WAITER_BYTES: usize = 300;
+const KEY_BYTES: usize = 400;
 
 /// First byte of the internal reply for a client that has blocked. No reply to a client begins with it.
 const PARKED: u8 = 0;
@@ -99,6 +107,14 @@ pub(crate) struct Block<'a> {
     pub(crate) retry: Option<Vec<Vec<u8>>>,
 }
 
+impl Block<'_> {
+    /// Units of work to make this request and, unless the client `is_waiting` already, to register and remove it.
+    pub(crate) fn price(&self, is_waiting: bool) -> usize {
+        let once: usize = self.keys.iter().map(|key| names::price(key)).sum();
+        if is_waiting { once } else { 4 * once }
+    }
+}
+
 /// An owned [`Block`], which outlives its command's arguments.
 #[derive(Debug)]
 pub(crate) struct Parking {
@@ -137,6 +153,14 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
+    /// Estimates the memory that the waiter takes, equally on all replicas.
+    fn bytes(&self) -> usize {
+        WAITER_BYTES
+            + self.record.len()
+            + self.keys.iter().map(|key| KEY_BYTES + 2 * key.len()).sum::<usize>()
+    }
+
+    /// Parses the whole command.
     fn rank(&self, number: u64) -> Rank {
         Rank::of(&self.record).unwrap_or(Rank { since_ms: self.since_ms, number })
     }
@@ -157,7 +181,11 @@ pub(crate) struct Waiters {
     late: BTreeMap<Origin, Late>,
     pub(crate) claims: Claims,
     /// Awaited keys that the current command has touched. Empty between commands.
-    ready: Vec<(u32, u8, Box<[u8]>)>,
+    ready: Vec<AwaitedKey>,
+    /// The same keys, for lookups.
+    is_ready: BTreeSet<AwaitedKey>,
+    /// The bytes of each database's waiters.
+    bytes: BTreeMap<u32, usize>,
     /// The origin of the current command, if it may block. `None` between commands.
     pub(crate) may_park: Option<Origin>,
     /// The rank that the current command carries from an earlier block.
@@ -179,13 +207,23 @@ impl Waiters {
         if self.known.is_empty() || self.by_key.get(database, db_index, key).is_none() {
             return;
         }
-        if !self.ready.iter().any(|ready| ready.0 == database && ready.1 == db_index && *ready.2 == *key) {
+        if self.is_ready.insert((database, db_index, key.into())) {
             self.ready.push((database, db_index, key.into()));
         }
     }
 
-    pub(super) fn keys_in(&self, database: u32, db_index: u8) -> Vec<Box<[u8]>> {
-        self.by_key.keys_in(database, db_index)
+    /// Estimates the bytes that a database's waiters take.
+    pub(crate) fn bytes_of(&self, database: u32) -> usize {
+        self.bytes.get(&database).copied().unwrap_or(0)
+    }
+
+    /// An upper bound on the bytes that a command with these arguments adds to [`Waiters::bytes_of`].
+    pub(crate) fn bytes_at_most(args: Args<'_>) -> usize {
+        2 * WAITER_BYTES + args.iter().map(|arg| KEY_BYTES + 3 * arg.len()).sum::<usize>()
+    }
+
+    pub(super) fn keys_among(&self, database: u32, db_index: u8, others: &impl KeySet) -> Vec<Box<[u8]>> {
+        self.by_key.keys_among(database, db_index, others)
     }
 
     /// Whether any key is ready, so that blocked clients may have to be served.
@@ -194,7 +232,8 @@ impl Waiters {
     }
 
     /// Takes the ready keys, in the order in which they were touched.
-    pub(crate) fn take_ready(&mut self) -> Vec<(u32, u8, Box<[u8]>)> {
+    pub(crate) fn take_ready(&mut self) -> Vec<AwaitedKey> {
+        self.is_ready.clear();
         std::mem::take(&mut self.ready)
     }
 
@@ -205,11 +244,14 @@ impl Waiters {
 
     /// Discards all but the first `count` ready keys.
     pub(crate) fn forget_ready(&mut self, count: usize) {
-        self.ready.truncate(count);
+        for key in self.ready.drain(count.min(self.ready.len())..) {
+            self.is_ready.remove(&key);
+        }
     }
 
     /// Puts back ready keys that were taken but not yet served.
-    pub(crate) fn put_ready(&mut self, keys: Vec<(u32, u8, Box<[u8]>)>) {
+    pub(crate) fn put_ready(&mut self, keys: Vec<AwaitedKey>) {
+        self.is_ready.extend(keys.iter().cloned());
         self.ready.extend(keys);
     }
 
@@ -231,9 +273,11 @@ impl Waiters {
     }
 
     fn insert(&mut self, number: u64, waiter: Waiter) {
+        let rank = waiter.rank(number);
+        *self.bytes.entry(waiter.database).or_default() += waiter.bytes();
         for key in &waiter.keys {
             let waiting = self.by_key.get_or_insert(waiter.database, waiter.db_index, key, BTreeSet::new);
-            waiting.insert((waiter.rank(number), number));
+            waiting.insert((rank, number));
         }
         self.by_origin.insert(waiter.origin, number);
         self.looks.extend(waiter.look_ms.map(|look_ms| (look_ms, number)));
@@ -295,6 +339,16 @@ impl Waiters {
         }
     }
 
+    /// Moves the retry timers of a database that are due before `until_ms` to that time.
+    pub(crate) fn postpone(&mut self, database: u32, until_ms: u64) {
+        let early = self.looks.range(..(until_ms, 0)).map(|(_, number)| *number);
+        let own =
+            early.filter(|number| self.known.get(number).is_some_and(|waiter| waiter.database == database));
+        for number in own.collect::<Vec<_>>() {
+            self.set_look(number, Some(until_ms));
+        }
+    }
+
     /// The numbers of the waiters on a key, in the order in which they are served.
     pub(crate) fn of_key(&self, database: u32, db_index: u8, key: &[u8]) -> Vec<u64> {
         self.by_key
@@ -315,13 +369,18 @@ impl Waiters {
     /// Removes a waiter by its number.
     pub(crate) fn remove(&mut self, number: u64) -> Option<Waiter> {
         let waiter = self.known.remove(&number)?;
+        let rank = waiter.rank(number);
+        match self.bytes_of(waiter.database) - waiter.bytes() {
+            0 => self.bytes.remove(&waiter.database),
+            left => self.bytes.insert(waiter.database, left),
+        };
         self.by_origin.remove(&waiter.origin);
         if let Some(look_ms) = waiter.look_ms {
             self.looks.remove(&(look_ms, number));
         }
         for key in &waiter.keys {
             if let Some(waiting) = self.by_key.get_mut(waiter.database, waiter.db_index, key) {
-                waiting.remove(&(waiter.rank(number), number));
+                waiting.remove(&(rank, number));
                 if waiting.is_empty() {
                     self.by_key.remove(waiter.database, waiter.db_index, key);
                 }

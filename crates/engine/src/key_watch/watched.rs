@@ -4,7 +4,7 @@
 //! of EXEC holds if the key has been tracked continuously since its watch began, and has not changed since. In case of
 //! doubt the condition fails, and EXEC returns nil, which is always safe.
 
-use super::names::Names;
+use super::names::{KeySet, Names};
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
 /// A watch that is neither renewed nor ended for this long is dropped, and its EXEC returns nil.
@@ -68,8 +68,8 @@ impl Watched {
         }
     }
 
-    pub(super) fn keys_in(&self, database: u32, db_index: u8) -> Vec<Box<[u8]>> {
-        self.names.keys_in(database, db_index)
+    pub(super) fn keys_among(&self, database: u32, db_index: u8, others: &impl KeySet) -> Vec<Box<[u8]>> {
+        self.names.keys_among(database, db_index, others)
     }
 
     pub(super) fn sweep(&mut self, now_ms: u64) {

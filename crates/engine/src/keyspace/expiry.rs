@@ -9,9 +9,17 @@
 //! hash once per field would take most of the CPU when fields expire constantly. The delay differs from key to key, or
 //! keys that were written together would always be reclaimed together.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, BinaryHeap, btree_set},
+    iter::Peekable,
+    mem,
+};
+
+use meridian_topology::Slot;
 
 use super::{Record, place::KeyLocation};
+use crate::budget::tally;
 
 /// Selects the index of keys that expire as a whole, and their time in [`Dues`].
 pub(crate) const KEYS: usize = 0;
@@ -25,14 +33,12 @@ pub(super) fn dues(record: &Record) -> Dues {
     [record.expiry(), record.part_due()]
 }
 
-/// An index entry of 20 bytes. Fields go from most to least significant, so that the derived order sorts by time
-/// first.
+/// An entry in the index of one numbered database. Fields go from most to least significant, so that the derived order
+/// sorts by time first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ExpiryEntry {
-    at_high: u32,
-    at_low: u32,
-    database: u32,
-    db_index_and_slot: u32,
+    at_ms: u64,
+    slot: Slot,
     hash: u32,
 }
 
@@ -48,30 +54,18 @@ pub(crate) struct Due {
 /// Parts are reclaimed between this many and twice this many milliseconds after they expire.
 const PARTS_WAIT_MS: u64 = 128;
 
+/// A database, and one of its numbered databases.
+type Space = (u32, u8);
+
 impl ExpiryEntry {
     fn of(due: Due, wait_ms: u64) -> ExpiryEntry {
-        let at_ms = due.at_ms + wait_of(due.place.hash, wait_ms);
-        ExpiryEntry {
-            at_high: (at_ms >> 32) as u32,
-            at_low: at_ms as u32,
-            database: due.database,
-            db_index_and_slot: u32::from(due.db_index) << 16 | u32::from(due.place.slot.number()),
-            hash: due.place.hash,
-        }
+        let KeyLocation { slot, hash } = due.place;
+        ExpiryEntry { at_ms: due.at_ms + wait_of(hash, wait_ms), slot, hash }
     }
 
-    fn at_ms(&self) -> u64 {
-        u64::from(self.at_high) << 32 | u64::from(self.at_low)
-    }
-
-    fn due(self, wait_ms: u64) -> Due {
-        let slot = meridian_topology::Slot::new(self.db_index_and_slot as u16).expect("was made from a slot");
-        Due {
-            at_ms: self.at_ms() - wait_of(self.hash, wait_ms),
-            database: self.database,
-            db_index: (self.db_index_and_slot >> 16) as u8,
-            place: KeyLocation { slot, hash: self.hash },
-        }
+    fn due(self, (database, db_index): Space, wait_ms: u64) -> Due {
+        let ExpiryEntry { at_ms, slot, hash } = self;
+        Due { at_ms: at_ms - wait_of(hash, wait_ms), database, db_index, place: KeyLocation { slot, hash } }
     }
 }
 
@@ -82,16 +76,25 @@ fn wait_of(hash: u32, wait_ms: u64) -> u64 {
 
 /// Bytes per entry, at the average fill of the B-tree's nodes.
 const ENTRY_BYTES: usize = 32;
+/// Units of work to insert or remove an entry.
+const ENTRY_WORK: usize = 15;
 
-/// An index of keys by expiry time.
+/// An index of keys by expiry time. Its order is by time, database, numbered database, slot and hash.
+///
+/// Each numbered database has its own entries, so that flushing, swapping and suspending do not visit any.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryIndex {
-    entries: BTreeSet<ExpiryEntry>,
-    /// The entries of the databases in which nothing is reclaimed. They are kept in order, so that resuming is a merge.
-    suspended: BTreeMap<u32, BTreeSet<ExpiryEntry>>,
-    /// How many entries each numbered database has.
-    counts: BTreeMap<(u32, u8), usize>,
+    /// None is empty.
+    spaces: BTreeMap<Space, BTreeSet<ExpiryEntry>>,
+    /// The time of the first entry of each numbered database, except those that are suspended.
+    heads: BTreeSet<(u64, Space)>,
+    /// The databases in which nothing is reclaimed.
+    suspended: BTreeSet<u32>,
     wait_ms: u64,
+}
+
+fn first_ms(entries: &BTreeSet<ExpiryEntry>) -> Option<u64> {
+    entries.first().map(|entry| entry.at_ms)
 }
 
 impl ExpiryIndex {
@@ -100,103 +103,173 @@ impl ExpiryIndex {
         [0, PARTS_WAIT_MS].map(|wait_ms| ExpiryIndex { wait_ms, ..ExpiryIndex::default() })
     }
 
-    /// Sets a database's entries aside, so that they never become due.
+    /// The time of the first entry in each of a database's numbered databases.
+    fn heads_of(&self, database: u32) -> impl Iterator<Item = (u64, Space)> {
+        let spaces = self.spaces.range((database, 0)..=(database, u8::MAX));
+        spaces.filter_map(|(space, entries)| Some((first_ms(entries)?, *space)))
+    }
+
+    /// Keeps a database's entries from becoming due.
     pub(crate) fn suspend(&mut self, database: u32) {
-        if !self.suspended.contains_key(&database) {
-            let has_entries =
-                self.counts.range((database, 0)..=(database, u8::MAX)).any(|(_, count)| *count > 0);
-            let own = has_entries
-                .then(|| self.entries.extract_if(.., |entry| entry.database == database).collect());
-            self.suspended.insert(database, own.unwrap_or_default());
+        self.suspended.insert(database);
+        for head in self.heads_of(database).collect::<Vec<_>>() {
+            self.heads.remove(&head);
         }
     }
 
     /// Undoes [`ExpiryIndex::suspend`].
     pub(crate) fn resume(&mut self, database: u32) {
-        if let Some(mut own) = self.suspended.remove(&database) {
-            self.entries.append(&mut own);
+        if self.suspended.remove(&database) {
+            let heads: Vec<_> = self.heads_of(database).collect();
+            self.heads.extend(heads);
         }
     }
 
-    fn entries_of(&mut self, database: u32) -> &mut BTreeSet<ExpiryEntry> {
-        self.suspended.get_mut(&database).unwrap_or(&mut self.entries)
+    /// Changes the entries of a numbered database.
+    fn change<R>(&mut self, space: Space, change: impl FnOnce(&mut BTreeSet<ExpiryEntry>) -> R) -> R {
+        let entries = self.spaces.entry(space).or_default();
+        let old_ms = first_ms(entries);
+        let outcome = change(entries);
+        let new_ms = first_ms(entries);
+        if new_ms.is_none() {
+            self.spaces.remove(&space);
+        }
+        if old_ms != new_ms && !self.suspended.contains(&space.0) {
+            if let Some(old_ms) = old_ms {
+                self.heads.remove(&(old_ms, space));
+            }
+            self.heads.extend(new_ms.map(|new_ms| (new_ms, space)));
+        }
+        outcome
     }
 
     pub(crate) fn insert(&mut self, due: Due) {
+        tally::charge(ENTRY_WORK);
         let entry = ExpiryEntry::of(due, self.wait_ms);
-        if self.entries_of(due.database).insert(entry) {
-            *self.counts.entry((due.database, due.db_index)).or_default() += 1;
-        }
+        self.change((due.database, due.db_index), |entries| entries.insert(entry));
     }
 
     pub(crate) fn remove(&mut self, due: Due) {
+        tally::charge(ENTRY_WORK);
         let entry = ExpiryEntry::of(due, self.wait_ms);
-        if self.entries_of(due.database).remove(&entry)
-            && let Some(count) = self.counts.get_mut(&(due.database, due.db_index))
-        {
-            *count -= 1;
-        }
+        self.change((due.database, due.db_index), |entries| entries.remove(&entry));
+    }
+
+    /// Removes all entries of a numbered database, and returns them for lazy freeing.
+    pub(crate) fn clear(&mut self, database: u32, db_index: u8) -> BTreeSet<ExpiryEntry> {
+        self.change((database, db_index), mem::take)
+    }
+
+    /// Exchanges the entries of two numbered databases.
+    pub(crate) fn swap(&mut self, database: u32, one: u8, other: u8) {
+        let of_one = self.clear(database, one);
+        let of_other = self.change((database, other), |entries| mem::replace(entries, of_one));
+        self.change((database, one), |entries| *entries = of_other);
     }
 
     /// The time at which the first entry is to be reclaimed.
     pub(crate) fn next_ms(&self) -> Option<u64> {
-        self.entries.first().map(ExpiryEntry::at_ms)
+        self.heads.first().map(|(at_ms, _)| *at_ms)
     }
 
     /// Whether anything may have expired by `now_ms`. A `false` is certain.
     pub(crate) fn may_be_due(&self, now_ms: u64) -> bool {
-        let mut firsts = self.suspended.values().chain([&self.entries]).filter_map(BTreeSet::first);
-        firsts.any(|first| first.at_ms() <= now_ms + 2 * self.wait_ms)
+        let is_near = |at_ms: u64| at_ms <= now_ms + 2 * self.wait_ms;
+        self.next_ms().is_some_and(is_near)
+            || self.suspended.iter().any(|database| self.heads_of(*database).any(|(at_ms, _)| is_near(at_ms)))
     }
 
-    /// The entries that are ready to be reclaimed at `now_ms`, earliest first.
+    /// The entries that are ready to be reclaimed at `now_ms` and are not suspended, earliest first.
     pub(crate) fn due(&self, now_ms: u64) -> impl Iterator<Item = Due> {
-        let due = self.entries.iter().take_while(move |entry| entry.at_ms() <= now_ms);
-        due.map(|entry| entry.due(self.wait_ms))
-    }
-
-    /// How many entries there are, including suspended ones.
-    pub(crate) fn len(&self) -> usize {
-        self.suspended.values().chain([&self.entries]).map(BTreeSet::len).sum()
+        let mut heads = self.heads.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms).peekable();
+        // The numbered databases that the merge has reached, by the time of their next entry.
+        let mut begun = BinaryHeap::new();
+        let mut rests: Vec<Peekable<btree_set::Iter<'_, ExpiryEntry>>> = Vec::new();
+        std::iter::from_fn(move || {
+            let earliest = begun.peek().map(|Reverse((head, _))| *head);
+            let (space, at) = match heads.next_if(|head| earliest.is_none_or(|earliest| **head < earliest)) {
+                Some((_, space)) => {
+                    rests.push(self.spaces.get(space)?.iter().peekable());
+                    (*space, rests.len() - 1)
+                }
+                None => begun.pop().map(|Reverse(((_, space), at))| (space, at))?,
+            };
+            let entry = rests[at].next()?;
+            let next = rests[at].peek().filter(|next| next.at_ms <= now_ms);
+            begun.extend(next.map(|next| Reverse(((next.at_ms, space), at))));
+            Some(entry.due(space, self.wait_ms))
+        })
     }
 
     /// Bytes that the entries of one numbered database take.
     pub(crate) fn bytes_of(&self, database: u32, db_index: u8) -> usize {
-        self.counts.get(&(database, db_index)).map_or(0, |count| count * ENTRY_BYTES)
+        self.spaces.get(&(database, db_index)).map_or(0, |entries| entries.len() * ENTRY_BYTES)
     }
 
-    /// The entries that are not suspended, earliest first.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Due> {
-        self.entries.iter().map(|entry| entry.due(self.wait_ms))
+    /// All entries of a numbered database, beginning at the time that lies at the fraction `share` / 2^32 between its
+    /// first entry and its last.
+    pub(crate) fn around(&self, database: u32, db_index: u8, share: u32) -> impl Iterator<Item = Due> {
+        let space = (database, db_index);
+        let entries = self.spaces.get(&space).into_iter().flat_map(move |entries| {
+            let first = first_ms(entries).unwrap_or(0);
+            let span = entries.last().map_or(0, |entry| entry.at_ms) - first;
+            let at_ms = first + ((u128::from(span) * u128::from(share)) >> 32) as u64;
+            let from = ExpiryEntry { at_ms, slot: Slot::default(), hash: 0 };
+            entries.range(from..).chain(entries.range(..from))
+        });
+        entries.map(move |entry| entry.due(space, self.wait_ms))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn order(due: &Due) -> (u64, u32, u8, Slot, u32) {
+        (due.at_ms, due.database, due.db_index, due.place.slot, due.place.hash)
     }
 
-    /// The entries from the time on that lies at the fraction `share` / 2^32 between the first entry and the last.
-    pub(crate) fn iter_from_share(&self, share: u32) -> impl Iterator<Item = Due> {
-        let first = self.entries.first().map_or(0, ExpiryEntry::at_ms);
-        let span = self.entries.last().map_or(0, ExpiryEntry::at_ms) - first;
-        let at_ms = first + ((u128::from(span) * u128::from(share)) >> 32) as u64;
-        let from = ExpiryEntry {
-            at_high: (at_ms >> 32) as u32,
-            at_low: at_ms as u32,
-            database: 0,
-            db_index_and_slot: 0,
-            hash: 0,
-        };
-        self.entries.range(from..).map(|entry| entry.due(self.wait_ms))
-    }
-
-    /// Removes all entries of a numbered database. If the index has no others, this takes constant time and returns
-    /// the entries for lazy freeing.
-    pub(crate) fn clear(&mut self, database: u32, db_index: u8) -> BTreeSet<ExpiryEntry> {
-        let count = self.counts.remove(&(database, db_index)).unwrap_or(0);
-        let entries = self.entries_of(database);
-        if count == entries.len() {
-            return std::mem::take(entries);
+    proptest! {
+        /// The order decides which keys an entry reclaims, so it is the same in all formats.
+        #[test]
+        fn entries_are_due_in_the_order_of_one_sorted_set(
+            steps in prop::collection::vec((0..12_u8, 0..6_u64, 0..3_u32, 0..2_u8, 0..3_u16), 0..200),
+            now_ms in 0..7_u64,
+        ) {
+            let [mut index, _] = ExpiryIndex::of_each_kind();
+            let mut model: Vec<Due> = Vec::new();
+            let mut suspended = BTreeSet::new();
+            for (step, at_ms, database, db_index, slot) in steps {
+                let place = KeyLocation { slot: Slot::new(slot).unwrap(), hash: 1 };
+                let due = Due { at_ms, database, db_index, place };
+                match step {
+                    0 => {
+                        index.clear(database, db_index);
+                        model.retain(|due| (due.database, due.db_index) != (database, db_index));
+                    }
+                    1 => {
+                        index.swap(database, 0, 1);
+                        model.iter_mut().for_each(|due| due.db_index ^= u8::from(due.database == database));
+                    }
+                    2 if suspended.insert(database) => index.suspend(database),
+                    3 if suspended.remove(&database) => index.resume(database),
+                    4 | 5 => {
+                        index.remove(due);
+                        model.retain(|other| *other != due);
+                    }
+                    _ => {
+                        index.insert(due);
+                        model.push(due);
+                    }
+                }
+            }
+            prop_assert_eq!(index.may_be_due(now_ms), model.iter().any(|due| due.at_ms <= now_ms));
+            model.retain(|due| due.at_ms <= now_ms && !suspended.contains(&due.database));
+            model.sort_by_key(order);
+            model.dedup();
+            prop_assert_eq!(index.due(now_ms).collect::<Vec<_>>(), model);
         }
-        let cleared = |entry: &ExpiryEntry| {
-            entry.database == database && entry.db_index_and_slot >> 16 == u32::from(db_index)
-        };
-        entries.retain(|entry| !cleared(entry));
-        BTreeSet::new()
     }
 }

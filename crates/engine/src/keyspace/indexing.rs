@@ -1,6 +1,6 @@
 //! Keeps the expiry indexes consistent with the keys.
 
-use super::{Due, Dues, ExpiryIndex, KeyLocation, Keyspace, StoreContext, Table, dues};
+use super::{Due, Dues, StoreContext, Table, dues};
 
 impl StoreContext {
     /// Adds a record's expiry times to the indexes.
@@ -23,39 +23,11 @@ impl StoreContext {
         self.index(new, due);
     }
 
-    /// Removes all keys of a keyspace from the indexes: one by one, or in one pass over each index if they make up a
-    /// large share of the entries.
-    pub(super) fn forget_expiries(&mut self, database: u32, db_index: u8, keyspace: &Keyspace) {
-        let expiring = keyspace.expiring() + keyspace.expiring_parts;
-        if expiring == 0 {
-            return;
-        }
-        if expiring > self.expiries.iter().map(ExpiryIndex::len).sum::<usize>() / 8 {
-            let cleared = self.expiries.each_mut().map(|index| index.clear(database, db_index));
-            cleared.into_iter().for_each(|cleared| self.lazy_free.add_expiries(cleared));
-            return;
-        }
-        for (slot, table) in keyspace.tables() {
-            for (hash, record) in table.iter() {
-                for (index, at_ms) in self.expiries.iter_mut().zip(dues(record)) {
-                    if let Some(at_ms) = at_ms {
-                        index.remove(Due { at_ms, database, db_index, place: KeyLocation { slot, hash } });
-                    }
-                }
-            }
-        }
-    }
-
-    /// Adds all keys of a keyspace to the indexes.
-    pub(super) fn note_expiries(&mut self, database: u32, db_index: u8, keyspace: &Keyspace) {
-        if keyspace.expiring() + keyspace.expiring_parts == 0 {
-            return;
-        }
-        for (slot, table) in keyspace.tables() {
-            for (hash, record) in table.iter() {
-                let place = KeyLocation { slot, hash };
-                self.index(dues(record), |at_ms| Due { at_ms, database, db_index, place });
-            }
+    /// Removes all keys of a numbered database from the indexes.
+    pub(super) fn forget_expiries(&mut self, database: u32, db_index: u8) {
+        let cleared = self.expiries.each_mut().map(|index| index.clear(database, db_index));
+        for cleared in cleared.into_iter().filter(|cleared| !cleared.is_empty()) {
+            self.lazy_free.add_expiries(cleared);
         }
     }
 }

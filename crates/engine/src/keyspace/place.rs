@@ -20,6 +20,12 @@ pub(crate) struct Placing {
 }
 
 impl Placing {
+    /// Units of work to locate a key, which takes its checksum and its hash.
+    #[inline]
+    pub(crate) fn price(key: &[u8]) -> usize {
+        2 + key.len() / 4
+    }
+
     pub(crate) fn new(seed: u128) -> Placing {
         Placing { hasher: SipHasher13::new_with_keys(seed as u64, (seed >> 64) as u64) }
     }

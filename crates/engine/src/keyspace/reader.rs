@@ -15,11 +15,11 @@ use meridian_script::ScriptLog;
 use meridian_topology::{DatabaseId, Format, Slot, have_slot};
 
 use super::{
-    Access, Database, KeyLocation, Keyspace, OwnSettings, Position, Record, StoreContext, Table,
+    Access, Database, KeyLocation, Keyspace, OwnSettings, Placing, Position, Record, StoreContext, Table,
     prefetch_keys,
 };
 use crate::{
-    budget::Meter,
+    budget::{Meter, tally},
     effect::{Effect, EventClass, KeyAt, is_wanted},
     local::Local,
     random::Random,
@@ -61,6 +61,8 @@ const RANK_WALK_MAX: usize = 256;
 
 /// Maximum number of random draws when the drawn keys turn out to be expired or hidden.
 const RANDOM_TRIES: usize = 100;
+/// Units of work to find the slot of a random rank.
+const RANDOM_TRY: usize = 40;
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(
@@ -405,6 +407,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn random_key(&self) -> Option<&'a [u8]> {
         let keyspace = self.keyspace()?;
         for _ in 0..RANDOM_TRIES {
+            tally::charge(RANDOM_TRY);
             let rank = self.random.below(keyspace.keys() as u64) as usize;
             let (slot, rank) = keyspace.slot_of_rank(rank)?;
             let record = self.draw(keyspace.table(slot)?, rank)?;
@@ -429,7 +432,10 @@ impl<'a> Reader<'a> {
     fn position(&self, key: &[u8]) -> Option<(&'a Table, Position)> {
         let KeyLocation { slot, hash } = match self.expected {
             Some((expected, location)) if std::ptr::eq(expected, key) => location,
-            _ => self.shared.placing.of(key),
+            _ => {
+                tally::charge(Placing::price(key));
+                self.shared.placing.of(key)
+            }
         };
         let table = self.keyspace()?.table(slot)?;
         let position = table.locate(hash, key).ok()?;

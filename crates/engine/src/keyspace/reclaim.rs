@@ -12,6 +12,7 @@ use super::{
     prefetch::look_at,
 };
 use crate::{
+    budget::tally,
     changes::Recorder,
     effect::{Effect, EventClass, KeyAt},
     slot_move::Change,
@@ -155,7 +156,7 @@ fn drop_parts(
     let size = record.heap_size();
     let old = dues(record);
     if shared.changes.is_on() {
-        record_parts(&mut shared.changes, due.db_index, record, now_ms, parts_max);
+        tally::aside(|| record_parts(&mut shared.changes, due.db_index, record, now_ms, parts_max));
     }
     // A value whose parts have all expired is removed as a whole, which is cheap however many parts it has.
     let (parts, empty, expired) = if record.has_parts(now_ms) {

@@ -2,12 +2,13 @@
 //!
 //! Most keys are a blob: key, expiry and value in a single allocation of exactly their size, with the small metadata
 //! in the record itself. Strings and small collections are stored that way. Such a collection is rebuilt when it
-//! changes, and readers get a copy. A growing string, and every other collection, is an [`Object`]. The layout is
+//! changes, and readers get a copy. A large or growing string, and every other collection, is an [`Object`]. The layout is
 //! private to this module.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::{
+    budget::tally,
     local::{Footprint, Local},
     value::{Collection, CollectionRef, StringForm, StringValue, Value, ValueRef},
 };
@@ -63,6 +64,8 @@ const WIDE: u8 = 255;
 /// buffer.
 const GROWING_STRING_BYTES: usize = 256;
 
+/// A longer string is never a blob, because a new key or expiry would copy it.
+const BLOB_STRING_BYTES: usize = 16 << 10;
 /// A collection of up to this many bytes is stored in a blob, because copying it is cheap.
 const SMALL_BYTES: usize = 256;
 
@@ -70,6 +73,8 @@ const SMALL_BYTES: usize = 256;
 /// forth.
 const SMALL_AGAIN_BYTES: usize = 128;
 
+/// Units of work to copy one element of a collection.
+const COPY: usize = 15;
 /// A value of at least this many bytes is freed lazily, on another thread.
 const LARGE_BYTES: usize = 64 << 10;
 
@@ -153,6 +158,12 @@ fn blob(key: &[u8], expiry: Option<u64>, pieces: &[&[u8]]) -> Box<[u8]> {
     blob.into_boxed_slice()
 }
 
+#[cold]
+fn large_string(key: &[u8], value: &[u8], form: StringForm, expiry: Option<u64>) -> RecordBody {
+    let value = Value::Str(StringValue::new(value.to_vec(), form));
+    RecordBody::Object(Box::new(Object { key: key.into(), expiry_ms: expiry.unwrap_or(0), value }))
+}
+
 /// The first byte of a collection in a blob.
 fn tag(kind: u8, form: u8) -> u8 {
     kind << 4 | form
@@ -172,17 +183,23 @@ impl Record {
         Record { hash: Record::VACANT, meta: AtomicU32::new(0), body: RecordBody::Blob(Box::default()) }
     }
 
-    /// A string record in a single allocation.
+    /// A string record, in a single allocation unless it is large.
     pub(crate) fn string(key: &[u8], value: &[u8], form: StringForm, expiry: Option<u64>) -> Record {
         let mut record = Record::vacant();
-        record.set_blob(BlobShape::new(key, form.number(), expiry), blob(key, expiry, &[value]));
+        if value.len() > BLOB_STRING_BYTES {
+            record.body = large_string(key, value, form, expiry);
+        } else {
+            record.set_blob(BlobShape::new(key, form.number(), expiry), blob(key, expiry, &[value]));
+        }
         record
     }
 
     /// A record for any value. A string or a small collection takes a single allocation.
     pub(crate) fn new(key: &[u8], value: Value, expiry: Option<u64>) -> Record {
         match value {
-            Value::Str(string) => Record::string(key, string.bytes(), string.form(), expiry),
+            Value::Str(string) if string.bytes().len() <= BLOB_STRING_BYTES => {
+                Record::string(key, string.bytes(), string.form(), expiry)
+            }
             value => {
                 let mut record = Record::vacant();
                 if let Some((kind, form, bytes)) = value.small_parts()
@@ -431,9 +448,10 @@ impl Record {
         }
     }
 
-    /// Whether the record is large enough to be freed lazily.
+    /// Whether the record is large enough to be freed lazily. A string is one allocation, which is freed at once.
     pub(crate) fn is_large(&self, local: Local) -> bool {
-        matches!(&self.body, RecordBody::Object(object) if object.value.heap_size().bytes(local) >= LARGE_BYTES)
+        matches!(&self.body, RecordBody::Object(object)
+            if !matches!(object.value, Value::Str(_)) && object.value.heap_size().bytes(local) >= LARGE_BYTES)
     }
 
     /// A copy for the same position in a table, including its hash and access data.
@@ -441,7 +459,7 @@ impl Record {
         if self.hash == Record::VACANT {
             return Record::vacant();
         }
-        let mut copy = self.copied(self.key());
+        let mut copy = self.with_key(self.key());
         copy.set_hash(self.hash);
         copy.set_used(self.used());
         copy
@@ -492,7 +510,11 @@ impl Record {
             }
         }
         let key = self.key();
-        self.set_blob(BlobShape::new(key, form.number(), expiry), blob(key, expiry, &[value]));
+        if value.len() > BLOB_STRING_BYTES {
+            self.body = large_string(key, value, form, expiry);
+        } else {
+            self.set_blob(BlobShape::new(key, form.number(), expiry), blob(key, expiry, &[value]));
+        }
     }
 
     /// The same value under another key.
@@ -503,7 +525,7 @@ impl Record {
                 self
             }
             RecordBody::Blob(_) => {
-                let renamed = self.copied(key);
+                let renamed = self.with_key(key);
                 renamed.set_used(self.used());
                 renamed
             }
@@ -512,6 +534,14 @@ impl Record {
 
     /// A copy under another key, with its expiry.
     pub(crate) fn copied(&self, key: &[u8]) -> Record {
+        let amount = self.value().whole_amount();
+        tally::charge(amount.elements * COPY + tally::copying(amount.bytes));
+        tally::allocate(amount.bytes);
+        self.with_key(key)
+    }
+
+    /// Like [`Record::copied`], without a charge: whether it is needed depends on the replica's memory layout.
+    fn with_key(&self, key: &[u8]) -> Record {
         let expiry = self.expiry();
         match &self.body {
             RecordBody::Blob(bytes) => {
@@ -521,7 +551,9 @@ impl Record {
                 copy.set_blob(BlobShape::new(key, shape.form(), expiry), blob(key, expiry, &[value]));
                 copy
             }
-            RecordBody::Object(object) => Record::new(key, object.value.as_ref().into_value(), expiry),
+            RecordBody::Object(object) => {
+                Record::new(key, tally::aside(|| object.value.as_ref().into_value()).0, expiry)
+            }
         }
     }
 

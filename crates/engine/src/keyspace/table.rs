@@ -7,6 +7,7 @@
 use meridian_topology::CopyOnWrite;
 
 use super::{record::Record, segment::Segment};
+use crate::budget::tally;
 
 /// The keys of one slot, ordered by hash.
 #[derive(Debug)]
@@ -217,7 +218,7 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         self.iter_from(0)
     }
 
-    /// The keys whose hash is at least `hash`, in order.
+    /// The keys whose hash is at least `hash`, in order. Each is charged as it is visited.
     pub(crate) fn iter_from(&self, hash: u32) -> impl Iterator<Item = (u32, &Record)> {
         let (single, one, parts) = match self {
             Table::Single(record) => (Some(record), None, &[][..]),
@@ -228,7 +229,10 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         let one = one.into_iter().flat_map(move |segment| segment.iter_from(hash));
         let first = parts.first().into_iter().flat_map(move |part| part.iter_from(hash));
         let others = parts.iter().skip(1).flat_map(|part| part.iter());
-        single.chain(one).chain(first).chain(others).map(|record| (record.hash(), record))
+        single.chain(one).chain(first).chain(others).map(|record| {
+            tally::charge(3 + tally::copying(record.key().len()));
+            (record.hash(), record)
+        })
     }
 
     /// The keys with exactly this hash. There is rarely more than one.

@@ -1,7 +1,7 @@
 //! Provides a writing command's view of one numbered database.
 //!
 //! Every change goes through the writer, so that no handler can forget to update the indexes, counters, snapshots and
-//! effects. An expired key is reclaimed as soon as a command looks it up. Each change happens in this order: snapshots
+//! effects, or to end the time in which its command can be aborted. An expired key is reclaimed as soon as a command looks it up. Each change happens in this order: snapshots
 //! in progress copy the old contents, then the table changes, then the expiry index.
 
 mod changes;
@@ -16,12 +16,12 @@ use meridian_command::{EngineCommand, ReplyError, acl::ScriptReport};
 use meridian_topology::{DatabaseId, Feature, Format};
 
 use super::{
-    Access, Database, Due, Dues, Fill, KEYS, KeyLocation, Keyspace, OwnSettings, PARTS, Position, Reader,
-    Record, StoreContext, dues, reclaim::drop_due,
+    Access, Database, Due, Dues, Fill, KEYS, KeyLocation, Keyspace, OwnSettings, PARTS, Placing, Position,
+    Reader, Record, StoreContext, dues, reclaim::drop_due,
 };
 use crate::{
     archive::ArchiveOrder,
-    budget::Meter,
+    budget::{Meter, tally},
     chain::Chain,
     effect::{Effect, EventClass, KeyAt},
     idempotency::IdempotencyRecords,
@@ -33,6 +33,11 @@ use crate::{
     value::{Collection, StringForm, ValueRef, Variant, stream::Stream},
     verdict::Verdict,
 };
+
+/// The size of a keyspace without keys.
+const KEYSPACE_BYTES: usize = 2048;
+/// Units of work to reclaim an expired key or field, with its events and its change record.
+const RECLAIM: usize = 20;
 
 /// A key together with its location, which is computed once per command.
 #[derive(Clone, Copy, Debug)]
@@ -234,6 +239,7 @@ impl<'a> Writer<'a> {
 
     /// Computes a key's location.
     pub(crate) fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        tally::charge(Placing::price(bytes));
         Key { bytes, place: self.shared.placing.of(bytes) }
     }
 
@@ -278,6 +284,18 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Aborts the command unless it can afford the units of work that `price` gives for a key's collection. A handler
+    /// calls this before a change whose work does not follow from the number of its arguments.
+    pub(crate) fn afford<T: Collection>(&mut self, key: Key<'_>, price: impl FnOnce(&T) -> usize) {
+        if tally::is_abortable()
+            && self.exists(key)
+            && let Some(record) = self.database.stored(self.db_index, key.place, key.bytes)
+            && let Some(collection) = record.collection::<T>()
+        {
+            tally::afford(price(&collection));
+        }
+    }
+
     /// Changes a key's collection in place, and removes the key if it becomes empty. Returns `None` if there is no
     /// such key.
     ///
@@ -309,9 +327,11 @@ impl<'a> Writer<'a> {
         position: Position,
         change: impl FnOnce(&mut T, &EngineSettings) -> (R, bool),
     ) -> Result<R, ReplyError> {
-        if !self.used_at(key, position).is_some_and(Record::is::<T>) {
-            return Err(ReplyError::WRONG_TYPE);
-        }
+        let record = self.used_at(key, position).filter(|record| record.is::<T>());
+        let record = record.ok_or(ReplyError::WRONG_TYPE)?;
+        tally::afford_arguments(|| {
+            record.collection::<T>().map_or(0, |collection| collection.price_per_argument())
+        });
         self.before_write(key);
         let keyspace = self.database.keyspace_or_new(self.db_index);
         let Some(table) = keyspace.table_mut(key.place.slot) else { return Err(ReplyError::WRONG_TYPE) };
@@ -636,6 +656,7 @@ impl<'a> Writer<'a> {
 
     /// Drops all keys of the numbered database.
     pub(crate) fn flush(&mut self) {
+        tally::commit();
         self.record_flush(Some(self.db_index));
         let id = self.database.id;
         let db_index = self.db_index;
@@ -650,8 +671,12 @@ impl<'a> Writer<'a> {
             self.database.home.note(|| Change::Space { db_index });
             self.shared.chain.add_number(keyspace.keys() as u64);
         }
-        self.shared.touch_contents(id, db_index, &[&keyspace]);
-        self.shared.forget_expiries(id, db_index, &keyspace);
+        if keyspace.keys() > 0 {
+            // The next write makes a new keyspace, while this one is kept until the end of the entry.
+            tally::allocate(KEYSPACE_BYTES);
+            self.shared.touch_contents(id, db_index, &[&keyspace]);
+        }
+        self.shared.forget_expiries(id, db_index);
         if let Some(unneeded) = self.shared.walks.detach(id, db_index, keyspace) {
             self.shared.lazy_free.add_keyspace(unneeded);
         }
@@ -675,7 +700,9 @@ impl<'a> Writer<'a> {
                 [None, Some(at_ms)] => (PARTS, self.due(key.place, at_ms)),
                 [None, None] => return Ok(position),
             };
-            drop_due(self.database, self.shared, kind, due, self.time_ms, usize::MAX);
+            let (reclaimed, units) =
+                tally::aside(|| drop_due(self.database, self.shared, kind, due, self.time_ms, usize::MAX));
+            tally::charge_unavoidable(units + reclaimed * RECLAIM);
         }
     }
 
@@ -691,7 +718,10 @@ impl<'a> Writer<'a> {
     #[inline]
     fn before_write(&mut self, key: Key<'_>) {
         if self.is_recording() {
-            self.shared.changes.before_write(self.database, self.meter, self.db_index, key.place, key.bytes);
+            let db_index = self.db_index;
+            self.recording(|changes, database, meter| {
+                changes.before_write(database, meter, db_index, key.place, key.bytes);
+            });
         }
         self.before_recorded_write(key);
     }
@@ -699,6 +729,7 @@ impl<'a> Writer<'a> {
     /// Runs before a change whose change record is provided for. Notes the change in a slot move's change log and in
     /// the rolling hash, and lets snapshots in progress copy the old value if they still need it.
     fn before_recorded_write(&mut self, key: Key<'_>) {
+        tally::commit();
         let db_index = self.db_index;
         self.database.home.note(|| Change::of(db_index, key.place));
         self.shared.chain.add_change(db_index, key.place);
@@ -744,6 +775,7 @@ impl<'a> Writer<'a> {
     /// Records a change outside a key's value: to a stream's consumer groups, or to the ids that it assigns. Clients
     /// blocked on the key are retried, but for WATCH and client-side caches the key is unchanged.
     pub(crate) fn changed_beside(&mut self, key: Key<'_>) {
+        tally::commit();
         self.shared.changed = true;
         self.shared.key_watch.waiters.touched(self.database.id, self.db_index, key.bytes);
     }

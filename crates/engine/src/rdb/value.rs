@@ -9,11 +9,12 @@ use super::{
     PlainStream, stream::PlainEntry,
 };
 use crate::{
+    budget::tally,
     keyspace::{Key, Writer},
     settings::EngineSettings,
     value::{
-        Collection, End, FieldExpiry, Hash, List, Set, SortedSet, StringForm, StringValue, Value, ValueRef,
-        Variant,
+        Amount, Collection, End, FieldExpiry, Hash, List, Set, SortedSet, StringForm, StringValue, Value,
+        ValueRef, Variant,
         array::{Array, INDEX_MAX},
         json::{DEPTH_MAX, Document},
         stream::{ConsumerGroup, NewId, NodeLimits, Owner, Pending, Producers, Stream, StreamId},
@@ -29,8 +30,20 @@ pub(crate) enum NotRestored {
     Corrupt,
 }
 
+/// Units of work to convert a value of this amount to its plain form, and to write that as a payload.
+pub(crate) fn price_of_encoding(value: &ValueRef<'_>, amount: Amount) -> usize {
+    // The fields of a stream's entries do not count as elements, but are encoded one by one.
+    match value {
+        ValueRef::Stream(_) => amount.elements * 25 + amount.bytes,
+        _ => amount.elements * 20 + amount.bytes / 8,
+    }
+}
+
 /// Converts a value to its plain form, omitting expired hash fields.
 pub(crate) fn plain(value: ValueRef<'_>, now_ms: u64) -> Plain {
+    let amount = value.whole_amount();
+    tally::charge(price_of_encoding(&value, amount));
+    tally::allocate(amount.bytes);
     match value {
         ValueRef::Str { bytes, .. } => Plain::Text(bytes.to_vec()),
         ValueRef::List(list) => {

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::Walk;
-use crate::keyspace::{KeyLocation, Keyspace, Table};
+use crate::{
+    budget::tally,
+    keyspace::{KeyLocation, Keyspace, Table},
+};
 
 /// The number that identifies the snapshot of the whole shard.
 pub(crate) const WHOLE: u64 = 0;
@@ -54,7 +57,7 @@ impl Walks {
         table: Option<&Table>,
     ) {
         self.in_flight.retain(|_, walk| {
-            walk.before_write(database, db_index, place, table);
+            tally::aside(|| walk.before_write(database, db_index, place, table));
             !walk.is_over_limit()
         });
     }

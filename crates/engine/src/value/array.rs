@@ -18,6 +18,7 @@ use slice::Slice;
 
 use super::{Collection, Item};
 use crate::{
+    budget::tally,
     local::Footprint,
     settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
@@ -30,6 +31,9 @@ pub(crate) const SLICE: u64 = 4096;
 const SLICE_END: u16 = SLICE as u16 - 1;
 /// The highest valid index. With a higher one, the array's length would overflow a `u64`.
 pub(crate) const INDEX_MAX: u64 = u64::MAX - 1;
+
+/// Units of work to find or change one element, besides copying it.
+const CELL: usize = 10;
 
 /// A sparse array of strings.
 #[derive(Clone, Debug, Default)]
@@ -95,6 +99,7 @@ impl Array {
     }
 
     pub(crate) fn get(&self, index: u64) -> Option<Item<'_>> {
+        tally::charge(CELL / 2);
         let (id, offset) = place(index);
         self.slices.get(&id)?.get(offset)
     }
@@ -106,7 +111,11 @@ impl Array {
         self.slices.range(from..=to).flat_map(move |(id, slice)| {
             let start = if *id == from { start } else { 0 };
             let end = if *id == to { end } else { SLICE_END };
-            slice.range(start..=end).map(move |(offset, item)| (id * SLICE + u64::from(offset), item))
+            tally::charge(CELL / 2);
+            slice.range(start..=end).map(move |(offset, item)| {
+                tally::charge(2 + if let Item::Text(text) = item { tally::copying(text.len()) } else { 0 });
+                (id * SLICE + u64::from(offset), item)
+            })
         })
     }
 
@@ -116,6 +125,8 @@ impl Array {
         let (id, offset) = place(index);
         self.slices.entry(id).or_default();
         let is_new = self.change(id, |slice| slice.set(offset, text)).unwrap_or(false);
+        tally::charge(tally::copying(text.len()));
+        tally::allocate(if is_new { CELL + text.len() } else { 0 });
         self.count += u64::from(is_new);
         is_new
     }
@@ -143,8 +154,15 @@ impl Array {
         removed
     }
 
+    /// Estimates the units of work of [`Array::remove_range`].
+    pub(crate) fn price_of_removing(&self, first: u64, last: u64) -> usize {
+        let slices = self.slices.range(place(first).0..=place(last).0).inspect(|_| tally::charge(1));
+        slices.map(|(_, slice)| CELL + slice.price_of_pass()).sum()
+    }
+
     /// Applies `change` to a slice if it exists, updates the cached sizes, and drops the slice if it becomes empty.
     fn change<R>(&mut self, id: u64, change: impl FnOnce(&mut Slice) -> R) -> Option<R> {
+        tally::charge(CELL);
         let slice = self.slices.get_mut(&id)?;
         self.cell_bytes -= slice.cell_bytes();
         self.text_bytes -= slice.text_bytes();
@@ -166,6 +184,10 @@ impl Collection for Box<Array> {
 
     fn is_empty(&self) -> bool {
         self.count == 0
+    }
+
+    fn price_per_argument(&self) -> usize {
+        CELL
     }
 
     fn heap_size(&self) -> Footprint {

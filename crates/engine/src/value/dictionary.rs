@@ -6,7 +6,9 @@
 
 use siphasher::sip::SipHasher13;
 
+use super::Amount;
 use crate::{
+    budget::tally,
     keyspace::{Record, Table},
     local::Footprint,
     random::Random,
@@ -40,6 +42,12 @@ const RANGE_BITS: u32 = 4;
 /// practice.
 const DRAWS_MAX: usize = 10_000;
 
+/// Units of work to find an entry, and in addition to insert or remove it.
+const LOOKUP: usize = 10;
+const CHANGE: usize = 12;
+/// Units of work to pick an entry at random.
+pub(super) const DRAW: usize = 35;
+
 /// The value of an entry.
 pub(crate) fn text(record: &Record) -> &[u8] {
     match record.value() {
@@ -54,6 +62,7 @@ impl Dictionary {
     }
 
     fn hash(&self, key: &[u8]) -> u32 {
+        tally::charge(LOOKUP + tally::hashing(key.len()));
         let hash = SipHasher13::new_with_keys(self.seed, 0x636f_6c6c_6563_7469).hash(key);
         ((hash >> 32) as u32).max(1)
     }
@@ -84,6 +93,7 @@ impl Dictionary {
     /// Sets the value and expiry of a key, and returns whether the key is new.
     pub(crate) fn set(&mut self, key: &[u8], value: &[u8], expiry: Option<u64>) -> bool {
         let hash = self.hash(key);
+        tally::charge(CHANGE + tally::copying(key.len() + value.len()));
         match self.table.locate(hash, key) {
             Ok(position) => {
                 let record = self.table.at_mut(position);
@@ -94,6 +104,7 @@ impl Dictionary {
                 false
             }
             Err(position) => {
+                tally::allocate(Amount { elements: 1, bytes: key.len() + value.len() }.stored_bytes());
                 let mut record = Record::string(key, value, StringForm::Auto, expiry);
                 record.set_hash(hash);
                 self.text_bytes += key.len() + value.len();
@@ -106,6 +117,7 @@ impl Dictionary {
 
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Record> {
         let position = self.table.locate(self.hash(key), key).ok()?;
+        tally::charge(CHANGE);
         let record = self.table.remove(position);
         self.text_bytes -= key.len() + text(&record).len();
         self.record_bytes -= record.heap_size();
@@ -139,6 +151,12 @@ impl Dictionary {
     /// rejection sampling picks one of equally sized hash ranges, and accepts it with a probability proportional to
     /// its entry count.
     pub(crate) fn random(&self, random: &Random) -> Option<&Record> {
+        let (record, _) = tally::aside(|| self.draw(random));
+        tally::charge(DRAW + tally::copying(record.map_or(0, |record| record.key().len())));
+        record
+    }
+
+    fn draw(&self, random: &Random) -> Option<&Record> {
         let length = self.len();
         if length <= RANK_MAX {
             let rank = random.below((length as u64).max(1));

@@ -16,6 +16,7 @@ use super::{
     packed::{Formed, Items, Text},
 };
 use crate::{
+    budget::tally,
     local::Footprint,
     random::Random,
     settings::EngineSettings,
@@ -104,6 +105,13 @@ impl Collection for Hash {
             Hash::Packed(packed) => packed.is_empty(),
             Hash::Expiring(expiring) => expiring.is_empty(),
             Hash::Table(table) => table.fields.is_empty(),
+        }
+    }
+
+    fn price_per_argument(&self) -> usize {
+        match self {
+            Hash::Table(_) => 16,
+            _ => self.len(0) / 2,
         }
     }
 
@@ -225,10 +233,11 @@ impl Hash {
     /// The number of fields that have not expired at `at_ms`.
     pub(crate) fn len(&self, at_ms: u64) -> usize {
         match self {
-            Hash::Packed(packed) => packed.count() / STEP,
+            Hash::Packed(packed) => packed.charged_count() / STEP,
             Hash::Expiring(expiring) => expiring.stored() - expiring.due(at_ms),
             Hash::Table(table) => {
-                table.fields.len() - table.due.iter().take_while(|(expiry, _)| *expiry <= at_ms).count()
+                let expired = table.due.iter().take_while(|(expiry, _)| *expiry <= at_ms);
+                table.fields.len() - expired.inspect(|_| tally::charge(1)).count()
             }
         }
     }
@@ -247,7 +256,7 @@ impl Hash {
 
     /// The fields that have not expired at `at_ms`, in an order that is the same on all replicas.
     pub(crate) fn fields(&self, at_ms: u64) -> impl Iterator<Item = Field<'_>> {
-        self.all().filter(move |field| field.is_visible(at_ms))
+        self.all().inspect(|_| tally::charge(1)).filter(move |field| field.is_visible(at_ms))
     }
 
     /// The names of the fields that have expired at `at_ms`, in the order in which they are reclaimed.
@@ -294,10 +303,13 @@ impl Hash {
         let stored = match self {
             Hash::Packed(packed) => match packed.items().search(&Formed::new(name), STEP) {
                 Ok(position) => {
+                    packed.charge_change();
                     packed.splice(position, STEP, [name, value]);
                     return false;
                 }
                 Err(others) => {
+                    packed.charge_change();
+                    tally::allocate(name.len() + value.len());
                     packed.extend([name, value]);
                     others + 1
                 }
@@ -316,6 +328,13 @@ impl Hash {
         true
     }
 
+    /// Chooses the encoding for `more` fields that are about to be set, as Redis does before it sets them.
+    pub(crate) fn expect(&mut self, more: usize, settings: &EngineSettings) {
+        if more as i64 > settings.hash_max_listpack_entries {
+            self.become_table(settings);
+        }
+    }
+
     /// Sets or clears the expiry of an existing field.
     pub(crate) fn set_expiry(&mut self, name: &[u8], expiry: Option<u64>, settings: &EngineSettings) {
         let Some(field) = self.stored_field(name) else { return };
@@ -330,6 +349,7 @@ impl Hash {
             Hash::Packed(packed) => {
                 let found = packed.items().find(&Formed::new(name), STEP);
                 if let Some(position) = found {
+                    packed.charge_change();
                     packed.remove(position, STEP);
                 }
                 found.is_some()
@@ -338,6 +358,7 @@ impl Hash {
             Hash::Table(table) => match table.fields.remove(name) {
                 Some(record) => {
                     if let Some(at_ms) = record.expiry() {
+                        tally::charge(price_of_due(name));
                         table.due.remove(&(at_ms, name.into()));
                     }
                     true
@@ -393,6 +414,11 @@ impl Hash {
     }
 }
 
+/// Units of work to change a field's entry in the expiry index.
+fn price_of_due(name: &[u8]) -> usize {
+    20 + tally::hashing(name.len())
+}
+
 fn of_record(record: &crate::keyspace::Record) -> Field<'_> {
     Field { name: Text::Borrowed(record.key()), value: Text::Borrowed(text(record)), expiry: record.expiry() }
 }
@@ -408,6 +434,8 @@ impl Fields {
         let old = self.fields.get(name).and_then(|record| record.expiry());
         let new = expiry.after(old);
         if old != new {
+            tally::charge(price_of_due(name));
+            tally::allocate(if old.is_none() { DUE_BYTES + name.len() } else { 0 });
             if let Some(at_ms) = old {
                 self.due.remove(&(at_ms, name.into()));
             }

@@ -10,6 +10,7 @@ mod estimate;
 mod hash;
 mod sparse;
 
+use crate::budget::tally;
 use estimate::estimate;
 
 /// The number of registers.
@@ -29,6 +30,9 @@ pub(crate) const COUNT_AT: usize = 8;
 
 /// The flag in the header's last byte that marks the cached count as stale.
 const STALE: u8 = 0x80;
+
+/// Units of work for a pass over all registers.
+const PASS: usize = 3000;
 
 /// The reason why a string is not a valid HyperLogLog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +111,7 @@ pub(crate) fn count(bytes: &[u8]) -> Result<u64, Fault> {
 
 /// Iterates over the runs of a sparse HyperLogLog.
 pub(crate) fn runs(bytes: &[u8]) -> impl Iterator<Item = sparse::RegisterRun> {
-    sparse::runs(&bytes[HEADER_BYTES..])
+    sparse::runs(&bytes[HEADER_BYTES..]).inspect(|_| tally::charge(10))
 }
 
 /// The unpacked registers of the union of one or more HyperLogLogs: the maximum of each register.
@@ -123,6 +127,7 @@ impl Default for Registers {
 impl Registers {
     /// Merges in the registers of the HyperLogLog in `bytes`, and returns its encoding.
     pub(crate) fn merge(&mut self, bytes: &[u8]) -> Result<Encoding, Fault> {
+        tally::charge(PASS);
         let encoding = encoding(bytes)?;
         match encoding {
             Encoding::Dense => {
@@ -137,6 +142,7 @@ impl Registers {
 
     /// Estimates the number of distinct elements in the union.
     pub(crate) fn count(&self) -> u64 {
+        tally::charge(PASS / 4);
         estimate(&self.0)
     }
 
@@ -166,6 +172,7 @@ impl HyperLogLog {
 
     /// Copies a stored HyperLogLog, after checking its header.
     pub(crate) fn read(bytes: &[u8], sparse_bytes_max: usize) -> Result<HyperLogLog, Fault> {
+        tally::charge(tally::copying(bytes.len()));
         Ok(HyperLogLog { encoding: encoding(bytes)?, bytes: bytes.to_vec(), sparse_bytes_max })
     }
 
@@ -188,6 +195,7 @@ impl HyperLogLog {
 
     /// Raises each register to at least its value in `registers`.
     pub(crate) fn merge(&mut self, registers: &Registers) -> Result<(), Fault> {
+        tally::charge(PASS);
         for (index, value) in registers.iter().enumerate().filter(|(_, value)| *value > 0) {
             self.raise(index, value)?;
         }
@@ -198,6 +206,7 @@ impl HyperLogLog {
     /// Converts to the dense encoding.
     pub(crate) fn make_dense(&mut self) -> Result<(), Fault> {
         if self.encoding == Encoding::Sparse {
+            tally::charge(PASS);
             let mut registers = Registers::default();
             registers.merge(&self.bytes)?;
             self.bytes.truncate(HEADER_BYTES);

@@ -1,6 +1,9 @@
 //! The `intset` encoding of sets: sorted integers, each stored in as many bytes as the widest one needs.
 
-use crate::snapshot::{CorruptSnapshot, Input, put_varint};
+use crate::{
+    budget::tally,
+    snapshot::{CorruptSnapshot, Input, put_varint},
+};
 
 /// A sorted set of integers of equal width.
 ///
@@ -73,6 +76,7 @@ impl IntSet {
 
     /// Finds the index of a number, or its insertion point if it is absent.
     fn search(&self, number: i64) -> Result<usize, usize> {
+        tally::charge(6);
         let mut low = 0;
         let mut high = self.len();
         while low < high {
@@ -93,6 +97,8 @@ impl IntSet {
     /// Inserts a number, and returns whether it is new.
     pub(crate) fn insert(&mut self, number: i64) -> bool {
         let Err(index) = self.search(number) else { return false };
+        self.charge_change();
+        tally::allocate(size_of::<i64>());
         let width = width_of(number).max(self.width() as u8);
         let mut bytes = if self.is_empty() || usize::from(width) > self.width() {
             IntSet::build(&self.iter().collect::<Vec<i64>>(), width)
@@ -110,9 +116,15 @@ impl IntSet {
         true
     }
 
+    /// Charges by the count, because the width can be larger than the numbers need, but not after a snapshot.
+    fn charge_change(&self) {
+        tally::charge(5 + tally::copying(self.len() * size_of::<i64>()));
+    }
+
     /// Removes a number, and returns whether it was present.
     pub(crate) fn remove(&mut self, number: i64) -> bool {
         let Ok(index) = self.search(number) else { return false };
+        self.charge_change();
         let width = self.width();
         let mut bytes = std::mem::take(&mut self.bytes).into_vec();
         let at = 1 + index * width;

@@ -6,7 +6,7 @@
 //! [`Document`].
 
 use super::Amount;
-use crate::local::Footprint;
+use crate::{budget::tally, local::Footprint};
 
 mod document;
 mod number;
@@ -102,6 +102,7 @@ impl Json {
 
     /// Bytes on the heap.
     pub(super) fn heap_size(&self) -> usize {
+        tally::charge(1);
         let inner: usize = match self {
             Json::Array(elements) => elements.iter().map(Json::heap_size).sum(),
             Json::Object(object) => object.iter().map(|member| member.value.heap_size()).sum(),
@@ -128,6 +129,7 @@ impl Json {
     /// The logical size: the number of values, and 16 bytes per value plus the lengths of strings and member names.
     /// Traverses the whole tree.
     pub(crate) fn amount(&self) -> Amount {
+        tally::charge(1);
         let own = |bytes: usize| Amount { elements: 1, bytes: size_of::<u128>() + bytes };
         let add = |sum: Amount, (name, value): (usize, &Json)| {
             let inner = value.amount();

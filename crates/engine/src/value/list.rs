@@ -9,10 +9,11 @@ mod chain;
 
 use std::ops::Range;
 
-use chain::Chain;
+use chain::{Chain, NODE_BYTES_MAX};
 
 use super::{Collection, Item, Packed};
 use crate::{
+    budget::tally,
     local::Footprint,
     settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
@@ -49,6 +50,11 @@ const COUNTED_BYTES_MAX: usize = 8192;
 /// The bytes of a Redis listpack's header and terminator.
 const LISTPACK_FRAME: usize = 7;
 
+/// Units of work to add an element at either end, besides copying it.
+const PUSH: usize = 8;
+/// A list of more elements than this is a chain on every replica.
+const SHORT_LEN_MAX: usize = 2 * SHORT_BYTES_MAX;
+
 impl Default for List {
     fn default() -> List {
         List(ListBody::Short(Packed::default()))
@@ -69,8 +75,36 @@ impl List {
         }
     }
 
+    /// The average bytes of an element, in a list that is long enough to know them without a walk.
+    fn average_bytes(&self) -> usize {
+        match &self.0 {
+            ListBody::Long(chain) if chain.len() > SHORT_LEN_MAX => chain.entry_bytes() / chain.len(),
+            _ => 1,
+        }
+    }
+
+    /// Charges for finding the position of an index: in the chain from its nearer end, and then within a node. Nodes
+    /// differ between replicas, so their number is estimated from the elements.
+    fn charge_seek(&self, index: usize) {
+        if index == 0 {
+            return;
+        }
+        let per_node = (NODE_BYTES_MAX / self.average_bytes()).max(1);
+        let distance = match &self.0 {
+            ListBody::Long(chain) => index.min(chain.len().saturating_sub(index)),
+            ListBody::Short(_) => 0,
+        };
+        tally::charge(distance / per_node / 2 + index.min(per_node) / 4);
+    }
+
+    /// Estimates the units of work to walk or remove `count` elements.
+    pub(crate) fn price_of(&self, count: usize) -> usize {
+        count.min(self.len()).saturating_mul(2 + tally::copying(self.average_bytes()))
+    }
+
     /// The element at an index.
     pub(crate) fn get(&self, index: usize) -> Option<Item<'_>> {
+        self.charge_seek(index);
         match &self.0 {
             ListBody::Short(packed) => packed.items().nth(index),
             ListBody::Long(chain) => chain.get(index),
@@ -91,6 +125,8 @@ impl List {
         range: Range<usize>,
         mut find: impl FnMut(usize, Item<'a>) -> Option<R>,
     ) -> Option<R> {
+        self.charge_seek(range.start);
+        let mut find = |index, item| find(index, visited(item));
         match &self.0 {
             ListBody::Short(packed) => {
                 let indexed = packed.items().enumerate().take(range.end).skip(range.start);
@@ -106,6 +142,8 @@ impl List {
         &'a self,
         mut find: impl FnMut(usize, Item<'a>) -> Option<R>,
     ) -> Option<R> {
+        self.charge_seek(self.len());
+        let mut find = |index, item| find(index, visited(item));
         match &self.0 {
             ListBody::Short(packed) => {
                 let items: Vec<Item<'a>> = packed.items().collect();
@@ -150,6 +188,8 @@ impl List {
     }
 
     pub(crate) fn push(&mut self, end: End, text: &[u8]) {
+        tally::charge(PUSH + tally::copying(text.len()));
+        tally::allocate(text.len());
         if let ListBody::Short(packed) = &mut self.0
             && packed.bytes().len() + text.len() <= SHORT_BYTES_MAX
         {
@@ -175,8 +215,15 @@ impl List {
         self.remove(range);
     }
 
+    /// Charges for writing `text` at an index, which may split a node and move the nodes behind it.
+    fn charge_change(&self, index: usize, text: &[u8]) {
+        self.charge_seek(index);
+        tally::charge(4 * PUSH + tally::copying(text.len()));
+    }
+
     /// Replaces the element at `index`, which must exist.
     pub(crate) fn set(&mut self, index: usize, text: &[u8]) {
+        self.charge_change(index, text);
         match &mut self.0 {
             ListBody::Short(packed) => {
                 let position = packed.position(index);
@@ -191,6 +238,8 @@ impl List {
 
     /// Inserts an element before the one at `index`, or appends it if `index` is the length.
     pub(crate) fn insert(&mut self, index: usize, text: &[u8]) {
+        self.charge_change(index, text);
+        tally::allocate(text.len());
         match &mut self.0 {
             ListBody::Short(packed) => {
                 let position = packed.position(index);
@@ -205,6 +254,8 @@ impl List {
 
     /// Removes a range of elements, which must be within bounds.
     pub(crate) fn remove(&mut self, range: Range<usize>) {
+        self.charge_seek(range.start);
+        tally::charge(PUSH + self.price_of(range.len()) / 2);
         match &mut self.0 {
             ListBody::Short(packed) => {
                 let position = packed.position(range.start);
@@ -230,12 +281,13 @@ impl List {
             self.find_map_back(&mut note);
             found.reverse();
         }
+        tally::charge(found.len());
         match &mut self.0 {
             ListBody::Short(packed) => {
-                for index in found.iter().rev() {
-                    let position = packed.position(*index);
-                    packed.remove(position, 1);
-                }
+                let mut at = 0..;
+                packed.retain(|items| {
+                    items.next().and(at.next()).is_some_and(|at| found.binary_search(&at).is_err())
+                });
             }
             ListBody::Long(chain) => chain.remove_all(&found),
         }
@@ -277,6 +329,12 @@ impl List {
             ListBody::Short(_) => unreachable!("it was just made long"),
         }
     }
+}
+
+/// Charges for an element that a walk has reached.
+fn visited(item: Item<'_>) -> Item<'_> {
+    tally::charge(1 + if let Item::Text(text) = item { tally::copying(text.len()) } else { 0 });
+    item
 }
 
 /// The limits that `list-max-listpack-size` imposes.
@@ -335,6 +393,10 @@ impl Collection for List {
             ListBody::Short(packed) => packed.is_empty(),
             ListBody::Long(chain) => chain.len() == 0,
         }
+    }
+
+    fn price_per_argument(&self) -> usize {
+        PUSH
     }
 
     fn heap_size(&self) -> Footprint {

@@ -8,13 +8,18 @@
 //! ```
 //!
 //! A position is the byte offset of an entry. A change invalidates all later positions.
+//!
+//! Only a search charges for its work. Lists use the other operations too, and their layout differs between replicas.
 
 use std::ops::{Deref, Range};
 
 use meridian_command::number::parse_i64;
 use smallvec::SmallVec;
 
-use crate::snapshot::{CorruptSnapshot, Input, put_bytes};
+use crate::{
+    budget::tally,
+    snapshot::{CorruptSnapshot, Input, put_bytes},
+};
 
 /// The longest string whose length is stored in one byte.
 const SHORT_MAX: usize = 0x7F;
@@ -209,16 +214,19 @@ impl<'a> Items<'a> {
     /// Like [`Items::find`], but returns the number of entries compared if there is no match.
     #[inline]
     pub(crate) fn search(&mut self, formed: &Formed, step: usize) -> Result<usize, usize> {
+        let price = |count: usize| 2 + count * step / 4 + tally::copying(formed.0.len());
         let mut count = 0;
         while let Some(size) = self.bytes.get(self.at..).and_then(size) {
             let at = self.at;
             self.at += size;
             if size == formed.0.len() && equal(&self.bytes[at..self.at], &formed.0) {
+                tally::charge(price(count));
                 return Ok(at);
             }
             self.pass(step - 1);
             count += 1;
         }
+        tally::charge(price(count));
         Err(count)
     }
 }
@@ -263,6 +271,18 @@ impl Packed {
             count += 1;
         }
         count
+    }
+
+    /// Like [`Packed::count`], and charges for it.
+    pub(super) fn charged_count(&self) -> usize {
+        let count = self.count();
+        tally::charge(count / 4);
+        count
+    }
+
+    /// Charges for a change, which moves the bytes to a new allocation.
+    pub(super) fn charge_change(&self) {
+        tally::charge(5 + tally::copying(self.bytes.len()));
     }
 
     /// All entries in order.

@@ -7,11 +7,12 @@ use meridian_command::number::parse_i64;
 
 use super::{
     Collection, Packed,
-    dictionary::Dictionary,
+    dictionary::{DRAW, Dictionary},
     intset::IntSet,
     packed::{Formed, Item, Items, Text},
 };
 use crate::{
+    budget::tally,
     local::Footprint,
     random::Random,
     settings::EngineSettings,
@@ -52,6 +53,13 @@ impl Collection for Set {
             Set::Integers(integers) => integers.is_empty(),
             Set::Packed(packed) => packed.is_empty(),
             Set::Table(table) => table.is_empty(),
+        }
+    }
+
+    fn price_per_argument(&self) -> usize {
+        match self {
+            Set::Packed(_) => 10 + self.len() / 4,
+            _ => 22,
         }
     }
 
@@ -126,6 +134,7 @@ impl<'a> Iterator for SetMembers<'a> {
     type Item = Text<'a>;
 
     fn next(&mut self) -> Option<Text<'a>> {
+        tally::charge(if matches!(self, SetMembers::Table(_)) { 0 } else { 2 });
         match self {
             SetMembers::Integers(integers, index) => {
                 *index += 1;
@@ -146,7 +155,7 @@ impl Set {
     pub(crate) fn len(&self) -> usize {
         match self {
             Set::Integers(integers) => integers.len(),
-            Set::Packed(packed) => packed.count(),
+            Set::Packed(packed) => packed.charged_count(),
             Set::Table(table) => table.len(),
         }
     }
@@ -202,6 +211,7 @@ impl Set {
                     }
                     return added;
                 }
+                tally::charge(2 * integers.len());
                 let longest = integers.iter().map(|number| Item::Integer(number).text().len()).max();
                 let longest = longest.unwrap_or(0).max(member.len());
                 if (integers.len() as i64) < settings.set_max_listpack_entries
@@ -218,6 +228,8 @@ impl Set {
                 if (others as i64) < settings.set_max_listpack_entries
                     && member.len() as i64 <= settings.set_max_listpack_value
                 {
+                    packed.charge_change();
+                    tally::allocate(member.len());
                     packed.push(member);
                     return true;
                 }
@@ -247,6 +259,7 @@ impl Set {
             Set::Integers(integers) => parse_i64(member).is_some_and(|number| integers.remove(number)),
             Set::Packed(packed) => match packed.items().find(&Formed::new(member), 1) {
                 Some(position) => {
+                    packed.charge_change();
                     packed.remove(position, 1);
                     true
                 }
@@ -254,6 +267,12 @@ impl Set {
             },
             Set::Table(table) => table.remove(member).is_some(),
         }
+    }
+
+    /// Estimates the units of work to pick and remove `count` members.
+    pub(crate) fn price_of_popping(&self, count: usize) -> usize {
+        let Amount { elements, bytes } = self.amount();
+        count.min(elements) * (DRAW + self.price_per_argument() + tally::hashing(bytes / elements.max(1)))
     }
 
     /// Picks a member uniformly at random. Returns `None` only if the set is empty.
@@ -264,7 +283,7 @@ impl Set {
                 integers.get(index as usize).map(|number| Item::Integer(number).text())
             }
             Set::Packed(packed) => {
-                let index = random.below((packed.count() as u64).max(1));
+                let index = random.below((packed.charged_count() as u64).max(1));
                 packed.items().nth(index as usize).map(Item::text)
             }
             Set::Table(table) => table.random(random).map(|record| Text::Borrowed(record.key())),

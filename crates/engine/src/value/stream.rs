@@ -5,6 +5,7 @@
 //! state and match those of Redis. The nodes form a queue ordered by id, because entries are appended at the back and
 //! mostly removed from the front.
 
+mod claimable;
 mod codec;
 mod group;
 mod id;
@@ -28,6 +29,7 @@ pub(crate) use trim::{References, Removal, Trim, TrimBy};
 
 use super::Collection;
 use crate::{
+    budget::tally,
     local::Footprint,
     settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input},
@@ -42,6 +44,9 @@ const COUNTED_NODES_MAX: usize = 1024;
 
 /// The length in bytes of an id as a key of Redis' radix tree.
 const KEY_BYTES: usize = 16;
+
+/// Estimated bytes of a group without consumers, besides its name.
+const GROUP_BYTES: usize = 200;
 
 /// The limits at which a new node is started; 0 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,6 +154,8 @@ impl Stream {
             return Err(NotAdded::TooLarge);
         }
         let size = size_of_pairs(pairs);
+        tally::charge(10 + 4 * pairs.len() + tally::copying(size));
+        tally::allocate(size);
         match self.nodes.back_mut() {
             Some(node) if !is_full(node, size, limits) => {
                 let before = node.heap_size();
@@ -207,9 +214,23 @@ impl Stream {
         if let Some(node) = self.nodes.back_mut() {
             node.forget_behind(last_id);
         }
+        if last_id < self.last_id {
+            tally::charge(self.price_of_going_back());
+            for (name, group) in &mut self.groups {
+                let before = Tally::of(name, group);
+                group.drop_claim_order();
+                self.of_groups.replace(before, Tally::of(name, group));
+            }
+        }
         self.last_id = last_id;
         self.entries_added = entries_added.unwrap_or(self.entries_added);
         self.max_deleted_id = max_deleted_id.unwrap_or(self.max_deleted_id);
+    }
+
+    /// Units of work to lower the last id. Removed entries can then return, so the next claim of each group has to
+    /// order its pending entries again.
+    pub(crate) fn price_of_going_back(&self) -> usize {
+        self.groups().map(|(_, group)| 10 * group.pending_count()).sum()
     }
 
     /// The message ids that idempotent producers have added recently.
@@ -229,10 +250,11 @@ impl Stream {
 
     /// The groups in the order of their names.
     pub(crate) fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &ConsumerGroup)> {
-        self.groups.iter().map(|(name, group)| (&name[..], group))
+        self.groups.iter().inspect(|_| tally::charge(2)).map(|(name, group)| (&name[..], group))
     }
 
     pub(crate) fn group(&self, name: &[u8]) -> Option<&ConsumerGroup> {
+        tally::charge(price_of_name(name));
         self.groups.get(name)
     }
 
@@ -241,6 +263,8 @@ impl Stream {
         if self.groups.contains_key(name) {
             return false;
         }
+        tally::charge(20 + price_of_name(name));
+        tally::allocate(GROUP_BYTES + name.len());
         self.of_groups.replace(Tally::default(), Tally::of(name, &group));
         self.groups.insert(name.into(), group);
         true
@@ -249,6 +273,7 @@ impl Stream {
     /// Removes a group. Returns false if it does not exist.
     pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
         let Some(group) = self.groups.remove(name) else { return false };
+        tally::charge(group.price_of_dropping());
         self.of_groups.replace(Tally::of(name, &group), Tally::default());
         true
     }
@@ -259,6 +284,7 @@ impl Stream {
         name: &[u8],
         change: impl FnOnce(&mut ConsumerGroup) -> R,
     ) -> Option<R> {
+        tally::charge(price_of_name(name));
         let group = self.groups.get_mut(name)?;
         let before = Tally::of(name, group);
         let outcome = change(group);
@@ -307,6 +333,7 @@ impl Stream {
     /// stream nodes, it is extrapolated from that many newest ones.
     pub(crate) fn radix_node_count(&self) -> usize {
         let counted = self.nodes.len().min(COUNTED_NODES_MAX);
+        tally::charge(10 * counted);
         let keys = self.nodes.range(self.nodes.len() - counted..).map(|node| node.first.number());
         let nodes = radix_nodes(&keys.collect::<Vec<_>>(), 0);
         match self.nodes.len().checked_mul(nodes) {
@@ -322,6 +349,11 @@ impl Stream {
             + self.of_groups.bytes
             + self.producers().map_or(0, Producers::bytes)
     }
+}
+
+/// Units of work to look up a group or a consumer.
+fn price_of_name(name: &[u8]) -> usize {
+    4 + name.len() / 32
 }
 
 fn size_of_pairs(pairs: &[[&[u8]; 2]]) -> usize {
@@ -356,6 +388,7 @@ impl Collection for Box<Stream> {
     fn whole_amount(&self) -> Amount {
         let held: usize =
             self.groups().map(|(_, group)| 1 + group.pending_count() + group.consumers().len()).sum();
+        tally::charge(2 * self.nodes.len());
         let nodes: usize = self.nodes.iter().map(|node| node.listpack_bytes()).sum();
         let (ids, id_bytes) =
             self.producers().map_or((0, 0), |producers| (producers.len(), producers.bytes()));
@@ -365,6 +398,10 @@ impl Collection for Box<Stream> {
     /// A stream without entries still exists, because it keeps its history and may have groups.
     fn is_empty(&self) -> bool {
         false
+    }
+
+    fn price_per_argument(&self) -> usize {
+        ConsumerGroup::DELIVERY / 2
     }
 
     fn heap_size(&self) -> Footprint {

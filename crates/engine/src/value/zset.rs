@@ -19,11 +19,16 @@ use small::Small;
 
 use super::Collection;
 use crate::{
+    budget::{cost::RANKED, tally},
     local::Footprint,
     settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
     value::Amount,
 };
+
+/// Units of work to find a member of a large set by its name, and by its rank or score.
+const LOOKUP: usize = 12;
+const DESCENT: usize = 15;
 
 /// A sorted set in its small (`listpack`) or its large (`skiplist`) encoding.
 #[derive(Clone, Debug)]
@@ -67,7 +72,10 @@ impl SortedSet {
     pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         match &self.0 {
             SortedSetBody::Small(small) => small.score(member),
-            SortedSetBody::Large(large) => large.score(member),
+            SortedSetBody::Large(large) => {
+                tally::charge(LOOKUP + tally::hashing(member.len()));
+                large.score(member)
+            }
         }
     }
 
@@ -80,18 +88,40 @@ impl SortedSet {
                 || fits(settings.zset_max_listpack_entries, place.others + 1)
                     && fits(settings.zset_max_listpack_value, member.len());
             if stays {
+                tally::allocate(if place.old.is_none() { member.len() + 2 } else { 0 });
                 small.put(place, member, score);
                 return;
             }
         }
-        self.enlarge(settings.table_seed()).set(member, score);
+        let large = self.enlarge(settings.table_seed());
+        let before = large.len();
+        tally::charge(RANKED - LOOKUP + tally::hashing(member.len()));
+        large.set(member, score);
+        tally::allocate((large.len() - before) * Amount { elements: 1, bytes: member.len() }.stored_bytes());
+    }
+
+    /// Chooses the encoding for `more` members that are about to be set, as Redis does before it sets them.
+    pub(crate) fn expect(&mut self, more: usize, settings: &EngineSettings) {
+        if more as i64 > settings.zset_max_listpack_entries {
+            self.enlarge(settings.table_seed());
+        }
+    }
+
+    /// Estimates the units of work to remove `count` members.
+    pub(crate) fn price_of_removing(&self, count: usize) -> usize {
+        let Amount { elements, bytes } = self.amount();
+        count.min(elements) * (RANKED + tally::hashing(bytes / elements.max(1)))
     }
 
     /// Removes a member. Returns false if it was not present.
     pub(crate) fn remove(&mut self, member: &[u8]) -> bool {
         match &mut self.0 {
             SortedSetBody::Small(small) => small.remove(member),
-            SortedSetBody::Large(large) => large.remove(member),
+            SortedSetBody::Large(large) => {
+                let is_removed = large.remove(member);
+                tally::charge(if is_removed { RANKED } else { LOOKUP } + tally::hashing(member.len()));
+                is_removed
+            }
         }
     }
 
@@ -108,13 +138,19 @@ impl SortedSet {
             SortedSetBody::Small(small) => {
                 small.iter().take_while(|(member, score)| is_before(*score, member)).count()
             }
-            SortedSetBody::Large(large) => large.rank_where(&is_before),
+            SortedSetBody::Large(large) => {
+                tally::charge(DESCENT);
+                large.rank_where(&is_before)
+            }
         };
         // Otherwise the rank would depend on the shape of the tree, which differs between replicas.
         debug_assert!(
-            (0..self.len()).step_by(self.len() / 4 + 1).all(|at| {
-                self.at(at).is_some_and(|(member, score)| is_before(score, member) == (at < rank))
-            }),
+            tally::aside(|| {
+                (0..self.len()).step_by(self.len() / 4 + 1).all(|at| {
+                    self.at(at).is_some_and(|(member, score)| is_before(score, member) == (at < rank))
+                })
+            })
+            .0,
             "the predicate is not monotone"
         );
         rank
@@ -162,6 +198,7 @@ impl SortedSet {
         let small = match &self.0 {
             SortedSetBody::Small(small) => small,
             SortedSetBody::Large(large) => {
+                tally::charge(2 * DESCENT);
                 let start = large.rank_where(is_low);
                 let end = large.rank_where(|score, member| !is_high(score, member));
                 return start..end.max(start);
@@ -201,7 +238,13 @@ impl SortedSet {
                 let mut members = small.iter().take(range.end).skip(range.start);
                 members.all(|(member, score)| each(member, score));
             }
-            SortedSetBody::Large(large) => large.visit(range, reverse, &mut each),
+            SortedSetBody::Large(large) => {
+                tally::charge(DESCENT);
+                large.visit(range, reverse, &mut |member, score| {
+                    tally::charge(2 + tally::copying(member.len()));
+                    each(member, score)
+                });
+            }
         }
     }
 
@@ -219,7 +262,11 @@ impl SortedSet {
     pub(crate) fn remove_range(&mut self, range: Range<usize>) {
         match &mut self.0 {
             SortedSetBody::Small(small) => small.remove_range(range),
-            SortedSetBody::Large(large) => large.remove_range(range),
+            SortedSetBody::Large(large) => {
+                let (len, bytes) = (large.len(), large.member_bytes());
+                large.remove_range(range);
+                tally::charge((len - large.len()) * RANKED + tally::hashing(bytes - large.member_bytes()));
+            }
         }
     }
 
@@ -235,7 +282,10 @@ impl SortedSet {
     fn enlarge(&mut self, seed: u64) -> &mut Large {
         if let SortedSetBody::Small(small) = &self.0 {
             let mut large = Large::new(seed);
-            small.iter().for_each(|(member, score)| large.set(member, score));
+            small
+                .iter()
+                .inspect(|_| tally::charge(RANKED))
+                .for_each(|(member, score)| large.set(member, score));
             self.0 = SortedSetBody::Large(Box::new(large));
         }
         match &mut self.0 {
@@ -258,6 +308,13 @@ impl Collection for SortedSet {
         match &self.0 {
             SortedSetBody::Small(small) => small.is_empty(),
             SortedSetBody::Large(large) => large.len() == 0,
+        }
+    }
+
+    fn price_per_argument(&self) -> usize {
+        match &self.0 {
+            SortedSetBody::Small(_) => self.len() / 2,
+            SortedSetBody::Large(_) => RANKED / 2,
         }
     }
 

@@ -5,7 +5,10 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -166,6 +169,8 @@ impl NodeBacklogs {
 pub(super) struct ReplicaBacklogs {
     node: Arc<NodeBacklogs>,
     number: u64,
+    /// Whether it has a backlog, which spares most proposals the lock.
+    has_any: AtomicBool,
 }
 
 fn recordings(map: &ClusterMap) -> impl Iterator<Item = (DatabaseId, u64)> {
@@ -176,7 +181,13 @@ impl ReplicaBacklogs {
     pub(super) fn new(node: &Arc<NodeBacklogs>) -> ReplicaBacklogs {
         let backlogs = &mut *node.0.lock();
         backlogs.opened += 1;
-        ReplicaBacklogs { node: Arc::clone(node), number: backlogs.opened }
+        ReplicaBacklogs { node: Arc::clone(node), number: backlogs.opened, has_any: AtomicBool::new(false) }
+    }
+
+    /// Whether the replica keeps the changes of a database.
+    #[inline]
+    pub(super) fn records(&self, database: DatabaseId) -> bool {
+        self.has_any.load(Ordering::Relaxed) && self.node.0.lock().all.contains_key(&(self.number, database))
     }
 
     /// Whether there are backlogs for exactly the recordings of `map`.
@@ -188,6 +199,7 @@ impl ReplicaBacklogs {
     /// Begins and ends backlogs, and makes the engine record their databases.
     pub(super) fn follow(&self, map: &ClusterMap, engine: &mut Engine) {
         let wanted: BTreeMap<DatabaseId, u64> = recordings(map).collect();
+        self.has_any.store(!wanted.is_empty(), Ordering::Relaxed);
         let backlogs = &mut *self.node.0.lock();
         backlogs.retain(self.number, |database, backlog| {
             engine.record_changes(database, false);

@@ -716,7 +716,10 @@ fn propose_with(
             slot_version: batch.slot_version,
             lane: batch.lane,
         };
-        builder.section(head, &batch.commands);
+        match state.backlogs().is_some_and(|backlogs| backlogs.records(batch.database)) {
+            true => builder.recorded_section(head, &batch.commands),
+            false => builder.section(head, &batch.commands),
+        }
     }
     queue.in_flight.fetch_add(1, Ordering::AcqRel);
     let queue = Arc::clone(queue);

@@ -188,6 +188,9 @@ features! {
     /// The cluster runs backups and restores on request, a database can be created closed, and the token of an open
     /// database admits a writer; older formats reject the job and the writer, and create the database open.
     Jobs = 6,
+    /// The data structures charge for their work, a section says whether its changes are recorded, and a database's
+    /// blocked commands have a bound; older formats price commands by a list.
+    MeteredData = 6,
 }
 
 #[cfg(test)]
@@ -270,7 +273,19 @@ mod tests {
                 Sentinel,
             ],
         ),
-        (6, &[ClaimedWaiters, SentinelProbes, ScriptVersion, Lineage, DestinationMarkers, SavedConfig, Jobs]),
+        (
+            6,
+            &[
+                ClaimedWaiters,
+                SentinelProbes,
+                ScriptVersion,
+                Lineage,
+                DestinationMarkers,
+                SavedConfig,
+                Jobs,
+                MeteredData,
+            ],
+        ),
     ];
 
     #[test]

@@ -62,6 +62,9 @@ pub(crate) fn ardelrange(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
     let ranges = ranges.iter().map(|[start, end]| Ok((index(start)?, index(end)?)));
     let ranges = ranges.collect::<Result<Vec<_>, ReplyError>>()?;
     let key = writer.key(&args[0]);
+    writer.afford::<Box<Array>>(key, |array| {
+        ranges.iter().map(|(start, end)| array.price_of_removing(*start.min(end), *start.max(end))).sum()
+    });
     let deleted = writer.change_if(key, |array: &mut Box<Array>, _| {
         let delete = |(start, end): (u64, u64)| array.remove_range(start.min(end), start.max(end));
         let deleted = ranges.into_iter().map(delete).sum();

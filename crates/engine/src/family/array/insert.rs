@@ -39,7 +39,8 @@ pub(crate) fn arring(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let key = writer.key(&args[0]);
     let moved = writer.reader().peek(key.bytes).and_then(|record| record.collection::<Box<Array>>());
     let moved = moved.map_or(0, |array| array.moved_to_fit_ring(size));
-    writer.meter().spend(usize::try_from(moved).unwrap_or(usize::MAX).saturating_mul(ELEMENT))?;
+    writer.afford::<Box<Array>>(key, |array| array.price_of_fitting(size));
+    writer.meter().expect(usize::try_from(moved).unwrap_or(usize::MAX).saturating_mul(ELEMENT))?;
     let last = writer.change_or_make(key, |array: &mut Box<Array>, _| {
         array.fit_ring(size);
         args.from(2).iter().fold(0, |_, value| array.push_in_ring(size, value))

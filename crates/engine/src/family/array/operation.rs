@@ -6,7 +6,7 @@ use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::Ext
 
 use super::{array, between, index};
 use crate::{
-    budget::cost::pay_floats,
+    budget::{cost::pay_floats, tally},
     family::Outcome,
     keyspace::Reader,
     value::{Item, array::float::double},
@@ -58,6 +58,7 @@ impl<'a> ArrayOperation<'a> {
 
 /// Parses an element as a number. Returns `None` if it is not numeric.
 fn number(item: Item<'_>) -> Option<Extended> {
+    tally::charge(if let Item::Text(text) = item { 30 + text.len() / 4 } else { 10 });
     match item {
         Item::Integer(integer) => Some(Extended::from_i64(integer)),
         Item::Text(text) => double(text).map_or_else(|| Extended::parse(text), Extended::from_f64),
@@ -74,7 +75,9 @@ pub(crate) fn arop(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
         let again = array.into_iter().flat_map(|array| between(array, start, end));
         pay_floats(
             reader.meter(),
-            again.filter_map(|(_, item)| if let Item::Text(text) = item { Some(text) } else { None }),
+            again
+                .filter_map(|(_, item)| if let Item::Text(text) = item { Some(text) } else { None })
+                .inspect(|text| tally::charge(text.len() / 8)),
         )?;
     }
     match operation {

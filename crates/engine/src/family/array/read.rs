@@ -3,7 +3,7 @@
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
 use super::{REPLIES_MAX, array, between, index, limit, reply_item, reply_pair};
-use crate::{family::Outcome, keyspace::Reader, value::array::Array};
+use crate::{budget::tally, family::Outcome, keyspace::Reader, value::array::Array};
 
 pub(crate) fn arget(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let array = array(reader, &args[0])?;
@@ -30,6 +30,7 @@ pub(crate) fn argetrange(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyW
     if distance >= REPLIES_MAX {
         return Err(ReplyError::ARRAY_RANGE);
     }
+    tally::charge(distance as usize);
     reply.array(distance as usize + 1);
     let mut elements = array.into_iter().flat_map(|array| between(array, start, end)).peekable();
     for step in 0..=distance {

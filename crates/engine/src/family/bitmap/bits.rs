@@ -1,5 +1,10 @@
 //! Bit operations as pure functions over byte slices. Bits past the end of a string read as zero.
 
+use crate::budget::tally;
+
+/// Bytes that a unit of work scans for bits.
+const SCANNED_PER_UNIT: usize = 64;
+
 /// The bit at `offset`.
 pub(super) fn get(bytes: &[u8], offset: u64) -> bool {
     let (byte, mask) = locate(offset);
@@ -32,6 +37,7 @@ pub(super) fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
     if from == to {
         return u64::from((bytes[from] & head & tail).count_ones());
     }
+    tally::charge((to - from) / SCANNED_PER_UNIT);
     let ends = (bytes[from] & head).count_ones() + (bytes[to] & tail).count_ones();
     u64::from(ends) + count_all(&bytes[from + 1..to])
 }
@@ -67,6 +73,7 @@ pub(super) fn find(bytes: &[u8], value: bool, first: u64, last: u64) -> Option<u
 fn find_byte_other_than(bytes: &[u8], skipped: u8) -> Option<usize> {
     let (words, _) = bytes.as_chunks::<8>();
     let whole = words.iter().take_while(|word| **word == [skipped; 8]).count() * 8;
+    tally::charge(whole / SCANNED_PER_UNIT);
     bytes[whole..].iter().position(|byte| *byte != skipped).map(|index| whole + index)
 }
 
@@ -103,6 +110,8 @@ pub(super) fn combine<'a>(
     mut sources: impl Iterator<Item = &'a [u8]> + Clone,
 ) -> Vec<u8> {
     let length = sources.clone().map(<[u8]>::len).max().unwrap_or(0);
+    tally::allocate(length);
+    tally::charge(length.saturating_mul(sources.clone().count() + 2) / SCANNED_PER_UNIT * 2);
     let by_first: fn(u8, u8) -> u8 = match operation {
         BitOperation::Diff => |first, rest| first & !rest,
         BitOperation::Diff1 => |first, rest| !first & rest,

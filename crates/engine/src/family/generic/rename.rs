@@ -94,6 +94,9 @@ pub(crate) fn move_key(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Repl
     writer.select(target);
     let taken = writer.exists(key);
     writer.select(source);
+    if !taken && writer.exists(key) {
+        writer.afford_record(key);
+    }
     let record = if taken { None } else { writer.take(key) };
     let done = record.is_some();
     if let Some(record) = record {

@@ -117,7 +117,7 @@ fn write(
         return Ok(());
     };
     let unit = options.shape.map_or(1.0, |shape| shape.unit);
-    writer.meter().spend(found.len() * RANKED)?;
+    writer.meter().expect(found.len() * RANKED)?;
     let mut result = SortedSet::default();
     for place in found {
         let score = if options.store_distance { place.metres / unit } else { place.score };

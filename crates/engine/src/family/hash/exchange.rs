@@ -3,7 +3,7 @@
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
 
 use super::{
-    exists,
+    afford_rewrite, exists, expected_fields,
     expire::{Measure, fields, tell_deleted},
     options::in_order,
     record::record_fields,
@@ -70,6 +70,9 @@ pub(crate) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         return Err(ReplyError::wrong_arity(EngineCommand::Hgetex.spec()));
     }
     let names = fields(rest, ReplyError::FIELD_COUNT_NOT_POSITIVE)?;
+    if afford_rewrite(writer, key, names) >= reply.room() {
+        return Err(ReplyError::REPLY_TOO_LONG);
+    }
     let answered = writer.change_if(key, |hash: &mut Hash, settings| {
         let mut event = None;
         let mut get = |name: &[u8]| {
@@ -182,7 +185,9 @@ pub(crate) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let SetOptions { expiry, pairs, .. } = options;
     let deletes = matches!(expiry, FieldExpiry::At(at_ms) if at_ms <= now_ms);
     let set_as = if deletes { FieldExpiry::Keep } else { expiry };
+    let expected = expected_fields(writer, pairs.len());
     writer.change_or_make(key, |hash: &mut Hash, settings| {
+        hash.expect(expected, settings);
         for [name, value] in pairs {
             hash.set(name, value, set_as, settings);
         }

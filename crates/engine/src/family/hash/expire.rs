@@ -3,7 +3,7 @@
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{exists, options::in_order, record::record_fields};
+use super::{afford_rewrite, exists, options::in_order, record::record_fields};
 use crate::{
     effect::EventClass,
     family::{Outcome, integer},
@@ -120,6 +120,7 @@ fn set(
     let rest = Args::new(&ordered).from(usize::from(condition.is_some()));
     let names = fields(rest, ReplyError::NUMFIELDS_NOT_POSITIVE)?;
     let condition = condition.unwrap_or(ExpireCondition::Always);
+    afford_rewrite(writer, key, names);
     let answers = writer.change_if(key, |hash: &mut Hash, settings| {
         let mut set = |name: &[u8]| {
             let Some(old) = hash.get(name, now_ms).map(|field| field.expiry) else { return ABSENT };
@@ -170,6 +171,7 @@ pub(crate) fn hpersist(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Repl
     let now_ms = writer.expired_ms();
     exists(writer, key)?;
     let names = fields(args.from(1), ReplyError::FIELD_COUNT_NOT_POSITIVE)?;
+    afford_rewrite(writer, key, names);
     let answers = writer.change_if(key, |hash: &mut Hash, settings| {
         let mut persist = |name: &[u8]| match hash.get(name, now_ms).map(|field| field.expiry) {
             None => ABSENT,

@@ -7,7 +7,7 @@ use meridian_command::{
 
 use super::record::record_field;
 use crate::{
-    budget::cost::pay_floats,
+    budget::{cost::pay_floats, tally},
     effect::EventClass,
     family::{Outcome, integer},
     keyspace::{Key, Writer},
@@ -53,6 +53,7 @@ fn value(
     let now_ms = writer.expired_ms();
     let hash = writer.collection::<Hash>(key)?;
     let field = hash.as_deref().and_then(|hash| hash.get(name, now_ms));
+    tally::charge(tally::copying(field.as_ref().map_or(0, |field| field.value.len())));
     Ok(field.map_or((None, None), |field| (Some(field.value.to_vec()), field.expiry)))
 }
 

@@ -2,7 +2,7 @@
 
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
-use super::{exists, record::record_field};
+use super::{exists, expected_fields, record::record_field};
 use crate::{
     effect::EventClass,
     family::Outcome,
@@ -28,7 +28,9 @@ fn set_pairs(writer: &mut Writer<'_>, args: Args<'_>, command: EngineCommand) ->
         return Err(ReplyError::wrong_arity(command.spec()));
     };
     let key = writer.key(&args[0]);
+    let expected = expected_fields(writer, pairs.len());
     let new = writer.change_or_make(key, |hash: &mut Hash, settings| {
+        hash.expect(expected, settings);
         let set = |[name, value]: &[&[u8]; 2]| hash.set(name, value, FieldExpiry::Clear, settings);
         pairs.iter().map(set).filter(|new| *new).count()
     })?;

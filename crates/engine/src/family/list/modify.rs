@@ -59,6 +59,7 @@ pub(crate) fn lrem(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     let end = if count < 0 { End::Back } else { End::Front };
     let most =
         if count == 0 { usize::MAX } else { usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX) };
+    writer.afford(key, |list: &List| list.price_of(usize::MAX));
     let removed = writer.change_if(key, |list: &mut List, settings| {
         let removed = list.remove_equal(&args[2], most, end);
         if removed > 0 {
@@ -78,6 +79,8 @@ pub(crate) fn ltrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     let start = integer(&args[1])?;
     let end = integer(&args[2])?;
     let key = writer.key(&args[0]);
+    writer
+        .afford(key, |list: &List| list.price_of(list.len() - index_range(start, end, list.len()).len()) / 2);
     let trimmed = writer.change(key, |list: &mut List, settings| {
         let len = list.len();
         let kept = index_range(start, end, len);

@@ -72,6 +72,7 @@ pub(super) fn pop_many(
     end: End,
     count: usize,
 ) -> Result<bool, ReplyError> {
+    writer.afford(key, |list: &List| list.price_of(count));
     let popped = writer.change(key, |list: &mut List, settings| {
         reply.array(count.min(list.len()));
         list.pop(end, count, |text| reply.bulk(text));

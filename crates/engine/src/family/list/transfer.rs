@@ -4,6 +4,7 @@ use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
 use super::{end, record_pop, tell_popped, tell_pushed};
 use crate::{
+    budget::tally,
     family::Outcome,
     keyspace::Writer,
     value::{End, List},
@@ -50,7 +51,7 @@ impl<'a> Move<'a> {
             writer.change(source, |list: &mut List, settings| {
                 list.pop(self.from, 1, |text| moved.extend_from_slice(text));
                 list.prepare(&[&moved], settings);
-                list.push(self.to, &moved);
+                tally::moving(moved.len(), || list.push(self.to, &moved));
                 list.settle(settings);
             })?;
             writer.record(source, |form| {
@@ -67,7 +68,7 @@ impl<'a> Move<'a> {
             writer.record(source, |form| record_pop(form, self.from, 1));
             writer.change_or_make(destination, |list: &mut List, settings| {
                 list.prepare(&[&moved], settings);
-                list.push(self.to, &moved);
+                tally::moving(moved.len(), || list.push(self.to, &moved));
             })?;
             writer.record(destination, |form| _ = form.command(push).arg(&moved));
         }

@@ -13,7 +13,7 @@ use meridian_topology::{Feature, Format, SLOT_COUNT, slot_of};
 
 use super::{slots::Slots, work::work};
 use crate::{
-    budget::{Meter, cost},
+    budget::{Admitted, Meter, cost, tally},
     dispatch::{Handler, answer_locally, handler},
     engine::call::{bounded, exceeds_quota},
     family::generic::memory,
@@ -163,7 +163,7 @@ impl<'k> ShardHost<'_, 'k> {
     }
 
     /// Charges a call before it runs.
-    fn admit(&mut self, command: EngineCommand, args: Args<'_>) -> Result<(), ReplyError> {
+    fn admit(&mut self, command: EngineCommand, args: Args<'_>) -> Result<Admitted, ReplyError> {
         let meter = self.meter();
         let db_index = self.db_index;
         // Keyspace events and invalidations hold a copy of the key until the end of the entry.
@@ -255,15 +255,25 @@ impl<'k> ShardHost<'_, 'k> {
         if self.full && spec.flags.contains(Flags::DENYOOM) {
             return Err(ReplyError::OUT_OF_MEMORY);
         }
-        self.admit(command, args)?;
+        let admitted = self.admit(command, args)?;
         // After the first write, let the script finish: a half-applied script is worse than exceeding the memory
         // limit.
         self.full &= !spec.is_write();
         self.note_read(spec, words);
-        if spec.route == Route::Cursor {
+        self.meter().run(admitted, || self.dispatch(command, args, reply))
+    }
+
+    /// Calls a command's handler, or the variant of it for scripts.
+    fn dispatch(
+        &mut self,
+        command: EngineCommand,
+        args: Args<'_>,
+        reply: &mut ReplyWriter<'_>,
+    ) -> Result<(), ReplyError> {
+        if command.spec().route == Route::Cursor {
             return self.scan(command, args, reply);
         }
-        if command == EngineCommand::MemoryUsage && format.has(Feature::ScriptMemoryUsage) {
+        if command == EngineCommand::MemoryUsage && self.format().has(Feature::ScriptMemoryUsage) {
             return match &mut self.place {
                 ExecutionTarget::Log(writer) => {
                     writer.select(self.db_index);
@@ -452,6 +462,9 @@ impl<'k> ShardHost<'_, 'k> {
     ) -> Result<(), ReplyError> {
         let ExecutionTarget::Log(writer) = &mut self.place else { return Err(ReplyError::SCRIPT_RO_WRITES) };
         writer.meter().hold(args[0].len() + args[1].len() + cost::ELEMENT_BYTES * 4)?;
+        if writer.meter().is_metering() {
+            writer.meter().note(tally::copying(args[0].len() + args[1].len()) as u64);
+        }
         writer.publish(shard, &args[0], &args[1]);
         reply.integer(0);
         Ok(())

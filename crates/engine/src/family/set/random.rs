@@ -49,6 +49,9 @@ pub(crate) fn spop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         }
         _ => return Err(ReplyError::SYNTAX),
     };
+    if let Some(wanted) = wanted {
+        writer.afford(key, |set: &Set| set.price_of_popping(wanted));
+    }
     let random = writer.random();
     let popped = writer.change_if(key, |set: &mut Set, _| {
         let count = wanted.unwrap_or(1).min(set.len());

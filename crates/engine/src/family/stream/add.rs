@@ -10,7 +10,7 @@ use super::{
 use crate::{
     effect::EventClass,
     family::{Outcome, integer},
-    keyspace::Writer,
+    keyspace::{Key, Writer},
     settings::EngineSettings,
     value::stream::{NewId, NodeLimits, NotAdded, References, Stream, StreamId, Trim, TrimBy},
 };
@@ -116,6 +116,13 @@ impl<'a> XaddOptions<'a> {
         }
     }
 
+    /// Aborts the command unless it can afford its trimming.
+    fn afford_trim(&self, writer: &mut Writer<'_>, key: Key<'_>) {
+        if let Some(trim) = self.trim(writer.settings()) {
+            writer.afford::<Box<Stream>>(key, |stream| stream.price_of_trim(trim));
+        }
+    }
+
     /// Returns the trimming to apply, or `None` without MAXLEN or MINID.
     fn trim(&self, settings: &EngineSettings) -> Option<Trim> {
         let of_nodes = settings.stream_node_max_entries.saturating_mul(TRIMMED_NODES);
@@ -182,6 +189,7 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         reply_id(entry, reply);
         return Ok(());
     }
+    options.afford_trim(writer, key);
     let mut had_producers = false;
     let added = writer.change_or_make_if(key, |stream: &mut Box<Stream>, settings| {
         had_producers = stream.producers().is_some();
@@ -217,6 +225,7 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
 pub(crate) fn xtrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (options, _) = XaddOptions::read(args, false, reply.is_legacy(), writer.is_propagated())?;
     let key = writer.key(&args[0]);
+    options.afford_trim(writer, key);
     let removed = writer.change_if(key, |stream: &mut Box<Stream>, settings| {
         let removed = options.trim(settings).map_or(0, |trim| stream.trim(trim));
         (removed, removed > 0)

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
 use super::{
-    change_beside, change_group, consumer,
+    change_beside, change_group, consumer, plan,
     record::{ChangedIds, record_deliveries},
     reply_counted, reply_entry, reply_id, syntax,
 };
@@ -158,6 +158,9 @@ pub(crate) fn xclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let min_idle_ms = min_idle(&args[3], ReplyError::XCLAIM_MIN_IDLE)?;
     let ids: Vec<StreamId> = args.from(4).iter().map_while(|text| StreamId::parse(text, 0)).collect();
     let claim = Claim::read(args.from(4 + ids.len()), min_idle_ms, now_ms)?;
+    plan::admit_claim(writer, key, [group, &args[2]], reply, |_, look_up| {
+        ids.iter().for_each(|id| _ = look_up(*id, !claim.ids_only));
+    })?;
     let has_moved = change_group(writer, key, group, |group| {
         let moves = claim.last_id > group.last_id;
         group.last_id = group.last_id.max(claim.last_id);
@@ -207,6 +210,14 @@ pub(crate) fn xautoclaim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
         }
     }
     need_group(writer, key, group)?;
+    plan::admit_claim(writer, key, [group, &args[2]], reply, |group, look_up| {
+        let looked_at = group.pending_from(start).take(count.saturating_mul(LOOKS_PER_CLAIM));
+        let is_taken = |(id, pending): &(StreamId, &Pending)| {
+            let is_idle = pending.is_idle(min_idle_ms, now_ms);
+            !look_up(*id, is_idle && !ids_only) || is_idle
+        };
+        looked_at.filter(is_taken).take(count).for_each(drop);
+    })?;
     let Some(owner) = consumer(writer, key, group, &args[2])? else { return Ok(()) };
     let claim = Claim {
         min_idle_ms,

@@ -46,6 +46,7 @@ fn remove(
     references: References,
 ) -> Result<Vec<Removal>, meridian_command::ReplyError> {
     let key = writer.key(&args[0]);
+    writer.afford::<Box<Stream>>(key, |stream| stream.price_of_removing(ids, references));
     let removals = writer.change_if(key, |stream: &mut Box<Stream>, _| {
         let removals: Vec<_> = ids.iter().map(|id| stream.remove(*id, references)).collect();
         let changed = removals.contains(&Removal::Removed);

@@ -4,6 +4,7 @@ use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 
 use super::{change_beside, change_group, record::record_position, syntax};
 use crate::{
+    budget::tally,
     effect::EventClass,
     family::{Outcome, integer},
     keyspace::{Key, Writer},
@@ -129,7 +130,7 @@ pub(crate) fn setid(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 pub(crate) fn destroy(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let key = writer.key(&args[0]);
     let name = &args[1];
-    stream(writer, key)?;
+    tally::afford(stream(writer, key)?.group(name).map_or(0, ConsumerGroup::price_of_dropping));
     let removed = change_beside(writer, key, |stream| {
         let removed = stream.remove_group(name);
         (removed, removed)
@@ -171,6 +172,10 @@ pub(crate) fn delete_consumer(
     let key = writer.key(&args[0]);
     let name = &args[1];
     need_group(writer, key, name)?;
+    if let Some(group) = stream(writer, key)?.group(name) {
+        let pending = group.find(&args[2]).map_or(0, |id| group.consumer(id).pending_count());
+        tally::afford(pending * ConsumerGroup::DELIVERY);
+    }
     let pending = change_group(writer, key, name, |group| {
         let pending = group.remove_consumer(&args[2]);
         (pending, pending.is_some())

@@ -117,6 +117,7 @@ pub(crate) fn xcfgset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     if values == [None; 2] {
         return Err(ReplyError::XCFGSET_NOTHING);
     }
+    writer.afford::<Box<Stream>>(key, |stream| stream.producers().map_or(0, Producers::price_of_dropping));
     change(writer, key, |producers| producers.configure(values[0], values[1]))?;
     writer.record_from::<Box<Stream>>(key, |form, stream| record_producer_limits(form, stream));
     reply.ok();

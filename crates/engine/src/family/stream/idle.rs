@@ -4,7 +4,8 @@ use meridian_command::{ReplyError, ReplyWriter};
 
 use super::{change_beside, reply_fields, reply_id};
 use crate::{
-    keyspace::Writer,
+    budget::tally,
+    keyspace::{Key, Writer},
     value::stream::{ConsumerId, Owner, Pending, Stream, StreamEntry, StreamId},
 };
 
@@ -25,14 +26,6 @@ pub(super) fn reply_entry(
     reply.integer(deliveries.cast_signed());
 }
 
-/// Iterates over a group's pending entries, longest idle first. Skips those that were deleted from the stream.
-fn pending(stream: &mut Stream, group: &[u8]) -> impl Iterator<Item = (StreamId, Pending)> {
-    stream.change_group(group, |group| group.order_by_time());
-    let stream = &*stream;
-    let pending = stream.group(group).into_iter().flat_map(|group| group.by_time());
-    pending.filter(|(id, _)| stream.get(*id).is_some())
-}
-
 /// Returns the ids of up to `count` pending entries that have been idle for at least `min_ms`, longest idle first.
 pub(super) fn longest(
     stream: &mut Stream,
@@ -41,8 +34,27 @@ pub(super) fn longest(
     now_ms: u64,
     count: usize,
 ) -> Vec<StreamId> {
-    let is_idle = |(_, pending): &(StreamId, Pending)| pending.is_idle(min_ms, now_ms);
-    pending(stream, group).take_while(is_idle).map(|(id, _)| id).take(count).collect()
+    let idle = stream.claimable(group, count, |pending| pending.is_idle(min_ms, now_ms));
+    idle.into_iter().map(|(id, _)| id).collect()
+}
+
+/// Like [`longest`], for the stream at a key. The command can still be aborted afterwards, because only the group's
+/// claim order has changed, which is a cache.
+pub(super) fn peek(
+    writer: &mut Writer<'_>,
+    key: Key<'_>,
+    group: &[u8],
+    min_ms: u64,
+    count: usize,
+) -> Result<Vec<StreamId>, ReplyError> {
+    let now_ms = writer.time_ms();
+    let (ids, units) = tally::aside(|| {
+        let ids = change_beside(writer, key, |stream| (longest(stream, group, min_ms, now_ms, count), false));
+        writer.record(key, |_| {});
+        ids
+    });
+    tally::charge(units);
+    Ok(ids?.unwrap_or_default())
 }
 
 /// Transfers a pending entry to a consumer, and writes it to the reply.
@@ -78,7 +90,7 @@ pub(super) fn look_after_ms(
     let mut next_ms = min_ms.max(RECHECK_DELAY_MS_MIN);
     for key in keys {
         let key = writer.key(key);
-        let first = change_beside(writer, key, |stream| (pending(stream, group).next(), false))?;
+        let first = change_beside(writer, key, |stream| (stream.claimable(group, 1, |_| true).pop(), false))?;
         writer.record(key, |_| {});
         if let Some((_, Pending { delivered_ms, .. })) = first.flatten() {
             next_ms = next_ms.min(delivered_ms.saturating_add(min_ms).saturating_sub(now_ms));

@@ -6,7 +6,7 @@ use super::{change_beside, claim::need_group, syntax};
 use crate::{
     family::{Outcome, integer},
     keyspace::Writer,
-    value::stream::{Pending, StreamId},
+    value::stream::{Pending, References, Stream, StreamId},
 };
 
 /// How XNACK changes an entry's delivery count.
@@ -69,6 +69,9 @@ pub(crate) fn xnack(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     let group = &args[1];
     need_group(writer, key, group)?;
     let XnackOptions { count, ids, force } = XnackOptions::read(&args[2], args.from(3).as_slice())?;
+    if force {
+        writer.afford::<Box<Stream>>(key, |stream| stream.price_of_removing(&ids, References::Keep));
+    }
     let released = change_beside(writer, key, |stream| {
         let mut release = |id: &&StreamId| {
             let may_force = force && stream.get(**id).is_some();

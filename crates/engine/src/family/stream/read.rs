@@ -3,7 +3,7 @@
 use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter, number::parse_i64};
 
 use super::{
-    change_beside, change_group, consumer, idle,
+    change_beside, change_group, consumer, idle, plan,
     record::{ChangedIds, record_deliveries},
     reply_entries, reply_entry, reply_id, syntax,
 };
@@ -16,21 +16,21 @@ use crate::{
 
 /// The options, keys and ids of XREAD or XREADGROUP.
 #[derive(Debug)]
-struct XreadOptions<'a> {
-    count: usize,
+pub(super) struct XreadOptions<'a> {
+    pub(super) count: usize,
     /// BLOCK: how long to wait if there are no entries, in milliseconds; 0 means no timeout.
     block_ms: Option<u64>,
-    group: Option<(&'a [u8], &'a [u8])>,
-    no_ack: bool,
+    pub(super) group: Option<(&'a [u8], &'a [u8])>,
+    pub(super) no_ack: bool,
     /// CLAIM: also deliver pending entries that have been idle for at least this many milliseconds.
-    claim_ms: Option<u64>,
+    pub(super) claim_ms: Option<u64>,
     keys: &'a [&'a [u8]],
     ids: &'a [&'a [u8]],
 }
 
 /// The position from which a stream is read.
 #[derive(Clone, Copy, Debug)]
-enum From {
+pub(super) enum From {
     /// After this id. XREADGROUP then reads the consumer's own pending entries.
     Behind(StreamId),
     /// `+`: only the last entry.
@@ -213,6 +213,10 @@ pub(crate) fn xreadgroup(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
     }
     if options.block_ms.is_some() && writer.must_queue() {
         wanted.clear();
+    }
+    if plan::admit_read(writer, &options, &wanted, reply)? && options.block_ms.is_some() {
+        // A refusal to block would come after the consumer was created.
+        writer.admit_waiter(args)?;
     }
     let mut served = 0;
     let mut body = Vec::new();

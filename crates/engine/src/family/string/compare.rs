@@ -4,6 +4,7 @@ use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
+    budget::tally,
     effect::EventClass,
     family::Outcome,
     keyspace::{Key, Reader, Writer},
@@ -65,6 +66,7 @@ impl<'a> ValueCondition<'a> {
 
 /// Returns the 64-bit XXH3 hash of a value in hexadecimal.
 fn digest_of(value: &[u8]) -> String {
+    tally::charge(value.len() / 64);
     format!("{:016x}", xxh3_64(value))
 }
 

@@ -1,6 +1,7 @@
 //! Adds members to a sorted set or updates their scores: ZADD and ZINCRBY. GEOADD uses this code too.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_f64};
+use meridian_topology::Feature;
 
 use super::write_score;
 use crate::{
@@ -148,7 +149,9 @@ pub(in crate::family) fn add(
     pairs: &[(f64, &[u8])],
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
+    let expected = if writer.format().has(Feature::MeteredData) { pairs.len() } else { 0 };
     let add_all = |set: &mut SortedSet, settings: &EngineSettings| {
+        set.expect(expected, settings);
         let mut tally = Tally::default();
         for (score, member) in pairs {
             match options.set(set, member, *score, settings) {

@@ -12,6 +12,7 @@ use source::Source;
 
 use super::{open_members, store, write_member};
 use crate::{
+    budget::{cost::RANKED, tally},
     family::{Outcome, integer},
     keyspace::{Reader, Writer},
     value::SortedSet,
@@ -77,6 +78,12 @@ struct CombineCall<'a> {
 
 /// The resulting members with their aggregated scores.
 type Combined = BTreeMap<Vec<u8>, f64>;
+
+/// Adds a member to a result, and charges for that and for sorting it later.
+fn insert(result: &mut Combined, member: &[u8], score: f64) {
+    tally::charge(RANKED * 3 / 4 + tally::hashing(member.len()));
+    result.insert(member.to_vec(), score);
+}
 
 impl<'a> CombineCall<'a> {
     /// Parses `numkeys key... option...`, and looks up the keys.
@@ -154,7 +161,7 @@ impl<'a> CombineCall<'a> {
             CombineOperation::Intersection => {
                 let mut result = Combined::new();
                 self.intersect(|member, score| {
-                    result.insert(member.to_vec(), score);
+                    insert(&mut result, member, score);
                     true
                 });
                 result
@@ -169,8 +176,11 @@ impl<'a> CombineCall<'a> {
             source.visit(|member, score| {
                 let score = not_nan(self.aggregate.weighted(*weight, score));
                 match result.get_mut(member) {
-                    Some(sum) => *sum = self.aggregate.of(*sum, score),
-                    None => drop(result.insert(member.to_vec(), score)),
+                    Some(sum) => {
+                        tally::charge(RANKED / 2 + tally::hashing(member.len()));
+                        *sum = self.aggregate.of(*sum, score);
+                    }
+                    None => insert(&mut result, member, score),
                 }
                 true
             });
@@ -195,7 +205,7 @@ impl<'a> CombineCall<'a> {
         let Some(((first, _), others)) = self.sources.split_first() else { return result };
         first.visit(|member, score| {
             if others.iter().all(|(other, _)| other.score(member).is_none()) {
-                result.insert(member.to_vec(), score);
+                insert(&mut result, member, score);
             }
             true
         });

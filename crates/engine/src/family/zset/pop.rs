@@ -32,6 +32,9 @@ impl Extreme {
         key: Key<'_>,
         count: usize,
     ) -> Result<Option<PoppedMembers>, ReplyError> {
+        if count > 1 {
+            writer.afford(key, |set: &SortedSet| set.price_of_removing(count));
+        }
         let popped = writer.change(key, |set: &mut SortedSet, _| {
             let len = set.len();
             let count = count.min(len);

@@ -141,7 +141,7 @@ pub(crate) fn zrangestore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
         let mut result = SortedSet::default();
         if let Some(set) = reader.collection::<SortedSet>(&args[1])? {
             let ranks = wanted.ranks(&set, reader.format());
-            reader.meter().spend(ranks.len() * RANKED)?;
+            reader.meter().expect(ranks.len() * RANKED)?;
             set.visit(ranks, wanted.reverse, |member, score| {
                 result.set(member, score, reader.settings());
                 true

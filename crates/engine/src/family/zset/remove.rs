@@ -52,12 +52,12 @@ fn remove_range(
     remove(writer, args, reply, event, |set| {
         ranks = bounds.ranks(set, false, format);
         let removed = ranks.len();
-        meter.spend(removed * RANKED)?;
+        meter.expect(removed * RANKED)?;
         set.remove_range(ranks.clone());
         Ok(removed)
     })?;
     // If scores differ, a range of members has no defined result, so all ranges are recorded by rank.
-    if let Some(last) = ranks.clone().next_back().filter(|_| writer.is_recording()) {
+    if let Some(last) = ranks.clone().next_back() {
         writer.record(writer.key(&args[0]), |form| {
             form.command(EngineCommand::Zremrangebyrank).number(ranks.start).number(last);
         });

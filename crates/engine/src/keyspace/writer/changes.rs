@@ -1,17 +1,50 @@
 //! Implements the writer's support for change records. Each method costs one branch while the database is not
 //! recorded.
 
+use std::sync::Arc;
+
 use meridian_command::{Args, EngineCommand};
 use meridian_topology::{SlotRange, have_slot, other_slots};
 
-use super::{Key, Keyspace, Record, Writer};
-use crate::{changes::ShortForm, keyspace::DB_COUNT, value::Collection};
+use super::{Database, Key, Keyspace, Record, Writer};
+use crate::{
+    budget::{Meter, tally},
+    changes::{Recorder, ShortForm, price_of_value},
+    keyspace::DB_COUNT,
+    value::Collection,
+};
 
 impl Writer<'_> {
     /// Whether changes are recorded, for a handler that must collect something for its short form.
     #[inline]
     pub(crate) fn is_recording(&self) -> bool {
         self.shared.changes.is_on()
+    }
+
+    /// Runs a step of the recorder. Replicas differ in the databases that they record, so its work is charged only if
+    /// the log says that this one is recorded.
+    pub(super) fn recording(&mut self, step: impl FnOnce(&mut Recorder, &Database, &Meter)) {
+        let ((), units) = tally::aside(|| step(&mut self.shared.changes, self.database, self.meter));
+        if self.shared.changes.is_charged() {
+            self.meter.note(self.capped(units) as u64);
+        }
+    }
+
+    /// Limits the price of a record to half a budget, so that a command alone can always afford it.
+    fn capped(&self, units: usize) -> usize {
+        units.min(usize::try_from(self.meter.limits().work / 2).unwrap_or(usize::MAX))
+    }
+
+    /// Aborts the command unless it can afford to record a key's whole value, because that moves to another key.
+    pub(crate) fn afford_record(&mut self, key: Key<'_>) {
+        if self.shared.changes.is_charged()
+            && let Some(record) = self.database.stored(self.db_index, key.place, key.bytes)
+        {
+            let value = record.value();
+            let (amount, units) = tally::aside(|| value.whole_amount());
+            tally::charge_unavoidable(units);
+            tally::afford(self.capped(price_of_value(&value, amount)));
+        }
     }
 
     /// Records the command's writes to a key as the commands that `write` adds, instead of the key's whole value.
@@ -21,7 +54,8 @@ impl Writer<'_> {
     #[inline]
     pub(crate) fn record(&mut self, key: Key<'_>, write: impl FnOnce(&mut ShortForm<'_>)) {
         if self.is_recording() {
-            self.shared.changes.short_form(self.db_index, key.bytes, write);
+            let db_index = self.db_index;
+            self.recording(|changes, _, _| changes.short_form(db_index, key.bytes, write));
         }
     }
 
@@ -33,12 +67,16 @@ impl Writer<'_> {
         key: Key<'_>,
         write: impl FnOnce(&mut ShortForm<'_>, &T),
     ) {
-        if self.shared.changes.has_unrecorded()
-            && let Some(record) = self.database.stored(self.db_index, key.place, key.bytes)
-            && let Some(collection) = record.collection::<T>()
-        {
-            self.shared.changes.short_form(self.db_index, key.bytes, |form| write(form, &collection));
+        if !self.shared.changes.has_unrecorded() {
+            return;
         }
+        let db_index = self.db_index;
+        self.recording(|changes, database, _| {
+            let record = database.stored(db_index, key.place, key.bytes);
+            if let Some(collection) = record.and_then(Record::collection::<T>) {
+                changes.short_form(db_index, key.bytes, |form| write(form, &collection));
+            }
+        });
     }
 
     /// Runs `rename`, and records it as one RENAME if both keys are in one slot. Slots are replayed independently, so
@@ -52,9 +90,16 @@ impl Writer<'_> {
     ) -> R {
         let slot = from.place.slot;
         let is_short = self.is_recording() && slot == to.place.slot && !self.database.home.lacks(slot);
+        if !is_short {
+            self.afford_record(from);
+        }
+        tally::commit();
         if is_short {
-            self.shared.changes.commands(self.db_index, from.bytes, |form| {
-                form.command(EngineCommand::Rename).arg(to.bytes);
+            let db_index = self.db_index;
+            self.recording(|changes, _, _| {
+                changes.commands(db_index, from.bytes, |form| {
+                    _ = form.command(EngineCommand::Rename).arg(to.bytes)
+                });
             });
         }
         self.unrecorded_if(is_short, rename)
@@ -75,7 +120,9 @@ impl Writer<'_> {
     #[inline]
     pub(crate) fn end_command(&mut self, command: EngineCommand, args: Args<'_>, has_succeeded: bool) {
         if self.shared.changes.has_unrecorded() {
-            self.shared.changes.end_command(self.database, self.meter, command, args, has_succeeded);
+            self.recording(|changes, database, meter| {
+                changes.end_command(database, meter, command, args, has_succeeded);
+            });
         }
     }
 
@@ -87,6 +134,7 @@ impl Writer<'_> {
 
     /// Drops all keys of all numbered databases.
     pub(crate) fn flush_all(&mut self) {
+        tally::commit();
         let selected = self.db_index;
         let is_recording = self.is_recording();
         self.record_flush(None);
@@ -128,7 +176,8 @@ impl Writer<'_> {
         if self.is_recording() {
             let known = self.shared.scripts.of(self.database.id);
             let libraries = known.into_iter().flat_map(|known| known.libraries().iter());
-            self.shared.changes.functions(libraries.map(|(_, library)| library.program.text()));
+            let programs: Vec<_> = libraries.map(|(_, library)| Arc::clone(&library.program)).collect();
+            self.recording(|changes, _, _| changes.functions(programs.iter().map(|program| program.text())));
         }
     }
 

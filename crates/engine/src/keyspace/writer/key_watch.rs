@@ -1,14 +1,15 @@
 //! Implements the writer's support for WATCH, for blocking commands, and for SWAPDB, which affects both.
 
-use meridian_command::ReplyWriter;
+use meridian_command::{Args, ReplyError, ReplyWriter};
 use meridian_topology::{DatabaseId, Feature};
 
 use super::{Key, Keyspace, StoreContext, Writer};
 use crate::{
+    budget::tally,
     effect::{Effect, KeyAt},
     family::Outcome,
-    key_watch::{Block, KeyWatch, Origin},
-    keyspace::KeyLocation,
+    key_watch::{Block, KeySet, KeyWatch, Origin, Waiters},
+    keyspace::{KeyLocation, Placing},
     slot_move::Change,
 };
 
@@ -19,10 +20,27 @@ impl Writer<'_> {
     /// it is called again with the same arguments (or with `block.retry`).
     pub(crate) fn block(&mut self, reply: &mut ReplyWriter<'_>, block: Block<'_>) -> Outcome {
         let waiters = &mut self.shared.key_watch.waiters;
-        if waiters.may_park.is_some() {
+        if let Some(origin) = waiters.may_park {
+            tally::charge(block.price(waiters.waits(origin)));
             waiters.parking = Some(block.into());
         } else {
             block.empty.write(reply);
+        }
+        Ok(())
+    }
+
+    /// Checks that the database's blocked commands have room for the current one, should it block.
+    ///
+    /// # Errors
+    /// Fails if they would exceed the memory limit of a command.
+    pub(crate) fn admit_waiter(&self, args: Args<'_>) -> Outcome {
+        let waiters = &self.shared.key_watch.waiters;
+        let is_new = waiters.may_park.is_some_and(|origin| !waiters.waits(origin));
+        let limit = self.meter.limits().memory;
+        let is_over =
+            || waiters.bytes_of(self.database.id).saturating_add(Waiters::bytes_at_most(args)) > limit;
+        if self.meter.is_metering() && is_new && is_over() {
+            return Err(ReplyError::too_much_blocked(limit));
         }
         Ok(())
     }
@@ -93,15 +111,13 @@ impl Writer<'_> {
         if one == other {
             return;
         }
+        tally::commit();
         self.record_swap([one, other]);
         let id = self.database.id;
         let kept = [one, other].map(|db_index| self.database.keyspaces[usize::from(db_index)].take());
-        for (at, db_index) in [one, other].into_iter().enumerate() {
-            if let Some(keyspace) = &kept[at] {
-                self.shared.forget_expiries(id, db_index, keyspace);
-            }
-        }
-        let contents: Vec<&Keyspace> = kept.iter().flatten().map(|keyspace| &**keyspace).collect();
+        self.shared.expiries.iter_mut().for_each(|index| index.swap(id, one, other));
+        let contents = kept.iter().flatten().map(|keyspace| &**keyspace);
+        let contents: Vec<&Keyspace> = contents.filter(|keyspace| keyspace.keys() > 0).collect();
         for db_index in [one, other] {
             self.database.home.note(|| Change::Space { db_index });
             self.database.home.begin_again(db_index);
@@ -109,9 +125,6 @@ impl Writer<'_> {
         }
         self.shared.walks.swapped(id, one, other);
         for (keyspace, db_index) in kept.into_iter().zip([other, one]) {
-            if let Some(keyspace) = &keyspace {
-                self.shared.note_expiries(id, db_index, keyspace);
-            }
             self.database.keyspaces[usize::from(db_index)] = keyspace;
             // Any key may have a different value now, so report a flush.
             self.shared.effects.push(|| Effect::Flushed { database: DatabaseId(id), db_index });
@@ -122,13 +135,34 @@ impl Writer<'_> {
 impl StoreContext {
     /// Notifies the watchers and blocked clients of a numbered database whose keys exist in any of `contents`.
     pub(super) fn touch_contents(&mut self, database: u32, db_index: u8, contents: &[&Keyspace]) {
-        let placing = &self.placing;
-        self.key_watch.touched_all(database, db_index, |key| {
-            let KeyLocation { slot, hash } = placing.of(key);
-            let holds = |keyspace: &&Keyspace| {
-                keyspace.table(slot).is_some_and(|table| table.locate(hash, key).is_ok())
-            };
-            contents.iter().any(holds)
-        });
+        self.key_watch.touched_all(
+            database,
+            db_index,
+            &Contents { placing: &self.placing, keyspaces: contents },
+        );
+    }
+}
+
+/// The keys of a flushed or swapped numbered database.
+struct Contents<'a> {
+    placing: &'a Placing,
+    keyspaces: &'a [&'a Keyspace],
+}
+
+impl KeySet for Contents<'_> {
+    fn count(&self) -> usize {
+        self.keyspaces.iter().map(|keyspace| keyspace.keys()).sum()
+    }
+
+    fn contains(&self, key: &[u8]) -> bool {
+        tally::charge(Placing::price(key));
+        let KeyLocation { slot, hash } = self.placing.of(key);
+        let mut tables = self.keyspaces.iter().filter_map(|keyspace| keyspace.table(slot));
+        tables.any(|table| table.locate(hash, key).is_ok())
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        let tables = self.keyspaces.iter().flat_map(|keyspace| keyspace.tables());
+        tables.flat_map(|(_, table)| table.iter()).map(|(_, record)| record.key())
     }
 }

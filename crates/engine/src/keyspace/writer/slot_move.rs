@@ -147,7 +147,7 @@ impl Writer<'_> {
         let id = self.database.id;
         let db_index = self.db_index;
         let Some(keyspace) = self.database.keyspaces[usize::from(db_index)].take() else { return };
-        self.shared.forget_expiries(id, db_index, &keyspace);
+        self.shared.forget_expiries(id, db_index);
         if let Some(unneeded) = self.shared.walks.detach(id, db_index, keyspace) {
             self.shared.lazy_free.add_keyspace(unneeded);
         }

@@ -4,6 +4,7 @@
 //! after the elements were written one by one in index order, with no deletions.
 
 use super::{Array, SLICE, slice::Slice};
+use crate::budget::tally;
 
 /// Slices per block, and also the most slices that a directory without blocks can have.
 const BLOCK: u64 = 2048;
@@ -45,7 +46,8 @@ impl Array {
         }
         let next_block = |id: u64| self.slices.range((id / BLOCK + 1) * BLOCK..).next().map(|(id, _)| *id);
         let first = self.slices.first_key_value().map(|(id, _)| *id);
-        let blocks = std::iter::successors(first, |id| next_block(*id)).count() as u64;
+        let blocks =
+            std::iter::successors(first, |id| next_block(*id)).inspect(|_| tally::charge(10)).count() as u64;
         Directory { slices, size: blocks.next_power_of_two().max(BLOCKS_MIN), blocks }
     }
 
@@ -53,6 +55,7 @@ impl Array {
     pub(crate) fn slice_kinds(&self) -> Slices {
         let mut kinds = Slices::default();
         for slice in self.slices.values() {
+            tally::charge(2);
             if slice.len() > SPARSE_MAX {
                 kinds.dense += 1;
                 kinds.dense_positions += dense_positions(slice);

@@ -1,6 +1,7 @@
 //! Operations that treat an array as a ring buffer, in which the last position wraps around to the first.
 
-use super::Array;
+use super::{Array, CELL};
+use crate::budget::tally;
 
 impl Array {
     /// Prepares the array for a write as a ring of `size` positions. If the size has changed, the newest elements are
@@ -22,7 +23,8 @@ impl Array {
         let mut ring = Array { next: kept, ..Array::default() };
         for index in 0..kept {
             if let Some(item) = self.get(oldest) {
-                ring.set(index, &item.text());
+                let text = item.text();
+                tally::moving(text.len(), || _ = ring.set(index, &text));
             }
             oldest = if oldest == span - 1 { 0 } else { oldest + 1 };
         }
@@ -54,6 +56,12 @@ impl Array {
     /// An upper bound on the number of elements that [`Array::fit_ring`] moves.
     pub(crate) fn moved_to_fit_ring(&self, size: u64) -> u64 {
         self.kept_in_ring(size).map_or(0, |kept| kept.min(self.count()))
+    }
+
+    /// Estimates the units of work of [`Array::fit_ring`].
+    pub(crate) fn price_of_fitting(&self, size: u64) -> usize {
+        let moved = usize::try_from(self.moved_to_fit_ring(size)).unwrap_or(usize::MAX);
+        if moved == 0 { 0 } else { moved.saturating_mul(2 * CELL) + tally::copying(self.text_bytes) }
     }
 
     /// The most elements kept when resizing to a ring of `size` positions, or `None` if the array needs no

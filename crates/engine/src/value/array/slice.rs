@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::cell::Cell;
-use crate::value::Item;
+use crate::{budget::tally, value::Item};
 
 /// The elements of a slice, sorted by position. An occupied position takes about ten bytes, and an empty one takes
 /// none.
@@ -71,6 +71,7 @@ impl Slice {
                     // Doubling would leave a quarter of the capacity unused on average.
                     self.cells.reserve_exact(self.cells.len() / 4 + 4);
                 }
+                self.charge_shift(at);
                 self.cells.insert(at, (offset, cell));
                 true
             }
@@ -80,6 +81,7 @@ impl Slice {
     /// Removes the element at a position, and returns whether there was one.
     pub(super) fn remove(&mut self, offset: u16) -> bool {
         let Ok(at) = self.position(offset) else { return false };
+        self.charge_shift(at);
         let (_, cell) = self.cells.remove(at);
         if let Some(place) = cell.place() {
             self.drop_text(place);
@@ -90,6 +92,7 @@ impl Slice {
 
     /// Removes the elements in a range of positions, and returns how many there were.
     pub(super) fn remove_range(&mut self, offsets: RangeInclusive<u16>) -> usize {
+        tally::charge(self.price_of_pass());
         let range = self.bounds(offsets);
         let removed = range.len();
         self.cells.drain(range);
@@ -114,6 +117,16 @@ impl Slice {
         cells.iter().map(|(offset, cell)| (*offset, cell.item(&self.texts)))
     }
 
+    /// Units of work for a pass over all cells and strings.
+    pub(super) fn price_of_pass(&self) -> usize {
+        self.len() / 4 + self.texts.len()
+    }
+
+    /// Charges for moving the cells from `at` on.
+    fn charge_shift(&self, at: usize) {
+        tally::charge((self.len() - at) / 32);
+    }
+
     fn bounds(&self, offsets: RangeInclusive<u16>) -> std::ops::Range<usize> {
         let start = self.cells.partition_point(|(offset, _)| offset < offsets.start());
         let end = self.cells.partition_point(|(offset, _)| offset <= offsets.end());
@@ -133,6 +146,8 @@ impl Slice {
 
     /// Removes a long string that no cell refers to any more. The last string moves into its place.
     fn drop_text(&mut self, place: usize) {
+        // The order of the strings differs between replicas, so the search is charged even if it is not needed.
+        tally::charge(self.len() / 16);
         self.text_bytes -= self.texts.swap_remove(place).len();
         let moved = self.texts.len();
         if place != moved

@@ -2,6 +2,7 @@
 
 use super::{Field, FieldExpiry};
 use crate::{
+    budget::tally,
     snapshot::{CorruptSnapshot, Input},
     value::packed::{Formed, Item, Items, Packed, Text},
 };
@@ -50,6 +51,7 @@ impl Expiring {
 
     /// Converts the entries of a small hash without expiries.
     pub(super) fn of(fields: &Packed) -> Expiring {
+        tally::charge(4 * fields.count());
         let texts = fields.items().enumerate().flat_map(|(index, item)| {
             let behind_value = (index % 2 == 1).then(|| expiry_text(None));
             [Some(item.text()), behind_value].into_iter().flatten()
@@ -64,7 +66,7 @@ impl Expiring {
     }
 
     fn expiries(&self) -> impl Iterator<Item = u64> {
-        self.entries.items().skip(STEP - 1).step_by(STEP).filter_map(expiry_of)
+        self.entries.items().skip(STEP - 1).step_by(STEP).inspect(|_| tally::charge(1)).filter_map(expiry_of)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -81,7 +83,7 @@ impl Expiring {
 
     /// The number of fields, including expired ones.
     pub(super) fn stored(&self) -> usize {
-        self.entries.count() / STEP
+        self.entries.charged_count() / STEP
     }
 
     /// The number of fields that have expired at `at_ms`.
@@ -94,7 +96,7 @@ impl Expiring {
         if at_ms < self.first_due {
             return !self.is_empty();
         }
-        self.fields().any(|field| field.is_visible(at_ms))
+        self.fields().inspect(|_| tally::charge(1)).any(|field| field.is_visible(at_ms))
     }
 
     pub(super) fn next_due(&self, after_ms: u64) -> Option<u64> {
@@ -122,6 +124,8 @@ impl Expiring {
         let old = position.and_then(|position| next_expiry(&mut self.entries.items_from(position)));
         let new = expiry.after(old);
         let texts = [Text::Borrowed(name), Text::Borrowed(value), expiry_text(new)];
+        self.entries.charge_change();
+        tally::allocate(if position.is_none() { name.len() + value.len() } else { 0 });
         match position {
             Some(position) => self.entries.splice(position, STEP, texts),
             None => self.entries.extend(texts),
@@ -138,6 +142,7 @@ impl Expiring {
     pub(super) fn remove(&mut self, name: &[u8]) -> bool {
         let Some(position) = self.entries.items().find(&Formed::new(name), STEP) else { return false };
         let expiry = next_expiry(&mut self.entries.items_from(position));
+        self.entries.charge_change();
         self.entries.remove(position, STEP);
         if expiry.is_some() && expiry == Some(self.first_due) {
             self.find_first_due();
@@ -153,6 +158,7 @@ impl Expiring {
         let mut taken = 0;
         let mut first_due = u64::MAX;
         self.entries.retain(|items| {
+            tally::charge(1);
             let expiry = next_expiry(items).unwrap_or(u64::MAX);
             let goes = expiry <= now_ms && taken < count_max;
             if goes {

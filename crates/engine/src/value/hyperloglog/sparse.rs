@@ -4,6 +4,7 @@
 //! from 1 to 32. Lengths and values are stored minus one.
 
 use super::{Fault, HEADER_BYTES, REGISTERS};
+use crate::budget::tally;
 
 /// The runs of an empty HyperLogLog.
 pub(super) const NO_ELEMENTS: [u8; 2] = [0x7F, 0xFF];
@@ -100,6 +101,7 @@ pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, bytes_max: usi
         }
         (before, at, first) = (at, at + run.bytes, first + run.len);
     };
+    tally::charge(at / 4);
     if run.value >= value {
         return Ok(Raised::No);
     }
@@ -110,6 +112,7 @@ pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, bytes_max: usi
     if split.len() > run.bytes && bytes.len() + split.len() - run.bytes > bytes_max {
         return Ok(Raised::Full);
     }
+    tally::charge(10 + tally::copying(bytes.len()));
     bytes.splice(at..at + run.bytes, split);
     put_together(bytes, before);
     // Redis marks the count as stale with every change. Callers that add several elements do so once more at the end.

@@ -5,6 +5,7 @@
 
 use super::{Arithmetic, DEPTH_MAX, Json, Location, LocationStep, Object, ObjectMember, object::take_each};
 use crate::{
+    budget::tally,
     local::Footprint,
     settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
@@ -113,6 +114,7 @@ impl Document {
     /// Appends to the string at a location, and returns its new length in bytes.
     pub(crate) fn append_text(&mut self, location: &[u32], tail: &str) -> Option<usize> {
         let Some(Json::Text(text)) = self.root.at_mut(location) else { return None };
+        tally::charge(tally::copying(text.len() + tail.len()));
         let mut longer = String::with_capacity(text.len() + tail.len());
         longer.extend([&**text, tail]);
         let before = text.len();
@@ -182,6 +184,10 @@ impl Collection for Document {
     /// A document exists until it is deleted, even if its root is an empty container.
     fn is_empty(&self) -> bool {
         false
+    }
+
+    fn price_per_argument(&self) -> usize {
+        4
     }
 
     fn heap_size(&self) -> Footprint {

@@ -4,6 +4,7 @@
 //! by name. Nothing is hashed, so clients cannot cause collisions, and nothing depends on a seed.
 
 use super::Json;
+use crate::budget::tally;
 
 /// Objects of more members than this have an index.
 const SCANNED_MAX: usize = 16;
@@ -29,6 +30,7 @@ impl Object {
     /// Builds an object from members in order. For a duplicate name, the last value is kept, at the position of the
     /// first occurrence.
     pub(crate) fn from_members(members: Vec<ObjectMember>) -> Object {
+        tally::charge(4 * members.len());
         let mut order: Vec<u32> = (0..members.len() as u32).collect();
         order.sort_by(|a, b| members[*a as usize].name.cmp(&members[*b as usize].name));
         let is_double =
@@ -89,6 +91,7 @@ impl Object {
         if !self.index.is_empty()
             && let Err(rank) = self.rank(name)
         {
+            tally::charge(tally::copying((self.index.len() - rank) * size_of::<u32>()));
             self.index.insert(rank, position);
         }
         self.name_bytes += name.len();
@@ -103,6 +106,7 @@ impl Object {
         if position >= self.members.len() {
             return None;
         }
+        tally::charge(self.members.len() / 4);
         let member = self.members.remove(position);
         self.name_bytes -= member.name.len();
         self.index.retain(|at| *at as usize != position);

@@ -10,7 +10,7 @@ use meridian_topology::CopyOnWrite;
 use super::{End, Item, Packed, listpack_entry_bytes};
 
 /// The size limit of a node, in bytes. It is small because lookups and insertions within a node take linear time.
-const NODE_BYTES_MAX: usize = 2048;
+pub(super) const NODE_BYTES_MAX: usize = 2048;
 
 #[derive(Clone, Debug, Default)]
 struct ChainNode {
@@ -173,6 +173,7 @@ impl Chain {
         node.items.replace(position, text);
         self.packed_bytes = self.packed_bytes - before + node.items.bytes().len();
         self.split(at);
+        self.join(at);
     }
 
     pub(super) fn insert(&mut self, index: usize, text: &[u8]) {
@@ -214,21 +215,32 @@ impl Chain {
 
     /// Removes the elements at `indexes`, which must be ascending.
     pub(super) fn remove_all(&mut self, indexes: &[usize]) {
+        let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else { return };
+        let (Some((from, inside)), Some((to, _))) = (self.locate(*first), self.locate(*last)) else { return };
         let mut indexes = indexes.iter().copied().peekable();
-        let mut before = 0;
-        for node in &mut self.nodes {
-            let behind = before + node.count;
-            let mut removed = 0;
-            let bytes = node.items.bytes().len();
-            while let Some(index) = indexes.next_if(|index| *index < behind) {
-                self.entry_bytes -= node.cut(index - before - removed, 1);
-                removed += 1;
+        let mut index = first - inside;
+        // The nodes from `from` up to `kept` are done.
+        let mut kept = from;
+        for at in from..=to {
+            let mut node = std::mem::take(&mut self.nodes[at]);
+            let behind = index + node.count;
+            if indexes.peek().is_some_and(|next| *next < behind) {
+                let before = (node.count, node.items.bytes().len());
+                self.entry_bytes -= node.cut_if(|inside| indexes.next_if_eq(&(index + inside)).is_some());
+                self.len -= before.0 - node.count;
+                self.packed_bytes -= before.1 - node.items.bytes().len();
             }
-            self.len -= removed;
-            self.packed_bytes -= bytes - node.items.bytes().len();
-            before = behind;
+            index = behind;
+            match kept.checked_sub(1).map(|previous| &mut self.nodes[previous]) {
+                _ if node.count == 0 => {}
+                Some(previous) if previous.fits_with(&node) => *previous = previous.joined(&node).into(),
+                _ => {
+                    self.nodes[kept] = node;
+                    kept += 1;
+                }
+            }
         }
-        self.nodes.retain(|node| node.count > 0);
+        self.nodes.drain(kept..to + 1);
         self.shrink();
     }
 
@@ -254,27 +266,25 @@ impl Chain {
         if node.items.bytes().len() <= NODE_BYTES_MAX || node.count == 1 {
             return;
         }
-        let mut parts = vec![ChainNode::default()];
+        let mut parts = Vec::new();
         let mut items = node.items.items();
-        let mut start = 0;
-        while let Some(item) = items.next() {
-            let entry = &node.items.bytes()[start..items.position()];
-            start = items.position();
-            let full = |part: &ChainNode| {
-                part.count > 0 && part.items.bytes().len() + entry.len() > NODE_BYTES_MAX * 3 / 4
-            };
-            if parts.last().is_some_and(full) {
-                parts.push(ChainNode::default());
+        let part = |bytes: Range<usize>, count| ChainNode {
+            items: Packed::from_bytes(&node.items.bytes()[bytes]),
+            count,
+        };
+        let (mut start, mut end, mut count) = (0, 0, 0);
+        while items.next().is_some() {
+            if count > 0 && items.position() - start > NODE_BYTES_MAX * 3 / 4 {
+                parts.push(part(start..end, count));
+                (start, count) = (end, 0);
             }
-            if let Some(part) = parts.last_mut() {
-                part.items.push(&item.text());
-                part.count += 1;
-            }
+            (end, count) = (items.position(), count + 1);
         }
-        let behind = self.nodes.split_off(at + 1);
-        self.nodes.truncate(at);
-        self.nodes.extend(parts.into_iter().map(CopyOnWrite::from));
-        self.nodes.extend(behind);
+        parts.push(part(start..end, count));
+        self.nodes.remove(at);
+        for (offset, part) in parts.into_iter().enumerate() {
+            self.nodes.insert(at + offset, part.into());
+        }
     }
 
     /// Merges a node with its next and its previous neighbour, in each case if the pair fits in half of the size
@@ -284,18 +294,40 @@ impl Chain {
             let (Some(left), Some(right)) = (self.nodes.get(at), self.nodes.get(at.wrapping_add(1))) else {
                 continue;
             };
-            if left.items.bytes().len() + right.items.bytes().len() > NODE_BYTES_MAX / 2 {
+            if !left.fits_with(right) {
                 continue;
             }
-            let bytes = [left.items.bytes(), right.items.bytes()].concat();
-            let count = left.count + right.count;
-            self.nodes[at] = ChainNode { items: Packed::from_bytes(bytes), count }.into();
+            self.nodes[at] = left.joined(right).into();
             self.nodes.remove(at + 1);
         }
     }
 }
 
 impl ChainNode {
+    /// Whether both nodes together take at most half of the size limit.
+    fn fits_with(&self, next: &ChainNode) -> bool {
+        self.items.bytes().len() + next.items.bytes().len() <= NODE_BYTES_MAX / 2
+    }
+
+    fn joined(&self, next: &ChainNode) -> ChainNode {
+        let items = Packed::from_bytes([self.items.bytes(), next.items.bytes()].concat());
+        ChainNode { items, count: self.count + next.count }
+    }
+
+    /// Removes the elements for whose index `goes` is true, in one pass. Returns the bytes that they would take in a
+    /// Redis listpack.
+    fn cut_if(&mut self, mut goes: impl FnMut(usize) -> bool) -> usize {
+        let (mut index, mut bytes) = (0, 0);
+        self.items.retain(|items| {
+            let gone = items.next().filter(|_| goes(index));
+            index += 1;
+            bytes += gone.map_or(0, listpack_entry_bytes);
+            self.count -= usize::from(gone.is_some());
+            gone.is_none()
+        });
+        bytes
+    }
+
     /// Removes `count` elements starting at `index`, and returns the bytes that they would take in a Redis listpack.
     fn cut(&mut self, index: usize, count: usize) -> usize {
         let position = self.items.position(index);

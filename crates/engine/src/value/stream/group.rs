@@ -5,13 +5,17 @@ use std::{
     ops::Bound,
 };
 
-use super::StreamId;
+use super::{StreamId, price_of_name};
+use crate::budget::tally;
 
 /// This and the following constants estimate the bytes per item of a B-tree at its average node fill.
 const PENDING_BYTES: usize = 72;
 const OWNED_BYTES: usize = 24;
-const TIMED_BYTES: usize = 32;
+const TIMED_BYTES: usize = 40;
 const CONSUMER_BYTES: usize = size_of::<Consumer>() + 56;
+
+/// Units of work to look up a pending entry.
+const SEARCH: usize = 6;
 
 /// A group of consumers.
 #[derive(Clone, Debug, Default)]
@@ -21,15 +25,22 @@ pub(crate) struct ConsumerGroup {
     /// The number of entries ever added up to `last_id`, or `None` if it is unknown.
     pub(crate) entries_read: Option<u64>,
     pending: BTreeMap<StreamId, Pending>,
-    /// An index of the consumers' pending entries by delivery time. It is built on first use.
-    by_time: Option<BTreeSet<(u64, StreamId)>>,
+    /// The pending entries in the order in which they are claimed, except some that were deleted from the stream. It is
+    /// built on first use.
+    claim_order: Option<BTreeSet<ClaimRank>>,
     /// The pending entries that have no consumer, in the order in which they were released.
     released: BTreeMap<u64, StreamId>,
     names: BTreeMap<Box<[u8]>, ConsumerId>,
     /// Indexed by consumer id. Vacant slots are reused.
     consumers: Vec<Option<Consumer>>,
+    /// The vacant slots.
+    vacant: BTreeSet<u32>,
     name_bytes: usize,
 }
+
+/// An entry's place in the claim order: whether it has a consumer, its place among the released entries or else the
+/// time of its delivery, and its id.
+type ClaimRank = (bool, u64, StreamId);
 
 /// Identifies a consumer within its group while the consumer exists. Only names are replicated state, not these ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +75,13 @@ pub(crate) enum Owner {
 }
 
 impl Pending {
+    fn claim_rank(&self, id: StreamId) -> ClaimRank {
+        match self.owner {
+            Owner::Released(place) => (false, place, id),
+            Owner::Consumer(_) => (true, self.delivered_ms, id),
+        }
+    }
+
     pub(crate) fn idle_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.delivered_ms)
     }
@@ -95,22 +113,38 @@ impl Consumer {
 
     /// The ids of the consumer's pending entries, from `start` onwards.
     pub(crate) fn pending_from(&self, start: StreamId) -> impl Iterator<Item = StreamId> {
-        self.pending.range(start..).copied()
+        self.pending.range(start..).inspect(|_| tally::charge(2)).copied()
     }
 }
 
 impl ConsumerGroup {
+    /// Units of work to make an entry pending, or to end that.
+    pub(crate) const DELIVERY: usize = 25;
+    /// Estimated bytes of a pending entry.
+    pub(crate) const PENDING_BYTES: usize = PENDING_BYTES + OWNED_BYTES;
+
+    /// Estimated bytes of a consumer without pending entries. Its name is stored twice.
+    pub(crate) fn bytes_of_consumer(name: &[u8]) -> usize {
+        128 + 2 * name.len()
+    }
+
+    /// Units of work to free the group.
+    pub(crate) fn price_of_dropping(&self) -> usize {
+        2 * self.pending.len() + 10 * self.names.len()
+    }
+
     pub(crate) fn new(last_id: StreamId, entries_read: Option<u64>) -> ConsumerGroup {
         ConsumerGroup { last_id, entries_read, ..ConsumerGroup::default() }
     }
 
     /// The consumers in the order of their names.
     pub(crate) fn consumers(&self) -> impl ExactSizeIterator<Item = &Consumer> {
-        self.names.values().map(|id| self.consumer(*id))
+        self.names.values().inspect(|_| tally::charge(2)).map(|id| self.consumer(*id))
     }
 
     /// The consumer of that name.
     pub(crate) fn find(&self, name: &[u8]) -> Option<ConsumerId> {
+        tally::charge(price_of_name(name));
         self.names.get(name).copied()
     }
 
@@ -129,12 +163,13 @@ impl ConsumerGroup {
         }
         let consumer =
             Consumer { name: name.into(), seen_ms: now_ms, active_ms: None, pending: BTreeSet::new() };
-        let vacant = self.consumers.iter().position(Option::is_none).unwrap_or_else(|| {
+        tally::charge(20 + price_of_name(name));
+        tally::allocate(ConsumerGroup::bytes_of_consumer(name));
+        let id = ConsumerId(self.vacant.pop_first().unwrap_or_else(|| {
             self.consumers.push(None);
-            self.consumers.len() - 1
-        });
-        let id = ConsumerId(u32::try_from(vacant).expect("a stream in memory has fewer consumers"));
-        self.consumers[vacant] = Some(consumer);
+            u32::try_from(self.consumers.len() - 1).expect("a stream in memory has fewer consumers")
+        }));
+        self.consumers[id.0 as usize] = Some(consumer);
         self.names.insert(name.into(), id);
         self.name_bytes += 2 * name.len();
         (id, true)
@@ -145,12 +180,14 @@ impl ConsumerGroup {
         let id = self.names.remove(name)?;
         let consumer = self.consumers[id.0 as usize].take()?;
         self.name_bytes -= 2 * name.len();
+        tally::charge(price_of_name(name) + ConsumerGroup::DELIVERY * consumer.pending.len());
         for entry in &consumer.pending {
             let before = self.pending.remove(entry);
             self.note_time(*entry, before, None);
         }
-        while self.consumers.last().is_some_and(Option::is_none) {
-            self.consumers.pop();
+        self.vacant.insert(id.0);
+        while self.consumers.pop_if(|last| last.is_none()).is_some() {
+            self.vacant.pop_last();
         }
         Some(consumer.pending.len())
     }
@@ -165,16 +202,18 @@ impl ConsumerGroup {
         &self,
         start: StreamId,
     ) -> impl DoubleEndedIterator<Item = (StreamId, &Pending)> {
-        self.pending.range(start..).map(|(id, pending)| (*id, pending))
+        self.pending.range(start..).inspect(|_| tally::charge(1)).map(|(id, pending)| (*id, pending))
     }
 
     /// The first pending entry within the lower bound `after`.
     pub(crate) fn pending_after(&self, after: Bound<StreamId>) -> Option<(StreamId, Pending)> {
+        tally::charge(SEARCH);
         let (id, pending) = self.pending.range((after, Bound::Unbounded)).next()?;
         Some((*id, *pending))
     }
 
     pub(crate) fn pending(&self, id: StreamId) -> Option<&Pending> {
+        tally::charge(SEARCH);
         self.pending.get(&id)
     }
 
@@ -188,7 +227,9 @@ impl ConsumerGroup {
 
     /// Records an entry as pending for the given owner, replacing any previous owner.
     pub(crate) fn deliver(&mut self, id: StreamId, pending: Pending) {
+        tally::charge(ConsumerGroup::DELIVERY);
         let before = self.pending.insert(id, pending);
+        tally::allocate(if before.is_none() { ConsumerGroup::PENDING_BYTES } else { 0 });
         self.note_time(id, before, Some(pending));
         if let Some(before) = before.filter(|before| before.owner != pending.owner) {
             self.disown(id, before.owner);
@@ -207,7 +248,7 @@ impl ConsumerGroup {
 
     /// The pending entries without a consumer, earliest released first.
     pub(crate) fn released(&self) -> impl ExactSizeIterator<Item = StreamId> {
-        self.released.values().copied()
+        self.released.values().inspect(|_| tally::charge(1)).copied()
     }
 
     fn disown(&mut self, id: StreamId, owner: Owner) {
@@ -219,7 +260,9 @@ impl ConsumerGroup {
 
     /// Removes an entry from the pending entries. Returns false if it was not pending.
     pub(crate) fn acknowledge(&mut self, id: StreamId) -> bool {
+        tally::charge(SEARCH);
         let Some(pending) = self.pending.remove(&id) else { return false };
+        tally::charge(ConsumerGroup::DELIVERY - SEARCH);
         self.note_time(id, Some(pending), None);
         self.disown(id, pending.owner);
         true
@@ -227,6 +270,7 @@ impl ConsumerGroup {
 
     /// Records another delivery of a pending entry to its current owner.
     pub(crate) fn redeliver(&mut self, id: StreamId, now_ms: u64, is_legacy: bool) {
+        tally::charge(2 * SEARCH);
         if let Some(pending) = self.pending.get_mut(&id) {
             let before = *pending;
             pending.delivered_ms = now_ms;
@@ -236,38 +280,45 @@ impl ConsumerGroup {
         }
     }
 
-    /// Builds the index that [`ConsumerGroup::by_time`] needs, if it does not exist. It is maintained from then on.
-    pub(crate) fn order_by_time(&mut self) {
-        let owned = self.pending.iter().filter(|(_, pending)| !pending.is_released());
-        let all = || owned.map(|(id, pending)| (pending.delivered_ms, *id)).collect();
-        self.by_time.get_or_insert_with(all);
+    /// Builds the claim order, if it does not exist. It is maintained from then on.
+    pub(super) fn make_claim_order(&mut self) {
+        let all = || self.pending.iter().map(|(id, pending)| pending.claim_rank(*id)).collect();
+        self.claim_order.get_or_insert_with(all);
     }
 
-    /// The pending entries: first the released ones, then the others from the oldest delivery to the newest.
-    pub(crate) fn by_time(&self) -> impl Iterator<Item = (StreamId, Pending)> {
-        let ids = self.released().chain(self.by_time.iter().flatten().map(|(_, id)| *id));
-        ids.filter_map(|id| Some((id, *self.pending.get(&id)?)))
+    /// The entries of the claim order: first the released ones, then the others from the oldest delivery to the newest.
+    pub(super) fn in_claim_order(&self) -> impl Iterator<Item = (StreamId, Pending)> {
+        self.claim_order.iter().flatten().filter_map(|(.., id)| Some((*id, *self.pending.get(id)?)))
+    }
+
+    /// Takes entries out of the claim order. They stay pending.
+    pub(super) fn drop_from_claim_order(&mut self, entries: &[(StreamId, Pending)]) {
+        entries.iter().for_each(|(id, pending)| self.note_time(*id, Some(*pending), None));
+    }
+
+    /// Makes the next claim build its order anew.
+    pub(super) fn drop_claim_order(&mut self) {
+        self.claim_order = None;
     }
 
     fn note_time(&mut self, id: StreamId, before: Option<Pending>, after: Option<Pending>) {
-        let Some(by_time) = &mut self.by_time else { return };
+        let Some(order) = &mut self.claim_order else { return };
         if let Some(before) = before {
-            by_time.remove(&(before.delivered_ms, id));
+            order.remove(&before.claim_rank(id));
         }
-        if let Some(after) = after.filter(|after| !after.is_released()) {
-            by_time.insert((after.delivered_ms, id));
-        }
+        order.extend(after.map(|after| after.claim_rank(id)));
     }
 
     /// Whether the group still needs an entry: it was not delivered yet, or not acknowledged.
     pub(super) fn needs(&self, id: StreamId) -> bool {
+        tally::charge(SEARCH / 2);
         id > self.last_id || self.pending.contains_key(&id)
     }
 
     /// Estimated bytes on the heap.
     pub(super) fn heap_size(&self) -> usize {
         self.pending.len() * (PENDING_BYTES + OWNED_BYTES)
-            + self.by_time.as_ref().map_or(0, |by_time| by_time.len() * TIMED_BYTES)
+            + self.claim_order.as_ref().map_or(0, |order| order.len() * TIMED_BYTES)
             + self.names.len() * CONSUMER_BYTES
             + self.name_bytes
     }

@@ -13,6 +13,7 @@
 use meridian_command::number::parse_i64;
 
 use super::StreamId;
+use crate::budget::tally;
 
 /// The entry was deleted.
 const DELETED: u8 = 1 << 0;
@@ -68,7 +69,9 @@ impl<'a> Iterator for Fields<'a> {
             Some(names) => names.part()?,
             None => self.parts.part()?,
         };
-        Some((name, self.parts.part()?))
+        let value = self.parts.part()?;
+        tally::charge(2 + tally::copying(name.len() + value.len()));
+        Some((name, value))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -207,6 +210,7 @@ impl StreamNode {
         };
         let same = flags & SAME_FIELDS != 0;
         let left = if same { count } else { usize::try_from(parts.number()?).ok()? };
+        tally::charge(1 + left / 4);
         let fields = Fields { names: same.then(|| names.clone()), parts: parts.clone(), left };
         for _ in 0..if same { left } else { left.checked_mul(2)? } {
             parts.part()?;

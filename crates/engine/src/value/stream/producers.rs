@@ -9,11 +9,13 @@ use std::{
 };
 
 use super::StreamId;
-use crate::settings::EngineSettings;
+use crate::{budget::tally, settings::EngineSettings};
 
 /// The estimated bytes per message id and, below, per producer in the ordered maps.
 const ID_BYTES: usize = 160;
 const PRODUCER_BYTES: usize = 900;
+/// Units of work to insert a message id, and to remove it later.
+const ID_WORK: usize = 100;
 /// The most expired ids that one addition frees. It exceeds the one id added, so that cleanup keeps up.
 const FREED_AT_ONCE: usize = 4;
 
@@ -76,7 +78,15 @@ impl Producers {
         &self,
     ) -> impl Iterator<Item = (&[u8], impl DoubleEndedIterator<Item = (&[u8], StreamId)>)> {
         self.producers.iter().map(|(name, producer)| {
-            (&name[..], producer.by_age.iter().map(|(entry, message)| (&message[..], *entry)))
+            tally::charge(4);
+            (
+                &name[..],
+                producer
+                    .by_age
+                    .iter()
+                    .inspect(|_| tally::charge(1))
+                    .map(|(entry, message)| (&message[..], *entry)),
+            )
         })
     }
 
@@ -93,6 +103,8 @@ impl Producers {
 
     /// Inserts a message id, and evicts the producer's oldest one if it then has too many.
     pub(crate) fn insert(&mut self, producer: &[u8], message: &[u8], entry: StreamId) {
+        tally::charge(ID_WORK + tally::hashing(producer.len() + message.len()));
+        tally::allocate(ID_BYTES + message.len());
         self.remove(producer, message);
         let name =
             self.producers.get_key_value(producer).map(|(name, _)| Arc::clone(name)).unwrap_or_else(|| {
@@ -126,11 +138,17 @@ impl Producers {
         self.by_age.remove(&(entry, name, message));
     }
 
+    /// Units of work to forget all message ids.
+    pub(crate) fn price_of_dropping(&self) -> usize {
+        self.len() * ID_WORK / 4
+    }
+
     /// Sets the limits. If either changes, all message ids are forgotten.
     pub(crate) fn configure(&mut self, duration_s: Option<u64>, size_max: Option<u64>) {
         let duration_s = duration_s.unwrap_or(self.duration_s);
         let size_max = size_max.unwrap_or(self.size_max);
         if (duration_s, size_max) != (self.duration_s, self.size_max) {
+            tally::charge(self.price_of_dropping());
             *self = Producers {
                 duration_s,
                 size_max,

@@ -4,6 +4,7 @@ use super::{
     Stream, StreamId,
     node::{Fields, NodeEntry},
 };
+use crate::budget::tally;
 
 /// A stream entry that has not been deleted.
 #[derive(Clone, Debug)]
@@ -67,6 +68,7 @@ impl Stream {
 
     /// The index of the first node whose last id is at least `start`.
     pub(super) fn node_from(&self, start: StreamId) -> usize {
+        tally::charge(6);
         self.nodes.partition_point(|node| node.last < start)
     }
 }

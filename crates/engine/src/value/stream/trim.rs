@@ -1,6 +1,7 @@
 //! Removal of stream entries: deleting single entries, and trimming the oldest ones.
 
 use super::{Stream, StreamId, node::StreamNode};
+use crate::budget::tally;
 
 /// How a removal treats the groups' references to an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -120,6 +121,38 @@ impl Stream {
         removed
     }
 
+    /// Estimates the units of work to remove or acknowledge these entries one by one.
+    pub(crate) fn price_of_removing(&self, ids: &[StreamId], references: References) -> usize {
+        ids.iter().map(|id| self.node_bytes_at(*id) / 8 + self.price_of_releasing(references)).sum()
+    }
+
+    /// Estimates the units of work of a trim.
+    pub(crate) fn price_of_trim(&self, trim: Trim) -> usize {
+        let entries = match trim.by {
+            TrimBy::Length(length) => {
+                self.length.saturating_sub(usize::try_from(length).unwrap_or(usize::MAX))
+            }
+            TrimBy::Id(id) => (self.node_from(id) + 1) * self.length.div_ceil(self.nodes.len().max(1)),
+        };
+        match trim.references {
+            References::Keep => entries / 8,
+            // Entries that a group still needs do not count towards the limit.
+            References::Delete if trim.limit > 0 => {
+                entries.min(trim.limit as usize).saturating_mul(self.price_of_releasing(trim.references))
+            }
+            _ => entries.saturating_mul(self.price_of_releasing(trim.references)),
+        }
+    }
+
+    /// Estimates the units of work to handle the groups' references to one entry.
+    fn price_of_releasing(&self, references: References) -> usize {
+        match references {
+            References::Keep => 0,
+            References::Acked => 3 + 3 * self.groups.len(),
+            References::Delete => 3 + 12 * self.groups.len(),
+        }
+    }
+
     /// Deletes up to `excess` of a node's entries that are beyond the threshold, except those that must be kept for a
     /// group.
     fn trim_node(&mut self, index: usize, trim: Trim, excess: usize) -> usize {
@@ -169,6 +202,7 @@ impl Stream {
     }
 
     fn drop_node(&mut self, index: usize) {
+        tally::charge(10 + index.min(self.nodes.len() - index) / 32);
         if let Some(node) = self.nodes.remove(index) {
             self.node_bytes -= node.heap_size();
         }

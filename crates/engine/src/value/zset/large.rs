@@ -1,7 +1,7 @@
 //! The large encoding of sorted sets: members with numeric ids, a hash table for lookup by member, and a tree for
 //! their order.
 
-use std::{cmp::Ordering, ops::Range};
+use std::{cmp::Ordering, collections::BTreeSet, ops::Range};
 
 use siphasher::sip::SipHasher13;
 
@@ -11,6 +11,10 @@ use super::{
     table::{IndexCell, MemberIndex},
     tree::{Tree, TreeEntry},
 };
+use crate::budget::tally;
+
+/// A member of more bytes than this keeps its id.
+const MOVED_BYTES_MAX: usize = 512;
 
 #[derive(Clone, Debug)]
 struct ScoredMember {
@@ -21,11 +25,14 @@ struct ScoredMember {
 /// A large sorted set.
 ///
 /// A member's id is its index in `members`, and is not replicated state. When a member is removed, the last one takes
-/// over its id, so every removal costs about the same.
+/// over its id, so every removal costs about the same. A long member stays in its place, because moving it would hash
+/// it; the id is then vacant until a new member takes it.
 #[derive(Clone, Debug)]
 pub(super) struct Large {
     seed: u64,
     members: Chunks<ScoredMember>,
+    /// The ids without a member. The last id is not among them.
+    vacant: BTreeSet<u32>,
     member_bytes: usize,
     table: MemberIndex,
     tree: Tree,
@@ -67,6 +74,7 @@ impl Large {
         Large {
             seed,
             members: Chunks::new(),
+            vacant: BTreeSet::new(),
             member_bytes: 0,
             table: MemberIndex::default(),
             tree: Tree::default(),
@@ -140,6 +148,10 @@ impl Large {
     fn add(&mut self, member: &[u8], score: f64) -> u32 {
         self.member_bytes += member.len();
         let member = ScoredMember { bytes: member.into(), score };
+        if let Some(id) = self.vacant.pop_first() {
+            self.members[id as usize] = member;
+            return id;
+        }
         let id = u32::try_from(self.members.len()).expect("four billion members do not fit in memory");
         self.members.push(member);
         id
@@ -167,8 +179,16 @@ impl Large {
             self.table.remove(position);
         }
         self.member_bytes -= bytes.len();
+        if self.members[self.members.len() - 1].bytes.len() > MOVED_BYTES_MAX {
+            self.vacant.insert(id);
+            return;
+        }
         self.renumber_last(id);
         self.members.swap_remove(id as usize);
+        while self.vacant.last().is_some_and(|last| *last as usize + 1 == self.members.len()) {
+            self.vacant.pop_last();
+            self.members.swap_remove(self.members.len() - 1);
+        }
     }
 
     /// Gives the last member the id of a removed one, in the tree and in the table.
@@ -205,6 +225,7 @@ impl Large {
                 break;
             }
             let member = self.member(cell.id);
+            tally::charge(8);
             found.push((cell.hash, &member.bytes, member.score));
         }
         // The table order of members with equal hashes depends on its history, so they are sorted for determinism.

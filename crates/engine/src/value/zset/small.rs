@@ -11,6 +11,7 @@ use super::{
     super::packed::{equal, splice},
     order,
 };
+use crate::budget::tally;
 
 const BITS_16: u8 = 240;
 const BITS_32: u8 = 241;
@@ -106,7 +107,9 @@ fn entry(member: &[u8], score: f64) -> SmallEntry {
 }
 
 impl Small {
+    /// Charges for a walk over all members.
     pub(super) fn iter(&self) -> SmallMembers<'_> {
+        tally::charge(3 + self.bytes.len() / 32);
         SmallMembers { bytes: &self.bytes, at: 0 }
     }
 

@@ -65,6 +65,7 @@ pub(super) struct Seen {
     refused: usize,
     expired: usize,
     deferred: usize,
+    aborted: usize,
     loading: usize,
     fenced: usize,
     read_only: usize,
@@ -78,7 +79,7 @@ pub(super) struct Seen {
 
 impl Seen {
     /// How often each of what must happen has happened.
-    pub(super) fn counts(&self) -> [(&'static str, usize); 15] {
+    pub(super) fn counts(&self) -> [(&'static str, usize); 16] {
         [
             ("published", self.published),
             ("late replies", self.late),
@@ -90,6 +91,7 @@ impl Seen {
             ("refused for want of memory", self.refused),
             ("expired", self.expired),
             ("deferred", self.deferred),
+            ("commands over their budget", self.aborted),
             ("refused while loading", self.loading),
             ("fenced writers", self.fenced),
             ("refused while read-only", self.read_only),
@@ -276,6 +278,18 @@ impl Log {
         let calls = [&["EVAL_RO", DRAWS_IF_IDLE, "1", "tickets"][..], &["SPOP", "tickets"]];
         let fill = texts(&["SADD", "tickets", "a", "b", "c", "d", "e", "f", "g"]);
         calls.map(texts).iter().chain([&fill]).filter_map(|call| record(0, Protocol::Resp2, call)).collect()
+    }
+
+    /// A write that is aborted in the middle of its reads, between two commands under the same small budget.
+    fn exceed_budget(&mut self) {
+        let calls = [vec!["PFADD", "visitors", "a"], [vec!["PFMERGE"], vec!["visitors"; 400]].concat()];
+        let calls = calls.iter().filter_map(|call| record(0, Protocol::Resp2, &texts(call)));
+        let budget = |units: &[u8]| make(EngineCommand::Setting, &[b"command-max-work", units]);
+        // A database's limits are read at the beginning of a section.
+        self.propose(&[budget(b"1000000")]);
+        let calls: Vec<_> = calls.chain([self.any_record()]).collect();
+        self.propose(&calls);
+        self.propose(&[budget(b"50000000")]);
     }
 
     /// A transaction, with watched keys if there are some.
@@ -508,6 +522,9 @@ impl Log {
 
     /// Makes an entry of a few sections and applies it.
     pub(super) fn step(&mut self) {
+        if self.format.has(Feature::MeteredData) && self.random.random_bool(0.005) {
+            self.exceed_budget();
+        }
         self.time_ms += match self.random.random_range(0..100) {
             0 => 20 * 60_000,
             1 | 2 => 61_000,
@@ -532,7 +549,11 @@ impl Log {
             let head = if is_eviction { self.own_head(count) } else { self.head(count) };
             let (names, records): (Vec<EngineCommand>, Vec<Vec<u8>>) = commands.into_iter().unzip();
             called.push(names);
-            builder.section(head, &records.concat());
+            // The twins record or not regardless of this mark.
+            match self.random.random_bool(0.5) {
+                true => builder.recorded_section(head, &records.concat()),
+                false => builder.section(head, &records.concat()),
+            }
         }
         let applied = self.apply(builder);
         self.learn(&applied, &called, watches);
@@ -646,6 +667,8 @@ impl Log {
         for reply in applied.sections.iter().flat_map(replies) {
             self.seen.refused += usize::from(reply.starts_with(b"-OOM "));
             self.seen.deferred += usize::from(reply == DEFERRED);
+            self.seen.aborted +=
+                usize::from(reply.starts_with(b"-ERR the command exceeds the limit of 1000000 "));
             self.seen.loading += usize::from(reply.starts_with(b"-LOADING "));
             self.seen.fenced += usize::from(reply.starts_with(b"-ERR another restore"));
             self.seen.read_only += usize::from(reply.starts_with(b"-READONLY "));

@@ -1,0 +1,205 @@
+//! Compares the CPU time and the memory of every command with the units of work that it was charged.
+//!
+//! The calls come from the grammar in the command table ([`calls`]), so a new command is covered without a line here.
+//! Each runs against large states ([`states`]), alone and in a script's loop, with and without observers. The times are
+//! relative to a loop of the cheapest commands in the same build, so they do not depend on the machine's speed.
+//!
+//! `MERIDIAN_METERING=XREAD` tries only the commands whose names begin with that word, and `--nocapture` prints the
+//! highest ratios.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stdout,
+    reason = "a test may stop where it fails, and print its figures"
+)]
+#![expect(clippy::disallowed_methods, reason = "a test may look at the environment")]
+
+mod calls;
+mod probe;
+mod shard;
+mod states;
+
+use std::{collections::BTreeSet, fmt::Write};
+
+use calls::{Call, Generator};
+use meridian_command::{Command, CommandSpec, resolve, rows};
+use shard::{BUDGET, Measured, Shard};
+use states::{STATES, State};
+
+/// A unit of any command may take this many times as long as a unit of the cheapest ones.
+const TIME_RATIO_MAX: f64 = 10.0;
+/// Bytes that a command may allocate per unit, including those that it frees again.
+const BYTES_PER_UNIT_MAX: f64 = 512.0;
+/// Bytes that a command may hold at once: eight times the limit of its reply, which a growing buffer exceeds.
+const PEAK_BYTES_MAX: usize = 256 << 20;
+/// The work of an entry besides its commands.
+const ENTRY_UNITS: f64 = 2000.0;
+/// Calls in a script's loop.
+const ROUNDS: usize = 24;
+/// Other work on the machine disturbs some measurements, so a slow call gets this many.
+const TRIES: usize = 4;
+
+/// Commands that the generator never calls in a way that succeeds.
+const ALWAYS_REFUSED: [&str; 3] = ["SCRIPT|KILL", "FUNCTION|KILL", "PFSELFTEST"];
+
+#[derive(Default)]
+struct Judge {
+    /// Nanoseconds per unit of the cheapest commands.
+    unit_ns: f64,
+    findings: Vec<String>,
+    /// The time and the allocation of each measurement, as a share of their limits.
+    shares: Vec<(f64, f64, String)>,
+    answered: BTreeSet<&'static str>,
+    refusals: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    Alone,
+    Loop,
+}
+
+impl Judge {
+    fn new() -> Judge {
+        let mut shard = Shard::new(&STATES[0]);
+        let cheap = vec![vec![b"EXISTS".to_vec(), b"absent".to_vec()]; 1000];
+        let per_unit = |measured: Measured| measured.nanoseconds / measured.units as f64;
+        let unit_ns = (0..10).map(|_| per_unit(shard.in_script(&cheap))).fold(f64::INFINITY, f64::min);
+        Judge { unit_ns, ..Judge::default() }
+    }
+
+    /// Runs a call, and returns its time and its allocation as shares of their limits.
+    fn measure(&mut self, shard: &mut Shard, call: &Call, form: Form) -> (f64, f64, Measured) {
+        shard.repair();
+        let (measured, credit_ns, credit_bytes) = match form {
+            // One command may pass over its data once, to free, index or move it. Building the data has paid for that.
+            Form::Alone => (shard.alone(&call.words(0)), shard.built_ns() / 4.0, 2 * shard.built_bytes()),
+            // The first loop takes those passes.
+            Form::Loop => {
+                let rounds = call.rounds(ROUNDS);
+                shard.in_script(&call.in_loop(0..rounds));
+                (shard.in_script(&call.in_loop(rounds..2 * rounds)), 0.0, 0)
+            }
+        };
+        let units = measured.units as f64 + ENTRY_UNITS;
+        let time = (measured.nanoseconds - credit_ns) / (TIME_RATIO_MAX * self.unit_ns * units);
+        let bytes = measured.allocated.saturating_sub(credit_bytes) as f64 / (BYTES_PER_UNIT_MAX * units);
+        (time, bytes, measured)
+    }
+
+    /// Returns false if the call breaks a rule.
+    fn judge(&mut self, shard: &mut Shard, call: &Call, form: Form) -> bool {
+        let (mut time, bytes, measured) = self.measure(shard, call, form);
+        for _ in 1..TRIES {
+            if (1.0..10.0).contains(&time) {
+                shard.reset();
+                time = time.min(self.measure(shard, call, form).0);
+            }
+        }
+        let title = format!("{call} ({form:?}, {})", shard.title());
+        let mut faults = String::new();
+        if time >= 1.0 {
+            write!(faults, " takes {:.0} times as long per unit;", time * TIME_RATIO_MAX).unwrap();
+        }
+        if bytes >= 1.0 {
+            write!(faults, " allocates {:.0} bytes per unit;", bytes * BYTES_PER_UNIT_MAX).unwrap();
+        }
+        if measured.peak > PEAK_BYTES_MAX {
+            write!(faults, " holds {} MB;", measured.peak >> 20).unwrap();
+        }
+        // Replies and added data are charged after the command, by their bytes.
+        if measured.units > 2 * BUDGET + measured.peak as u64 {
+            write!(faults, " goes on for {} budgets;", measured.units / BUDGET).unwrap();
+        }
+        if form == Form::Alone && measured.is_over_budget() {
+            self.refusals += 1;
+            if call.spec.is_write() && shard.changes_although_refused(&call.words(0)) {
+                faults.push_str(" exceeds its budget, but has an effect;");
+            }
+        }
+        if !measured.reply.starts_with(b"-") && form == Form::Alone {
+            self.answered.insert(call.spec.name);
+        }
+        if !faults.is_empty() {
+            self.findings.push(format!("{title}:{faults} {} units", measured.units));
+        }
+        self.shares.push((time, bytes, title));
+        faults.is_empty()
+    }
+
+    /// Tries up to `samples` different calls of every command that works on a state.
+    fn try_state(&mut self, state: &'static State, samples: usize) {
+        let only = std::env::var("MERIDIAN_METERING").unwrap_or_default();
+        let mut shard = Shard::new(state);
+        for spec in commands().filter(|spec| spec.name.starts_with(&only) && state.concerns(spec)) {
+            let mut generator = Generator::new(spec, state, &shard);
+            let calls: BTreeSet<Call> = (0..samples).map(|_| generator.call()).collect();
+            let forms = if is_of_engine(spec) { &[Form::Alone, Form::Loop][..] } else { &[Form::Loop] };
+            calls.iter().enumerate().all(|(at, call)| {
+                shard.observe(at % 2 == 0);
+                forms.iter().all(|form| self.judge(&mut shard, call, *form))
+            });
+        }
+    }
+
+    fn assert_sound(mut self) {
+        println!(
+            "{} measurements, {} refusals, {:.1} ns per unit",
+            self.shares.len(),
+            self.refusals,
+            self.unit_ns
+        );
+        self.shares.sort_by(|one, other| other.0.total_cmp(&one.0));
+        for (time, _, title) in self.shares.iter().take(10) {
+            println!("time ratio {:.1}: {title}", time * TIME_RATIO_MAX);
+        }
+        self.shares.sort_by(|one, other| other.1.total_cmp(&one.1));
+        for (_, bytes, title) in self.shares.iter().take(5) {
+            println!("{:.0} bytes per unit: {title}", bytes * BYTES_PER_UNIT_MAX);
+        }
+        assert!(self.findings.is_empty(), "{}", self.findings.join("\n"));
+    }
+}
+
+/// All commands that clients can call.
+fn commands() -> impl Iterator<Item = &'static CommandSpec> {
+    rows().filter(|spec| !spec.is_container() && !spec.is_internal())
+}
+
+/// Whether a shard executes the command itself. The others reach it only from scripts.
+fn is_of_engine(spec: &CommandSpec) -> bool {
+    let words: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
+    matches!(resolve(&words), Ok((Command::Engine(_), _)))
+}
+
+fn judge_all(samples: usize) -> Judge {
+    let mut judge = Judge::new();
+    STATES.iter().for_each(|state| judge.try_state(state, samples));
+    judge
+}
+
+#[test]
+fn every_group_of_commands_has_a_large_state() {
+    let has_state = |spec: &CommandSpec| STATES.iter().any(|state| state.groups.contains(&spec.group));
+    let missing = commands().filter(|spec| is_of_engine(spec) && !has_state(spec));
+    assert_eq!(missing.map(|spec| spec.name).collect::<Vec<_>>(), [""; 0]);
+}
+
+#[test]
+fn a_sample_of_calls_is_charged_for_its_time_and_memory() {
+    judge_all(2).assert_sound();
+}
+
+#[test]
+fn every_command_is_charged_for_its_time_and_memory() {
+    let judge = judge_all(24);
+    let names = commands().filter(|spec| is_of_engine(spec)).map(|spec| spec.name);
+    let unanswered = names.filter(|name| !judge.answered.contains(name) && !ALWAYS_REFUSED.contains(name));
+    let unanswered: Vec<&str> = unanswered.collect();
+    let refusals = judge.refusals;
+    judge.assert_sound();
+    if std::env::var_os("MERIDIAN_METERING").is_none() {
+        assert!(unanswered.is_empty(), "only ever answered by errors: {unanswered:?}");
+        assert!(refusals > 0, "no call has reached a budget");
+    }
+}
