@@ -73,6 +73,9 @@ pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) 
     if world.scenario.seed.is_multiple_of(4) {
         tokio::spawn(workload::queues::producer(client()));
     }
+    if world.scenario.seed % 4 == 1 {
+        tokio::spawn(workload::budgets::run(client()));
+    }
 }
 
 impl Client {

@@ -281,6 +281,10 @@ impl List {
             self.find_map_back(&mut note);
             found.reverse();
         }
+        if !found.is_empty() {
+            // The first node is rewritten as a whole, however early the search has ended.
+            self.charge_seek(self.len());
+        }
         tally::charge(found.len());
         match &mut self.0 {
             ListBody::Short(packed) => {

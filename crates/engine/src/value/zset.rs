@@ -282,10 +282,8 @@ impl SortedSet {
     fn enlarge(&mut self, seed: u64) -> &mut Large {
         if let SortedSetBody::Small(small) = &self.0 {
             let mut large = Large::new(seed);
-            small
-                .iter()
-                .inspect(|_| tally::charge(RANKED))
-                .for_each(|(member, score)| large.set(member, score));
+            small.iter().for_each(|(member, score)| large.set(member, score));
+            tally::charge(large.len() * RANKED);
             self.0 = SortedSetBody::Large(Box::new(large));
         }
         match &mut self.0 {

@@ -382,3 +382,37 @@ fn xread_needs_no_claim_and_waits_for_no_suspended_client() {
     let (_, _, late) = shard.send("XADD s 1-1 f v");
     assert_eq!(late.iter().map(|(sequence, _)| *sequence).collect::<Vec<_>>(), [reader]);
 }
+
+#[test]
+fn the_blocked_commands_of_a_database_have_a_bound_that_survives_a_snapshot() {
+    let mut shard = Shard::new();
+    crate::support::set(&mut shard.engine, "command-max-memory", "33554432");
+    let line = |n: usize| format!("XREAD BLOCK 0 STREAMS {n}{} $", "k".repeat(1 << 20));
+    let first = shard.park(&line(0));
+    (1..10).for_each(|n| _ = shard.park(&line(n)));
+    shard.engine = crate::support::restored(&mut shard.engine);
+    assert!(shard.send(&line(10)).1.starts_with("-OOM the blocked commands of this database"));
+    shard.internal(EngineCommand::CancelWaiter, &[&SESSION.to_le_bytes(), &first.to_le_bytes(), b"GONE"]);
+    shard.park(&line(10));
+}
+
+#[test]
+fn retries_by_timer_take_a_bounded_share_of_the_time() {
+    let mut shard = Shard::new();
+    let keys: Vec<String> = (0..2000).map(|n| format!("s{n}")).collect();
+    keys.iter().for_each(|key| _ = shard.send(&format!("XGROUP CREATE {key} g $ MKSTREAM")));
+    for _ in 0..8 {
+        shard.park(&format!(
+            "XREADGROUP GROUP g c BLOCK 0 CLAIM 0 STREAMS {}{}",
+            keys.join(" "),
+            " >".repeat(2000)
+        ));
+    }
+    let begun_ms = shard.engine.next_due_ms().unwrap();
+    shard.time_ms = begun_ms;
+    let work = shard.apply(&[], 0).work;
+    assert_eq!(shard.engine.waiters().len(), 8);
+    // Each client is retried once, not once for each of its keys. A unit takes about 10 ns.
+    assert!((1_000_000..20_000_000).contains(&work), "{work}");
+    assert!(shard.engine.next_due_ms().unwrap() - begun_ms >= 4 * work / 100_000);
+}

@@ -120,3 +120,73 @@ fn huge_floats_are_priced_by_their_digits() {
         assert!((1..50).contains(&calls), "{call}: {calls} calls");
     }
 }
+
+/// The units of work of a line, in a section that is marked as recorded or not.
+fn work_of(engine: &mut Engine, line: &str, is_recorded: bool) -> u64 {
+    let mut builder = Builder::new(Header { time_ms: 2, seed: 1 });
+    let head = SectionHead { count: 1, ..SectionHead::default() };
+    match is_recorded {
+        true => builder.recorded_section(head, &call(&words(line))),
+        false => builder.section(head, &call(&words(line))),
+    }
+    apply(engine, &builder.finish()).work
+}
+
+#[test]
+fn change_records_cost_what_the_log_says_on_every_replica() {
+    let prices = [false, true].map(|keeps_records| {
+        let mut engine = engine();
+        engine.record_changes(DatabaseId::DEFAULT, keeps_records);
+        // The second rename overflows the batch, which must not change its price.
+        engine.limit_changes(5_000_000);
+        let twice = "EVAL 0-16383 redis.call('RENAME','value','a')redis.call('RENAME','a','value') 0";
+        [false, true].map(|is_recorded| work_of(&mut engine, twice, is_recorded))
+    });
+    assert_eq!(prices[0], prices[1]);
+    assert!(prices[0][0] < 2000 && prices[0][1] > 200_000, "{prices:?}");
+}
+
+#[test]
+fn a_consumer_that_is_too_large_for_all_its_streams_is_made_in_none() {
+    let mut engine = engine();
+    let keys: Vec<String> = (0..100).map(|n| format!("s{n}")).collect();
+    keys.iter().for_each(|key| _ = run(&mut engine, 1, &format!("XGROUP CREATE {key} g $ MKSTREAM")));
+    let name = "c".repeat(500_000);
+    let reply = run(
+        &mut engine,
+        2,
+        &format!("XREADGROUP GROUP g {name} STREAMS {}{}", keys.join(" "), " >".repeat(100)),
+    );
+    assert!(is_limit(&reply), "{reply:.200}");
+    assert_eq!(run(&mut engine, 2, "XINFO CONSUMERS s0 g"), "*0\r\n");
+}
+
+#[test]
+fn a_read_whose_reply_is_too_large_leaves_no_entry_pending() {
+    let mut engine = engine();
+    run(&mut engine, 1, "XGROUP CREATE s g $ MKSTREAM");
+    (0..9).for_each(|_| _ = run(&mut engine, 1, &format!("XADD s * f {}", "v".repeat(4_000_000))));
+    assert!(is_limit(&run(&mut engine, 2, "XREADGROUP GROUP g c STREAMS s >")));
+    assert!(run(&mut engine, 2, "XPENDING s g").starts_with("*4\r\n:0\r\n"));
+    assert!(run(&mut engine, 2, "XREADGROUP GROUP g c COUNT 2 STREAMS s >").len() > 8_000_000);
+}
+
+#[test]
+fn a_claim_passes_over_trimmed_entries_at_the_same_price_on_every_replica() {
+    let mut leader = engine();
+    run(&mut leader, 1, "XGROUP CREATE s g $ MKSTREAM");
+    run(&mut leader, 1, "EVAL 0-16383 for\ti=1,5000\tdo\tredis.call('XADD','s',i,'f','v')end 0");
+    let claim = "XREADGROUP GROUP g d COUNT 1 CLAIM 0 STREAMS s >";
+    for line in ["XREADGROUP GROUP g c STREAMS s >", "XTRIM s MAXLEN 0", claim] {
+        run(&mut leader, 1, line);
+    }
+    // Only the leader has dropped the trimmed entries from its claim order. Then one of their ids is used again.
+    let mut follower = restored(&mut leader);
+    assert!(work_of(&mut leader, claim, false) < 1000 && work_of(&mut follower, claim, false) < 1000);
+    for line in [claim, "XSETID s 1", claim, "XADD s 7 f again", claim] {
+        let units = work_of(&mut leader, line, false);
+        assert_eq!(units, work_of(&mut follower, line, false), "{line}");
+    }
+    assert_eq!(leader.digest(), follower.digest());
+    assert!(run(&mut leader, 2, "XPENDING s g - + 9 d").contains("7-0"));
+}

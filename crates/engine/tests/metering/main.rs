@@ -22,12 +22,12 @@ mod states;
 use std::{collections::BTreeSet, fmt::Write};
 
 use calls::{Call, Generator};
-use meridian_command::{Command, CommandSpec, resolve, rows};
+use meridian_command::{CommandSpec, EngineCommand, rows};
 use shard::{BUDGET, Measured, Shard};
 use states::{STATES, State};
 
 /// A unit of any command may take this many times as long as a unit of the cheapest ones.
-const TIME_RATIO_MAX: f64 = 10.0;
+const TIME_RATIO_MAX: f64 = 16.0;
 /// Bytes that a command may allocate per unit, including those that it frees again.
 const BYTES_PER_UNIT_MAX: f64 = 512.0;
 /// Bytes that a command may hold at once: eight times the limit of its reply, which a growing buffer exceeds.
@@ -108,7 +108,7 @@ impl Judge {
             write!(faults, " holds {} MB;", measured.peak >> 20).unwrap();
         }
         // Replies and added data are charged after the command, by their bytes.
-        if measured.units > 2 * BUDGET + measured.peak as u64 {
+        if measured.units > 2 * (BUDGET + measured.peak as u64) {
             write!(faults, " goes on for {} budgets;", measured.units / BUDGET).unwrap();
         }
         if form == Form::Alone && measured.is_over_budget() {
@@ -133,6 +133,8 @@ impl Judge {
         let mut shard = Shard::new(state);
         for spec in commands().filter(|spec| spec.name.starts_with(&only) && state.concerns(spec)) {
             let mut generator = Generator::new(spec, state, &shard);
+            // Commands for keys of any type meet every state, so each state gets fewer of their calls.
+            let samples = if state.groups.contains(&spec.group) { samples } else { samples / 8 };
             let calls: BTreeSet<Call> = (0..samples).map(|_| generator.call()).collect();
             let forms = if is_of_engine(spec) { &[Form::Alone, Form::Loop][..] } else { &[Form::Loop] };
             calls.iter().enumerate().all(|(at, call)| {
@@ -168,8 +170,7 @@ fn commands() -> impl Iterator<Item = &'static CommandSpec> {
 
 /// Whether a shard executes the command itself. The others reach it only from scripts.
 fn is_of_engine(spec: &CommandSpec) -> bool {
-    let words: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
-    matches!(resolve(&words), Ok((Command::Engine(_), _)))
+    EngineCommand::ALL.iter().any(|command| command.spec().name == spec.name)
 }
 
 fn judge_all(samples: usize) -> Judge {

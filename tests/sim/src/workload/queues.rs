@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Retries a command under an idempotency key until it is answered. `None` if the run ends first.
-async fn exactly_once(client: &mut Client, key: &str, command: Call) -> Option<Value> {
+pub(super) async fn exactly_once(client: &mut Client, key: &str, command: Call) -> Option<Value> {
     let calls = [call(["CLIENT", "IDEMPOTENCY", key]), command];
     while !client.world.finishing() {
         if let Some(Ok(value)) = client.pipeline(&calls).await.pop() {

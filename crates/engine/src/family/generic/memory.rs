@@ -4,7 +4,7 @@
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
 use crate::{
-    budget::cost,
+    budget::{cost, tally},
     family::Outcome,
     keyspace::{Reader, Record},
     local::Local,
@@ -38,6 +38,7 @@ pub(crate) fn data_usage(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyW
             value => {
                 let mut data = Vec::new();
                 value.encode(&mut data);
+                tally::charge(data.len() / 32);
                 data.len()
             }
         };

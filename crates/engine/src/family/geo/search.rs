@@ -10,7 +10,7 @@ use super::{
     write_distance, write_place,
 };
 use crate::{
-    budget::{Meter, cost::RANKED},
+    budget::{Meter, cost::RANKED, tally},
     family::{Outcome, zset::store},
     keyspace::{Reader, Writer},
     value::SortedSet,
@@ -32,6 +32,7 @@ fn inside(meter: &Meter, set: &SortedSet, shape: &Shape, limit: usize) -> Result
     let mut found = Vec::new();
     let mut paid = Ok(());
     for cell in shape.cells() {
+        tally::charge(MEASURE);
         let (low, high) = cell.scores();
         let start = set.rank_where(|score, _| score < low);
         let end = set.rank_where(|score, _| score < high);

@@ -120,7 +120,8 @@ pub(super) fn admit_read(
         } else {
             claimed.into_iter().for_each(|id| plan.add(stream.get(id)));
         }
-        if matches!(from, From::New) {
+        // The command looks at the last entry too.
+        if matches!(from, From::New) && stream.last_id() > *position && stream.last_entry().is_some() {
             for entry in after(*position, StreamId::MAX).take(options.count) {
                 *position = entry.id;
                 plan.added_bytes += if options.no_ack { 0 } else { ConsumerGroup::PENDING_BYTES };

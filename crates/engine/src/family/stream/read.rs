@@ -264,7 +264,9 @@ fn deliver(
             None => Vec::new(),
         };
         let behind = stream.group(group).map_or(StreamId::MAX, |group| group.last_id);
-        if claimed.is_empty() && stream.last_entry().is_none_or(|last| last.id <= behind) {
+        let has_new =
+            || stream.last_id() > behind && stream.last_entry().is_some_and(|last| last.id > behind);
+        if claimed.is_empty() && !has_new() {
             return (false, false);
         }
         open(name, reply);

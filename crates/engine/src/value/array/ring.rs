@@ -28,6 +28,7 @@ impl Array {
             }
             oldest = if oldest == span - 1 { 0 } else { oldest + 1 };
         }
+        tally::charge(self.price_of_dropping());
         *self = ring;
     }
 
@@ -61,7 +62,15 @@ impl Array {
     /// Estimates the units of work of [`Array::fit_ring`].
     pub(crate) fn price_of_fitting(&self, size: u64) -> usize {
         let moved = usize::try_from(self.moved_to_fit_ring(size)).unwrap_or(usize::MAX);
-        if moved == 0 { 0 } else { moved.saturating_mul(2 * CELL) + tally::copying(self.text_bytes) }
+        match moved {
+            0 => 0,
+            _ => moved.saturating_mul(2 * CELL) + tally::copying(self.text_bytes) + self.price_of_dropping(),
+        }
+    }
+
+    /// Units of work to free the array.
+    fn price_of_dropping(&self) -> usize {
+        self.slices.len() * CELL + self.count as usize / 4
     }
 
     /// The most elements kept when resizing to a ring of `size` positions, or `None` if the array needs no

@@ -1,6 +1,7 @@
 //! Serializes JSON values, compactly or pretty-printed.
 
 use super::Json;
+use crate::budget::tally;
 
 /// Formatting options for JSON output.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +32,7 @@ impl Json {
 
     /// Appends the serialized value, at nesting depth `level`.
     pub(crate) fn write(&self, out: &mut Vec<u8>, layout: &Layout<'_>, level: usize) {
+        tally::charge(if matches!(self, Json::Float(_)) { 8 } else { 3 });
         match self {
             Json::Null => out.extend_from_slice(b"null"),
             Json::Bool(true) => out.extend_from_slice(b"true"),
@@ -112,6 +114,7 @@ impl Layout<'_> {
     }
 
     fn break_line(&self, out: &mut Vec<u8>, level: usize) {
+        tally::charge(level / 4 + tally::copying(self.newline.len() + level * self.indent.len()));
         self.put(out, self.newline);
         for _ in 0..level {
             self.put(out, self.indent);
@@ -127,6 +130,7 @@ impl Layout<'_> {
 
 fn write_text(out: &mut Vec<u8>, text: &str) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    tally::charge(text.len() / 8);
     out.push(b'"');
     for byte in text.bytes() {
         let short = match byte {

@@ -1,0 +1,43 @@
+//! Commands whose price depends on the stored data. Every replica must charge the same, also after a snapshot or a slot move.
+
+use meridian_resp::Value;
+
+use super::queues::{exactly_once, same};
+use crate::{
+    client::Client,
+    invariants::Violation,
+    proxy::{Call, call},
+};
+
+/// Copies of a string of [`STRING_BYTES`] that no command can afford to combine.
+const SOURCES: usize = 17_000;
+const STRING_BYTES: &str = "100000";
+
+async fn once(client: &mut Client, command: Call) -> Option<Value> {
+    let key = client.unique();
+    exactly_once(client, &key, command).await
+}
+
+/// Sends a write that exceeds its budget, and then keeps claiming from a stream whose pending entries are trimmed.
+pub(crate) async fn run(mut client: Client) -> Option<()> {
+    let [string, result, stream] = ["s", "r", "x"].map(|name| format!("{{{}}}{name}", client.number));
+    once(&mut client, call(["SETRANGE", &string, STRING_BYTES, "x"])).await?;
+    let mut combine = call(["BITOP", "OR", &result]);
+    combine.extend(std::iter::repeat_n(call([&string]), SOURCES).flatten());
+    let reply = format!("{:?}", once(&mut client, combine).await?);
+    if !reply.contains("command-max-work") {
+        client.world.demand(Err(Violation::new("a command has a budget", reply)));
+    }
+    let deleted = once(&mut client, call(["DEL", &string, &result])).await?;
+    client.world.demand(same("the keys after a refused command", &deleted, &Value::Integer(1)));
+    once(&mut client, call(["XGROUP", "CREATE", &stream, "g", "0", "MKSTREAM"])).await?;
+    loop {
+        client.think().await;
+        once(&mut client, call(["XADD", &stream, "*", "f", "v"])).await?;
+        once(&mut client, call(["XREADGROUP", "GROUP", "g", "c", "STREAMS", &stream, ">"])).await?;
+        once(&mut client, call(["XTRIM", &stream, "MAXLEN", "0"])).await?;
+        let claim = call(["XREADGROUP", "GROUP", "g", "d", "CLAIM", "0", "STREAMS", &stream, ">"]);
+        let claimed = once(&mut client, claim).await?;
+        client.world.demand(same("a claim of trimmed entries", &claimed, &Value::Null));
+    }
+}
