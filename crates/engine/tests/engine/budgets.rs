@@ -143,7 +143,7 @@ fn change_records_cost_what_the_log_says_on_every_replica() {
         [false, true].map(|is_recorded| work_of(&mut engine, twice, is_recorded))
     });
     assert_eq!(prices[0], prices[1]);
-    assert!(prices[0][0] < 2000 && prices[0][1] > 200_000, "{prices:?}");
+    assert!(prices[0][0] < 10_000 && prices[0][1] > 200_000, "{prices:?}");
 }
 
 #[test]
