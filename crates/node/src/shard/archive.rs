@@ -8,7 +8,7 @@ use meridian_engine::{
     ArchiveOrder, ArchiveScope,
     entry::{Builder, Header, SectionHead},
 };
-use meridian_proto::admin::ShardArchive;
+use meridian_proto::admin::{ClosedArchive, ShardArchive};
 use meridian_raft::ProposeError;
 use meridian_rt::{clock::wall_ms, random};
 use meridian_topology::{ClusterMap, DatabaseId, Feature, ShardId};
@@ -105,11 +105,14 @@ impl Shards {
         let led = self.all().into_iter().filter(|shard| shard.group.can_read());
         let archives = led.filter_map(|shard| {
             let progress = shard.spool_progress();
+            let closed = progress.last_open_ms.iter();
+            let closed = closed.map(|(id, time_ms)| ClosedArchive { database: id.0, last_open_ms: *time_ms });
             progress.state.is_on().then(|| ShardArchive {
                 shard: shard.id.0,
                 lag_ms: progress.lag_ms(shard.now_ms()),
                 resolved_ms: progress.state.archived_ms.saturating_sub(1),
                 error: shard.archive_error.lock().clone(),
+                closed: closed.collect(),
             })
         });
         archives.collect()

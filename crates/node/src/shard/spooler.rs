@@ -5,6 +5,7 @@
 //! crash, the replay of the log therefore produces exactly the records that the spool lacks.
 
 use std::{
+    collections::BTreeMap,
     io, mem,
     sync::{
         Arc,
@@ -15,7 +16,7 @@ use std::{
 use meridian_engine::{ArchiveState, ChangeBatch, ChangeRun, Engine};
 use meridian_rt::blocking;
 use meridian_storage::Spool;
-use meridian_topology::ShardId;
+use meridian_topology::{DatabaseId, ShardId};
 use parking_lot::Mutex;
 
 /// A run ends once it has this many bytes, and a smaller buffer is not worth a write.
@@ -67,6 +68,9 @@ pub(crate) struct SpoolProgress {
     pub(crate) recorded_bytes: u64,
     /// The log index of the last entry that may have records.
     pub(crate) changed: u64,
+    /// For each database that a restore has closed, until its opening is archived: the last time before that, in Unix
+    /// milliseconds. 0 if it was closed before the replica's snapshot.
+    pub(crate) last_open_ms: BTreeMap<DatabaseId, u64>,
     /// No record that is still to be archived is older, in Unix milliseconds.
     oldest_ms: u64,
 }
@@ -76,6 +80,20 @@ impl SpoolProgress {
     pub(crate) fn lag_ms(&self, now_ms: u64) -> u64 {
         let lags = self.state.is_on() && self.changed > self.state.archived;
         if lags { now_ms.saturating_sub(self.oldest_ms).max(1) } else { 0 }
+    }
+
+    /// Call it before `state` is replaced by the engine's.
+    fn note_fences(&mut self, engine: &Engine) {
+        let ArchiveState { lineage, archived_ms, .. } = engine.archive();
+        // The archive is resolved only up to the millisecond before its last entry.
+        let unresolved = self.state.lineage.fences.iter().filter(|mark| mark.time_ms >= *archived_ms);
+        let marks = unresolved.chain(&lineage.fences);
+        for mark in marks.clone() {
+            let time_ms = if mark.is_closed { mark.time_ms.saturating_sub(1) } else { 0 };
+            self.last_open_ms.entry(mark.database).or_insert(time_ms);
+        }
+        self.last_open_ms
+            .retain(|id, _| engine.fence(*id).is_closed() || marks.clone().any(|mark| mark.database == *id));
     }
 
     fn note_change(&mut self, time_ms: u64) {
@@ -143,7 +161,9 @@ impl Buffer {
     }
 
     /// Adopts a new replicated state, and discards the runs that it no longer needs.
-    fn follow(&mut self, state: &ArchiveState) {
+    fn follow(&mut self, engine: &Engine) {
+        let state = engine.archive();
+        self.progress.note_fences(engine);
         let is_same_timeline = state.timeline == self.progress.state.timeline;
         self.runs.retain(|run| is_same_timeline && run.last > state.archived);
         self.runs.first_mut().into_iter().for_each(|run| run.skip_to(state.archived + 1));
@@ -185,7 +205,7 @@ impl Spooler {
             buffer.progress.note_change(engine.time_ms());
         }
         if has_moved {
-            buffer.follow(state);
+            buffer.follow(engine);
         }
     }
 
@@ -194,7 +214,7 @@ impl Spooler {
         let buffer = &mut *self.buffer.lock();
         (buffer.progress.index, buffer.progress.changed, buffer.is_open) =
             (engine.index(), engine.index(), false);
-        buffer.follow(engine.archive());
+        buffer.follow(engine);
     }
 
     /// Starts a write if one is due. Call it after an entry, without the engine's lock.
