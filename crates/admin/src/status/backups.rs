@@ -2,7 +2,9 @@
 //! `backup status`, `meridian status` and the metrics.
 
 use meridian_proto::admin::{Review, ShardArchive};
-use meridian_topology::{BackupRecord, BackupSchedule, ClusterMap, Database, RestorableRange, ShardId};
+use meridian_topology::{
+    BackupRecord, BackupSchedule, ClusterMap, Database, DatabaseId, RestorableRange, ShardId,
+};
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
@@ -163,7 +165,7 @@ impl BackupStatus {
                 let reports: Option<Vec<_>> = record
                     .filter(|record| record.is_archived)
                     .and_then(|_| database.slots.shards().iter().map(archive_of).collect());
-                let own_ms = reports.iter().flatten().map(|report| report.resolved_ms).min();
+                let own_ms = reports.as_ref().and_then(|reports| restorable_until_ms(*id, database, reports));
                 let archive = ArchiveFacts {
                     lag_ms: reports.iter().flatten().map(|report| report.lag_ms).max(),
                     resolved_ms: own_ms
@@ -196,6 +198,17 @@ impl BackupStatus {
     }
 }
 
+/// The last time that all shards of a database have archived, and at which no restore was filling it. `None` if the reports
+/// do not tell.
+fn restorable_until_ms(id: DatabaseId, database: &Database, reports: &[&ShardArchive]) -> Option<u64> {
+    let resolved_ms = reports.iter().map(|report| report.resolved_ms).min()?;
+    let closed = reports.iter().flat_map(|report| &report.closed).filter(|closed| closed.database == id.0);
+    match closed.map(|closed| closed.last_open_ms).min() {
+        Some(last_open_ms) => Some(resolved_ms.min(last_open_ms)),
+        None => (!database.fence.is_closed()).then_some(resolved_ms),
+    }
+}
+
 /// A time up to which no shard has changes that are not uploaded.
 fn uploaded_everywhere_ms(archives: &[ShardArchive], now_ms: u64) -> u64 {
     let uploaded_ms = |report: &ShardArchive| {
@@ -208,7 +221,7 @@ fn uploaded_everywhere_ms(archives: &[ShardArchive], now_ms: u64) -> u64 {
 #[derive(Clone, Copy, Default)]
 struct ArchiveFacts {
     lag_ms: Option<u64>,
-    /// The time up to which all its shards have archived their changes.
+    /// The last restorable time that all its shards have archived.
     resolved_ms: Option<u64>,
     /// Its last good backup may not roll forward to the present.
     has_gap: bool,
@@ -275,7 +288,8 @@ impl DatabaseBackups {
 
 #[cfg(test)]
 mod tests {
-    use meridian_topology::{ShardId, SlotMap, TestedBackup};
+    use meridian_proto::admin::ClosedArchive;
+    use meridian_topology::{DatabaseMode, Fence, ShardId, SlotMap, TestedBackup};
 
     use super::{BackupProblem::*, *};
 
@@ -312,10 +326,33 @@ mod tests {
     }
 
     #[test]
+    fn the_range_ends_before_a_restore_until_its_end_is_archived() {
+        let until_ms = |mode, closed: &[(u32, u64)]| {
+            let mut database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
+            database.fence = Fence::new(mode, 5);
+            let closed =
+                closed.iter().map(|&(database, last_open_ms)| ClosedArchive { database, last_open_ms });
+            let report =
+                ShardArchive { resolved_ms: 30, closed: closed.collect(), ..ShardArchive::default() };
+            restorable_until_ms(DatabaseId(1), &database, &[&report])
+        };
+        for mode in [DatabaseMode::Open, DatabaseMode::Loading] {
+            assert_eq!([until_ms(mode, &[(1, 20)]), until_ms(mode, &[(1, 40)])], [Some(20), Some(30)]);
+        }
+        assert_eq!(until_ms(DatabaseMode::Open, &[(2, 20)]), Some(30));
+        assert_eq!(until_ms(DatabaseMode::Loading, &[]), None);
+    }
+
+    #[test]
     fn the_range_of_a_moved_database_waits_for_the_shard_that_it_has_left() {
-        let report = |shard, resolved_ms, lag_ms| ShardArchive { shard, resolved_ms, lag_ms, error: None };
+        let report = |shard, resolved_ms, lag_ms| ShardArchive {
+            shard,
+            resolved_ms,
+            lag_ms,
+            ..ShardArchive::default()
+        };
         let until_ms = |version, left: ShardArchive| {
-            let id = meridian_topology::DatabaseId(1);
+            let id = DatabaseId(1);
             let database = Database { version, ..Database::new("shop", SlotMap::spread(&[ShardId(2)])) };
             let mut map = ClusterMap { databases: [(id, database.into())].into(), ..ClusterMap::default() };
             let restorable = Some(RestorableRange { from_ms: 1, until_ms: 1, is_growing: true });
