@@ -30,9 +30,6 @@ use crate::{
 
 /// A shard gives a copy up once it retains this many bytes for it, or a quarter of the database's size if that is more.
 const RETAINED_BYTES_MAX: u64 = 256 << 20;
-/// A cluster that is no larger than this is always copied whole: that costs next to nothing, and renews every base.
-const SMALL_BYTES_MAX: u64 = 1 << 20;
-const SMALL_DATABASES_MAX: usize = 8;
 /// How often, and at which intervals, a copy is begun until its shards record the database's changes.
 const RECORDING_ATTEMPTS: u32 = 12;
 const RECORDING_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(250));
@@ -121,7 +118,7 @@ struct JobRun<'j> {
 impl JobRun<'_> {
     async fn run(&self, databases: &[ListedDatabase]) -> BackupOutcome {
         let begun = Instant::now();
-        let only = self.only_due(databases);
+        let only = self.map.backups.only_due();
         let mut outcome =
             BackupOutcome { job: self.job.number, is_extra: only.is_some(), ..BackupOutcome::default() };
         match Box::pin(self.back_up(databases, only.as_deref())).await {
@@ -149,15 +146,6 @@ impl JobRun<'_> {
             Err(error) => outcome.error = Some(error),
         }
         outcome
-    }
-
-    /// The databases that an extra job copies; `None` for any other job.
-    fn only_due(&self, databases: &[ListedDatabase]) -> Option<Vec<DatabaseId>> {
-        let bytes: u64 = databases.iter().map(|listed| listed.memory_bytes).sum();
-        self.map
-            .backups
-            .only_due()
-            .filter(|_| databases.len() > SMALL_DATABASES_MAX || bytes > SMALL_BYTES_MAX)
     }
 
     /// Prunes, or with `only` just finds the ranges of those databases.

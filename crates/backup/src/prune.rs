@@ -3,10 +3,12 @@
 //! A restore writes a marker and then checks the manifest. Pruning deletes the manifest and then checks the markers. So
 //! either the restore fails before it has written anything, or its files stay.
 
+mod holdings;
 mod inventory;
 mod ledger;
 mod links;
 mod retention;
+mod saved_listing;
 mod survey;
 mod window;
 
@@ -21,8 +23,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     BackupError, BackupState, BackupStore, ListedBackup, SavedDatabase, StoredBackup,
-    manifest::MANIFEST_FILE, point::catalog::Catalog, store::CLEANUP_TIMEOUT,
+    manifest::MANIFEST_FILE, store::CLEANUP_TIMEOUT,
 };
+pub(crate) use holdings::Holdings;
 use inventory::Inventory;
 use ledger::Ledger;
 pub use survey::{Surveyor, check_destination};
@@ -90,9 +93,9 @@ pub(crate) async fn ranges_of(
     map: &ClusterMap,
     databases: &[DatabaseId],
 ) -> Result<Pruned, BackupError> {
-    let inventory = Inventory::take(store, map, Duration::ZERO).await?;
-    let catalog = Catalog::list(store, &map.cluster.to_string()).await?;
-    let ranges = Window::examine(store, &catalog, &inventory, |id| databases.contains(&id)).await?.ranges;
+    let is_wanted = |id| databases.contains(&id);
+    let Holdings { inventory, catalog, .. } = Holdings::recall(store, map, Duration::ZERO, is_wanted).await?;
+    let ranges = Window::examine(store, &catalog, &inventory, is_wanted).await?.ranges;
     Ok(Pruned { ranges, ..Pruned::default() })
 }
 
@@ -102,9 +105,13 @@ async fn run(
     dry_run: bool,
     job_took: Option<Duration>,
 ) -> Result<Pruned, BackupError> {
-    let inventory = Inventory::take(store, map, job_took.unwrap_or_default()).await?;
+    let mut holdings = match job_took {
+        Some(took) => Box::pin(Holdings::recall(store, map, took, |_| true)).await?,
+        None => Holdings::list(store, Inventory::list(store, map).await?).await?,
+    };
+    Box::pin(holdings.confirm(store)).await?;
+    let Holdings { inventory, catalog, .. } = holdings;
     report_damage(store, &inventory.listed);
-    let catalog = Catalog::list(store, &map.cluster.to_string()).await?;
     let mut window = Window::examine(store, &catalog, &inventory, |_| true).await?;
     let markers: Vec<String> = markers(store).await?.into_iter().map(|(marker, _)| marker).collect();
     let restores = Restores::new(&inventory, &markers);

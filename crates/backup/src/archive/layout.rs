@@ -1,6 +1,6 @@
 //! Names, lists and reads the objects of an archive.
 
-use std::fmt;
+use std::{fmt, ops::RangeInclusive};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
@@ -62,8 +62,12 @@ impl ArchiveObject {
             resolved_ms: next()?,
             is_gap: path.ends_with(GAP_SUFFIX),
         };
-        ((1..=name.last).contains(&name.first) && name.last < u64::MAX && name.to_string() == path)
-            .then_some(name)
+        (name.is_valid() && name.to_string() == path).then_some(name)
+    }
+
+    /// Whether a log can have its entries, and one after them.
+    pub(crate) fn is_valid(&self) -> bool {
+        (1..=self.last).contains(&self.first) && self.last < u64::MAX
     }
 
     /// The path below the destination. `cluster` is the cluster's id, as in a manifest.
@@ -92,7 +96,7 @@ impl BackupStore {
     /// If the destination cannot be listed.
     #[meridian_rt::boxed]
     pub async fn list_archive(&self, cluster: &str) -> Result<Vec<ListedObject>, BackupError> {
-        self.list_archive_in(cluster, &format!("{ARCHIVE_FOLDER}/{cluster}"), None).await
+        self.list_archive_in(cluster, &format!("{ARCHIVE_FOLDER}/{cluster}"), 0..=u64::MAX).await
     }
 
     /// The segments and gaps of one timeline that begin at `first` or later, in order.
@@ -107,28 +111,58 @@ impl BackupStore {
         timeline: u64,
         first: u64,
     ) -> Result<Vec<ListedObject>, BackupError> {
+        self.list_entries(cluster, (shard, timeline), first..=u64::MAX).await
+    }
+
+    /// The segments and gaps of one timeline whose first entries are in `firsts`, in order. A bucket lists no others.
+    pub(crate) async fn list_entries(
+        &self,
+        cluster: &str,
+        (shard, timeline): (ShardId, u64),
+        firsts: RangeInclusive<u64>,
+    ) -> Result<Vec<ListedObject>, BackupError> {
         let folder = format!("{ARCHIVE_FOLDER}/{cluster}/{}/{timeline}", shard.0);
-        self.list_archive_in(cluster, &folder, Some(format!("{folder}/{first:020}"))).await
+        self.list_archive_in(cluster, &folder, firsts).await
+    }
+
+    /// The shards and timelines that have a folder in a cluster's archive.
+    pub(crate) async fn list_timelines(&self, cluster: &str) -> Result<Vec<(ShardId, u64)>, BackupError> {
+        let mut timelines = Vec::new();
+        for folder in self.list_folder(&[ARCHIVE_FOLDER, cluster]).await?.common_prefixes {
+            let Some(shard) = folder.filename().and_then(|name| name.parse().ok()).map(ShardId) else {
+                continue;
+            };
+            let folders = self.list_folder(&[ARCHIVE_FOLDER, cluster, &shard.0.to_string()]).await?;
+            let numbers = folders.common_prefixes.iter().filter_map(|folder| folder.filename()?.parse().ok());
+            timelines.extend(numbers.map(|timeline: u64| (shard, timeline)));
+        }
+        Ok(timelines)
     }
 
     async fn list_archive_in(
         &self,
         cluster: &str,
         folder: &str,
-        after: Option<String>,
+        firsts: RangeInclusive<u64>,
     ) -> Result<Vec<ListedObject>, BackupError> {
         let root = format!("{}/", self.path(&[ARCHIVE_FOLDER, cluster]));
         let path = self.archive_path(folder);
-        let objects = match after {
-            Some(after) => self.objects.list_with_offset(Some(&path), &self.archive_path(&after)),
-            None => self.objects.list(Some(&path)),
+        let objects = match *firsts.start() {
+            0 => self.objects.list(Some(&path)),
+            first => self
+                .objects
+                .list_with_offset(Some(&path), &self.archive_path(&format!("{folder}/{first:020}"))),
         };
         let named = objects.try_filter_map(|object| {
             let name = object.location.as_ref().strip_prefix(&root).and_then(ArchiveObject::parse);
             std::future::ready(Ok(name.map(|name| ListedObject { name, bytes: object.size })))
         });
+        // Only a bucket lists in order. It is asked for no page after the last object that is wanted.
+        let last = if self.is_folder() { u64::MAX } else { *firsts.end() };
+        let named = named.try_take_while(move |object| std::future::ready(Ok(object.name.first <= last)));
         let listed: Result<Vec<ListedObject>, _> = named.boxed().try_collect().await;
         let mut listed = listed.map_err(|error| self.failed(folder, &error))?;
+        listed.retain(|object| firsts.contains(&object.name.first));
         listed.sort_unstable();
         Ok(listed)
     }

@@ -107,20 +107,73 @@ pub(crate) async fn pruned_times(store: &BackupStore, cluster: &str) -> Result<B
 }
 
 impl Catalog {
+    /// The objects of an earlier listing, ordered by name. It must be refreshed before use.
+    pub(crate) fn new(cluster: &str, objects: Vec<ListedObject>) -> Catalog {
+        Catalog { cluster: cluster.to_owned(), objects, pruned_ms: 0, examined: Mutex::default() }
+    }
+
     pub(crate) async fn list(store: &BackupStore, cluster: &str) -> Result<Catalog, BackupError> {
-        let mut catalog = Catalog {
-            cluster: cluster.to_owned(),
-            objects: Vec::new(),
-            pruned_ms: 0,
-            examined: Mutex::default(),
-        };
+        let mut catalog = Catalog::new(cluster, Vec::new());
         catalog.refresh(store).await.map(|()| catalog)
     }
 
     /// Lists the archive again.
     pub(crate) async fn refresh(&mut self, store: &BackupStore) -> Result<(), BackupError> {
         self.objects = store.list_archive(&self.cluster).await?;
-        // Read last, so that it explains every object that pruning has taken from the listing.
+        self.refresh_pruned(store).await
+    }
+
+    /// Lists the objects that are resolved at this Unix time in milliseconds or later, and all after the last known one of
+    /// each timeline.
+    pub(crate) async fn refresh_since(
+        &mut self,
+        store: &BackupStore,
+        since_ms: u64,
+    ) -> Result<(), BackupError> {
+        let timelines = store.list_timelines(&self.cluster).await?;
+        self.objects.retain(|object| timelines.contains(&(object.name.shard, object.name.timeline)));
+        self.refresh_timelines(store, timelines, [since_ms, u64::MAX]).await
+    }
+
+    /// Lists the objects of the known timelines that are resolved within these Unix times in milliseconds, and their two
+    /// neighbors.
+    pub(crate) async fn refresh_span(
+        &mut self,
+        store: &BackupStore,
+        span_ms: [u64; 2],
+    ) -> Result<(), BackupError> {
+        let names =
+            self.objects.iter().map(|object| object.name).filter(|name| name.resolved_ms >= span_ms[0]);
+        let mut timelines: Vec<(ShardId, u64)> = names.map(|name| (name.shard, name.timeline)).collect();
+        timelines.dedup();
+        self.refresh_timelines(store, timelines, span_ms).await
+    }
+
+    async fn refresh_timelines(
+        &mut self,
+        store: &BackupStore,
+        timelines: Vec<(ShardId, u64)>,
+        [first_ms, last_ms]: [u64; 2],
+    ) -> Result<(), BackupError> {
+        for (shard, timeline) in timelines {
+            let known = self.timeline(shard, timeline);
+            let before = known.iter().take_while(|object| object.name.resolved_ms < first_ms).last();
+            let after = known.iter().rev().take_while(|object| object.name.resolved_ms > last_ms).last();
+            let firsts = before.map_or(0, |object| object.name.first)
+                ..=after.map_or(u64::MAX, |object| object.name.first);
+            let place = |object: &ListedObject| (object.name.shard, object.name.timeline, object.name.first);
+            let start =
+                self.objects.partition_point(|object| place(object) < (shard, timeline, *firsts.start()));
+            let end =
+                self.objects.partition_point(|object| place(object) <= (shard, timeline, *firsts.end()));
+            let listed = store.list_entries(&self.cluster, (shard, timeline), firsts).await?;
+            self.objects.splice(start..end.max(start), listed);
+        }
+        self.refresh_pruned(store).await
+    }
+
+    /// Call it after a listing, so that it explains every object that pruning has taken from that.
+    async fn refresh_pruned(&mut self, store: &BackupStore) -> Result<(), BackupError> {
         self.pruned_ms = pruned_times(store, &self.cluster).await?.pop_last().unwrap_or(0);
         Ok(())
     }

@@ -202,6 +202,19 @@ impl Chain {
         until_ms.or(self.dropped_ms.filter(|dropped_ms| *dropped_ms < self.cut.time_ms))
     }
 
+    /// As [`Chain::ends_early`]. If a restore was filling the database then, the last time before that restore.
+    pub(crate) fn last_restorable_ms(&self) -> Option<u64> {
+        self.ends_early().map(|until_ms| self.last_open_ms(until_ms))
+    }
+
+    /// The last time up to this one at which no restore was filling the database.
+    pub(super) fn last_open_ms(&self, mut time_ms: u64) -> u64 {
+        while let Some(before_ms) = self.closed_since(time_ms).and_then(|since_ms| since_ms.checked_sub(1)) {
+            time_ms = before_ms;
+        }
+        time_ms
+    }
+
     /// Whether two restores have closed the database since this time.
     pub(super) fn is_closed_twice_since(&self, since_ms: u64) -> bool {
         let closed = self.fences.iter().filter(|fence| fence.is_closed && fence.time_ms >= since_ms);

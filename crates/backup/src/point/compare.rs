@@ -19,6 +19,7 @@ use crate::{
     BackupError, BackupStore, ByteThrottle, SavedShard,
     name::BackupName,
     pace::Burst,
+    prune::Holdings,
     read::{FileReader, IN_PLACE_BYTES_MAX},
 };
 
@@ -42,15 +43,15 @@ pub(crate) async fn test_archives(
     if map.backups.archive_generation == 0 {
         return Ok(());
     }
-    let cluster = map.cluster.to_string();
     let job_of = |name: &str| BackupName::parse(name)?.job_of(map.cluster);
-    let mut names = store.names().await?;
-    names.retain(|other| job_of(other).is_some() && job_of(other) < job_of(name));
-    names.sort_by_key(|name| job_of(name));
-    let earlier = Base::all(&store.states(names).await).into_iter().filter(|base| base.cluster() == cluster);
+    let is_tested = |id| matches!(results.get(&id), Some(BackupResult::Tested(_)));
+    let Holdings { inventory, catalog, .. } =
+        Box::pin(Holdings::recall(store, map, Duration::ZERO, is_tested)).await?;
+    let earlier =
+        Base::all(&inventory.listed).into_iter().filter(|base| job_of(&base.backup.name) < job_of(name));
     let previous: BTreeMap<u32, Base> = earlier.map(|base| (base.id, base)).collect();
     let written = store.find(Some(name)).await?.manifest;
-    let mut tester = ArchiveTester { store, catalog: Catalog::list(store, &cluster).await?, retry: None };
+    let mut tester = ArchiveTester { store, catalog, retry: None };
     let mut manifest = written.clone();
     let mut outcome = Ok(());
     for saved in &mut manifest.databases {
@@ -160,7 +161,7 @@ impl ArchiveTester<'_> {
                 Some((BreakKind::Foreign | BreakKind::Damaged | BreakKind::Missing, reason)) if is_final => {
                     return Ok(ArchiveTest::Failed(reason));
                 }
-                _ => self.catalog.refresh(store).await?,
+                _ => self.catalog.refresh_since(store, previous.earliest_ms().saturating_sub(1)).await?,
             }
         }
     }

@@ -236,9 +236,7 @@ impl Search<'_> {
         let mut limit_ms = time_ms;
         for base in before.iter().rev() {
             let chain = self.trace(base, Cut::at(limit_ms)).await?;
-            let until_ms = chain.ends_early().unwrap_or(limit_ms);
-            let until_ms =
-                chain.closed_since(until_ms).map_or(until_ms, |since_ms| since_ms.saturating_sub(1));
+            let until_ms = chain.last_open_ms(chain.ends_early().unwrap_or(limit_ms));
             if until_ms >= base.start_ms() {
                 earlier_ms = Some(until_ms);
                 break;

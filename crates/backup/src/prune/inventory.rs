@@ -21,11 +21,15 @@ use crate::{
 const STEP_SLACK_MS: u64 = 60_000;
 
 /// The scheduled backups of one cluster, as of one listing.
-pub(super) struct Inventory<'i> {
+pub(crate) struct Inventory<'i> {
     pub(super) map: &'i ClusterMap,
     pub(super) schedule: &'i BackupSchedule,
     /// In the order of their jobs. A copy whose data key is missing counts as damaged.
-    pub(super) listed: Vec<ListedBackup>,
+    pub(crate) listed: Vec<ListedBackup>,
+    /// The names of the backups whose states come from an earlier listing. Their manifests lack users and settings.
+    recalled: BTreeSet<String>,
+    /// The names of the intact data keys. Empty unless a backup is encrypted.
+    keys: BTreeSet<String>,
     pub(super) ledger: Ledger,
     /// The end of the window, in Unix milliseconds.
     pub(super) end_ms: u64,
@@ -42,34 +46,40 @@ fn was_good(saved: &SavedDatabase) -> bool {
     saved.test_ms.is_some() && saved.flaw().is_none()
 }
 
-async fn list(store: &BackupStore, map: &ClusterMap) -> Result<Vec<ListedBackup>, BackupError> {
-    let mut names = store.names().await?;
-    names.retain(|name| job_of(name, map).is_some());
-    names.sort_by_key(|name| job_of(name, map));
-    let mut listed = store.states(names).await;
-    listed.retain(|one| {
-        one.state.manifest().is_none_or(|manifest| manifest.cluster == map.cluster.to_string())
-    });
+async fn list_keys(store: &BackupStore, listed: &[ListedBackup]) -> Result<BTreeSet<String>, BackupError> {
     let manifests = listed.iter().filter_map(|one| one.state.manifest());
     if manifests.flat_map(|manifest| &manifest.databases).all(|saved| saved.encryption.is_none()) {
-        return Ok(listed);
+        return Ok(BTreeSet::new());
     }
     let objects = store.list_folder(&[KEYS_FOLDER]).await?.objects;
     let whole = objects.iter().filter(|object| object.size == WrappedKey::BYTES as u64);
-    let keys: BTreeSet<&str> = whole.filter_map(|object| object.location.filename()).collect();
+    Ok(whole.filter_map(|object| Some(object.location.filename()?.to_owned())).collect())
+}
+
+/// The cluster's own backups in the order of their jobs, with the damage that missing data keys cause.
+fn judge(mut listed: Vec<ListedBackup>, map: &ClusterMap, keys: &BTreeSet<String>) -> Vec<ListedBackup> {
+    listed.retain(|one| {
+        one.state.manifest().is_none_or(|manifest| manifest.cluster == map.cluster.to_string())
+    });
+    listed.sort_by_cached_key(|one| (job_of(&one.name, map), one.name.clone()));
     let lacks_key = |saved: &SavedDatabase| {
         let key = &saved.encryption.as_ref()?.key;
-        (!keys.contains(key.as_str()))
-            .then(|| format!("the data key {KEYS_FOLDER}/{key} is missing or truncated"))
+        (!keys.contains(key)).then(|| format!("the data key {KEYS_FOLDER}/{key} is missing or truncated"))
     };
-    Ok(listed
-        .into_iter()
-        .map(|one| ListedBackup { state: one.state.with_damage(lacks_key), ..one })
-        .collect())
+    listed.into_iter().map(|one| ListedBackup { state: one.state.with_damage(lacks_key), ..one }).collect()
 }
 
 impl<'i> Inventory<'i> {
-    /// `took` is the duration of the job that has made the newest backup, if the caller is that job.
+    /// Reads all backups.
+    ///
+    /// # Errors
+    /// As [`Inventory::take`].
+    pub(super) async fn list(store: &BackupStore, map: &'i ClusterMap) -> Result<Inventory<'i>, BackupError> {
+        Inventory::take(store, map, Duration::ZERO, BTreeMap::new()).await
+    }
+
+    /// Reads the backups that are not `known` to be complete. `took` is the duration of the job that has made the newest
+    /// backup, if the caller is that job.
     ///
     /// # Errors
     /// If the cluster has no schedule, the destination lacks its marker, or the store fails.
@@ -77,12 +87,24 @@ impl<'i> Inventory<'i> {
         store: &BackupStore,
         map: &'i ClusterMap,
         took: Duration,
+        mut known: BTreeMap<String, Manifest>,
     ) -> Result<Inventory<'i>, BackupError> {
         let no_schedule =
             || BackupError::Invalid("no backups are scheduled, so there is nothing to prune".to_owned());
         let schedule = map.backups.schedule.as_ref().ok_or_else(no_schedule)?;
         store.check_marker().await?;
-        let listed = list(store, map).await?;
+        let names = store.names().await?.into_iter().filter(|name| job_of(name, map).is_some());
+        let (recalled, unknown): (BTreeSet<String>, BTreeSet<String>) =
+            names.partition(|name| known.contains_key(name));
+        known.retain(|name, _| recalled.contains(name));
+        let mut listed = store.states(unknown.into_iter().collect()).await;
+        listed.extend(
+            known
+                .into_iter()
+                .map(|(name, manifest)| ListedBackup { name, state: BackupState::Complete(manifest) }),
+        );
+        let keys = list_keys(store, &listed).await?;
+        let listed = judge(listed, map, &keys);
         let ledger = Ledger::read(store, map.cluster).await?;
         let mut times =
             listed.iter().rev().filter_map(|one| Some((&one.name, one.state.manifest()?.scheduled_ms?)));
@@ -97,7 +119,35 @@ impl<'i> Inventory<'i> {
             };
             newest_ms.min(limit_ms)
         });
-        Ok(Inventory { map, schedule, listed, ledger: ledger.unwrap_or_default(), end_ms })
+        Ok(Inventory { map, schedule, listed, recalled, keys, ledger: ledger.unwrap_or_default(), end_ms })
+    }
+
+    /// Reads those of the recalled backups whose names are selected. Returns whether there were any.
+    pub(super) async fn read_again(
+        &mut self,
+        store: &BackupStore,
+        is_selected: impl Fn(&str) -> bool,
+    ) -> bool {
+        let names: Vec<String> = self.recalled.iter().filter(|name| is_selected(name)).cloned().collect();
+        if names.is_empty() {
+            return false;
+        }
+        self.recalled.retain(|name| !is_selected(name));
+        let mut listed = std::mem::take(&mut self.listed);
+        listed.retain(|one| !names.contains(&one.name));
+        listed.extend(store.states(names).await);
+        self.listed = judge(listed, self.map, &self.keys);
+        true
+    }
+
+    /// The start of the window, in Unix milliseconds.
+    pub(super) fn start_ms(&self) -> u64 {
+        self.end_ms.saturating_sub(self.length_ms())
+    }
+
+    /// The start of the newest backup's job, in Unix milliseconds; 0 without one.
+    pub(super) fn newest_ms(&self) -> u64 {
+        self.newest().and_then(|(_, manifest)| manifest.scheduled_ms).unwrap_or(0)
     }
 
     /// The length of the window. An archive that was switched off expires like a dropped database.
@@ -128,6 +178,13 @@ impl<'i> Inventory<'i> {
         let uids: BTreeMap<u32, u64> =
             self.copies().filter_map(|(.., saved)| Some((saved.id?, saved.uid))).collect();
         self.map.backups.databases.keys().map(|id| (id.0, uids.get(&id.0).copied().unwrap_or(0))).collect()
+    }
+
+    /// Those of the existing databases whose changes are archived.
+    pub(super) fn archived(&self) -> BTreeSet<Identity> {
+        let mut archived = self.existing();
+        archived.retain(|(id, _)| self.map.backups.databases[&DatabaseId(*id)].is_archived);
+        archived
     }
 
     /// The damaged copies that would otherwise be bases.

@@ -2,14 +2,14 @@
 //!
 //! A *check* reads the marker. A *survey* examines the window as pruning does. It lists the whole destination, so it is
 //! spaced by its cost, and three *witnesses* stand in for it meanwhile: the newest manifest, one of its data keys, and the
-//! oldest segment that is needed.
+//! oldest segment that is needed. It saves its listing for the next job.
 
 use std::time::Duration;
 
 use meridian_topology::{Backups, ClusterMap, DestinationCheck, DestinationSurvey, RestorableRange};
 use tokio::time::Instant;
 
-use super::{inventory::Inventory, window::Window};
+use super::{Holdings, inventory::Inventory, window::Window};
 use crate::{BackupError, BackupStore, keys::KEYS_FOLDER, manifest::MANIFEST_FILE, point::catalog::Catalog};
 
 /// The pause after a survey, for each of its listings.
@@ -85,7 +85,7 @@ impl Surveyor {
             return Ok(None);
         }
         let begun = Instant::now();
-        let inventory = Inventory::take(store, map, Duration::ZERO).await?;
+        let inventory = Inventory::list(store, map).await?;
         // A request may have failed only once.
         let unreadable = inventory.unreadable();
         if std::mem::replace(&mut self.unreadable, unreadable.clone()) != unreadable {
@@ -100,6 +100,9 @@ impl Surveyor {
             Window::examine(store, &catalog, &inventory, |_| true).await?;
         // A file system that was unmounted meanwhile has lost nothing.
         store.check_marker().await?;
+        let holdings = Holdings { inventory, catalog, listed_since_ms: None };
+        holdings.save(store).await;
+        let Holdings { inventory, catalog, .. } = holdings;
         let mut survey = DestinationSurvey { job: backups.last_job, ..DestinationSurvey::default() };
         for (id, record) in &backups.databases {
             let range = ranges.get(id).copied();

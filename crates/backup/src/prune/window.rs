@@ -53,6 +53,13 @@ fn identity(base: &Base) -> Identity {
     (base.id, base.saved().uid)
 }
 
+/// The bases of each database, in their order.
+pub(super) fn by_database(bases: &[Base]) -> BTreeMap<Identity, Vec<&Base>> {
+    let mut databases: BTreeMap<Identity, Vec<&Base>> = BTreeMap::new();
+    bases.iter().for_each(|base| databases.entry(identity(base)).or_default().push(base));
+    databases
+}
+
 /// Whether two bases have their slots in the same logs. Otherwise a segment between them that has not come may never do
 /// so: its shard may have been abandoned.
 fn is_in_place(one: &Base, other: &Base) -> bool {
@@ -69,7 +76,7 @@ impl<'w> Window<'w> {
         is_wanted: impl Fn(DatabaseId) -> bool,
     ) -> Result<Window<'w>, BackupError> {
         let length_ms = inventory.length_ms();
-        let start_ms = inventory.end_ms.saturating_sub(length_ms);
+        let start_ms = inventory.start_ms();
         let mut window = Window {
             catalog,
             listing: Listing::new(catalog),
@@ -83,10 +90,8 @@ impl<'w> Window<'w> {
         let bases = Base::all(&inventory.listed);
         let diverged = inventory.diverged();
         bases.iter().filter(|base| diverged.contains(&base.id)).for_each(|base| window.need(base));
-        let mut by_database: BTreeMap<Identity, Vec<&Base>> = BTreeMap::new();
-        bases.iter().for_each(|base| by_database.entry(identity(base)).or_default().push(base));
-        let mut archived = inventory.existing();
-        archived.retain(|(id, _)| inventory.map.backups.databases[&DatabaseId(*id)].is_archived);
+        let by_database = by_database(&bases);
+        let archived = inventory.archived();
         // A damaged base and its segments stay for as long as an intact one would: its file may be put back.
         for damaged in inventory.damaged_bases() {
             let replaces = |base: &&Base| (damaged.start_ms()..=start_ms).contains(&base.start_ms());
@@ -140,10 +145,11 @@ impl<'w> Window<'w> {
         let mut from_ms = first.start_ms();
         let mut until_ms = None;
         for (previous, base) in bases.iter().zip(&bases[1..]) {
-            let broken = match self.is_known(known, previous, base) {
+            let chain = match self.is_known(known, previous, base) {
                 true => None,
-                false => Chain::trace(store, self.catalog, previous, Cut::of(base)).await?.broken,
+                false => Some(Chain::trace(store, self.catalog, previous, Cut::of(base)).await?),
             };
+            let broken = chain.as_ref().and_then(|chain| chain.broken.as_ref());
             if broken.is_none() {
                 self.links.entry(base.id).or_default().push(self.listing.link(previous, base));
             }
@@ -156,7 +162,7 @@ impl<'w> Window<'w> {
                 Some(broken)
                     if broken.kind == BreakKind::Pending && !has_failed && is_in_place(previous, base) =>
                 {
-                    until_ms.get_or_insert(broken.until_ms);
+                    until_ms = until_ms.or(chain.as_ref().and_then(Chain::last_restorable_ms));
                 }
                 None if !has_failed => {}
                 _ => (from_ms, until_ms) = (base.start_ms(), None),
@@ -167,7 +173,11 @@ impl<'w> Window<'w> {
         }
         let tail = Chain::trace(store, self.catalog, last, Cut::at(u64::MAX)).await?;
         let is_growing = tail.broken.as_ref().is_some_and(|broken| broken.kind == BreakKind::Pending);
-        Ok(until_ms.or(tail.ends_early()).map(|until_ms| RestorableRange { from_ms, until_ms, is_growing }))
+        Ok(until_ms.or(tail.last_restorable_ms()).map(|until_ms| RestorableRange {
+            from_ms,
+            until_ms,
+            is_growing,
+        }))
     }
 
     /// Deletes the segments that neither the window nor a running restore needs, and adds the outcome to `pruned`.

@@ -183,7 +183,6 @@ async fn nothing_of_a_diverged_database_is_pruned() {
 async fn a_new_database_is_copied_alone_unless_the_archive_has_a_gap() {
     let mut world = World::new(None);
     world.mark().await;
-    (2..10).for_each(|id| world.add_database(id));
     world.next_day().await;
     let before = world.map.backups.clone();
     world.add_database(10);
@@ -197,5 +196,5 @@ async fn a_new_database_is_copied_alone_unless_the_archive_has_a_gap() {
     world.add_database(11);
     world.map.backups.archive_generation = 1;
     world.change(BackupChange::Gap);
-    assert_eq!(world.early_job().await.databases.len(), 12);
+    assert_eq!(world.early_job().await.databases.len(), 4);
 }

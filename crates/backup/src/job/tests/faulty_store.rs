@@ -113,7 +113,21 @@ impl ObjectStore for FaultyStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.objects.list(prefix)
+        self.list_with_offset(prefix, &Path::default())
+    }
+
+    /// Each page of two objects is a request, which is sent only if the reader comes to it.
+    fn list_with_offset(
+        &self,
+        prefix: Option<&Path>,
+        offset: &Path,
+    ) -> BoxStream<'static, Result<ObjectMeta>> {
+        let store = self.clone();
+        let folder = prefix.cloned().unwrap_or_default();
+        let objects = self.objects.list_with_offset(prefix, offset).enumerate().then(move |(at, object)| {
+            suffer((at % 2 == 0).then(|| store.fault("LIST", &folder)).flatten(), std::future::ready(object))
+        });
+        objects.boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {

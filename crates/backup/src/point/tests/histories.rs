@@ -212,6 +212,8 @@ async fn no_time_is_restored_at_which_a_restore_was_filling_the_database() {
     world.write("FLUSHALL;SET half 1");
     world.next_second().await;
     assert_eq!(refused(&world, 9, "has not uploaded").await, [Some(1999), None]);
+    let range = crate::prune(&world.store, &world.map, true).await.unwrap().ranges[&world.id];
+    assert_eq!((range.until_ms, range.is_growing), (START_MS + 1999, true));
     world.write("SET whole 1");
     fence(&mut world, 7, false);
     world.next_second().await;

@@ -386,9 +386,13 @@ impl World {
 
     /// Tests the archive as the job of this backup does, and returns the failure.
     pub(super) async fn test_archive(&self, name: &str) -> Option<String> {
+        self.test_archive_in(&self.store, name).await
+    }
+
+    pub(super) async fn test_archive_in(&self, store: &BackupStore, name: &str) -> Option<String> {
         let tested = TestedBackup { name: name.to_owned(), taken_ms: 0, test_ms: 0, archive_error: None };
         let mut results = BTreeMap::from([(self.id, BackupResult::Tested(tested))]);
-        Box::pin(test_archives(&self.store, &self.map, name, &mut results)).await.unwrap();
+        Box::pin(test_archives(store, &self.map, name, &mut results)).await.unwrap();
         let Some(BackupResult::Tested(tested)) = results.remove(&self.id) else { panic!("the copy is good") };
         assert_eq!(
             self.store.find(Some(name)).await.unwrap().manifest.databases[0].archive_error,

@@ -25,13 +25,13 @@ fn metric(cluster: &Cluster, name: &str, labels: &[&str]) -> Vec<f64> {
     pages.flat_map(|page| values(&page.body, name, labels)).collect()
 }
 
-/// Waits until all `count` databases have a good backup whose name is not `other`, and returns the first's name.
+/// Waits until all `count` databases have a good backup, and the last one's is not `other`. Returns its name.
 fn backed_up(cluster: &Cluster, count: usize, other: &str) -> Result<String> {
-    within(UPLOADED_WITHIN, "a new backup of every database", || {
+    within(UPLOADED_WITHIN, "a new backup", || {
         let status: Json = serde_json::from_str(&ask(cluster, &["backup", "status", "--json"]).ok()?).ok()?;
         let names: Option<Vec<&str>> =
             status["databases"].as_array()?.iter().map(|one| one["backup"].as_str()).collect();
-        names.filter(|names| names.len() == count && !names.contains(&other)).map(|names| names[0].to_owned())
+        names.filter(|names| names.len() == count)?.pop().filter(|name| *name != other).map(str::to_owned)
     })
 }
 

@@ -99,7 +99,8 @@ fn a_flush_a_drop_and_a_rewind_are_undone() -> Result<()> {
     ensure!(dev.ask(&["db", "show", "back", "--json"])?.contains(&(64 << 20).to_string()));
     rewind_and_undo(&dev, place, text(&flush["event"])?, &mut shop)?;
 
-    // The new databases have caused further jobs, which have tested the archive across the slot move.
+    // The next job tests the archive across the slot move.
+    backup(&dev, &["schedule", place])?;
     let flushed = text(&flush["time"])?;
     // A time at which a rewind had closed the database is refused.
     let reopened = format_time(wall_ms());
@@ -190,6 +191,7 @@ fn rewind_and_undo(dev: &Dev, place: &str, flush: &str, shop: &mut Client) -> Re
         ensure!(said.contains("is limited to 10240") && number(shop, &["DBSIZE"])? == KEYS + 1, "{said}");
     }
     dev.ask(&["db", "alter", "shop", "--memory", "64mb"])?;
+    let begun_ms = wall_ms();
     // The rate holds the command up between its check and its first key.
     let mut slow = command(dev, &[&restore[..], &["--rewind", "--rate", "1B"]].concat())?
         .stdout(Stdio::null())
@@ -202,6 +204,15 @@ fn rewind_and_undo(dev: &Dev, place: &str, flush: &str, shop: &mut Client) -> Re
     slow.wait()?;
     let rewind = rewind?;
     ensure!(is_loading(shop));
+    let closed = text(&rewind["time"])?;
+    let end = within(WITHIN, "a range that ends with the last time before the rewind", || {
+        let shown = command(dev, &["status", "--json"]).ok()?.output().ok()?.stdout;
+        let status: Json = serde_json::from_slice(&shown).ok()?;
+        let end = format_time(status["databases"][1]["restorable_ms"][1].as_u64()?);
+        (end > format_time(begun_ms)).then_some(end)
+    })?;
+    ensure!(end.as_str() < closed, "{end} is after {closed}");
+    backup(dev, &[&restore[..], &["--at", &end, "--to-file", &format!("{place}.rdb")]].concat())?;
     // A job that runs now cannot copy the database, so the newest backup may lack it.
     let said = refused(&command(dev, &[&restore[..], &[text(&first)?, "--missing"]].concat())?.output()?, 1)?;
     ensure!(said.contains("--rewind"), "{said}");

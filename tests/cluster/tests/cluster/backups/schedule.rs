@@ -228,13 +228,6 @@ fn a_destination_alone_is_a_schedule_whose_options_change_one_by_one() -> Result
     let schedule =
         |options: &[&str], code| refused(&command(&dev, &[&["schedule"], options].concat())?.output()?, code);
     ensure!(schedule(&["--at", "02:30"], 2)?.contains("name a DESTINATION"));
-    // A smaller cluster is always copied whole.
-    dev.client()?.call(&["SET", "large", &"v".repeat(2 << 20)])?;
-    until(WITHIN, "the size of the database", || {
-        let shown = dev.ask(&["db", "show", "default", "--json"]).unwrap_or_default();
-        serde_json::from_str::<Json>(&shown)
-            .is_ok_and(|shown| shown["usage"]["memory_bytes"].as_u64() > Some(1 << 20))
-    })?;
     let said = schedule(&[place], 0)?;
     ensure!(
         said.contains("every 1 day, keeping 7 daily, 4 weekly and 12 monthly backups, and 7 days of"),

@@ -17,6 +17,7 @@ use crate::{
 };
 
 const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// A world with hourly jobs.
 struct Hourly {
@@ -51,6 +52,32 @@ impl Hourly {
 
     async fn job(&mut self) -> Pruned {
         let name = self.world.back_up().await;
+        self.prune(name).await
+    }
+
+    /// A world whose jobs run twice a day, and whose retention keeps less than its window does.
+    async fn twice_daily(window_days: u64, days: u64) -> Hourly {
+        let mut hourly = Hourly::new(24 * window_days);
+        let schedule = hourly.world.map.backups.schedule.as_mut().unwrap();
+        schedule.every_ms = DAY_MS / 2;
+        schedule.keep.0[0] = 2;
+        for _ in 0..2 * days {
+            hourly.half_day().await;
+            hourly.survey().await;
+        }
+        hourly
+    }
+
+    async fn half_day(&mut self) -> Pruned {
+        self.world.time_ms += DAY_MS / 2 - HOUR_MS;
+        self.pass().await;
+        let name = self.world.back_up().await;
+        assert_eq!(self.world.test_archive_in(&self.store, &name).await, None);
+        self.prune(name).await
+    }
+
+    /// Ends the job that has made this backup.
+    async fn prune(&mut self, name: String) -> Pruned {
         let World { map, id, time_ms, .. } = &mut self.world;
         let pruned = prune_after_job(&self.store, map, Duration::ZERO).await.unwrap();
         let job = map.backups.last_job;
@@ -121,6 +148,88 @@ async fn a_job_reads_as_many_indexes_for_a_long_window_as_for_a_short_one() {
         counts.push(*reads.lock());
     }
     assert!(counts[0] == counts[1] && (3..=7).contains(&counts[0]), "{counts:?}");
+}
+
+#[tokio::test]
+async fn a_job_sends_as_many_requests_for_a_long_window_as_for_a_short_one() {
+    let mut counts = Vec::new();
+    for window_days in [3, 8] {
+        let mut hourly = Hourly::twice_daily(window_days, 10).await;
+        let requests = Arc::<Mutex<Vec<String>>>::default();
+        let noted = Arc::clone(&requests);
+        hourly.bucket.inject(move |request| {
+            noted.lock().push(request.to_owned());
+            None
+        });
+        let count = || std::mem::take(&mut *requests.lock()).len();
+        let mut segments = 0;
+        for _ in 0..2 {
+            segments += hourly.half_day().await.segments;
+            let job = count();
+            hourly.survey().await;
+            counts.push([job, count()]);
+        }
+        let from_ms = hourly.range().unwrap().from_ms;
+        assert_eq!((segments, (hourly.world.time_ms - from_ms) / DAY_MS), (12, window_days));
+    }
+    for ([short_job, short_survey], [long_job, long_survey]) in
+        [(counts[0], counts[2]), (counts[1], counts[3])]
+    {
+        assert!(short_job == long_job && short_survey < long_survey, "{counts:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_hole_in_the_middle_is_found_by_the_survey_and_hidden_by_no_job() {
+    let mut hourly = Hourly::twice_daily(8, 6).await;
+    let segments = hourly.world.segments(0).await;
+    let (lost, path) = &segments[segments.len() / 2];
+    hourly.delete(path.as_ref()).await;
+    hourly.survey().await;
+    let from_ms = hourly.range().unwrap().from_ms;
+    assert!(from_ms >= lost.resolved_ms);
+    assert_eq!(hourly.half_day().await.ranges[&hourly.world.id].from_ms, from_ms);
+}
+
+#[tokio::test]
+async fn jobs_find_a_hole_themselves_if_no_survey_runs() {
+    let mut hourly = Hourly::twice_daily(8, 5).await;
+    let (lost, path) = hourly.world.segments(0).await.remove(10);
+    hourly.delete(path.as_ref()).await;
+    for _ in 0..3 {
+        hourly.half_day().await;
+    }
+    assert!(hourly.range().unwrap().from_ms >= lost.resolved_ms);
+}
+
+#[tokio::test]
+async fn a_job_deletes_nothing_that_a_loss_since_the_last_survey_has_made_necessary() {
+    for lost in 0.. {
+        // The first lists everything, and the second recalls the survey.
+        let mut left = Vec::new();
+        for is_recalled in [false, true] {
+            let mut hourly = Hourly::twice_daily(3, 4).await;
+            // Each of the next two jobs deletes another kind of backup.
+            if lost % 2 == 1 {
+                hourly.half_day().await;
+                hourly.survey().await;
+            }
+            let names = hourly.store.names().await.unwrap();
+            let files = names.iter().map(|name| format!("{name}/shop.rdb"));
+            let segments = hourly.world.segments(0).await.into_iter().map(|(_, path)| path.to_string());
+            let Some(path) = files.chain(segments.skip(1).step_by(3)).nth(lost / 2) else { return };
+            hourly.delete(&path).await;
+            if !is_recalled {
+                hourly.delete(&format!("listing.{}", hourly.world.map.cluster)).await;
+            }
+            hourly.world.time_ms += DAY_MS / 2 - HOUR_MS;
+            hourly.hours(1).await;
+            left.push((hourly.store.names().await.unwrap(), hourly.world.segments(0).await));
+        }
+        let [(needed_backups, needed_segments), (backups, segments)] = &left[..] else { unreachable!() };
+        assert!(needed_backups.iter().all(|name| backups.contains(name)), "{lost}: {left:?}");
+        assert!(needed_segments.iter().all(|segment| segments.contains(segment)), "{lost}: {left:?}");
+    }
 }
 
 #[tokio::test]
