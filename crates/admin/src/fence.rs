@@ -55,7 +55,16 @@ impl ClusterClient {
     /// [`AdminError::Conflict`] if its fencing token is no longer `seen`; otherwise as [`ClusterClient::close_database`].
     #[meridian_rt::boxed]
     pub async fn close_in_map(&self, database: DatabaseId, seen: u64) -> Result<Fence, AdminError> {
-        let fence = Fence::new(DatabaseMode::Loading, self.next_token(seen).await?);
+        self.set_in_map(database, seen, DatabaseMode::Loading).await
+    }
+
+    async fn set_in_map(
+        &self,
+        database: DatabaseId,
+        seen: u64,
+        mode: DatabaseMode,
+    ) -> Result<Fence, AdminError> {
+        let fence = Fence::new(mode, self.next_token(seen).await?);
         self.change_database(DatabaseChange::SetFence { database, seen, fence }).await.map(|_| fence)
     }
 
@@ -109,8 +118,7 @@ impl ClusterClient {
     /// Replaces the fence that has the token of `seen`, waits until the shards enforce the new one, and returns its
     /// token.
     async fn replace_fence(&self, seen: &ClosedDatabase, mode: DatabaseMode) -> Result<u64, AdminError> {
-        let fence = Fence::new(mode, self.next_token(seen.token).await?);
-        self.change_database(DatabaseChange::SetFence { database: seen.id, seen: seen.token, fence }).await?;
+        let fence = self.set_in_map(seen.id, seen.token, mode).await?;
         self.await_fence(&seen.name, seen.id, fence).await.map(|()| fence.token)
     }
 

@@ -123,7 +123,7 @@ impl JobRecord {
         bytes: u64,
     ) -> Result<(), BackupError> {
         let RestoredDatabase { counts, users, settings, .. } = restored;
-        let taken = users.left_out.iter().filter(|name| !users.unchanged.contains(name)).cloned().collect();
+        let taken = users.conflicting();
         let lists = [
             ("settings", &settings.applied),
             ("settings not restored", &settings.left_out),

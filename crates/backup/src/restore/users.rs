@@ -18,6 +18,13 @@ pub struct RestoredUsers {
     pub withheld: Vec<String>,
 }
 
+impl RestoredUsers {
+    /// Those of `left_out` that differ from the cluster's users of their names.
+    pub fn conflicting(&self) -> Vec<String> {
+        self.left_out.iter().filter(|name| !self.unchanged.contains(name)).cloned().collect()
+    }
+}
+
 /// Creates the saved users whose names are free, if the task allows that.
 pub(super) async fn restore(
     cluster: &BackupCluster,

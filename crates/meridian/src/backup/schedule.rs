@@ -66,7 +66,7 @@ pub(super) async fn set(arguments: &ScheduleArguments) -> Result<(), Failure> {
             |map: &ClusterMap| map.backups.schedule.clone().map(|one| BackupSchedule { marker: None, ..one });
         if unmarked(&*ClusterClient::from(seed.clone()).map().await?) != unmarked(&map) {
             return Err(Failure::running(
-                "somebody else has changed the schedule meanwhile: run the command again",
+                "another request has changed the schedule meanwhile: run the command again",
             ));
         }
         apply_change(seed, DatabaseChange::Backups(BackupChange::Schedule(Some(schedule.clone())))).await?;

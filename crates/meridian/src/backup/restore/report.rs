@@ -107,7 +107,7 @@ impl RestoreReport {
 
 fn text(restored: &RestoredDatabase) -> String {
     let RestoreCounts { keys, expired, kept, libraries } = restored.counts;
-    let RestoredUsers { added, left_out, unchanged, withheld } = &restored.users;
+    let RestoredUsers { added, withheld, .. } = &restored.users;
     let created = if restored.created { "created, " } else { "" };
     let mut text = format!("{}: {created}{keys} keys", restored.name);
     let counts = [
@@ -119,8 +119,7 @@ fn text(restored: &RestoredDatabase) -> String {
     for (count, label) in counts.into_iter().filter(|(count, _)| *count > 0) {
         text += &format!(", {count} {label}");
     }
-    let others: Vec<&str> =
-        left_out.iter().filter(|name| !unchanged.contains(name)).map(String::as_str).collect();
+    let others = restored.users.conflicting();
     if !others.is_empty() {
         text +=
             &format!("; different users with these names already exist and were kept: {}", others.join(" "));
