@@ -23,6 +23,7 @@ use crate::{
     error::interruptible, format_time, requested::record::JobRecord,
 };
 use clock::ClusterClock;
+use plan::KeyCount;
 pub(crate) use plan::has_lost_shard;
 pub use plan::{RestoreOptions, RestoreTask};
 pub use settings::RestoredSettings;
@@ -149,6 +150,7 @@ impl Restore<'_> {
         if task.counts_keys || task.closes && is_lost(&map) {
             // The keys of another restore must not pass for a client's, and clients must not find new shards open.
             let seen = if task.counts_keys { task.token } else { map.databases[&id].fence.token };
+            task.count.set(KeyCount::Begun);
             fence = Some(admin.close_in_map(id, seen).await.map_err(|error| match error {
                 AdminError::Conflict => BackupError::Overtaken { database: name.clone() },
                 error => error.into(),
@@ -162,7 +164,10 @@ impl Restore<'_> {
         let Some(fence) = fence else {
             return if task.closes { self.close(task, id).await.map(Some) } else { Ok(None) };
         };
-        admin.await_fence(name, id, fence).await?;
+        admin.await_fence(name, id, fence).await.map_err(|error| match error {
+            AdminError::Invalid(_) => BackupError::Overtaken { database: name.clone() },
+            error => error.into(),
+        })?;
         router.follows(admin.map().await?.epoch).await;
         let closed = ClosedDatabase { name: name.clone(), id, token: fence.token };
         if task.counts_keys
@@ -175,6 +180,7 @@ impl Restore<'_> {
             admin.open_database(&closed).await?;
             return Err(BackupError::NotEmpty { database: name.clone(), keys });
         }
+        task.count.set(KeyCount::Done);
         Ok(Some(closed))
     }
 
@@ -230,7 +236,7 @@ impl Restore<'_> {
         let created = self.apply_settings(task, &mut settings).await?;
         let map = cluster.router.map();
         let (id, _) = map.database_named(name).ok_or(BackupError::DatabaseDropped)?;
-        let mut writer = KeyWriter::new(&cluster.router, id, task.existing != ExistingKeys::Keep, clock);
+        let mut writer = KeyWriter::new(&cluster.router, id, task, clock);
         let mut closed = None;
         if task.closes {
             let fence = match fence {

@@ -1,6 +1,6 @@
 //! A job as JSON. The doc comments become descriptions in the OpenAPI document.
 
-use meridian_topology::{ExistingKeys, Job, JobOutcome, JobPhase, JobResult, JobWork, RestoreRequest};
+use meridian_topology::{Job, JobOutcome, JobPhase, JobResult, JobWork};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -92,11 +92,6 @@ impl From<&Job> for JobDescription {
         let tally =
             |JobResult { keys, expired, kept, bytes }: JobResult| JobTally { keys, expired, kept, bytes };
         let finish = report.finish.as_ref().filter(|_| job.has_claimed && !job.is_active() && !is_done);
-        // A database that is closed, but not counted yet, is no longer accepted as empty.
-        let finish = finish.map(|finish| match finish.existing {
-            ExistingKeys::Refuse => RestoreRequest { existing: ExistingKeys::Replace, ..*finish.clone() },
-            _ => *finish.clone(),
-        });
         JobDescription {
             id: job.id.to_string(),
             kind,
@@ -119,7 +114,7 @@ impl From<&Job> for JobDescription {
             result: report.result.filter(|_| is_done).map(tally),
             notes: report.notes.clone(),
             error: job.error.clone(),
-            finish: finish.map(|finish| NewRestore::of(request, &finish)),
+            finish: finish.map(|finish| NewRestore::of(request, finish)),
         }
     }
 }

@@ -83,9 +83,7 @@ impl Attempt<'_> {
     /// After a recovery of the meta group, the shards may know that the job has ended while the map does not.
     async fn check_fence(&self, name: &str, target: JobTarget) -> Result<(), BackupError> {
         let map = self.cluster.router.map();
-        let mut shards =
-            map.databases.get(&target.database).into_iter().flat_map(|found| found.slots.shards());
-        if shards.any(|shard| map.is_abandoned(shard)) {
+        if map.databases.get(&target.database).is_some_and(|found| has_lost_shard(&map, found)) {
             return Ok(());
         }
         Ok(self.cluster.admin.await_fence(name, target.database, target.fence).await?)
@@ -151,7 +149,7 @@ impl Attempt<'_> {
             backup: name.clone(),
             cluster: None,
             point: fixed,
-            existing: if task.counts_keys { ExistingKeys::Refuse } else { existing },
+            existing,
             users,
             ..request.clone()
         };

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 
 use meridian_topology::{
-    ClusterMap, DEFAULT_USER, Database, DatabaseId, DatabaseMode, ExistingKeys, Feature, Limits, Placement,
-    ReadLevel,
+    ClusterMap, DEFAULT_USER, Database, DatabaseId, DatabaseMode, ExistingKeys, Feature, JobTarget, Limits,
+    Placement, ReadLevel,
 };
 use meridian_transfer::count_keys;
 
@@ -33,6 +33,16 @@ impl RestoreOptions {
     }
 }
 
+/// How far the count of a database's keys has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyCount {
+    NotBegun,
+    /// The database may be closed.
+    Begun,
+    /// It was empty when it was closed, so all its keys are the restore's.
+    Done,
+}
+
 /// One database that has passed the checks.
 #[derive(Clone, Debug)]
 pub struct RestoreTask {
@@ -49,11 +59,13 @@ pub struct RestoreTask {
     /// Whether the database is closed while it is filled, so that neither a client nor a backup sees a part of its keys.
     pub(super) closes: bool,
     /// Whether the database has to be empty, which a client may change until it is closed.
-    pub(crate) counts_keys: bool,
+    pub(super) counts_keys: bool,
+    pub(super) count: Cell<KeyCount>,
     pub(super) with_users: bool,
     /// The users are added. Adding them again would revive those that were revoked since.
     pub(super) has_users: Cell<bool>,
     pub(super) existing: ExistingKeys,
+    pub(super) replaces_libraries: bool,
     pub(super) pattern: Option<Vec<u8>>,
 }
 
@@ -84,10 +96,17 @@ impl RestoreTask {
         self.scope = SettingsScope::Config;
     }
 
-    /// The options that finish the restore after it has failed half way, with the result that it would have had.
+    /// The name of the database in the cluster, if it may be closed with keys that a client has written since the checks.
+    pub fn uncounted(&self) -> Option<&str> {
+        (self.counts_keys && self.count.get() == KeyCount::Begun).then_some(&self.name)
+    }
+
+    /// The options that finish the restore after it has failed half way, with the result that it would have had. Unless a
+    /// job has closed it, an [uncounted](RestoreTask::uncounted) database must be opened first.
     pub fn options_to_finish(&self, options: &RestoreOptions) -> RestoreOptions {
         let existing = match self.existing {
             ExistingKeys::Rewind => ExistingKeys::Rewind,
+            _ if self.counts_keys && self.count.get() != KeyCount::Done => ExistingKeys::Refuse,
             ExistingKeys::Keep if !self.closes => ExistingKeys::Keep,
             _ => ExistingKeys::Replace,
         };
@@ -97,6 +116,16 @@ impl RestoreTask {
 
 pub(crate) fn has_lost_shard(map: &ClusterMap, database: &Database) -> bool {
     database.slots.shards().into_iter().any(|shard| map.is_abandoned(shard))
+}
+
+/// Whether a job has closed the database, and has ended before it has counted the keys. It has written none then.
+fn is_left_uncounted(map: &ClusterMap, id: DatabaseId, database: &Database) -> bool {
+    let target = Some(JobTarget { database: id, fence: database.fence });
+    let mut ended = map.jobs.iter().filter(|job| !job.is_active() && job.has_claimed && job.target == target);
+    database.fence.is_closed()
+        && ended.any(|job| {
+            job.report.finish.as_ref().is_some_and(|finish| finish.existing == ExistingKeys::Refuse)
+        })
 }
 
 impl Restore<'_> {
@@ -145,13 +174,15 @@ impl Restore<'_> {
                 scope: if is_new { self.scope_of_new(name) } else { SettingsScope::Nothing },
                 closes,
                 counts_keys: closes && options.existing == ExistingKeys::Refuse && target.is_some(),
+                count: Cell::new(KeyCount::NotBegun),
                 with_users,
                 has_users: Cell::new(false),
                 existing: match options.existing {
                     // The database stays open, so a key that is there by now is a client's.
-                    ExistingKeys::Refuse if options.pattern.is_some() => ExistingKeys::Keep,
+                    ExistingKeys::Refuse if !closes => ExistingKeys::Keep,
                     existing => existing,
                 },
+                replaces_libraries: options.existing != ExistingKeys::Keep,
                 pattern: options.pattern.clone(),
             });
         }
@@ -229,19 +260,23 @@ impl Restore<'_> {
                 "the database \"{name}\" is read-only: run `meridian db open {name}` first"
             )));
         }
-        if !database.fence.is_open() {
+        let is_uncounted =
+            !may_have_keys && options.pattern.is_none() && is_left_uncounted(&map, id, database);
+        if !database.fence.is_open() && !is_uncounted {
             return match existing {
                 ExistingKeys::Rewind => Ok(false),
                 ExistingKeys::Replace if database.fence.is_closed() && options.pattern.is_none() => Ok(false),
                 _ => Err(BackupError::Closed { database: name.to_owned() }),
             };
         }
-        let (lost, kept): (Vec<_>, Vec<_>) =
-            database.slots.shards().into_iter().partition(|shard| map.is_abandoned(*shard));
-        if !lost.is_empty() {
-            if !kept.is_empty() && !may_have_keys {
-                return Err(BackupError::PartlyLost { database: name.to_owned() });
-            }
+        let is_lost = has_lost_shard(&map, database);
+        if is_lost
+            && !may_have_keys
+            && !database.slots.shards().into_iter().all(|shard| map.is_abandoned(shard))
+        {
+            return Err(BackupError::PartlyLost { database: name.to_owned() });
+        }
+        if is_lost || is_uncounted {
             return Ok(false);
         }
         let keys = count_keys(&self.cluster.router, id)

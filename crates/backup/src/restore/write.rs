@@ -16,10 +16,10 @@ use meridian_command::{
 use meridian_engine::RdbItem;
 use meridian_router::{AllShardsCall, Link, Router, ShardCall};
 use meridian_rt::{Backoff, Retry, random, retry::Expired};
-use meridian_topology::{DatabaseId, ShardId, slot_of};
+use meridian_topology::{DatabaseId, ExistingKeys, ShardId, slot_of};
 use meridian_transfer::name_in_slot;
 
-use super::clock::ClusterClock;
+use super::{RestoreTask, clock::ClusterClock};
 use crate::BackupError;
 
 /// A batch ends with the key that reaches this many bytes or keys.
@@ -51,8 +51,9 @@ pub struct RestoreCounts {
 pub(super) struct KeyWriter<'r> {
     router: &'r Arc<Router>,
     database: DatabaseId,
-    /// Whether existing keys and libraries are replaced, or kept.
+    /// Whether existing keys are replaced, or kept.
     replaces: bool,
+    replaces_libraries: bool,
     /// The fencing token, if the database is closed to clients or a job writes it.
     pub(super) token: Option<u64>,
     clock: ClusterClock,
@@ -99,13 +100,14 @@ impl<'r> KeyWriter<'r> {
     pub(super) fn new(
         router: &'r Arc<Router>,
         database: DatabaseId,
-        replaces: bool,
+        task: &RestoreTask,
         clock: ClusterClock,
     ) -> KeyWriter<'r> {
         KeyWriter {
             router,
             database,
-            replaces,
+            replaces: task.existing != ExistingKeys::Keep,
+            replaces_libraries: task.replaces_libraries,
             token: None,
             clock,
             db_index: 0,
@@ -285,10 +287,10 @@ impl<'r> KeyWriter<'r> {
 
     /// Loads a function library on all shards.
     async fn load_library(&mut self, code: &[u8]) -> Result<(), BackupError> {
+        let replaces = self.replaces_libraries;
         let args = [b"REPLACE", code];
-        let errors = self.call_all(EngineCommand::FunctionLoad, &args[usize::from(!self.replaces)..]).await?;
-        if let Some(error) = errors.iter().find(|error| self.replaces || !error.ends_with(" already exists"))
-        {
+        let errors = self.call_all(EngineCommand::FunctionLoad, &args[usize::from(!replaces)..]).await?;
+        if let Some(error) = errors.iter().find(|error| replaces || !error.ends_with(" already exists")) {
             return Err(BackupError::Library(error.clone()));
         }
         self.counts.libraries += u64::from(errors.is_empty());

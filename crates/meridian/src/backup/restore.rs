@@ -23,6 +23,7 @@ use super::{
 use crate::{
     config::{ByteSize, DurationSetting},
     failure::Failure,
+    process,
     progress::ProgressDisplay,
 };
 use report::RestoreReport;
@@ -179,6 +180,13 @@ impl RestoreArguments {
             word(&target.address),
             target.access
         )
+    }
+
+    /// The command that opens a database of the same cluster.
+    fn open_command(&self, database: &str) -> String {
+        let target = &self.source.target;
+        let [program, database, address] = [process::program().as_str(), database, &target.address].map(word);
+        format!("{program} db open {database} --address {address}{}", target.access)
     }
 }
 

@@ -4,6 +4,7 @@ mod archive;
 mod faults;
 mod jobs;
 mod point_in_time;
+mod races;
 mod restore;
 mod s3;
 mod schedule;

@@ -305,8 +305,10 @@ impl RestoreRun<'_> {
         for (restore, tasks) in &mut planned {
             let backup = restore.backup.name.as_str();
             for task in &*tasks {
-                let (error, options) = match stop.is_cancelled() {
-                    true => (format!("{}: interrupted before it began", task.saved_name()), options.clone()),
+                let (error, options, closed) = match stop.is_cancelled() {
+                    true => {
+                        (format!("{}: interrupted before it began", task.saved_name()), options.clone(), None)
+                    }
                     false => match Box::pin(restore.run(task, stop)).await {
                         Ok(restored) => {
                             progress.clear();
@@ -317,13 +319,14 @@ impl RestoreRun<'_> {
                             self.report.failed(task.saved_name(), error.into());
                             continue;
                         }
-                        Err(error) => (error.to_string(), task.options_to_finish(&options)),
+                        Err(error) => (error.to_string(), task.options_to_finish(&options), task.uncounted()),
                     },
                 };
                 let command = arguments.command([destination, backup, task.saved_name()], fixed, &options);
+                let open = closed.map(|name| arguments.open_command(name) + " && ").unwrap_or_default();
                 self.report.failed(
                     task.saved_name(),
-                    Failure::running(format!("{error}. To finish it, run: {command}")),
+                    Failure::running(format!("{error}. To finish it, run: {open}{command}")),
                 );
             }
         }

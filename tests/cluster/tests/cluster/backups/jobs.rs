@@ -16,13 +16,13 @@ use crate::{
 const KEYS: usize = 300;
 
 /// The management API of one node.
-struct Api {
+pub(super) struct Api {
     url: String,
     token: String,
 }
 
 impl Api {
-    fn new(cluster: &Cluster) -> Result<Api> {
+    pub(super) fn new(cluster: &Cluster) -> Result<Api> {
         let token = meridian(cluster, 0, &["admin", "token", "create", "ops", "--role", "admin"])?;
         Ok(Api {
             url: format!("http://{}", cluster.nodes()[0].http_listen()),
@@ -30,20 +30,20 @@ impl Api {
         })
     }
 
-    fn call(&self, method: &str, path: &str, body: &Json, status: u16) -> Result<Json> {
+    pub(super) fn call(&self, method: &str, path: &str, body: &Json, status: u16) -> Result<Json> {
         let (found, answer) = http(&self.url, &self.token, method, path, &body.to_string())?;
         ensure!(found == status, "{method} {path} {body}: {found} {answer}");
         Ok(answer)
     }
 
     /// Requests a job, and returns its path.
-    fn start(&self, path: &str, body: &Json) -> Result<String> {
+    pub(super) fn start(&self, path: &str, body: &Json) -> Result<String> {
         let job = self.call("POST", path, body, 202)?;
         Ok(format!("/v1/jobs/{}", job["id"].as_str().context("no id")?))
     }
 
     /// The job, once it has reached a state.
-    fn reach(&self, job: &str, state: &str, is_reached: impl Fn(&Json) -> bool) -> Result<Json> {
+    pub(super) fn reach(&self, job: &str, state: &str, is_reached: impl Fn(&Json) -> bool) -> Result<Json> {
         let mut last = Json::Null;
         let reached = within(3 * WITHIN, state, || {
             last = self.call("GET", job, &json!({}), 200).ok()?;

@@ -12,7 +12,10 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use meridian_testkit::until;
 use sha2::{Digest, Sha256};
+
+use crate::WITHIN;
 
 pub(super) const BUCKET: &str = "vault";
 pub(super) const KEY: &str = "AKIATEST";
@@ -40,6 +43,10 @@ pub(super) struct State {
     pub(super) hanging: usize,
     /// Writes of keys that end like this get no response.
     pub(super) stuck: Option<&'static str>,
+    /// Reads of keys that end like this wait until it is unset.
+    pub(super) held: Option<&'static str>,
+    /// Such a read has arrived.
+    pub(super) is_holding: bool,
     /// Requests with one of these methods, for keys that end like this, are refused with 403 and this code.
     pub(super) denied: Vec<(&'static str, &'static str, &'static str)>,
     /// Uploads without a checksum are refused, as with a default Object Lock retention.
@@ -99,7 +106,14 @@ fn serve(stream: TcpStream, state: &Mutex<State>) -> Result<()> {
     let mut writer = stream;
     while let Some(request) = read(&mut reader)? {
         let is_head = request.method == "HEAD";
-        let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || state.lock().unwrap_or_else(PoisonError::into_inner);
+        until(WITHIN, "the release of a read", || {
+            let mut state = lock();
+            let is_held = request.method == "GET" && state.held.is_some_and(|end| request.key.ends_with(end));
+            state.is_holding |= is_held;
+            !is_held
+        })?;
+        let mut state = lock();
         if request.method == "PUT" && state.hanging > 0 {
             state.hanging -= 1;
             continue;
@@ -286,7 +300,7 @@ fn list(state: &State, query: &BTreeMap<String, String>) -> Reply {
     let given = |name: &str| query.get(name).map_or("", String::as_str);
     let prefix = given("prefix");
     let delimiter = given("delimiter");
-    let after = given("continuation-token");
+    let after = given("continuation-token").max(given("start-after"));
     // A common beginning is listed once, in the place of all that have it.
     let mut listed: BTreeMap<String, Option<usize>> = BTreeMap::new();
     for (key, object) in state.objects.iter().filter(|(key, _)| key.starts_with(prefix)) {
