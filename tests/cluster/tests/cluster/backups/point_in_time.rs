@@ -120,12 +120,9 @@ fn a_flush_a_drop_and_a_rewind_are_undone() -> Result<()> {
     let line = shown.lines().find(|line| line.starts_with("shop ")).context("no line")?;
     let words: Vec<&str> = line.split_whitespace().collect();
     ensure!(words[4] == "to", "{shown}");
-    let file = folder.path().join("end.rdb");
+    let file = format!("{place}.rdb");
     for time in [words[3], words[5]] {
-        backup(
-            &dev,
-            &["restore", place, "--db", "shop", "--at", time, "--to-file", file.to_str().context("a path")?],
-        )?;
+        backup(&dev, &["restore", place, "--db", "shop", "--at", time, "--to-file", &file])?;
     }
     Ok(())
 }
