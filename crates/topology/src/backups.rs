@@ -315,8 +315,13 @@ pub enum BackupChange {
     Survey(DestinationSurvey),
 }
 
-fn cut(text: &str) -> String {
-    text.chars().take(TEXT_CHARS_MAX).collect()
+/// The first `chars` characters of a text.
+pub(crate) fn cut(text: &str, chars: usize) -> String {
+    text.chars().take(chars).collect()
+}
+
+fn bounded(text: &str) -> String {
+    cut(text, TEXT_CHARS_MAX)
 }
 
 impl Backups {
@@ -375,7 +380,7 @@ impl Backups {
             (schedule.marker, self.whole_job) = (marker, self.last_job + u64::from(self.needs_base));
         }
         if schedule.marker == marker {
-            self.destination_error = error.as_deref().map(cut);
+            self.destination_error = error.as_deref().map(bounded);
         }
     }
 
@@ -399,7 +404,7 @@ impl Backups {
         }
         for (id, reason) in lost {
             let Some(record) = self.databases.get_mut(&id) else { continue };
-            (record.tested, record.test_error) = (None, Some(cut(&reason)));
+            (record.tested, record.test_error) = (None, Some(bounded(&reason)));
             self.next_ms = self.next_ms.min(self.rested_ms);
         }
     }
@@ -438,15 +443,16 @@ impl Backups {
             record.copy_error = None;
             match result {
                 BackupResult::Tested(tested) => {
-                    let archive_error = tested.archive_error.as_deref().map(cut);
-                    record.tested = Some(TestedBackup { name: cut(&tested.name), archive_error, ..tested });
+                    let archive_error = tested.archive_error.as_deref().map(bounded);
+                    record.tested =
+                        Some(TestedBackup { name: bounded(&tested.name), archive_error, ..tested });
                     record.test_error = None;
                 }
-                BackupResult::CopyFailed(error) => record.copy_error = Some(cut(&error)),
-                BackupResult::TestFailed(error) => record.test_error = Some(cut(&error)),
+                BackupResult::CopyFailed(error) => record.copy_error = Some(bounded(&error)),
+                BackupResult::TestFailed(error) => record.test_error = Some(bounded(&error)),
             }
         }
-        self.error = outcome.error.as_deref().map(cut).or(self.error.take().filter(|_| outcome.is_extra));
+        self.error = outcome.error.as_deref().map(bounded).or(self.error.take().filter(|_| outcome.is_extra));
         if !outcome.is_extra {
             self.next_ms = self.schedule.as_ref().map_or(0, |schedule| schedule.next_after(job.begun_ms));
         }

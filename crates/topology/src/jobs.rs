@@ -8,7 +8,7 @@ mod request;
 
 use std::{fmt, str::FromStr, time::Duration};
 
-use crate::{BackupChangeError, ChangeDatabaseError, ClusterMap, DatabaseId, Fence, NodeId};
+use crate::{BackupChangeError, ChangeDatabaseError, ClusterMap, DatabaseId, Fence, NodeId, backups::cut};
 pub use request::{ExistingKeys, JobRequest, JobWork, RequestedPoint, RestoreRequest};
 
 /// A job fails with the end of this attempt, in case the job itself ends the nodes that get it.
@@ -68,7 +68,7 @@ pub enum JobError {
     Superseded,
     /// Another request has changed the database that the job writes.
     #[error(
-        "the database \"{0}\" was created, dropped, opened or closed by somebody else since the job was requested"
+        "the database \"{0}\" was created, dropped, opened or closed by another request since the job was requested"
     )]
     TakenOver(String),
 }
@@ -243,10 +243,6 @@ pub enum JobChange {
     End(JobAttempt, AttemptEnd),
     /// Ends a job. A database that it has closed stays closed.
     Cancel(JobId),
-}
-
-fn cut(text: &str, chars: usize) -> String {
-    text.chars().take(chars).collect()
 }
 
 impl JobReport {

@@ -47,7 +47,7 @@ fn only_the_running_attempt_changes_anything() {
 }
 
 #[test]
-fn a_job_leaves_a_database_alone_that_somebody_else_has_opened_or_dropped() {
+fn a_job_leaves_a_database_alone_that_another_request_has_opened_or_dropped() {
     let mut map = running();
     set_fence(&mut map, DatabaseMode::Loading);
     map.note_change_by(attempt(1));
