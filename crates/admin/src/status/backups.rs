@@ -93,6 +93,9 @@ pub struct DatabaseBackups {
     pub lag_ms: Option<u64>,
     /// The first and the last time of the latest range without a gap to which it can be restored.
     pub restorable_ms: Option<[u64; 2]>,
+    /// If a restore was filling the database at the end of that range, the last time before that restore. Later times
+    /// are refused.
+    pub last_open_ms: Option<u64>,
     /// Its archive has a gap after its last good backup.
     pub archive_gap: bool,
     /// The recovery point objective.
@@ -165,16 +168,17 @@ impl BackupStatus {
                 let reports: Option<Vec<_>> = record
                     .filter(|record| record.is_archived)
                     .and_then(|_| database.slots.shards().iter().map(archive_of).collect());
-                let own_ms = reports.as_ref().and_then(|reports| restorable_until_ms(*id, database, reports));
+                let own_ms = reports.iter().flatten().map(|report| report.resolved_ms).min();
                 let archive = ArchiveFacts {
                     lag_ms: reports.iter().flatten().map(|report| report.lag_ms).max(),
                     resolved_ms: own_ms
                         .map(|own_ms| if database.version > 1 { own_ms.min(all_ms) } else { own_ms }),
+                    last_open_ms: reports.as_ref().and_then(|reports| last_open_ms(*id, database, reports)),
                     has_gap: record.is_some_and(precedes_gap),
                 };
                 let mut found = DatabaseBackups::new(database, record.zip(every_ms), archive, now_ms);
                 if backups.destination_error.is_some() {
-                    found.restorable_ms = None;
+                    (found.restorable_ms, found.last_open_ms) = (None, None);
                     found.problems.insert(0, BackupProblem::DestinationLost);
                 }
                 found
@@ -198,15 +202,11 @@ impl BackupStatus {
     }
 }
 
-/// The last time that all shards of a database have archived, and at which no restore was filling it. `None` if the reports
-/// do not tell.
-fn restorable_until_ms(id: DatabaseId, database: &Database, reports: &[&ShardArchive]) -> Option<u64> {
-    let resolved_ms = reports.iter().map(|report| report.resolved_ms).min()?;
+/// The last time before a restore of the database whose end is not archived; 0 if the reports do not tell it. `None`
+/// without such a restore.
+fn last_open_ms(id: DatabaseId, database: &Database, reports: &[&ShardArchive]) -> Option<u64> {
     let closed = reports.iter().flat_map(|report| &report.closed).filter(|closed| closed.database == id.0);
-    match closed.map(|closed| closed.last_open_ms).min() {
-        Some(last_open_ms) => Some(resolved_ms.min(last_open_ms)),
-        None => (!database.fence.is_closed()).then_some(resolved_ms),
-    }
+    closed.map(|closed| closed.last_open_ms).min().or(database.fence.is_closed().then_some(0))
 }
 
 /// A time up to which no shard has changes that are not uploaded.
@@ -221,18 +221,27 @@ fn uploaded_everywhere_ms(archives: &[ShardArchive], now_ms: u64) -> u64 {
 #[derive(Clone, Copy, Default)]
 struct ArchiveFacts {
     lag_ms: Option<u64>,
-    /// The last restorable time that all its shards have archived.
+    /// The time up to which all its shards have archived their changes.
     resolved_ms: Option<u64>,
+    /// See [`last_open_ms`].
+    last_open_ms: Option<u64>,
     /// Its last good backup may not roll forward to the present.
     has_gap: bool,
 }
 
 impl DatabaseBackups {
+    /// The first and the last time of [`DatabaseBackups::restorable_ms`] at which no restore was filling the database.
+    pub fn open_range_ms(&self) -> Option<[u64; 2]> {
+        let [from_ms, until_ms] = self.restorable_ms?;
+        Some([from_ms, self.last_open_ms.unwrap_or(until_ms)])
+            .filter(|[from_ms, until_ms]| from_ms <= until_ms)
+    }
+
     /// `scheduled` is the database's record and the schedule's interval.
     fn new(
         database: &Database,
         scheduled: Option<(&BackupRecord, u64)>,
-        ArchiveFacts { lag_ms, resolved_ms, has_gap }: ArchiveFacts,
+        ArchiveFacts { lag_ms, resolved_ms, last_open_ms, has_gap }: ArchiveFacts,
         now_ms: u64,
     ) -> DatabaseBackups {
         let (record, every_ms) = scheduled.unzip();
@@ -249,6 +258,12 @@ impl DatabaseBackups {
             let until_ms = until_ms.max(resolved_ms.filter(|_| is_growing && !has_gap).unwrap_or(0));
             (from_ms <= until_ms).then_some([from_ms, until_ms])
         });
+        // The range of the last job or survey ends before a restore too.
+        let examined_ms = record.and_then(|record| record.restorable).map(|range| range.until_ms);
+        let last_open_ms =
+            last_open_ms.zip(examined_ms).map(|(open_ms, examined_ms)| open_ms.max(examined_ms));
+        let last_open_ms =
+            last_open_ms.filter(|open_ms| restorable_ms.is_some_and(|[_, until_ms]| *open_ms < until_ms));
         let [rpo_seconds, rto_seconds] = [database.limits.rpo_seconds, database.limits.rto_seconds]
             .map(|seconds| (seconds > 0).then_some(seconds));
         let is_missed = |objective: Option<u64>, measured_ms: Option<u64>| {
@@ -274,6 +289,7 @@ impl DatabaseBackups {
             test_ms,
             lag_ms,
             restorable_ms,
+            last_open_ms,
             archive_gap: has_gap,
             rpo_seconds,
             rto_seconds,
@@ -332,15 +348,20 @@ mod tests {
             database.fence = Fence::new(mode, 5);
             let closed =
                 closed.iter().map(|&(database, last_open_ms)| ClosedArchive { database, last_open_ms });
-            let report =
-                ShardArchive { resolved_ms: 30, closed: closed.collect(), ..ShardArchive::default() };
-            restorable_until_ms(DatabaseId(1), &database, &[&report])
+            let report = ShardArchive { closed: closed.collect(), ..ShardArchive::default() };
+            let last_open_ms = last_open_ms(DatabaseId(1), &database, &[&report]);
+            let archive = ArchiveFacts { resolved_ms: Some(30), last_open_ms, ..ArchiveFacts::default() };
+            let restorable = Some(RestorableRange { from_ms: 1, until_ms: 10, is_growing: true });
+            let record = BackupRecord { restorable, ..BackupRecord::default() };
+            let found = DatabaseBackups::new(&database, Some((&record, HOUR_MS)), archive, 40);
+            assert_eq!(found.restorable_ms, Some([1, 30]));
+            found.open_range_ms().unwrap()[1]
         };
         for mode in [DatabaseMode::Open, DatabaseMode::Loading] {
-            assert_eq!([until_ms(mode, &[(1, 20)]), until_ms(mode, &[(1, 40)])], [Some(20), Some(30)]);
+            assert_eq!([until_ms(mode, &[(1, 20)]), until_ms(mode, &[(1, 40)])], [20, 30]);
         }
-        assert_eq!(until_ms(DatabaseMode::Open, &[(2, 20)]), Some(30));
-        assert_eq!(until_ms(DatabaseMode::Loading, &[]), None);
+        assert_eq!(until_ms(DatabaseMode::Open, &[(2, 20)]), 30);
+        assert_eq!(until_ms(DatabaseMode::Loading, &[]), 10);
     }
 
     #[test]

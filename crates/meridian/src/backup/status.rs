@@ -143,7 +143,7 @@ fn text(status: &BackupStatus) -> String {
             Some(database.name.clone()),
             database.backup.clone(),
             database.age_ms.filter(|_| database.backup.is_some()).map(age),
-            database.restorable_ms.map(|range| range.map(format_time).join(" to ")),
+            database.open_range_ms().map(|range| range.map(format_time).join(" to ")),
             database.lag_ms.map(age),
             objective(database.rpo_seconds),
             database.test_ms.map(|ms| if ms < 10_000 { format!("{ms}ms") } else { age(ms) }),

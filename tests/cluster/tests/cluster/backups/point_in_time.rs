@@ -205,7 +205,7 @@ fn rewind_and_undo(dev: &Dev, place: &str, flush: &str, shop: &mut Client) -> Re
     let end = within(WITHIN, "a range that ends with the last time before the rewind", || {
         let shown = command(dev, &["status", "--json"]).ok()?.output().ok()?.stdout;
         let status: Json = serde_json::from_slice(&shown).ok()?;
-        let end = format_time(status["databases"][1]["restorable_ms"][1].as_u64()?);
+        let end = format_time(status["databases"][1]["last_open_ms"].as_u64()?);
         (end > format_time(begun_ms)).then_some(end)
     })?;
     ensure!(end.as_str() < closed, "{end} is after {closed}");
