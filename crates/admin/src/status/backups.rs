@@ -2,7 +2,9 @@
 //! `backup status`, `meridian status` and the metrics.
 
 use meridian_proto::admin::{Review, ShardArchive};
-use meridian_topology::{BackupRecord, BackupSchedule, ClusterMap, Database, RestorableRange, ShardId};
+use meridian_topology::{
+    BackupRecord, BackupSchedule, ClusterMap, Database, DatabaseId, RestorableRange, ShardId,
+};
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
@@ -91,6 +93,9 @@ pub struct DatabaseBackups {
     pub lag_ms: Option<u64>,
     /// The first and the last time of the latest range without a gap to which it can be restored.
     pub restorable_ms: Option<[u64; 2]>,
+    /// If a restore was filling the database at the end of that range, the last time before that restore. Later times
+    /// are refused.
+    pub last_open_ms: Option<u64>,
     /// Its archive has a gap after its last good backup.
     pub archive_gap: bool,
     /// The recovery point objective.
@@ -168,11 +173,12 @@ impl BackupStatus {
                     lag_ms: reports.iter().flatten().map(|report| report.lag_ms).max(),
                     resolved_ms: own_ms
                         .map(|own_ms| if database.version > 1 { own_ms.min(all_ms) } else { own_ms }),
+                    last_open_ms: reports.as_ref().and_then(|reports| last_open_ms(*id, database, reports)),
                     has_gap: record.is_some_and(precedes_gap),
                 };
                 let mut found = DatabaseBackups::new(database, record.zip(every_ms), archive, now_ms);
                 if backups.destination_error.is_some() {
-                    found.restorable_ms = None;
+                    (found.restorable_ms, found.last_open_ms) = (None, None);
                     found.problems.insert(0, BackupProblem::DestinationLost);
                 }
                 found
@@ -196,6 +202,13 @@ impl BackupStatus {
     }
 }
 
+/// The last time before a restore of the database whose end is not archived; 0 if the reports do not tell it. `None`
+/// without such a restore.
+fn last_open_ms(id: DatabaseId, database: &Database, reports: &[&ShardArchive]) -> Option<u64> {
+    let closed = reports.iter().flat_map(|report| &report.closed).filter(|closed| closed.database == id.0);
+    closed.map(|closed| closed.last_open_ms).min().or(database.fence.is_closed().then_some(0))
+}
+
 /// A time up to which no shard has changes that are not uploaded.
 fn uploaded_everywhere_ms(archives: &[ShardArchive], now_ms: u64) -> u64 {
     let uploaded_ms = |report: &ShardArchive| {
@@ -210,16 +223,25 @@ struct ArchiveFacts {
     lag_ms: Option<u64>,
     /// The time up to which all its shards have archived their changes.
     resolved_ms: Option<u64>,
+    /// See [`last_open_ms`].
+    last_open_ms: Option<u64>,
     /// Its last good backup may not roll forward to the present.
     has_gap: bool,
 }
 
 impl DatabaseBackups {
+    /// The first and the last time of [`DatabaseBackups::restorable_ms`] at which no restore was filling the database.
+    pub fn open_range_ms(&self) -> Option<[u64; 2]> {
+        let [from_ms, until_ms] = self.restorable_ms?;
+        Some([from_ms, self.last_open_ms.unwrap_or(until_ms)])
+            .filter(|[from_ms, until_ms]| from_ms <= until_ms)
+    }
+
     /// `scheduled` is the database's record and the schedule's interval.
     fn new(
         database: &Database,
         scheduled: Option<(&BackupRecord, u64)>,
-        ArchiveFacts { lag_ms, resolved_ms, has_gap }: ArchiveFacts,
+        ArchiveFacts { lag_ms, resolved_ms, last_open_ms, has_gap }: ArchiveFacts,
         now_ms: u64,
     ) -> DatabaseBackups {
         let (record, every_ms) = scheduled.unzip();
@@ -236,6 +258,12 @@ impl DatabaseBackups {
             let until_ms = until_ms.max(resolved_ms.filter(|_| is_growing && !has_gap).unwrap_or(0));
             (from_ms <= until_ms).then_some([from_ms, until_ms])
         });
+        // The range of the last job or survey ends before a restore too.
+        let examined_ms = record.and_then(|record| record.restorable).map(|range| range.until_ms);
+        let last_open_ms =
+            last_open_ms.zip(examined_ms).map(|(open_ms, examined_ms)| open_ms.max(examined_ms));
+        let last_open_ms =
+            last_open_ms.filter(|open_ms| restorable_ms.is_some_and(|[_, until_ms]| *open_ms < until_ms));
         let [rpo_seconds, rto_seconds] = [database.limits.rpo_seconds, database.limits.rto_seconds]
             .map(|seconds| (seconds > 0).then_some(seconds));
         let is_missed = |objective: Option<u64>, measured_ms: Option<u64>| {
@@ -261,6 +289,7 @@ impl DatabaseBackups {
             test_ms,
             lag_ms,
             restorable_ms,
+            last_open_ms,
             archive_gap: has_gap,
             rpo_seconds,
             rto_seconds,
@@ -275,7 +304,8 @@ impl DatabaseBackups {
 
 #[cfg(test)]
 mod tests {
-    use meridian_topology::{ShardId, SlotMap, TestedBackup};
+    use meridian_proto::admin::ClosedArchive;
+    use meridian_topology::{DatabaseMode, Fence, ShardId, SlotMap, TestedBackup};
 
     use super::{BackupProblem::*, *};
 
@@ -312,10 +342,38 @@ mod tests {
     }
 
     #[test]
+    fn the_range_ends_before_a_restore_until_its_end_is_archived() {
+        let until_ms = |mode, closed: &[(u32, u64)]| {
+            let mut database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
+            database.fence = Fence::new(mode, 5);
+            let closed =
+                closed.iter().map(|&(database, last_open_ms)| ClosedArchive { database, last_open_ms });
+            let report = ShardArchive { closed: closed.collect(), ..ShardArchive::default() };
+            let last_open_ms = last_open_ms(DatabaseId(1), &database, &[&report]);
+            let archive = ArchiveFacts { resolved_ms: Some(30), last_open_ms, ..ArchiveFacts::default() };
+            let restorable = Some(RestorableRange { from_ms: 1, until_ms: 10, is_growing: true });
+            let record = BackupRecord { restorable, ..BackupRecord::default() };
+            let found = DatabaseBackups::new(&database, Some((&record, HOUR_MS)), archive, 40);
+            assert_eq!(found.restorable_ms, Some([1, 30]));
+            found.open_range_ms().unwrap()[1]
+        };
+        for mode in [DatabaseMode::Open, DatabaseMode::Loading] {
+            assert_eq!([until_ms(mode, &[(1, 20)]), until_ms(mode, &[(1, 40)])], [20, 30]);
+        }
+        assert_eq!(until_ms(DatabaseMode::Open, &[(2, 20)]), 30);
+        assert_eq!(until_ms(DatabaseMode::Loading, &[]), 10);
+    }
+
+    #[test]
     fn the_range_of_a_moved_database_waits_for_the_shard_that_it_has_left() {
-        let report = |shard, resolved_ms, lag_ms| ShardArchive { shard, resolved_ms, lag_ms, error: None };
+        let report = |shard, resolved_ms, lag_ms| ShardArchive {
+            shard,
+            resolved_ms,
+            lag_ms,
+            ..ShardArchive::default()
+        };
         let until_ms = |version, left: ShardArchive| {
-            let id = meridian_topology::DatabaseId(1);
+            let id = DatabaseId(1);
             let database = Database { version, ..Database::new("shop", SlotMap::spread(&[ShardId(2)])) };
             let mut map = ClusterMap { databases: [(id, database.into())].into(), ..ClusterMap::default() };
             let restorable = Some(RestorableRange { from_ms: 1, until_ms: 1, is_growing: true });
