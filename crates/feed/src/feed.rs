@@ -271,7 +271,8 @@ impl Feed {
             match self.merger.position() {
                 Some(position) if *position != self.position => {
                     self.position = position.clone();
-                    return Ok(std::mem::take(&mut self.held).into());
+                    // The consumer counts the bytes that it keeps, and would not see spare capacity.
+                    return Ok(std::mem::take(&mut self.held).into_boxed_slice().into());
                 }
                 None if self.held.len() > HELD_BYTES_MAX => {
                     return Err(gap("one shard is too far behind the others"));

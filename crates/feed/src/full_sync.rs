@@ -8,7 +8,7 @@ use std::{
 use bytes::{Buf, Bytes};
 use meridian_command::{REDIS_VERSION, rdb::RdbWriter};
 use meridian_engine::{Dialect, FeedPosition, Plain, RdbFile, RdbItem, ReplayBase};
-use meridian_router::{DatabaseExportError, ExportOptions, RdbStream, Router, ShardPosition};
+use meridian_router::{DatabaseExportError, DatabasePart, ExportOptions, RdbStream, Router, ShardPosition};
 use meridian_rt::clock::wall_ms;
 use meridian_topology::DatabaseId;
 use tokio::sync::mpsc;
@@ -18,8 +18,12 @@ use crate::{
     link::{random_id, send},
 };
 
-/// A shard gives a replica's snapshot up once it retains this many bytes for keys that were written meanwhile.
+/// A shard gives a snapshot up once it retains more than the database's memory quota for keys that were written meanwhile.
+/// These are the lowest and the highest such limit, in bytes.
+const RETAINED_BYTES_MIN: u64 = 32 << 20;
 const RETAINED_BYTES_MAX: u64 = 256 << 20;
+/// The most bytes that wait in this process for each shard of a snapshot: the window of its stream, and a message.
+const SHARD_BUFFER_BYTES: usize = 5 << 20;
 /// The RDB version of hashes with expiring fields, which Valkey encodes in its own way. It lacks the types of later ones.
 const VERSION_FIELD_EXPIRY: u32 = 12;
 const VERSION_VALKEY: u32 = 80;
@@ -39,14 +43,36 @@ impl From<DatabaseExportError> for FeedFailure {
     }
 }
 
-impl From<RdbStream> for FullSync {
-    /// A snapshot that no changes follow.
-    fn from(snapshot: RdbStream) -> FullSync {
-        FullSync { snapshot, is_for_valkey: false, mark: random_id() }
-    }
+fn retained_bytes_max(router: &Router, database: DatabaseId) -> u64 {
+    let quota = router.map().databases.get(&database).map(|database| database.limits.memory_bytes);
+    quota.filter(|bytes| *bytes > 0).unwrap_or(u64::MAX).clamp(RETAINED_BYTES_MIN, RETAINED_BYTES_MAX)
 }
 
 impl FullSync {
+    /// Begins a snapshot that no changes follow, of the database or `only` a part of it.
+    ///
+    /// # Errors
+    /// As [`Router::export_database`].
+    pub async fn without_changes(
+        router: &Router,
+        database: DatabaseId,
+        only: Option<&DatabasePart>,
+    ) -> Result<FullSync, DatabaseExportError> {
+        let options = ExportOptions { only, retained_bytes_max: retained_bytes_max(router, database) };
+        let snapshot = RdbStream::with_options(router, database, options).await?;
+        Ok(FullSync { snapshot, is_for_valkey: false, mark: random_id() })
+    }
+
+    /// See [`RdbStream::omit_keys`].
+    pub fn omit_keys(&mut self) {
+        self.snapshot.omit_keys();
+    }
+
+    /// The most bytes of the snapshot that wait in this process for a slow reader.
+    pub fn buffer_bytes(&self) -> usize {
+        self.snapshot.positions().len() * SHARD_BUFFER_BYTES
+    }
+
     /// Begins a snapshot, and returns the position that it reflects. `keep` is as for [`FeedHead::find`].
     pub(crate) async fn begin(
         router: &Router,
@@ -56,7 +82,7 @@ impl FullSync {
     ) -> Result<(FullSync, FeedPosition), FeedFailure> {
         // The leaders must record before the snapshot begins.
         let recording = FeedHead::find(router, database, keep).await?.recording();
-        let options = ExportOptions { only: None, retained_bytes_max: RETAINED_BYTES_MAX };
+        let options = ExportOptions { only: None, retained_bytes_max: retained_bytes_max(router, database) };
         let snapshot = RdbStream::with_options(router, database, options).await?;
         let is_for_valkey = dialect == Dialect::Valkey && snapshot.rdb_version() >= VERSION_FIELD_EXPIRY;
         if is_for_valkey && snapshot.rdb_version() > VERSION_FIELD_EXPIRY {

@@ -14,7 +14,7 @@ pub use feed::{Feed, FeedFailure, FeedHead};
 pub use full_sync::FullSync;
 pub use link::{Acks, LinkError, ReplicaConfig, ReplicaSink, ReplicationPoint};
 pub use meridian_engine::Dialect;
-pub use stream::ReplicaStream;
+pub use stream::{ReplicaStream, StreamMemory};
 pub use way_back::{
     ClientOptions, Connect, MasterOptions, ServerKind, WayBack, WayBackError, WayBackOptions, WayBackStatus,
     is_bookkeeping_key,

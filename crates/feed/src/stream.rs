@@ -19,10 +19,22 @@ use crate::{
 
 /// No further changes are fetched while this many bytes are not acknowledged.
 const UNACKNOWLEDGED_BYTES: u64 = 8 << 20;
+/// A stream may always keep this many bytes. It keeps a larger log entry only while its [`StreamMemory`] has room, and only
+/// while it is connected.
+const ASSURED_BYTES: usize = 16 << 20;
 /// The extension of the recording. It outlasts [`ReplicaStream::RESUME_TIMEOUT`].
 const KEEP: Duration = Duration::from_secs(20 * 60);
 /// A link ends when a shard has not delivered for this long, so that the replica reports it as down.
 const FEED_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The account that is charged for the memory of a stream, and of the database's other streams.
+pub trait StreamMemory: Send + Sync {
+    /// Records that the stream now keeps `bytes`.
+    fn hold(&mut self, bytes: usize);
+
+    /// Whether the other streams leave room for a large log entry.
+    fn has_room(&self) -> bool;
+}
 
 /// The replication stream of one replica. It outlives the replica's connections.
 pub struct ReplicaStream {
@@ -35,6 +47,7 @@ pub struct ReplicaStream {
     /// The snapshot that the first connection has yet to send, with a feed that extends the recording meanwhile.
     full_sync: Option<(FullSync, Feed)>,
     backlog: Backlog,
+    memory: Box<dyn StreamMemory>,
 }
 
 /// The bytes of a stream between two offsets.
@@ -43,9 +56,16 @@ struct Backlog {
     start: u64,
     end: u64,
     pieces: VecDeque<Bytes>,
+    /// The bytes that were discarded from the first piece, and are freed only with it.
+    trimmed: usize,
 }
 
 impl Backlog {
+    /// The memory of the pieces, in bytes.
+    fn bytes(&self) -> usize {
+        (self.end - self.start) as usize + self.trimmed
+    }
+
     fn push(&mut self, piece: Bytes) {
         self.end += piece.len() as u64;
         self.pieces.push_back(piece);
@@ -57,8 +77,10 @@ impl Backlog {
             let bytes = usize::try_from(offset - self.start).unwrap_or(usize::MAX).min(first.len());
             first.advance(bytes);
             self.start += bytes as u64;
+            self.trimmed += bytes;
             if first.is_empty() {
                 self.pieces.pop_front();
+                self.trimmed = 0;
             }
         }
     }
@@ -77,12 +99,34 @@ impl ReplicaStream {
         router: Arc<Router>,
         database: DatabaseId,
         dialect: Dialect,
+        mut memory: Box<dyn StreamMemory>,
     ) -> Result<ReplicaStream, FeedFailure> {
         let (snapshot, position) = FullSync::begin(&router, database, dialect, KEEP).await?;
         let feed = Feed::resume(Arc::clone(&router), database, position.clone(), dialect, KEEP);
         let id = random_id();
+        memory.hold(snapshot.buffer_bytes());
         let full_sync = Some((snapshot, feed));
-        Ok(ReplicaStream { id, router, database, dialect, position, full_sync, backlog: Backlog::default() })
+        Ok(ReplicaStream {
+            id,
+            router,
+            database,
+            dialect,
+            position,
+            full_sync,
+            backlog: Backlog::default(),
+            memory,
+        })
+    }
+
+    /// Prepares the stream to wait for another connection. `None` if it keeps too much for that.
+    pub fn suspend(mut self) -> Option<ReplicaStream> {
+        self.memory.hold(self.backlog.bytes());
+        (self.full_sync.is_none() && self.backlog.bytes() <= ASSURED_BYTES).then_some(self)
+    }
+
+    /// A feed that continues at the end of the backlog.
+    fn resume_feed(&self) -> Feed {
+        Feed::resume(Arc::clone(&self.router), self.database, self.position.clone(), self.dialect, KEEP)
     }
 
     /// The replication id.
@@ -127,13 +171,7 @@ impl ReplicaStream {
                 loaded(&mut acks).await?;
                 feed
             }
-            None => Feed::resume(
-                Arc::clone(&self.router),
-                self.database,
-                self.position.clone(),
-                self.dialect,
-                KEEP,
-            ),
+            None => self.resume_feed(),
         };
         for piece in &self.backlog.pieces {
             send(sink, piece).await?;
@@ -141,8 +179,11 @@ impl ReplicaStream {
         let mut heard = Instant::now();
         let mut pings = interval(PING_INTERVAL);
         let mut asked_at = 0;
+        let mut awaits_memory = false;
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            self.memory.hold(self.backlog.bytes());
+            awaits_memory = awaits_memory && !self.memory.has_room();
             let unacknowledged = self.backlog.end - self.backlog.start;
             let has_room = unacknowledged < UNACKNOWLEDGED_BYTES;
             let should_ask = unacknowledged >= UNACKNOWLEDGED_BYTES / 2 && self.backlog.start >= asked_at;
@@ -164,13 +205,20 @@ impl ReplicaStream {
                     Some(reason) => return Err(FeedFailure::Unavailable(reason.to_owned()).into()),
                     None => Bytes::from_static(PING),
                 },
-                commands = feed.next(), if has_room => {
+                commands = feed.next(), if has_room && !awaits_memory => {
+                    let commands = commands?;
+                    if self.backlog.bytes() + commands.len() > ASSURED_BYTES && !self.memory.has_room() {
+                        // The nodes keep the changes, once for all replicas.
+                        (feed, awaits_memory) = (self.resume_feed(), true);
+                        continue;
+                    }
                     self.position = feed.position().clone();
-                    commands?
+                    commands
                 }
             };
             if !piece.is_empty() {
                 self.backlog.push(piece.clone());
+                self.memory.hold(self.backlog.bytes());
                 send(sink, &piece).await?;
             }
         }

@@ -18,6 +18,7 @@ mod end_scripts;
 mod exec;
 mod follower_read;
 mod for_shards;
+mod inherited;
 mod output;
 mod output_limit;
 mod random_key;
@@ -44,7 +45,7 @@ use meridian_topology::ReadLevel;
 use tokio::sync::watch;
 
 use crate::{
-    DatabaseState, ListenerKind, ProcessSettings,
+    BufferLease, DatabaseState, ListenerKind, ProcessSettings,
     admission::{Admission, AdmissionStage, AdmissionWait, audit, paused::PausedCall, revocation},
     clients::{BufferSizes, ClientFlags, Registration},
     cluster::sentinel::role,
@@ -73,6 +74,8 @@ const BATCH_BYTES: usize = 1 << 20;
 /// `BATCH_REPLY_BYTES`.
 const BATCH_COMMANDS: usize = 256;
 const BATCH_REPLY_BYTES: usize = 4 << 20;
+/// The most unread bytes that a client which has not logged in may add to. No database's pool bounds them.
+const GUEST_REPLY_BYTES_MAX: usize = 512 << 10;
 
 /// Executes the commands of one client.
 struct Connection {
@@ -86,6 +89,8 @@ struct Connection {
     guard: OutputGuard,
     backlog: Backlog,
     arrivals: Arrivals,
+    /// Counts large buffered input against the buffers of the database.
+    input_lease: Option<BufferLease>,
     /// Signals leader changes to a blocked client of a socket, whose role may change with them.
     leaders: Option<watch::Receiver<()>>,
 }
@@ -158,6 +163,7 @@ impl Connection {
             guard: OutputGuard::default(),
             backlog: Backlog::new(),
             arrivals: Arrivals::new(),
+            input_lease: None,
             leaders: None,
         }
     }
@@ -202,6 +208,7 @@ impl Connection {
             }
         }
         self.output.counts_for(&to.stats);
+        self.input_lease = None;
         self.version = to.process.router.version();
         self.builder = BatchBuilder::new(to.process.router.table());
         self.settings = to.process.config.load();
@@ -235,6 +242,16 @@ impl Connection {
         self.session.note_use();
         self.settings = self.db.process.config.load();
         now
+    }
+
+    /// Charges `bytes` of buffered input to the database. Returns false if its request buffers have no room for them.
+    #[inline]
+    fn charge_input(&mut self, bytes: usize) -> bool {
+        if bytes <= READ_BYTES {
+            self.input_lease = None;
+            return true;
+        }
+        self.input_lease.get_or_insert_with(|| self.db.stats.pools.requests.lease()).arrived(bytes).is_ok()
     }
 
     fn exceeds_limit(&mut self) -> bool {
@@ -404,6 +421,9 @@ impl Connection {
     /// Waits while the client has too many unread replies for more to be produced. Closes a client that reads none.
     async fn wait_for_reader(&mut self) {
         while !self.backlog.allows(self.output.waiting_bytes()) {
+            if !self.session.authenticated() && self.output.leased_bytes() > GUEST_REPLY_BYTES_MAX {
+                self.output.cut_off("it has not logged in, and does not read its replies");
+            }
             if self.output.is_broken() || self.exceeds_limit() {
                 return;
             }
@@ -548,6 +568,12 @@ impl Connection {
                     length @ 1.. => {
                         let now = self.received(length);
                         self.arrivals.read_ahead(reader.buffered().bytes - length, now);
+                        if noted.is_some() {
+                            self.charge_blocked_input(reader);
+                        } else {
+                            // This input is small enough to be refused only when it is executed.
+                            self.charge_input(reader.buffered().bytes);
+                        }
                     }
                     _ if noted.is_none() && self.session.client().flags().contains(ClientFlags::BLOCKED) => {
                         self.output.give_up();

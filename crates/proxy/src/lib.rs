@@ -46,7 +46,7 @@ pub use listener::{AdvertisedTopology, Listener, ListenerKind};
 pub use meridian_proto::samples::LATENCY_LIMITS;
 pub use server::{BindError, RespServer, ServerOptions, listen};
 pub use socket_options::prepare;
-pub use state::buffer_pool::BufferLease;
+pub use state::buffer_pool::{BufferLease, PoolUsage};
 pub use state::database::DatabaseState;
 pub use state::process::{ProcessIdentity, ProcessState};
 pub use stats::metrics::{CommandMetrics, DatabaseMetrics, ProcessMetrics};

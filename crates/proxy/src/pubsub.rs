@@ -14,6 +14,7 @@
 
 pub(crate) mod leaders;
 mod own;
+mod queue;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -24,7 +25,7 @@ use bytes::Bytes;
 use meridian_command::{Protocol, ReplyWriter, Steps};
 use meridian_router::{
     Router,
-    pubsub::{ChannelSpace, Deliver, HubClient, Message},
+    pubsub::{ChannelSpace, Deliver, HubClient, Message, PatternIndex, Receivers},
 };
 use meridian_topology::DatabaseId;
 use parking_lot::{Mutex, RwLock};
@@ -35,6 +36,12 @@ use crate::{
 };
 
 pub(crate) use own::ClientSubscriptions;
+use queue::{DeliveryQueue, Turn};
+
+/// The steps of handing a message to one subscriber, which may take a system call. Its bytes add a step for every eight.
+const HAND_STEPS: u64 = 1000;
+/// The task that delivers queued messages yields after this many steps: about a millisecond.
+const SLICE_STEPS: u64 = 400_000;
 
 /// The pub/sub state of one database in this process.
 #[derive(Debug)]
@@ -51,8 +58,7 @@ impl PubSub {
     pub(crate) fn new(router: Arc<Router>, config: Arc<Config>, stats: Arc<DatabaseCounters>) -> PubSub {
         let all = Arc::new(AllSubscriptions::default());
         let hub_client = HubClient::new(router, Arc::<AllSubscriptions>::clone(&all));
-        let table =
-            Subscriptions { database_name: "default".to_owned(), names: RwLock::default(), config, stats };
+        let table = Subscriptions::new("default".to_owned(), config, stats);
         PubSub::with(DatabaseId::DEFAULT, all, hub_client, table)
     }
 
@@ -64,7 +70,7 @@ impl PubSub {
         config: Arc<Config>,
         stats: Arc<DatabaseCounters>,
     ) -> PubSub {
-        let table = Subscriptions { database_name, names: RwLock::default(), config, stats };
+        let table = Subscriptions::new(database_name, config, stats);
         PubSub::with(database, Arc::clone(&self.all), Arc::clone(&self.hub_client), table)
     }
 
@@ -97,8 +103,8 @@ impl AllSubscriptions {
 }
 
 impl Deliver for AllSubscriptions {
-    fn deliver(&self, message: &Message, publisher: u64) -> u64 {
-        self.of(message.database).map_or(0, |table| table.deliver(message, publisher))
+    fn deliver(&self, message: &Message, publisher: u64) -> Receivers {
+        self.of(message.database).map_or(Receivers::Counted(0), |table| table.deliver(message, publisher))
     }
 
     fn census(&self, database: DatabaseId, space: ChannelSpace, channel: &[u8]) -> u64 {
@@ -126,6 +132,7 @@ type Subscribers = BTreeMap<u64, Arc<Subscriber>>;
 pub(crate) struct Subscriptions {
     database_name: String,
     names: RwLock<SubscribedNames>,
+    queue: Mutex<DeliveryQueue>,
     config: Arc<Config>,
     stats: Arc<DatabaseCounters>,
 }
@@ -133,46 +140,72 @@ pub(crate) struct Subscriptions {
 #[derive(Debug, Default)]
 struct SubscribedNames {
     channels: HashMap<Bytes, Subscribers>,
-    patterns: HashMap<Bytes, Subscribers>,
+    patterns: PatternIndex<Subscribers>,
     shard_channels: HashMap<Bytes, Subscribers>,
 }
 
 impl SubscribedNames {
-    fn of(&self, space: ChannelSpace) -> &HashMap<Bytes, Subscribers> {
+    /// The subscribers of a namespace by name. `None` for patterns.
+    fn exact(&self, space: ChannelSpace) -> Option<&HashMap<Bytes, Subscribers>> {
         match space {
-            ChannelSpace::Channels => &self.channels,
-            ChannelSpace::Patterns => &self.patterns,
-            ChannelSpace::ShardChannels => &self.shard_channels,
+            ChannelSpace::Channels => Some(&self.channels),
+            ChannelSpace::Patterns => None,
+            ChannelSpace::ShardChannels => Some(&self.shard_channels),
         }
     }
 
-    fn of_mut(&mut self, space: ChannelSpace) -> &mut HashMap<Bytes, Subscribers> {
-        match space {
+    fn get(&self, space: ChannelSpace, name: &[u8]) -> Option<&Subscribers> {
+        self.exact(space).map_or_else(|| self.patterns.get(name), |names| names.get(name))
+    }
+
+    fn iter(&self, space: ChannelSpace) -> impl Iterator<Item = (&Bytes, &Subscribers)> {
+        let patterns = (space == ChannelSpace::Patterns).then(|| self.patterns.iter());
+        self.exact(space).into_iter().flatten().chain(patterns.into_iter().flatten())
+    }
+
+    /// Changes the subscribers of a name, and removes the name if none is left.
+    fn change(&mut self, space: ChannelSpace, name: &Bytes, change: impl FnOnce(&mut Subscribers)) {
+        let remains = |subscribers: &mut Subscribers| {
+            change(subscribers);
+            !subscribers.is_empty()
+        };
+        let names = match space {
             ChannelSpace::Channels => &mut self.channels,
-            ChannelSpace::Patterns => &mut self.patterns,
+            ChannelSpace::Patterns => return self.patterns.change(name, remains),
             ChannelSpace::ShardChannels => &mut self.shard_channels,
+        };
+        if !remains(names.entry(name.clone()).or_default()) {
+            names.remove(name);
+            // The charge of a name ends with it, so the table must not stay large.
+            if names.len() < names.capacity() / 8 {
+                names.shrink_to_fit();
+            }
         }
     }
 }
 
 impl Subscriptions {
+    fn new(database_name: String, config: Arc<Config>, stats: Arc<DatabaseCounters>) -> Subscriptions {
+        Subscriptions {
+            database_name,
+            names: RwLock::default(),
+            queue: Mutex::new(DeliveryQueue::new()),
+            config,
+            stats,
+        }
+    }
+
     pub(crate) fn insert(&self, space: ChannelSpace, names: &[Bytes], subscriber: &Arc<Subscriber>) {
-        let mut table = self.names.write();
         for name in names {
-            let subscribers = table.of_mut(space).entry(name.clone()).or_default();
-            subscribers.insert(subscriber.client.id, Arc::clone(subscriber));
+            // The lock is released between names, so that a shard's messages do not wait for all of them.
+            self.names.write().change(space, name, |subscribers| {
+                subscribers.insert(subscriber.client.id, Arc::clone(subscriber));
+            });
         }
     }
 
     pub(crate) fn remove(&self, space: ChannelSpace, name: &Bytes, client: u64) {
-        let mut table = self.names.write();
-        let names = table.of_mut(space);
-        if let Some(subscribers) = names.get_mut(name) {
-            subscribers.remove(&client);
-            if subscribers.is_empty() {
-                names.remove(name);
-            }
-        }
+        self.names.write().change(space, name, |subscribers| drop(subscribers.remove(&client)));
     }
 
     /// The subscriptions of these clients, as client id, namespace and name.
@@ -180,7 +213,7 @@ impl Subscriptions {
         let table = self.names.read();
         let mut found = Vec::new();
         for space in ChannelSpace::ALL {
-            for (name, subscribers) in table.of(space) {
+            for (name, subscribers) in table.iter(space) {
                 let theirs = subscribers.keys().filter(|id| clients.contains(id));
                 found.extend(theirs.map(|id| (*id, space, name.clone())));
             }
@@ -190,7 +223,8 @@ impl Subscriptions {
 
     /// The number of names in a namespace that have subscribers in this process.
     pub(crate) fn count(&self, space: ChannelSpace) -> usize {
-        self.names.read().of(space).len()
+        let names = self.names.read();
+        names.exact(space).map_or(names.patterns.len(), HashMap::len)
     }
 }
 
@@ -242,7 +276,7 @@ impl Subscriptions {
     fn hand(&self, subscribers: &Subscribers, mut message: EncodedMessage<'_>, publisher: u64) -> u64 {
         let limit = self.config.load().output_limits.pubsub;
         for (id, subscriber) in subscribers {
-            if subscriber.client.is_killed() {
+            if subscriber.client.is_killed() || subscriber.output.is_broken() {
                 continue;
             }
             let bytes = message.bytes(subscriber.client.protocol());
@@ -264,37 +298,90 @@ impl Subscriptions {
 }
 
 impl Subscriptions {
-    fn deliver(&self, message: &Message, publisher: u64) -> u64 {
+    fn deliver(self: &Arc<Self>, message: &Message, publisher: u64) -> Receivers {
         if is_forged_switch(message, &self.database_name) {
-            return 0;
+            return Receivers::Counted(0);
         }
+        let turn = self.queue.lock().admit(message, publisher, &self.stats.pools.messages);
+        match turn {
+            Turn::Now => {
+                let (count, steps) = self.deliver_now(message, publisher);
+                if publisher == 0 && steps > 0 {
+                    self.queue.lock().spend(steps);
+                }
+                Receivers::Counted(count)
+            }
+            Turn::Later { receivers, is_first } => {
+                if is_first {
+                    tokio::spawn(Arc::clone(self).deliver_queued());
+                }
+                receivers
+            }
+            Turn::Never => {
+                // Closing their connections tells the subscribers that they may have missed messages.
+                tracing::info!(
+                    database = self.database_name,
+                    "closed: messages are published faster than they can be delivered"
+                );
+                let names = self.names.read();
+                let all = ChannelSpace::ALL.into_iter().flat_map(|space| names.iter(space));
+                all.flat_map(|(_, subscribers)| subscribers.values())
+                    .for_each(|subscriber| subscriber.client.kill());
+                Receivers::Counted(0)
+            }
+        }
+    }
+
+    async fn deliver_queued(self: Arc<Self>) {
+        let mut spent = 0;
+        loop {
+            let Some(queued) = self.queue.lock().take() else { return };
+            let (count, steps) = self.deliver_now(&queued.message, queued.publisher);
+            // Only PUBLISH waits for the count.
+            let _ = queued.receivers.send(count);
+            spent += steps.max(HAND_STEPS);
+            if spent >= SLICE_STEPS {
+                spent = 0;
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// Returns the number of deliveries, and the steps that they took.
+    fn deliver_now(&self, message: &Message, publisher: u64) -> (u64, u64) {
         let names = self.names.read();
         let mut count = 0;
-        if let Some(subscribers) = names.of(message.space).get(&message.channel) {
+        if let Some(subscribers) = names.get(message.space, &message.channel) {
             count += self.hand(subscribers, EncodedMessage::new(message, None), publisher);
         }
+        let budget = Steps::for_patterns(names.patterns.len());
+        let mut steps = budget;
         if message.space == ChannelSpace::Channels {
-            let mut steps = Steps::for_patterns(names.patterns.len());
-            for (pattern, subscribers) in &names.patterns {
+            names.patterns.visit_candidates(&message.channel, &mut steps, |pattern, subscribers, steps| {
                 if steps.glob(pattern, &message.channel, false) {
                     count += self.hand(subscribers, EncodedMessage::new(message, Some(pattern)), publisher);
                 } else if steps.is_exhausted() {
                     // These subscribers may have missed the message. Closing the connection tells them so.
-                    tracing::info!("closed: the patterns of subscribers take too long to match");
-                    subscribers.values().for_each(|subscriber| subscriber.client.kill());
+                    for subscriber in subscribers.values().filter(|subscriber| !subscriber.client.is_killed())
+                    {
+                        tracing::info!("closed: the patterns of subscribers take too long to match");
+                        subscriber.client.kill();
+                    }
                 }
-            }
+                true
+            });
         }
-        count
+        let bytes = (message.channel.len() + message.payload.len()) as u64;
+        (count, budget.0 - steps.0 + count * (HAND_STEPS + bytes / 8))
     }
 
     /// The number of clients of this process that subscribe to a name.
     pub(crate) fn census(&self, space: ChannelSpace, channel: &[u8]) -> u64 {
-        self.names.read().of(space).get(channel).map_or(0, |subscribers| subscribers.len() as u64)
+        self.names.read().get(space, channel).map_or(0, |subscribers| subscribers.len() as u64)
     }
 
     /// All names in a namespace that clients of this process subscribe to.
     pub(crate) fn all_names(&self, space: ChannelSpace) -> Vec<Bytes> {
-        self.names.read().of(space).keys().cloned().collect()
+        self.names.read().iter(space).map(|(name, _)| name.clone()).collect()
     }
 }

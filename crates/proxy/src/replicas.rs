@@ -12,22 +12,62 @@ use std::{
 use meridian_command::ReplyError;
 use meridian_feed::{
     Acks, Dialect, FeedFailure, LinkError, ReplicaConfig, ReplicaSink, ReplicaStream, ReplicationPoint,
+    StreamMemory,
 };
 use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{DatabaseState, ListedReplica, ListedReplicaState, clients::ConnectedClient, connection::Output};
+use crate::{
+    BufferLease, DatabaseState, ListedReplica, ListedReplicaState, clients::ConnectedClient,
+    connection::Output,
+};
 
 /// The most replicas of one database at this process.
 const DATABASE_REPLICAS_MAX: usize = 4;
 /// The most replicas of all databases at this process.
 const PROCESS_REPLICAS_MAX: usize = 64;
 
+/// The most snapshots of one database that this process sends for SYNC at once.
+const DATABASE_SNAPSHOTS_MAX: usize = 4;
 /// A replica retries after this code. After most others it falls back to SYNC.
 pub(crate) const NOT_NOW: &str = "NOMASTERLINK";
+
+/// Limits the snapshots that a database's clients fetch with SYNC.
+#[derive(Debug)]
+pub(crate) struct SnapshotPlaces(Arc<Semaphore>);
+
+impl Default for SnapshotPlaces {
+    fn default() -> SnapshotPlaces {
+        SnapshotPlaces(Arc::new(Semaphore::new(DATABASE_SNAPSHOTS_MAX)))
+    }
+}
+
+impl SnapshotPlaces {
+    /// Takes a place until the permit is dropped.
+    ///
+    /// # Errors
+    /// If all places are taken.
+    pub(crate) fn claim(&self) -> Result<OwnedSemaphorePermit, ReplyError> {
+        Arc::clone(&self.0).try_acquire_owned().map_err(|_| {
+            ReplyError::from_text(format!(
+                "ERR max number of snapshots of this database reached. Limit: {DATABASE_SNAPSHOTS_MAX}"
+            ))
+        })
+    }
+}
+
+impl StreamMemory for BufferLease {
+    fn hold(&mut self, bytes: usize) {
+        self.set(bytes);
+    }
+
+    fn has_room(&self) -> bool {
+        !self.is_crowded()
+    }
+}
 
 /// The replicas of all databases of a process.
 #[derive(Default)]
@@ -208,7 +248,9 @@ impl Claim {
             }
             None => {
                 totals.refused_partial_syncs.fetch_add(point.is_some().into(), Ordering::Relaxed);
-                let stream = ReplicaStream::begin(Arc::clone(&db.process.router), db.id, dialect).await?;
+                let memory = Box::new(db.stats.pools.exports.lease());
+                let stream =
+                    ReplicaStream::begin(Arc::clone(&db.process.router), db.id, dialect, memory).await?;
                 totals.full_syncs.fetch_add(1, Ordering::Relaxed);
                 stream
             }
@@ -231,12 +273,13 @@ impl Claim {
             };
             tracing::info!(database, client = client.id, %error, "the link of a Redis replica has ended");
             let has_gap = matches!(error, LinkError::Feed(FeedFailure::Gap(_)));
-            *kept = (!has_gap).then_some(stream);
+            *kept = stream.suspend().filter(|_| !has_gap);
+            let is_kept = kept.is_some();
             self.with_place(|place| place.link = None);
             client.kill();
             drop((kept, sink, client));
             // The claim keeps the place meanwhile.
-            if !has_gap && self.with_place(|_| ()).is_some() {
+            if is_kept && self.with_place(|_| ()).is_some() {
                 tokio::time::sleep(ReplicaStream::RESUME_TIMEOUT).await;
             }
         });

@@ -21,16 +21,25 @@ use meridian_router::{Link, Router, RoutingTable, ShardCall};
 use meridian_topology::{DatabaseId, ShardId};
 use parking_lot::Mutex;
 
+use crate::BufferLease;
+
 /// Maximum number of cached entries. When it is reached, the cache is cleared and the shards are checked again.
 const PRESENCE_ENTRIES_MAX: usize = 100_000;
+/// The memory of an entry, in bytes.
+const PRESENCE_ENTRY_BYTES: usize = 112;
 
 /// Caches which shards are known to have which scripts.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ScriptPresence {
     known: Mutex<BTreeSet<(ShardId, Vec<u8>)>>,
+    lease: Mutex<BufferLease>,
 }
 
 impl ScriptPresence {
+    pub(crate) fn new(lease: BufferLease) -> ScriptPresence {
+        ScriptPresence { known: Mutex::default(), lease: Mutex::new(lease) }
+    }
+
     fn has(&self, shard: ShardId, sha: &[u8]) -> bool {
         self.known.lock().contains(&(shard, sha.to_ascii_lowercase()))
     }
@@ -41,6 +50,7 @@ impl ScriptPresence {
             known.clear();
         }
         known.insert((shard, sha.to_ascii_lowercase()));
+        self.lease.lock().set(known.len() * PRESENCE_ENTRY_BYTES);
     }
 }
 

@@ -23,13 +23,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_command::{Access, EngineCommand, Protocol, ReplyWriter};
-use meridian_router::{ClientCaches, Router, local::TouchedKeys};
+use meridian_command::{Access, EngineCommand, Protocol, ReplyWriter, Steps};
+use meridian_router::{
+    ClientCaches, Router,
+    local::TouchedKeys,
+    pubsub::{spend, visit_prefixes},
+};
 use meridian_topology::{DatabaseId, ShardId};
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
-    ProcessState,
+    BufferLease, ProcessState,
     clients::{ClientFlags, ClientRegistry, ConnectedClient, RemoteClients},
     config::Config,
     connection::Output,
@@ -44,6 +48,14 @@ pub(crate) use tracked::{TrackedClient, TrackingGuard, TrackingMode};
 
 /// The channel on which RESP2 clients receive invalidation messages.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
+
+/// The steps that the invalidations of one log entry may take on the shard's task: about 100 ms. Beyond them, every client's
+/// whole cache is invalidated.
+const ENTRY_STEPS: u64 = 40_000_000;
+/// The steps of a message to one client, which may take a system call.
+const MESSAGE_STEPS: u64 = 1000;
+/// The steps of a key in a message. Its bytes add one each.
+const KEY_STEPS: u64 = 32;
 
 /// Whether a command runs a script. The shard reports the keys that a script reads.
 pub(crate) fn is_script(command: EngineCommand) -> bool {
@@ -117,10 +129,11 @@ impl Tracking {
             registry,
             remote_clients,
             config,
+            keys: Mutex::new(TrackedKeys::new(stats.pools.caches.lease())),
             stats,
             switching: Mutex::new(()),
             clients: RwLock::default(),
-            keys: Mutex::default(),
+
             prefixes: RwLock::default(),
             flushed: Mutex::default(),
         })
@@ -151,16 +164,16 @@ impl Tracking {
         tracked: &Arc<TrackedClient>,
         mode: TrackingMode,
         redirect: u64,
-        prefixes: &[Bytes],
+        prefixes: Vec<(Bytes, BufferLease)>,
     ) {
         let _switching = self.switching.lock();
         let id = tracked.client().id;
         tracked.set(mode, redirect);
         if mode.contains(TrackingMode::BCAST) {
             let mut all = self.prefixes.write();
-            for prefix in prefixes {
+            for (prefix, lease) in prefixes {
                 all.entry(prefix.clone()).or_default().insert(id);
-                tracked.add_prefix(prefix.clone());
+                tracked.add_prefix(prefix, lease);
             }
         }
         let first = {
@@ -238,13 +251,11 @@ impl Tracking {
         self.limit();
     }
 
-    /// Evicts keys until at most `tracking-table-max-keys` remain. Their readers get an invalidation, as if the keys
-    /// had changed.
+    /// Evicts keys until at most `tracking-table-max-keys` remain, and they fit into their pool. Their readers get an
+    /// invalidation, as if the keys had changed.
     pub(crate) fn limit(&self) {
-        let most = self.config.load().tracking_table_max_keys;
-        if most == 0 {
-            return;
-        }
+        let most =
+            Some(self.config.load().tracking_table_max_keys).filter(|most| *most > 0).unwrap_or(u64::MAX);
         loop {
             let Some((key, clients)) = self.keys.lock().evict(most) else { return };
             self.invalidate(&key, &clients, 0);
@@ -373,17 +384,38 @@ impl Tracking {
         }
     }
 
-    /// Sends the keys that a log entry changed to the BCAST clients, one message per matching prefix.
-    fn broadcast(&self, clients: &[u64], touched: &[TouchedKeys]) {
+    /// Invalidates the caches of all clients that may have one.
+    fn invalidate_everything(&self) {
+        self.keys.lock().clear();
+        for tracked in self.all() {
+            if !tracked.set_clean(true) {
+                self.send(&tracked, &Invalidation::All, false);
+            }
+        }
+    }
+
+    /// Sends the keys that a log entry changed to the BCAST clients, one message per matching prefix. Sends nothing if that
+    /// would exhaust `steps`.
+    fn broadcast(&self, clients: &[u64], touched: &[TouchedKeys], steps: &mut Steps) {
         let matching: Vec<(BTreeSet<u64>, BTreeMap<Bytes, u64>)> = {
             let prefixes = self.prefixes.read();
-            let keys = |prefix: &Bytes| {
-                let all = clients.iter().zip(touched);
-                let keys = all.flat_map(|(by, one)| one.changed.iter().map(move |key| (key.clone(), *by)));
-                keys.filter(|(key, _)| key.starts_with(prefix)).collect::<BTreeMap<_, _>>()
-            };
-            let found = prefixes.iter().map(|(prefix, ids)| (ids.clone(), keys(prefix)));
-            found.filter(|(_, keys)| !keys.is_empty()).collect()
+            let mut found = BTreeMap::new();
+            let all = clients.iter().zip(touched);
+            for (key, by) in all.flat_map(|(by, one)| one.changed.iter().map(move |key| (key, *by))) {
+                visit_prefixes(&prefixes, key, steps, |prefix, ids, steps| {
+                    let (_, keys) = found.entry(prefix).or_insert_with(|| {
+                        spend(steps, ids.len() as u64 * MESSAGE_STEPS);
+                        (ids.clone(), BTreeMap::new())
+                    });
+                    keys.insert(key.clone(), by);
+                    spend(steps, ids.len() as u64 * (KEY_STEPS + key.len() as u64));
+                    !steps.is_exhausted()
+                });
+                if steps.is_exhausted() {
+                    return;
+                }
+            }
+            found.into_values().collect()
         };
         for (ids, keys) in matching {
             for tracked in ids.into_iter().filter_map(|id| self.client(id)) {
@@ -421,30 +453,36 @@ fn message(target: &ConnectedClient, redirected: bool, invalid: &Invalidation, b
 
 impl ClientCaches for Tracking {
     fn touched(&self, shard: ShardId, clients: &[u64], touched: &[TouchedKeys]) {
+        let mut steps = Steps(ENTRY_STEPS);
         for (by, one) in clients.iter().zip(touched) {
             if *by != 0 && !one.read.is_empty() {
                 self.read_by_script(*by, &one.read);
             }
             for key in &one.changed {
                 let readers = self.keys.lock().remove(key);
-                if let Some(readers) = readers {
-                    self.invalidate(key, &readers, *by);
+                let Some(readers) = readers else { continue };
+                spend(&mut steps, readers.len() as u64 * (MESSAGE_STEPS + key.len() as u64));
+                if steps.is_exhausted() {
+                    return self.invalidate_everything();
                 }
+                self.invalidate(key, &readers, *by);
             }
             if one.flushed {
+                spend(&mut steps, self.clients.read().len() as u64 * MESSAGE_STEPS);
+                if steps.is_exhausted() {
+                    return self.invalidate_everything();
+                }
                 self.flush(shard, *by);
             }
         }
-        self.broadcast(clients, touched);
+        self.broadcast(clients, touched, &mut steps);
+        if steps.is_exhausted() {
+            self.invalidate_everything();
+        }
     }
 
     fn lost(&self, shard: ShardId) {
         tracing::debug!(%shard, "invalidations from the shard may have been lost");
-        self.keys.lock().clear();
-        for tracked in self.all() {
-            if !tracked.set_clean(true) {
-                self.send(&tracked, &Invalidation::All, false);
-            }
-        }
+        self.invalidate_everything();
     }
 }

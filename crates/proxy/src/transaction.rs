@@ -5,7 +5,7 @@
 //! EXEC, because the cluster map may have changed. The shard's commands become one record. Local commands run after
 //! the shard has answered, and their replies are interleaved with the shard's in command order.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use meridian_command::{
@@ -25,7 +25,7 @@ use crate::{
     idempotency::{IdempotencyEnvelope, ScopedIdempotencyKey},
     session::DB_COUNT,
     state::buffer_pool::BufferLease,
-    stats::held_keys::{HeldKeys, HeldKeysGuard},
+    stats::held_keys::{HeldKey, HeldKeys, HeldKeysGuard},
     tracking::{TrackedClient, TrackingMode, is_script, keys_read},
 };
 
@@ -519,7 +519,8 @@ pub(crate) fn hold_watched(
     keys: &Arc<HeldKeys>,
     client: &ConnectedClient,
 ) -> HeldKeysGuard {
-    let held = keys.hold(watched.iter().map(|watched| (watched.db_index, watched.key.clone())).collect());
+    let held =
+        keys.hold(watched.iter().map(|watched| HeldKey::new(watched.db_index, &watched.key)).collect());
     client.set_watched(held.len());
     held
 }
@@ -535,13 +536,13 @@ pub(crate) async fn watch(
     table: &RoutingTable,
     watched: &mut Vec<WatchedKey>,
 ) -> Result<(), ReplyError> {
-    for key in keys {
-        if watched.iter().any(|known| known.db_index == setting.db_index && known.key == key) {
-            continue;
-        }
-        // The key is stored twice in this process, and on every replica.
-        let mut lease = db.stats.pools.requests.lease();
-        lease.grow(4 * key.len() + WATCH_BYTES)?;
+    let mut new: BTreeSet<Vec<u8>> = keys.into_iter().collect();
+    for known in watched.iter().filter(|known| known.db_index == setting.db_index) {
+        new.remove(&known.key);
+    }
+    for key in new {
+        // The key is stored in this process, and in the log and the state of every replica.
+        let lease = db.stats.pools.requests.reserve(4 * key.len() + WATCH_BYTES)?;
         let owner = table.owner(setting.database, meridian_topology::slot_of(&key));
         let link = Arc::clone(table.link(owner.ok_or(ReplyError::NO_MAP)?));
         let head = wire::Head {

@@ -6,6 +6,8 @@
 mod administration;
 #[path = "proxy/channels.rs"]
 mod channels;
+#[path = "proxy/charges.rs"]
+mod charges;
 #[path = "proxy/golden.rs"]
 mod golden;
 #[path = "proxy/memory.rs"]

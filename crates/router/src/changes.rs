@@ -17,7 +17,7 @@ use meridian_proto::{
 use meridian_topology::{DatabaseId, NodeId, ShardId, SlotRange};
 use tonic::{Code, Status};
 
-use crate::Router;
+use crate::{Router, limits::ENTRY_BYTES};
 
 /// How long a replica may take to begin its answer. It includes the leader's wait for a change.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -148,6 +148,10 @@ impl Router {
         let (ChangesResponse { piece, bytes, after, through, is_current }, mut responses) =
             within(ANSWER_TIMEOUT, begin).await?;
         let mut joined = BytesMut::from(piece);
+        // Growing by doubling would take up to twice the size of a large batch.
+        joined.reserve(
+            usize::try_from(bytes).unwrap_or(usize::MAX).min(ENTRY_BYTES).saturating_sub(joined.len()),
+        );
         while let Some(response) = within(PIECE_TIMEOUT, responses.message()).await? {
             joined.extend_from_slice(&response.piece);
         }

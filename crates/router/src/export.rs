@@ -41,7 +41,7 @@ pub struct DatabaseExport {
     pub rdb_version: u32,
     /// The point in the log of each shard at which it was copied.
     pub positions: Vec<ShardPosition>,
-    /// One stream per shard. They are read one after the other, because a value may span several messages.
+    /// One stream per shard, each on a connection of its own. They are read one after the other, because a value may span several messages.
     rest: Vec<Streaming<CopyResponse>>,
 }
 
@@ -183,7 +183,7 @@ impl Router {
     }
 
     async fn begin_export(&self, shard: ShardId, request: CopyRequest) -> Result<PausedShard, Status> {
-        let channel = self.leader(shard).and_then(|leader| self.channel(leader));
+        let channel = self.leader(shard).and_then(|leader| self.dedicated_channel(leader));
         let channel = channel.ok_or_else(|| Status::unavailable(format!("shard {shard} has no leader")))?;
         let slot_version = request.slot_version;
         let slots = request.runs.iter().copied().filter_map(range_of).collect();

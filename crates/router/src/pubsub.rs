@@ -10,6 +10,7 @@
 
 mod client;
 mod hub;
+mod index;
 mod questions;
 
 use std::{fmt::Debug, time::Duration};
@@ -17,9 +18,11 @@ use std::{fmt::Debug, time::Duration};
 use bytes::Bytes;
 use meridian_proto::pubsub::Space as WireSpace;
 use meridian_topology::DatabaseId;
+use tokio::sync::oneshot;
 
 pub use client::HubClient;
 pub use hub::{Hub, HubRegistration, InFlightPublish};
+pub use index::{PatternIndex, spend, visit_prefixes};
 pub use questions::{InFlightQuery, ProcessDirectory, QueryHandler, QueryOutcome};
 
 /// How long a publisher waits for the receiving processes to report their receiver counts.
@@ -71,11 +74,30 @@ pub struct Message {
     pub payload: Bytes,
 }
 
+/// The number of a message's receivers in this process.
+#[derive(Debug)]
+pub enum Receivers {
+    /// The message is delivered.
+    Counted(u64),
+    /// The message waits behind others of its database. The sender is dropped if the message is discarded.
+    Queued(oneshot::Receiver<u64>),
+}
+
+impl Receivers {
+    /// Waits until the message is delivered.
+    pub async fn count(self) -> u64 {
+        match self {
+            Receivers::Counted(count) => count,
+            Receivers::Queued(count) => count.await.unwrap_or(0),
+        }
+    }
+}
+
 /// Delivers messages to the subscribers of this process.
 pub trait Deliver: Send + Sync + Debug {
     /// Delivers a message to all matching subscribers and returns their number. `publisher` is the client of this
     /// process that published it, or 0. Must be quick and must not block.
-    fn deliver(&self, message: &Message, publisher: u64) -> u64;
+    fn deliver(&self, message: &Message, publisher: u64) -> Receivers;
 
     /// How many subscribers a channel has; patterns do not count.
     fn census(&self, database: DatabaseId, space: ChannelSpace, channel: &[u8]) -> u64;

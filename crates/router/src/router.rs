@@ -384,6 +384,12 @@ impl Router {
         self.pool.channel(&self.address(node)?).ok()
     }
 
+    /// A new connection to a node, for a stream that is read at a client's pace. On the shared [channel](Router::channel),
+    /// unread streams would use up the flow-control window of all calls.
+    pub(crate) fn dedicated_channel(&self, node: NodeId) -> Option<Channel> {
+        self.pool.dialer().channel(&self.address(node)?).ok()
+    }
+
     /// The node that a shard's commands are sent to, if it is known.
     pub fn leader(&self, shard: ShardId) -> Option<NodeId> {
         self.links.read().get(&shard)?.target()

@@ -53,6 +53,12 @@ pub(super) fn clients(samples: &mut Samples, db: &DatabaseState) {
         let name = &database.name;
         samples.add(Metric::Clients, &[name], database.clients);
         samples.add(Metric::BlockedClients, &[name], database.blocked_clients);
+        for pool in &database.pools {
+            samples.add(Metric::ClientMemory, &[name, &pool.name], pool.bytes);
+            if let Some(limit) = pool.limit {
+                samples.add(Metric::ClientMemoryLimit, &[name, &pool.name], limit);
+            }
+        }
         samples.add(Metric::Connections, &[name], database.connections);
         samples.add(Metric::RejectedConnections, &[name], database.rejected_connections);
         samples.add(Metric::Input, &[name], database.input_bytes);

@@ -80,6 +80,10 @@ metrics! {
     Clients: Gauge "meridian_clients" ["database"];
     /// Clients blocked in a command such as `BLPOP`.
     BlockedClients: Gauge "meridian_blocked_clients" ["database"];
+    /// Memory that the process keeps for a database's clients, by pool.
+    ClientMemory: Gauge "meridian_client_memory_bytes" ["database", "pool"];
+    /// The bound of that pool. Absent if there is none.
+    ClientMemoryLimit: Gauge "meridian_client_memory_limit_bytes" ["database", "pool"];
     /// Maximum number of connected clients, `maxclients`.
     ClientsLimit: Gauge "meridian_clients_limit" [];
     /// Accepted connections. A connection belongs to `default` until it authenticates to another database.

@@ -127,8 +127,8 @@ impl Export {
         if leads { Ok(()) } else { Err(ExportError::Lost) }
     }
 
-    /// Whether the reader should leave the CPU to clients for a while. Only scheduled backups have a limit, and they hurry
-    /// once writes use it up.
+    /// Whether the reader should leave the CPU to clients for a while. Only scheduled backups and clients' snapshots have a
+    /// limit, and they hurry once writes use it up.
     pub(crate) fn may_rest(&self) -> bool {
         self.part.as_ref().is_some_and(|part| part.has_headroom)
     }

@@ -3,16 +3,20 @@
 //! As in Redis, identical denials within a minute of each other share one entry, so that a client that guesses
 //! passwords does not push out all other entries.
 
-use std::{
-    collections::VecDeque,
-    sync::atomic::{AtomicU64, Ordering},
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
 };
 
 use meridian_command::acl::AclDenial;
 use meridian_rt::clock::{Instant, wall_micros};
 use parking_lot::Mutex;
 
-use crate::{ProcessSettings, clients::ConnectedClient};
+use crate::{
+    ProcessSettings,
+    clients::ConnectedClient,
+    state::{bounded_log::BoundedLog, buffer_pool::BufferPool},
+};
 
 /// An identical denial is merged into an entry that was updated within this time.
 const GROUPING_WINDOW_MS: u64 = 60_000;
@@ -79,7 +83,7 @@ pub(crate) struct AclLogEntry {
 }
 
 /// The log entries, and a counter for each reason.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct AclLog {
     log: Mutex<AclLogEntries>,
     pub(crate) auth: AtomicU64,
@@ -88,14 +92,20 @@ pub(crate) struct AclLog {
     pub(crate) channels: AtomicU64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct AclLogEntries {
-    /// Newest first.
-    entries: VecDeque<AclLogEntry>,
+    entries: BoundedLog<AclLogEntry>,
     next_id: u64,
 }
 
 impl AclLog {
+    /// Creates an empty log that is charged to `pool`.
+    pub(crate) fn new(pool: &Arc<BufferPool>) -> AclLog {
+        let [auth, commands, keys, channels] = Default::default();
+        let log = Mutex::new(AclLogEntries { entries: BoundedLog::new(pool), next_id: 0 });
+        AclLog { log, auth, commands, keys, channels }
+    }
+
     /// Records `count` identical denials for a client.
     pub(crate) fn add(
         &self,
@@ -118,8 +128,10 @@ impl AclLog {
     }
 
     fn note(&self, kept: usize, now_ms: u64, mut subject: AclLogKey, count: u64, client: Vec<u8>) {
-        subject.user.truncate(NAME_BYTES_MAX);
-        subject.object.truncate(NAME_BYTES_MAX);
+        for name in [&mut subject.user, &mut subject.object] {
+            // A copy, since truncating would keep the allocation.
+            *name = name[..name.len().min(NAME_BYTES_MAX)].to_vec();
+        }
         let mut log = self.log.lock();
         if kept == 0 {
             log.entries.clear();
@@ -136,8 +148,8 @@ impl AclLog {
         entry.count += count;
         entry.updated_ms = now_ms;
         entry.client = client;
-        log.entries.push_front(entry);
-        log.entries.truncate(kept);
+        let bytes = entry.subject.user.capacity() + entry.subject.object.capacity() + entry.client.capacity();
+        log.entries.push(entry, bytes, kept);
     }
 
     /// The newest entries.
@@ -166,8 +178,17 @@ mod tests {
     }
 
     #[test]
+    fn a_long_name_is_not_kept() {
+        let log = AclLog::new(&Arc::default());
+        log.note(128, 0, subject(&"u".repeat(1 << 20)), 1, Vec::new());
+        assert!(
+            log.log.lock().entries.iter().map(|entry| entry.subject.user.capacity()).eq([NAME_BYTES_MAX])
+        );
+    }
+
+    #[test]
     fn equal_refusals_of_a_minute_are_one_entry() {
-        let refusals = AclLog::default();
+        let refusals = AclLog::new(&Arc::default());
         let note = |now_ms, user: &str, client: &[u8]| {
             refusals.note(128, now_ms, subject(user), 1, client.to_vec());
         };

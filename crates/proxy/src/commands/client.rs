@@ -11,7 +11,10 @@ use futures_util::{
 use meridian_command::{Args, Protocol, ReplyError, ReplyWriter, number::parse_i64};
 use meridian_rt::clock::Instant;
 
-use super::{HandlerContext, HandlerOutcome, HandlerResult, handshake::is_printable_word, on_or_off};
+use super::{
+    HandlerContext, HandlerOutcome, HandlerResult, handshake::is_printable_word, limits::check_label,
+    on_or_off,
+};
 use crate::{
     clients::{ClientFilter, ClientKind, ConnectedClient, UnblockMode, listing, survey::spans_processes},
     cluster::departure::{self, MaintenanceSubscription},
@@ -112,6 +115,7 @@ pub(super) fn set_name(
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> HandlerResult {
+    check_label(&args[0])?;
     if !is_printable_word(&args[0]) {
         return Err(ReplyError::CLIENT_NAME);
     }
@@ -140,6 +144,7 @@ pub(super) fn set_info(
     } else {
         return Err(ReplyError::from_bytes([b"ERR Unrecognized option '", attribute, b"'"].concat()));
     };
+    check_label(value)?;
     if !is_printable_word(value) {
         let text = format!("ERR {label} cannot contain spaces, newlines or special characters.");
         return Err(ReplyError::from_text(text));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_command::{Args, Protocol, REDIS_VERSION, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{HandlerContext, HandlerOutcome, HandlerResult, administration::modules};
+use super::{HandlerContext, HandlerOutcome, HandlerResult, administration::modules, limits::check_label};
 use crate::{
     DatabaseState,
     auth::{
@@ -171,6 +171,7 @@ pub(super) fn hello(
                 tail
             }
             [option, given, tail @ ..] if option.eq_ignore_ascii_case(b"SETNAME") => {
+                check_label(given)?;
                 if !is_printable_word(given) {
                     return Err(ReplyError::CLIENT_NAME);
                 }

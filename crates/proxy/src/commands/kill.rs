@@ -20,7 +20,7 @@ use crate::{
 
 /// The request to kill the clients that match the filters after it.
 pub(super) const KILL_ALL: &[u8] = b"KILL-ALL";
-/// The maximum size of the filters that are sent to all processes.
+/// The maximum size of the filters, which may be sent to all processes.
 const FILTER_BYTES_MAX: usize = 16 << 10;
 
 /// A CLIENT KILL in progress.
@@ -74,7 +74,7 @@ pub(super) fn kill(
         options => (parse(&context.db.users, own, options)?, options),
     };
     let is_for_all = filter.id.is_none() && spans_processes(context.session);
-    if is_for_all && options.iter().map(|word| word.len()).sum::<usize>() > FILTER_BYTES_MAX {
+    if options.iter().map(|word| word.len()).sum::<usize>() > FILTER_BYTES_MAX {
         return Err(ReplyError::new("ERR the filters of CLIENT KILL are too long"));
     }
     let killing = PendingKill::begin(&context.db.clients, &filter, own);

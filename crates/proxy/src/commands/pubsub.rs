@@ -18,6 +18,9 @@ use crate::{
     session::Session,
 };
 
+/// PUBSUB NUMSUB asks about this many channels at once, since all databases share the streams between processes.
+const CENSUS_CHANNELS: usize = 1024;
+
 fn own<'c>(context: &'c mut HandlerContext<'_>) -> &'c mut ClientSubscriptions {
     let db = context.db;
     let output = context.output;
@@ -79,7 +82,7 @@ pub(super) fn subscribe(
     if is_for_events {
         events::check_subscription(own.len(), args)?;
     }
-    own.reserve(args)?;
+    own.reserve(space, args)?;
     own.masters = own.masters.take().or(masters);
     let mut bytes = Vec::new();
     let mut new = Vec::new();
@@ -240,7 +243,11 @@ pub(super) fn subscriber_counts(
             false => {
                 let ask =
                     |name: &Bytes| pubsub.hub_client.census(pubsub.database, space, name.clone()).count();
-                join_all(names.iter().map(ask)).await
+                let mut counts = Vec::new();
+                for some in names.chunks(CENSUS_CHANNELS) {
+                    counts.extend(join_all(some.iter().map(ask)).await);
+                }
+                counts
             }
         };
         let mut bytes = Vec::new();

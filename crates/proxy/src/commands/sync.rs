@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 use meridian_feed::{FullSync, ReplicaConfig, ReplicationPoint};
-use meridian_router::{DatabasePart, ExportOptions, RdbStream};
+use meridian_router::DatabasePart;
 
 use super::{HandlerContext, HandlerOutcome, HandlerResult};
 use crate::replicas::{NOT_NOW, OutputSink};
@@ -55,18 +55,18 @@ pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, R
     let db = Arc::clone(context.db);
     let output = Arc::clone(context.output);
     let client = Arc::clone(context.session.client());
+    let place = db.snapshots.claim()?;
     // The snapshot data must not overtake the replies to earlier commands.
     output.hold();
     Ok(HandlerOutcome::Push(Box::pin(async move {
-        let options = ExportOptions { only: part.as_deref(), ..ExportOptions::default() };
-        let mut snapshot = match RdbStream::with_options(&db.process.router, db.id, options).await {
+        let mut snapshot = match FullSync::without_changes(&db.process.router, db.id, part.as_deref()).await {
             Ok(snapshot) => snapshot,
             Err(error) => return format!("-ERR {error}\r\n").into_bytes(),
         };
         if config.wants_only_functions {
             snapshot.omit_keys();
         }
-        let snapshot = FullSync::from(snapshot);
+        let lease = db.stats.pools.exports.charge(snapshot.buffer_bytes());
         let head = snapshot.head();
         tokio::spawn(async move {
             match snapshot.send(&mut OutputSink(output)).await {
@@ -75,6 +75,7 @@ pub(super) fn sync(context: &mut HandlerContext<'_>) -> Result<HandlerOutcome, R
                     tracing::warn!(%error, client = client.id, "snapshot transfer to a client failed")
                 }
             }
+            drop((place, lease));
             // The client can tell from the end mark whether the file is complete.
             client.kill();
         });

@@ -5,11 +5,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{HandlerContext, HandlerOutcome, HandlerResult, on_or_off};
+use super::{HandlerContext, HandlerOutcome, HandlerResult, limits::at_most, on_or_off};
 use crate::{
+    BufferLease,
+    admission::quota::QuotaRole,
     clients::ClientFlags,
     tracking::{TrackingGuard, TrackingMode},
 };
+
+/// The most prefixes of one client.
+const PREFIXES_MAX: usize = 10_000;
+/// The bytes that are charged for a prefix besides its text.
+const PREFIX_BYTES: usize = 384;
 
 const SWITCHES_BCAST: ReplyError = ReplyError::new(
     "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a \
@@ -105,16 +112,33 @@ fn check(asked: &TrackingOptions, now: TrackingMode) -> Result<(), ReplyError> {
 
 /// Checks that no key can match two prefixes; `known` are the client's existing prefixes.
 fn check_overlaps(prefixes: &[Bytes], known: &[Bytes]) -> Result<(), ReplyError> {
-    let overlap = |one: &Bytes, other: &Bytes| one.starts_with(other) || other.starts_with(one);
-    for (at, prefix) in prefixes.iter().enumerate() {
-        if let Some(other) = known.iter().find(|other| overlap(prefix, other)) {
-            return Err(overlaps(prefix, b"an existing prefix", other));
-        }
-        if let Some(other) = prefixes[at + 1..].iter().find(|other| overlap(prefix, other)) {
-            return Err(overlaps(prefix, b"another provided prefix", other));
+    let Some(at) = first_overlapping(prefixes, known) else { return Ok(()) };
+    let prefix = &prefixes[at];
+    let overlap = |other: &&Bytes| prefix.starts_with(other) || other.starts_with(prefix);
+    let existing = known.iter().find(overlap).map(|other| overlaps(prefix, b"an existing prefix", other));
+    let provided = || {
+        prefixes[at + 1..]
+            .iter()
+            .find(overlap)
+            .map(|other| overlaps(prefix, b"another provided prefix", other))
+    };
+    existing.or_else(provided).map_or(Ok(()), Err)
+}
+
+/// The index of the first of `prefixes` that overlaps another, or a known one.
+fn first_overlapping(prefixes: &[Bytes], known: &[Bytes]) -> Option<usize> {
+    let mut sorted: Vec<(&Bytes, usize)> = prefixes.iter().chain(known).zip(0..).collect();
+    sorted.sort_unstable();
+    // In this order, a prefix is followed directly by all that extend it.
+    let mut shortest: Option<(&Bytes, usize)> = None;
+    let mut first = usize::MAX;
+    for (prefix, at) in sorted {
+        match shortest {
+            Some((start, start_at)) if prefix.starts_with(start) => first = first.min(at).min(start_at),
+            _ => shortest = Some((prefix, at)),
         }
     }
-    Ok(())
+    (first < prefixes.len()).then_some(first)
 }
 
 fn overlaps(prefix: &[u8], which: &[u8], other: &[u8]) -> ReplyError {
@@ -122,12 +146,12 @@ fn overlaps(prefix: &[u8], which: &[u8], other: &[u8]) -> ReplyError {
     ReplyError::from_bytes([b"ERR Prefix '", prefix, b"' overlaps with ", which, b" '", other, end].concat())
 }
 
-/// Parses and validates a CLIENT TRACKING call. `None` means OFF.
+/// Parses and validates a CLIENT TRACKING call, and reserves memory for each prefix. `None` means OFF.
 fn parse_mode(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
     remote_target: &mut Option<u64>,
-) -> Result<Option<TrackingOptions>, ReplyError> {
+) -> Result<Option<(TrackingOptions, Vec<BufferLease>)>, ReplyError> {
     let mut asked = parse(context, args.from(1).as_slice(), remote_target)?;
     if !on_or_off(&args[0])? {
         return Ok(None);
@@ -135,12 +159,20 @@ fn parse_mode(
     let now = context.session.tracked();
     check(&asked, now.map_or(TrackingMode::empty(), |tracked| tracked.mode()))?;
     if asked.mode.contains(TrackingMode::BCAST) {
-        check_overlaps(&asked.prefixes, &now.map(|tracked| tracked.prefixes()).unwrap_or_default())?;
+        // Admission lets the command pass the rate limit, as one that only sets a mode. A transaction has paid already.
+        if !asked.prefixes.is_empty() && context.db.limiter.is_on() && !context.session.executes() {
+            context.db.limiter.admit(&[], QuotaRole::Alone)?;
+        }
+        let known = now.map(|tracked| tracked.prefixes()).unwrap_or_default();
+        at_most("prefixes", known.len() + asked.prefixes.len(), PREFIXES_MAX)?;
+        check_overlaps(&asked.prefixes, &known)?;
         if asked.prefixes.is_empty() {
             asked.prefixes.push(Bytes::new());
         }
     }
-    Ok(Some(asked))
+    let reserve = |prefix: &Bytes| context.db.stats.pools.requests.reserve(prefix.len() + PREFIX_BYTES);
+    let leases = asked.prefixes.iter().map(reserve).collect::<Result<_, _>>()?;
+    Ok(Some((asked, leases)))
 }
 
 /// CLIENT TRACKING. ON is confirmed only once no invalidation can be missed.
@@ -166,11 +198,16 @@ pub(super) fn tracking(
         if let Some(target) = target {
             target.await?.ok_or(NO_SUCH_TARGET)?;
         }
-        let Some(asked) = asked? else {
+        let Some((asked, leases)) = asked? else {
             tracking.disable(&tracked);
             return Ok(());
         };
-        tracking.enable(&tracked, asked.mode, asked.redirect, &asked.prefixes);
+        tracking.enable(
+            &tracked,
+            asked.mode,
+            asked.redirect,
+            asked.prefixes.into_iter().zip(leases).collect(),
+        );
         let begun = tracking.router().tracked().await;
         begun.inspect_err(|_| tracking.disable(&tracked))
     };
@@ -273,6 +310,21 @@ mod tests {
                 "ERR Prefix 'fo' overlaps with another provided prefix 'foo'. Prefixes for a single client must not overlap."
             )
         );
+    }
+
+    #[test]
+    fn the_first_overlap_is_that_of_a_comparison_of_all_pairs() {
+        let names = bytes(&["", "a", "ab", "abc", "ac", "b", "ba"]);
+        for number in 0..names.len().pow(4) {
+            let all: Vec<Bytes> =
+                (0..4).map(|place| names[number / names.len().pow(place) % names.len()].clone()).collect();
+            let overlaps = |at: &usize| {
+                (0..4).any(|other| {
+                    other != *at && (all[other].starts_with(&all[*at]) || all[*at].starts_with(&all[other]))
+                })
+            };
+            assert_eq!(first_overlapping(&all[..3], &all[3..]), (0..3).find(overlaps), "{all:?}");
+        }
     }
 
     #[test]

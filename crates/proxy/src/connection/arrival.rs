@@ -50,6 +50,11 @@ impl Arrivals {
         }
     }
 
+    /// Records that the first `bytes` of the buffered input were freed.
+    pub(super) fn forget(&mut self, bytes: usize) {
+        self.ahead.iter_mut().for_each(|(offset, _)| *offset = offset.saturating_sub(bytes));
+    }
+
     /// Moves on to the command at the offset that `next` returns. No unsent command may be left before it.
     pub(super) fn advance(&mut self, next: impl FnOnce() -> usize) {
         if self.ahead.is_empty() {

@@ -18,7 +18,7 @@ const BACKLOG_BYTES_MAX: usize = 256 << 20;
 /// A client that reads nothing for this long is assumed to send its whole pipeline first.
 const READER_GRACE_PERIOD: Duration = Duration::from_millis(10);
 /// A client with the maximum backlog is closed if it reads nothing for this long.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The stall timeout while the buffers of the client's database are full.
 const STALL_TIMEOUT_UNDER_PRESSURE: Duration = Duration::from_secs(5);
 

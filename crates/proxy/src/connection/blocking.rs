@@ -25,11 +25,11 @@ use meridian_router::{BlockedReply, BlockedReplyFuture, Link, ShardCall, with_de
 use meridian_rt::clock::Instant;
 use tokio::sync::oneshot;
 
-use super::{Connection, SLOW_WORDS, note_denial, requests::Requests, socket::next_change};
+use super::{Connection, READ_BYTES, SLOW_WORDS, note_denial, requests::Requests, socket::next_change};
 use crate::{
-    DatabaseState,
+    BufferLease, DatabaseState,
     admission::audit,
-    clients::{ConnectedClient, Interruption, UnblockMode, UnblockRequest},
+    clients::{ClientFlags, ConnectedClient, Interruption, UnblockMode, UnblockRequest},
     cluster::sentinel::role,
     stats::held_keys::{HeldKey, HeldKeysGuard},
     tracking::keys_read,
@@ -48,6 +48,11 @@ const MARK_BYTES: usize = 25;
 /// A client whose input ends right behind a blocking command may have closed only its sending side, and gets a reply. If the
 /// command has waited for this long, the client may have given up instead, and must take no element that was added since.
 const HALF_CLOSE_TIME: Duration = Duration::from_millis(250);
+/// The copies of a blocked command that are charged: two in this process, and the waiter and its cached reply at the shard.
+const CHARGED_COPIES: usize = 4;
+/// The bytes that are charged for each key of a blocked command, besides its name.
+const KEY_BYTES: usize = 128;
+
 const INPUT_ENDED: ReplyError = ReplyError::new(
     "UNBLOCKED the client has closed its connection while the command waited, nothing was applied",
 );
@@ -65,13 +70,13 @@ pub(super) struct BlockingCall {
     slot_version: u64,
     head: Head,
     record: Vec<u8>,
-    /// The call, of which the first `name` words are the name.
-    words: Vec<Vec<u8>>,
-    name: usize,
+    /// The words of the command's name, as they were sent. The arguments are in `record`.
+    name: Vec<Vec<u8>>,
     /// The keys that the command may block on.
     keys: Vec<HeldKey>,
     /// The keys that the client may cache once it has the reply.
-    pub(super) reads: Vec<Bytes>,
+    reads: Vec<Bytes>,
+    _lease: BufferLease,
 }
 
 /// A waiter that a shard has registered.
@@ -119,20 +124,37 @@ enum WaitEnd {
 }
 
 impl BlockingCall {
+    /// `words` is the whole call, of which the first `name` are the name. `remembers`: the client may cache the keys.
+    ///
+    /// # Errors
+    /// Fails if the database's request buffers have no room for the command.
     pub(super) fn new(
+        db: &DatabaseState,
         link: Arc<Link>,
         slot_version: u64,
         head: Head,
         words: &[&[u8]],
         name: usize,
-    ) -> BlockingCall {
+        remembers: bool,
+    ) -> Result<BlockingCall, ReplyError> {
+        let positions = head.command.spec().key_positions(words).unwrap_or_default();
         let mut record = Vec::new();
         wire::encode(&mut record, head, words[name..].iter().copied());
-        let positions = head.command.spec().key_positions(words).unwrap_or_default();
-        let keys = positions.into_iter().map(|position| (head.db_index, words[position].to_vec())).collect();
-        let reads = keys_read(head.command, words);
-        let words = words.iter().map(|word| word.to_vec()).collect();
-        BlockingCall { link, slot_version, head, record, words, name, keys, reads }
+        let lease =
+            db.stats.pools.requests.reserve(CHARGED_COPIES * record.len() + KEY_BYTES * positions.len())?;
+        let keys =
+            positions.into_iter().map(|position| HeldKey::new(head.db_index, words[position])).collect();
+        let reads = if remembers { keys_read(head.command, words) } else { Vec::new() };
+        let name = words[..name].iter().map(|word| word.to_vec()).collect();
+        Ok(BlockingCall { link, slot_version, head, record, name, keys, reads, _lease: lease })
+    }
+
+    /// Calls `look` with the words of the whole call.
+    fn with_words<R>(&self, look: impl FnOnce(&[&[u8]]) -> R) -> R {
+        let record = wire::Records::new(&self.record).next().and_then(Result::ok);
+        let record = record.expect("the call has encoded its own record");
+        let args = record.args();
+        look(&self.name.iter().map(Vec::as_slice).chain(args.iter()).collect::<Vec<_>>())
     }
 }
 
@@ -187,6 +209,12 @@ impl Connection {
         let started = Instant::now();
         let mut waited = WaitOutcome::default();
         self.session.client().begin_waiting();
+        if blocking.record.len() > READ_BYTES {
+            // The input would be another copy of the command.
+            self.arrivals.forget(reader.position());
+            reader.forget();
+            self.charge_blocked_input(reader);
+        }
         let flight = self.session.begin_flight(blocking.reads.clone(), false);
         let reply = match self.refusal_behind_timeout() {
             None => self.wait_for(reader, &blocking, started, &mut waited).await,
@@ -210,13 +238,14 @@ impl Connection {
             self.db.stats.rejected(Some(command));
         } else {
             self.db.stats.executed(command, 1, took, u64::from(failed));
-            self.note_slow(command, took, blocking.words.iter().take(SLOW_WORDS).map(Vec::as_slice));
+            blocking
+                .with_words(|words| self.note_slow(command, took, words.iter().take(SLOW_WORDS).copied()));
         }
         if answered && !self.output.is_broken() {
             self.output.write(flight, |out| out.extend_from_slice(&reply));
         }
         waited.acknowledge();
-        true
+        !self.session.client().is_leaving()
     }
 
     /// Sends the command and waits for its reply. `None` if the connection closes without one.
@@ -232,6 +261,7 @@ impl Connection {
         loop {
             let reply = self.attempt(reader, blocking, record, waited.since.is_some()).await?;
             let Some(parked) = ParkedWaiter::read(&reply) else { return Some(reply) };
+            drop(reply);
             deadline = deadline.or(parked.timeout.map(|timeout| started + timeout));
             // The waiter is on the shard that executed the command, which may differ from the planned one after a
             // slot move.
@@ -342,25 +372,41 @@ impl Connection {
         Some(reply.unwrap_or_else(written))
     }
 
-    /// A blocked client's input is buffered up to the limit of a request, since a disconnect is not visible behind unread
-    /// input.
+    /// A blocked client's input is buffered up to the limit of a request or of the database's buffers, since a disconnect is
+    /// not visible behind unread input.
     pub(super) fn reads_while_blocked(&self, reader: &impl Requests) -> bool {
         (reader.buffered().bytes as u64) < self.settings.request_limit()
+            && !self.session.client().is_leaving()
+    }
+
+    /// Charges the input that waits behind a blocked command. If there is no room for it, the command is cancelled and the
+    /// connection is closed.
+    pub(super) fn charge_blocked_input(&mut self, reader: &impl Requests) {
+        let bytes = reader.buffered().bytes;
+        if self.charge_input(bytes) && bytes <= self.db.stats.pools.requests.bound() {
+            return;
+        }
+        self.db.stats.totals.query_limit_closed.fetch_add(1, Ordering::Relaxed);
+        tracing::info!(client = self.session.id(), "closed: too much input waits behind a blocked command");
+        self.session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
+        drop(self.session.client().unblock(UnblockMode::Kill));
     }
 
     /// Accounts for a read of `length` bytes.
     fn received_while_blocked(&mut self, reader: &impl Requests, length: usize) {
         let now = self.received(length);
         self.arrivals.read_ahead(reader.buffered().bytes - length, now);
+        self.charge_blocked_input(reader);
     }
 
     /// Rechecks the blocked command against the user's current rules.
     fn denial(&mut self, blocking: &BlockingCall) -> Option<Denial> {
         // If the user was deleted, the task that follows user changes closes the client.
         self.session.follow_users(&self.db.users);
-        let words: Vec<&[u8]> = blocking.words.iter().map(Vec::as_slice).collect();
+
         let command = Command::Engine(blocking.head.command);
-        self.session.account().rules.check(command, &words, blocking.name).err()
+        blocking
+            .with_words(|words| self.session.account().rules.check(command, words, blocking.name.len()).err())
     }
 
     /// Records the denial in the ACL log and returns the error reply.
@@ -368,8 +414,8 @@ impl Connection {
         let mut error = Vec::new();
         let command = Command::Engine(blocking.head.command);
         denial.error(&self.session.account().name, command.spec()).write(&mut error);
-        let words: Vec<&[u8]> = blocking.words.iter().map(Vec::as_slice).collect();
-        note_denial(&mut self.session, &self.db, denial, command, &words);
+
+        blocking.with_words(|words| note_denial(&mut self.session, &self.db, denial, command, words));
         error
     }
 

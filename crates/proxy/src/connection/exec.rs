@@ -14,8 +14,9 @@ use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 
 use super::{
-    CommandStep, Connection,
+    CommandStep, Connection, TimeSlice,
     batch_builder::{BatchBuilder, CommandContext},
+    output::NOTABLE_BYTES,
     requests::Requests,
     script_report,
 };
@@ -355,7 +356,20 @@ impl Connection {
         let mut out = Vec::new();
         ReplyWriter::new(&mut out, self.session.protocol()).array(prepared.queued.len());
         let mut open = true;
+        let mut lease = self.db.stats.pools.replies.lease();
+        let mut slice = TimeSlice::default();
         for queued in &prepared.queued {
+            lease.set(out.len());
+            // The shard has bounded its own replies.
+            let local = out.len().saturating_sub(executed.len());
+            if local > self.db.stats.pools.replies.bound() || local > NOTABLE_BYTES && lease.overflows() {
+                self.output.cut_off("the replies of a transaction exceed the client buffers of its database");
+                return Some((Vec::new(), false));
+            }
+            if slice.is_over() {
+                tokio::task::yield_now().await;
+                slice = TimeSlice::default();
+            }
             let start = out.len();
             let started = Instant::now();
             match (queued.denied, queued.command) {

@@ -234,11 +234,10 @@ fn execute(
             let head = Head { command, protocol: context.protocol, db_index: context.db_index };
             let link = Arc::clone(table.link(link));
             let version = table.version_on(context.database, link.shard());
-            let mut blocking = BlockingCall::new(link, version, head, words, name);
-            if !context.remembers {
-                blocking.reads.clear();
+            match BlockingCall::new(db, link, version, head, words, name, context.remembers) {
+                Ok(blocking) => CommandStep::Block(Box::new(blocking)),
+                Err(error) => refused(db, builder, context, command, &error),
             }
-            CommandStep::Block(Box::new(blocking))
         }
         Ok(Plan::Within { link, slots })
             if by_sha(command, builder.table(), context, link, words)

@@ -7,10 +7,10 @@ use std::{
     collections::VecDeque,
     io,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
@@ -18,7 +18,7 @@ use meridian_rt::{clock::Instant, net::tls::ClientWriter};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::batch::ReadBatch;
+use super::{backlog::STALL_TIMEOUT, batch::ReadBatch, inherited::InheritedReplies};
 use crate::{state::buffer_pool::BufferLease, stats::counters::DatabaseCounters, tracking::InFlightGuard};
 
 /// A buffer larger than this is freed once it is empty.
@@ -101,6 +101,8 @@ struct OutputState {
 #[derive(Debug)]
 enum OutputSink {
     Socket(ClientWriter),
+    /// A socket whose first unsent bytes belong to other databases. As a variant, it costs other connections nothing.
+    Inheriting(Box<(ClientWriter, InheritedReplies)>),
     /// Replies are buffered, up to `limit` bytes, until the caller takes them.
     Kept {
         replies: Vec<u8>,
@@ -119,11 +121,38 @@ impl Output {
         Output::along(OutputSink::Kept { replies: Vec::new(), limit }, stats)
     }
 
-    /// Charges the output to another database's statistics and buffers from now on.
-    pub(super) fn counts_for(&self, stats: &Arc<DatabaseCounters>) {
+    /// Charges further output to another database's statistics and buffers. Unsent bytes stay with their database.
+    pub(super) fn counts_for(self: &Arc<Self>, stats: &Arc<DatabaseCounters>) {
         let mut state = self.state.lock();
-        (state.stats, state.lease) = (Arc::clone(stats), stats.pools.replies.lease());
+        let unsent = state.buffer.len() - state.written;
+        let before = std::mem::replace(&mut state.stats, Arc::clone(stats));
+        state.lease = stats.pools.replies.lease();
+        state.way = match state.way.take() {
+            Some(OutputSink::Socket(writer)) if unsent > 0 => {
+                tokio::spawn(close_if_stalled(Arc::downgrade(self), state.taken));
+                Some(OutputSink::Inheriting(Box::new((writer, InheritedReplies::default()))))
+            }
+            way => way,
+        };
+        let fits = match &mut state.way {
+            Some(OutputSink::Inheriting(sink)) => sink.1.push(before, unsent - sink.1.bytes()),
+            _ => true,
+        };
         self.account(&mut state);
+        drop(state);
+        if !fits {
+            self.cut_off("it changes its database and does not read its replies");
+        }
+    }
+
+    /// Closes a client that exceeds a limit of its output.
+    #[cold]
+    pub(super) fn cut_off(&self, reason: &'static str) {
+        if !self.is_broken() {
+            self.state.lock().stats.totals.output_limit_closed.fetch_add(1, Ordering::Relaxed);
+            tracing::info!(reason, "closed");
+            self.give_up();
+        }
     }
 
     fn along(way: OutputSink, stats: Arc<DatabaseCounters>) -> Arc<Output> {
@@ -297,6 +326,12 @@ impl Output {
         if state.way.is_none() {
             return 0;
         }
+        // No backpressure holds messages back, so one client alone could exceed any bound.
+        if state.lease.bytes() / 2 > state.stats.pools.replies.bound() {
+            drop(state);
+            self.cut_off("its unread messages exceed the client buffers of its database");
+            return 0;
+        }
         let held = match &mut state.held {
             Some(held) => {
                 held.extend_from_slice(message);
@@ -389,10 +424,15 @@ impl Output {
     /// Updates the buffer accounting, and closes the client if its database's buffers overflow. Returns the number of
     /// unsent bytes.
     fn account(&self, state: &mut OutputState) -> usize {
-        let kept = if let Some(OutputSink::Kept { replies, .. }) = &state.way { replies.len() } else { 0 };
+        let unsent = state.buffer.len() - state.written;
+        let own = match &state.way {
+            Some(OutputSink::Kept { replies, .. }) => unsent + replies.len(),
+            Some(OutputSink::Inheriting(sink)) => unsent - sink.1.bytes(),
+            Some(OutputSink::Socket(_)) | None => unsent,
+        };
         let held = state.held.as_ref().map_or(0, Vec::len) + state.behind_scripts.len();
         let before = state.lease.bytes();
-        let bytes = state.buffer.len() - state.written + kept + held;
+        let bytes = own + held;
         state.lease.set(bytes);
         if bytes > before.max(NOTABLE_BYTES) && state.way.is_some() && state.lease.overflows() {
             state.stats.totals.output_limit_closed.fetch_add(1, Ordering::Relaxed);
@@ -456,6 +496,7 @@ impl Output {
     pub(crate) async fn shutdown(&self) {
         let closed = std::future::poll_fn(|cx| match &mut self.state.lock().way {
             Some(OutputSink::Socket(writer)) => writer.poll_shutdown(cx),
+            Some(OutputSink::Inheriting(sink)) => sink.0.poll_shutdown(cx),
             Some(OutputSink::Kept { .. }) | None => Poll::Ready(Ok(())),
         })
         .await;
@@ -470,7 +511,46 @@ impl Output {
     }
 }
 
+/// Closes a connection that stops reading the replies of a database that it has left. That database no longer lists the
+/// client, so its users could not free their buffers. `taken` is [`Output::taken`] at the start.
+async fn close_if_stalled(output: Weak<Output>, mut taken: u64) {
+    loop {
+        tokio::time::sleep(STALL_TIMEOUT).await;
+        let Some(output) = output.upgrade() else { return };
+        if !matches!(output.state.lock().way, Some(OutputSink::Inheriting(_))) {
+            return;
+        }
+        if std::mem::replace(&mut taken, output.taken()) == taken {
+            return output.cut_off("it does not read the replies of a database that it has left");
+        }
+    }
+}
+
 impl OutputState {
+    /// Writes some of the bytes that belong to earlier databases.
+    #[cold]
+    fn poll_write_inherited(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(OutputSink::Inheriting(sink)) = &mut self.way else { return Poll::Ready(Ok(())) };
+        let (writer, inherited) = &mut **sink;
+        let Poll::Ready(count) = writer.poll_write(cx, &self.buffer[self.written..][..inherited.bytes()])?
+        else {
+            self.drop_written();
+            return Poll::Pending;
+        };
+        if count == 0 {
+            return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+        }
+        inherited.written(count);
+        self.written += count;
+        self.taken += count as u64;
+        self.last_taken.note();
+        self.way = match self.way.take() {
+            Some(OutputSink::Inheriting(sink)) if sink.1.bytes() == 0 => Some(OutputSink::Socket(sink.0)),
+            way => way,
+        };
+        Poll::Ready(Ok(()))
+    }
+
     /// Writes the unsent bytes. After an error they are discarded, since they can no longer be delivered.
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = self.poll_write_all(cx);
@@ -486,6 +566,10 @@ impl OutputState {
         while self.written < self.buffer.len() {
             let writer = match &mut self.way {
                 Some(OutputSink::Socket(writer)) => writer,
+                Some(OutputSink::Inheriting(_)) => {
+                    ready!(self.poll_write_inherited(cx))?;
+                    continue;
+                }
                 Some(OutputSink::Kept { replies, limit }) => {
                     if replies.len() + self.buffer.len()
                         > (*limit).min(self.stats.pools.replies.bound().saturating_mul(2))

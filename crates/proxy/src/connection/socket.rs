@@ -41,7 +41,6 @@ use crate::{
     },
     commands,
     session::Session,
-    state::buffer_pool::BufferLease,
     without_proxy_header,
 };
 
@@ -153,7 +152,7 @@ pub(crate) async fn run(
         input: Vec::new(),
         is_before_first_command: true,
         before: None,
-        lease: None,
+
         leaders,
         unsubscribe_at: None,
         drain: Box::pin(connection.db.process.drain.clone().cancelled_owned()),
@@ -177,8 +176,7 @@ struct SocketInput {
     is_before_first_command: bool,
     /// The parser state saved by `mark`.
     before: Option<Box<RequestParser>>,
-    /// Counts a large request against the buffers of the database while it arrives.
-    lease: Option<BufferLease>,
+
     leaders: watch::Receiver<()>,
     /// The deadline of [`departure::defers_unsubscribe`].
     unsubscribe_at: Option<Instant>,
@@ -253,8 +251,13 @@ impl Requests for SocketInput {
     fn forget(&mut self) {
         let consumed = self.parser.take_consumed();
         self.input.drain(..consumed);
-        if self.input.is_empty() && self.input.capacity() > IDLE_BUFFER_BYTES {
-            self.input = Vec::new();
+        if self.input.capacity() > IDLE_BUFFER_BYTES {
+            if self.input.is_empty() {
+                self.input = Vec::new();
+            } else if consumed > 4 * READ_BYTES.max(self.input.len()) {
+                // Only the length is charged, so one more byte must not keep the buffer of a large request.
+                self.input.shrink_to(READ_BYTES);
+            }
         }
     }
 
@@ -285,14 +288,9 @@ impl Connection {
     }
 
     /// Whether an incomplete command already exceeds the request size limit or the database's request buffers.
-    fn exceeds_request_limit(&self, socket: &mut SocketInput) -> bool {
-        let mut exceeded = socket.input.len() as u64 > self.settings.request_limit();
-        if socket.input.len() > READ_BYTES {
-            let lease = socket.lease.get_or_insert_with(|| self.db.stats.pools.requests.lease());
-            exceeded |= lease.arrived(socket.input.len()).is_err();
-        } else {
-            socket.lease = None;
-        }
+    fn exceeds_request_limit(&mut self, socket: &SocketInput) -> bool {
+        let exceeded = !self.charge_input(socket.input.len())
+            || socket.input.len() as u64 > self.settings.request_limit();
         if exceeded {
             self.db.stats.totals.query_limit_closed.fetch_add(1, Ordering::Relaxed);
             tracing::info!(client = self.session.id(), "closed: the client exceeded the query buffer limit");

@@ -37,8 +37,9 @@ pub(crate) struct ClientSubscriptions {
 }
 
 /// The bytes charged to the buffer pool for a subscribed name. Includes the copy that the nodes keep.
-fn weight(name: &[u8]) -> usize {
-    2 * name.len() + 512
+fn weight(space: ChannelSpace, name: &[u8]) -> usize {
+    // A pattern may have nodes of its own in the index.
+    2 * name.len() + if space == ChannelSpace::Patterns { 2048 } else { 512 }
 }
 
 fn place(space: ChannelSpace) -> usize {
@@ -77,8 +78,8 @@ impl ClientSubscriptions {
     ///
     /// # Errors
     /// Fails if the database's request buffers are full.
-    pub(crate) fn reserve(&mut self, names: &Args<'_>) -> Result<(), ReplyError> {
-        self.lease.grow(names.iter().map(weight).sum())
+    pub(crate) fn reserve(&mut self, space: ChannelSpace, names: &Args<'_>) -> Result<(), ReplyError> {
+        self.lease.grow(names.iter().map(|name| weight(space, name)).sum())
     }
 
     /// Adds a name and returns whether it is new. Messages are delivered only once it is also in the database's
@@ -89,7 +90,7 @@ impl ClientSubscriptions {
             self.want(space, name, true);
             self.show();
         } else {
-            self.lease.set(self.lease.bytes() - weight(name));
+            self.lease.set(self.lease.bytes() - weight(space, name));
         }
         new
     }
@@ -131,7 +132,7 @@ impl ClientSubscriptions {
             if !has_events {
                 self.masters = None;
             }
-            self.lease.set(self.lease.bytes() - weight(name));
+            self.lease.set(self.lease.bytes() - weight(space, name));
             self.pubsub.table.remove(space, name, self.subscriber.client.id);
             self.want(space, name, false);
             self.show();

@@ -18,6 +18,7 @@ use crate::{
     cluster::departure,
     follower_read::{access_samples::AccessSamples, session_token::TokenScope},
     pubsub::PubSub,
+    replicas::SnapshotPlaces,
     script_sync::ScriptPresence,
     stats::{
         counters::DatabaseCounters, diagnostics::Diagnostics, gathering::PeerStats, held_keys::HeldKeys,
@@ -59,6 +60,7 @@ pub struct DatabaseState {
     pub(crate) blocking_keys_on_none: Arc<HeldKeys>,
     /// Which shards know which scripts.
     pub(crate) known_scripts: ScriptPresence,
+    pub(crate) snapshots: SnapshotPlaces,
     pub(crate) cluster: Arc<dyn ClusterView>,
 }
 
@@ -142,17 +144,18 @@ impl DatabaseState {
             ),
             clients,
             remote_clients,
-            stats,
             peer_stats: PeerStats::default(),
             pubsub: Arc::new(pubsub),
             users,
-            diagnostics: Diagnostics::default(),
+            diagnostics: Diagnostics::new(&stats.pools.logs),
             pause: ClientPause::default(),
-            acl_log: AclLog::default(),
+            acl_log: AclLog::new(&stats.pools.logs),
             watched_keys: Arc::default(),
             blocking_keys: Arc::default(),
             blocking_keys_on_none: Arc::default(),
-            known_scripts: ScriptPresence::default(),
+            known_scripts: ScriptPresence::new(stats.pools.caches.lease()),
+            snapshots: SnapshotPlaces::default(),
+            stats,
             cluster,
             process,
         }
@@ -186,7 +189,7 @@ impl DatabaseState {
         let load = self.process.router.served().load(self.id);
         self.limiter.set(&database.limits, load.as_ref(), self.clients.count() as u64);
         if !self.is_first() {
-            self.stats.pools.bound_by(database.limits.memory_bytes);
+            self.stats.pools.bound_by(database.limits.memory_bytes, database.limits.request_bytes);
         }
     }
 

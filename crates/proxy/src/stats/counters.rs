@@ -24,7 +24,7 @@ use crate::{
 
 /// Maximum number of error codes counted separately. Further codes count only towards the total.
 const ERROR_CODES_MAX: usize = 128;
-/// A longer code, which only a script can produce, counts only towards the total too.
+/// A longer or unprintable code, which only a script can produce, counts only towards the total too.
 const ERROR_CODE_BYTES_MAX: usize = 128;
 /// The codes that alerts depend on. They are always counted, even if scripts have used up the limit with their own
 /// codes.
@@ -244,7 +244,9 @@ impl DatabaseCounters {
         let mut errors = self.errors.lock();
         if let Some(known) = errors.get_mut(code) {
             *known += count;
-        } else if (errors.len() < ERROR_CODES_MAX && (1..=ERROR_CODE_BYTES_MAX).contains(&code.len()))
+        } else if (errors.len() < ERROR_CODES_MAX
+            && (1..=ERROR_CODE_BYTES_MAX).contains(&code.len())
+            && !code.contains(char::is_control))
             || ALERTED_CODES.contains(&code)
         {
             errors.insert(code.to_owned(), count);
@@ -466,6 +468,7 @@ mod tests {
         stats.reset(LeaderCounters::default());
         assert!(stats.errors().is_empty());
         stats.failed(&"E".repeat(ERROR_CODE_BYTES_MAX + 1), 1);
+        stats.failed("\x1b[2J", 1);
         assert!(stats.errors().is_empty());
     }
 

@@ -1,14 +1,14 @@
 //! Feeds the slow log and the latency monitor, and redacts secret arguments for `SLOWLOG` and `MONITOR`.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use meridian_command::{Command, Flags, ProxyCommand, ReplyError};
 
 use super::{latency::LatencyMonitor, monitor::Monitors, slow_log::SlowLog};
-use crate::{DatabaseState, ProcessSettings, clients::ConnectedClient};
+use crate::{DatabaseState, ProcessSettings, clients::ConnectedClient, state::buffer_pool::BufferPool};
 
 /// The slow log, the latency monitor and the `MONITOR` clients of one database.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Diagnostics {
     pub(crate) slow_log: SlowLog,
     pub(crate) latency: LatencyMonitor,
@@ -23,6 +23,15 @@ pub(crate) fn note_refused(db: &DatabaseState, command: Command, error: &ReplyEr
 }
 
 impl Diagnostics {
+    /// Creates empty logs that are charged to `pool`.
+    pub(crate) fn new(pool: &Arc<BufferPool>) -> Diagnostics {
+        Diagnostics {
+            slow_log: SlowLog::new(pool),
+            latency: LatencyMonitor::default(),
+            monitors: Monitors::default(),
+        }
+    }
+
     /// Whether a command of this duration goes into the slow log or the latency monitor, so that its arguments are
     /// needed.
     pub(crate) fn is_slow(settings: &ProcessSettings, took: Duration) -> bool {
@@ -57,6 +66,8 @@ impl Diagnostics {
 
 /// Index of the first optional argument of MIGRATE.
 const MIGRATE_OPTIONS: usize = 6;
+/// Later arguments of MIGRATE are hidden without a search through the earlier ones.
+const MIGRATE_SHOWN_MAX: usize = 64;
 
 /// Which arguments of a command are secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +113,7 @@ impl Redaction {
             Redaction::All => at > 0,
             Redaction::AfterSubcommand => at > 1,
             Redaction::AfterAuth => at > 1 && (is(1, b"auth") || is(2, b"auth")),
+            Redaction::OfMigrate if at > MIGRATE_SHOWN_MAX => true,
             Redaction::OfMigrate => {
                 let options = before.get(MIGRATE_OPTIONS..).unwrap_or_default();
                 let has_keys = options.iter().any(|word| word.eq_ignore_ascii_case(b"keys"));

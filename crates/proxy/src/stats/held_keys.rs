@@ -1,11 +1,24 @@
 //! Counts the distinct keys that clients watch or are blocked on, for `INFO`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 
-/// The index of a logical database, and a key in it.
-pub(crate) type HeldKey = (u8, Vec<u8>);
+/// The hash of a key and its logical database. A collision only lowers a statistic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct HeldKey(u64);
+
+impl HeldKey {
+    pub(crate) fn new(db_index: u8, key: &[u8]) -> HeldKey {
+        let mut hasher = DefaultHasher::new();
+        (db_index, key).hash(&mut hasher);
+        HeldKey(hasher.finish())
+    }
+}
 
 /// Keys, each with the number of clients that hold it.
 #[derive(Debug, Default)]
@@ -25,7 +38,7 @@ impl HeldKeys {
         keys.dedup();
         let mut all = self.0.lock();
         for key in &keys {
-            *all.entry(key.clone()).or_default() += 1;
+            *all.entry(*key).or_default() += 1;
         }
         drop(all);
         HeldKeysGuard { keys, held: Arc::clone(self) }
@@ -65,9 +78,9 @@ mod tests {
     #[test]
     fn a_key_counts_once_until_its_last_holder_is_dropped() {
         let keys = Arc::new(HeldKeys::default());
-        let key = |name: &str| (0, name.as_bytes().to_vec());
+        let key = |name: &str| HeldKey::new(0, name.as_bytes());
         let first = keys.hold(vec![key("a"), key("a"), key("b")]);
-        let second = keys.hold(vec![key("b"), (1, b"b".to_vec())]);
+        let second = keys.hold(vec![key("b"), HeldKey::new(1, b"b")]);
         assert_eq!((first.len(), second.len(), keys.len()), (2, 2, 3));
         drop(first);
         assert_eq!(keys.len(), 2);

@@ -11,7 +11,7 @@ use std::{
 use meridian_topology::ClusterMap;
 
 use crate::{
-    DatabaseState, FollowerReadStats, LATENCY_LIMITS, ProcessState, clients::ClientFlags,
+    DatabaseState, FollowerReadStats, LATENCY_LIMITS, PoolUsage, ProcessState, clients::ClientFlags,
     commands::ProcessStats, stats::counters::ALERTED_CODES,
 };
 
@@ -24,6 +24,8 @@ pub struct DatabaseMetrics {
     pub clients: u64,
     /// Connections that are currently blocked, waiting for a key or a message.
     pub blocked_clients: u64,
+    /// The memory that the process keeps for the database's clients.
+    pub pools: Vec<PoolUsage>,
     /// Connections that were accepted.
     pub connections: u64,
     /// Connections that were refused.
@@ -127,6 +129,7 @@ impl DatabaseState {
                 .iter()
                 .filter(|client| client.flags().contains(ClientFlags::BLOCKED))
                 .count() as u64,
+            pools: self.stats.pools.usage(),
             connections: load(&totals.connections),
             rejected_connections: load(&totals.rejected_connections),
             input_bytes: load(&totals.input_bytes),

@@ -23,7 +23,7 @@ pub(crate) struct Monitors {
     /// The length of `outputs`, readable without its lock.
     count: Arc<AtomicUsize>,
     /// Formatted lines for commands called by scripts, not yet sent.
-    of_scripts: Mutex<Vec<String>>,
+    of_scripts: Mutex<String>,
 }
 
 /// Keeps a connection registered as a monitor until it is dropped.
@@ -38,7 +38,7 @@ impl Monitors {
     pub(crate) fn add(&self, client: u64, output: &Arc<Output>) -> MonitorGuard {
         if !self.any() {
             // Scripts that were in flight when the last monitor left may have queued lines.
-            self.of_scripts.lock().clear();
+            *self.of_scripts.lock() = String::new();
         }
         let mut outputs = self.outputs.write();
         outputs.insert(client, Arc::clone(output));
@@ -66,7 +66,9 @@ impl Monitors {
     /// Queues a command that a script has called. The caller holds an output lock, and sending would lock the
     /// monitors' outputs, so [`Monitors::show_scripts`] sends it later.
     pub(crate) fn record_script_call(&self, db_index: u8, command: Command, words: &[&[u8]]) {
-        self.of_scripts.lock().push(line(&"lua", db_index, command, words));
+        if self.any() {
+            self.of_scripts.lock().push_str(&line(&"lua", db_index, command, words));
+        }
     }
 
     /// Sends the queued script calls to all monitors. The caller must not hold an output lock.
@@ -78,11 +80,8 @@ impl Monitors {
         if lines.is_empty() {
             return;
         }
-        let outputs = self.outputs.read();
-        for line in lines {
-            outputs.values().for_each(|output| {
-                output.send_message(line.as_bytes());
-            });
+        for output in self.outputs.read().values() {
+            output.send_message(lines.as_bytes());
         }
     }
 }

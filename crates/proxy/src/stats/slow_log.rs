@@ -1,12 +1,15 @@
 //! Keeps the slow commands of this process's clients, for `SLOWLOG`.
 
-use std::collections::VecDeque;
+use std::sync::Arc;
 
 use meridian_rt::clock::wall_micros;
 use parking_lot::Mutex;
 
 use super::diagnostics::Redaction;
-use crate::clients::ConnectedClient;
+use crate::{
+    clients::ConnectedClient,
+    state::{bounded_log::BoundedLog, buffer_pool::BufferPool},
+};
 
 /// Maximum number of arguments kept per entry, and of bytes per argument.
 const WORDS_MAX: usize = 32;
@@ -25,18 +28,23 @@ pub(crate) struct SlowLogEntry {
 }
 
 /// The most recent slow commands, newest first.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct SlowLog {
     entries: Mutex<SlowLogEntries>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct SlowLogEntries {
     next: u64,
-    entries: VecDeque<SlowLogEntry>,
+    entries: BoundedLog<SlowLogEntry>,
 }
 
 impl SlowLog {
+    /// Creates an empty log that is charged to `pool`.
+    pub(crate) fn new(pool: &Arc<BufferPool>) -> SlowLog {
+        SlowLog { entries: Mutex::new(SlowLogEntries { next: 0, entries: BoundedLog::new(pool) }) }
+    }
+
     pub(crate) fn add<'a>(
         &self,
         client: &ConnectedClient,
@@ -49,15 +57,12 @@ impl SlowLog {
         let mut log = self.entries.lock();
         let id = log.next;
         log.next += 1;
-        log.entries.push_front(SlowLogEntry {
-            id,
-            at: wall_micros() / 1_000_000,
-            micros,
-            words,
-            address: client.address.to_string(),
-            name: client.name(),
-        });
-        log.entries.truncate(usize::try_from(length).unwrap_or(usize::MAX));
+        let (address, name) = (client.address.to_string(), client.name());
+        let bytes = words.iter().map(|word| word.len() + size_of::<Vec<u8>>()).sum::<usize>()
+            + address.len()
+            + name.len();
+        let entry = SlowLogEntry { id, at: wall_micros() / 1_000_000, micros, words, address, name };
+        log.entries.push(entry, bytes, usize::try_from(length).unwrap_or(usize::MAX));
     }
 
     /// Up to `count` entries, newest first.
@@ -72,7 +77,7 @@ impl SlowLog {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.entries.lock().entries.len()
+        self.entries.lock().entries.iter().len()
     }
 
     pub(crate) fn clear(&self) {

@@ -8,6 +8,9 @@ use meridian_command::ReplyWriter;
 
 use super::{TrackedClient, Tracking, message};
 
+/// Deferred invalidations beyond this many bytes are replaced by an invalidation of everything.
+const DEFERRED_BYTES_MAX: usize = 1 << 20;
+
 /// The cached keys that a client must discard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Invalidation {
@@ -36,11 +39,19 @@ pub(super) struct InFlightReads {
     scripts: bool,
     /// The invalidations to send after the replies.
     after: Vec<Invalidation>,
+    /// The memory of all invalidations that were deferred, in bytes.
+    deferred_bytes: usize,
 }
 
 impl InFlightReads {
     pub(super) fn new(number: u64, reads: Vec<Bytes>, scripts: bool) -> InFlightReads {
-        InFlightReads { number, reads: reads.into_iter().collect(), scripts, after: Vec::new() }
+        InFlightReads {
+            number,
+            reads: reads.into_iter().collect(),
+            scripts,
+            after: Vec::new(),
+            deferred_bytes: 0,
+        }
     }
 
     pub(super) fn is_reading(&self, key: &Bytes) -> bool {
@@ -67,7 +78,16 @@ impl InFlightReads {
     }
 
     pub(super) fn invalidate_after(&mut self, invalid: Invalidation) {
-        if self.after.last() != Some(&invalid) {
+        if self.deferred_bytes > DEFERRED_BYTES_MAX || self.after.last() == Some(&invalid) {
+            return;
+        }
+        self.deferred_bytes += size_of::<Invalidation>();
+        if let Invalidation::Keys(keys) = &invalid {
+            self.deferred_bytes += keys.iter().map(|key| key.len() + size_of::<Bytes>()).sum::<usize>();
+        }
+        if self.deferred_bytes > DEFERRED_BYTES_MAX {
+            self.after = vec![Invalidation::All];
+        } else {
             self.after.push(invalid);
         }
     }
@@ -149,6 +169,15 @@ mod tests {
         assert_eq!(flight.part_of(&invalid), None);
         assert!(flight.add_reads(&keys(&["a"])));
         assert_eq!(flight.part_of(&invalid), Some(invalid));
+    }
+
+    #[test]
+    fn a_long_wait_defers_a_bounded_amount() {
+        let mut flight = InFlightReads::new(1, Vec::new(), false);
+        for name in ["a", "b"].into_iter().cycle().take(100_000) {
+            flight.invalidate_after(Invalidation::Keys(keys(&[name])));
+        }
+        assert_eq!(flight.into_deferred_invalidations(), [Invalidation::All]);
     }
 
     #[test]

@@ -6,16 +6,23 @@ use bytes::Bytes;
 use meridian_rt::random;
 use smallvec::SmallVec;
 
-/// The ids of the clients that have read a key; usually one.
+use crate::BufferLease;
+
+/// The bytes that are charged for a key besides its name, and for each of its readers.
+const KEY_BYTES: usize = 192;
+const READER_BYTES: usize = 16;
+
+/// The ids of the clients that have read a key, in ascending order; usually one.
 pub(super) type KeyReaders = SmallVec<[u64; 2]>;
 
 /// The tracking table. As in Redis, it does not distinguish logical databases.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct TrackedKeys {
     readers: HashMap<Bytes, TrackedKey>,
     /// All keys, for picking a random one to evict.
     eviction_candidates: Vec<Bytes>,
     items: usize,
+    lease: BufferLease,
 }
 
 #[derive(Debug)]
@@ -26,6 +33,10 @@ struct TrackedKey {
 }
 
 impl TrackedKeys {
+    pub(super) fn new(lease: BufferLease) -> TrackedKeys {
+        TrackedKeys { readers: HashMap::new(), eviction_candidates: Vec::new(), items: 0, lease }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.eviction_candidates.len()
     }
@@ -37,16 +48,20 @@ impl TrackedKeys {
 
     pub(super) fn add(&mut self, key: &Bytes, client: u64) {
         if let Some(entry) = self.readers.get_mut(key) {
-            if !entry.clients.contains(&client) {
-                entry.clients.push(client);
+            if let Err(at) = entry.clients.binary_search(&client) {
+                entry.clients.insert(at, client);
+                self.lease.set(self.lease.bytes() + READER_BYTES);
                 self.items += 1;
             }
             return;
         }
         let entry =
             TrackedKey { clients: SmallVec::from_slice(&[client]), at: self.eviction_candidates.len() };
+        // A key that a shard has reported shares its buffer with the whole report.
+        let key = Bytes::copy_from_slice(key);
+        self.lease.set(self.lease.bytes() + key.len() + KEY_BYTES + READER_BYTES);
         self.readers.insert(key.clone(), entry);
-        self.eviction_candidates.push(key.clone());
+        self.eviction_candidates.push(key);
         self.items += 1;
     }
 
@@ -60,13 +75,14 @@ impl TrackedKeys {
             entry.at = at;
         }
         self.items -= clients.len();
+        self.lease.set(self.lease.bytes() - key.len() - KEY_BYTES - clients.len() * READER_BYTES);
         Some(clients)
     }
 
-    /// Removes a random key if there are more than `most`, and returns it with its readers.
+    /// Removes a random key if there are more than `most` or their pool is full, and returns it with its readers.
     pub(super) fn evict(&mut self, most: u64) -> Option<(Bytes, KeyReaders)> {
         let count = self.len() as u64;
-        if count <= most {
+        if count == 0 || count <= most && !self.lease.is_over_bound() {
             return None;
         }
         let at = usize::try_from(random::next_u64() % count).ok()?;
@@ -76,17 +92,30 @@ impl TrackedKeys {
     }
 
     pub(super) fn clear(&mut self) {
-        *self = TrackedKeys::default();
+        (self.readers, self.eviction_candidates, self.items) = Default::default();
+        self.lease.set(0);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::buffer_pool::BufferPools;
+
+    #[test]
+    fn long_keys_are_evicted_at_the_bound_of_their_pool() {
+        let pools = BufferPools::default();
+        pools.bound_by(1, 0);
+        let mut keys = TrackedKeys::new(pools.caches.lease());
+        (0..3).for_each(|name| keys.add(&vec![name; pools.caches.bound() / 3].into(), 1));
+        assert!(keys.evict(1000).is_some() && keys.evict(1000).is_none());
+        while keys.evict(0).is_some() {}
+        assert_eq!(keys.lease.bytes(), 0);
+    }
 
     #[test]
     fn keys_leave_whole_and_the_others_can_still_be_drawn() {
-        let mut keys = TrackedKeys::default();
+        let mut keys = TrackedKeys::new(BufferPools::default().caches.lease());
         for name in 0..20_u8 {
             let key = Bytes::from(vec![name]);
             keys.add(&key, 1);

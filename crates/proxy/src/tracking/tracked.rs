@@ -1,7 +1,7 @@
 //! Holds the tracking state of one client: its mode, prefixes and in-flight batches.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     mem,
     sync::{
         Arc,
@@ -20,6 +20,7 @@ use super::{
     redirected::Outbox,
 };
 use crate::{
+    BufferLease,
     clients::{ClientFlags, ConnectedClient},
     connection::Output,
 };
@@ -48,7 +49,7 @@ pub(crate) struct TrackedClient {
     client: Arc<ConnectedClient>,
     output: Arc<Output>,
     mode: AtomicU32,
-    prefixes: Mutex<BTreeSet<Bytes>>,
+    prefixes: Mutex<BTreeMap<Bytes, BufferLease>>,
     /// The in-flight batches, oldest first.
     flights: Mutex<InFlightQueue>,
     /// The client has read nothing since its whole cache was last invalidated.
@@ -115,14 +116,14 @@ impl TrackedClient {
     }
 
     /// Turns tracking off and returns the prefixes that the client had.
-    pub(super) fn clear(&self) -> BTreeSet<Bytes> {
+    pub(super) fn clear(&self) -> impl Iterator<Item = Bytes> + use<> {
         self.mode.store(0, Ordering::Release);
         self.client.set_redirect(-1);
         for what in [ClientFlags::TRACKING, ClientFlags::BROKEN_REDIRECT, ClientFlags::BCAST] {
             self.client.set(what, false);
         }
         self.chosen.notify_one();
-        mem::take(&mut *self.prefixes.lock())
+        mem::take(&mut *self.prefixes.lock()).into_keys()
     }
 
     /// Sets or clears the CLIENT CACHING flag.
@@ -143,12 +144,12 @@ impl TrackedClient {
             && !(caching && mode.contains(TrackingMode::OPTOUT))
     }
 
-    pub(super) fn add_prefix(&self, prefix: Bytes) {
-        self.prefixes.lock().insert(prefix);
+    pub(super) fn add_prefix(&self, prefix: Bytes, lease: BufferLease) {
+        self.prefixes.lock().insert(prefix, lease);
     }
 
     pub(crate) fn prefixes(&self) -> Vec<Bytes> {
-        self.prefixes.lock().iter().cloned().collect()
+        self.prefixes.lock().keys().cloned().collect()
     }
 
     /// Sets the `clean` flag and returns its previous value. A `BCAST` client never counts as clean, because other

@@ -68,6 +68,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Peer<S> {
         self.value(line).await.as_str().expect("a text").to_owned()
     }
 
+    /// Frees the unused part of the input buffer.
+    pub(crate) fn shrink(&mut self) {
+        self.buffer.shrink_to_fit();
+    }
+
     /// The bytes that were read along with the last reply and follow it.
     pub(crate) fn arrived(&self) -> &[u8] {
         &self.buffer

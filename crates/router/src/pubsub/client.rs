@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tonic::Streaming;
 
-use super::{ChannelSpace, Deliver, Hub, InFlightPublish, Message, QueryHandler, RECEIPT_TIMEOUT};
+use super::{ChannelSpace, Deliver, Hub, InFlightPublish, Message, QueryHandler, RECEIPT_TIMEOUT, Receivers};
 use crate::{Router, limits::MESSAGE_BYTES};
 
 /// The longest time that a subscriber waits for the nodes to confirm its subscription.
@@ -254,14 +254,21 @@ impl HubClient {
             let Some(space) = ChannelSpace::of_wire(message.space()) else { continue };
             let database = DatabaseId(message.database);
             let count = if message.census {
-                self.here.census(database, space, &message.channel)
+                Receivers::Counted(self.here.census(database, space, &message.channel))
             } else {
                 let channel = message.channel;
                 let payload = message.payload;
                 self.here.deliver(&Message { database, space, channel, payload }, 0)
             };
-            if message.ticket > 0 {
-                receipts.push(Receipt { ticket: message.ticket, count, answer: Bytes::new() });
+            let ticket = message.ticket;
+            let receipt = move |count| Receipt { ticket, count, answer: Bytes::new() };
+            match count {
+                _ if ticket == 0 => {}
+                Receivers::Counted(count) => receipts.push(receipt(count)),
+                queued @ Receivers::Queued(_) => {
+                    let sender = sender.clone();
+                    tokio::spawn(async move { send_receipts(&sender, vec![receipt(queued.count().await)]) });
+                }
             }
         }
         send_receipts(sender, receipts);

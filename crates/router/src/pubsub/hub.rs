@@ -18,11 +18,19 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{ChannelSpace, Deliver, InFlightQuery, Message, QueryHandler, RECEIPT_TIMEOUT};
+use super::{
+    ChannelSpace, Deliver, InFlightQuery, Message, PatternIndex, QueryHandler, RECEIPT_TIMEOUT, Receivers,
+    spend,
+};
 
-/// A process with more than this many bytes of unsent messages is disconnected, so that a slow consumer cannot exhaust
-/// this process's memory.
+/// The most bytes of one database's unsent messages for one process. Beyond it, a tenant's messages are discarded, so that
+/// other databases keep the stream. For the default database, which also carries the queries, the process is disconnected.
 const WAITING_BYTES_MAX: usize = 64 << 20;
+/// The memory of an unsent message besides its channel and payload, in bytes.
+const MESSAGE_OVERHEAD_BYTES: usize = 128;
+/// The steps for matching one message. All databases share the hub's lock, so harder cases are left to the subscribers'
+/// processes.
+const MATCH_STEPS: u64 = 512;
 /// The id of this process among the hub's clients. It has no outlet.
 const LOCAL_CLIENT: u64 = 0;
 
@@ -54,7 +62,9 @@ struct HubClients {
 #[derive(Debug, Default)]
 struct ChannelIndex {
     channels: HashMap<Bytes, BTreeSet<u64>>,
-    patterns: BTreeMap<Bytes, BTreeSet<u64>>,
+    patterns: PatternIndex<BTreeSet<u64>>,
+    /// The number of patterns of each process that has any.
+    pattern_counts: BTreeMap<u64, usize>,
     shard_channels: HashMap<Bytes, BTreeSet<u64>>,
 }
 
@@ -62,7 +72,8 @@ struct ChannelIndex {
 #[derive(Debug)]
 struct ClientOutlet {
     sender: mpsc::UnboundedSender<Messages>,
-    waiting_bytes: AtomicUsize,
+    /// By the number of the database.
+    waiting_bytes: Mutex<BTreeMap<u32, usize>>,
     receipts: Mutex<BTreeMap<u64, oneshot::Sender<Receipt>>>,
     /// The process has missed a receipt deadline and has sent nothing since.
     silent: AtomicBool,
@@ -75,13 +86,34 @@ struct CountQuery {
     answer: oneshot::Receiver<Receipt>,
 }
 
+fn size(message: &WireMessage) -> usize {
+    message.channel.len() + message.payload.len() + MESSAGE_OVERHEAD_BYTES
+}
+
 impl ClientOutlet {
+    /// Whether a tenant's messages for the process are discarded for now.
+    fn discards(&self, database: DatabaseId) -> bool {
+        database != DatabaseId::DEFAULT
+            && self.waiting_bytes.lock().get(&database.0).is_some_and(|bytes| *bytes > WAITING_BYTES_MAX)
+    }
+
+    /// Records that messages have left the queue.
+    fn sent(&self, messages: &[WireMessage]) {
+        let mut waiting = self.waiting_bytes.lock();
+        for message in messages {
+            waiting.entry(message.database).and_modify(|bytes| *bytes -= size(message));
+        }
+        waiting.retain(|_, bytes| *bytes > 0);
+    }
+
     /// Queues a message. Returns `false` if the process is disconnected or too slow.
     fn send(&self, message: WireMessage) -> bool {
-        let bytes = message.channel.len() + message.payload.len();
-        if self.waiting_bytes.fetch_add(bytes, Ordering::AcqRel) > WAITING_BYTES_MAX {
+        let mut waiting = self.waiting_bytes.lock();
+        let bytes = waiting.entry(message.database).or_default();
+        if *bytes > WAITING_BYTES_MAX {
             return false;
         }
+        *bytes += size(&message);
         self.sender.send(Messages { messages: vec![message], version: 0 }).is_ok()
     }
 }
@@ -118,7 +150,7 @@ impl Hub {
         if self.subscribed.load(Ordering::Acquire) > 0 {
             self.send(&mut self.clients.lock(), message, Some(&mut receipts));
         }
-        let here = self.here().map_or(0, |here| here.deliver(message, publisher));
+        let here = self.here().map_or(Receivers::Counted(0), |here| here.deliver(message, publisher));
         InFlightPublish { here, receipts }
     }
 
@@ -128,12 +160,14 @@ impl Hub {
         let clients = self.clients.lock();
         let names = clients.wanted.get(&database);
         for id in names.and_then(|names| names.of(space).get(channel)).into_iter().flatten() {
-            let Some(outlet) = clients.all.get(id) else { continue };
+            let Some(outlet) = clients.all.get(id).filter(|outlet| !outlet.discards(database)) else {
+                continue;
+            };
             let message = wire(&Message { database, space, channel: channel.clone(), payload: Bytes::new() });
             receipts.extend(self.send_counted(outlet, WireMessage { census: true, ..message }));
         }
         drop(clients);
-        let here = self.here().map_or(0, |here| here.census(database, space, channel));
+        let here = Receivers::Counted(self.here().map_or(0, |here| here.census(database, space, channel)));
         InFlightPublish { here, receipts }
     }
 
@@ -141,7 +175,9 @@ impl Hub {
     pub fn names(&self, database: DatabaseId, space: ChannelSpace) -> BTreeSet<Bytes> {
         let mut names: BTreeSet<Bytes> = match (self.clients.lock().wanted.get(&database), space) {
             (None, _) => BTreeSet::new(),
-            (Some(names), ChannelSpace::Patterns) => names.patterns.keys().cloned().collect(),
+            (Some(names), ChannelSpace::Patterns) => {
+                names.patterns.iter().map(|(name, _)| name.clone()).collect()
+            }
             (Some(names), _) => names.of(space).keys().cloned().collect(),
         };
         names.extend(self.here().into_iter().flat_map(|here| here.names(database, space)));
@@ -210,7 +246,10 @@ impl Hub {
     fn send(&self, clients: &mut HubClients, message: &Message, mut receipts: Option<&mut Vec<CountQuery>>) {
         let mut slow = Vec::new();
         for id in clients.wanting(message) {
-            let Some(outlet) = clients.all.get(&id) else { continue };
+            let Some(outlet) = clients.all.get(&id).filter(|outlet| !outlet.discards(message.database))
+            else {
+                continue;
+            };
             let sent = match &mut receipts {
                 Some(receipts) => {
                     let receipt = self.send_counted(outlet, wire(message));
@@ -244,7 +283,7 @@ impl Hub {
         let (sender, receiver) = mpsc::unbounded_channel();
         let outlet = Arc::new(ClientOutlet {
             sender,
-            waiting_bytes: AtomicUsize::new(0),
+            waiting_bytes: Mutex::default(),
             receipts: Mutex::default(),
             silent: AtomicBool::new(false),
         });
@@ -296,25 +335,48 @@ impl ChannelIndex {
     fn wanting(&self, message: &Message) -> BTreeSet<u64> {
         let mut ids = self.of(message.space).get(&message.channel).cloned().unwrap_or_default();
         if message.space == ChannelSpace::Channels {
-            let mut steps = Steps::for_patterns(self.patterns.len());
-            for (pattern, wanting) in &self.patterns {
-                // If matching runs out of steps, forward the message anyway: the subscriber's process matches it
-                // again.
-                if !wanting.is_subset(&ids)
-                    && (steps.glob(pattern, &message.channel, false) || steps.is_exhausted())
-                {
-                    ids.extend(wanting);
-                }
-            }
+            self.patterns.visit_candidates(
+                &message.channel,
+                &mut Steps(MATCH_STEPS),
+                |pattern, wanting, steps| {
+                    spend(steps, wanting.len() as u64);
+                    if !wanting.is_subset(&ids) && steps.glob(pattern, &message.channel, false) {
+                        ids.extend(wanting);
+                    }
+                    // The subscribers' processes match the message again.
+                    if steps.is_exhausted() {
+                        ids.extend(self.pattern_counts.keys());
+                    }
+                    !steps.is_exhausted()
+                },
+            );
         }
         ids
+    }
+
+    /// Adds a process to the subscribers of a pattern, or removes it.
+    fn want_pattern(&mut self, id: u64, pattern: &Bytes, is_wanted: bool) {
+        let count = self.pattern_counts.entry(id).or_default();
+        self.patterns.change(pattern, |ids| {
+            match is_wanted {
+                true => *count += usize::from(ids.insert(id)),
+                false => *count -= usize::from(ids.remove(&id)),
+            }
+            !ids.is_empty()
+        });
+        if *count == 0 {
+            self.pattern_counts.remove(&id);
+        }
     }
 
     fn remove(&mut self, id: u64) {
         for index in [&mut self.channels, &mut self.shard_channels] {
             index.retain(|_, ids| remains(ids, id));
         }
-        self.patterns.retain(|_, ids| remains(ids, id));
+        let own = self.patterns.iter().filter(|(_, ids)| ids.contains(&id));
+        for pattern in own.map(|(pattern, _)| pattern.clone()).collect::<Vec<_>>() {
+            self.want_pattern(id, &pattern, false);
+        }
     }
 }
 
@@ -344,9 +406,7 @@ impl HubClients {
         let index = match space {
             WireSpace::Unspecified => return self.tidy(database),
             WireSpace::Patterns => {
-                if !note(names.patterns.entry(change.name.clone()).or_default()) {
-                    names.patterns.remove(&change.name);
-                }
+                names.want_pattern(id, &change.name, change.wanted);
                 return self.tidy(database);
             }
             WireSpace::Channels => &mut names.channels,
@@ -393,20 +453,23 @@ fn wire(message: &Message) -> WireMessage {
 /// A count of receivers or subscribers for which receipts may be outstanding.
 #[derive(Debug)]
 pub struct InFlightPublish {
-    here: u64,
+    here: Receivers,
     receipts: Vec<CountQuery>,
 }
 
 impl InFlightPublish {
-    /// The count, if no other process is involved.
+    /// The count, if it needs no waiting.
     pub fn known(&self) -> Option<u64> {
-        self.receipts.is_empty().then_some(self.here)
+        match self.here {
+            Receivers::Counted(count) if self.receipts.is_empty() => Some(count),
+            _ => None,
+        }
     }
 
     /// Waits for the count. A process that misses the deadline counts as 0, and later calls do not wait for it until
     /// it responds again.
     pub async fn count(self) -> u64 {
-        let mut count = self.here;
+        let mut count = self.here.count().await;
         let deadline = meridian_rt::clock::Instant::now() + RECEIPT_TIMEOUT;
         for CountQuery { to, answer } in self.receipts {
             let patient = !to.silent.load(Ordering::Relaxed);
@@ -452,9 +515,9 @@ impl HubRegistration {
             together.version = together.version.max(messages.version);
             together.messages.extend(messages.messages);
         }
-        let bytes: usize = together.messages.iter().map(|one| one.channel.len() + one.payload.len()).sum();
+
         if let Some(outlet) = self.outlet.upgrade() {
-            outlet.waiting_bytes.fetch_sub(bytes, Ordering::AcqRel);
+            outlet.sent(&together.messages);
         }
         std::task::Poll::Ready(Some(together))
     }
@@ -503,6 +566,35 @@ mod tests {
         let receipt = Receipt { ticket: 3, count: 2, ..Receipt::default() };
         following.change(Interests { changes: Vec::new(), version: 0, receipts: vec![receipt] });
         assert_eq!(census.count().await, 2);
+    }
+
+    #[test]
+    fn a_flood_or_hard_patterns_of_one_tenant_cost_no_other_its_stream() {
+        let hub = Arc::new(Hub::new());
+        let following = hub.follow();
+        let interest = |number| Interest {
+            space: WireSpace::Patterns.into(),
+            name: format!("*{number}*").into(),
+            wanted: true,
+            database: 1,
+        };
+        following.change(Interests {
+            changes: (0..1000).map(interest).collect(),
+            version: 0,
+            receipts: Vec::new(),
+        });
+        let payload = vec![0; WAITING_BYTES_MAX].into();
+        let message = Message {
+            database: DatabaseId(1),
+            space: ChannelSpace::Channels,
+            channel: Bytes::from_static(b"c"),
+            payload,
+        };
+        (0..3).for_each(|_| hub.announce(&message));
+        assert_eq!(following.receiver.len(), 1, "matching is left to the process, until its share is full");
+        assert!(following.outlet.upgrade().is_some_and(|outlet| !outlet.discards(DatabaseId(2))));
+        drop(following);
+        assert!(hub.clients.lock().wanted.is_empty());
     }
 
     #[test]

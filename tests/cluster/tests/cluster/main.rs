@@ -11,6 +11,7 @@ mod balancers;
 mod cases;
 mod certificates;
 mod client_lists;
+mod client_memory;
 mod clients;
 mod clocks;
 mod consistency;

@@ -7,7 +7,8 @@ use meridian_rt::clock::wall_micros;
 
 use super::{InfoReport, InfoSection, SectionVisibility};
 use crate::{
-    ListedReplica, cluster::nodes::ClusterNodes, commands::memory::in_use, stats::counters::CommandCount,
+    ListedReplica, PoolUsage, cluster::nodes::ClusterNodes, commands::memory::in_use,
+    stats::counters::CommandCount,
 };
 
 /// All sections, in display order.
@@ -194,6 +195,15 @@ fn memory(report: &InfoReport, out: &mut String) {
         "lazyfree_pending_objects" => data.values_to_free,
         "lazyfreed_objects" => report.contents.counted.freed_values,
     );
+    pools(report, out);
+}
+
+/// The memory that this process keeps for the database's clients. As for `maxmemory`, a limit of 0 means none.
+fn pools(report: &InfoReport, out: &mut String) {
+    for PoolUsage { name, bytes, limit } in report.db.stats.pools.usage() {
+        // Writing to a String cannot fail.
+        let _ = write!(out, "meridian_pool_{name}:used={bytes},limit={}\r\n", limit.unwrap_or(0));
+    }
 }
 
 fn persistence(report: &InfoReport, out: &mut String) {

@@ -1,0 +1,68 @@
+//! Limits the arguments of the commands that the process answers itself, since no shard's budget meters their work.
+//!
+//! A command takes few arguments unless it is listed as linear, so a new command is bounded by default.
+
+use meridian_command::{Args, ProxyCommand, ReplyError};
+
+/// The most arguments of a command whose work or reply may grow faster than its request.
+const ARGUMENTS_MAX: usize = 1024;
+/// The most rules of one ACL SETUSER, with those in selectors. Each is compared with the user's other rules.
+const RULES_MAX: usize = 4096;
+/// The most bytes of glob patterns in a command that matches them against every setting or command.
+const PATTERN_BYTES_MAX: usize = 1024;
+/// The most bytes of a client's name, or its library's name or version. Logs and client lists repeat them.
+const LABEL_BYTES_MAX: usize = 4096;
+
+/// Checks the call of a tenant.
+///
+/// # Errors
+/// Fails if the call exceeds a limit.
+pub(super) fn check(command: ProxyCommand, args: &Args<'_>) -> Result<(), ReplyError> {
+    use ProxyCommand as C;
+    match command {
+        // The work of these is proportional to the request.
+        C::Subscribe
+        | C::Psubscribe
+        | C::Ssubscribe
+        | C::Unsubscribe
+        | C::Punsubscribe
+        | C::Sunsubscribe
+        | C::PubsubNumsub
+        | C::PubsubShardnumsub
+        | C::ClientTracking
+        | C::CommandGetkeys
+        | C::CommandGetkeysandflags
+        | C::AclDryrun
+        | C::AclDeluser
+        | C::HotkeysStart => Ok(()),
+        C::AclSetuser => {
+            let rules = args.iter().map(|rule| rule.split(|byte| *byte == b' ').count());
+            at_most("rules", rules.sum(), RULES_MAX)
+        }
+        C::ConfigGet | C::CommandList => {
+            at_most("arguments", args.len(), ARGUMENTS_MAX)?;
+            let patterns = args.iter().filter(|word| word.iter().any(|byte| b"*?[".contains(byte)));
+            at_most("bytes of patterns", patterns.map(<[u8]>::len).sum(), PATTERN_BYTES_MAX)
+        }
+        _ => at_most("arguments", args.len(), ARGUMENTS_MAX),
+    }
+}
+
+/// Checks a name that a client gives itself or its library.
+///
+/// # Errors
+/// Fails if it is too long.
+pub(super) fn check_label(label: &[u8]) -> Result<(), ReplyError> {
+    at_most("bytes in a name", label.len(), LABEL_BYTES_MAX)
+}
+
+/// Checks a count of `unit`.
+///
+/// # Errors
+/// Fails if `count` exceeds `limit`.
+pub(super) fn at_most(unit: &str, count: usize, limit: usize) -> Result<(), ReplyError> {
+    if count <= limit {
+        return Ok(());
+    }
+    Err(ReplyError::from_text(format!("ERR too many {unit}. Limit: {limit}, Actual: {count}")))
+}
