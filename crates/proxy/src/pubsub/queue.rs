@@ -12,9 +12,12 @@ use tokio::sync::oneshot;
 
 use crate::{BufferLease, state::buffer_pool::BufferPool};
 
-/// The steps that a database may use on shared tasks in each period: about 10 ms.
-const PERIOD_STEPS: u64 = 4_000_000;
-const PERIOD: Duration = Duration::from_millis(50);
+/// The steps that a database may use on shared tasks without a rest: 5 to 25 ms.
+const BUDGET_STEPS: u64 = 2_000_000;
+/// A budget that has lasted this long is renewed without a rest.
+const BUDGET_PERIOD: Duration = Duration::from_millis(500);
+/// How long messages are queued after a budget is used up sooner.
+const REST: Duration = Duration::from_millis(50);
 /// The memory of a queued message besides its channel and payload, in bytes.
 const OVERHEAD_BYTES: usize = 256;
 
@@ -41,24 +44,25 @@ pub(super) enum Turn {
 /// The budget and the waiting messages of one database.
 #[derive(Debug)]
 pub(super) struct DeliveryQueue {
-    period_began: Instant,
+    budget_began: Instant,
     spent: u64,
+    rests_until: Option<Instant>,
     /// `Some` while a task delivers messages, even if it has taken the last.
     waiting: Option<VecDeque<QueuedMessage>>,
 }
 
 impl DeliveryQueue {
     pub(super) fn new() -> DeliveryQueue {
-        DeliveryQueue { period_began: Instant::now(), spent: 0, waiting: None }
+        DeliveryQueue { budget_began: Instant::now(), spent: 0, rests_until: None, waiting: None }
     }
 
     /// Decides about a message. A `publisher` other than 0 calls from its own task, and needs no budget.
     pub(super) fn admit(&mut self, message: &Message, publisher: u64, pool: &Arc<BufferPool>) -> Turn {
-        if self.spent >= PERIOD_STEPS && self.period_began.elapsed() >= PERIOD {
-            (self.period_began, self.spent) = (Instant::now(), 0);
+        if self.rests_until.take_if(|until| *until <= Instant::now()).is_some() {
+            (self.budget_began, self.spent) = (Instant::now(), 0);
         }
         let is_first = self.waiting.is_none();
-        if is_first && (publisher != 0 || self.spent < PERIOD_STEPS) {
+        if is_first && (publisher != 0 || self.rests_until.is_none()) {
             return Turn::Now;
         }
         let waiting = self.waiting.get_or_insert_default();
@@ -80,6 +84,11 @@ impl DeliveryQueue {
     /// Records the steps of a delivery on a shared task.
     pub(super) fn spend(&mut self, steps: u64) {
         self.spent = self.spent.saturating_add(steps);
+        if self.spent >= BUDGET_STEPS {
+            let is_heavy = self.budget_began.elapsed() < BUDGET_PERIOD || steps >= BUDGET_STEPS;
+            // The rest counts from now, so that deliveries cannot renew the budget by taking long.
+            self.rests_until = Some(Instant::now() + if is_heavy { REST } else { Duration::ZERO });
+        }
     }
 
     /// The next message. After `None`, the task must end.
@@ -113,10 +122,14 @@ mod tests {
         let pool = &pools.messages;
         let mut queue = DeliveryQueue::new();
         assert!(matches!(queue.admit(&message(0), 0, pool), Turn::Now));
-        queue.spend(PERIOD_STEPS);
+        tokio::time::advance(BUDGET_PERIOD).await;
+        (0..2).for_each(|_| queue.spend(BUDGET_STEPS / 2));
+        assert!(matches!(queue.admit(&message(0), 0, pool), Turn::Now), "a light load never rests");
+        tokio::time::advance(REST * 2).await;
+        (0..2).for_each(|_| queue.spend(BUDGET_STEPS / 2));
         assert!(matches!(queue.admit(&message(0), 7, pool), Turn::Now));
         assert!(matches!(queue.admit(&message(1), 0, pool), Turn::Later { is_first: true, .. }));
-        tokio::time::advance(PERIOD).await;
+        tokio::time::advance(REST).await;
         assert_eq!(queue.take().unwrap().message, message(1));
         // The task may still be delivering the first message.
         assert!(matches!(queue.admit(&message(pool.bound()), 7, pool), Turn::Later { is_first: false, .. }));

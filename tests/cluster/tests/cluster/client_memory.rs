@@ -102,6 +102,21 @@ fn queued_messages_arrive_in_order(cluster: &Cluster) -> Result<()> {
     await_pool(&mut publisher, "messages", |bytes| bytes == 0)
 }
 
+fn hard_patterns_do_not_hold_the_shard(cluster: &Cluster) -> Result<()> {
+    let shop = tenant(cluster, "patterns", &[])?;
+    let (mut publisher, mut subscriber) = (shop.client(cluster, 0)?, shop.client(cluster, 0)?);
+    let patterns = (0..10_000).map(|number| format!("*a{number}*"));
+    subscriber.call(&["PSUBSCRIBE".to_owned()].into_iter().chain(patterns).collect::<Vec<_>>())?;
+    publisher.call(&["EVAL", "for i=1,100000 do redis.call('PUBLISH','user:x','x') end", "0"])?;
+    cluster.client(0)?.call(&["SET", "probe", "1"])?;
+    ensure!(
+        info(&mut publisher, "meridian_pool_messages:used=")? > 0,
+        "the shard has delivered all messages"
+    );
+    drop(subscriber);
+    await_pool(&mut publisher, "messages", |bytes| bytes == 0)
+}
+
 fn prefixes_and_arguments_are_limited(cluster: &Cluster) -> Result<()> {
     let track = |client: &mut Client, numbers: std::ops::Range<usize>| {
         let prefixes = numbers.flat_map(|number| ["PREFIX".to_owned(), format!("{number:06}")]);
@@ -113,7 +128,7 @@ fn prefixes_and_arguments_are_limited(cluster: &Cluster) -> Result<()> {
     refused(&track(&mut client, 8000..16_000), "ERR too many prefixes")?;
     client.call(&["SET", "007999:key", "1"])?;
     ensure!(format!("{:?}", client.read()?).contains("007999:key"));
-    refused(&client.call(&[&["COMMAND", "DOCS"], &["client"; 2000][..]].concat()), "ERR too many arguments")?;
+    refused(&client.call(&[&["CLIENT", "LIST", "ID"], &["1"; 2000][..]].concat()), "ERR too many arguments")?;
     refused(&client.call(&["CLIENT", "SETNAME", &"n".repeat(5000)]), "ERR too many bytes")?;
     let mut client = tenant(cluster, "slow", &["--commands-per-second", "1"])?.client(cluster, 0)?;
     let failed = (0..100).map(|number| track(&mut client, number..number + 1)).find(Result::is_err);
@@ -127,6 +142,7 @@ fn a_tenant_pays_for_the_memory_of_its_clients() {
         unread_replies_stay_with_their_database_after_reset(cluster).context("reset")?;
         unread_snapshots_are_charged_and_limited(cluster).context("snapshots")?;
         queued_messages_arrive_in_order(cluster).context("messages")?;
+        hard_patterns_do_not_hold_the_shard(cluster).context("patterns")?;
         prefixes_and_arguments_are_limited(cluster).context("prefixes")
     });
 }
@@ -144,8 +160,8 @@ fn a_large_change_waits_while_other_replicas_fill_the_pool() {
             Ok(replica)
         };
         let mut replicas = (0..3).map(|_| attach()).collect::<Result<Vec<_>>>()?;
-        let script = "for i=1,33 do redis.call('SET','k',string.rep('x',1048576)) end";
-        observer.call(&["EVAL", script, "0"])?;
+        let script = "for i=1,33 do redis.call('SET','k',ARGV[1]) end";
+        observer.call(&["EVAL", script, "0", &"x".repeat(MB)])?;
         let holds_two = |bytes| (66 * MB..67 * MB).contains(&bytes);
         await_pool(&mut observer, "exports", holds_two)?;
         // Whichever replica is left gets the change, and the streams of the others are too large to keep.
