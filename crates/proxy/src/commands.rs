@@ -16,7 +16,7 @@ mod hot_keys;
 mod info;
 mod kill;
 mod latency;
-mod limits;
+pub(crate) mod limits;
 mod memory;
 mod pause;
 mod pubsub;
@@ -93,9 +93,7 @@ fn answer(
     reply: &mut ReplyWriter<'_>,
 ) -> Result<HandlerOutcome, ReplyError> {
     use ProxyCommand as C;
-    if !context.db.is_first() {
-        limits::check(command, args)?;
-    }
+
     if context.session.listener().is_sentinel()
         && let Some(answered) = sentinel::probes::answer(context, command, args, reply)
     {

@@ -7,7 +7,7 @@ use meridian_command::{
     Access, Args, Command, Flags, ProxyCommand, ReplyError, Route, acl::Denial, lookup, resolve,
 };
 
-use crate::{clients::ClientFlags, session::Session};
+use crate::{clients::ClientFlags, commands::limits, session::Session};
 
 /// A call that has passed the gate.
 #[derive(Clone, Copy, Debug)]
@@ -129,31 +129,12 @@ fn permitted(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError
     }
 }
 
-/// Limits the total argument size of commands that store their arguments or match each of them against a whole table.
-fn bounded(_: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
-    use ProxyCommand as C;
-    let limit = match call.command {
-        Command::Proxy(
-            C::ConfigGet | C::CommandList | C::CommandInfo | C::CommandDocs | C::Info | C::LatencyHistogram,
-        ) => 16 << 10,
-        Command::Proxy(
-            C::Hello
-            | C::ClientSetname
-            | C::ClientSetinfo
-            | C::ClientTracking
-            | C::ClientList
-            | C::ClientKill
-            | C::AclSetuser,
-        ) => 256 << 10,
-        _ => return Ok(()),
-    };
-    // Each word counts 8 extra bytes, which also bounds the number of words.
-    if call.args.iter().map(|word| word.len() + 8).sum::<usize>() > limit {
-        let name = call.command.spec().name.to_ascii_lowercase();
-        let text = format!("ERR max argument size of '{name}' exceeded. Limit: {limit} bytes");
-        return Err(ReplyError::from_text(text).into());
+/// Limits the arguments of commands that the process answers itself.
+fn bounded(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
+    match call.command {
+        Command::Proxy(command) => Ok(limits::check(command, &call.args, session.client().database())?),
+        Command::Engine(_) => Ok(()),
     }
-    Ok(())
 }
 
 /// Restricts a subscribed RESP2 connection to the subscription commands, `PING`, `QUIT` and `RESET`.

@@ -1,8 +1,9 @@
 //! Limits the arguments of the commands that the process answers itself, since no shard's budget meters their work.
 //!
-//! A command takes few arguments unless it is listed as linear, so a new command is bounded by default.
+//! A tenant's command takes few arguments unless it is listed as linear, so a new command is bounded by default.
 
 use meridian_command::{Args, ProxyCommand, ReplyError};
+use meridian_topology::DatabaseId;
 
 /// The most arguments of a command whose work or reply may grow faster than its request.
 const ARGUMENTS_MAX: usize = 1024;
@@ -13,11 +14,44 @@ const PATTERN_BYTES_MAX: usize = 1024;
 /// The most bytes of a client's name, or its library's name or version. Logs and client lists repeat them.
 const LABEL_BYTES_MAX: usize = 4096;
 
-/// Checks the call of a tenant.
+/// Checks the call of a client of `database`.
 ///
 /// # Errors
 /// Fails if the call exceeds a limit.
-pub(super) fn check(command: ProxyCommand, args: &Args<'_>) -> Result<(), ReplyError> {
+// Inlined, it would cost every command of the shards a larger stack frame.
+#[inline(never)]
+pub(crate) fn check(command: ProxyCommand, args: &Args<'_>, database: DatabaseId) -> Result<(), ReplyError> {
+    check_size(command, args)?;
+    if database == DatabaseId::DEFAULT { Ok(()) } else { check_count(command, args) }
+}
+
+/// Limits the total argument size of commands that store their arguments or match each of them against a whole table.
+fn check_size(command: ProxyCommand, args: &Args<'_>) -> Result<(), ReplyError> {
+    use ProxyCommand as C;
+    let limit = match command {
+        C::ConfigGet | C::CommandList | C::CommandInfo | C::CommandDocs | C::Info | C::LatencyHistogram => {
+            16 << 10
+        }
+        C::Hello
+        | C::ClientSetname
+        | C::ClientSetinfo
+        | C::ClientTracking
+        | C::ClientList
+        | C::ClientKill
+        | C::AclSetuser => 256 << 10,
+        _ => return Ok(()),
+    };
+    // Each word counts 8 extra bytes, which also bounds the number of words.
+    if args.iter().map(|word| word.len() + 8).sum::<usize>() > limit {
+        let name = command.spec().name.to_ascii_lowercase();
+        return Err(ReplyError::from_text(format!(
+            "ERR max argument size of '{name}' exceeded. Limit: {limit} bytes"
+        )));
+    }
+    Ok(())
+}
+
+fn check_count(command: ProxyCommand, args: &Args<'_>) -> Result<(), ReplyError> {
     use ProxyCommand as C;
     match command {
         // The work of these is proportional to the request.

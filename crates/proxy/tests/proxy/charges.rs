@@ -15,8 +15,8 @@ use tokio::net::TcpStream;
 
 use crate::{memory::Running, peer::Peer};
 
-/// The bytes of each call's arguments, and the number of arguments in a call that has many.
-const CALL_BYTES: usize = 256 << 10;
+/// The bytes of each call's arguments, and the number of arguments in a call that has many. Some commands refuse 256 KB.
+const CALL_BYTES: usize = 224 << 10;
 const MANY: usize = 512;
 /// The bytes that a call may leave allocated without a charge: a connection's own buffers, and the command's statistics.
 const UNCHARGED_BYTES_MAX: i64 = 128 << 10;
