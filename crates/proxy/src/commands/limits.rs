@@ -2,12 +2,13 @@
 //!
 //! A tenant's command takes few arguments unless it is listed as linear, so a new command is bounded by default.
 
-use meridian_command::{Args, ProxyCommand, ReplyError};
+use meridian_command::{Args, ProxyCommand, ReplyError, acl::User};
 use meridian_topology::DatabaseId;
 
 /// The most arguments of a command whose work or reply may grow faster than its request.
 const ARGUMENTS_MAX: usize = 1024;
-/// The most rules of one ACL SETUSER, with those in selectors. Each is compared with the user's other rules.
+/// The most rules of a user, and of one ACL SETUSER, with those in selectors. Every process that loads the user compares each
+/// rule with the others.
 const RULES_MAX: usize = 4096;
 /// The most bytes of glob patterns in a command that matches them against every setting or command.
 const PATTERN_BYTES_MAX: usize = 1024;
@@ -80,6 +81,15 @@ fn check_count(command: ProxyCommand, args: &Args<'_>) -> Result<(), ReplyError>
         }
         _ => at_most("arguments", args.len(), ARGUMENTS_MAX),
     }
+}
+
+/// Checks the rules of a tenant's user after a change. A user that has too many already may still lose some.
+///
+/// # Errors
+/// Fails if the change adds rules beyond the limit.
+pub(super) fn check_user(user: &User, before: Option<&User>) -> Result<(), ReplyError> {
+    let rules = |user: &User| user.describe().split(|byte| *byte == b' ').count();
+    at_most("rules", rules(user), before.map_or(0, rules).max(RULES_MAX))
 }
 
 /// Checks a name that a client gives itself or its library.

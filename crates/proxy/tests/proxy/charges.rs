@@ -57,28 +57,34 @@ fn shapes() -> Vec<Vec<String>> {
     lines.into_iter().map(with_long).chain([many().collect(), prefixes]).collect()
 }
 
-/// The allocated bytes that no pool is charged for.
-async fn uncharged(observer: &mut Peer<TcpStream>) -> i64 {
+/// The allocated bytes, and the charge on all pools.
+async fn measure(observer: &mut Peer<TcpStream>) -> (i64, i64) {
     let info = observer.text("INFO memory").await;
     let pools = info.lines().filter_map(|line| line.strip_prefix("meridian_pool_")?.split(['=', ',']).nth(1));
     let charged: i64 = pools.map(|bytes| bytes.parse::<i64>().unwrap()).sum();
     drop(info);
-    LIVE_BYTES.get() - charged
+    (LIVE_BYTES.get(), charged)
 }
 
-/// Makes a call on a new connection after `setup`, reads its replies, and returns the growth of the uncharged bytes.
-async fn growth(running: &Running, observer: &mut Peer<TcpStream>, setup: &[&str], call: &[u8]) -> i64 {
+/// Makes a call on a new connection after `setup`, reads its replies, and returns the growth of both values of [`measure`].
+async fn growth(
+    running: &Running,
+    observer: &mut Peer<TcpStream>,
+    setup: &[&str],
+    call: &[u8],
+) -> (i64, i64) {
     let mut client = running.connect().await;
     for line in setup {
         assert!(!client.call(line).await.unwrap().starts_with(b"-"), "{line}");
     }
-    let before = uncharged(observer).await;
+    let before = measure(observer).await;
     client.send(call).await;
     // An unknown command has a reply in every mode.
     client.send(b"THE-END\r\n").await;
     while client.reply().await.is_some_and(|reply| !reply.starts_with(b"-ERR unknown command 'THE-END'")) {}
     client.shrink();
-    uncharged(observer).await - before
+    let after = measure(observer).await;
+    (after.0 - before.0, after.1 - before.1)
 }
 
 #[tokio::test]
@@ -97,17 +103,22 @@ async fn the_memory_that_a_command_leaves_allocated_is_charged() {
         (&["AUTH narrow p"], "SUBSCRIBE"),
         (&["HELLO 3", "CLIENT TRACKING ON"], "GET"),
     ]);
-    let mut faults = Vec::new();
+    let (mut faults, mut keeping) = (Vec::new(), Vec::new());
     for (setup, name) in calls {
         for (number, shape) in shapes.iter().enumerate() {
             let words: Vec<&str> = name.split('|').chain(shape.iter().map(String::as_str)).collect();
             let mut call = Vec::new();
             write_command(&mut call, words.iter().map(|word| word.as_bytes()));
-            let bytes = growth(&running, &mut observer, setup, &call).await;
+            let (allocated, charged) = growth(&running, &mut observer, setup, &call).await;
+            keeping.extend((allocated > UNCHARGED_BYTES_MAX).then_some(name));
+            let bytes = allocated - charged;
             if bytes > UNCHARGED_BYTES_MAX {
                 faults.push(format!("{name} in shape {number} after {setup:?}: {bytes} bytes"));
             }
         }
     }
     assert!(faults.is_empty(), "{faults:#?}");
+    for name in ["PSUBSCRIBE", "WATCH", "CLIENT|TRACKING", "ECHO", "GET"] {
+        assert!(keeping.contains(&name), "the memory of {name} was not seen: {keeping:?}");
+    }
 }

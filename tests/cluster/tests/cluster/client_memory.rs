@@ -130,6 +130,13 @@ fn prefixes_and_arguments_are_limited(cluster: &Cluster) -> Result<()> {
     ensure!(format!("{:?}", client.read()?).contains("007999:key"));
     refused(&client.call(&[&["CLIENT", "LIST", "ID"], &["1"; 2000][..]].concat()), "ERR too many arguments")?;
     refused(&client.call(&["CLIENT", "SETNAME", &"n".repeat(5000)]), "ERR too many bytes")?;
+    let mut permit = |first: usize| {
+        let rules = (first..first + 3000).map(|number| format!("~{number}"));
+        client
+            .call(&["ACL", "SETUSER", "many"].map(str::to_owned).into_iter().chain(rules).collect::<Vec<_>>())
+    };
+    permit(0)?;
+    refused(&permit(3000), "ERR too many rules")?;
     let mut client = tenant(cluster, "slow", &["--commands-per-second", "1"])?.client(cluster, 0)?;
     let failed = (0..100).map(|number| track(&mut client, number..number + 1)).find(Result::is_err);
     refused(&failed.context("the rate limit does not apply")?, "ERR max requests per second")

@@ -12,7 +12,7 @@ use super::HandlerContext;
 use crate::{
     auth::users::{DEFAULT_USER, change::change},
     clients::ClientFlags,
-    commands::HandlerOutcome,
+    commands::{HandlerOutcome, limits},
 };
 
 pub(crate) fn set_user(context: &HandlerContext<'_>, args: &Args<'_>) -> Result<HandlerOutcome, ReplyError> {
@@ -31,6 +31,9 @@ pub(crate) fn set_user(context: &HandlerContext<'_>, args: &Args<'_>) -> Result<
             let mut user = known.unwrap_or_else(|| User::new(all_channels));
             user.set_all(&rules, all_channels)
                 .map_err(|error| ReplyError::from_bytes([b"ERR ", error.as_slice()].concat()))?;
+            if !db.is_first() {
+                limits::check_user(&user, before.as_ref())?;
+            }
             let edits =
                 if before.as_ref() == Some(&user) { vec![] } else { vec![(name.clone(), Some(user))] };
             Ok((edits, ()))
