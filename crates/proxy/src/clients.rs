@@ -23,7 +23,7 @@ use std::{
 };
 
 use bitflags::bitflags;
-use meridian_command::{Command, EngineCommand, Protocol, ProxyCommand};
+use meridian_command::{Command, EngineCommand, Protocol, ProxyCommand, ReplyError};
 use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
@@ -32,6 +32,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::auth::users::UserAccount;
 
 use crate::connection::Output;
+use crate::state::buffer_pool::{BufferLease, BufferPool};
 pub(crate) use filter::{ClientFilter, ClientKind};
 pub(crate) use ids::ProcessName;
 pub(crate) use registry::{ClientRegistry, Registration};
@@ -104,7 +105,12 @@ struct ClientLabels {
     name: Vec<u8>,
     library: Vec<u8>,
     library_version: Vec<u8>,
+    /// The charge for long labels.
+    lease: Option<Arc<BufferLease>>,
 }
+
+/// A shorter label, in bytes, is part of the fixed cost of a connection.
+const CHARGED_LABEL_BYTES_MIN: usize = 1024;
 
 /// The state of a connection that is visible to other tasks.
 #[derive(Debug)]
@@ -324,6 +330,39 @@ impl ConnectedClient {
 
     pub(crate) fn name(&self) -> Vec<u8> {
         self.labels.lock().name.clone()
+    }
+
+    /// Changes a label with `set`, and charges the labels to `pool`.
+    ///
+    /// # Errors
+    /// Fails if the label is long and the pool has no room for it.
+    pub(crate) fn relabel(
+        &self,
+        pool: &Arc<BufferPool>,
+        label: &[u8],
+        set: fn(&ConnectedClient, &[u8]),
+    ) -> Result<(), ReplyError> {
+        if label.len() >= CHARGED_LABEL_BYTES_MIN {
+            drop(pool.reserve(label.len())?);
+        }
+        set(self, label);
+        self.charge_labels(Some(pool));
+        Ok(())
+    }
+
+    /// Charges the long labels to `pool`. Without one they are removed, since no database would own them.
+    pub(crate) fn charge_labels(&self, pool: Option<&Arc<BufferPool>>) {
+        let ClientLabels { name, library, library_version, lease } = &mut *self.labels.lock();
+        let long = [name, library, library_version]
+            .into_iter()
+            .filter(|label| label.len() >= CHARGED_LABEL_BYTES_MIN);
+        let Some(pool) = pool else {
+            long.for_each(|label| *label = Vec::new());
+            *lease = None;
+            return;
+        };
+        let bytes: usize = long.map(|label| label.len()).sum();
+        *lease = (bytes > 0).then(|| Arc::new(pool.charge(bytes)));
     }
 
     pub(crate) fn set_name(&self, name: &[u8]) {

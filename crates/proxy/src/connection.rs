@@ -208,6 +208,7 @@ impl Connection {
             }
         }
         self.output.counts_for(&to.stats);
+        self.session.client().charge_labels(Some(&to.stats.pools.requests));
         self.input_lease = None;
         self.version = to.process.router.version();
         self.builder = BatchBuilder::new(to.process.router.table());

@@ -1,7 +1,7 @@
 //! The CLIENT subcommands that inspect or configure the connection, list clients, or unblock one. KILL and TRACKING
 //! have their own modules.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{
@@ -11,15 +11,15 @@ use futures_util::{
 use meridian_command::{Args, Protocol, ReplyError, ReplyWriter, number::parse_i64};
 use meridian_rt::clock::Instant;
 
-use super::{
-    HandlerContext, HandlerOutcome, HandlerResult, handshake::is_printable_word, limits::check_label,
-    on_or_off,
-};
+use super::{HandlerContext, HandlerOutcome, HandlerResult, handshake::is_printable_word, on_or_off};
 use crate::{
     clients::{ClientFilter, ClientKind, ConnectedClient, UnblockMode, listing, survey::spans_processes},
     cluster::departure::{self, MaintenanceSubscription},
     idempotency::key,
 };
+
+/// A longer list of CLIENT LIST ID shows each client once, since a line may have hundreds of kilobytes.
+const REPEATED_IDS_MAX: usize = 16;
 
 pub(super) fn id(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     reply.integer(context.session.id() as i64);
@@ -52,7 +52,11 @@ pub(super) fn list(
         [option, ids @ ..] if option.eq_ignore_ascii_case(b"ID") && !ids.is_empty() => {
             let ids = ids.iter().map(|id| parse_i64(id).ok_or(ReplyError::CLIENT_ID_INVALID));
             let ids = ids.collect::<Result<Vec<i64>, _>>()?;
-            let ids: Vec<u64> = ids.into_iter().filter_map(|id| u64::try_from(id).ok()).collect();
+            let mut ids: Vec<u64> = ids.into_iter().filter_map(|id| u64::try_from(id).ok()).collect();
+            if ids.len() > REPEATED_IDS_MAX {
+                let mut seen = BTreeSet::new();
+                ids.retain(|id| seen.insert(*id));
+            }
             if ids.iter().any(|id| !registry.has_given_out(*id)) {
                 return Ok(list_by_id(context, &ids, reply));
             }
@@ -115,11 +119,14 @@ pub(super) fn set_name(
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> HandlerResult {
-    check_label(&args[0])?;
     if !is_printable_word(&args[0]) {
         return Err(ReplyError::CLIENT_NAME);
     }
-    context.session.client().set_name(&args[0]);
+    context.session.client().relabel(
+        &context.db.stats.pools.requests,
+        &args[0],
+        ConnectedClient::set_name,
+    )?;
     reply.ok();
     Ok(())
 }
@@ -144,17 +151,13 @@ pub(super) fn set_info(
     } else {
         return Err(ReplyError::from_bytes([b"ERR Unrecognized option '", attribute, b"'"].concat()));
     };
-    check_label(value)?;
+
     if !is_printable_word(value) {
         let text = format!("ERR {label} cannot contain spaces, newlines or special characters.");
         return Err(ReplyError::from_text(text));
     }
-    let client = context.session.client();
-    if library {
-        client.set_library(value);
-    } else {
-        client.set_library_version(value);
-    }
+    let set = if library { ConnectedClient::set_library } else { ConnectedClient::set_library_version };
+    context.session.client().relabel(&context.db.stats.pools.requests, value, set)?;
     reply.ok();
     Ok(())
 }

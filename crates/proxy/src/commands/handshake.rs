@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_command::{Args, Protocol, REDIS_VERSION, ReplyError, ReplyWriter, number::parse_i64};
 
-use super::{HandlerContext, HandlerOutcome, HandlerResult, administration::modules, limits::check_label};
+use super::{HandlerContext, HandlerOutcome, HandlerResult, administration::modules};
 use crate::{
     DatabaseState,
     auth::{
@@ -13,6 +13,7 @@ use crate::{
         throttle,
         users::{DEFAULT_USER, Login, LoginError},
     },
+    clients::ConnectedClient,
     cluster::{nodes::ClusterNodes, sentinel::may_discover},
     session::DB_COUNT,
     transaction::unwatch,
@@ -70,6 +71,7 @@ pub(super) fn reset(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_
     let first = context.db.process.databases.first().ok_or(ReplyError::NO_MAP)?;
     let accounts = first.users.load();
     context.session.reset();
+    context.session.client().charge_labels(None);
     unwatch(context.session.take_watched(), context.db);
     if context.db.is_first() {
         context.session.log_in(accounts.newcomer(context.session.client().address.ip()))
@@ -171,7 +173,6 @@ pub(super) fn hello(
                 tail
             }
             [option, given, tail @ ..] if option.eq_ignore_ascii_case(b"SETNAME") => {
-                check_label(given)?;
                 if !is_printable_word(given) {
                     return Err(ReplyError::CLIENT_NAME);
                 }
@@ -192,7 +193,8 @@ pub(super) fn hello(
         return Err(ReplyError::HELLO_NO_AUTH);
     }
     if let Some(name) = name {
-        context.session.client().set_name(name);
+        let db = context.session.destination().unwrap_or(context.db);
+        context.session.client().relabel(&db.stats.pools.requests, name, ConnectedClient::set_name)?;
     }
     let before = context.session.protocol();
     let protocol = protocol.unwrap_or(before);

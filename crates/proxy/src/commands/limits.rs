@@ -12,8 +12,6 @@ const ARGUMENTS_MAX: usize = 1024;
 const RULES_MAX: usize = 4096;
 /// The most bytes of glob patterns in a command that matches them against every setting or command.
 const PATTERN_BYTES_MAX: usize = 1024;
-/// The most bytes of a client's name, or its library's name or version. Logs and client lists repeat them.
-const LABEL_BYTES_MAX: usize = 4096;
 
 /// Checks the call of a client of `database`.
 ///
@@ -90,14 +88,6 @@ fn check_count(command: ProxyCommand, args: &Args<'_>) -> Result<(), ReplyError>
 pub(super) fn check_user(user: &User, before: Option<&User>) -> Result<(), ReplyError> {
     let rules = |user: &User| user.describe().split(|byte| *byte == b' ').count();
     at_most("rules", rules(user), before.map_or(0, rules).max(RULES_MAX))
-}
-
-/// Checks a name that a client gives itself or its library.
-///
-/// # Errors
-/// Fails if it is too long.
-pub(super) fn check_label(label: &[u8]) -> Result<(), ReplyError> {
-    at_most("bytes in a name", label.len(), LABEL_BYTES_MAX)
 }
 
 /// Checks a count of `unit`.

@@ -118,7 +118,7 @@ async fn the_memory_that_a_command_leaves_allocated_is_charged() {
         }
     }
     assert!(faults.is_empty(), "{faults:#?}");
-    for name in ["PSUBSCRIBE", "WATCH", "CLIENT|TRACKING", "ECHO", "GET"] {
+    for name in ["PSUBSCRIBE", "WATCH", "CLIENT|SETNAME", "CLIENT|TRACKING", "ECHO", "GET"] {
         assert!(keeping.contains(&name), "the memory of {name} was not seen: {keeping:?}");
     }
 }

@@ -129,7 +129,7 @@ fn prefixes_and_arguments_are_limited(cluster: &Cluster) -> Result<()> {
     client.call(&["SET", "007999:key", "1"])?;
     ensure!(format!("{:?}", client.read()?).contains("007999:key"));
     refused(&client.call(&[&["CLIENT", "LIST", "ID"], &["1"; 2000][..]].concat()), "ERR too many arguments")?;
-    refused(&client.call(&["CLIENT", "SETNAME", &"n".repeat(5000)]), "ERR too many bytes")?;
+
     let mut permit = |first: usize| {
         let rules = (first..first + 3000).map(|number| format!("~{number}"));
         client
