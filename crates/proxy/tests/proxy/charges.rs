@@ -13,7 +13,10 @@ use meridian_proxy::ProcessSettings;
 use meridian_resp::write_command;
 use tokio::net::TcpStream;
 
-use crate::{memory::Running, peer::Peer};
+use crate::{
+    memory::Running,
+    peer::{Peer, until},
+};
 
 /// The bytes of each call's arguments, and the number of arguments in a call that has many. Some commands refuse 256 KB.
 const CALL_BYTES: usize = 224 << 10;
@@ -73,6 +76,9 @@ async fn growth(
     setup: &[&str],
     call: &[u8],
 ) -> (i64, i64) {
+    // The end of the last connection must not fall between the two readings of a measurement.
+    until("one client", async || observer.text("INFO clients").await.contains("\nconnected_clients:1\r"))
+        .await;
     let mut client = running.connect().await;
     for line in setup {
         assert!(!client.call(line).await.unwrap().starts_with(b"-"), "{line}");
