@@ -41,7 +41,8 @@ pub struct DatabaseExport {
     pub rdb_version: u32,
     /// The point in the log of each shard at which it was copied.
     pub positions: Vec<ShardPosition>,
-    /// One stream per shard, each on a connection of its own. They are read one after the other, because a value may span several messages.
+    /// One stream per shard, each on a connection of its own. They are read one after the other, because a value
+    /// may span several messages.
     rest: Vec<Streaming<CopyResponse>>,
 }
 
