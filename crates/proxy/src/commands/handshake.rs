@@ -13,6 +13,7 @@ use crate::{
         throttle,
         users::{DEFAULT_USER, Login, LoginError},
     },
+    clients::ConnectedClient,
     cluster::{nodes::ClusterNodes, sentinel::may_discover},
     session::DB_COUNT,
     transaction::unwatch,
@@ -70,6 +71,7 @@ pub(super) fn reset(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_
     let first = context.db.process.databases.first().ok_or(ReplyError::NO_MAP)?;
     let accounts = first.users.load();
     context.session.reset();
+    context.session.client().charge_labels(None);
     unwatch(context.session.take_watched(), context.db);
     if context.db.is_first() {
         context.session.log_in(accounts.newcomer(context.session.client().address.ip()))
@@ -191,7 +193,8 @@ pub(super) fn hello(
         return Err(ReplyError::HELLO_NO_AUTH);
     }
     if let Some(name) = name {
-        context.session.client().set_name(name);
+        let db = context.session.destination().unwrap_or(context.db);
+        context.session.client().relabel(&db.stats.pools.requests, name, ConnectedClient::set_name)?;
     }
     let before = context.session.protocol();
     let protocol = protocol.unwrap_or(before);
