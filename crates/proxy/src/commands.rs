@@ -93,7 +93,6 @@ fn answer(
     reply: &mut ReplyWriter<'_>,
 ) -> Result<HandlerOutcome, ReplyError> {
     use ProxyCommand as C;
-
     if context.session.listener().is_sentinel()
         && let Some(answered) = sentinel::probes::answer(context, command, args, reply)
     {

@@ -133,7 +133,6 @@ impl Tracking {
             stats,
             switching: Mutex::new(()),
             clients: RwLock::default(),
-
             prefixes: RwLock::default(),
             flushed: Mutex::default(),
         })

@@ -22,6 +22,9 @@ use crate::{
     world::{AtWork, World, now},
 };
 
+/// The most words of a command that the trace shows.
+const SHOWN_WORDS_MAX: usize = 100;
+
 /// Why a command has no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoReply {
@@ -207,9 +210,14 @@ impl Client {
     }
 
     fn judge(&self, call: &Call, reply: Value) -> Result<Value, NoReply> {
-        let what = format!("{} client {} {call:?} -> {reply:?}", self.host, self.number);
+        let shown = &call[..call.len().min(SHOWN_WORDS_MAX)];
+        let what = format!("{} client {} {shown:?} -> {reply:?}", self.host, self.number);
         self.world.note(&what);
         let Value::Error(text) = reply else { return Ok(reply) };
+        // A workload exceeds the budget on purpose, and judges the refusal itself.
+        if call[0] == "BITOP" && text.contains("command-max-work") {
+            return Ok(Value::Error(text));
+        }
         match ReplyError::from_text(text).code() {
             "CLUSTERDOWN" => return Err(NoReply::NotApplied),
             "TIMEOUT" => {}

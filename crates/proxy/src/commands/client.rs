@@ -151,7 +151,6 @@ pub(super) fn set_info(
     } else {
         return Err(ReplyError::from_bytes([b"ERR Unrecognized option '", attribute, b"'"].concat()));
     };
-
     if !is_printable_word(value) {
         let text = format!("ERR {label} cannot contain spaces, newlines or special characters.");
         return Err(ReplyError::from_text(text));

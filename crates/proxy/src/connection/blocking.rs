@@ -403,7 +403,6 @@ impl Connection {
     fn denial(&mut self, blocking: &BlockingCall) -> Option<Denial> {
         // If the user was deleted, the task that follows user changes closes the client.
         self.session.follow_users(&self.db.users);
-
         let command = Command::Engine(blocking.head.command);
         blocking
             .with_words(|words| self.session.account().rules.check(command, words, blocking.name.len()).err())
@@ -414,7 +413,6 @@ impl Connection {
         let mut error = Vec::new();
         let command = Command::Engine(blocking.head.command);
         denial.error(&self.session.account().name, command.spec()).write(&mut error);
-
         blocking.with_words(|words| note_denial(&mut self.session, &self.db, denial, command, words));
         error
     }

@@ -152,7 +152,6 @@ pub(crate) async fn run(
         input: Vec::new(),
         is_before_first_command: true,
         before: None,
-
         leaders,
         unsubscribe_at: None,
         drain: Box::pin(connection.db.process.drain.clone().cancelled_owned()),
@@ -176,7 +175,6 @@ struct SocketInput {
     is_before_first_command: bool,
     /// The parser state saved by `mark`.
     before: Option<Box<RequestParser>>,
-
     leaders: watch::Receiver<()>,
     /// The deadline of [`departure::defers_unsubscribe`].
     unsubscribe_at: Option<Instant>,

@@ -38,7 +38,7 @@ pub(crate) struct BufferPools {
     pub(crate) messages: Arc<BufferPool>,
     /// Tracked keys, and the shards of scripts. Above the bound, tracked keys are invalidated.
     pub(crate) caches: Arc<BufferPool>,
-    /// The slow log and the ACL log. Above the bound, they lose their oldest entries.
+    /// The slow log, the ACL log and error codes. Above the bound, the logs lose their oldest entries.
     pub(crate) logs: Arc<BufferPool>,
     /// Snapshots and the streams of replicas. Above the bound, large changes wait in the nodes' backlogs.
     pub(crate) exports: Arc<BufferPool>,

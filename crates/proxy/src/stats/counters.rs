@@ -158,7 +158,8 @@ pub(crate) struct DatabaseCounters {
     pub(crate) follower_reads: FollowerReadCounters,
     engine: CommandCounterTable,
     proxy: CommandCounterTable,
-    errors: Mutex<BTreeMap<String, u64>>,
+    /// The count of each error code, and the charge for its memory.
+    errors: Mutex<BTreeMap<String, (u64, BufferLease)>>,
     sampled: Mutex<(RateSample, Rates)>,
     /// The value of the setting `latency-tracking`.
     pub(crate) tracks_latency: AtomicBool,
@@ -242,14 +243,15 @@ impl DatabaseCounters {
     pub(crate) fn failed(&self, code: &str, count: u64) {
         self.totals.error_replies.fetch_add(count, Ordering::Relaxed);
         let mut errors = self.errors.lock();
-        if let Some(known) = errors.get_mut(code) {
+        if let Some((known, _)) = errors.get_mut(code) {
             *known += count;
         } else if (errors.len() < ERROR_CODES_MAX
             && (1..=ERROR_CODE_BYTES_MAX).contains(&code.len())
             && !code.contains(char::is_control))
             || ALERTED_CODES.contains(&code)
         {
-            errors.insert(code.to_owned(), count);
+            let lease = self.pools.logs.charge(code.len() + size_of::<(String, u64, BufferLease)>());
+            errors.insert(code.to_owned(), (count, lease));
         }
     }
 
@@ -290,7 +292,7 @@ impl DatabaseCounters {
 
     /// The number of error replies per error code.
     pub(crate) fn errors(&self) -> BTreeMap<String, u64> {
-        self.errors.lock().clone()
+        self.errors.lock().iter().map(|(code, (count, _))| (code.clone(), *count)).collect()
     }
 
     /// Takes a sample for [`DatabaseCounters::rates`]; called once a second.

@@ -515,7 +515,6 @@ impl HubRegistration {
             together.version = together.version.max(messages.version);
             together.messages.extend(messages.messages);
         }
-
         if let Some(outlet) = self.outlet.upgrade() {
             outlet.sent(&together.messages);
         }
