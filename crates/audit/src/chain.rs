@@ -31,6 +31,10 @@ pub(crate) enum LineKind {
     Refused {
         more_refused: u64,
     },
+    /// The rotated files up to this record were deleted, because their retention had ended.
+    Deleted {
+        deleted_through: u64,
+    },
     /// The following records are encrypted with this key, which is wrapped by the master key.
     Key {
         master_key: String,

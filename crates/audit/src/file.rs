@@ -18,8 +18,9 @@ use meridian_rt::{
 use meridian_storage::Keyring;
 
 use crate::{
+    AuditLimits,
     chain::{BEGIN, ChainLink, LineKind},
-    encryption,
+    encryption, retention,
 };
 
 /// The maximum size of one write, unless a single record is longer. This bounds the incomplete tail that a crash can
@@ -79,6 +80,7 @@ pub(crate) struct Current {
     length: u64,
     /// The file may have bytes beyond `length`, from a failed or torn write.
     is_dirty: bool,
+    has_rotated: bool,
     last: ChainLink,
     /// The size limit in bytes. The file is rotated before a write would exceed it.
     limit: u64,
@@ -136,6 +138,7 @@ impl Current {
             lock: Some(lock),
             length: whole,
             is_dirty: cut > 0,
+            has_rotated: false,
             last,
             limit,
             keys,
@@ -183,6 +186,29 @@ impl Current {
         Ok(())
     }
 
+    /// Whether the log was rotated since the last call.
+    pub(crate) fn take_rotated(&mut self) -> bool {
+        std::mem::take(&mut self.has_rotated)
+    }
+
+    /// Deletes the rotated files whose retention has ended, and records that. Failures are logged, and the next call tries
+    /// again.
+    pub(crate) fn prune(&mut self, limits: &AuditLimits) {
+        // While the active file is empty, only the newest rotated one can continue the chain after a restart.
+        if self.length == 0 {
+            return;
+        }
+        let mut newest = None;
+        if let Err(error) = retention::prune(&*self.disk, &self.path, limits, |last| newest = Some(last)) {
+            tracing::warn!(path = %self.path.display(), %error, "old files of the audit log cannot be deleted");
+        }
+        if let Some(deleted_through) = newest
+            && let Err(error) = self.append(&[LineKind::Deleted { deleted_through }])
+        {
+            tracing::warn!(deleted_through, %error, "old files of the audit log were deleted, which it cannot record");
+        }
+    }
+
     fn encode(&self, records: &[LineKind], masters: Option<&MasterKeys>) -> io::Result<Encoded> {
         let mut last = self.last.clone();
         let mut bytes = Vec::new();
@@ -216,7 +242,7 @@ impl Current {
             Ok(file)
         });
         match begun {
-            Ok(file) => (self.file, self.length, self.key) = (file, 0, None),
+            Ok(file) => (self.file, self.length, self.key, self.has_rotated) = (file, 0, None, true),
             Err(error) => {
                 // Continues in the old file. If renaming it back fails too, the next start finds it under its rotated
                 // name.
@@ -252,7 +278,7 @@ fn master_of(file: &dyn File) -> io::Result<Option<KeyId>> {
 }
 
 /// The numbers in the names of the rotated files.
-fn rotated(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u64>> {
+pub(crate) fn rotated(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u64>> {
     let prefix = format!("{}.", path.file_name().unwrap_or_default().to_string_lossy());
     let number = |name: &String| name.strip_prefix(&prefix)?.parse().ok();
     Ok(disk.list(folder(path))?.iter().filter_map(number).collect())
@@ -264,7 +290,7 @@ fn folder(path: &Path) -> &Path {
 }
 
 /// The name of a rotated file, from the number of its last record. These names sort in chain order.
-fn full(path: &Path, last: u64) -> PathBuf {
+pub(crate) fn full(path: &Path, last: u64) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{last:012}"));
     PathBuf::from(name)

@@ -8,16 +8,18 @@ use std::{
         atomic::{AtomicBool, Ordering},
         mpsc,
     },
+    time::Duration,
 };
 
 use meridian_cipher::KeyId;
-use meridian_rt::disk::Disk;
+use meridian_rt::{clock::Instant, disk::Disk};
 use meridian_storage::Keyring;
 use tokio::sync::{Semaphore, SetOnce, oneshot};
 
 use crate::{
     AuditOpenError, Event,
     file::{self, Current},
+    rate::DatabaseRates,
     writer::{AuditWriter, Receipt, Submission},
 };
 
@@ -34,6 +36,17 @@ pub enum Scope {
     Writes,
     /// All commands.
     All,
+}
+
+/// The limits on the growth of a log. Zero stands for no limit, which is the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AuditLimits {
+    /// Bytes per second and database. It applies to denials, and separately to the records of [`Audit::reserve`].
+    pub rate: u64,
+    /// A rotated file is deleted this long after its last record.
+    pub keep_for: Duration,
+    /// The oldest rotated files are deleted while all of them take more bytes than this.
+    pub keep_bytes: u64,
 }
 
 /// A record could not be written, so its command must not be executed.
@@ -61,6 +74,8 @@ struct AuditState {
     room: Arc<Semaphore>,
     is_failing: Arc<AtomicBool>,
     keys: Keyring,
+    limits: AuditLimits,
+    rates: DatabaseRates,
     /// The active file, set once it is open.
     path: OnceLock<PathBuf>,
 }
@@ -73,11 +88,18 @@ impl Audit {
 
     /// Like [`Audit::new`], for a log that is encrypted whenever `keys` encrypt new files.
     pub fn with_keys(scope: Scope, keys: Keyring) -> Audit {
+        Audit::with_limits(scope, keys, AuditLimits::default())
+    }
+
+    /// Like [`Audit::with_keys`], for a log whose growth is limited.
+    pub fn with_limits(scope: Scope, keys: Keyring, limits: AuditLimits) -> Audit {
         let shared = AuditState {
             writer: SetOnce::new(),
             room: Arc::new(Semaphore::new(ROOM)),
             is_failing: Arc::default(),
             keys,
+            limits,
+            rates: DatabaseRates::new(limits.rate),
             path: OnceLock::new(),
         };
         Audit { scope, shared: Some(Arc::new(shared)) }
@@ -98,7 +120,7 @@ impl Audit {
         let file = Current::open(disk, path, limit, shared.keys.clone())?;
         shared.path.get_or_init(|| path.to_owned());
         let (sender, items) = mpsc::channel();
-        let writer = AuditWriter::new(file, items, Arc::clone(&shared.is_failing));
+        let writer = AuditWriter::new(file, items, Arc::clone(&shared.is_failing), shared.limits);
         let spawned = std::thread::Builder::new().name("audit".to_owned()).spawn(|| writer.run());
         spawned.map_err(|source| AuditOpenError::Io { path: path.to_owned(), source })?;
         let is_first = shared.writer.set(sender).is_ok();
@@ -113,6 +135,16 @@ impl Audit {
     pub fn files(&self, disk: &dyn Disk) -> io::Result<Vec<(PathBuf, Option<KeyId>)>> {
         let Some(shared) = &self.shared else { return Ok(Vec::new()) };
         file::files(disk, shared.path.get().ok_or_else(|| io::Error::other("the audit log is not open yet"))?)
+    }
+
+    /// Charges the records of allowed commands, and of their outcomes, to the rate of their database. Returns the time from
+    /// which they may be recorded; `None` if that is after `deadline`, so that the commands must be refused.
+    pub fn reserve(&self, events: &mut [Event], deadline: Instant) -> Option<Instant> {
+        let now = Instant::now();
+        events.iter_mut().for_each(Event::bound);
+        let (Some(shared), Some(first)) = (&self.shared, events.first()) else { return Some(now) };
+        let bytes: usize = events.iter().map(Event::size).sum();
+        shared.rates.reserve(&first.database, 2 * bytes, now, deadline)
     }
 
     /// Records commands before their execution, and returns once the records are on disk.

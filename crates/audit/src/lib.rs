@@ -4,17 +4,22 @@
 //! record's hash ([`chain`]), so that `verify` detects a changed, removed or inserted record. One thread ([`writer`])
 //! appends them to a file that is rotated when it is full (`file`). Callers await durability asynchronously, through
 //! [`Audit`]. A process with a master key encrypts its records (`encryption`).
+//!
+//! Its growth is limited by the size of a record (`bounds`), a rate per database (`rate`) and a retention (`retention`).
 
+mod bounds;
 mod chain;
 mod encryption;
 mod file;
 mod handle;
+mod rate;
+mod retention;
 mod verify;
 mod writer;
 
 pub use encryption::{DecryptError, Decryptor};
 pub use file::AuditOpenError;
-pub use handle::{Audit, Scope, Unwritten};
+pub use handle::{Audit, AuditLimits, Scope, Unwritten};
 pub use verify::{ChainError, VerifiedChain, verify, verify_each};
 
 use serde::Serialize;

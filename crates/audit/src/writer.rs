@@ -3,10 +3,10 @@
 //! It writes the queued records in batches, with one sync each, and then notifies the waiting callers. If a write
 //! fails, callers that have not executed their command yet get an error, and the records of commands that were already
 //! executed or denied are kept for a retry. Unauthenticated clients can cause denials at any rate, so denials beyond a
-//! limit per second are only counted.
+//! limit per second and database are only counted.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     io,
     sync::{
         Arc,
@@ -19,7 +19,7 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::{
-    Event,
+    AuditLimits, Event,
     chain::LineKind,
     file::{BATCH_BYTES, Current},
     handle::Unwritten,
@@ -27,13 +27,13 @@ use crate::{
 
 /// How long the writer waits for new items before it retries a failed write, or writes the count of dropped denials.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of denials per second that are recorded individually.
+/// The number of denials per second and database that are recorded individually.
 const REFUSALS: u64 = 100;
 /// While writes are failing, denials and outcomes are kept until this many items are queued. Further ones are only
 /// counted.
 const KEPT: usize = 10_000;
-/// The approximate size of a record in bytes, without its variable strings.
-const RECORD: usize = 320;
+/// How often the retention is applied, besides after each rotation.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// One submission of records to the writer.
 pub(crate) struct Submission {
@@ -57,12 +57,16 @@ pub(crate) struct AuditWriter {
     pub(crate) is_failing: Arc<AtomicBool>,
     waiting: VecDeque<Submission>,
     refusals: Refusals,
+    limits: AuditLimits,
+    /// When the retention was last applied.
+    pruned: Option<Instant>,
 }
 
 /// The rate limit for records of denied commands, in windows of one second.
 struct Refusals {
     since: Instant,
-    written: u64,
+    /// The number and the bytes of the denials that each database has recorded in this window.
+    written: BTreeMap<String, (u64, u64)>,
     /// The denials that were dropped, and whose count is not written yet.
     counted: u64,
     /// A second with dropped denials has ended since the count was last written.
@@ -74,27 +78,35 @@ impl AuditWriter {
         file: Current,
         items: Receiver<Submission>,
         is_failing: Arc<AtomicBool>,
+        limits: AuditLimits,
     ) -> AuditWriter {
-        let refusals = Refusals { since: Instant::now(), written: 0, counted: 0, is_count_due: false };
-        AuditWriter { file, items, is_failing, waiting: VecDeque::new(), refusals }
+        let refusals =
+            Refusals { since: Instant::now(), written: BTreeMap::new(), counted: 0, is_count_due: false };
+        AuditWriter { file, items, is_failing, waiting: VecDeque::new(), refusals, limits, pruned: None }
     }
 
     pub(crate) fn run(mut self) {
+        self.prune();
         while self.gather() {
             self.write(false);
+            self.prune();
         }
         self.write(true);
+    }
+
+    fn prune(&mut self) {
+        let has_retention = self.limits.keep_bytes > 0 || !self.limits.keep_for.is_zero();
+        if has_retention && self.pruned.is_none_or(|pruned| pruned.elapsed() >= PRUNE_INTERVAL) {
+            self.pruned = Some(Instant::now());
+            self.file.prune(&self.limits);
+        }
     }
 
     /// Waits for items or for the retry interval, and takes all queued items. Returns `false` once all senders are
     /// dropped.
     fn gather(&mut self) -> bool {
         let is_idle = self.waiting.is_empty() && self.refusals.counted == 0;
-        let item = match is_idle {
-            true => self.items.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            false => self.items.recv_timeout(RETRY_INTERVAL),
-        };
-        match item {
+        match self.items.recv_timeout(if is_idle { PRUNE_INTERVAL } else { RETRY_INTERVAL }) {
             Ok(item) => self.take(item),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return false,
@@ -106,7 +118,8 @@ impl AuditWriter {
     }
 
     fn take(&mut self, mut item: Submission) {
-        self.refusals.count_some(&mut item.events);
+        item.events.iter_mut().for_each(Event::bound);
+        self.refusals.count_some(&mut item.events, self.limits.rate);
         self.waiting.push_back(item);
     }
 
@@ -121,7 +134,7 @@ impl AuditWriter {
             while bytes < BATCH_BYTES
                 && let Some(item) = self.waiting.pop_front()
             {
-                bytes += item.events.iter().map(size).sum::<usize>();
+                bytes += item.events.iter().map(Event::size).sum::<usize>();
                 if bytes >= BATCH_BYTES && !items.is_empty() {
                     self.waiting.push_front(item);
                     break;
@@ -130,6 +143,9 @@ impl AuditWriter {
                 items.push(item);
             }
             let written = if records.is_empty() { Ok(()) } else { self.file.append(&records) };
+            if self.file.take_rotated() {
+                self.pruned = None;
+            }
             match written {
                 Ok(()) => {
                     if !records.is_empty() && self.is_failing.swap(false, Ordering::Relaxed) {
@@ -169,15 +185,19 @@ impl AuditWriter {
 }
 
 impl Refusals {
-    /// Removes and counts the denials that exceed this second's limit.
-    fn count_some(&mut self, events: &mut Vec<Event>) {
+    /// Removes and counts the denials that exceed this second's limits. `rate` is in bytes; 0: no limit.
+    fn count_some(&mut self, events: &mut Vec<Event>, rate: u64) {
         if self.since.elapsed() >= Duration::from_secs(1) {
-            (self.since, self.written) = (Instant::now(), 0);
+            (self.since, self.written) = (Instant::now(), BTreeMap::new());
             self.is_count_due = self.counted > 0;
         }
         events.retain(|event| {
-            let is_too_much = !event.allowed && self.written >= REFUSALS;
-            self.written += u64::from(!event.allowed);
+            if event.allowed {
+                return true;
+            }
+            let (count, bytes) = self.written.entry(event.database.clone()).or_default();
+            (*count, *bytes) = (*count + 1, *bytes + event.size() as u64);
+            let is_too_much = *count > REFUSALS || rate > 0 && *bytes > rate;
             self.counted += u64::from(is_too_much);
             !is_too_much
         });
@@ -201,11 +221,6 @@ impl Receipt {
     }
 }
 
-fn size(event: &Event) -> usize {
-    let names: usize = event.names.iter().map(|name| name.len() + 3).sum();
-    RECORD + event.user.len() + event.from.len() + event.command.len() + names
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -213,9 +228,19 @@ mod tests {
     #[test]
     fn dropped_denials_are_counted_while_events_keep_arriving() {
         let since = Instant::now() - Duration::from_secs(2);
-        let mut refusals = Refusals { since, written: REFUSALS, counted: 7, is_count_due: false };
-        refusals.count_some(&mut Vec::new());
+        let mut refusals = Refusals { since, written: BTreeMap::new(), counted: 7, is_count_due: false };
+        refusals.count_some(&mut Vec::new(), 0);
         assert_eq!(refusals.take_counted(false), Some(7));
         assert_eq!(refusals.take_counted(false), None);
+    }
+
+    #[test]
+    fn the_denials_of_one_database_do_not_displace_those_of_another() {
+        let mut refusals =
+            Refusals { since: Instant::now(), written: BTreeMap::new(), counted: 0, is_count_due: false };
+        let denial = |database: &str| Event { database: database.to_owned(), ..Event::default() }.denied();
+        let mut events = [vec![denial("a"); 500], vec![denial("b")]].concat();
+        refusals.count_some(&mut events, 3 * denial("a").size() as u64);
+        assert_eq!((events, refusals.counted), (["a", "a", "a", "b"].map(denial).to_vec(), 497));
     }
 }

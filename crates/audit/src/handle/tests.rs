@@ -216,3 +216,41 @@ fn a_changed_or_missing_record_is_named_and_a_foreign_file_left_alone() {
     assert!(matches!(open(), Err(AuditOpenError::Foreign { .. })));
     assert_eq!(fs::read_to_string(&path).unwrap(), "root:x:0:0\n");
 }
+
+/// Writes records through several rotations.
+async fn rotate_often(audit: &Audit) {
+    for number in 0..40 {
+        audit.record(vec![event(&format!("ACL {number}"), true)]).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_oldest_files_are_deleted_by_size_and_by_age() {
+    let hour = Duration::from_secs(3600);
+    for limits in [
+        AuditLimits { keep_bytes: 4000, ..AuditLimits::default() },
+        AuditLimits { keep_for: hour, ..AuditLimits::default() },
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let audit = Audit::with_limits(Scope::All, Keyring::default(), limits);
+        audit.open(Arc::new(RealDisk), &folder.path().join("audit.log"), 2000).unwrap();
+        let files = || audit.files(&RealDisk).unwrap().into_iter().map(|(path, _)| path).collect::<Vec<_>>();
+        rotate_often(&audit).await;
+        let old = files();
+        if limits.keep_bytes == 0 {
+            let written = fs::metadata(&old[0]).unwrap().modified().unwrap() - 2 * hour;
+            fs::File::open(&old[0]).unwrap().set_modified(written).unwrap();
+        }
+        rotate_often(&audit).await;
+        // The writer prunes between two batches.
+        audit.flush().await;
+        audit.flush().await;
+        let kept = files();
+        match limits.keep_bytes {
+            0 => assert_eq!(kept[0], old[1]),
+            _ => assert_eq!(kept.len(), 3, "{kept:?}"),
+        }
+        assert!(verify(&kept).unwrap().first > 1);
+        assert!(kept.iter().any(|file| fs::read_to_string(file).unwrap().contains("\"deleted_through\":")));
+    }
+}
