@@ -193,6 +193,12 @@ groups:
         annotations:
           summary: "the migration of the database {{ $labels.database }} from a Redis does not advance"
 
+      - alert: MeridianFailedLogins
+        expr: sum by (job) (increase(meridian_failed_logins_total[5m])) > 100
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanize }} logins have failed in 5 minutes: `meridian doctor` names their addresses"
+
       - alert: MeridianCertificateExpires
         expr: meridian_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }

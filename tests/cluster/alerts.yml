@@ -311,6 +311,18 @@ tests:
           - { value: 1, labels: 'ALERTS{alertname="MeridianOverBudget", alertstate="firing", job="meridian", severity="warning", database="shop"}' }
       - { eval_time: 4m, expr: 'ALERTS{alertname="MeridianOverBudget", alertstate="firing"}' }
 
+  - name: logins fail
+    interval: 1m
+    input_series:
+      - { series: 'meridian_failed_logins_total{job="meridian", instance="a", port="client"}', values: 0 3x4 203x6 }
+    promql_expr_test:
+      - { eval_time: 5m, expr: 'ALERTS{alertname="MeridianFailedLogins", alertstate="firing"}' }
+      - eval_time: 6m
+        expr: 'ALERTS{alertname="MeridianFailedLogins", alertstate="firing"}'
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="MeridianFailedLogins", alertstate="firing", job="meridian", severity="warning"}' }
+      - { eval_time: 12m, expr: 'ALERTS{alertname="MeridianFailedLogins", alertstate="firing"}' }
+
   - name: the destination of backups is lost
     interval: 1m
     input_series:

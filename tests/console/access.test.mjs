@@ -1,8 +1,8 @@
-/* global location */
+/* global location, sessionStorage */
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { button, consoleUrl, field, open, openUrl, pagesOf, row, sees } from "./browser.mjs";
-import { api, createDatabase, devUrl, roleToken, send } from "./cluster.mjs";
+import { api, createDatabase, devUrl, meridian, roleToken, send } from "./cluster.mjs";
 
 const tenant = await createDatabase("tenant");
 await createDatabase("neighbour");
@@ -101,4 +101,13 @@ test("an administrator browses a tenant's keys with a token that ends with the l
   await button(page, "Sign out").click();
   await field(page, "Token").waitFor();
   assert.deepEqual(await granted(), []);
+});
+
+test("the token of the data browser ends when the administrator's token is revoked", async (t) => {
+  const page = await open(t, await roleToken("lea", "admin"), "data/tenant");
+  await button(page, "Create a token and browse").click();
+  await sees(field(page, "Keys"), "greeting");
+  const [{ token }] = JSON.parse(await page.evaluate(() => sessionStorage.getItem("meridian.grants")));
+  await meridian("admin", "token", "revoke", "lea");
+  assert.equal((await send(token, "GET", "/get/greeting")).status, 401);
 });

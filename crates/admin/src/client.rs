@@ -3,9 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use meridian_proto::convert::bytes_of_u128;
+use meridian_proto::{convert::bytes_of_u128, meta};
 use meridian_rt::{Retry, net::Pool};
-use meridian_topology::{ClusterMap, JobAttempt, NodeId, ShardId};
+use meridian_topology::{Author, ClusterMap, JobAttempt, NodeId, ShardId};
 use tokio::sync::watch;
 use tonic::{Response, Status};
 
@@ -27,6 +27,8 @@ pub struct ClusterClient {
     pub(crate) discovery: Discovery,
     /// The attempt of a job on whose behalf all changes are made.
     pub(crate) attempt: Option<JobAttempt>,
+    /// The credentials on whose behalf all changes are made, besides the one that this client sends.
+    pub(crate) authors: Vec<meta::Author>,
 }
 
 /// How a client learns of the cluster's nodes.
@@ -44,6 +46,7 @@ impl From<NodeClient> for ClusterClient {
             pool: seed.pool().clone(),
             discovery: Discovery::Seeds(Arc::new([seed])),
             attempt: None,
+            authors: Vec::new(),
         }
     }
 }
@@ -55,12 +58,20 @@ impl ClusterClient {
     /// [`AdminError::Invalid`] if an address is not a `host:port`.
     pub fn from_seeds(seeds: &[String], pool: Pool) -> Result<ClusterClient, AdminError> {
         let seeds = seeds.iter().map(|address| NodeClient::new(address, &pool)).collect::<Result<_, _>>()?;
-        Ok(ClusterClient { pool, discovery: Discovery::Seeds(seeds), attempt: None })
+        Ok(ClusterClient { pool, discovery: Discovery::Seeds(seeds), attempt: None, authors: Vec::new() })
     }
 
     /// A client for a process that follows the cluster map.
     pub fn from_map(maps: watch::Receiver<Arc<ClusterMap>>, pool: Pool) -> ClusterClient {
-        ClusterClient { pool, discovery: Discovery::Map(maps), attempt: None }
+        ClusterClient { pool, discovery: Discovery::Map(maps), attempt: None, authors: Vec::new() }
+    }
+
+    /// A client that acts for a caller of this process. The meta group refuses its changes once that caller is revoked, and
+    /// those that would outlive the caller. Only for a client that follows the map.
+    #[must_use]
+    pub fn for_author(mut self, author: Author) -> ClusterClient {
+        self.authors.push(author.into());
+        self
     }
 
     /// The map that this process follows, or else the meta leader's.

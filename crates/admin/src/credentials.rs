@@ -5,9 +5,11 @@
 
 mod addresses;
 mod description;
+mod throttle;
 
 pub use addresses::{AuthorityNeed, ClientAddresses, HostOverride};
 pub use description::{CreatedToken, NewToken, TokenDescription, format_time};
+pub use throttle::{LoginThrottle, LoginTurn};
 
 use std::{borrow::Cow, time::Duration};
 
@@ -129,6 +131,13 @@ impl Credential {
         Credential { name, password, access, details: Token::default() }
     }
 
+    /// Makes the credential expire at `limit_ms` at the latest, in Unix milliseconds.
+    #[must_use]
+    pub fn expiring_by(mut self, limit_ms: Option<u64>) -> Credential {
+        self.details.expires_ms = self.details.expires_ms.into_iter().chain(limit_ms).min();
+        self
+    }
+
     /// The token, for HTTP and for Redis clients that have no setting for a user name.
     pub fn token(&self) -> String {
         token::encode(&self.name, &self.password)
@@ -145,7 +154,7 @@ impl Credential {
     /// Only if the built-in ACL rules are invalid, which would be a bug.
     pub fn change(&self) -> Result<UserChange, RuleError> {
         let password = format!(">{}", self.password);
-        // A token that expires must not create a user that outlives it.
+        // Without this right a token of `default` is no administrator, and processes of older versions refuse it new users.
         let is_limited = self.details.expires_ms.is_some() && self.access == TokenAccess::Full;
         let rules = self.access.rules().iter().copied().chain(is_limited.then_some("-acl|setuser"));
         let rules = ["on", &password].into_iter().chain(rules);

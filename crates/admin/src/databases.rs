@@ -31,6 +31,9 @@ const NEEDS_MODES_FORMAT: &str = "a database can be closed, opened and migrated 
 /// The error for a job, in a cluster with an older format.
 const NEEDS_JOBS_FORMAT: &str = "jobs need all nodes to run this version: `meridian status` names the others";
 
+/// The error for a token that ends with its creator, in a cluster with an older format.
+const NEEDS_AUTHORS_FORMAT: &str = "a token can end with its creator only when all nodes run this version: `meridian status` names the others";
+
 /// The result of [`ClusterClient::alter_database`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AlterOutcome {
@@ -132,6 +135,7 @@ impl ClusterClient {
                 change: Some(change.into()),
                 request: id,
                 attempt: self.attempt.map(Into::into),
+                authors: self.authors.clone(),
             };
             let call = |mut stub: AdminStub| {
                 let request = request.clone();
@@ -225,6 +229,9 @@ fn commands(change: DatabaseChange, format: Format) -> Result<Vec<DatabaseChange
     }
     if matches!(change, DatabaseChange::Job(_)) && !format.has(Feature::Jobs) {
         return Err(AdminError::invalid(NEEDS_JOBS_FORMAT));
+    }
+    if matches!(change, DatabaseChange::DependentUsers { .. }) && !format.has(Feature::Authors) {
+        return Err(AdminError::invalid(NEEDS_AUTHORS_FORMAT));
     }
     Ok(change.for_format(format))
 }

@@ -5,6 +5,7 @@
 mod cluster;
 mod databases;
 mod finding;
+mod logins;
 mod machines;
 mod placement;
 
@@ -106,6 +107,7 @@ impl ClusterClient {
         // Advice that takes a failure for the normal state would mislead.
         let is_whole = evidence.status.fault(u64::MAX).is_none();
         findings.extend(machines::check(&evidence));
+        findings.extend(logins::check(&evidence));
         findings.extend(databases::check(&evidence, usage));
         if let Some(hour) = hour.filter(|_| is_whole) {
             let advice = tokio::time::timeout(QUERY_TIMEOUT, placement::advise(self, &evidence, &hour)).await;

@@ -61,7 +61,7 @@ impl AdminError {
             Some(TransportFault::Handshake) => return AdminError::Tls(format!("{address}: {text}")),
             Some(TransportFault::TlsRequired) => {
                 return AdminError::Tls(format!(
-                    "{address} speaks TLS only: add --node-ca, --node-cert and --node-key, or set MERIDIAN_NODE_CA and so on"
+                    "{address} speaks TLS only: add --node-ca with an admin token, or with --node-cert and --node-key, or set MERIDIAN_NODE_CA and so on"
                 ));
             }
             Some(TransportFault::OtherProtocol) => format!(

@@ -223,7 +223,8 @@ impl Survivors {
             // The recovered meta group may have lost the entry by which a node had joined.
             let nodes = lost.iter().filter(|node| map.nodes.contains_key(node)).map(|node| node.0).collect();
             let state = meta::NodeState::Lost.into();
-            let request = SetNodeStateRequest { cluster: self.cluster_id(), nodes, state };
+            let request =
+                SetNodeStateRequest { cluster: self.cluster_id(), nodes, state, authors: Vec::new() };
             client
                 .call(SURVIVOR_CALL_TIMEOUT, |mut stub| async move { stub.set_node_state(request).await })
                 .await?;

@@ -32,7 +32,7 @@ const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration:
 pub enum UsersChanged {
     /// The change is in the map from this epoch on.
     Made(u64),
-    /// A user did not have the expected revision.
+    /// A user, or the author of the change, did not have the expected revision.
     Conflict {
         /// An earlier attempt had an unknown outcome, so the conflict may be with this very change.
         again: bool,
@@ -67,8 +67,12 @@ impl ClusterClient {
             Discovery::Seeds(_) => first.clone(),
         };
         let changes = changes.into_iter().map(meta::UserChange::from).collect();
-        let change = meta::ChangeUsers { database: database.0, changes };
-        let request = ChangeUsersRequest { cluster: bytes_of_u128(first.cluster.0), change: Some(change) };
+        let change = meta::ChangeUsers { database: database.0, changes, dependent: false };
+        let request = ChangeUsersRequest {
+            cluster: bytes_of_u128(first.cluster.0),
+            change: Some(change),
+            authors: self.authors.clone(),
+        };
         let call = UsersCall { client: self, request, deadline, sent: AtomicBool::new(false) };
         let policy = RetryPolicy {
             retry: Some(Retry::until(ROUND_BACKOFF, deadline)),

@@ -158,6 +158,9 @@ impl WayCheck<'_> {
             Some(Rejection::Address) => {
                 ("limits", "add this machine's address with `meridian db alter NAME --allow-ip`")
             }
+            Some(Rejection::FailedLogins) => {
+                ("limits", "stop the program that tries wrong passwords from this machine's address")
+            }
             Some(_) => ("limits", "raise the quota with `meridian db alter`, or make the clients back off"),
             None if line.contains("max number of clients") => {
                 ("limits", "raise max_clients, or close idle connections")

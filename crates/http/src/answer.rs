@@ -174,7 +174,11 @@ pub(crate) fn retry_after_seconds(line: &[u8]) -> Option<u64> {
     match Rejection::of(line)? {
         Rejection::DailyLimit => Some(DAY_SECONDS - wall_ms() / 1000 % DAY_SECONDS),
         Rejection::OutOfMemory => Some(OUT_OF_MEMORY_SECONDS),
-        Rejection::RateLimit | Rejection::ConnectionLimit | Rejection::BufferLimit => Some(1),
+        Rejection::RateLimit
+        | Rejection::ConnectionLimit
+        | Rejection::BufferLimit
+        | Rejection::AuditRate
+        | Rejection::FailedLogins => Some(1),
         Rejection::Address => None,
     }
 }

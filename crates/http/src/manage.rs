@@ -1,6 +1,7 @@
 //! The management API for provisioning tools and the console, `/v1/…`: authorizes a request, and records it in the audit log.
 
 mod access;
+mod acting;
 mod jobs;
 mod openapi;
 mod operations;
@@ -9,7 +10,8 @@ mod routes;
 
 use std::sync::Arc;
 
-use http::{Request, Response, StatusCode};
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use meridian_admin::spec::requested_name;
@@ -23,6 +25,7 @@ use crate::{
     peer::{HttpConnection, STALL_TIMEOUT},
 };
 use access::{Principal, RouteAccess};
+use acting::ActingProcess;
 use operations::{ManageFailure, ManageOutput, ManageRequest};
 use routes::RouteMatch;
 
@@ -30,6 +33,8 @@ use routes::RouteMatch;
 const PREFIX: &str = "/v1/";
 /// The maximum size of a request body, in bytes.
 const BODY_MAX: usize = 64 << 10;
+/// The maximum length of the name of a database in a path, in bytes. Valid names are shorter.
+const NAME_MAX: usize = 255;
 
 /// Whether a request is for this API and not a command.
 pub(crate) fn is_for(path: &str) -> bool {
@@ -51,9 +56,8 @@ pub(crate) async fn answer(peer: &Arc<HttpConnection>, request: Request<Incoming
     if !principal.may_use(matched.as_ref()) {
         let command =
             format!("{} {}", head.method, matched.as_ref().map_or(PREFIX, |matched| matched.route.path));
-        let names =
-            matched.iter().flat_map(|matched| &matched.parameters).map(|name| shortened(name)).collect();
-        process.audit().conclude(Event { command: shortened(&command), names, ..event }.denied());
+        let names = matched.iter().flat_map(|matched| &matched.parameters).cloned().collect();
+        process.audit().conclude(Event { command, names, ..event }.denied());
         let line = match principal.role {
             Some(_) => "NOPERM this needs the role admin",
             None => {
@@ -71,24 +75,17 @@ pub(crate) async fn answer(peer: &Arc<HttpConnection>, request: Request<Incoming
         };
         return answer::error_as(status, line.as_bytes());
     };
-    let body = match timeout(STALL_TIMEOUT, Limited::new(body, BODY_MAX).collect()).await {
-        Ok(Ok(body)) => body.to_bytes(),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            return answer::error_as(StatusCode::PAYLOAD_TOO_LARGE, b"ERR the body is too large");
-        }
-        Ok(Err(_)) => {
-            return answer::error_as(StatusCode::BAD_REQUEST, b"ERR the body is incomplete or malformed");
-        }
-        Err(_) => return answer::stalled(),
-    };
-    let body = match decoded(body, &head.headers, BODY_MAX as u64, |_| Ok(())) {
+    if matched.route.path.contains("{name}") && matched.parameters[0].len() > NAME_MAX {
+        return answer::error_as(StatusCode::BAD_REQUEST, b"ERR the name of the database is too long");
+    }
+    let body = match read_body(body, &head.headers).await {
         Ok(body) => body,
         Err(refused) => return *refused,
     };
     let success = matched.route.success;
+    let process = ActingProcess::new(&peer.db, principal.author.clone());
+    let request = ManageRequest { process, principal, matched, query: query.to_owned(), body };
     // A separate task completes the change and its audit record even if the client disconnects.
-    let request =
-        ManageRequest { process: Arc::clone(process), principal, matched, query: query.to_owned(), body };
     let outcome = tokio::spawn(execute_audited(request, event)).await;
     match outcome.unwrap_or_else(|error| Err(ManageFailure::new(StatusCode::INTERNAL_SERVER_ERROR, error))) {
         Ok(ManageOutput::Json(Value::Null)) => answer::json(success, Vec::new()),
@@ -101,16 +98,24 @@ pub(crate) async fn answer(peer: &Arc<HttpConnection>, request: Request<Incoming
 /// Executes a request. A change gets one audit record before it starts, and one with its outcome.
 async fn execute_audited(request: ManageRequest, event: Event) -> Result<ManageOutput, ManageFailure> {
     let ManageRequest { process, matched: RouteMatch { route, parameters }, body, .. } = &request;
-    let work = Box::pin(operations::execute(&request));
-    if route.access != RouteAccess::Admin {
+    let is_change = route.access == RouteAccess::Admin;
+    let work = Box::pin(async {
+        // Reports need no lease, because they must work while the other nodes are down.
+        if is_change {
+            process.confirm_revocations().await?;
+        }
+        // The caller decides when its body arrives, so it may have been revoked since it was authenticated.
+        operations::execute(&request, process.check_caller()?).await
+    });
+    if !is_change {
         return work.await;
     }
     let (database, ids) = parameters.split_at(usize::from(route.path.contains("{name}")));
     let database = database.first().cloned().or_else(|| requested_name(body));
     let event = Event {
         command: format!("{} {}", route.method, route.path),
-        database: shortened(&database.unwrap_or_default()),
-        names: ids.iter().map(|id| shortened(id)).collect(),
+        database: database.unwrap_or_default(),
+        names: ids.to_vec(),
         ..event
     };
     let recorded = process.audit().record(vec![event.clone()]).await;
@@ -118,11 +123,18 @@ async fn execute_audited(request: ManageRequest, event: Event) -> Result<ManageO
     let result = work.await;
     let new_id = if let Ok(ManageOutput::Json(created)) = &result { created["id"].as_str() } else { None };
     let event = Event { names: new_id.map_or(event.names, |id| vec![id.to_owned()]), ..event };
-    process.audit().conclude(event.ended(result.as_ref().err().map(|failure| shortened(&failure.line))));
+    process.audit().conclude(event.ended(result.as_ref().err().map(|failure| failure.line.clone())));
     result
 }
 
-/// Truncates a client's text for the audit log.
-fn shortened(text: &str) -> String {
-    text.chars().take(200).collect()
+/// Reads and decompresses the body of a request. The error is the response to send.
+async fn read_body(body: Incoming, headers: &HeaderMap) -> Result<Bytes, Box<Response<Body>>> {
+    Err(Box::new(match timeout(STALL_TIMEOUT, Limited::new(body, BODY_MAX).collect()).await {
+        Ok(Ok(body)) => return decoded(body.to_bytes(), headers, BODY_MAX as u64, |_| Ok(())),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => {
+            answer::error_as(StatusCode::PAYLOAD_TOO_LARGE, b"ERR the body is too large")
+        }
+        Ok(Err(_)) => answer::error_as(StatusCode::BAD_REQUEST, b"ERR the body is incomplete or malformed"),
+        Err(_) => answer::stalled(),
+    }))
 }

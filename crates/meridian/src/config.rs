@@ -254,7 +254,7 @@ settings! {
     metrics_listen: String = String::new();
 
     /// Push the metrics to this OpenTelemetry collector (OTLP over gRPC), such as http://localhost:4317
-    #[arg(value_name = "URL")]
+    #[arg(value_name = "URL", hide_env_values = true)]
     metrics_push: String = String::new();
 
     /// Interval between pushes of the metrics [default: 15s]
@@ -263,11 +263,11 @@ settings! {
 
     /// Send a POST to this URL when a finding of `meridian doctor` appears or resolves. Give it to all nodes; one of them
     /// sends
-    #[arg(value_name = "URL")]
+    #[arg(value_name = "URL", hide_env_values = true)]
     webhook: String = String::new();
 
     /// Send traces of writes to this OpenTelemetry collector (OTLP over gRPC), such as http://localhost:4317
-    #[arg(value_name = "URL")]
+    #[arg(value_name = "URL", hide_env_values = true)]
     traces: String = String::new();
 
     /// Trace one in this many writes. Must be the same on all processes [default: 1000]
@@ -449,6 +449,19 @@ settings! {
     #[arg(value_name = "SIZE")]
     audit_log_size: ByteSize = ByteSize(64 << 20);
 
+    /// Bytes per second that each database may add to the audit log with administrative commands, and again with denied
+    /// ones. 0 for no limit [default: 64KB]
+    #[arg(value_name = "SIZE")]
+    audit_rate: ByteSize = ByteSize(64 << 10);
+
+    /// Delete a rotated audit log this long after its last record, such as 90d. 0s keeps it [default: 0s]
+    #[arg(value_name = "DURATION")]
+    audit_keep: DurationSetting = DurationSetting(std::time::Duration::ZERO);
+
+    /// Delete the oldest rotated audit logs while all of them take more than this. 0 for no limit [default: 0]
+    #[arg(value_name = "SIZE")]
+    audit_keep_size: ByteSize = ByteSize(0);
+
     /// Log level: error, warn, info, debug, trace or off. Can be set per module, as in info,meridian_raft=debug
     /// [default: info]
     #[arg(value_name = "LEVEL", value_parser = log_filter)]
@@ -542,6 +555,8 @@ const VALUE_BYTES: std::ops::RangeInclusive<u64> = 1 << 20..=512 << 20;
 
 /// The minimum of `audit_log_size`. A smaller file would be rotated almost immediately.
 const AUDIT_LOG_BYTES_MIN: u64 = 64 << 10;
+/// The minimum of `audit_rate`: the two largest records of one command.
+const AUDIT_RATE_MIN: u64 = 4 << 10;
 
 /// Prefix of the environment variables.
 pub(crate) const ENVIRONMENT_PREFIX: &str = "MERIDIAN_";
@@ -681,6 +696,16 @@ impl Config {
         if !VALUE_BYTES.contains(&self.max_value.0) {
             let bytes = self.max_value.0;
             return Err(Failure::usage(format!("max_value: {bytes} bytes is not between 1MB and 512MB")));
+        }
+        if (1..AUDIT_RATE_MIN).contains(&self.audit_rate.0) {
+            return refuse("audit_rate: must be at least 4KB, or 0 for no limit");
+        }
+        // `6m` is six minutes, and is more likely meant as months.
+        if (1..86_400_000).contains(&self.audit_keep.0.as_millis()) {
+            return refuse("audit_keep: must be at least 1d, or 0s for no limit");
+        }
+        if (1..self.audit_log_size.0).contains(&self.audit_keep_size.0) {
+            return refuse("audit_keep_size: must be at least audit_log_size, or 0 for no limit");
         }
         if self.audit_log_size.0 < AUDIT_LOG_BYTES_MIN {
             return refuse("audit_log_size: must be at least 64KB");

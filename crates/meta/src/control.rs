@@ -80,6 +80,7 @@ pub enum ControlError {
 fn needed_feature(kind: &Kind) -> Feature {
     match kind {
         Kind::ChangeAdministrators(_) => Feature::Administrators,
+        Kind::ChangeUsers(change) if change.dependent => Feature::Authors,
         Kind::SetEndpoints(_) => Feature::Endpoints,
         Kind::RecordDatabase(_) => Feature::Feeds,
         Kind::SetPrices(_) => Feature::UsageHistory,
@@ -106,6 +107,8 @@ fn list(nodes: &[NodeId]) -> String {
 #[derive(Clone)]
 pub struct Control {
     pub(crate) shared: Arc<ControlContext>,
+    /// The credentials on whose behalf this handle proposes.
+    authors: Vec<meta::Author>,
 }
 
 pub(crate) struct ControlContext {
@@ -144,7 +147,13 @@ impl Control {
             archives: Mutex::default(),
             rebalance_after,
         };
-        Control { shared: Arc::new(shared) }
+        Control { shared: Arc::new(shared), authors: Vec::new() }
+    }
+
+    /// A handle whose commands take effect only while these credentials are valid, and grant nothing that outlives them.
+    #[must_use]
+    pub fn for_authors(self, authors: &[meta::Author]) -> Control {
+        Control { authors: authors.to_vec(), ..self }
     }
 
     /// Runs the driver whenever this replica is the leader. Returns only if the group is closed.
@@ -172,7 +181,7 @@ impl Control {
     /// # Errors
     /// If the command is rejected, this node is not the meta leader, or the outcome is unknown.
     pub async fn propose(&self, kind: Kind) -> Result<AppliedMetaCommand, ControlError> {
-        self.shared.propose(kind).await
+        self.shared.propose_once(kind, Bytes::new(), None, &self.authors).await
     }
 
     /// Processes a node's report. Returns the cluster time, after any changes of leaders and members in the report are
@@ -263,7 +272,7 @@ impl Control {
             map.check_users(DatabaseId(change.database), &changes).map_err(CommandRejection::from)?;
         }
         self.check_placement(&kind, &map)?;
-        self.shared.propose_once(self.with_founders(kind, &map), request, job).await
+        self.shared.propose_once(self.with_founders(kind, &map), request, job, &self.authors).await
     }
 
     /// Rejects placements that the state machine has to accept, because earlier versions did or because it has no
@@ -454,7 +463,7 @@ impl Control {
 
 impl ControlContext {
     pub(crate) async fn propose(&self, kind: Kind) -> Result<AppliedMetaCommand, ControlError> {
-        self.propose_once(kind, Bytes::new(), None).await
+        self.propose_once(kind, Bytes::new(), None, &[]).await
     }
 
     /// Proposes a command. A non-empty `request` id makes retries idempotent.
@@ -463,16 +472,27 @@ impl ControlContext {
         kind: Kind,
         request: Bytes,
         job: Option<meta::JobAttempt>,
+        authors: &[meta::Author],
     ) -> Result<AppliedMetaCommand, ControlError> {
-        let format = self.machine.map().borrow().format.number();
-        let time_ms = self.time_ms().filter(|_| crate::backups::takes_cluster_time(&kind));
-        let command = Command {
+        let format = self.machine.map().borrow().format;
+        let time_ms =
+            self.time_ms().filter(|_| !authors.is_empty() || crate::backups::takes_cluster_time(&kind));
+        let mut command = Command {
             time_ms: time_ms.unwrap_or_else(clock::wall_ms),
             kind: Some(kind),
-            format,
+            format: format.number(),
             request,
             job,
+            authors: authors.to_vec(),
         };
+        // Older replicas ignore the authors, so the leader alone checks them. A deposed leader may have an old map.
+        if !authors.is_empty() && !format.has(Feature::Authors) {
+            if !self.group.can_propose() {
+                return Err(ControlError::NotLeader(self.group.leadership().borrow().leader));
+            }
+            self.machine.authorize(&command)?;
+            command.authors.clear();
+        }
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result: Result<meridian_raft::ProposalReply, ProposeError>| {
             // The proposer may have been cancelled.

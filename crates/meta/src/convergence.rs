@@ -1,6 +1,7 @@
 //! Property test of the state machine together with the planner: any sequence of commands, faults and steps ends in
 //! the desired state or in blockers, and the remedy of a blocker removes it.
 
+mod authors;
 mod backups;
 mod jobs;
 mod live;
@@ -54,6 +55,7 @@ enum ClusterEvent {
     Backup(backups::BackupEvent),
     Job((usize, jobs::JobEvent, bool)),
     Usage(usage::UsageEvent),
+    Author((usize, authors::AuthorEvent)),
     /// Closes or opens a database. The change is based on its current fence, or on the one before.
     Fence {
         name: usize,
@@ -100,6 +102,7 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
         1 => (0_usize..9).prop_map(ClusterEvent::Mend),
         1 => (0_usize..9).prop_map(ClusterEvent::Recover),
         1 => any::<bool>().prop_map(ClusterEvent::Refuse),
+        10 => authors::event().prop_map(ClusterEvent::Author),
         4 => usage::event().prop_map(ClusterEvent::Usage),
         1 => (0_usize..3, any::<Option<u16>>()).prop_map(|(region, port)| ClusterEvent::Endpoint(region, port)),
         2 => (0_usize..3, any::<bool>(), any::<bool>()).prop_map(|(name, closes, is_stale)| ClusterEvent::Fence { name, closes, is_stale }),
@@ -375,6 +378,7 @@ impl ClusterModel {
         match event {
             ClusterEvent::Backup(event) => self.happen_to_backups(event),
             ClusterEvent::Job(event) => self.happen_to_job(event),
+            ClusterEvent::Author(event) => self.happen_to_author(event),
             ClusterEvent::Usage(event) => self.happen_to_usage(event),
             ClusterEvent::Endpoint(region, port) => {
                 let http =

@@ -59,6 +59,11 @@ impl MetaStateMachine {
         self.state.lock().answered(request)
     }
 
+    /// Checks the authors of a command against the current state.
+    pub(crate) fn authorize(&self, command: &Command) -> Result<(), CommandRejection> {
+        self.state.lock().authorize(command).map(drop)
+    }
+
     /// Calls `look` with the recorded usage of databases.
     pub(crate) fn with_usage<R>(&self, look: impl FnOnce(&UsageLedger) -> R) -> R {
         look(self.state.lock().usage())

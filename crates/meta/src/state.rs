@@ -4,6 +4,7 @@
 //! changes the map raises the epoch by one, or by more in a recovery. A rejected command leaves the state unchanged.
 
 mod access;
+mod authors;
 mod databases;
 mod history;
 mod losses;
@@ -20,9 +21,10 @@ use meridian_proto::{
     meta::{self, command::Kind},
 };
 use meridian_topology::{
-    AdministratorError, BackupChangeError, ChangeDatabaseError, ChangeUsersError, ClusterId, ClusterMap,
-    Database, DatabaseId, EndpointError, Epoch, Feature, Format, JobAttempt, JobError, NodeId, NodeInfo,
-    NodeState, ReplicaRole, SLOT_COUNT, ShardId, ShardInfo, SlotMap, SlotMoveError, SlotRange,
+    AdministratorError, Author, AuthorError, BackupChangeError, ChangeDatabaseError, ChangeUsersError,
+    ClusterId, ClusterMap, Database, DatabaseId, EndpointError, Epoch, Feature, Format, JobAttempt, JobError,
+    NodeId, NodeInfo, NodeState, ReplicaRole, SLOT_COUNT, ShardId, ShardInfo, SlotMap, SlotMoveError,
+    SlotRange,
 };
 use prost::Message;
 
@@ -139,6 +141,9 @@ pub enum CommandRejection {
     /// The change of administrators is invalid.
     #[error(transparent)]
     Administrators(#[from] AdministratorError),
+    /// An author of the command may not make it.
+    #[error(transparent)]
+    Author(#[from] AuthorError),
     /// The change of the backup schedule or its jobs is invalid.
     #[error(transparent)]
     Backups(#[from] BackupChangeError),
@@ -198,13 +203,23 @@ impl MetaState {
     /// # Errors
     /// If the command is rejected; the state is then unchanged.
     pub fn apply(&mut self, command: meta::Command) -> Result<AppliedMetaCommand, CommandRejection> {
+        if let Some(answer) = self.answered(&command.request) {
+            return Ok(answer);
+        }
+        let authors =
+            if self.map.format.has(Feature::Authors) { self.authorize(&command)? } else { Vec::new() };
+        self.apply_authorized(command, &authors)
+    }
+
+    fn apply_authorized(
+        &mut self,
+        command: meta::Command,
+        authors: &[Author],
+    ) -> Result<AppliedMetaCommand, CommandRejection> {
         let mut kind = command.kind.ok_or(CommandRejection::Invalid("the command has no kind"))?;
         let initialises = matches!(kind, Kind::Initialise(_));
         if !initialises && self.map.epoch == Epoch(0) {
             return Err(CommandRejection::NotInitialised);
-        }
-        if let Some(answer) = self.answered(&command.request) {
-            return Ok(answer);
         }
         if let Kind::AdoptMap(map) = kind {
             return self.adopt_map(map);
@@ -214,6 +229,7 @@ impl MetaState {
         let before = self.map.clone();
         let time_ms = self.time_ms.max(command.time_ms);
         self.fit_to_format(&mut kind, time_ms);
+        let dependents = if authors.is_empty() { Vec::new() } else { authors::dependents(&kind) };
         let node = match kind {
             Kind::Initialise(command) => Some(self.initialise(command)?),
             Kind::AddNode(command) => Some(self.add_node(command)?),
@@ -244,6 +260,8 @@ impl MetaState {
         };
         self.time_ms = time_ms;
         attempt.into_iter().for_each(|attempt| self.map.note_change_by(attempt));
+        self.map.dependents.extend(dependents.into_iter().map(|dependent| (dependent, authors.to_vec())));
+        self.map.end_dependents(command.time_ms);
         // A recovery may take back log entries, so that the position of a feed would name other ones.
         let ended_ms = if self.declares_loss(&before) { u64::MAX } else { time_ms };
         self.map.end_recordings(ended_ms);

@@ -70,6 +70,9 @@ pub struct Member {
     pub shards: Arc<Shards>,
     /// Compares the replicas of the shards that it leads.
     pub checker: Arc<Checker>,
+    /// The failed logins at its gRPC listener.
+    pub logins: meridian_admin::credentials::LoginThrottle,
+    pub(crate) map_lease: crate::grpc::guard::MapLease,
     pub(crate) current_map: Arc<CurrentMap>,
     pub(crate) local_replicas: Arc<LocalReplicas>,
     pub(crate) peers: Arc<PeerClients>,
@@ -172,6 +175,8 @@ impl Member {
             cluster,
             checker: Checker::of_member(options, cluster, &local_replicas, &peers),
             format: shards.format().clone(),
+            logins: Default::default(),
+            map_lease: Default::default(),
             shards,
             current_map,
             local_replicas,

@@ -214,8 +214,7 @@ pub(crate) struct NodeProcess {
     pub(crate) faults: InjectedFaults,
     /// Held while the process becomes a member.
     becoming: tokio::sync::Mutex<()>,
-    /// Held while a query of the recent activity runs.
-    pub(crate) inspecting: tokio::sync::Mutex<()>,
+    pub(crate) inspecting: crate::grpc::admin::InspectionQueue,
     /// A random number, published in the status while this process is creating a cluster.
     pub(crate) bootstrap_guard: Mutex<Option<u128>>,
 }
@@ -263,7 +262,7 @@ impl PreparedNode {
                 door: MemberRoutesCell::default(),
                 faults: InjectedFaults::default(),
                 becoming: tokio::sync::Mutex::default(),
-                inspecting: tokio::sync::Mutex::default(),
+                inspecting: Default::default(),
                 bootstrap_guard: Mutex::default(),
             });
             let handler = Box::new(AdminHandler(Arc::clone(&process)));

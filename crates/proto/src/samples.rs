@@ -1,12 +1,15 @@
 //! Adds up samples of activity.
 
-use crate::activity::{DatabaseSample, LinkSample, NodeSample, Sample, Timing};
+use crate::activity::{DatabaseSample, FailedLogins, LinkSample, NodeSample, Sample, Timing};
 
 /// Upper bounds of the latency buckets, in microseconds. One more bucket counts longer commands.
 pub const LATENCY_LIMITS: [u64; 17] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
     2_500_000, 5_000_000, 10_000_000,
 ];
+
+/// The most addresses that a sample names for its failed logins.
+pub const FAILED_ADDRESSES_MAX: usize = 8;
 
 impl Timing {
     /// The mean duration in milliseconds; `None` without events.
@@ -88,6 +91,23 @@ impl Sample {
         if let Some(more) = &more.node {
             self.node.get_or_insert_default().add(more);
         }
+        self.add_failed_logins(more.failed_logins.iter().cloned());
+    }
+
+    /// Adds failed logins. Only the addresses with the most keep their own entries.
+    pub fn add_failed_logins(&mut self, more: impl IntoIterator<Item = FailedLogins>) {
+        let mut counts = std::collections::BTreeMap::<String, u64>::new();
+        for FailedLogins { address, count } in self.failed_logins.drain(..).chain(more) {
+            let sum = counts.entry(address).or_default();
+            *sum = sum.saturating_add(count);
+        }
+        let unnamed = counts.remove("").unwrap_or(0);
+        let named = &mut self.failed_logins;
+        named.extend(counts.into_iter().map(|(address, count)| FailedLogins { address, count }));
+        named.sort_by_key(|one| std::cmp::Reverse(one.count));
+        let rest = named.split_off(named.len().min(FAILED_ADDRESSES_MAX));
+        let count = rest.iter().fold(unnamed, |sum, one| sum.saturating_add(one.count));
+        named.extend((count > 0).then(|| FailedLogins { address: String::new(), count }));
     }
 
     /// The entry of a database, which is inserted if it is missing.
@@ -114,7 +134,7 @@ mod tests {
                 latency: latency.to_vec(),
                 ..Default::default()
             }],
-            node: None,
+            ..Sample::default()
         };
         let mut sum = of(7, &[1]);
         sum.add(&of(3, &[]));

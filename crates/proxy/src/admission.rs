@@ -1,15 +1,17 @@
 //! The checks that a command passes before it is executed, in this order. The first that refuses it or makes it wait decides.
 //!
+//! 0. [`quota`]: the size of the request.
 //! 1. [`gate`]: the command exists, and the connection's user and mode allow it. A Sentinel listener has [`sentinel_port`]
 //!    in front of it.
 //! 2. Format: all nodes know the command.
-//! 3. [`quota`]: the limits of the database.
+//! 3. [`quota`]: the other limits of the database. A command that 0 to 2 refuse is charged too, and a limit takes precedence
+//!    over their errors, so that refusals cause no more work and no more records than the quota allows.
 //! 4. [`redirect`]: `MOVED` and `CROSSSLOT` on cluster listeners, `READONLY` on monitored ones.
 //! 5. [`revocation`]: waits while this process may have missed a change of users.
 //! 6. [`paused`]: waits for the end of `CLIENT PAUSE`.
 //! 7. [`audit`]: waits for the record in the audit log. A command that the user's rules deny gets a record too.
 //!
-//! A command that `MULTI` queues skips 5 to 7: `EXEC` waits in its place. After a wait the checks start again at 1, because the
+//! A command that `MULTI` queues skips 5 to 7: `EXEC` waits in its place. After a wait the checks start again at 0, because the
 //! user or the slot's leader may have changed. [`AdmissionStage`] ensures that the quota is charged, and the record written,
 //! only once.
 
@@ -192,28 +194,55 @@ fn check<'a>(
     stage: AdmissionStage,
     words: &'a [&'a [u8]],
 ) -> Result<(AdmittedCall<'a>, Option<Slot>), GateRefusal> {
-    let mut call = match session.listener().is_sentinel() {
+    let mut call = match stage == AdmissionStage::New && db.limiter.is_on() && session.authenticated() {
+        true => resolve_within_quota(session, db, words)?,
+        false => resolve(session, db, words)?,
+    };
+    let command = call.command;
+    let slot = redirect::check(session, db, table, &mut call, words)
+        .map_err(|error| GateRefusal::of(error, Some(command)))?;
+    Ok((call, slot))
+}
+
+/// The gate and the format.
+#[inline(always)]
+fn resolve<'a>(
+    session: &Session,
+    db: &DatabaseState,
+    words: &'a [&'a [u8]],
+) -> Result<AdmittedCall<'a>, GateRefusal> {
+    let call = match session.listener().is_sentinel() {
         true => sentinel_port::admit(session, db, words)?,
         false => gate::admit(session, words)?,
     };
-    let command = call.command;
-    let refuse = |error| GateRefusal::of(error, Some(command));
     let spec = call.command.spec();
     // Most commands exist in format 1, so the cluster map is rarely consulted.
     if spec.format != Format::FIRST && !db.process.router.map().format.includes(spec.format) {
-        return Err(refuse(ReplyError::command_too_early(spec)));
+        return Err(GateRefusal::of(ReplyError::command_too_early(spec), Some(call.command)));
     }
-    if stage == AdmissionStage::New && db.limiter.is_on() && session.authenticated() {
-        let role = match call.command {
-            Command::Proxy(command)
-                if session.listener().is_sentinel() && sentinel_port::is_discovery(command) =>
-            {
-                QuotaRole::Setup
-            }
-            command => QuotaRole::of(command, session.transaction().map(|transaction| &*transaction)),
-        };
-        db.limiter.admit(words, role).map_err(|error| GateRefusal { is_for_limit: true, ..refuse(error) })?;
-    }
-    let slot = redirect::check(session, db, table, &mut call, words).map_err(refuse)?;
-    Ok((call, slot))
+    Ok(call)
+}
+
+/// Like [`resolve`], and charges the request whatever the outcome.
+#[inline(never)]
+fn resolve_within_quota<'a>(
+    session: &mut Session,
+    db: &DatabaseState,
+    words: &'a [&'a [u8]],
+) -> Result<AdmittedCall<'a>, GateRefusal> {
+    let over_limit =
+        |error| GateRefusal { is_for_limit: true, ..GateRefusal::of(error, gate::intended_command(words)) };
+    let resolved =
+        db.limiter.check_size(words).map_err(over_limit).and_then(|()| resolve(session, db, words));
+    let role = match resolved.as_ref().map(|call| call.command) {
+        Ok(Command::Proxy(command))
+            if session.listener().is_sentinel() && sentinel_port::is_discovery(command) =>
+        {
+            QuotaRole::Setup
+        }
+        Ok(command) => QuotaRole::of(command, session.transaction().map(|transaction| &*transaction)),
+        Err(_) => QuotaRole::Alone,
+    };
+    db.limiter.charge(role).map_err(over_limit)?;
+    resolved
 }

@@ -93,12 +93,19 @@ pub fn make_node(
     make(params, place, name, "node")
 }
 
-/// Writes `admin.crt`, `admin.key` and `ca.crt` to the directory `name`.
+/// Writes `admin.crt`, `admin.key` and `ca.crt` to the directory `name`. Without a `role`, the certificate has all rights
+/// of an administrator.
 ///
 /// # Errors
 /// As [`make_node`].
-pub fn make_admin(place: CertDirectory<'_>, name: &str, days: u32) -> Result<Validity, CertError> {
+pub fn make_admin(
+    place: CertDirectory<'_>,
+    name: &str,
+    role: Option<&str>,
+    days: u32,
+) -> Result<Validity, CertError> {
     let mut params = params(name, Vec::new(), days)?;
+    state_role(&mut params, role);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     make(params, place, name, "admin")
 }
@@ -130,6 +137,14 @@ fn params(name: &str, others: Vec<String>, days: u32) -> Result<CertificateParam
     params.serial_number = Some(SerialNumber::from_slice(&meridian_rt::random::next_u128().to_be_bytes()));
     last(&mut params, days);
     Ok(params)
+}
+
+fn state_role(params: &mut CertificateParams, role: Option<&str>) {
+    if let Some(role) = role {
+        params
+            .distinguished_name
+            .push(DnType::OrganizationalUnitName, format!("{}{role}", Certificate::ROLE_PREFIX));
+    }
 }
 
 fn last(params: &mut CertificateParams, days: u32) {
@@ -258,7 +273,7 @@ impl CertAuthority {
         Ok((params.signed_by(key, &self.issuer)?, Validity { until, is_capped }))
     }
 
-    /// Replaces a certificate issued by this CA with one that has the same names and key, and is valid for `days` from
+    /// Replaces a certificate issued by this CA with one that has the same names, role and key, and is valid for `days` from
     /// now. Returns `None` for the CA's own certificate, which stays as it is.
     ///
     /// # Errors
@@ -282,6 +297,9 @@ impl CertAuthority {
         let names = old.subject_alternative_name().map_err(|error| wrong(&error))?;
         let common = old.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
         let mut params = params(common.unwrap_or_default(), Vec::new(), days)?;
+        let holder =
+            Certificate::parse(&pem.contents).ok_or_else(|| wrong(&"cannot parse the certificate"))?;
+        state_role(&mut params, holder.role.as_deref());
         for other in names.iter().flat_map(|names| &names.value.general_names) {
             params.subject_alt_names.push(
                 same(other).ok_or_else(|| wrong(&format!("cannot copy the alternative name {other}")))?,
@@ -362,7 +380,7 @@ mod tests {
         assert!(missing.contains("`meridian cert ca` creates a CA"), "{missing}");
         make_authority(place(&folder), 3650).unwrap();
         make_node(place(&folder), "10.0.0.1", &["db.example".to_owned()], 365).unwrap();
-        make_admin(place(&folder), "admin", 365).unwrap();
+        make_admin(place(&folder), "admin", None, 365).unwrap();
         for (file, rights) in
             [("ca.key", 0o600), ("10.0.0.1/node.key", 0o600), ("admin/admin.key", 0o600), ("ca.crt", 0o644)]
         {
@@ -373,7 +391,7 @@ mod tests {
         for error in [
             make_authority(place(&folder), 3650).unwrap_err(),
             make_node(place(&folder), "10.0.0.1", &[], 365).unwrap_err(),
-            make_admin(place(&folder), "admin", 365).unwrap_err(),
+            make_admin(place(&folder), "admin", None, 365).unwrap_err(),
         ] {
             let refused = error.to_string();
             assert!(refused.contains("exists; --overwrite replaces it"), "{refused}");
@@ -405,6 +423,18 @@ mod tests {
     }
 
     #[test]
+    fn a_role_survives_a_renewal() {
+        let folder = tempfile::tempdir().unwrap();
+        make_authority(place(folder.path()), 3650).unwrap();
+        for (name, role) in [("watcher", Some("view")), ("admin", None)] {
+            make_admin(place(folder.path()), name, role, 10).unwrap();
+            let file = folder.path().join(name).join("admin.crt");
+            CertAuthority::read(folder.path()).unwrap().renew(&file, 365).unwrap();
+            assert_eq!(read_issued(&file).unwrap().role.as_deref(), role);
+        }
+    }
+
+    #[test]
     fn a_certificate_has_a_serial_number_of_its_own_and_ends_with_its_authority() {
         let folder = tempfile::tempdir().unwrap();
         let (folder, file) = (folder.path(), folder.path().join("db/node.crt"));
@@ -427,12 +457,14 @@ mod tests {
         expired.not_after = expired.not_before;
         fs::write(folder.join("ca.crt"), expired.self_signed(&key).unwrap().pem()).unwrap();
         assert!(
-            make_admin(place(folder), "admin", 365)
+            make_admin(place(folder), "admin", None, 365)
                 .unwrap_err()
                 .to_string()
                 .contains("does not match the certificate")
         );
         fs::write(folder.join("ca.key"), key.serialize_pem()).unwrap();
-        assert!(make_admin(place(folder), "admin", 365).unwrap_err().to_string().contains("the CA expired"));
+        assert!(
+            make_admin(place(folder), "admin", None, 365).unwrap_err().to_string().contains("the CA expired")
+        );
     }
 }

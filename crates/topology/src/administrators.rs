@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
-use crate::Token;
+use crate::{Author, Token};
 
 /// Maximum number of tokens, and separately of revoked certificates.
 const ENTRIES_MAX: usize = 1024;
@@ -111,6 +111,13 @@ impl Administrators {
         let known = self.tokens.get(name)?;
         (known.hash == hash(secret.as_bytes()) && !known.token.has_expired(now_ms))
             .then_some((name, known.role))
+    }
+
+    /// The token of that name, as the author of a change.
+    pub fn author(&self, name: &str) -> Option<Author> {
+        self.tokens
+            .get(name)
+            .map(|known| Author::Administrator { name: name.to_owned(), hash: known.hash.clone() })
     }
 
     /// Applies a change.

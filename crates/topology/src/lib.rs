@@ -5,6 +5,7 @@
 
 mod administrators;
 mod allow_list;
+mod authors;
 mod backups;
 mod billing;
 mod copy_on_write;
@@ -29,6 +30,7 @@ mod users;
 
 pub use administrators::{AdminRole, Administrator, AdministratorChange, AdministratorError, Administrators};
 pub use allow_list::{AllowList, AllowListError};
+pub use authors::{Author, AuthorError, Dependent};
 pub use backups::{
     BackupChange, BackupChangeError, BackupJob, BackupOutcome, BackupRecord, BackupResult, BackupSchedule,
     Backups, DestinationCheck, DestinationSurvey, RestorableRange, Retention, TestedBackup,

@@ -105,6 +105,13 @@ pub enum DatabaseChange {
         /// The changes, which are applied atomically.
         changes: Vec<UserChange>,
     },
+    /// Creates users that are removed when an [author](crate::Author) of this change is revoked. Since format 6.
+    DependentUsers {
+        /// The database that the users belong to.
+        database: DatabaseId,
+        /// The new users.
+        changes: Vec<UserChange>,
+    },
     /// Changes the cluster's administrator tokens or revoked certificates.
     Administrators(AdministratorChange),
     /// Changes the backup schedule, or ends one of its jobs.
@@ -140,6 +147,7 @@ impl DatabaseChange {
             }
             DatabaseChange::Users { changes, .. } => changes.iter().any(is_new),
             DatabaseChange::Administrators(_)
+            | DatabaseChange::DependentUsers { .. }
             | DatabaseChange::Backups(_)
             | DatabaseChange::Job(_)
             | DatabaseChange::Prices(_)

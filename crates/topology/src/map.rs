@@ -45,6 +45,8 @@ pub struct ClusterMap {
     pub jobs: CopyOnWrite<Vec<crate::Job>>,
     /// The price list, if the operator has supplied one. Since format 5.
     pub prices: Option<crate::Prices>,
+    /// The tokens and jobs that end when one of their authors is revoked. Since format 6.
+    pub dependents: BTreeMap<crate::Dependent, Vec<crate::Author>>,
 }
 
 impl ClusterMap {

@@ -4,6 +4,7 @@
 //! There are few writes and long steps, so that a run covers minutes of the cluster's time. The scenarios of
 //! point-in-time restore run on the same machines, with another operator.
 
+mod authors;
 mod comparisons;
 mod host;
 mod image;

@@ -282,5 +282,6 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
         removed: BTreeSet::new(),
         administrators: Administrators::default().into(),
         prices: None,
+        dependents: Default::default(),
     }
 }

@@ -66,11 +66,19 @@ pub struct CreatedToken {
     id: String,
     access: TokenAccess,
     token: String,
+    /// When the credential expires.
+    #[schemars(extend("format" = "date-time"))]
+    expires: Option<String>,
 }
 
 impl From<&Credential> for CreatedToken {
     fn from(credential: &Credential) -> CreatedToken {
-        CreatedToken { id: credential.name.clone(), access: credential.access, token: credential.token() }
+        CreatedToken {
+            id: credential.name.clone(),
+            access: credential.access,
+            token: credential.token(),
+            expires: credential.details.expires_ms.map(format_time),
+        }
     }
 }
 
@@ -83,6 +91,8 @@ pub struct NewToken {
     label: String,
     #[schemars(with = "u64")]
     expires_in_seconds: Option<u64>,
+    /// The credential is revoked together with the one that creates it, and expires no later.
+    pub ends_with_creator: bool,
 }
 
 impl NewToken {
@@ -97,6 +107,7 @@ impl NewToken {
             no_admin: fields.take("no_admin")?.unwrap_or_default(),
             label: fields.take("label")?.unwrap_or_default(),
             expires_in_seconds: fields.count("expires_in_seconds")?,
+            ends_with_creator: fields.take("ends_with_creator")?.unwrap_or_default(),
         };
         fields.finish().map(|()| options)
     }

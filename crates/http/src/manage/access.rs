@@ -3,7 +3,7 @@
 use http::{HeaderMap, Response, StatusCode, header::AUTHORIZATION};
 use meridian_audit::Event;
 use meridian_proxy::Rejection;
-use meridian_topology::{AdminRole, DatabaseId};
+use meridian_topology::{AdminRole, Author, DatabaseId};
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
@@ -50,6 +50,8 @@ pub(super) struct Principal {
     /// The slow log, hot keys and big keys may name keys.
     #[serde(skip)]
     pub(super) sees_keys: bool,
+    #[serde(skip)]
+    pub(super) author: Author,
 }
 
 fn role_name<S: Serializer>(role: &Option<AdminRole>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -57,7 +59,8 @@ fn role_name<S: Serializer>(role: &Option<AdminRole>, serializer: S) -> Result<S
 }
 
 impl Principal {
-    /// Authenticates a request. Also returns the start of its audit record. The error is the response to send.
+    /// Authenticates a request, and charges a tenant's to its quotas. Also returns the start of its audit record. The error
+    /// is the response to send.
     pub(super) async fn of(
         peer: &HttpConnection,
         headers: &HeaderMap,
@@ -65,8 +68,8 @@ impl Principal {
     ) -> Result<(Principal, Event), Box<Response<Body>>> {
         let token =
             headers.get(AUTHORIZATION).and_then(|value| str::from_utf8(bearer(value.as_bytes())?).ok());
-        if let Some((name, role)) = token.and_then(|token| peer.db.process().administrator(token)) {
-            return Principal::of_administrator(peer, headers, name, role);
+        if let Some((name, role, author)) = token.and_then(|token| peer.db.process().administrator(token)) {
+            return Principal::of_administrator(peer, headers, name, role, author);
         }
         let caller = peer.authenticate(headers, query).await?;
         let event = caller.audit_event();
@@ -81,8 +84,12 @@ impl Principal {
             may_scan: caller.may_call(&[b"SCAN", b"0"]),
             database_id: Some(id),
             sees_keys: role.is_some() || caller.may_call(&[b"SLOWLOG", b"GET"]),
+            author: caller.author(),
         };
+        // An administrator must be able to raise an exhausted limit.
+        let charged = if role.is_some() { Ok(()) } else { caller.charge() };
         peer.idle.lock().push(caller);
+        charged.map_err(|error| Box::new(answer::error(error.line())))?;
         Ok((principal, event))
     }
 
@@ -91,6 +98,7 @@ impl Principal {
         headers: &HeaderMap,
         name: &str,
         role: AdminRole,
+        author: Author,
     ) -> Result<(Principal, Event), Box<Response<Body>>> {
         let address = peer.client_address(headers)?;
         let map = peer.db.process().map();
@@ -114,6 +122,7 @@ impl Principal {
             may_scan: false,
             database_id: None,
             sees_keys: role >= AdminRole::Backup,
+            author,
         };
         let event = Event {
             user: name.to_owned(),

@@ -2,8 +2,6 @@
 //!
 //! The doc comments of the response types become descriptions in the OpenAPI document.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use http::StatusCode;
 use meridian_admin::{
@@ -15,7 +13,6 @@ use meridian_admin::{
     spec::{DatabaseDescription, DatabasePatch, NewDatabase},
     usage::PriceList,
 };
-use meridian_proxy::ProcessState;
 use meridian_topology::{ClusterMap, DatabaseChange, ListedDatabase, UserChange};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -23,13 +20,14 @@ use serde_json::{Value, json};
 
 use super::{
     access::Principal,
+    acting::ActingProcess,
     jobs, openapi, reports,
     routes::{ManageOperation, RouteMatch},
 };
 
 /// An authorized request.
 pub(super) struct ManageRequest {
-    pub(super) process: Arc<ProcessState>,
+    pub(super) process: ActingProcess,
     pub(super) principal: Principal,
     pub(super) matched: RouteMatch,
     pub(super) query: String,
@@ -61,8 +59,8 @@ impl From<AdminError> for ManageFailure {
         let status = match error {
             AdminError::NotFound(_) => StatusCode::NOT_FOUND,
             AdminError::Exists(_) | AdminError::Conflict => StatusCode::CONFLICT,
-            // `Denied` concerns the credential of this process, not the caller's token.
-            AdminError::Invalid(_) | AdminError::Denied(_) => StatusCode::BAD_REQUEST,
+            AdminError::Invalid(_) => StatusCode::BAD_REQUEST,
+            AdminError::Denied(_) => StatusCode::FORBIDDEN,
             AdminError::Tls(_) | AdminError::NoLeader(_) | AdminError::NotApplied(_) => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
@@ -124,8 +122,12 @@ pub(super) struct Environment {
     dotenv: String,
 }
 
-/// Returns the body of the response.
-pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, ManageFailure> {
+/// Returns the body of the response. `expires_ms` is the caller's expiry. A route that has no option for the expiry of its
+/// new credentials gives them that one.
+pub(super) async fn execute(
+    request: &ManageRequest,
+    expires_ms: Option<u64>,
+) -> Result<ManageOutput, ManageFailure> {
     let admin = &request.process.admin();
     let matched = &request.matched;
     let body = &request.body[..];
@@ -146,7 +148,7 @@ pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, Man
         ManageOperation::Usage | ManageOperation::DatabaseUsage => return reports::usage(request).await,
         ManageOperation::Explain => json!(admin.explain(name, None).await?),
         ManageOperation::ExplainChange => json!(reports::explain_change(admin, body).await?),
-        ManageOperation::CreateEnvironment => json!(create_environment(request, name).await?),
+        ManageOperation::CreateEnvironment => json!(create_environment(request, name, expires_ms).await?),
         ManageOperation::ShowPrices => json!(reports::prices(admin).await?),
         ManageOperation::SetPrices => {
             let prices = PriceList::parse(body)?;
@@ -162,7 +164,9 @@ pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, Man
             let map = admin.map().await?;
             json!(DatabaseList(listed.iter().map(|listed| ReachableDatabase::of(&map, listed)).collect()))
         }
-        ManageOperation::Create => json!(create_database(admin, NewDatabase::parse(body)?).await?),
+        ManageOperation::Create => {
+            json!(create_database(admin, NewDatabase::parse(body)?, expires_ms).await?)
+        }
         ManageOperation::Show => json!(ReachableDatabase::named(admin, name).await?),
         ManageOperation::Alter => {
             admin.alter_database(name, &DatabasePatch::parse(body)?).await?;
@@ -173,7 +177,7 @@ pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, Man
             Value::Null
         }
         ManageOperation::ListTokens => json!(TokenList(TokenDescription::all(&admin.database(name).await?))),
-        ManageOperation::CreateToken => json!(create_token(admin, name, body).await?),
+        ManageOperation::CreateToken => json!(create_token(admin, name, body, expires_ms).await?),
         ManageOperation::RevokeToken => {
             revoke_token(admin, name, parameter(1)).await?;
             Value::Null
@@ -188,11 +192,21 @@ pub(super) async fn execute(request: &ManageRequest) -> Result<ManageOutput, Man
     }))
 }
 
-async fn create_token(admin: &ClusterClient, name: &str, body: &[u8]) -> Result<CreatedToken, ManageFailure> {
-    let credential = NewToken::parse(body)?.generate(name)?;
+async fn create_token(
+    admin: &ClusterClient,
+    name: &str,
+    body: &[u8],
+    expires_ms: Option<u64>,
+) -> Result<CreatedToken, ManageFailure> {
+    let options = NewToken::parse(body)?;
+    let credential = options.generate(name)?.expiring_by(expires_ms.filter(|_| options.ends_with_creator));
     let database = admin.database(name).await?.id;
     let changes = vec![new_user(&credential)?];
-    admin.change_database(DatabaseChange::Users { database, changes }).await?;
+    let change = match options.ends_with_creator {
+        true => DatabaseChange::DependentUsers { database, changes },
+        false => DatabaseChange::Users { database, changes },
+    };
+    admin.change_database(change).await?;
     Ok(CreatedToken::from(&credential))
 }
 
@@ -205,7 +219,11 @@ async fn revoke_token(admin: &ClusterClient, database: &str, token_id: &str) -> 
 }
 
 /// Creates a full and a read-only credential, as `meridian db env` does.
-async fn create_environment(request: &ManageRequest, name: &str) -> Result<Environment, ManageFailure> {
+async fn create_environment(
+    request: &ManageRequest,
+    name: &str,
+    expires_ms: Option<u64>,
+) -> Result<Environment, ManageFailure> {
     let admin = request.process.admin();
     let listed = admin.database(name).await?;
     let map = admin.map().await?;
@@ -220,8 +238,8 @@ async fn create_environment(request: &ManageRequest, name: &str) -> Result<Envir
         let reason = "no address for clients is known: name one with `meridian endpoint set`";
         return Err(ManageFailure::new(StatusCode::CONFLICT, reason));
     }
-    let [full, read_only] =
-        [TokenAccess::Full, TokenAccess::ReadOnly].map(|access| Credential::generate(name, access));
+    let [full, read_only] = [TokenAccess::Full, TokenAccess::ReadOnly]
+        .map(|access| Credential::generate(name, access).expiring_by(expires_ms));
     let changes = vec![new_user(&full)?, new_user(&read_only)?];
     admin.change_database(DatabaseChange::Users { database: listed.id, changes }).await?;
     let redis_url = endpoints.redis.map(|redis| redis.url(&full.userinfo()));
@@ -236,9 +254,13 @@ async fn create_environment(request: &ManageRequest, name: &str) -> Result<Envir
     Ok(Environment { dotenv: environment.to_dotenv() })
 }
 
-async fn create_database(admin: &ClusterClient, new: NewDatabase) -> Result<CreatedDatabase, ManageFailure> {
-    let credentials =
-        [TokenAccess::Full, TokenAccess::ReadOnly].map(|access| Credential::generate(&new.name, access));
+async fn create_database(
+    admin: &ClusterClient,
+    new: NewDatabase,
+    expires_ms: Option<u64>,
+) -> Result<CreatedDatabase, ManageFailure> {
+    let credentials = [TokenAccess::Full, TokenAccess::ReadOnly]
+        .map(|access| Credential::generate(&new.name, access).expiring_by(expires_ms));
     let users = credentials.iter().map(new_user).collect::<Result<_, _>>()?;
     admin.create_database(&new.name, &new.patch, users).await?;
     let database = ReachableDatabase::named(admin, &new.name).await?;

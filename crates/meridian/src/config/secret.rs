@@ -1,4 +1,4 @@
-//! Reads the password and the cluster secret from files, and keeps both out of printed settings and the process list.
+//! Reads the password and the cluster secret from files, and keeps all secrets out of printed settings and the process list.
 
 use std::{
     ffi::OsString,
@@ -119,7 +119,15 @@ pub(super) fn hide(config: &Config) -> Config {
     if !shown.webhook.is_empty() {
         HIDDEN.clone_into(&mut shown.webhook);
     }
+    for url in [&mut shown.metrics_push, &mut shown.traces].into_iter().filter(|url| may_hold_secret(url)) {
+        HIDDEN.clone_into(url);
+    }
     shown
+}
+
+/// Whether a URL has a user name or a query.
+fn may_hold_secret(url: &str) -> bool {
+    url.contains(['@', '?'])
 }
 
 /// Prepares a re-exec of the process that moves one secret into an environment variable. This is needed if the secret
@@ -135,17 +143,23 @@ pub(crate) fn move_secret_to_environment(
     let is_seen = |flag: &str| {
         arguments.iter().any(|argument| argument.to_string_lossy().split('=').next() == Some(flag))
     };
-    let (flags, name, secret) = if !config.cluster_secret.is_empty()
-        && is_seen("--cluster-secret")
-        && config.password_file != STANDARD_INPUT
-    {
-        (["--cluster-secret", "--cluster-secret-file"], "CLUSTER_SECRET", &config.cluster_secret)
-    } else if !config.password.is_empty() && (is_seen("--password") || config.password_file == STANDARD_INPUT)
-    {
-        (["--password", "--password-file"], "PASSWORD", &config.password)
-    } else {
-        return None;
-    };
+    // The password comes first: a later run could not read it from standard input again.
+    let secrets = [
+        ("PASSWORD", &config.password, is_seen("--password") || config.password_file == STANDARD_INPUT),
+        ("CLUSTER_SECRET", &config.cluster_secret, is_seen("--cluster-secret")),
+        ("KEY_COMMAND", &config.key_command, is_seen("--key-command")),
+        ("WEBHOOK", &config.webhook, is_seen("--webhook")),
+        (
+            "METRICS_PUSH",
+            &config.metrics_push,
+            is_seen("--metrics-push") && may_hold_secret(&config.metrics_push),
+        ),
+        ("TRACES", &config.traces, is_seen("--traces") && may_hold_secret(&config.traces)),
+    ];
+    let (name, secret, _) =
+        secrets.into_iter().find(|(_, secret, must_move)| *must_move && !secret.is_empty())?;
+    let flag = format!("--{}", name.to_ascii_lowercase().replace('_', "-"));
+    let flags = [format!("{flag}-file"), flag];
     let mut rest = Vec::new();
     let mut skips = false;
     for argument in &arguments {
@@ -154,7 +168,7 @@ pub(crate) fn move_secret_to_environment(
         }
         let text = argument.to_string_lossy();
         let (flag, value) = text.split_once('=').map_or((&*text, None), |(flag, value)| (flag, Some(value)));
-        if flags.contains(&flag) {
+        if flags.iter().any(|moved| moved == flag) {
             skips = value.is_none();
         } else {
             rest.push(argument.clone());
@@ -212,6 +226,28 @@ mod tests {
         let mut shown = hide(&given.or_default());
         assert_eq!(shown.key_command, HIDDEN);
         assert!(read(&mut shown).is_err());
+    }
+
+    #[test]
+    fn credentials_in_urls_and_commands_are_neither_printed_nor_left_on_the_command_line() {
+        let url = "http://ann:secret@collector:4317";
+        let given = || Some(url.to_owned());
+        let settings = StartupSettings {
+            metrics_push: given(),
+            traces: given(),
+            webhook: given(),
+            key_command: given(),
+            ..StartupSettings::default()
+        };
+        let mut config = settings.or_default();
+        assert!(!format!("{:?}", hide(&config)).contains("ann:"));
+        for flag in ["--metrics-push", "--traces", "--webhook", "--key-command"] {
+            let arguments = ["m", flag, url].map(OsString::from).into_iter();
+            let (rest, _, value) = move_secret_to_environment(&config, arguments).unwrap();
+            assert_eq!((rest, value), (vec![OsString::from("m")], url));
+        }
+        config.traces = "http://collector:4317".to_owned();
+        assert_eq!(hide(&config).traces, config.traces);
     }
 
     #[test]

@@ -90,5 +90,10 @@ pub(crate) fn of(config: &Config, keys: Keyring) -> Audit {
         AuditScope::Writes => Scope::Writes,
         AuditScope::All => Scope::All,
     };
-    Audit::with_keys(scope, keys)
+    let limits = meridian_audit::AuditLimits {
+        rate: config.audit_rate.0,
+        keep_for: config.audit_keep.0,
+        keep_bytes: config.audit_keep_size.0,
+    };
+    Audit::with_limits(scope, keys, limits)
 }

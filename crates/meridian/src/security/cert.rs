@@ -8,7 +8,7 @@ use std::{
 
 use meridian_rt::net::tls::Certificate;
 use meridian_security::authority::{self, CertAuthority, CertError, NEW_AUTHORITY, NewAuthority, Validity};
-use meridian_topology::{AdministratorChange, DatabaseChange};
+use meridian_topology::{AdminRole, AdministratorChange, DatabaseChange};
 
 use crate::{
     cluster::target::{ClusterTarget, report_revocation},
@@ -49,6 +49,10 @@ enum CertVerb {
     Admin {
         #[arg(default_value = "admin", value_parser = host)]
         name: String,
+        /// Role of the certificate: view (status and lists), backup (also `backup create`) or admin (all commands). Nodes
+        /// of earlier versions give every admin certificate the role admin [default: admin]
+        #[arg(long, value_name = "ROLE")]
+        role: Option<AdminRole>,
         #[command(flatten)]
         place: CertDirectory,
         /// Validity in days
@@ -127,8 +131,9 @@ pub(crate) fn run(arguments: &CertArguments) -> Result<(), Failure> {
             let validity = authority::make_node(place.options(), &names[0], &names[1..], *days)?;
             report_issued(&place.dir.join(&names[0]), "node", &validity)
         }
-        CertVerb::Admin { name, place, days } => {
-            let validity = authority::make_admin(place.options(), name, *days)?;
+        CertVerb::Admin { name, role, place, days } => {
+            let role = role.map(|role| role.to_string());
+            let validity = authority::make_admin(place.options(), name, role.as_deref(), *days)?;
             report_issued(&place.dir.join(name), "admin", &validity)
         }
         CertVerb::Renew { files, dir, days } => {

@@ -44,7 +44,7 @@ impl Tls {
         }
         let dialer = dialer([node_ca, node_cert, node_key], config.node_tls, "")?;
         if config.has_role(ProcessRole::Node)
-            && dialer.tls().is_some_and(|tls| !tls.credentials().is_for_servers())
+            && dialer.tls().and_then(PeerTls::credentials).is_some_and(|own| !own.is_for_servers())
         {
             return Err(Failure::usage(format!(
                 "node_cert: {} is not a server certificate, so other nodes would reject this node. It may be an admin certificate \
@@ -64,7 +64,7 @@ impl Tls {
 
     /// All credentials that are in use.
     pub(crate) fn credentials(&self) -> Vec<Arc<Credentials>> {
-        self.clients.iter().chain(self.dialer.tls().map(PeerTls::credentials)).cloned().collect()
+        self.clients.iter().chain(self.dialer.tls().and_then(PeerTls::credentials)).cloned().collect()
     }
 
     /// Validates the certificates as at startup, and lists those that expire soon on standard error.
@@ -80,7 +80,7 @@ impl Tls {
     pub(crate) fn follow(&self, hangups: Signal) {
         certificate_reload::follow(
             self.clients.as_ref(),
-            self.dialer.tls().map(PeerTls::credentials),
+            self.dialer.tls().and_then(PeerTls::credentials),
             hangups,
         );
     }
@@ -163,7 +163,7 @@ pub(crate) struct AdminAccess {
     /// CA certificate of the cluster, if its nodes use TLS
     #[arg(long, value_name = "FILE", env = "MERIDIAN_NODE_CA", hide_env = true, default_value = "", hide_default_value = true, value_parser = path)]
     node_ca: PathBuf,
-    /// Your admin certificate, from `meridian cert admin`
+    /// Your admin certificate, from `meridian cert admin`. With an admin token, --node-ca alone is enough
     #[arg(long, value_name = "FILE", env = "MERIDIAN_NODE_CERT", hide_env = true, default_value = "", hide_default_value = true, value_parser = path)]
     node_cert: PathBuf,
     /// Private key of the admin certificate
@@ -223,10 +223,23 @@ impl AdminAccess {
     /// # Errors
     /// Fails if a file is missing or unusable, or if the token or the secret is malformed.
     pub(crate) fn dialer(&self) -> Result<Dialer, Failure> {
-        let dialer = dialer([&self.node_ca, &self.node_cert, &self.node_key], self.node_tls, "--")?;
+        let has_token = !self.admin_token.is_empty() || !self.admin_token_file.is_empty();
+        let files = [&self.node_ca, &self.node_cert, &self.node_key];
+        let dialer = match files.map(|path| !path.as_os_str().is_empty()) {
+            [true, false, false] if has_token => {
+                let tls = PeerTls::anonymous(&self.node_ca, self.node_tls == NodeTls::Require);
+                Dialer::encrypting(tls.map_err(Failure::usage)?)
+            }
+            [true, false, false] => {
+                return Err(Failure::usage(
+                    "--node-cert is missing: --node-ca needs --node-cert and --node-key, or an admin token",
+                ));
+            }
+            _ => dialer(files, self.node_tls, "--")?,
+        };
         // A command may create several dialers, but should print the notes only once.
         static NOTED: Once = Once::new();
-        NOTED.call_once(|| note_expiries(dialer.tls().map(PeerTls::credentials)));
+        NOTED.call_once(|| note_expiries(dialer.tls().and_then(PeerTls::credentials)));
         let no_token =
             || Failure::usage("--admin-token: expected a token from `meridian admin token create`");
         let token = read_cluster_secret("--admin-token", &self.admin_token, &self.admin_token_file);

@@ -84,7 +84,7 @@ pub(crate) fn replace(arguments: Vec<OsString>, variable: Option<EnvVariable<'_>
         command.arg0(name);
     }
     if let Some(EnvVariable { name, value }) = variable {
-        command.env(name, value).env_remove(format!("{name}_FILE"));
+        command.env(name, value).env_remove(format!("{}_FILE", name.trim_end_matches("_COMMAND")));
     }
     let error = command.args(arguments).exec();
     Failure::running(format!("cannot restart {}: {error}", program.display()))

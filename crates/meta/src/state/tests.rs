@@ -211,7 +211,7 @@ fn replicas_with_and_without_a_nodes_format_make_the_same_epochs() {
 fn change_user(name: &'static [u8], revision: u64, rules: &[&'static [u8]]) -> meta::Command {
     let rules = rules.iter().map(|rule| bytes::Bytes::from_static(rule)).collect();
     let change = meta::UserChange { name: name.into(), revision, remove: false, rules, token: None };
-    command(Kind::ChangeUsers(meta::ChangeUsers { database: 0, changes: vec![change] }))
+    command(Kind::ChangeUsers(meta::ChangeUsers { database: 0, changes: vec![change], dependent: false }))
 }
 
 #[test]

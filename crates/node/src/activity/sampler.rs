@@ -69,7 +69,8 @@ pub(crate) async fn run(member: Arc<Member>) {
 impl NodeSampler {
     fn sample(&mut self, member: &Member, led: &[Arc<Shard>], span: Duration) -> Sample {
         let span_ms = span.as_millis() as u64;
-        let mut sample = Sample { span_ms, databases: Vec::new(), node: Some(self.of_node(member)) };
+        let mut sample = Sample { span_ms, node: Some(self.of_node(member)), ..Sample::default() };
+        sample.add_failed_logins(member.logins.take_recent());
         let map = member.current_map.map();
         let held = member.shards.held(&map);
         // A shard that is busy with a long command has not answered, and keeps the last sizes of the databases that it still has.

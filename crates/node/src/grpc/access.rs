@@ -3,13 +3,18 @@
 //! A caller is identified by its certificate, an administrator token or the cluster secret. A caller without any of
 //! them is admitted only while the secret is not required. A node requires the secret once the map shows that all
 //! other nodes send it, so it can be enabled in a rolling restart.
+//!
+//! Over TLS, a caller without a certificate must have a token. No token has the rank of a node.
 
 use std::sync::Arc;
 
 use meridian_audit::Event;
 use meridian_proto::meta;
-use meridian_rt::net::{Bearer, sha256, tls::Remote};
-use meridian_topology::{AdminRole, ClusterMap, Epoch, Feature, NodeId};
+use meridian_rt::net::{
+    Bearer, sha256,
+    tls::{Certificate, Remote},
+};
+use meridian_topology::{AdminRole, Author, ClusterMap, Epoch, Feature, NodeId};
 use tonic::Request;
 
 /// The cluster secrets of a process.
@@ -67,10 +72,37 @@ enum CallerRank {
     Node,
 }
 
+impl CallerRank {
+    /// The rank of a certificate's holder; `None` if the certificate states an unknown role.
+    fn of(certificate: &Certificate) -> Option<CallerRank> {
+        match &certificate.role {
+            Some(role) => role.parse().ok().map(CallerRank::Administrator),
+            None if certificate.is_for_servers => Some(CallerRank::Node),
+            None => Some(CallerRank::Administrator(AdminRole::Admin)),
+        }
+    }
+}
+
+/// When an administrator's credential is checked again, before the handler gets a part of the request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestCheck {
+    /// Never: the call only reports, or the caller may be a process of the cluster.
+    None,
+    /// Against this node's map.
+    Local,
+    /// Against a map that another node has confirmed within the lease.
+    Leased,
+}
+
+/// The names of the service and of the method in the path of a call.
+fn method_of(path: &str) -> (&str, &str) {
+    let (service, method) = path.rsplit_once('/').unwrap_or_default();
+    (service.rsplit('.').next().unwrap_or_default(), method)
+}
+
 /// The minimum rank for the gRPC method at `path`. Only nodes may call methods that are not listed.
 fn needed(path: &str) -> CallerRank {
-    let (service, method) = path.rsplit_once('/').unwrap_or_default();
-    CallerRank::Administrator(match (service.rsplit('.').next().unwrap_or_default(), method) {
+    CallerRank::Administrator(match method_of(path) {
         (
             "AdminService",
             "Status" | "WatchMap" | "AwaitEpoch" | "ListDatabases" | "ListNodes" | "ListReplicas",
@@ -114,57 +146,102 @@ pub(crate) struct GrpcCaller {
     /// The caller's name in the audit log.
     name: Arc<str>,
     remote: Remote,
+    /// The token or certificate of an administrator.
+    author: Option<Arc<Author>>,
+    /// The expiry of that token, in Unix milliseconds.
+    pub(crate) expires_ms: Option<u64>,
 }
 
+/// The caller of a refused call, as far as it was identified, and the reason.
+pub(crate) type CallRefusal = (GrpcCaller, String);
+
 impl CallCredentials {
-    /// Authenticates and authorizes the call. Every refusal must be sent as `Unauthenticated`: a node that receives
-    /// `PermissionDenied` concludes that it was removed from the cluster, and exits.
+    /// Identifies the caller. Every refusal must be sent as `Unauthenticated`: a node that receives `PermissionDenied`
+    /// concludes that it was removed from the cluster, and exits.
     ///
     /// # Errors
-    /// The caller, as far as it was identified, and the reason for the refusal.
-    pub(crate) fn check(
+    /// If the credential is missing, wrong, revoked or expired.
+    pub(crate) fn authenticate(
         &self,
         secrets: &Secrets,
         map: &ClusterMap,
         this: Option<NodeId>,
         now_ms: u64,
-    ) -> Result<GrpcCaller, (GrpcCaller, String)> {
-        let mut caller = GrpcCaller { rank: CallerRank::Node, name: "".into(), remote: self.remote.clone() };
+    ) -> Result<GrpcCaller, CallRefusal> {
+        let mut caller = GrpcCaller::unnamed(self.remote.clone());
+        let refuse = |caller, reason: &str| Err((caller, reason.to_owned()));
         if let Some(certificate) = &self.remote.certificate {
             caller.name = format!("certificate {}", certificate.name).into();
             if map.administrators.revoked.contains_key(&certificate.key) {
-                return Err((caller, "the certificate is revoked".to_owned()));
+                return refuse(caller, "the certificate is revoked");
             }
-            if !certificate.is_for_servers {
-                caller.rank = CallerRank::Administrator(AdminRole::Admin);
-            }
+            let Some(rank) = CallerRank::of(certificate) else {
+                return refuse(caller, "the role in the certificate is unknown");
+            };
+            caller.rank = rank;
+            caller.author =
+                (rank != CallerRank::Node).then(|| Arc::new(Author::Certificate(certificate.key.clone())));
         }
-        if let Some(token) = self.authorization.strip_prefix(Bearer::TOKEN_SCHEME) {
+        if let Some(token) = self.token() {
             let Some((name, role)) = map.administrators.authenticate(token, sha256, now_ms) else {
-                return Err((
-                    caller,
-                    "the token of the administrator is wrong, revoked or expired".to_owned(),
-                ));
+                return refuse(caller, "the token of the administrator is wrong, revoked or expired");
             };
             (caller.rank, caller.name) = (CallerRank::Administrator(role), name.into());
-        } else if self.remote.certificate.is_none() {
-            if secrets.accepted.contains(&sha256(self.authorization.as_bytes())) {
-                caller.name = "cluster secret".into();
-            } else if secrets.are_required(map, this) {
-                let reason = match self.authorization.is_empty() {
-                    true => {
-                        "the cluster needs a credential: set MERIDIAN_ADMIN_TOKEN or --admin-token-file, or the cluster \
-                             secret with --cluster-secret-file"
-                    }
-                    false => "the cluster secret is wrong",
-                };
-                return Err((caller, reason.to_owned()));
-            }
+            caller.author = map.administrators.author(name).map(Arc::new);
+            caller.expires_ms = map.administrators.tokens.get(name).and_then(|known| known.token.expires_ms);
+        } else if self.remote.certificate.is_some() {
+            return Ok(caller);
+        } else if self.remote.is_tls {
+            return refuse(
+                caller,
+                "the cluster needs a certificate or a token: set --node-cert and --node-key, or MERIDIAN_ADMIN_TOKEN",
+            );
+        } else if secrets.accepted.contains(&sha256(self.authorization.as_bytes())) {
+            caller.name = "cluster secret".into();
+        } else if secrets.are_required(map, this) {
+            let reason = match self.authorization.is_empty() {
+                true => {
+                    "the cluster needs a credential: set MERIDIAN_ADMIN_TOKEN or --admin-token-file, or the cluster \
+                     secret with --cluster-secret-file"
+                }
+                false => "the cluster secret is wrong",
+            };
+            return refuse(caller, reason);
         }
+        Ok(caller)
+    }
+
+    /// Checks that an authenticated caller may make the call.
+    ///
+    /// # Errors
+    /// If its rank is too low.
+    pub(crate) fn authorize(&self, caller: GrpcCaller) -> Result<GrpcCaller, CallRefusal> {
         match needed(&self.path).max(CallerRank::Administrator(self.role.unwrap_or(AdminRole::View))) {
             needed if caller.rank >= needed => Ok(caller),
             CallerRank::Administrator(role) => Err((caller, format!("this needs the role {role}"))),
             CallerRank::Node => Err((caller, "only a node may do this".to_owned())),
+        }
+    }
+
+    /// The administrator token, if the call has one.
+    pub(crate) fn token(&self) -> Option<&str> {
+        self.authorization.strip_prefix(Bearer::TOKEN_SCHEME)
+    }
+
+    /// The check of this call's request. Methods that are not listed get the strictest.
+    pub(crate) fn request_check(&self, caller: &GrpcCaller) -> RequestCheck {
+        match method_of(&self.path) {
+            _ if caller.rank == CallerRank::Node => RequestCheck::None,
+            _ if needed(&self.path) == CallerRank::Administrator(AdminRole::View) => RequestCheck::None,
+            // A proxy without a node may present an administrator's certificate, and sends its clients' commands here.
+            ("ExecService" | "PubSubService", _) if self.token().is_none() => RequestCheck::None,
+            // The meta group checks the authors of these.
+            ("AdminService", "ChangeUsers" | "ChangeDatabase" | "MoveDatabase" | "SetNodeState") => {
+                RequestCheck::Local
+            }
+            // These repair a node that reaches no other.
+            ("AdminService", "Init" | "GoOnAlone" | "Heal") => RequestCheck::Local,
+            _ => RequestCheck::Leased,
         }
     }
 }
@@ -173,8 +250,24 @@ impl GrpcCaller {
     /// The caller of `request`. A request that did not come through the listener is from this process and has the rank
     /// of a node.
     pub(crate) fn of<T>(request: &Request<T>) -> GrpcCaller {
-        let own = || GrpcCaller { rank: CallerRank::Node, name: "".into(), remote: Remote::default() };
-        request.extensions().get().cloned().unwrap_or_else(own)
+        request.extensions().get().cloned().unwrap_or_else(|| GrpcCaller::unnamed(Remote::default()))
+    }
+
+    fn unnamed(remote: Remote) -> GrpcCaller {
+        GrpcCaller { rank: CallerRank::Node, name: "".into(), remote, author: None, expires_ms: None }
+    }
+
+    /// The message of a request, with its caller added to its `authors`.
+    pub(crate) fn signed<T>(request: Request<T>, authors: fn(&mut T) -> &mut Vec<meta::Author>) -> T {
+        let author = GrpcCaller::of(&request).author().cloned();
+        let mut message = request.into_inner();
+        authors(&mut message).extend(author.map(Into::into));
+        message
+    }
+
+    /// The caller as the author of a change; `None` for a node.
+    pub(crate) fn author(&self) -> Option<&Author> {
+        self.author.as_deref()
     }
 
     /// Whether the caller may change the cluster and its data.
@@ -224,7 +317,6 @@ impl GrpcCaller {
 
 #[cfg(test)]
 mod tests {
-    use meridian_rt::net::tls::Certificate;
     use meridian_topology::{Administrator, Format, NodeInfo, Token};
 
     use super::*;
@@ -275,23 +367,42 @@ mod tests {
                 .insert(role.to_string(), Administrator { role, hash: sha256(b"x"), token });
         }
         map.administrators.revoked.insert("lost".to_owned(), String::new());
-        let open = |authorization: &str, certificate: Option<(&str, bool)>, now_ms| {
-            let certificate = certificate.map(|(key, is_for_servers)| {
-                Arc::new(Certificate { name: "n".into(), key: key.into(), is_for_servers })
-            });
-            let shown = |path: &str| CallCredentials {
-                role: None,
-                remote: Remote { address: None, certificate: certificate.clone() },
-                authorization: authorization.to_owned(),
-                path: path.to_owned(),
+        let open = |authorization: &str, remote: &Remote, now_ms| {
+            let is_open = |path: &&&str| {
+                let (remote, authorization, path) =
+                    (remote.clone(), authorization.to_owned(), path.to_string());
+                let shown = CallCredentials { role: None, remote, authorization, path };
+                shown
+                    .authenticate(&secrets, &map, None, now_ms)
+                    .and_then(|caller| shown.authorize(caller))
+                    .is_ok()
             };
-            PATHS.iter().filter(|path| shown(path).check(&secrets, &map, None, now_ms).is_ok()).count()
+            PATHS.iter().filter(is_open).count()
         };
         let secret = Bearer::header_of_secret("secret");
+        let (plain, anonymous) = (Remote::default(), Remote { is_tls: true, ..Remote::default() });
         let by_header = ["", "Bearer view.y", "Bearer view.x", "Bearer backup.x", "Bearer admin.x", &secret];
-        assert_eq!(by_header.map(|header| open(header, None, 0)), [0, 0, 1, 2, 3, 4]);
-        assert_eq!(open("Bearer admin.x", None, 10), 0);
-        let certificates = [("lost", true), ("key", false), ("key", true)];
-        assert_eq!(certificates.map(|certificate| open(&secret, Some(certificate), 0)), [0, 3, 4]);
+        assert_eq!(by_header.map(|header| open(header, &plain, 0)), [0, 0, 1, 2, 3, 4]);
+        assert_eq!(by_header.map(|header| open(header, &anonymous, 0)), [0, 0, 1, 2, 3, 0]);
+        assert_eq!(open("Bearer admin.x", &plain, 10), 0);
+        let certified = |(key, is_for_servers, role): (&str, bool, Option<&str>)| {
+            let certificate =
+                Certificate { name: "n".into(), key: key.into(), is_for_servers, role: role.map(Into::into) };
+            open(&secret, &Remote { certificate: Some(Arc::new(certificate)), ..anonymous.clone() }, 0)
+        };
+        assert_eq!(
+            [("lost", true, None), ("key", false, None), ("key", true, None)].map(certified),
+            [0, 3, 4]
+        );
+        let with_role = ["later", "view", "backup", "admin"].map(|role| certified(("key", true, Some(role))));
+        assert_eq!(with_role, [0, 1, 2, 3]);
+    }
+
+    #[test]
+    fn tls_without_a_certificate_opens_nothing_even_if_no_secret_is_required() {
+        let remote = Remote { is_tls: true, ..Remote::default() };
+        let shown =
+            CallCredentials { role: None, remote, authorization: String::new(), path: VOTE.to_owned() };
+        assert!(shown.authenticate(&Secrets::default(), &map(&[]), None, 0).is_err());
     }
 }

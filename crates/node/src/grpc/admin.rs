@@ -1,6 +1,7 @@
 //! Serves the admin gRPC service: cluster setup, membership, heartbeats, the cluster map and administrators' commands.
 
 mod databases;
+mod inspections;
 mod keys;
 mod nodes;
 mod recovery;
@@ -30,8 +31,10 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{self, command::Kind},
 };
-use meridian_rt::blocking;
-use meridian_topology::{ChangeDatabaseError, ChangeUsersError, Epoch, JobError, NodeId, NodeInfo, ShardId};
+use meridian_rt::{blocking, clock};
+use meridian_topology::{
+    AuthorError, ChangeDatabaseError, ChangeUsersError, Epoch, JobError, NodeId, NodeInfo, ShardId,
+};
 use tonic::{Code, Request, Response, Status};
 
 use crate::{
@@ -45,9 +48,12 @@ use crate::{
     member::Member,
     node::NodeProcess,
 };
+pub(crate) use inspections::InspectionQueue;
 
 /// The longest that an `AwaitEpoch` call waits for a map.
 const AWAIT_EPOCH_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+/// The most characters of a refusal. It may quote the request, and travels in a header, whose size is limited.
+const REFUSAL_CHARS_MAX: usize = 600;
 
 /// Handles admin calls, both before and after the process has joined a cluster.
 pub(crate) struct AdminHandler(pub(crate) Arc<NodeProcess>);
@@ -110,12 +116,16 @@ fn refused(error: control::ControlError) -> Status {
         control::ControlError::Refused(CommandRejection::Job(
             JobError::Busy(_) | JobError::TooMany | JobError::Ended,
         )) => ErrorKind::Exists,
+        control::ControlError::Refused(CommandRejection::Author(AuthorError::Outlives { .. })) => {
+            ErrorKind::Denied
+        }
+        control::ControlError::Refused(CommandRejection::Author(_)) => ErrorKind::Revoked,
         control::ControlError::Refused(_) | control::ControlError::OlderNodes(_) => ErrorKind::Invalid,
     };
     // Another node would not find a quorum either, so the code does not invite a failover.
     let is_final = kind.is_refusal() || matches!(error, control::ControlError::NoQuorum(_));
     let code = if is_final { Code::FailedPrecondition } else { Code::Unavailable };
-    kind.attach(Status::new(code, error.to_string()))
+    kind.attach(Status::new(code, error.to_string().chars().take(REFUSAL_CHARS_MAX).collect::<String>()))
 }
 
 #[tonic::async_trait]
@@ -264,10 +274,10 @@ impl AdminService for AdminHandler {
         request: Request<ChangeUsersRequest>,
     ) -> Result<Response<ChangeUsersResponse>, Status> {
         let member = self.member()?;
-        let request = request.into_inner();
+        let request = GrpcCaller::signed(request, |request| &mut request.authors);
         known_cluster(&member, &request.cluster)?;
         let change = request.change.ok_or_else(|| Status::invalid_argument("the request changes nothing"))?;
-        let result = match member.control() {
+        let result = match member.control_for(&request.authors) {
             Some(control) => control.propose(Kind::ChangeUsers(change)).await,
             None => Err(control::ControlError::NotLeader(member.meta_leader())),
         };
@@ -278,9 +288,10 @@ impl AdminService for AdminHandler {
             Err(control::ControlError::NotLeader(leader)) => {
                 Ok(ChangeUsersResponse { leader: leader.map_or(0, |leader| leader.0), ..nothing })
             }
-            Err(control::ControlError::Refused(CommandRejection::Users(ChangeUsersError::Changed))) => {
-                Ok(ChangeUsersResponse { conflict: true, ..nothing })
-            }
+            Err(control::ControlError::Refused(
+                CommandRejection::Users(ChangeUsersError::Changed)
+                | CommandRejection::Author(AuthorError::UserChanged),
+            )) => Ok(ChangeUsersResponse { conflict: true, ..nothing }),
             Err(error) => Err(refused(error)),
         }
         .map(Response::new)
@@ -348,12 +359,13 @@ impl AdminService for AdminHandler {
         request: Request<ChangeDatabaseRequest>,
     ) -> Result<Response<ChangeDatabaseResponse>, Status> {
         let member = self.member()?;
-        if databases::is_report(request.get_ref()) {
-            return databases::change(&member, request.into_inner()).await.map(Response::new);
+        let caller = GrpcCaller::of(&request);
+        let request = GrpcCaller::signed(request, |request| &mut request.authors);
+        if databases::is_report(&request) {
+            return databases::change(&member, request).await.map(Response::new);
         }
-        let event =
-            databases::describe(&member.current_map.map(), &GrpcCaller::of(&request), request.get_ref());
-        self.audited(event, Box::pin(databases::change(&member, request.into_inner()))).await
+        let event = databases::describe(&member.current_map.map(), &caller, &request);
+        self.audited(event, Box::pin(databases::change(&member, request))).await
     }
 
     async fn list_databases(
@@ -370,11 +382,13 @@ impl AdminService for AdminHandler {
         let member = self.member()?;
         known_cluster(&member, &request.get_ref().cluster)?;
         let shows_keys = GrpcCaller::of(&request).may_read_data();
-        // One at a time: tenants can cause these calls, and each may decode the samples of a day.
-        let _turn = self.0.inspecting.lock().await;
-        Ok(Response::new(
-            blocking::offload(move || member.shards.inspect(member.id, request.get_ref(), shows_keys)).await,
-        ))
+        let turn = self.0.inspecting.turn(request.get_ref().database).await;
+        let inspect = move || {
+            // The work goes on if the caller gives up, so it holds the turn.
+            let _turn = turn;
+            member.shards.inspect(member.id, request.get_ref(), shows_keys)
+        };
+        Ok(Response::new(blocking::offload(inspect).await))
     }
 
     async fn list_usage(
@@ -418,7 +432,8 @@ impl AdminService for AdminHandler {
             false => ("db move", vec![name.clone(), format!("shard {to}")]),
         };
         let event = GrpcCaller::of(&request).event(command, name, about);
-        self.audited(event, databases::relocate(&member, request.into_inner())).await
+        let request = GrpcCaller::signed(request, |request| &mut request.authors);
+        self.audited(event, databases::relocate(&member, request)).await
     }
 
     async fn set_node_state(
@@ -429,7 +444,8 @@ impl AdminService for AdminHandler {
         let named = request.get_ref();
         let names = named.nodes.iter().map(|node| format!("node {node}")).collect();
         let event = GrpcCaller::of(&request).event(nodes::command(named.state().into()), "", names);
-        self.audited(event, nodes::set_state(&member, request.into_inner())).await
+        let request = GrpcCaller::signed(request, |request| &mut request.authors);
+        self.audited(event, nodes::set_state(&member, request)).await
     }
 
     async fn list_nodes(
@@ -533,11 +549,18 @@ impl AdminService for AdminHandler {
             }
             let lasts = drills::duration(asked.for_ms)?;
             let (command, names) = drills::describe(fault, member.id);
+            let caller = GrpcCaller::of(&request);
             let begin = async {
+                // The guard takes this method for a report.
+                if let Some(author) = caller.author() {
+                    member.confirm_map().await?;
+                    let checked = member.current_map.map().check_author(author, clock::wall_ms());
+                    checked.map_err(|error| Status::unauthenticated(error.to_string()))?;
+                }
                 tracing::warn!(node = %member.id, ?fault, ?lasts, "injecting a fault for a drill");
                 drills::begin(&member, hooks, &self.0.faults, fault, lasts)
             };
-            self.audited(GrpcCaller::of(&request).event(command, "", names), begin).await?;
+            self.audited(caller.event(command, "", names), begin).await?;
         }
         Ok(Response::new(BreakResponse { by_setting: hooks.by_setting }))
     }
@@ -557,6 +580,11 @@ impl AdminService for AdminHandler {
 }
 
 impl Member {
+    /// This node's replica of meta, for the commands of a request with these authors.
+    fn control_for(&self, authors: &[meta::Author]) -> Option<control::Control> {
+        self.control().map(|control| control.for_authors(authors))
+    }
+
     fn group(&self, shard: u32) -> Result<(ShardId, meridian_raft::Group), Status> {
         let shard = ShardId(shard);
         let group = self.local_replicas.group(shard);

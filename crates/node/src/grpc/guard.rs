@@ -1,10 +1,19 @@
-//! Enforces the rules of [`crate::grpc::access`] for the whole duration of each call, and logs refused calls and an
-//! unprotected listener.
+//! Enforces the rules of [`crate::grpc::access`] for the whole duration of each call, limits failed logins, and logs
+//! refused calls and an unprotected listener.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc, task::Poll, time::Duration};
+mod lease;
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
 
 use futures_util::{StreamExt, stream};
 use http_body_util::{BodyStream, StreamBody};
+use meridian_admin::{ErrorKind, credentials::LoginThrottle};
 use meridian_rt::{
     clock::{self, Instant},
     net::{AUTHORIZATION, Bearer},
@@ -15,9 +24,10 @@ use tokio::sync::watch;
 use tonic::{Status, body::Body, codegen::http};
 
 use crate::{
-    grpc::access::{CallCredentials, GrpcCaller},
+    grpc::access::{CallCredentials, CallRefusal, GrpcCaller, RequestCheck},
     node::NodeProcess,
 };
+pub(crate) use lease::MapLease;
 
 /// Identical refusals are logged at most once per interval.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -28,25 +38,34 @@ const REFUSALS_MAX: usize = 1000;
 pub(crate) struct AccessGuard {
     process: Arc<NodeProcess>,
     refusals: Mutex<BTreeMap<(Option<IpAddr>, String), Instant>>,
+    /// Used until the process is a member, which has its own.
+    early_logins: LoginThrottle,
 }
 
 /// An admitted call, whose credentials are rechecked while it lasts.
+#[derive(Clone)]
 pub(crate) struct AdmittedRpc {
     guard: Arc<AccessGuard>,
     credentials: CallCredentials,
     maps: Option<watch::Receiver<Arc<ClusterMap>>>,
+    /// The expiry of its token, in Unix milliseconds.
+    expires_ms: Option<u64>,
 }
 
 impl AccessGuard {
     pub(crate) fn new(process: Arc<NodeProcess>) -> Arc<AccessGuard> {
-        Arc::new(AccessGuard { process, refusals: Mutex::default() })
+        Arc::new(AccessGuard { process, refusals: Mutex::default(), early_logins: LoginThrottle::default() })
     }
 
-    /// Admits a call, and stores its [`GrpcCaller`] in the request's extensions.
+    /// Admits a call, and stores its [`GrpcCaller`] in the request's extensions. The request's body fails once the caller is
+    /// no longer valid.
     ///
     /// # Errors
     /// If its credentials do not permit the call.
-    pub(crate) fn admit(self: &Arc<Self>, request: &mut http::Request<Body>) -> Result<AdmittedRpc, Status> {
+    pub(crate) async fn admit(
+        self: &Arc<Self>,
+        request: &mut http::Request<Body>,
+    ) -> Result<AdmittedRpc, Status> {
         let authorization = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let credentials = CallCredentials {
             remote: request.extensions().get().cloned().unwrap_or_default(),
@@ -58,18 +77,62 @@ impl AccessGuard {
                 .and_then(|role| role.to_str().ok()?.parse().ok()),
         };
         let maps = self.process.member.borrow().as_ref().map(|member| member.current_map.watch());
-        request.extensions_mut().insert(self.check(&credentials)?);
-        Ok(AdmittedRpc { guard: Arc::clone(self), credentials, maps })
+        let authenticated = self.authenticate(&credentials);
+        self.throttle(&credentials, authenticated.is_ok()).await?;
+        let caller = self.authorize(&credentials, authenticated)?;
+        let check = credentials.request_check(&caller);
+        let call = AdmittedRpc { guard: Arc::clone(self), credentials, maps, expires_ms: caller.expires_ms };
+        request.extensions_mut().insert(caller);
+        if check != RequestCheck::None {
+            let body = std::mem::replace(request.body_mut(), Body::empty());
+            *request.body_mut() = call.clone().gate(body, check);
+        }
+        Ok(call)
     }
 
-    fn check(&self, credentials: &CallCredentials) -> Result<GrpcCaller, Status> {
+    fn authenticate(&self, credentials: &CallCredentials) -> Result<GrpcCaller, CallRefusal> {
         let (map, this) = self.process.place();
-        credentials.check(&self.process.options.secrets, &map, this, clock::wall_ms()).map_err(
-            |(caller, reason)| {
-                self.log_refusal(&caller, &credentials.path, &reason);
-                Status::unauthenticated(reason)
-            },
-        )
+        credentials.authenticate(&self.process.options.secrets, &map, this, clock::wall_ms())
+    }
+
+    fn authorize(
+        &self,
+        credentials: &CallCredentials,
+        authenticated: Result<GrpcCaller, CallRefusal>,
+    ) -> Result<GrpcCaller, Status> {
+        authenticated.and_then(|caller| credentials.authorize(caller)).map_err(|(caller, reason)| {
+            self.log_refusal(&caller, &credentials.path, &reason);
+            Status::unauthenticated(reason)
+        })
+    }
+
+    /// Waits for the turn of a call that may be a guess. Valid tokens and certificates cannot be guessed, and the correct
+    /// secret from the address of a node never waits, so that no attacker can cut nodes apart.
+    async fn throttle(&self, credentials: &CallCredentials, is_right: bool) -> Result<(), Status> {
+        let CallCredentials { remote, authorization, .. } = credentials;
+        let Some(from) = remote.address.filter(|_| !authorization.is_empty()) else { return Ok(()) };
+        let from = from.ip().to_canonical();
+        let is_of_node = || {
+            let is_there =
+                |address: &str| address.parse().is_ok_and(|address: SocketAddr| address.ip() == from);
+            self.process.place().0.nodes.values().any(|node| is_there(&node.address))
+        };
+        if is_right && (remote.certificate.is_some() || credentials.token().is_some() || is_of_node()) {
+            return Ok(());
+        }
+        let member = self.process.member.borrow().clone();
+        let logins = member.as_ref().map_or(&self.early_logins, |member| &member.logins);
+        let turn = logins.note(from, b"", authorization.as_bytes(), is_right, Instant::now());
+        drop(member);
+        if !turn.delay.is_zero() {
+            tokio::time::sleep(turn.delay).await;
+        }
+        match turn.is_refused {
+            true => Err(ErrorKind::Denied.attach(Status::resource_exhausted(
+                "too many failed logins from this address: try again later",
+            ))),
+            false => Ok(()),
+        }
     }
 
     fn log_refusal(&self, caller: &GrpcCaller, path: &str, reason: &str) {
@@ -90,16 +153,48 @@ impl AccessGuard {
 }
 
 impl AdmittedRpc {
-    /// Wraps the response body to recheck the credentials whenever the map changes: a stream may last for days, and
-    /// its credentials may be revoked meanwhile.
+    /// Checks the credentials again, if the map has changed or the token has expired.
+    fn recheck(&mut self) -> Result<(), Status> {
+        let changed = self.maps.as_mut().filter(|maps| maps.has_changed().unwrap_or(false));
+        let is_due = changed.map(watch::Receiver::mark_unchanged).is_some()
+            || self.expires_ms.is_some_and(|expires_ms| expires_ms <= clock::wall_ms());
+        match is_due {
+            true => {
+                self.guard.authorize(&self.credentials, self.guard.authenticate(&self.credentials)).map(drop)
+            }
+            false => Ok(()),
+        }
+    }
+
+    async fn confirm(&mut self, check: RequestCheck) -> Result<(), Status> {
+        let member = self.guard.process.member.borrow().clone();
+        if let Some(member) = member.filter(|_| check == RequestCheck::Leased) {
+            member.confirm_map().await?;
+        }
+        self.recheck()
+    }
+
+    /// Wraps the request body, so that each of its parts and its end reach the handler only after a check: the caller decides
+    /// when they arrive.
+    fn gate(self, body: Body, check: RequestCheck) -> Body {
+        let frames = stream::unfold(Some((self, BodyStream::new(body))), move |open| async move {
+            let (mut call, mut frames) = open?;
+            let frame = frames.next().await;
+            match call.confirm(check).await {
+                Ok(()) => Some((frame?, Some((call, frames)))),
+                Err(refused) => Some((Err(refused), None)),
+            }
+        });
+        Body::new(StreamBody::new(frames.fuse()))
+    }
+
+    /// Wraps the response body to recheck the credentials: a stream may last for days, and its credentials may be revoked or
+    /// expire meanwhile.
     pub(crate) fn follow(mut self, body: Body) -> Body {
         let mut frames = Some(BodyStream::new(body));
         Body::new(StreamBody::new(stream::poll_fn(move |cx| {
-            if let Some(maps) = self.maps.as_mut().filter(|maps| maps.has_changed().unwrap_or(false)) {
-                maps.mark_unchanged();
-                if let Err(refused) = self.guard.check(&self.credentials) {
-                    return Poll::Ready(frames.take().map(|_| Err(refused)));
-                }
+            if let Err(refused) = self.recheck() {
+                return Poll::Ready(frames.take().map(|_| Err(refused)));
             }
             frames.as_mut().map_or(Poll::Ready(None), |frames| frames.poll_next_unpin(cx))
         })))

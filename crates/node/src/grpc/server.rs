@@ -76,16 +76,19 @@ impl Service<http::Request<Body>> for GuardedRouter {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        match self.guard.admit(&mut request).and_then(|pass| Ok((pass, self.gate.routes(&request)?))) {
-            Ok((pass, mut routes)) => Box::pin(async move {
-                let response = routes.call(request).await?;
-                // An immediate error carries its status in the headers, which must end the stream: leave its body
-                // unwrapped.
-                let has_ended = response.headers().contains_key("grpc-status");
-                Ok(if has_ended { response } else { response.map(|body| pass.follow(body)) })
-            }),
-            Err(refused) => Box::pin(std::future::ready(Ok(refused.into_http()))),
-        }
+        let guard = Arc::clone(&self.guard);
+        let routes = self.gate.routes(&request);
+        Box::pin(async move {
+            let (pass, mut routes) =
+                match guard.admit(&mut request).await.and_then(|pass| Ok((pass, routes?))) {
+                    Ok(admitted) => admitted,
+                    Err(refused) => return Ok(refused.into_http()),
+                };
+            let response = routes.call(request).await?;
+            // An immediate error carries its status in the headers, which must end the stream: leave its body unwrapped.
+            let has_ended = response.headers().contains_key("grpc-status");
+            Ok(if has_ended { response } else { response.map(|body| pass.follow(body)) })
+        })
     }
 }
 

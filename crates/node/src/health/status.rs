@@ -42,7 +42,7 @@ impl NodeObserver {
 const CERTIFICATES_MAX: usize = 10;
 
 fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {
-    let for_peers = process.options.dialer.tls().map(PeerTls::credentials);
+    let for_peers = process.options.dialer.tls().and_then(PeerTls::credentials);
     let expiries = tls::expiries(for_peers.into_iter().chain(&process.options.client_tls));
     let expiring = expiries.into_iter().filter(Expiry::is_near).take(CERTIFICATES_MAX);
     let to_wire = |Expiry { role, file, subject, at }| ExpiringCertificate {
@@ -57,16 +57,18 @@ fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {
 pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
     let member = process.member.borrow().clone();
     let uptime = process.started.elapsed();
+    let for_peers = process.options.dialer.tls().and_then(PeerTls::credentials);
     let mut status = StatusResponse {
         version: VERSION.to_owned(),
         format: Format::NEWEST.number(),
         uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
         unprotected: process.is_unprotected(),
         founding: process.bootstrap_guard.lock().map(bytes_of_u128).unwrap_or_default(),
-        certificate_expires_s: process.options.dialer.tls().map(|tls| tls.credentials().expires()),
+        certificate_expires_s: for_peers.map(|own| own.expires()),
         expiring_certificates: expiring_certificates(process),
-        presents_node_certificate: (process.options.dialer.tls().zip(process.options.client_tls.as_ref()))
-            .is_some_and(|(peers, clients)| peers.credentials().certificate() == clients.certificate()),
+        presents_node_certificate: for_peers
+            .zip(process.options.client_tls.as_ref())
+            .is_some_and(|(peers, clients)| peers.certificate() == clients.certificate()),
         ..StatusResponse::default()
     };
     if let Some(member) = member {

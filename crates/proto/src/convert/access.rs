@@ -1,8 +1,11 @@
-//! Converts [`Token`] and administrator credentials to and from their messages.
+//! Converts [`Token`], [`Author`] and administrator credentials to and from their messages.
 
-use meridian_topology::{AdminRole, Administrator, AdministratorChange, Token};
+use meridian_topology::{
+    AdminRole, Administrator, AdministratorChange, Author, DatabaseId, Dependent, JobId, Token,
+};
 
-use crate::meta::{self, change_administrators::Change};
+use super::InvalidField;
+use crate::meta::{self, author::Credential, change_administrators::Change};
 
 impl meta::Token {
     /// Builds the message for a token, or returns `None` if the token has neither a label nor a timestamp.
@@ -65,5 +68,56 @@ impl From<Change> for AdministratorChange {
             Change::RevokeKey(meta::RevokedKey { key, name }) => AdministratorChange::RevokeKey { key, name },
             Change::AcceptKey(key) => AdministratorChange::AcceptKey(key),
         }
+    }
+}
+
+impl From<Author> for meta::Author {
+    fn from(author: Author) -> meta::Author {
+        let credential = match author {
+            Author::Administrator { name, hash } => {
+                Credential::Administrator(meta::AdministratorAuthor { name, hash })
+            }
+            Author::Certificate(key) => Credential::Certificate(key),
+            Author::User { database, name, revision } => {
+                Credential::User(meta::UserAuthor { database: database.0, name: name.into(), revision })
+            }
+        };
+        meta::Author { credential: Some(credential) }
+    }
+}
+
+impl TryFrom<meta::Author> for Author {
+    type Error = InvalidField;
+
+    fn try_from(author: meta::Author) -> Result<Author, InvalidField> {
+        Ok(match author.credential.ok_or(InvalidField::at("Author.credential"))? {
+            Credential::Administrator(meta::AdministratorAuthor { name, hash }) => {
+                Author::Administrator { name, hash }
+            }
+            Credential::Certificate(key) => Author::Certificate(key),
+            Credential::User(meta::UserAuthor { database, name, revision }) => {
+                Author::User { database: DatabaseId(database), name: name.to_vec(), revision }
+            }
+        })
+    }
+}
+
+impl meta::Dependent {
+    pub(super) fn of(dependent: &Dependent, authors: &[Author]) -> meta::Dependent {
+        let authors = authors.iter().cloned().map(Into::into).collect();
+        match dependent {
+            Dependent::Job(id) => meta::Dependent { job: Some(id.0), authors, ..meta::Dependent::default() },
+            Dependent::User(database, name) => {
+                meta::Dependent { job: None, database: database.0, user: name.clone().into(), authors }
+            }
+        }
+    }
+
+    pub(super) fn parsed(self) -> Result<(Dependent, Vec<Author>), InvalidField> {
+        let dependent = match self.job {
+            Some(id) => Dependent::Job(JobId(id)),
+            None => Dependent::User(DatabaseId(self.database), self.user.to_vec()),
+        };
+        Ok((dependent, self.authors.into_iter().map(Author::try_from).collect::<Result<_, _>>()?))
     }
 }

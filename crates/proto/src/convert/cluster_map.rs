@@ -34,6 +34,11 @@ impl From<&ClusterMap> for meta::ClusterMap {
             prices: map.prices.clone().map(Into::into),
             jobs: map.jobs.iter().cloned().map(Into::into).collect(),
             backups: (*map.backups != Backups::default()).then(|| Backups::clone(&map.backups).into()),
+            dependents: map
+                .dependents
+                .iter()
+                .map(|(one, authors)| meta::Dependent::of(one, authors))
+                .collect(),
             expected_nodes: map.expected_nodes,
             endpoints: map
                 .endpoints
@@ -71,6 +76,7 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
                 .into_iter()
                 .map(meta::RegionEndpoints::parsed)
                 .collect::<Result<_, _>>()?,
+            dependents: map.dependents.into_iter().map(meta::Dependent::parsed).collect::<Result<_, _>>()?,
             prices: map.prices.map(Into::into),
             jobs: map.jobs.into_iter().map(TryInto::try_into).collect::<Result<Vec<_>, _>>()?.into(),
             backups: Backups::try_from(map.backups.unwrap_or_default())?.into(),
@@ -95,9 +101,9 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
 #[cfg(test)]
 mod tests {
     use meridian_topology::{
-        AdminRole, Administrator, Administrators, AllowList, Database, Limits, NodeInfo, NodeState,
-        Placement, ReadLevel, Region, RegionEndpoints, ReplicaRole, ShardInfo, SlotMap, SlotMove, Survive,
-        Token, User, Zone, all_slots,
+        AdminRole, Administrator, Administrators, AllowList, Author, Database, Dependent, Limits, NodeInfo,
+        NodeState, Placement, ReadLevel, Region, RegionEndpoints, ReplicaRole, ShardInfo, SlotMap, SlotMove,
+        Survive, Token, User, Zone, all_slots,
     };
 
     use super::*;
@@ -179,6 +185,11 @@ mod tests {
             cluster: ClusterId(u128::MAX - 5),
             epoch: Epoch(12),
             hash_seed: 77,
+            dependents: [(
+                Dependent::User(DatabaseId(7), b"web".to_vec()),
+                vec![Author::Certificate("key".into())],
+            )]
+            .into(),
             expected_nodes: 3,
             replication: 3,
             nodes: [(node.id, node)].into(),

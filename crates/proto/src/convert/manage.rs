@@ -76,7 +76,11 @@ impl From<DatabaseChange> for Change {
             }
             DatabaseChange::Users { database, changes } => {
                 let changes = changes.into_iter().map(Into::into).collect();
-                Change::Users(meta::ChangeUsers { database: database.0, changes })
+                Change::Users(meta::ChangeUsers { database: database.0, changes, dependent: false })
+            }
+            DatabaseChange::DependentUsers { database, changes } => {
+                let changes = changes.into_iter().map(Into::into).collect();
+                Change::Users(meta::ChangeUsers { database: database.0, changes, dependent: true })
             }
         }
     }

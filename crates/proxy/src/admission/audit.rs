@@ -4,20 +4,31 @@
 //! An administrative command runs only once its record is on disk, and is refused if the record cannot be written. A
 //! data command, if audited at all, waits only while too many records are queued. FLUSHALL and FLUSHDB are the way to
 //! free a full disk, so they run even if the write fails, and are recorded once there is space.
+//!
+//! An administrative command first waits for the rate of its database. After the write, which is its last wait, it needs the
+//! lease of [`revocation`] again.
+
+use std::time::Duration;
 
 use meridian_audit::{Event, Scope};
 use meridian_command::{Command, EngineCommand, ProxyCommand, ReplyError, settings};
+use meridian_rt::clock::Instant;
 
 use crate::{
-    DatabaseState,
-    admission::gate::{AdmittedCall, GateRefusal},
+    DatabaseState, Rejection,
+    admission::{
+        gate::{AdmittedCall, GateRefusal},
+        revocation,
+    },
     clients::ConnectedClient,
     session::Session,
 };
 
-/// Maximum number of names in one record, and maximum length of each in bytes.
-const NAMES_MAX: usize = 100;
+/// The most names that are copied, and the most bytes of each. The log cuts a record further.
+const NAMES_MAX: usize = 1000;
 const NAME_BYTES_MAX: usize = 128;
+/// A command that would wait longer for the rate of its database is refused.
+const RATE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Audit records that the log must accept before a command proceeds.
 #[derive(Debug)]
@@ -27,6 +38,10 @@ pub(crate) struct AuditRecord {
     pub(crate) synced: bool,
     /// All recorded commands only delete data, so a full disk is no reason to refuse them.
     pub(crate) frees: bool,
+    /// The records of allowed administrative commands, unless the client administers the cluster.
+    rated: Vec<Event>,
+    /// The commands may run only while this process is confirmed to know of every revocation.
+    needs_lease: bool,
 }
 
 /// Whether a command does nothing but delete the data of a whole database.
@@ -50,7 +65,9 @@ pub(crate) fn before_call(
     if !synced && !covers(scope, call.command) {
         return None;
     }
-    take(db, vec![event(session, db, call.command, words, true)], synced, frees(call.command))
+    let events = vec![event(session, db, call.command, words, true)];
+    let administrative = if synced { events.clone() } else { Vec::new() };
+    take(session, db, events, administrative, frees(call.command))
 }
 
 /// Returns the record that the refusal of a call denied by ACL rules must wait for, if any.
@@ -66,7 +83,9 @@ pub(crate) fn before_refusal(
     if !synced && !covers(scope, command) {
         return None;
     }
-    take(db, vec![event(session, db, command, words, false)], synced, false)
+    let events = vec![event(session, db, command, words, false)];
+    let administrative = if synced { events.clone() } else { Vec::new() };
+    take(session, db, events, administrative, false)
 }
 
 /// Audits the queued commands of a transaction. This happens at `EXEC` because that is when they run.
@@ -82,14 +101,16 @@ fn before_exec(session: &mut Session, db: &DatabaseState, scope: Scope) -> Optio
         .filter(|queued| is_kept(queued.command))
         .map(|queued| (queued.command, queued.words.clone(), queued.name))
         .collect();
-    let synced = queued.iter().any(|(command, ..)| command.spec().is_administration());
     let events = queued.iter().map(|(command, words, name)| {
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let allowed = session.account().rules.check(*command, &words, *name).is_ok();
         event(session, db, *command, &words, allowed)
     });
-    let frees = queued.iter().all(|(command, ..)| frees(*command));
-    take(db, events.collect(), synced, frees)
+    let events: Vec<Event> = events.collect();
+    let administrative =
+        events.iter().zip(&queued).filter(|(_, (command, ..))| command.spec().is_administration());
+    let administrative = administrative.map(|(event, _)| event.clone()).collect();
+    take(session, db, events, administrative, queued.iter().all(|(command, ..)| frees(*command)))
 }
 
 fn covers(scope: Scope, command: Command) -> bool {
@@ -100,20 +121,47 @@ fn covers(scope: Scope, command: Command) -> bool {
     }
 }
 
-fn take(db: &DatabaseState, events: Vec<Event>, synced: bool, frees: bool) -> Option<AuditRecord> {
-    if synced {
-        return Some(AuditRecord { events, synced, frees });
+/// `administrative` repeats those of `events` that are about administrative commands.
+fn take(
+    session: &Session,
+    db: &DatabaseState,
+    events: Vec<Event>,
+    mut administrative: Vec<Event>,
+    frees: bool,
+) -> Option<AuditRecord> {
+    if administrative.is_empty() {
+        let events = db.process.audit.note(events).err()?;
+        return Some(AuditRecord { events, synced: false, frees, rated: Vec::new(), needs_lease: false });
     }
-    db.process.audit.note(events).err().map(|events| AuditRecord { events, synced, frees })
+    administrative.retain(|event| event.allowed);
+    let needs_lease = !administrative.is_empty() && revocation::is_revocable(session);
+    let rated = if db.is_administrator(session) { Vec::new() } else { administrative };
+    Some(AuditRecord { events, synced: true, frees, rated, needs_lease })
 }
 
-/// Waits until the audit log has accepted the records.
+/// Waits until the audit log has accepted the records, and the commands may run.
+///
+/// # Errors
+/// Fails if the database has exceeded its rate, as [`submit`], or if the lease is not confirmed in time.
+pub(crate) async fn write(db: &DatabaseState, record: AuditRecord) -> Result<(), ReplyError> {
+    let AuditRecord { events, synced, frees, mut rated, needs_lease } = record;
+    let now = Instant::now();
+    let turn = db.process.audit.reserve(&mut rated, now + RATE_WAIT_MAX);
+    let turn =
+        turn.ok_or_else(|| Rejection::AuditRate.reply(format_args!("Send fewer administrative commands")))?;
+    if turn > Instant::now() {
+        tokio::time::sleep_until(turn).await;
+    }
+    submit(db, events, synced, frees).await?;
+    if needs_lease { db.confirm_revocations().await } else { Ok(()) }
+}
+
+/// Hands the records to the log.
 ///
 /// # Errors
 /// Fails if the records cannot be written before the command deadline, unless the command is being refused anyway. A
 /// write error is also tolerated for commands that only delete data.
-pub(crate) async fn write(db: &DatabaseState, record: AuditRecord) -> Result<(), ReplyError> {
-    let AuditRecord { events, synced, frees } = record;
+async fn submit(db: &DatabaseState, events: Vec<Event>, synced: bool, frees: bool) -> Result<(), ReplyError> {
     let is_refused = events.iter().all(|event| !event.allowed);
     let later = if frees { events.clone() } else { Vec::new() };
     let written = async {

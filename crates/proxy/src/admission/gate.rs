@@ -194,7 +194,12 @@ fn monitoring(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateErro
 /// Returns the command that a call names, even if the number of arguments is wrong.
 pub(crate) fn intended_command(words: &[&[u8]]) -> Option<Command> {
     let name = words.first()?;
-    let sub = words.get(1).and_then(|sub| lookup(&[name, &b"|"[..], sub].concat()));
+    // No command has a longer name, and the words of a refused request may be large.
+    let is_short = |word: &[u8]| word.len() <= 64;
+    let sub = words
+        .get(1)
+        .filter(|sub| is_short(name) && is_short(sub))
+        .and_then(|sub| lookup(&[name, &b"|"[..], sub].concat()));
     sub.or_else(|| lookup(name).filter(|_| !name.contains(&b'|')))
 }
 

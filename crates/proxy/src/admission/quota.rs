@@ -218,17 +218,25 @@ impl QuotaLimiter {
         Ok(())
     }
 
-    /// Charges a command to the quotas. `words` is the whole call.
+    /// Checks the size of a request. `words` is the whole call.
     ///
     /// # Errors
-    /// Fails if the request is too large, or the rate limit or the daily limit is exceeded.
-    pub(crate) fn admit(&self, words: &[&[u8]], role: QuotaRole) -> Result<(), ReplyError> {
+    /// Fails if the request is too large.
+    pub(crate) fn check_size(&self, words: &[&[u8]]) -> Result<(), ReplyError> {
         let limit = self.request_bytes.load(Ordering::Relaxed);
         let bytes: usize = words.iter().map(|word| word.len()).sum();
         if limit > 0 && bytes as u64 > limit {
             let text = format!("ERR max request size exceeded. Limit: {limit} bytes, Actual: {bytes} bytes");
             return Err(ReplyError::from_text(text));
         }
+        Ok(())
+    }
+
+    /// Charges a request to the quotas.
+    ///
+    /// # Errors
+    /// Fails if the rate limit or the daily limit is exceeded.
+    pub(crate) fn charge(&self, role: QuotaRole) -> Result<(), ReplyError> {
         self.take_tokens(self.began.elapsed(), role)?;
         let limit = self.per_day.load(Ordering::Relaxed);
         if limit > 0
@@ -351,7 +359,11 @@ mod tests {
         let limits = Limits { commands_per_day: 10, request_bytes: 5, connections: 3, ..Limits::default() };
         let limiter = limiter(limits, Some(&load));
         let text = |words: &[&[u8]]| {
-            limiter.admit(words, QuotaRole::Alone).err().map(|error| error.text().into_owned())
+            limiter
+                .check_size(words)
+                .and_then(|()| limiter.charge(QuotaRole::Alone))
+                .err()
+                .map(|error| error.text().into_owned())
         };
         assert_eq!(
             text(&[b"GET", b"abc"]).as_deref(),
@@ -369,7 +381,7 @@ mod tests {
     fn a_day_gives_nothing_back_before_the_next_one() {
         let limits = Limits { commands_per_day: 10, ..Limits::default() };
         let limiter = limiter(limits.clone(), None);
-        let admitted = || (0..20).filter(|_| limiter.admit(&[b"PING"], QuotaRole::Alone).is_ok()).count();
+        let admitted = || (0..20).filter(|_| limiter.charge(QuotaRole::Alone).is_ok()).count();
         assert_eq!(admitted(), 10);
         for (heard, left) in [(4, 0), (10, 0), (3, 7)] {
             let today = DatabaseUsage { commands: heard, ..DatabaseUsage::default() };

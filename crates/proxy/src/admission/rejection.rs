@@ -16,6 +16,10 @@ pub enum Rejection {
     ConnectionLimit,
     /// The client buffers of the database are full.
     BufferLimit,
+    /// The database's administrative commands exceed its rate in the audit log.
+    AuditRate,
+    /// Too many logins from the client's address have failed.
+    FailedLogins,
     /// The database or the node has reached its memory limit.
     OutOfMemory,
     /// The client's address is not in the database's allow-list.
@@ -23,11 +27,13 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    const ALL: [Rejection; 6] = [
+    const ALL: [Rejection; 8] = [
         Rejection::DailyLimit,
         Rejection::RateLimit,
         Rejection::ConnectionLimit,
         Rejection::BufferLimit,
+        Rejection::AuditRate,
+        Rejection::FailedLogins,
         Rejection::OutOfMemory,
         Rejection::Address,
     ];
@@ -39,6 +45,8 @@ impl Rejection {
             Rejection::RateLimit => "ERR max requests per second exceeded",
             Rejection::ConnectionLimit => "ERR max concurrent connections exceeded",
             Rejection::BufferLimit => "ERR max client buffers of the database exceeded",
+            Rejection::AuditRate => "ERR max audit rate of the database exceeded",
+            Rejection::FailedLogins => "ERR max failed logins from this address exceeded",
             Rejection::OutOfMemory => "OOM ",
             Rejection::Address => {
                 "NOPERM the address of this client is not in the allow-list of the database"

@@ -1,4 +1,4 @@
-//! Delays the commands of users other than `default` while this process may have missed a revocation of credentials.
+//! Delays commands while this process may have missed a revocation of credentials.
 
 use std::time::Duration;
 
@@ -6,7 +6,9 @@ use meridian_command::{Access, Command, ProxyCommand, ReplyError};
 use meridian_rt::clock::Instant;
 use meridian_topology::{DEFAULT_USER, ReadLevel};
 
-use crate::{session::Session, state::database::DatabaseState};
+use crate::{
+    auth::users::LoginProof, clients::ConnectedClient, session::Session, state::database::DatabaseState,
+};
 
 /// Interval between two checks of the lease.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -24,7 +26,31 @@ pub(crate) fn must_wait(session: &Session, command: Command, reads: ReadLevel) -
         Command::Proxy(ProxyCommand::Exec | ProxyCommand::Publish | ProxyCommand::Spublish) => true,
         Command::Proxy(command) => command.spec().is_administration(),
     };
-    reaches_others && session.account().name[..] != *DEFAULT_USER
+    reaches_others && (is_revocable(session) && command.spec().is_administration() || !is_default(session))
+}
+
+fn is_default(session: &Session) -> bool {
+    session.account().name[..] == *DEFAULT_USER
+}
+
+/// Whether a change of users can end this login. `default` cannot be removed, so an administrator with a lasting
+/// connection can still work on a process that reaches no other.
+pub(crate) fn is_revocable(session: &Session) -> bool {
+    !is_default(session) || session.login().is_provisional()
+}
+
+/// Makes a login provisional if its password may have been replaced already. An HTTP client presents its password with each
+/// request, so its login never outlasts the password.
+pub(crate) fn qualify(
+    db: &DatabaseState,
+    client: &ConnectedClient,
+    proof: LoginProof,
+    password: &[u8],
+) -> LoginProof {
+    match db.process.router.confirmed_epoch().filter(|_| client.has_socket()) {
+        Some(epoch) if db.users.has_reached(epoch.0) => proof,
+        epoch => proof.provisional(password, epoch.map_or(u64::MAX, |epoch| epoch.0)),
+    }
 }
 
 /// Waits until the user list is confirmed to be up to date.

@@ -83,9 +83,9 @@ async fn each_check_decides_before_the_later_ones() {
 
     fixture.assert_decides("ARSET a 0 x", "NOAUTH");
     fixture.log_in();
-    fixture.assert_decides("ARSET a 0 x", "ERR not executed: 'arset'");
-    fixture.assert_decides("MGET a b", "ERR max request size");
+    fixture.assert_decides("ARSET a 0 x", "ERR max request size");
     fixture.db.limiter.set(&Limits::default(), None, 0);
+    fixture.assert_decides("ARSET a 0 x", "ERR not executed: 'arset'");
     fixture.assert_decides("MGET a b", "CROSSSLOT");
     fixture.assert_decides("ACL SETUSER eve", "revocation");
     fixture.admission.confirm_users();
@@ -113,6 +113,22 @@ async fn a_command_that_has_waited_is_charged_once() {
         fixture.assert_decides("PING", "admitted");
     }
     fixture.assert_decides("PING", "ERR max daily request limit");
+}
+
+#[tokio::test]
+async fn a_refused_command_is_charged_and_needs_no_record_beyond_the_quota() {
+    let mut fixture = Fixture::new();
+    let rules = User::of_rules([&b"on"[..], b">secret", b"+ping"].into_iter()).expect("the rules are known");
+    assert!(fixture.db.users.add_own(b"bob", rules));
+    fixture.log_in();
+    fixture.db.limiter.set(&Limits { commands_per_day: 4, request_bytes: 20, ..Limits::default() }, None, 0);
+    fixture.assert_decides("CONFIG GET a", "audit");
+    fixture.admission.resume(AdmissionStage::Audited);
+    fixture.assert_decides("CONFIG GET a", "NOPERM");
+    fixture.assert_decides("GET a-key-beyond-the-request-size", "ERR max request size");
+    fixture.assert_decides("NOPE", "ERR unknown command");
+    fixture.assert_decides("PING", "admitted");
+    fixture.assert_decides("CONFIG GET a", "ERR max daily request limit");
 }
 
 #[tokio::test]

@@ -23,7 +23,7 @@ use meridian_command::{
     acl::{Grant, User},
 };
 use meridian_router::Router;
-use meridian_topology::{AllowList, ClusterMap, DatabaseId, ReadLevel};
+use meridian_topology::{AllowList, Author, ClusterMap, DatabaseId, ReadLevel};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -44,6 +44,8 @@ pub(crate) struct UserAccount {
     /// The user's read consistency level, if its rules set one.
     pub(crate) reads: Option<ReadLevel>,
     unrestricted: bool,
+    /// The user is a token with an expiry.
+    pub(crate) expires: bool,
     has_expired: bool,
     /// Whether a client has sent a command as this user since the last report, and the time of that report.
     is_used: AtomicBool,
@@ -62,7 +64,7 @@ impl UserAccount {
         let reads = rules.reads().and_then(|level| level.parse().ok());
         let name = name.to_vec();
         let grant = OnceLock::new();
-        let (has_expired, is_used, use_reported_ms) = Default::default();
+        let (expires, has_expired, is_used, use_reported_ms) = Default::default();
         UserAccount {
             name,
             made,
@@ -70,11 +72,17 @@ impl UserAccount {
             rules,
             reads,
             unrestricted,
+            expires,
             has_expired,
             is_used,
             use_reported_ms,
             grant,
         }
+    }
+
+    /// This revision of the user, as the author of a change.
+    pub(crate) fn author(&self, database: DatabaseId) -> Author {
+        Author::User { database, name: self.name.clone(), revision: self.revision }
     }
 
     /// Records that a client has sent a command as this user.
@@ -270,7 +278,8 @@ impl Users {
                     tracing::error!(%name, reason = error.text(), "user disabled in this process: this version cannot parse its ACL rules");
                     User::default()
                 });
-                Arc::new(UserAccount { has_expired, ..UserAccount::of(name, user.made, user.revision, without_listing(rules)) })
+                let expires = user.token.expires_ms.is_some();
+                Arc::new(UserAccount { expires, has_expired, ..UserAccount::of(name, user.made, user.revision, without_listing(rules)) })
             });
             by_name.insert(name.clone(), account);
         }
@@ -374,6 +383,24 @@ mod tests {
         users.take(&map, 0).expect("changed");
         assert!(!users.load().get(b"bob").expect("there").is_still(&own));
         assert!(!users.add_own(b"bob", User::default()));
+    }
+
+    #[test]
+    fn a_provisional_login_ends_with_a_password_that_was_replaced_before_it() {
+        let database = Database::new("default", SlotMap::spread(&[ShardId(1)]));
+        let databases = [(DatabaseId::DEFAULT, database.into())].into();
+        let mut map = ClusterMap { epoch: Epoch(3), databases, ..ClusterMap::default() };
+        let users = Users::new("old");
+        let from = IpAddr::from([127, 0, 0, 1]);
+        let proof = users.load().verify(DEFAULT_USER, b"old", from).expect("it is right");
+        let rules = Some(User::all_powerful(Some(b"new")).rules());
+        let change =
+            UserChange { name: DEFAULT_USER.to_vec(), revision: 0, rules, token: Default::default() };
+        map.change_users(DatabaseId::DEFAULT, vec![change]).expect("as expected");
+        users.take(&map, 0).expect("changed");
+        let lasts = |proof| users.load().renew(&Login::Proven(proof), from).is_some();
+        let until = |epoch| proof.clone().provisional(b"old", epoch);
+        assert_eq!([proof.clone(), until(3), until(4)].map(lasts), [true, true, false]);
     }
 
     #[test]

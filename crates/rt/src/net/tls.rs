@@ -21,6 +21,7 @@ use parking_lot::RwLock;
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     crypto::{CryptoProvider, ring},
+    pki_types::CertificateDer,
     server::WebPkiClientVerifier,
     sign::SingleCertAndKey,
 };
@@ -85,7 +86,8 @@ impl Credentials {
         Credentials::new(files, false)
     }
 
-    /// Loads credentials for connections between the processes of a cluster.
+    /// Loads credentials for connections between the processes of a cluster. They accept a caller without a certificate,
+    /// so the listener must authenticate every call ([`Remote`]).
     ///
     /// # Errors
     /// As [`Credentials::load`], and if other processes would not accept this kind of certificate.
@@ -185,14 +187,12 @@ impl Loaded {
         let mut roots = None;
         if let (Some(path), Some(text)) = (&files.authority, &texts.authority) {
             let certificates = pem::certificates(path, text)?;
-            let mut store = RootCertStore::empty();
             expiries.extend(Expiry::in_file(CertificateRole::Authority, path, &certificates)?);
-            certificates.into_iter().try_for_each(|one| store.add(one)).map_err(|_| pem::damaged(path))?;
-            roots = Some(Arc::new(store));
+            roots = Some(trusted(path, certificates)?);
         }
         let failed = |error| about(&files.certificate, error);
-        let mut server = server(&provider, roots.as_ref(), Arc::clone(&own)).map_err(failed)?;
-        let client = roots.map(|roots| client(&provider, roots, own)).transpose().map_err(failed)?;
+        let mut server = server(&provider, roots.as_ref(), for_peers, Arc::clone(&own)).map_err(failed)?;
+        let client = roots.map(|roots| client(&provider, roots, Some(own))).transpose().map_err(failed)?;
         let plain = Arc::new(server.clone());
         server.alpn_protocols = HTTP.map(<[u8]>::to_vec).to_vec();
         Ok(Loaded {
@@ -218,9 +218,24 @@ fn provider() -> CryptoProvider {
 /// A certificate with its chain, and its key.
 type Own = Arc<SingleCertAndKey>;
 
+/// The authorities with these certificates, which were read from `path`.
+fn trusted(path: &Path, certificates: Vec<CertificateDer<'static>>) -> io::Result<Arc<RootCertStore>> {
+    let mut store = RootCertStore::empty();
+    certificates.into_iter().try_for_each(|one| store.add(one)).map_err(|_| pem::damaged(path))?;
+    Ok(Arc::new(store))
+}
+
+/// The client configuration of a caller without a certificate, which trusts the authorities in this file.
+fn anonymous_client(authority: &Path) -> io::Result<ClientConfig> {
+    let text = fs::read(authority).map_err(|error| about(authority, error))?;
+    let roots = trusted(authority, pem::certificates(authority, &text)?)?;
+    client(&Arc::new(provider()), roots, None).map_err(|error| about(authority, error))
+}
+
 fn server(
     provider: &Arc<CryptoProvider>,
     clients: Option<&Arc<RootCertStore>>,
+    accepts_anonymous: bool,
     own: Own,
 ) -> Result<ServerConfig, rustls::Error> {
     let builder =
@@ -230,6 +245,7 @@ fn server(
         Some(roots) => {
             let verifier =
                 WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider));
+            let verifier = if accepts_anonymous { verifier.allow_unauthenticated() } else { verifier };
             let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
             builder.with_client_cert_verifier(verifier)
         }
@@ -241,11 +257,15 @@ fn server(
 fn client(
     provider: &Arc<CryptoProvider>,
     roots: Arc<RootCertStore>,
-    own: Own,
+    own: Option<Own>,
 ) -> Result<ClientConfig, rustls::Error> {
     let builder =
         ClientConfig::builder_with_provider(Arc::clone(provider)).with_safe_default_protocol_versions()?;
-    let mut config = builder.with_root_certificates(roots).with_client_cert_resolver(own);
+    let builder = builder.with_root_certificates(roots);
+    let mut config = match own {
+        Some(own) => builder.with_client_cert_resolver(own),
+        None => builder.with_no_client_auth(),
+    };
     config.alpn_protocols = vec![HTTP[0].to_vec()];
     Ok(config)
 }

@@ -173,6 +173,9 @@ features! {
     /// A blocked client is served only while the leader hears from its process; older formats serve it until it is
     /// removed.
     ClaimedWaiters = 6,
+    /// A change of the map names its authors and is rejected once one is revoked, and tokens and jobs can end with their
+    /// authors; older formats ignore the authors.
+    Authors = 6,
     /// `SENTINEL` has the subcommands that clients probe a Sentinel with; older formats reject them.
     SentinelProbes = 6,
     /// `redis.REDIS_VERSION` in scripts is 8.8.0, as in `INFO`; in older formats it is 7.4.0.
@@ -270,7 +273,19 @@ mod tests {
                 Sentinel,
             ],
         ),
-        (6, &[ClaimedWaiters, SentinelProbes, ScriptVersion, Lineage, DestinationMarkers, SavedConfig, Jobs]),
+        (
+            6,
+            &[
+                ClaimedWaiters,
+                Authors,
+                SentinelProbes,
+                ScriptVersion,
+                Lineage,
+                DestinationMarkers,
+                SavedConfig,
+                Jobs,
+            ],
+        ),
     ];
 
     #[test]

@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Client, Cluster, Load, LoadOptions, RedisServer, Setup, client_folder, until};
 
-use crate::{WITHIN, clients::missing, faults::around};
+use crate::{WITHIN, clients::missing, databases::meridian, faults::around};
 
 /// A listener with TLS has the port of the one without and so much more.
 const TLS: u16 = 1000;
@@ -111,6 +111,41 @@ fn a_cluster_is_moved_to_tls_node_by_node() {
         cluster.wait_ready()?;
         who_does_not_fit_is_told(cluster, &ours)?;
         a_revoked_certificate_is_refused(cluster, &ours)
+    });
+}
+
+#[test]
+fn roles_hold_under_tls() {
+    Setup::new(1).run(|cluster| {
+        let ours = Certificates::new(cluster, "ours")?;
+        ours.make(cluster, &["node", "one", &cluster.nodes()[0].listen().ip().to_string()])?;
+        ours.make(cluster, &["admin"])?;
+        ours.make(cluster, &["admin", "watcher", "--role", "view"])?;
+        let secret = ("MERIDIAN_CLUSTER_SECRET", "a secret of the cluster".to_owned());
+        cluster.node(0).stop(WITHIN)?;
+        cluster.node(0).set_environment(ours.of_node("one", "node").into_iter().chain([secret.clone()]));
+        administer(cluster, &ours.of_node("admin", "admin"));
+        cluster.start_node(0)?;
+        cluster.wait_ready()?;
+        let authority = ("MERIDIAN_NODE_CA", ours.file("ca.crt"));
+        let with_token = |role| {
+            let token = meridian(cluster, 0, &["admin", "token", "create", role, "--role", role])?;
+            anyhow::Ok(vec![authority.clone(), ("MERIDIAN_ADMIN_TOKEN", token.trim().to_owned())])
+        };
+        let (viewer, administrator) = (with_token("view")?, with_token("admin")?);
+        let address = cluster.nodes()[0].listen().to_string();
+        let create = ["db", "create", "team", "--address", &address];
+        for credential in [viewer, ours.of_node("watcher", "admin").to_vec()] {
+            administer(cluster, &credential);
+            meridian(cluster, 0, &["status"])?;
+            let said = complaint(cluster, &create, &credential)?;
+            ensure!(said.contains("this needs the role admin"), "{said}");
+        }
+        let said = complaint(cluster, &create, &[authority, secret])?;
+        ensure!(said.contains("--node-cert is missing"), "{said}");
+        administer(cluster, &administrator);
+        succeeds(&cluster.command(&create)?)?;
+        meridian(cluster, 0, &["backup", "create", &ours.file("backups")]).map(drop)
     });
 }
 

@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{
-    comparisons, remedies,
+    authors, comparisons, remedies,
     scenario::{CALM, Command},
     world::{World, node_on},
     writer,
@@ -146,6 +146,7 @@ impl Operator {
                 self.world.may_have_few_copies.fetch_or(placement.voters == 1, Ordering::Relaxed);
                 let change = create_or_alter(&map, &name, placement.clone(), spread);
                 let home = placement.home.clone();
+                tokio::spawn(authors::come_and_go(Arc::clone(&self.world), Arc::clone(&self.router), number));
                 self.change(name, change, Some((placement, spread))).await;
                 if let Some(region) = home {
                     // The consistency check of the meta group compares the replicas' endpoints.

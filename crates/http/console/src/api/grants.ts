@@ -1,6 +1,7 @@
-// An administrator cannot run commands in a tenant's database. To browse one, the console creates a short-lived token.
+// An administrator cannot run commands in a tenant's database. To browse one, the console creates a short-lived token,
+// which ends with the administrator's.
 import { Store } from "../store";
-import { rejectedToken, request, scoped, tokenPath } from "./http";
+import { ApiError, rejectedToken, request, scoped, tokenPath } from "./http";
 import type { CreatedToken, Token } from "./types";
 
 interface Grant extends CreatedToken {
@@ -18,7 +19,12 @@ rejectedToken.subscribe((token) => grants.set(grants.value.filter((grant) => gra
 export async function createGrant(adminToken: string, database: string) {
   const path = scoped(database, "tokens");
   const options = { label: LABEL, expires_in_seconds: LIFETIME_SECONDS, no_admin: true };
-  const created = await request<CreatedToken>(adminToken, "POST", path, options);
+  const create = (body: object) => request<CreatedToken>(adminToken, "POST", path, body);
+  const created = await create({ ...options, ends_with_creator: true }).catch((error: unknown) => {
+    // During an upgrade, the cluster does not know the option yet.
+    if (error instanceof ApiError && error.status === 400) return create(options);
+    throw error;
+  });
   grants.set([...grants.value, { ...created, database }]);
 
   // A tab that was closed without signing out leaves its token behind.

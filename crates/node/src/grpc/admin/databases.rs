@@ -145,7 +145,7 @@ pub(super) async fn change(
         Some(Change::Prices(change)) => Kind::SetPrices(change),
         None => return Err(Status::invalid_argument("the request changes nothing")),
     };
-    let result = match member.control() {
+    let result = match member.control_for(&request.authors) {
         Some(control) => control.change_database(kind, request.request.clone(), request.attempt).await,
         None => Err(control::ControlError::NotLeader(None)),
     };
@@ -186,7 +186,7 @@ pub(super) async fn relocate(
     request: MoveDatabaseRequest,
 ) -> Result<MoveDatabaseResponse, Status> {
     check_cluster(member, &request.cluster)?;
-    let result = match member.control() {
+    let result = match member.control_for(&request.authors) {
         Some(control) if request.give_up => control.give_up_slot_move(&request.name).await,
         Some(control) => control.move_database(&request.name, ShardId(request.to)).await,
         None => Err(control::ControlError::NotLeader(None)),

@@ -38,7 +38,7 @@ pub(super) async fn set_state(
     check_cluster(member, &request.cluster)?;
     let state = NodeState::from(request.state());
     let nodes: Vec<NodeId> = request.nodes.iter().map(|node| NodeId(*node)).collect();
-    let result = match member.control() {
+    let result = match member.control_for(&request.authors) {
         Some(control) => control.set_node_state(&nodes, state).await,
         None => Err(control::ControlError::NotLeader(None)),
     };

@@ -1,25 +1,57 @@
 //! Changes users with optimistic concurrency: an edit is computed from the local snapshot, and recomputed if the meta
-//! group reports a conflicting change.
+//! group reports a conflicting change. A change of the requesting user is a conflict too, so its rights are checked again.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use meridian_admin::UsersChanged;
-use meridian_command::{ReplyError, acl::User};
+use meridian_command::{Command, ProxyCommand, ReplyError, acl::User};
 use meridian_topology::{ReadLevel, Token, UserChange};
 
-use super::Accounts;
-use crate::DatabaseState;
+use super::{Accounts, Login, UserAccount};
+use crate::{DatabaseState, session::Session};
 
 /// A user's name with its new rules, or `None` to delete the user.
 pub(crate) type UserEdit = (Vec<u8>, Option<User>);
+
+const REVOKED: ReplyError =
+    ReplyError::new("NOPERM the credential of this connection was revoked or has expired");
+const OUTLIVES: ReplyError = ReplyError::new(
+    "NOPERM a token with an expiry cannot create users or change passwords, because they would outlive it",
+);
+
+/// The client that asks for a change of users, and its command.
+pub(crate) struct Requester {
+    login: Login,
+    from: IpAddr,
+    command: ProxyCommand,
+}
+
+impl Requester {
+    /// `command` must be a subcommand.
+    pub(crate) fn of(session: &Session, command: ProxyCommand) -> Requester {
+        Requester { login: session.login().clone(), from: session.client().address.ip(), command }
+    }
+
+    /// The client's user in `accounts`, if it may still run the command.
+    fn account(&self, accounts: &Accounts) -> Result<Arc<UserAccount>, ReplyError> {
+        let login = accounts.renew(&self.login, self.from).ok_or(REVOKED)?;
+        let account = login.account();
+        let spec = self.command.spec();
+        let words: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
+        let checked = account.rules.check(Command::Proxy(self.command), &words, words.len());
+        checked.map_err(|denial| denial.error(&account.name, spec))?;
+        Ok(Arc::clone(account))
+    }
+}
 
 /// Changes users for the whole cluster. `edit` computes the edits and the result from the current users; it is called
 /// again after a conflict. On success, every reachable node knows of the change.
 ///
 /// # Errors
-/// Fails with the error of `edit`, if the change is invalid, or if the meta group does not answer in time.
+/// Fails with the error of `edit`, if the requester may not make the change, if it is invalid, or if the meta group does not answer in time.
 pub(crate) async fn change<T>(
     db: &Arc<DatabaseState>,
+    requester: &Requester,
     edit: impl Fn(&Accounts) -> Result<(Vec<UserEdit>, T), ReplyError>,
 ) -> Result<T, ReplyError> {
     loop {
@@ -27,6 +59,10 @@ pub(crate) async fn change<T>(
         let (edits, answer) = edit(&accounts)?;
         if edits.is_empty() {
             return Ok(answer);
+        }
+        let account = requester.account(&accounts)?;
+        if account.expires && edits.iter().any(|(_, user)| user.is_some()) {
+            return Err(OUTLIVES);
         }
         edits.iter().try_for_each(|(_, user)| check_reads(db, user.as_ref()))?;
         let changes: Vec<UserChange> = edits
@@ -40,7 +76,7 @@ pub(crate) async fn change<T>(
             .collect();
         // Validate here, so that invalid changes stay out of the meta group's log even while it runs an older format.
         db.process.router.map().check_users(db.id, &changes).map_err(refused)?;
-        match db.cluster.change_users(changes.clone()).await {
+        match db.cluster.change_users(changes.clone(), account.author(db.id)).await {
             UsersChanged::Made(epoch) => {
                 let here = tokio::time::timeout_at(db.process.router.deadline(), db.users.reached(epoch));
                 here.await.map_err(|_| ReplyError::USERS_NOT_HERE)?;

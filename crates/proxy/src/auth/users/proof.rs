@@ -10,7 +10,38 @@ use crate::Rejection;
 /// Proof of a successful credential check. Only this module can create one, and a session has permissions only while
 /// it holds one.
 #[derive(Clone, Debug)]
-pub(crate) struct LoginProof(Arc<UserAccount>);
+pub(crate) struct LoginProof {
+    account: Arc<UserAccount>,
+    condition: Option<Arc<PasswordCondition>>,
+}
+
+/// A login lasts only if the revisions of its user up to an epoch accept its password too.
+struct PasswordCondition {
+    password: Vec<u8>,
+    until_epoch: u64,
+}
+
+impl std::fmt::Debug for PasswordCondition {
+    /// Omits the password.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PasswordCondition").field("until_epoch", &self.until_epoch).finish_non_exhaustive()
+    }
+}
+
+impl LoginProof {
+    fn of(account: Arc<UserAccount>) -> LoginProof {
+        LoginProof { account, condition: None }
+    }
+
+    /// Makes the login end if its password is replaced in an epoch up to `until_epoch`. Otherwise a connection outlasts its
+    /// password, as in Redis.
+    pub(crate) fn provisional(self, password: &[u8], until_epoch: u64) -> LoginProof {
+        LoginProof {
+            condition: Some(Arc::new(PasswordCondition { password: password.to_vec(), until_epoch })),
+            ..self
+        }
+    }
+}
 
 /// The authentication state of a connection.
 #[derive(Clone, Debug)]
@@ -36,12 +67,17 @@ impl LoginError {
 impl Login {
     pub(crate) fn account(&self) -> &Arc<UserAccount> {
         match self {
-            Login::Guest(account) | Login::Proven(LoginProof(account)) => account,
+            Login::Guest(account) | Login::Proven(LoginProof { account, .. }) => account,
         }
     }
 
     pub(crate) fn is_proven(&self) -> bool {
         matches!(self, Login::Proven(_))
+    }
+
+    /// See [`LoginProof::provisional`].
+    pub(crate) fn is_provisional(&self) -> bool {
+        matches!(self, Login::Proven(LoginProof { condition: Some(_), .. }))
     }
 }
 
@@ -58,14 +94,14 @@ impl Accounts {
     ) -> Result<LoginProof, LoginError> {
         let account = self.get(user).filter(|account| account.rules.admits(password) && !account.has_expired);
         let account = account.ok_or(LoginError::Credentials)?;
-        if self.allows(from) { Ok(LoginProof(Arc::clone(account))) } else { Err(LoginError::Address) }
+        if self.allows(from) { Ok(LoginProof::of(Arc::clone(account))) } else { Err(LoginError::Address) }
     }
 
     /// Authenticates as `default` if that user needs no password and the address is allowed. Only the first database
     /// has that user.
     pub(crate) fn verify_open(&self, from: IpAddr) -> Option<LoginProof> {
         let account = self.get(DEFAULT_USER).filter(|account| account.rules.needs_no_password());
-        account.filter(|_| self.allows(from)).cloned().map(LoginProof)
+        account.filter(|_| self.allows(from)).cloned().map(LoginProof::of)
     }
 
     /// The login of a new connection, or of one after RESET.
@@ -79,7 +115,13 @@ impl Accounts {
         let account = Arc::clone(self.get(&before.name).filter(|next| next.is_still(before))?);
         match login {
             Login::Guest(_) => Some(Login::Guest(account)),
-            Login::Proven(_) => self.allows(from).then_some(Login::Proven(LoginProof(account))),
+            Login::Proven(LoginProof { condition, .. }) => {
+                let condition =
+                    condition.clone().filter(|condition| account.revision <= condition.until_epoch);
+                let holds =
+                    condition.as_ref().is_none_or(|condition| account.rules.admits(&condition.password));
+                (holds && self.allows(from)).then_some(Login::Proven(LoginProof { account, condition }))
+            }
         }
     }
 }

@@ -13,14 +13,22 @@ pub struct Certificate {
     pub key: String,
     /// The certificate is valid for server authentication. Those of nodes are, and those of administrators are not.
     pub is_for_servers: bool,
+    /// The name of the role that its subject states, if any.
+    pub role: Option<String>,
 }
 
 impl Certificate {
+    /// An organizational unit (OU) of the subject that begins with this text names a role.
+    pub const ROLE_PREFIX: &str = "meridian-role:";
+
     /// Parses a DER certificate; `None` if it is malformed.
     pub fn parse(der: &[u8]) -> Option<Certificate> {
         let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
         let name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+        let mut units = parsed.subject().iter_organizational_unit().map(|unit| unit.as_slice());
+        let role = units.find_map(|unit| unit.strip_prefix(Certificate::ROLE_PREFIX.as_bytes()));
         Some(Certificate {
+            role: role.map(|role| String::from_utf8_lossy(role).into_owned()),
             name: name.unwrap_or_default().to_owned(),
             key: sha256(parsed.public_key().raw),
             // A certificate without an extended key usage is valid for all purposes.
@@ -36,4 +44,6 @@ pub struct Remote {
     pub address: Option<SocketAddr>,
     /// The certificate that the peer presented, verified against the cluster's authority.
     pub certificate: Option<Arc<Certificate>>,
+    /// The connection uses TLS. That alone says nothing about the peer, which need not present a certificate.
+    pub is_tls: bool,
 }

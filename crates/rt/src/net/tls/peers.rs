@@ -1,9 +1,9 @@
 //! Mutual TLS between the processes of a cluster, and for its administrators.
 
-use std::{collections::BTreeMap, io, net::IpAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, net::IpAddr, path::Path, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use rustls::{AlertDescription, CertificateError, pki_types::ServerName};
+use rustls::{AlertDescription, CertificateError, ClientConfig, pki_types::ServerName};
 use tokio::{io::AsyncBufReadExt, time::timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -34,11 +34,19 @@ const WITHOUT_TLS: &[u8] = &[
 /// The TLS settings for connections between the processes of a cluster.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
-    credentials: Arc<Credentials>,
+    identity: PeerIdentity,
     required: bool,
     logged: Arc<LoggedCauses>,
     /// The hashes of revoked public keys. Outgoing connections to a process with such a key fail.
     revoked: Arc<Mutex<Vec<String>>>,
+}
+
+/// The way in which this side of a connection identifies itself.
+#[derive(Clone, Debug)]
+enum PeerIdentity {
+    Certified(Arc<Credentials>),
+    /// It has no certificate, so it can only connect.
+    Anonymous(Arc<ClientConfig>),
 }
 
 impl PeerTls {
@@ -46,12 +54,27 @@ impl PeerTls {
     /// plaintext connections are accepted too, and an outgoing connection falls back to plaintext if its handshake
     /// fails.
     pub fn new(credentials: Arc<Credentials>, required: bool) -> PeerTls {
-        PeerTls { credentials, required, logged: Arc::default(), revoked: Arc::default() }
+        PeerTls::of(PeerIdentity::Certified(credentials), required)
     }
 
-    /// The credentials that this process presents.
-    pub fn credentials(&self) -> &Arc<Credentials> {
-        &self.credentials
+    /// Sets up TLS for a caller that verifies nodes against the authority in this file, and presents no certificate.
+    ///
+    /// # Errors
+    /// If the file cannot be read or has no certificate. The message names the file.
+    pub fn anonymous(authority: &Path, required: bool) -> io::Result<PeerTls> {
+        Ok(PeerTls::of(PeerIdentity::Anonymous(Arc::new(super::anonymous_client(authority)?)), required))
+    }
+
+    fn of(identity: PeerIdentity, required: bool) -> PeerTls {
+        PeerTls { identity, required, logged: Arc::default(), revoked: Arc::default() }
+    }
+
+    /// The credentials that this process presents; `None` if it is [anonymous](PeerTls::anonymous).
+    pub fn credentials(&self) -> Option<&Arc<Credentials>> {
+        match &self.identity {
+            PeerIdentity::Certified(credentials) => Some(credentials),
+            PeerIdentity::Anonymous(_) => None,
+        }
     }
 
     /// Replaces the list of revoked public keys, given as their SHA-256 hashes.
@@ -98,11 +121,12 @@ impl PeerTls {
         if !is_tls {
             return Ok(MaybeTls::Plain(stream));
         }
-        let acceptor = TlsAcceptor::from(Arc::clone(&self.credentials.current().http_server));
+        let credentials = self.credentials().ok_or_else(|| invalid("this process has no certificate"))?;
+        let acceptor = TlsAcceptor::from(Arc::clone(&credentials.current().http_server));
         let stream = MaybeTls::Tls(Box::new(acceptor.accept(stream).await?.into()));
         // Tracks only administrators' certificates, because nodes warn about their own expiry.
         if stream.certificate().is_some_and(|shown| !shown.is_for_servers) {
-            stream.peer_der().into_iter().for_each(|der| self.credentials.clients.note(der));
+            stream.peer_der().into_iter().for_each(|der| credentials.clients.note(der));
         }
         Ok(stream)
     }
@@ -140,7 +164,10 @@ impl PeerTls {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| invalid("its host is not a valid TLS server name"))?;
-        let config = self.credentials.current().client.clone();
+        let config = match &self.identity {
+            PeerIdentity::Certified(credentials) => credentials.current().client.clone(),
+            PeerIdentity::Anonymous(config) => Some(Arc::clone(config)),
+        };
         let config =
             config.ok_or_else(|| invalid("there is no authority (CA) to verify other processes with"))?;
         let stream = KeepaliveStream::new(stream, KEEPALIVE_TIMEOUT).held_by(hold);

@@ -82,7 +82,8 @@ impl MaybeTls<KeepaliveStream> {
     pub(super) fn certificate(&self) -> Option<Certificate> {
         let der = self.peer_der()?;
         // A verified certificate should always parse. If it does not, it must not grant the rights of a node.
-        let unknown = || Certificate { name: String::new(), key: String::new(), is_for_servers: false };
+        let unknown =
+            || Certificate { name: String::new(), key: String::new(), is_for_servers: false, role: None };
         Some(Certificate::parse(der).unwrap_or_else(unknown))
     }
 }
@@ -95,7 +96,11 @@ impl Connected for MaybeTls<KeepaliveStream> {
             MaybeTls::Plain(socket) => socket,
             MaybeTls::Tls(stream) => stream.get_ref().0,
         };
-        Remote { address: socket.connect_info().remote_addr, certificate: self.certificate().map(Arc::new) }
+        Remote {
+            address: socket.connect_info().remote_addr,
+            certificate: self.certificate().map(Arc::new),
+            is_tls: matches!(self, MaybeTls::Tls(_)),
+        }
     }
 }
 

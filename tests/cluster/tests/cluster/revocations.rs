@@ -1,0 +1,168 @@
+//! Rights end when they are revoked or expire, also for requests that have begun and for the tokens that depend on them.
+
+use std::{
+    io::{Read, Write},
+    net::{SocketAddr, TcpStream},
+    process::Command,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use meridian_testkit::{Cluster, HttpClient, Setup, Value, until};
+use serde_json::{Value as Json, json};
+
+use crate::{
+    WITHIN,
+    databases::{Application, db, meridian, refused},
+};
+
+const TOKENS: &str = "/v1/databases/default/tokens";
+
+fn admin_token(cluster: &Cluster, name: &str, options: &[&str]) -> Result<String> {
+    let create = [&["admin", "token", "create", name, "--role", "admin"], options].concat();
+    Ok(meridian(cluster, 0, &create)?.trim().to_owned())
+}
+
+fn post(cluster: &Cluster, token: &str, path: &str, body: &Json) -> Result<(u16, Json)> {
+    let reply = HttpClient::connect(cluster.nodes()[0].http_listen(), token, WITHIN)?.post(
+        path,
+        &[],
+        &body.to_string(),
+    )?;
+    Ok((reply.status, serde_json::from_str(&reply.body)?))
+}
+
+/// A command that authenticates with an administrator token.
+fn with_token(cluster: &Cluster, node: usize, token: &str, arguments: &[&str]) -> Result<Command> {
+    let mut command = Command::new(meridian_testkit::binary()?);
+    command.args(arguments).env("MERIDIAN_ADMIN_TOKEN", token);
+    command.env("MERIDIAN_ADDRESS", cluster.nodes()[node].listen().to_string());
+    Ok(command)
+}
+
+/// Sends the head of a request, and waits until the server has authenticated it and asks for the body.
+fn begin(address: SocketAddr, token: &str, path: &str, body: &str) -> Result<TcpStream> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(WITHIN))?;
+    let head = "HTTP/1.1\r\nhost: test\r\nconnection: close\r\nexpect: 100-continue";
+    write!(
+        stream,
+        "POST {path} {head}\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n\r\n",
+        body.len()
+    )?;
+    let mut reply = [0; 25];
+    stream.read_exact(&mut reply)?;
+    ensure!(reply.starts_with(b"HTTP/1.1 100"), "{}", reply.escape_ascii());
+    Ok(stream)
+}
+
+fn finish(mut stream: TcpStream, body: &str) -> Result<String> {
+    stream.write_all(body.as_bytes())?;
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply)?;
+    Ok(reply)
+}
+
+fn a_request_that_has_begun_changes_nothing_after_the_revocation(cluster: &mut Cluster) -> Result<()> {
+    let address = cluster.nodes()[0].http_listen();
+    let begun = begin(address, &admin_token(cluster, "leaver", &[])?, TOKENS, "{}")?;
+    meridian(cluster, 0, &["admin", "token", "revoke", "leaver"])?;
+    admin_token(cluster, "leaver", &[])?;
+    let reply = finish(begun, "{}")?;
+    ensure!(reply.starts_with("HTTP/1.1 401"), "{reply}");
+
+    let mut client = cluster.client(0)?;
+    client.call(&["CONFIG", "SET", "requirepass", "old"])?;
+    client.call(&["AUTH", "old"])?;
+    let command = r#"["CONFIG", "SET", "requirepass", "mine"]"#;
+    let (rest, manage) = (begin(address, "old", "/", command)?, begin(address, "old", TOKENS, "{}")?);
+    client.call(&["CONFIG", "SET", "requirepass", "new"])?;
+    for reply in [finish(rest, command)?, finish(manage, "{}")?] {
+        ensure!(!reply.starts_with("HTTP/1.1 2"), "{reply}");
+    }
+    cluster.client(0)?.call(&["AUTH", "new"])?;
+    client.call(&["CONFIG", "SET", "requirepass", ""])?;
+    Ok(())
+}
+
+fn a_token_that_expires_obtains_nothing_that_outlives_it(cluster: &mut Cluster) -> Result<()> {
+    let mut client =
+        Application::of(&db(cluster, &["env", "default", "--expires", "1h"])?)?.client(cluster, 0)?;
+    ensure!(client.call(&["CONFIG", "GET", "requirepass"])? == Value::Map(Vec::new()));
+    refused(&client.call(&["CONFIG", "SET", "requirepass", "mine"]), "NOPERM")?;
+    client.call(&["CONFIG", "SET", "timeout", "0"])?;
+
+    let token = admin_token(cluster, "temporary", &["--expires", "1h"])?;
+    for (seconds, status) in [(json!(null), 403), (json!(7200), 403), (json!(60), 201)] {
+        let body = if seconds.is_null() { json!({}) } else { json!({ "expires_in_seconds": seconds }) };
+        let reply = post(cluster, &token, TOKENS, &body)?;
+        ensure!(reply.0 == status, "{body}: {reply:?}");
+    }
+    let (_, created) = post(cluster, &token, "/v1/databases", &json!({ "name": "brief" }))?;
+    ensure!(created["tokens"][1]["expires"].is_string(), "{created}");
+    for lasting in [&["admin", "token", "create", "more", "--role", "admin"][..], &["db", "env", "brief"]] {
+        let output = with_token(cluster, 0, &token, lasting)?.output()?;
+        ensure!(
+            String::from_utf8(output.stderr)?.contains("outlives it") && !output.status.success(),
+            "{lasting:?}"
+        );
+    }
+    ensure!(
+        with_token(cluster, 0, &token, &["db", "env", "brief", "--expires", "10m"])?
+            .output()?
+            .status
+            .success()
+    );
+    Ok(())
+}
+
+fn a_dependent_token_ends_with_its_creator(cluster: &mut Cluster) -> Result<()> {
+    let token = admin_token(cluster, "browser", &["--expires", "10m"])?;
+    let options = json!({ "ends_with_creator": true, "expires_in_seconds": 3600, "no_admin": true });
+    let (_, created) = post(cluster, &token, TOKENS, &options)?;
+    let dependent = created["token"].as_str().with_context(|| created.to_string())?;
+    let mut client = cluster.client(0)?;
+    client.call(&["AUTH", dependent])?;
+    meridian(cluster, 0, &["admin", "token", "revoke", "browser"])?;
+    client.wait_closed()?;
+    ensure!(post(cluster, dependent, "/", &json!(["GET", "key"]))?.0 == 401);
+    Ok(())
+}
+
+#[test]
+fn rights_end_with_their_credential() {
+    Setup::new(1).http().run_each(&[
+        &a_request_that_has_begun_changes_nothing_after_the_revocation,
+        &a_token_that_expires_obtains_nothing_that_outlives_it,
+        &a_dependent_token_ends_with_its_creator,
+    ]);
+}
+
+#[test]
+fn a_node_that_has_missed_a_revocation_changes_nothing() {
+    Setup::new(3).http().run(|cluster| {
+        let token = admin_token(cluster, "leaver", &[])?;
+        let begun = begin(cluster.nodes()[2].http_listen(), &token, TOKENS, "{}")?;
+        cluster.node(2).pause()?;
+        // The command fails because the paused node does not confirm, or while the meta group elects a leader.
+        let seed = cluster.nodes()[0].listen().to_string();
+        until(WITHIN, "the revocation", || {
+            cluster.command(&["admin", "token", "revoke", "leaver", "--address", &seed]).is_ok()
+                && meridian(cluster, 0, &["admin", "token", "list"])
+                    .is_ok_and(|list| !list.contains("leaver"))
+        })?;
+        let mut command =
+            with_token(cluster, 2, &token, &["admin", "token", "create", "more", "--role", "admin"])?;
+        let (reply, output) = std::thread::scope(|scope| {
+            let (reply, output) = (scope.spawn(|| finish(begun, "{}")), scope.spawn(|| command.output()));
+            // Both requests should be waiting in the sockets when the node resumes. The outcome must be the same otherwise.
+            meridian_testkit::lasts(Duration::from_millis(300), "no reply", || !reply.is_finished())?;
+            cluster.node(2).resume()?;
+            anyhow::Ok((reply.join().expect("no panic")?, output.join().expect("no panic")?))
+        })?;
+        ensure!(!reply.starts_with("HTTP/1.1 2") && !output.status.success(), "{reply} {output:?}");
+        ensure!(!meridian(cluster, 0, &["admin", "token", "list"])?.contains("more"));
+        ensure!(db(cluster, &["token", "list", "default", "--json"])?.trim() == "[]");
+        Ok(())
+    });
+}

@@ -1,0 +1,47 @@
+//! An administrator token is revoked while faults strike. Once that is acknowledged, no change by the token may succeed, and
+//! the user that depends on it must be gone. The comparison of the meta group's replicas covers the rest.
+
+use std::sync::Arc;
+
+use meridian_router::Router;
+use meridian_topology::{
+    AdminRole, Administrator, AdministratorChange, Author, DatabaseChange, DatabaseId, Feature, Token,
+    UserChange,
+};
+
+use super::world::World;
+use crate::invariants::Violation;
+
+pub(super) async fn come_and_go(world: Arc<World>, router: Arc<Router>, number: usize) {
+    if !router.map().format.has(Feature::Authors) {
+        return;
+    }
+    let (name, hash) = (format!("leaver{number}"), number.to_string());
+    let token = Administrator { role: AdminRole::Admin, hash: hash.clone(), token: Token::default() };
+    let operator = router.admin();
+    let leaver = router.admin().for_author(Author::Administrator { name: name.clone(), hash });
+    let user = |name: String| DatabaseChange::DependentUsers {
+        database: DatabaseId::DEFAULT,
+        changes: vec![UserChange {
+            name: name.into(),
+            revision: 0,
+            rules: Some(Vec::new()),
+            token: Token::default(),
+        }],
+    };
+    let create = DatabaseChange::Administrators(AdministratorChange::Create(name.clone(), token));
+    let created = operator.change_database(create).await.is_ok();
+    let browses = leaver.change_database(user(name.clone())).await.is_ok();
+    let revoke = DatabaseChange::Administrators(AdministratorChange::Revoke(name.clone()));
+    let revoked = operator.change_database(revoke).await.is_ok();
+    let is_late = leaver.change_database(user(format!("late{number}"))).await.is_ok();
+    world.note(format!(
+        "{name}: created {created}, browses {browses}, revoked {revoked}, late change {is_late}"
+    ));
+    let map = router.map();
+    // The recovery of the meta group may take the revocation back.
+    let is_gone = !map.administrators.tokens.contains_key(&name);
+    if is_gone && (revoked && is_late || map.database_of_user(name.as_bytes()).is_some()) {
+        world.fail(Violation::new("a revoked token has no effect", name));
+    }
+}
