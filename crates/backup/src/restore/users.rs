@@ -14,7 +14,8 @@ pub struct RestoredUsers {
     pub left_out: Vec<String>,
     /// Those of `left_out` that the cluster has with the same rules and token.
     pub unchanged: Vec<String>,
-    /// Users that the cluster lacks, but that were not created: they may have been revoked.
+    /// Users that the cluster lacks, but that were not created: they may have been revoked, or would outlive the
+    /// credential that has asked for the restore.
     pub withheld: Vec<String>,
 }
 
@@ -38,8 +39,16 @@ pub(super) async fn restore(
     if !task.with_users {
         users.withheld = names(&free);
     } else if !free.is_empty() {
-        users.added = names(&free);
-        cluster.admin.change_database(DatabaseChange::Users { database, changes: free }).await?;
+        let names = names(&free);
+        match cluster.admin.change_database(DatabaseChange::Users { database, changes: free }).await {
+            Ok(_) => users.added = names,
+            // The keys are restored by now, so the database opens without its users.
+            Err(meridian_admin::AdminError::Denied(reason)) => {
+                tracing::warn!(database = saved.name, reason, "the users are not restored");
+                users.withheld = names;
+            }
+            Err(error) => return Err(error.into()),
+        }
     }
     Ok(users)
 }
