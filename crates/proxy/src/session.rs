@@ -219,6 +219,10 @@ impl Session {
         self.login.is_proven() || self.open.is_some()
     }
 
+    pub(crate) fn login(&self) -> &Login {
+        &self.login
+    }
+
     /// The connection's current user.
     pub(crate) fn account(&self) -> &Arc<UserAccount> {
         self.login.account()

@@ -85,11 +85,12 @@ pub(crate) async fn keep_renewed(router: Weak<Router>) {
     }
 }
 
-/// Whether the lease needs responses from other nodes. It does not if there are no users to revoke, if there is no
-/// other node, or if this node is the only voter of a data shard and so must be able to serve alone.
+/// Whether the lease needs responses from other nodes. It does not if there are no credentials to revoke, if there is
+/// no other node, or if this node is the only voter of a data shard and so must be able to serve alone.
 fn needs_others(map: &ClusterMap, this: Option<NodeId>) -> bool {
     let mut data = map.shards.iter().filter(|(id, _)| **id != ShardId::META);
-    map.databases.values().any(|database| !database.users.is_empty())
+    let has_users = map.databases.values().any(|database| !database.users.is_empty());
+    (has_users || !map.administrators.tokens.is_empty())
         && map.nodes.keys().any(|node| Some(*node) != this)
         && !this.is_some_and(|this| data.any(|(_, shard)| shard.voters().eq([this])))
 }

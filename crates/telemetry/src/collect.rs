@@ -48,6 +48,7 @@ pub(super) fn cluster(samples: &mut Samples, map: &ClusterMap) {
 /// Adds the metrics of this process's clients.
 pub(super) fn clients(samples: &mut Samples, db: &DatabaseState) {
     samples.add(Metric::ClientsLimit, &[], db.process().settings().max_clients);
+    samples.add(Metric::FailedLogins, &[&"client"], db.process().failed_logins());
     let databases = db.process().metrics();
     for database in &databases {
         let name = &database.name;
@@ -122,6 +123,7 @@ fn seconds(micros: u64) -> f64 {
 pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     let (Some(member), Some(status)) = (observer.member(), observer.status()) else { return };
     let node = status.node;
+    samples.add(Metric::FailedLogins, &[&"admin"], member.logins.failed());
     samples.add(Metric::Data, &[&node], member.shards.data_bytes());
     let limit = member.shards.all().first().map(|shard| shard.stats().maxmemory);
     if let Some(limit) = limit.filter(|limit| *limit > 0) {

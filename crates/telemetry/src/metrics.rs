@@ -86,6 +86,8 @@ metrics! {
     Connections: Counter "meridian_connections_total" ["database"];
     /// Rejected connections.
     RejectedConnections: Counter "meridian_rejected_connections_total" ["database"];
+    /// Failed logins. `port` is `client` for Redis and HTTP clients, or `admin` for the administration port.
+    FailedLogins: Counter "meridian_failed_logins_total" ["port"];
     /// Bytes received from clients.
     Input: Counter "meridian_input_bytes_total" ["database"];
     /// Bytes sent to clients.

@@ -6,7 +6,7 @@ use futures_util::future::{BoxFuture, join_all};
 use meridian_admin::UsersChanged;
 use meridian_router::{KeyspaceStatistics, Link, Router, ShardStatistics};
 use meridian_rt::clock::Instant;
-use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, Slot, UserChange};
+use meridian_topology::{Author, ClusterMap, DatabaseId, NodeId, ShardId, Slot, UserChange};
 
 use crate::{
     AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, KeyspaceContents, KeyspaceTotals,
@@ -295,10 +295,12 @@ impl ClusterView for RouterView {
         })
     }
 
-    fn change_users(&self, changes: Vec<UserChange>) -> BoxFuture<'static, UsersChanged> {
+    fn change_users(&self, changes: Vec<UserChange>, author: Author) -> BoxFuture<'static, UsersChanged> {
         let router = Arc::clone(&self.router);
         let database = self.database;
-        Box::pin(async move { router.admin().change_users(database, changes, router.deadline()).await })
+        Box::pin(async move {
+            router.admin().for_author(author).change_users(database, changes, router.deadline()).await
+        })
     }
 
     fn spread(&self, epoch: u64) -> BoxFuture<'static, ()> {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use meridian_admin::UsersChanged;
-use meridian_topology::{DatabaseId, ShardId, UserChange};
+use meridian_topology::{Author, DatabaseId, ShardId, UserChange};
 
 /// Statistics of one database index, summed over all shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -281,8 +281,8 @@ pub trait ClusterView: Send + Sync + 'static {
         timeout: Option<Duration>,
     ) -> BoxFuture<'static, u64>;
 
-    /// Changes users for the whole cluster.
-    fn change_users(&self, changes: Vec<UserChange>) -> BoxFuture<'static, UsersChanged>;
+    /// Changes users for the whole cluster, unless `author` was changed or revoked.
+    fn change_users(&self, changes: Vec<UserChange>, author: Author) -> BoxFuture<'static, UsersChanged>;
 
     /// Waits until every reachable node has the cluster map of that epoch.
     fn spread(&self, epoch: u64) -> BoxFuture<'static, ()>;

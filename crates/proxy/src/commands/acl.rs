@@ -168,7 +168,9 @@ pub(super) fn rest_token(
         |account: &Arc<UserAccount>| !account.rules.takes_any_password() && account.rules.admits(password);
     let is_right = context.db.users.load().get(user).is_some_and(has_token);
     let client = Arc::clone(context.session.client());
-    context.late = throttle::hold_back(context.db, &client, user, password, is_right, context.called);
+    let throttled = throttle::hold_back(context.db, &client, user, password, is_right, context.called);
+    context.late = throttled.late;
+    throttled.admitted?;
     if !is_right {
         let name = String::from_utf8_lossy(user);
         return Err(ReplyError::from_text(format!("ERR Wrong password or user \"{name}\" does not exist")));

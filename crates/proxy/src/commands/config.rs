@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::future::select_ok;
 use meridian_command::{
-    Args, EngineCommand, ReplyError, ReplyWriter,
+    Args, EngineCommand, ProxyCommand, ReplyError, ReplyWriter,
     acl::{User, password_hash},
     glob_match,
     settings::{self, SETTINGS, Setting},
@@ -20,7 +20,10 @@ use meridian_router::{AllShardsCall, Link, ShardCall};
 use super::{HandlerContext, HandlerOutcome, HandlerResult};
 use crate::{
     DatabaseState,
-    auth::users::{DEFAULT_USER, change::change},
+    auth::users::{
+        DEFAULT_USER,
+        change::{Requester, change},
+    },
     clients::survey::spans_processes,
     config::{SettingChange, SettingValues, ShownSetting, yes_or_no},
     stats::gathering::{reset_everywhere, reset_here},
@@ -52,6 +55,12 @@ pub(super) fn get(
     if !context.db.is_first() {
         found.retain(|ShownSetting { name, .. }| {
             SHOWN_TO_ALL.iter().any(|shown| name.eq_ignore_ascii_case(shown))
+        });
+    }
+    if context.session.account().expires {
+        // A password would outlive the token.
+        found.retain(|one| {
+            ![PASSWORD, b"masterauth"].iter().any(|secret| one.name.eq_ignore_ascii_case(secret))
         });
     }
     for ShownSetting { name, value } in &mut found {
@@ -228,7 +237,8 @@ pub(super) fn set(
         replicated.push((setting, *value));
     }
     let password = own.iter().find(|change| change.name.eq_ignore_ascii_case(PASSWORD));
-    let password = password.map(|change| change.value.to_vec());
+    let password = password
+        .map(|change| (change.value.to_vec(), Requester::of(context.session, ProxyCommand::ConfigSet)));
     if replicated.is_empty() && password.is_none() {
         set_here(context.db, &own)?;
         reply.ok();
@@ -245,8 +255,8 @@ pub(super) fn set(
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
         let set = async {
-            if let Some(password) = &password {
-                set_password(&db, password).await?;
+            if let Some((password, requester)) = &password {
+                set_password(&db, requester, password).await?;
             }
             let set = if count > 0 { set_on_all_shards(&db, calls, count).await } else { Ok(()) };
             if let Err(error) = &set
@@ -276,8 +286,12 @@ fn setting_records(replicated: &[(&Setting, &[u8])]) -> Bytes {
 }
 
 /// Replaces all passwords of the user `default` by this one. An empty password means that none is required.
-async fn set_password(db: &Arc<DatabaseState>, password: &[u8]) -> Result<(), ReplyError> {
-    let set = change(db, |accounts| {
+async fn set_password(
+    db: &Arc<DatabaseState>,
+    requester: &Requester,
+    password: &[u8],
+) -> Result<(), ReplyError> {
+    let set = change(db, requester, |accounts| {
         let before = &accounts.default_account().rules;
         let mut user = before.clone();
         user.set_password(Some(password).filter(|password| !password.is_empty()));

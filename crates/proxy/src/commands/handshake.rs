@@ -7,6 +7,7 @@ use meridian_command::{Args, Protocol, REDIS_VERSION, ReplyError, ReplyWriter, n
 use super::{HandlerContext, HandlerOutcome, HandlerResult, administration::modules};
 use crate::{
     DatabaseState,
+    admission::revocation,
     auth::{
         acl_log::{AclLogContext, AclLogKey, AclLogReason},
         credentials::Credentials,
@@ -113,10 +114,15 @@ fn authenticate(context: &mut HandlerContext<'_>, user: &[u8], secret: &[u8]) ->
     let is_here = context.db.users.load().get(user).is_some();
     let home =
         if is_here { Some(Arc::clone(context.db)) } else { context.db.process.databases.of_user(user) };
-    let verify =
-        |home: Arc<DatabaseState>| Ok((home.users.load().verify(user, password, client.address.ip())?, home));
+    let verify = |home: Arc<DatabaseState>| {
+        let proof = home.users.load().verify(user, password, client.address.ip())?;
+        Ok((revocation::qualify(&home, &client, proof, password), home))
+    };
     let verified = home.filter(|_| !credentials.is_void()).ok_or(LoginError::Credentials).and_then(verify);
-    context.late = throttle::hold_back(context.db, &client, user, password, verified.is_ok(), context.called);
+    let throttled =
+        throttle::hold_back(context.db, &client, user, password, verified.is_ok(), context.called);
+    context.late = throttled.late;
+    throttled.admitted?;
     let error = match verified {
         Ok((proof, _)) if is_here => {
             context.session.log_in(Login::Proven(proof));
@@ -133,7 +139,7 @@ fn authenticate(context: &mut HandlerContext<'_>, user: &[u8], secret: &[u8]) ->
         Err(LoginError::Credentials) => ReplyError::WRONG_PASS,
         Err(LoginError::Address) => LoginError::ADDRESS,
     };
-    tracing::info!(client = context.session.id(), "authentication failed");
+    tracing::info!(client = context.session.id(), address = %client.address, "authentication failed");
     let place = if context.session.executes() { AclLogContext::Multi } else { AclLogContext::TopLevel };
     let object = context.called.to_vec();
     let user = user.to_vec();

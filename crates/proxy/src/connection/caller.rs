@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     BufferLease, DatabaseState, ProcessSettings, QuotaAllowance,
-    admission::audit,
+    admission::{audit, quota::QuotaRole},
     auth::{credentials::Credentials, throttle, users::DEFAULT_USER},
     clients::ClientFlags,
     follower_read::session_token::TokenScope,
@@ -190,6 +190,19 @@ impl Caller {
         self.connection.session.may_call(call)
     }
 
+    /// The client's user, as the author of a change.
+    pub fn author(&self) -> meridian_topology::Author {
+        self.connection.session.account().author(self.connection.db.id)
+    }
+
+    /// Charges a request that carries no command to the quotas of the client's database.
+    ///
+    /// # Errors
+    /// Fails if the rate limit or the daily limit is exceeded.
+    pub fn charge(&self) -> Result<(), ReplyError> {
+        self.connection.db.limiter.charge(QuotaRole::Alone)
+    }
+
     /// The id and the name of the client's database.
     pub fn database(&self) -> (meridian_topology::DatabaseId, &str) {
         (self.connection.db.id, &self.connection.db.name)
@@ -277,10 +290,11 @@ impl Caller {
             Credentials::resolve(&db.process.databases, DEFAULT_USER, token);
         if is_passwordless {
             let client = Arc::clone(session.client());
-            if let Some(late) = throttle::hold_back(db, &client, &user, &password, false, b"AUTH") {
+            let throttled = throttle::hold_back(db, &client, &user, &password, false, b"AUTH");
+            if let Some(late) = throttled.late {
                 late.await;
             }
-            return Ok(LoginOutcome::Wrong);
+            return Ok(throttled.admitted.map_or_else(LoginOutcome::Refused, |()| LoginOutcome::Wrong));
         }
         let mut login = Calls::default();
         login.add(&[b"AUTH", token]);

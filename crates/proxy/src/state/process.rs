@@ -156,11 +156,6 @@ impl ProcessState {
         self.router.node()
     }
 
-    /// The name and the role of an administrator's token, if it is valid.
-    pub fn administrator<'t>(&self, token: &'t str) -> Option<(&'t str, meridian_topology::AdminRole)> {
-        self.router.map().administrators.authenticate(token, meridian_rt::net::sha256, self.router.wall_ms())
-    }
-
     /// The findings of all checks of the cluster, at most a second old.
     ///
     /// # Errors

@@ -37,6 +37,7 @@ impl ActivitySampler {
     pub(crate) fn sample(&mut self, process: &ProcessState, now: Instant) {
         let span_ms = now.saturating_duration_since(std::mem::replace(&mut self.at, now)).as_millis() as u64;
         let mut sample = Sample { span_ms, ..Sample::default() };
+        sample.add_failed_logins(process.login_throttle.take_recent());
         let mut slow = Vec::new();
         let mut earlier = std::mem::take(&mut self.databases);
         for db in process.databases.all() {

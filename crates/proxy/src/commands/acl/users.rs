@@ -4,13 +4,16 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use meridian_command::{
-    Args, ReplyError, ReplyWriter,
+    Args, ProxyCommand, ReplyError, ReplyWriter,
     acl::{User, is_word},
 };
 
 use super::HandlerContext;
 use crate::{
-    auth::users::{DEFAULT_USER, change::change},
+    auth::users::{
+        DEFAULT_USER,
+        change::{Requester, change},
+    },
     clients::ClientFlags,
     commands::HandlerOutcome,
 };
@@ -23,9 +26,10 @@ pub(crate) fn set_user(context: &HandlerContext<'_>, args: &Args<'_>) -> Result<
     let rules: Vec<Vec<u8>> = args.from(1).iter().map(<[u8]>::to_vec).collect();
     let all_channels = context.db.process.config.load().new_users_have_channels;
     let db = Arc::clone(context.db);
+    let requester = Requester::of(context.session, ProxyCommand::AclSetuser);
     Ok(answered(context, async move {
         let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
-        change(&db, |accounts| {
+        change(&db, &requester, |accounts| {
             let known = accounts.get(&name).map(|account| account.rules.clone());
             let before = known.clone();
             let mut user = known.unwrap_or_else(|| User::new(all_channels));
@@ -51,8 +55,9 @@ pub(crate) fn delete_users(
         return Err(ReplyError::new("ERR The 'default' user cannot be removed"));
     }
     let db = Arc::clone(context.db);
+    let requester = Requester::of(context.session, ProxyCommand::AclDeluser);
     Ok(answered(context, async move {
-        let removed = change(&db, |accounts| {
+        let removed = change(&db, &requester, |accounts| {
             let there = names.iter().filter(|name| accounts.get(name).is_some());
             let edits: Vec<_> = there.map(|name| (name.clone(), None)).collect();
             let count = edits.len();
