@@ -7,9 +7,9 @@ const USER_BYTES: usize = 128;
 const WORD_BYTES: usize = 80;
 const ERROR_BYTES: usize = 256;
 const NAME_BYTES: usize = 256;
-const ALL_NAMES_BYTES: usize = 600;
+const ALL_NAMES_BYTES: usize = 576;
 /// An upper bound of the size of a record without its variable strings, in bytes.
-const FIXED_BYTES: usize = 256;
+const FIXED_BYTES: usize = 272;
 /// Ends a text that was cut.
 const CUT: char = '…';
 
