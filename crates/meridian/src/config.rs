@@ -454,11 +454,11 @@ settings! {
     #[arg(value_name = "SIZE")]
     audit_rate: ByteSize = ByteSize(64 << 10);
 
-    /// Delete a rotated audit log this long after its last record, such as 90d. 0s keeps it [default: 0s]
+    /// Delete a rotated audit log this long after its last record, such as 90d. 0ms keeps it [default: 0ms]
     #[arg(value_name = "DURATION")]
     audit_keep: DurationSetting = DurationSetting(std::time::Duration::ZERO);
 
-    /// Delete the oldest rotated audit logs while all of them take more than this. 0 for no limit [default: 0]
+    /// Delete the oldest rotated audit logs while all of them take more than this. 0 for no limit [default: 0B]
     #[arg(value_name = "SIZE")]
     audit_keep_size: ByteSize = ByteSize(0);
 
@@ -702,7 +702,7 @@ impl Config {
         }
         // `6m` is six minutes, and is more likely meant as months.
         if (1..86_400_000).contains(&self.audit_keep.0.as_millis()) {
-            return refuse("audit_keep: must be at least 1d, or 0s for no limit");
+            return refuse("audit_keep: must be at least 1d, or 0ms for no limit");
         }
         if (1..self.audit_log_size.0).contains(&self.audit_keep_size.0) {
             return refuse("audit_keep_size: must be at least audit_log_size, or 0 for no limit");
