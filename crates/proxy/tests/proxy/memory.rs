@@ -287,7 +287,11 @@ impl ClusterView for View {
         Arc::new(View(self.0.clone()))
     }
 
-    fn change_users(&self, changes: Vec<UserChange>, _: meridian_topology::Author) -> BoxFuture<'static, UsersChanged> {
+    fn change_users(
+        &self,
+        changes: Vec<UserChange>,
+        _: meridian_topology::Author,
+    ) -> BoxFuture<'static, UsersChanged> {
         let mut map = ClusterMap::clone(&self.0.borrow());
         let changed = map.change_users(DatabaseId::DEFAULT, changes);
         map.epoch.0 += 1;
