@@ -161,7 +161,7 @@ fn parse_mode(
     if asked.mode.contains(TrackingMode::BCAST) {
         // Admission lets the command pass the rate limit, as one that only sets a mode. A transaction has paid already.
         if !asked.prefixes.is_empty() && context.db.limiter.is_on() && !context.session.executes() {
-            context.db.limiter.admit(&[], QuotaRole::Alone)?;
+            context.db.limiter.charge(QuotaRole::Alone)?;
         }
         let known = now.map(|tracked| tracked.prefixes()).unwrap_or_default();
         at_most("prefixes", known.len() + asked.prefixes.len(), PREFIXES_MAX)?;

@@ -18,7 +18,7 @@ use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 
 use crate::{
-    LeaderCounters, follower_read::counters::FollowerReadCounters, state::buffer_pool::BufferPools,
+    BufferLease, LeaderCounters, follower_read::counters::FollowerReadCounters, state::buffer_pool::BufferPools,
     stats::histogram::Histogram,
 };
 

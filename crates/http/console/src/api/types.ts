@@ -224,6 +224,7 @@ export interface DatabaseBackups {
   test_ms: number | null;
   lag_ms: number | null;
   restorable_ms: [number, number] | null;
+  last_open_ms: number | null;
   archive_gap: boolean;
   problems: string[];
   error: string | null;

@@ -24,8 +24,9 @@ function State({ backups }: { backups: DatabaseBackups }) {
   );
 }
 
-function Restorable({ backups: { restorable_ms: range, backup } }: { backups: DatabaseBackups }) {
-  if (!range) return <>{backup ? "The time of a backup" : DASH}</>;
+function Restorable({ backups: { restorable_ms, last_open_ms, backup } }: { backups: DatabaseBackups }) {
+  const range = restorable_ms && ([restorable_ms[0], last_open_ms ?? restorable_ms[1]] as const);
+  if (!range || range[0] > range[1]) return <>{backup ? "The time of a backup" : DASH}</>;
   return (
     <>
       {dateTime(range[0])} to {dateTime(range[1])}
