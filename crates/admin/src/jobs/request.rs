@@ -71,7 +71,13 @@ pub struct NewRestore {
 
 fn destination(fields: &mut JsonFields, map: &ClusterMap) -> Result<Option<String>, AdminError> {
     let scheduled = || map.backups.schedule.as_ref().map(|schedule| schedule.destination.clone());
-    Ok(fields.take("destination")?.or_else(scheduled))
+    let named: Option<String> = fields.take("destination")?;
+    // The destination is stored in the map and shown in reports. A secret key may contain slashes.
+    let has_credentials = |rest: &str| rest.split_once('@').is_some_and(|(before, _)| before.contains(':'));
+    if named.as_deref().and_then(|text| text.strip_prefix("s3://")).is_some_and(has_credentials) {
+        return Err(invalid("`destination` must not contain credentials: nodes take them from their environment"));
+    }
+    Ok(named.or_else(scheduled))
 }
 
 fn no_destination() -> AdminError {
@@ -198,6 +204,7 @@ mod tests {
     fn a_wrong_field_is_named() {
         for (body, field) in [
             ("{}", "`destination`"),
+            (r#"{"destination": "s3://KEY:SEC/RET@bucket"}"#, "`destination` must not contain credentials"),
             (r#"{"at": "2026-12-25 10:00"}"#, "`at`"),
             (r#"{"at": "latest", "before": "e1.2.3"}"#, "`before`"),
             (r#"{"mode": "all"}"#, "`mode`"),

@@ -18,8 +18,8 @@ use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 
 use crate::{
-    BufferLease, LeaderCounters, follower_read::counters::FollowerReadCounters, state::buffer_pool::BufferPools,
-    stats::histogram::Histogram,
+    BufferLease, LeaderCounters, follower_read::counters::FollowerReadCounters,
+    state::buffer_pool::BufferPools, stats::histogram::Histogram,
 };
 
 /// Maximum number of error codes counted separately. Further codes count only towards the total.

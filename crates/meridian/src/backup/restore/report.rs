@@ -129,7 +129,7 @@ fn text(restored: &RestoredDatabase) -> String {
     }
     if !withheld.is_empty() {
         text += &format!(
-            "; users not added, as they may have been revoked (--users adds them, except with --as): {}",
+            "; users not added, as they may have been revoked or would outlive your token (--users adds them, except with --as): {}",
             withheld.join(" ")
         );
     }
