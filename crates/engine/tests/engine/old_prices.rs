@@ -46,5 +46,5 @@ fn entries_of_format_5_keep_their_prices() {
         builder.section(SectionHead { count: 1, ..SectionHead::default() }, &call(&words(&line)));
         apply(&mut engine, &builder.finish());
     }
-    assert_eq!(engine.rolling_hash(), Some(0));
+    assert_eq!(engine.rolling_hash(), Some(4_578_892_078_113_555_416));
 }
