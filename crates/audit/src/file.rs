@@ -280,7 +280,11 @@ fn master_of(file: &dyn File) -> io::Result<Option<KeyId>> {
 /// The numbers in the names of the rotated files.
 pub(crate) fn rotated(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u64>> {
     let prefix = format!("{}.", path.file_name().unwrap_or_default().to_string_lossy());
-    let number = |name: &String| name.strip_prefix(&prefix)?.parse().ok();
+    // An operator's copy may have a date in its name.
+    let number = |name: &String| {
+        let digits = name.strip_prefix(&prefix)?;
+        digits.parse().ok().filter(|last: &u64| format!("{last:012}") == digits)
+    };
     Ok(disk.list(folder(path))?.iter().filter_map(number).collect())
 }
 

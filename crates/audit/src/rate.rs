@@ -9,8 +9,8 @@ use std::{
 
 use meridian_rt::clock::Instant;
 
-/// A database that has been idle may use the rate of this long at once.
-const BURST: Duration = Duration::from_secs(10);
+/// A database that has been idle may use the rate of this long at once, as when many workers load their scripts.
+const BURST: Duration = Duration::from_secs(120);
 
 /// One token bucket per database.
 #[derive(Debug)]
@@ -59,9 +59,9 @@ mod tests {
         let rates = DatabaseRates::new(1000);
         let now = Instant::now();
         let at = |seconds| now + Duration::from_secs(seconds);
-        let turns = [10_000, 2000, 2000, 1000].map(|bytes| rates.reserve("a", bytes, now, at(3)));
+        let turns = [120_000, 2000, 2000, 1000].map(|bytes| rates.reserve("a", bytes, now, at(3)));
         assert_eq!(turns, [Some(now), Some(at(2)), None, Some(at(3))]);
         assert_eq!(rates.reserve("b", 1000, now, now), Some(now));
-        assert_eq!(rates.reserve("a", 10_000, at(13), at(13)), Some(at(13)));
+        assert_eq!(rates.reserve("a", 120_000, at(123), at(123)), Some(at(123)));
     }
 }

@@ -157,7 +157,8 @@ impl DatabaseCopier<'_> {
         label: &str,
     ) -> Result<(SavedDatabase, u64), BackupError> {
         let database = &listed.database;
-        let users = SavedUser::of(&listed.database);
+        let map = self.source.router().map(Router::map).unwrap_or_default();
+        let users = SavedUser::of(&crate::manifest::without_dependents(&map, listed.id, database));
         let key = match &self.keys {
             Some(keys) => Some(interruptible(self.stop, keys.key_of(&database.name)).await?),
             None => None,

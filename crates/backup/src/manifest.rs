@@ -8,7 +8,7 @@ mod settings;
 
 use meridian_router::ShardPosition;
 use meridian_rt::clock::{rfc3339, wall_ms};
-use meridian_topology::{Database, Token, UserChange};
+use meridian_topology::{ClusterMap, Database, DatabaseId, Dependent, Token, UserChange};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -164,6 +164,13 @@ pub struct SavedUser {
     expires_ms: Option<u64>,
 }
 
+/// A database without the tokens that end with their creator. A restore would free them from it, so no copy has them.
+pub(crate) fn without_dependents(map: &ClusterMap, id: DatabaseId, database: &Database) -> Database {
+    let mut lasting = database.clone();
+    lasting.users.retain(|name, _| !map.dependents.contains_key(&Dependent::User(id, name.clone())));
+    lasting
+}
+
 impl SavedUser {
     /// The current users of a database.
     pub fn of(database: &Database) -> Vec<SavedUser> {
@@ -267,6 +274,16 @@ mod tests {
     use meridian_topology::{ShardId, SlotMap, User};
 
     use super::*;
+
+    #[test]
+    fn a_token_that_ends_with_its_creator_is_not_saved() {
+        let mut database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
+        let user = User { made: 3, revision: 4, rules: Vec::new(), token: Token::default() };
+        database.users.extend([b"app", b"web"].map(|name| (name.to_vec(), user.clone())));
+        let dependents = [(Dependent::User(DatabaseId(1), b"web".to_vec()), Vec::new())].into();
+        let map = ClusterMap { dependents, ..ClusterMap::default() };
+        assert!(without_dependents(&map, DatabaseId(1), &database).users.keys().eq([b"app"]));
+    }
 
     #[test]
     fn users_come_back_with_every_byte() {

@@ -259,7 +259,10 @@ impl MetaState {
             }
         };
         self.time_ms = time_ms;
-        attempt.into_iter().for_each(|attempt| self.map.note_change_by(attempt));
+        if let Some(attempt) = attempt {
+            self.map.note_change_by(attempt);
+            self.follow_authors_of(attempt.job);
+        }
         self.map.dependents.extend(dependents.into_iter().map(|dependent| (dependent, authors.to_vec())));
         self.map.end_dependents(command.time_ms);
         // A recovery may take back log entries, so that the position of a feed would name other ones.

@@ -9,7 +9,7 @@
 //! before. Repeating a wrong password, as a program with outdated credentials does, takes no turn either.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     hash::{BuildHasher, RandomState},
     net::IpAddr,
     time::Duration,
@@ -30,8 +30,10 @@ const FAILURE_DECAY_INTERVAL: Duration = Duration::from_secs(10);
 const FAILURES_MAX: u32 = 30;
 /// The longest wait in the queue of an address.
 const QUEUE_MAX: Duration = Duration::from_secs(3);
-/// Number of wrong, and of correct, credential hashes remembered per address or user.
+/// Number of wrong credential hashes remembered per address or user.
 const ATTEMPTS_KEPT: usize = 64;
+/// Number of accepted pairs of an address and a credential that are remembered at least. The maximum is twice this number.
+const ACCEPTED_MIN: usize = 1 << 17;
 /// A password of this many hexadecimal digits counts as random.
 const RANDOM_DIGITS_MIN: usize = 32;
 /// Number of addresses that are counted separately between two reports.
@@ -52,6 +54,8 @@ pub struct LoginThrottle {
 struct LoginFailures {
     addresses: RecentAttempts,
     users: RecentAttempts,
+    /// Hashes of an address and a credential that has succeeded from it, in two generations as in [`RecentAttempts`].
+    accepted: [HashSet<u64>; 2],
     total: u64,
     /// The failures since the last report. `None` stands for the addresses that found no room.
     recent: BTreeMap<Option<IpAddr>, u64>,
@@ -66,7 +70,6 @@ struct LoginAttempts {
     /// The end of the last turn in the queue.
     busy_until: Instant,
     wrong: Vec<u64>,
-    right: Vec<u64>,
 }
 
 /// A two-generation cache. When `new` is full it replaces `old`, which evicts the entries not accessed since the
@@ -104,14 +107,16 @@ impl LoginThrottle {
         let user = self.hasher.hash_one(user);
         let address = network(address);
         let mut failures = self.failures.lock();
+        let pair = self.hasher.hash_one((address, attempt));
+        let was_accepted = failures.forget_accepted(pair);
         let LoginFailures { addresses, users, .. } = &mut *failures;
         let of_user = users.find(user, now).map_or(0, |tried| tried.failures);
         let tried = addresses.enter(self.hasher.hash_one(address), now);
-        let turn = tried.take_turn(attempt, of_user, now);
+        let turn = if was_accepted { LoginTurn::default() } else { tried.take_turn(attempt, of_user, now) };
         match (turn.is_refused, is_right) {
             (true, _) => {}
             (false, true) => {
-                keep(&mut tried.right, attempt);
+                failures.accept(pair);
                 return turn;
             }
             (false, false) => {
@@ -137,6 +142,19 @@ impl LoginThrottle {
 }
 
 impl LoginFailures {
+    /// Returns whether the pair was remembered.
+    fn forget_accepted(&mut self, pair: u64) -> bool {
+        self.accepted.iter_mut().any(|generation| generation.remove(&pair))
+    }
+
+    fn accept(&mut self, pair: u64) {
+        let [new, old] = &mut self.accepted;
+        if new.len() >= ACCEPTED_MIN {
+            *old = std::mem::take(new);
+        }
+        new.insert(pair);
+    }
+
     fn count(&mut self, address: IpAddr) {
         let has_room = self.recent.len() < REPORTED_MAX || self.recent.contains_key(&Some(address));
         *self.recent.entry(has_room.then_some(address)).or_default() += 1;
@@ -176,12 +194,12 @@ fn keep(attempts: &mut Vec<u64>, attempt: u64) {
 
 impl LoginAttempts {
     fn new(now: Instant) -> LoginAttempts {
-        LoginAttempts { failures: 0, since: now, busy_until: now, wrong: Vec::new(), right: Vec::new() }
+        LoginAttempts { failures: 0, since: now, busy_until: now, wrong: Vec::new() }
     }
 
     /// Queues an attempt of this address. The result does not depend on whether the attempt is correct.
     fn take_turn(&mut self, attempt: u64, failures_of_user: u32, now: Instant) -> LoginTurn {
-        if self.failures == 0 || self.right.contains(&attempt) {
+        if self.failures == 0 {
             return LoginTurn::default();
         }
         let turn = delay(self.failures.max(failures_of_user));
@@ -210,7 +228,6 @@ impl LoginAttempts {
     }
 
     fn fail(&mut self, attempt: u64) {
-        self.right.retain(|right| *right != attempt);
         if !self.wrong.contains(&attempt) {
             self.failures = (self.failures + 1).min(FAILURES_MAX);
         }
@@ -312,6 +329,19 @@ mod tests {
         // not help.
         assert_eq!(guess(&throttle, GOOD, "a", 2, &mut now), [0, 1000]);
         assert_eq!(guess(&throttle, GOOD, "b", 1, &mut now), [0]);
+    }
+
+    #[test]
+    fn many_users_behind_one_address_skip_its_queue() {
+        let throttle = LoginThrottle::default();
+        let mut now = Instant::now();
+        let all_pass = |now| {
+            let log_in = |user: u32| throttle.note(BAD, &user.to_le_bytes(), b"right", true, now);
+            (0..1000).all(|user| log_in(user) == LoginTurn::default())
+        };
+        assert!(all_pass(now));
+        guess(&throttle, BAD, "a", 10, &mut now);
+        assert!(all_pass(now));
     }
 
     #[test]

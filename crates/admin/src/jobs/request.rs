@@ -75,7 +75,9 @@ fn destination(fields: &mut JsonFields, map: &ClusterMap) -> Result<Option<Strin
     // The destination is stored in the map and shown in reports. A secret key may contain slashes.
     let has_credentials = |rest: &str| rest.split_once('@').is_some_and(|(before, _)| before.contains(':'));
     if named.as_deref().and_then(|text| text.strip_prefix("s3://")).is_some_and(has_credentials) {
-        return Err(invalid("`destination` must not contain credentials: nodes take them from their environment"));
+        return Err(invalid(
+            "`destination` must not contain credentials: nodes take them from their environment",
+        ));
     }
     Ok(named.or_else(scheduled))
 }

@@ -232,6 +232,7 @@ async fn the_oldest_files_are_deleted_by_size_and_by_age() {
         AuditLimits { keep_for: hour, ..AuditLimits::default() },
     ] {
         let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("audit.log.20261229"), "a copy").unwrap();
         let audit = Audit::with_limits(Scope::All, Keyring::default(), limits);
         audit.open(Arc::new(RealDisk), &folder.path().join("audit.log"), 2000).unwrap();
         let files = || audit.files(&RealDisk).unwrap().into_iter().map(|(path, _)| path).collect::<Vec<_>>();

@@ -118,7 +118,9 @@ impl ArchiveWriter {
             !database.dropped && !run.unrecorded.contains(id) && database.slots.shards().contains(&shard)
         };
         let here = map.databases.iter().filter(|(id, database)| is_here(id, database));
-        let here: Descriptions = here.map(|(id, database)| (*id, database.clone())).collect();
+        let here: Descriptions = here
+            .map(|(id, database)| (*id, crate::manifest::without_dependents(map, *id, database)))
+            .collect();
         let owned = cluster.clone();
         let draft = offload(move || SegmentDraft::new(owned, (shard, timeline), run, clock_ahead_ms));
         let mut draft = draft.await.map_err(failed)?;

@@ -128,7 +128,10 @@ impl JobRecord {
             ("settings", &settings.applied),
             ("settings not restored", &settings.left_out),
             ("users", &users.added),
-            ("users not restored, because they may have been revoked or would outlive your token", &users.withheld),
+            (
+                "users not restored, because they may have been revoked or would outlive your token",
+                &users.withheld,
+            ),
             ("users whose names are taken", &taken),
         ];
         let result = JobResult { keys: counts.keys, expired: counts.expired, kept: counts.kept, bytes };

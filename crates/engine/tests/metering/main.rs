@@ -121,7 +121,10 @@ impl Judge {
             self.answered.insert(call.spec.name);
         }
         if !faults.is_empty() {
-            self.findings.push(format!("{title}:{faults} {} units", measured.units));
+            let finding = format!("{title}:{faults} {} units", measured.units);
+            // A faulty command may keep the run from ending.
+            println!("{finding}");
+            self.findings.push(finding);
         }
         self.shares.push((time, bytes, title));
         faults.is_empty()

@@ -35,6 +35,18 @@ impl MetaState {
         }
     }
 
+    /// Binds a job to the current revisions of its authors, after a command of that job. A restore may bring back the user
+    /// that has asked for it, and must not cancel itself with that.
+    pub(super) fn follow_authors_of(&mut self, job: JobId) {
+        for author in self.map.dependents.get_mut(&Dependent::Job(job)).into_iter().flatten() {
+            if let Author::User { database, name, revision } = author
+                && let Some(user) = self.map.databases.get(database).and_then(|known| known.users.get(name))
+            {
+                *revision = user.revision;
+            }
+        }
+    }
+
     /// Tries the command on a copy of the state, without the parts that are large and hold no credentials.
     fn would_grant_beyond(&self, command: &meta::Command, limit_ms: u64) -> bool {
         let mut trial = MetaState {

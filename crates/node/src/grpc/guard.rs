@@ -29,6 +29,8 @@ use crate::{
 };
 pub(crate) use lease::MapLease;
 
+/// How long the name of a node may take to resolve, before its call is throttled like any other.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Identical refusals are logged at most once per interval.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of distinct refusals logged per interval.
@@ -106,6 +108,16 @@ impl AccessGuard {
         })
     }
 
+    /// Whether the host name of a node leads to this address.
+    async fn is_of_named_node(&self, from: IpAddr) -> bool {
+        let map = self.process.place().0;
+        let lookups = map.nodes.values().map(|node| async {
+            let found = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(&node.address)).await;
+            found.into_iter().flatten().flatten().any(|address| address.ip().to_canonical() == from)
+        });
+        futures_util::future::join_all(lookups).await.contains(&true)
+    }
+
     /// Waits for the turn of a call that may be a guess. Valid tokens and certificates cannot be guessed, and the correct
     /// secret from the address of a node never waits, so that no attacker can cut nodes apart.
     async fn throttle(&self, credentials: &CallCredentials, is_right: bool) -> Result<(), Status> {
@@ -125,6 +137,9 @@ impl AccessGuard {
         let turn = logins.note(from, b"", authorization.as_bytes(), is_right, Instant::now());
         drop(member);
         if !turn.delay.is_zero() {
+            if is_right && self.is_of_named_node(from).await {
+                return Ok(());
+            }
             tokio::time::sleep(turn.delay).await;
         }
         match turn.is_refused {

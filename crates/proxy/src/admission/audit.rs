@@ -8,8 +8,6 @@
 //! An administrative command first waits for the rate of its database. After the write, which is its last wait, it needs the
 //! lease of [`revocation`] again.
 
-use std::time::Duration;
-
 use meridian_audit::{Event, Scope};
 use meridian_command::{Command, EngineCommand, ProxyCommand, ReplyError, settings};
 use meridian_rt::clock::Instant;
@@ -27,8 +25,6 @@ use crate::{
 /// The most names that are copied, and the most bytes of each. The log cuts a record further.
 const NAMES_MAX: usize = 1000;
 const NAME_BYTES_MAX: usize = 128;
-/// A command that would wait longer for the rate of its database is refused.
-const RATE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Audit records that the log must accept before a command proceeds.
 #[derive(Debug)]
@@ -145,8 +141,7 @@ fn take(
 /// Fails if the database has exceeded its rate, as [`submit`], or if the lease is not confirmed in time.
 pub(crate) async fn write(db: &DatabaseState, record: AuditRecord) -> Result<(), ReplyError> {
     let AuditRecord { events, synced, frees, mut rated, needs_lease } = record;
-    let now = Instant::now();
-    let turn = db.process.audit.reserve(&mut rated, now + RATE_WAIT_MAX);
+    let turn = db.process.audit.reserve(&mut rated, db.process.router.deadline());
     let turn =
         turn.ok_or_else(|| Rejection::AuditRate.reply(format_args!("Send fewer administrative commands")))?;
     if turn > Instant::now() {

@@ -38,7 +38,7 @@ fn administrative_commands_keep_to_the_rate_of_their_database(cluster: &mut Clus
     let mut client = Application::new(cluster, "busy")?.client(cluster, 0)?;
     // The records of this transaction exceed the burst.
     client.call(&["MULTI"])?;
-    client.pipeline(&vec![vec!["SCRIPT", "FLUSH"]; 200])?;
+    client.pipeline(&vec![vec!["SCRIPT", "FLUSH"]; 2000])?;
     let reply = client.call(&["EXEC"]);
     ensure!(matches!(&reply, Err(CallError::Refused(text)) if text.contains("max audit rate")), "{reply:?}");
     client.call(&["SCRIPT", "FLUSH"])?;
