@@ -2,9 +2,8 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use meridian_client::{ClientTls, RespClient};
+use meridian_client::{ClientTls, RedisUrl, RespClient, ServerTls};
 use meridian_resp::Value;
-use meridian_transfer::{ImportTls, RedisUrl};
 use reqwest::Url;
 use rustls::pki_types::ServerName;
 
@@ -47,7 +46,7 @@ impl ApplicationUrl {
     ///
     /// # Errors
     /// Fails if it is malformed, or a file of `tls` cannot be used.
-    pub fn parse(text: &str, token: Option<String>, tls: &ImportTls) -> Result<ApplicationUrl, ClientError> {
+    pub fn parse(text: &str, token: Option<String>, tls: &ServerTls) -> Result<ApplicationUrl, ClientError> {
         let wrong = |reason: &dyn std::fmt::Display| ClientError::Url {
             setting: "--url",
             reason: reason.to_string(),

@@ -2,7 +2,7 @@
 
 use std::{error::Error, time::Duration};
 
-use meridian_transfer::ImportTls;
+use meridian_client::ServerTls;
 use reqwest::{ClientBuilder, Url, redirect::Policy};
 
 use crate::ClientError;
@@ -25,7 +25,7 @@ pub(crate) fn host(url: &Url) -> &str {
 ///
 /// # Errors
 /// Fails if a file of `tls` cannot be used.
-pub(crate) fn builder(url: &Url, tls: &ImportTls) -> Result<ClientBuilder, ClientError> {
+pub(crate) fn builder(url: &Url, tls: &ServerTls) -> Result<ClientBuilder, ClientError> {
     let config = rustls::ClientConfig::clone(&*tls.config(host(url))?);
     Ok(reqwest::Client::builder()
         .tls_backend_preconfigured(config)

@@ -18,7 +18,7 @@ pub enum ClientError {
     Url { setting: &'static str, reason: String },
     /// A certificate or key cannot be used.
     #[error(transparent)]
-    Tls(#[from] meridian_transfer::TransferError),
+    Tls(#[from] meridian_client::ServerError),
     /// The HTTP library has refused its configuration.
     #[error(transparent)]
     Http(#[from] reqwest::Error),

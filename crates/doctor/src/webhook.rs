@@ -10,9 +10,9 @@ use std::{
 };
 
 use meridian_admin::{ClusterClient, doctor::Finding};
+use meridian_client::ServerTls;
 use meridian_rt::clock::{rfc3339, wall_micros};
 use meridian_topology::{ClusterId, NodeId};
-use meridian_transfer::ImportTls;
 use reqwest::{Client, Url, header::CONTENT_TYPE};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -92,7 +92,7 @@ impl Webhook {
         }
         let url = http_client::parse_url(url)
             .map_err(|reason| ClientError::Url { setting: "webhook", reason: reason.to_owned() })?;
-        let client = http_client::builder(&url, &ImportTls::default())?.build()?;
+        let client = http_client::builder(&url, &ServerTls::default())?.build()?;
         Ok(Some(Webhook { url, client }))
     }
 

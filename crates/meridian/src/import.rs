@@ -6,9 +6,10 @@ use std::{
     sync::Arc,
 };
 
+use meridian_client::{RedisUrl, ServerTls};
 use meridian_transfer::{
-    Import, ImportCounts, ImportOptions, ImportReport, ImportSource, ImportTls, RedisUrl, TransferError,
-    TransferEvent, TransferReporter,
+    Import, ImportCounts, ImportOptions, ImportReport, ImportSource, TransferError, TransferEvent,
+    TransferReporter,
 };
 
 use crate::{failure::Failure, output, progress::ProgressDisplay};
@@ -54,9 +55,9 @@ pub(crate) struct TlsArguments {
 }
 
 impl TlsArguments {
-    pub(crate) fn settings(&self) -> ImportTls {
+    pub(crate) fn settings(&self) -> ServerTls {
         let TlsArguments { ca, cert, key, insecure } = self;
-        ImportTls { ca: ca.clone(), cert: cert.clone(), key: key.clone(), insecure: *insecure }
+        ServerTls { ca: ca.clone(), cert: cert.clone(), key: key.clone(), insecure: *insecure }
     }
 }
 

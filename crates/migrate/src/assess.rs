@@ -5,10 +5,11 @@ mod sample;
 
 use std::time::{Duration, Instant};
 
+use meridian_client::info_field;
 use meridian_topology::{DatabaseId, DatabaseMode, Feature, ListedDatabase, LiveMethod};
 use meridian_transfer::{
     count_keys,
-    server::{check_slots_at_rest, contents, info_field},
+    server::{check_slots_at_rest, contents},
 };
 use serde::Serialize;
 

@@ -10,11 +10,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use meridian_client::{ServerClient, bytes_of, field_of};
 use meridian_feed::is_bookkeeping_key;
 use meridian_rt::clock::wall_ms;
-use meridian_transfer::server::{
-    Fetched, ServerClient, ValueReader, bytes_of, contents, each_page, field_of, libraries,
-};
+use meridian_transfer::server::{Fetched, ValueReader, contents, each_page, libraries};
 use serde::{Deserialize, Serialize};
 
 use crate::{

@@ -3,6 +3,7 @@
 use std::{fmt, io, path::Path};
 
 use meridian_admin::AdminError;
+use meridian_client::ServerError;
 use meridian_feed::WayBackError;
 use meridian_transfer::{FollowError, TransferError};
 
@@ -30,6 +31,12 @@ pub enum MigrateError {
     /// The database's changes cannot be written to the source.
     #[error(transparent)]
     WayBack(#[from] WayBackError),
+}
+
+impl From<ServerError> for MigrateError {
+    fn from(error: ServerError) -> MigrateError {
+        MigrateError::Server(error.into())
+    }
 }
 
 impl MigrateError {

@@ -7,7 +7,7 @@ mod acl;
 
 use std::{net::SocketAddr, time::Duration};
 
-use meridian_transfer::server::{ServerAddress, info_field};
+use meridian_client::{ServerAddress, info_field};
 use serde::{Deserialize, Serialize};
 
 use crate::{

@@ -19,10 +19,11 @@ use std::{
     time::Instant,
 };
 
+use meridian_client::ServerAddress;
 use meridian_topology::{LiveProgress, LiveStep, LiveStream, SlotRange};
 use meridian_transfer::{
     FollowTarget, FollowWriter,
-    server::{ServerAddress, check_slots_at_rest, contents},
+    server::{check_slots_at_rest, contents},
 };
 use parking_lot::Mutex;
 

@@ -3,9 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use meridian_admin::{AdminError, MigratedDatabase};
+use meridian_client::ServerAddress;
 use meridian_rt::{Backoff, Retry, retry::Expired};
 use meridian_topology::{DatabaseId, LiveMigration, LiveProgress, LiveStep};
-use meridian_transfer::server::ServerAddress;
 use parking_lot::Mutex;
 
 use crate::{

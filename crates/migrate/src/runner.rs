@@ -14,8 +14,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use meridian_client::ServerAddress;
 use meridian_topology::{LiveMethod, LiveMigration, LiveStep};
-use meridian_transfer::server::ServerAddress;
 
 use crate::{
     MigrateEvent, MigrateReporter, Outcome, Request, SourceAccess, StopSignal, TargetCluster, WayBackKind,

@@ -12,15 +12,13 @@ use std::{
 };
 
 use bytes::{Buf, BytesMut};
+use meridian_client::{ServerAddress, bytes_of};
 use meridian_engine::RdbItem;
 use meridian_feed::is_bookkeeping_key;
 use meridian_resp::{decode, reply_length};
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{LiveProgress, all_slots};
-use meridian_transfer::{
-    FollowTarget, FollowWriter,
-    server::{ServerAddress, ValueReader, bytes_of},
-};
+use meridian_transfer::{FollowTarget, FollowWriter, server::ValueReader};
 use parking_lot::Mutex;
 
 use crate::{

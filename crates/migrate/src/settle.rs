@@ -5,9 +5,9 @@
 
 use std::{io, sync::Arc};
 
+use meridian_client::ServerAddress;
 use meridian_feed::{ClientOptions, ServerKind, WayBack};
 use meridian_topology::LiveStep;
-use meridian_transfer::server::ServerAddress;
 
 use crate::{
     MigrateEvent, MigrateReporter, Outcome, WayBackKind,

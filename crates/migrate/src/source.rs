@@ -2,15 +2,13 @@
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
+use meridian_client::{
+    RedisUrl, RoutedRequest, ServerAddress, ServerClient, ServerConnection, ServerLogin, ServerTls, bytes_of,
+    info_field,
+};
 use meridian_resp::Value;
 use meridian_topology::{LiveMethod, ServerVersion, Slot, SlotRange, all_slots};
-use meridian_transfer::{
-    ImportTls, RedisUrl, TransferEvent,
-    server::{
-        RoutedRequest, ServerAddress, ServerClient, ServerConnection, ServerLogin, ValueReader, bytes_of,
-        info_field,
-    },
-};
+use meridian_transfer::server::ValueReader;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +29,7 @@ pub struct SourceAccess {
     /// A server, any node of a cluster, or a sentinel.
     pub url: String,
     /// The settings for `rediss://`.
-    pub tls: ImportTls,
+    pub tls: ServerTls,
 }
 
 /// One server that holds data of the source.
@@ -45,7 +43,7 @@ pub(crate) struct SourceServer {
 #[derive(Clone)]
 pub(crate) struct Source {
     url: RedisUrl,
-    tls: ImportTls,
+    tls: ServerTls,
     /// The addresses to try: those of the URL, then the servers that were found through them.
     addresses: Arc<Mutex<Vec<ServerAddress>>>,
     pub(crate) login: ServerLogin,
@@ -69,7 +67,7 @@ impl Source {
             )));
         }
         if let Err(refusal) = &client.info {
-            return Err(client.failed(format!("{refusal}; a migration needs INFO there")).into());
+            return Err(client.failed(format!("{refusal}; a migration needs INFO there")));
         }
         let has_json = !matches!(
             client.call(0, RoutedRequest::keyed(&[b"JSON.TYPE", b"meridian-probe"]))?,
@@ -211,9 +209,9 @@ fn db_count(client: &ServerClient) -> Result<u8> {
     Ok(1)
 }
 
-fn connect(url: RedisUrl, tls: &ImportTls) -> Result<ServerClient> {
+fn connect(url: RedisUrl, tls: &ServerTls) -> Result<ServerClient> {
     // The callers report a failure themselves, once the short patience has run out.
-    let mut client = ServerClient::connect(url, tls, Arc::new(|_: TransferEvent| ()))?;
+    let mut client = ServerClient::connect(url, tls, drop)?;
     client.set_patience(PATIENCE);
     Ok(client)
 }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_admin::ClusterClient;
+use meridian_client::{RoutedRequest, TimedReply, Words};
 use meridian_command::{Command, Protocol, resolve, wire::Head};
 use meridian_engine::RdbItem;
 use meridian_resp::{RequestLimits, RequestParser, Value, decode};
@@ -16,7 +17,7 @@ use meridian_rt::{Backoff, Retry, clock::wall_ms, retry::Expired};
 use meridian_topology::{DatabaseId, LiveMigration, all_slots};
 use meridian_transfer::{
     DumpedKey, FollowError, FollowTarget, FollowWriter, TransferError,
-    server::{KeyServer, RoutedRequest, TimedReply, ValueReader, Words},
+    server::{KeyServer, ValueReader},
 };
 use tokio::runtime::Handle;
 

@@ -2,6 +2,8 @@
 
 use std::{fmt, io};
 
+use meridian_client::ServerError;
+
 /// Why an import or export failed, or is incomplete.
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
@@ -37,6 +39,15 @@ pub enum TransferError {
     /// All keys have arrived, but other data has not, such as a library of functions.
     #[error("some data was left out: {0}")]
     DataOmitted(String),
+}
+
+impl From<ServerError> for TransferError {
+    fn from(error: ServerError) -> TransferError {
+        match error {
+            ServerError::Invalid(reason) => TransferError::Invalid(reason),
+            ServerError::Failed { address, reason } => TransferError::Server { address, reason },
+        }
+    }
 }
 
 impl TransferError {

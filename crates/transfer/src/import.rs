@@ -4,22 +4,18 @@
 //! comparison, not from the replies to the writes.
 
 pub(crate) mod compare;
-pub(crate) mod connection;
 pub(crate) mod guard;
 mod pieces;
 mod read_back;
-pub(crate) mod request;
 pub(crate) mod scan;
-pub(crate) mod server;
 mod source;
-mod tls;
-pub(crate) mod url;
 pub(crate) mod values;
 pub(crate) mod write;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_client::{MastersBySlots, RedisUrl, RoutedRequest, ServerClient, ServerTls};
 use meridian_resp::Value;
 
 use crate::{DumpedKey, Inventory, Omissions, TransferError, TransferEvent, TransferReporter};
@@ -27,12 +23,8 @@ pub use compare::normalized;
 use compare::{KeyDifference, TargetClock};
 use guard::SourceState;
 pub use pieces::commands as building_commands;
-use request::RoutedRequest;
-use server::ServerClient;
 pub use source::ImportSource;
 use source::SourceReader;
-pub use tls::ImportTls;
-pub use url::RedisUrl;
 use write::{ImportWriter, WriteOutcome};
 
 /// The settings of an import.
@@ -48,7 +40,7 @@ pub struct ImportOptions {
     /// Import only this numbered database of the source.
     pub source_db: Option<u64>,
     /// The TLS settings for both source and target.
-    pub tls: ImportTls,
+    pub tls: ServerTls,
 }
 
 /// An import whose source and target were checked. Its methods block, so call them outside an async task.
@@ -77,16 +69,16 @@ impl Import {
     /// If either cannot be used, or both are the same database.
     pub fn prepare(options: ImportOptions, reporter: TransferReporter) -> Result<Import, TransferError> {
         let ImportOptions { source, target, meridian_only, replace, source_db, tls } = options;
-        let db_in_url = if let ImportSource::Server(url) = &source { url.db } else { None };
+        let db_in_url = if let ImportSource::Server(url) = &source { url.db() } else { None };
         if db_in_url.zip(source_db).is_some_and(|(one, other)| one != other) {
             return Err(TransferError::invalid(
                 "--source-db and the URL of the source name different databases",
             ));
         }
         let only = source_db.or(db_in_url);
-        let into = target.db;
+        let into = target.db();
         let mut source = SourceReader::open(source, &tls, &reporter)?;
-        let mut target = ServerClient::connect(target, &tls, Arc::clone(&reporter))?;
+        let mut target = connect(target, &tls, &reporter)?;
         reporter(TransferEvent::Note(format!("target: {target}")));
         if meridian_only && !target.is_meridian() {
             return Err(TransferError::NoMeridian { address: target.entry.to_string() });
@@ -132,6 +124,16 @@ impl Import {
     }
 }
 
+/// Connects to a server whose retries are reported as notes.
+fn connect(
+    url: RedisUrl,
+    tls: &ServerTls,
+    reporter: &TransferReporter,
+) -> Result<ServerClient, TransferError> {
+    let reporter = Arc::clone(reporter);
+    Ok(ServerClient::connect(url, tls, move |line| reporter(TransferEvent::Note(line)))?)
+}
+
 /// Checks that every numbered database of the source has a place of its own at the target.
 fn check_databases(
     target: &mut ServerClient,
@@ -155,7 +157,7 @@ fn check_databases(
     }
     for db in wanted {
         let selected = target.call(into.unwrap_or(db), RoutedRequest::at(&target.entry, &[b"PING"]));
-        selected.map_err(|error| TransferError::TargetDatabase(Box::new(error)))?;
+        selected.map_err(|error| TransferError::TargetDatabase(Box::new(error.into())))?;
     }
     Ok(())
 }
@@ -215,7 +217,7 @@ impl KeyCopier {
             }
             Ok(())
         })?;
-        let mut slots = server::MastersBySlots::new();
+        let mut slots = MastersBySlots::new();
         if let SourceReader::Server(server) = source
             && !server.slots.is_empty()
         {

@@ -25,22 +25,16 @@ pub use file::{
 };
 pub use follow::{FollowError, FollowPosition, FollowTarget, FollowWriter, count_keys, followed_position};
 pub use import::building_commands;
-pub use import::{
-    Import, ImportCounts, ImportOptions, ImportReport, ImportSource, ImportTls, RedisUrl, normalized,
-};
+pub use import::{Import, ImportCounts, ImportOptions, ImportReport, ImportSource, normalized};
 pub use omissions::Omissions;
 pub use staging::name_in_slot;
 
-/// The client for running servers, which live migration shares with import.
+/// Reads and writes the keys of running servers. Live migration shares this with import.
 pub mod server {
     pub use crate::import::{
         compare::is_same_value,
-        connection::{ServerConnection, ServerLogin},
         guard::check_slots_at_rest,
-        request::{KeyServer, RoutedRequest, TimedReply, Words},
-        scan::{Fetched, KeyCount, contents, each_page, key_counts, libraries},
-        server::{MastersBySlots, ServerClient, bytes_of, field_of, info_field},
-        url::ServerAddress,
+        scan::{Fetched, KeyCount, KeyServer, contents, each_page, key_counts, libraries},
         values::ValueReader,
         write::replace_keys,
     };

@@ -7,9 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use meridian_client::ServerAddress;
 use meridian_migrate::{MigrateEvent, MigrateReporter, RunnerEnd, RunnerOptions, StopSignal};
 use meridian_topology::{ClusterId, LiveProgress, LiveStep};
-use meridian_transfer::server::ServerAddress;
 use parking_lot::Mutex;
 
 use super::{SourceArguments, status::describe, with_cluster};

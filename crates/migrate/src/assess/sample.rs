@@ -5,8 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use meridian_client::RoutedRequest;
 use meridian_topology::LiveMethod;
-use meridian_transfer::server::{RoutedRequest, contents, each_page};
+use meridian_transfer::server::{contents, each_page};
 
 use crate::{
     MigrateEvent, MigrateReporter,

@@ -2,9 +2,9 @@
 //!
 //! Users are not replicated, so replicas are frozen too: one may be promoted.
 
+use meridian_client::ServerAddress;
 use meridian_command::{Flags, lookup};
 use meridian_resp::Value;
-use meridian_transfer::server::ServerAddress;
 use serde::{Deserialize, Serialize};
 
 use crate::{

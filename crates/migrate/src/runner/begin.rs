@@ -6,9 +6,10 @@ use std::{
 };
 
 use meridian_admin::{MigratedDatabase, credentials::generate_password};
+use meridian_client::info_field;
 use meridian_rt::{clock::wall_ms, random};
 use meridian_topology::{LiveMethod, LiveMigration, LiveProgress, LiveRunner, LiveStep};
-use meridian_transfer::{followed_position, server::info_field};
+use meridian_transfer::followed_position;
 
 use super::RunnerOptions;
 use crate::{

@@ -1,7 +1,7 @@
 //! Corrects the state that a source does not replicate exactly, so that the database is more exact than a Redis replica.
 
+use meridian_client::{RoutedRequest, bytes_of, field_of};
 use meridian_resp::Value;
-use meridian_transfer::server::{RoutedRequest, bytes_of, field_of};
 
 use crate::{
     compare::{KeyPair, KeySet, Sides, each_page_of},

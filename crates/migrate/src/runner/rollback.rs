@@ -7,10 +7,11 @@
 
 use std::time::{Duration, Instant};
 
+use meridian_client::RoutedRequest;
 use meridian_feed::WayBack;
 use meridian_resp::Value;
 use meridian_topology::LiveStep;
-use meridian_transfer::server::{RoutedRequest, replace_keys};
+use meridian_transfer::server::replace_keys;
 
 use super::{
     Activity, Runner,
@@ -135,7 +136,7 @@ fn check_keys(
     }
     replace_keys(&mut sides.source, db, &values)?;
     match sides.source.run(db, &deletions)?.into_iter().find(|reply| matches!(reply.value, Value::Error(_))) {
-        Some(reply) => Err(sides.source.failed(reply.value.as_str().unwrap_or_default()).into()),
+        Some(reply) => Err(sides.source.failed(reply.value.as_str().unwrap_or_default())),
         None => Ok(()),
     }
 }

@@ -5,10 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use meridian_client::ServerAddress;
 use meridian_feed::{Dialect, MasterOptions, ReplicationPoint, WayBack, WayBackError, WayBackOptions};
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{LiveProgress, LiveStep};
-use meridian_transfer::server::ServerAddress;
 use tokio::{net::TcpListener, runtime::Handle, task::JoinHandle};
 
 use super::RunnerOptions;

@@ -2,13 +2,13 @@
 
 mod stream;
 
+use meridian_client::ServerClient;
 use meridian_engine::Plain;
 
 use super::{
     pieces::{self, words},
     read_back::{KeyReader, ReadBackError},
     scan,
-    server::ServerClient,
 };
 use crate::{DumpedKey, TransferError};
 

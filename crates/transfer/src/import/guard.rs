@@ -3,14 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use meridian_client::{MastersBySlots, RoutedRequest, ServerAddress, ServerClient, bytes_of, info_field};
 use meridian_resp::Value;
 use meridian_rt::random;
 
-use super::{
-    request::RoutedRequest,
-    server::{MastersBySlots, ServerClient, bytes_of, info_field},
-    url::ServerAddress,
-};
 use crate::TransferError;
 
 /// The text of a section of INFO at a node, or the refusal.
@@ -43,7 +39,7 @@ impl SourceState {
         let mut state = SourceState { run_ids: BTreeMap::new(), lasting_keys: 0 };
         for node in source.masters() {
             let text = info(source, &node, "default")?
-                .map_err(|refusal| source.failed(format!("INFO: {refusal}")))?;
+                .map_err(|refusal| source.failed::<TransferError>(format!("INFO: {refusal}")))?;
             if info_field(&text, "master_link_status") == Some("down") {
                 return Err(source.failed(
                     "it is a replica without a link to its master, so its data may be old or absent: import from the master, or send it REPLICAOF NO ONE",

@@ -1,9 +1,8 @@
 //! Ordinary commands that build a value piece by piece, and that read it back, for keys too large for RESTORE and DUMP.
 
+use meridian_client::{Words, bytes_of};
 use meridian_engine::{Plain, PlainGroup, PlainJson, PlainProducers, PlainStream};
 use meridian_resp::Value;
-
-use super::{request::Words, server::bytes_of};
 
 /// Elements in one command, well below every server's limit of arguments.
 const ELEMENTS_MAX: usize = 5000;

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use meridian_client::{RoutedRequest, Words, bytes_of, field_of};
 use meridian_engine::{PlainConsumer, PlainField, PlainGroup, PlainPending, PlainProducers, PlainStream};
 use meridian_resp::Value;
 
 use super::{
     compare::TargetClock,
     pieces::{EntryId, id, words},
-    request::{KeyServer, RoutedRequest, Words},
-    server::{bytes_of, field_of},
+    scan::KeyServer,
 };
 use crate::TransferError;
 

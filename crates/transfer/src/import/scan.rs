@@ -1,19 +1,30 @@
 //! Reads the keys and functions of a running server.
 
 use bytes::Bytes;
+use meridian_client::{RoutedRequest, ServerAddress, ServerClient, TimedReply, bytes_of, field_of};
 use meridian_resp::Value;
 
-use super::{
-    request::{KeyServer, RoutedRequest},
-    server::{ServerClient, bytes_of, field_of},
-    url::ServerAddress,
-};
 use crate::{DumpedKey, Inventory, TransferError};
 
 /// The COUNT of each SCAN.
 const SCAN_COUNT: usize = 200;
 /// How often the scan of one node may begin again.
 const RESTARTS_MAX: u32 = 10;
+
+/// A server or a database whose keys can be read.
+pub trait KeyServer {
+    /// The replies to requests in the numbered database `db`, which may be executed in any order.
+    ///
+    /// # Errors
+    /// If it stays unavailable, or gives an error that other requests would get too.
+    fn run(&mut self, db: u64, requests: &[RoutedRequest]) -> Result<Vec<TimedReply>, TransferError>;
+}
+
+impl KeyServer for ServerClient {
+    fn run(&mut self, db: u64, requests: &[RoutedRequest]) -> Result<Vec<TimedReply>, TransferError> {
+        Ok(ServerClient::run(self, db, requests)?)
+    }
+}
 
 /// A key whose value the server refuses to return.
 pub(super) struct RefusedKey {
@@ -133,8 +144,9 @@ pub fn each_page<E: From<TransferError>>(
         let mut breaks = server.breaks;
         let mut restarts = 0;
         loop {
-            let page =
-                server.call(db, RoutedRequest::at(&node, &[b"SCAN", &cursor, b"COUNT", count.as_bytes()]))?;
+            let page = server
+                .call(db, RoutedRequest::at(&node, &[b"SCAN", &cursor, b"COUNT", count.as_bytes()]))
+                .map_err(TransferError::from)?;
             // A cursor of Redis means nothing after a restart or a failover.
             if std::mem::replace(&mut breaks, server.breaks) != server.breaks
                 && cursor != b"0"
@@ -142,7 +154,7 @@ pub fn each_page<E: From<TransferError>>(
             {
                 restarts += 1;
                 if restarts > RESTARTS_MAX {
-                    return Err(server.failed("the connection keeps breaking").into());
+                    return Err(server.failed::<TransferError>("the connection keeps breaking").into());
                 }
                 cursor = b"0".to_vec();
                 continue;

@@ -1,17 +1,15 @@
 //! The source of an import: a checked file or a server.
 
-use std::{io::Read, path::PathBuf, sync::Arc};
+use std::{io::Read, path::PathBuf};
 
 use super::{
     compare::TargetClock,
     scan::{self, RefusedKey, Scanned},
-    server::ServerClient,
-    tls::ImportTls,
-    url::RedisUrl,
 };
 use crate::{
     DumpedKey, Inventory, Omissions, TransferError, TransferEvent, TransferReporter, VerifiedSnapshot,
 };
+use meridian_client::{RedisUrl, ServerClient, ServerTls};
 
 /// A batch ends with the key that reaches this many keys or bytes.
 const BATCH_KEYS: usize = 500;
@@ -36,7 +34,7 @@ impl SourceReader {
     /// Connects to the server, or reads and checks the file. Reports which it is.
     pub(super) fn open(
         source: ImportSource,
-        tls: &ImportTls,
+        tls: &ServerTls,
         reporter: &TransferReporter,
     ) -> Result<SourceReader, TransferError> {
         let report = |name: &dyn std::fmt::Display| reporter(TransferEvent::Note(format!("source: {name}")));
@@ -50,7 +48,7 @@ impl SourceReader {
                 VerifiedSnapshot::from_stream(&name, reader).map(SourceReader::File)
             }
             ImportSource::Server(url) => {
-                let server = ServerClient::connect(url, tls, Arc::clone(reporter))?;
+                let server = super::connect(url, tls, reporter)?;
                 report(&server);
                 Ok(SourceReader::Server(Box::new(server)))
             }

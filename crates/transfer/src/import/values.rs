@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_client::{RoutedRequest, ServerClient, Words, bytes_of};
 use meridian_engine::{Dialect, Plain, PlainArray, PlainJson, PlainStream};
 use meridian_resp::Value;
 
@@ -11,9 +12,7 @@ use super::{
     compare::TargetClock,
     pieces::{EntryId, id, words},
     read_back::{KeyReader, ReadBackError, each, entry_id, next_id},
-    request::{KeyServer, RoutedRequest, Words},
-    scan::{self, Fetched},
-    server::{ServerClient, bytes_of},
+    scan::{self, Fetched, KeyServer},
 };
 use crate::{DumpedKey, TransferError};
 

@@ -2,15 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use meridian_client::{ErrorClass, RoutedRequest, ServerClient};
 use meridian_engine::{Dialect, Plain};
 use meridian_resp::Value;
 use meridian_topology::{hash_tag, slot_of};
 
-use super::{
-    pieces::{self, words},
-    request::{ErrorClass, RoutedRequest},
-    server::ServerClient,
-};
+use super::pieces::{self, words};
 use crate::{DumpedKey, TransferError, name_in_slot};
 
 /// The longest payload that is tried with RESTORE, which occupies the target while it runs.

@@ -14,11 +14,11 @@ use rustls::ClientConfig;
 
 use super::{
     connection::{ServerConnection, ServerLogin},
-    request::{CONNECTION_LOST, ErrorClass, KeyServer, RequestRoute, RoutedRequest, TimedReply},
-    tls::{ImportTls, explained},
+    request::{CONNECTION_LOST, ErrorClass, RequestRoute, RoutedRequest, TimedReply},
+    tls::{ServerTls, explained},
     url::{RedisUrl, ServerAddress, UrlLogin},
 };
-use crate::{TransferError, TransferEvent, TransferReporter};
+use crate::ServerError;
 
 /// The default of [`ServerClient::set_patience`].
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -36,7 +36,7 @@ pub type MastersBySlots = BTreeMap<(usize, usize), ServerAddress>;
 
 /// A blocking client for one server or a whole cluster.
 pub struct ServerClient {
-    reporter: TransferReporter,
+    note: Box<dyn Fn(String) + Send>,
     url: RedisUrl,
     tls: Option<Arc<ClientConfig>>,
     /// The server of the URL, or the master that its sentinel names.
@@ -44,14 +44,14 @@ pub struct ServerClient {
     /// The text of INFO, or the refusal.
     pub info: Result<String, String>,
     /// When `info` was read, in milliseconds since 1970.
-    pub(super) info_at_ms: u64,
+    pub info_at_ms: u64,
     /// Empty unless it is a cluster.
     pub slots: MastersBySlots,
     connections: BTreeMap<ServerAddress, ServerConnection>,
     /// How often a connection has broken.
-    pub(super) breaks: u64,
+    pub breaks: u64,
     /// Whether it answers PEXPIRETIME, once that was tried.
-    pub(super) has_pexpiretime: Option<bool>,
+    pub has_pexpiretime: Option<bool>,
     /// How long requests are retried while none succeeds, and how long a connection may be silent.
     patience: Duration,
     /// The current pipeline length. It shrinks while the server refuses requests.
@@ -87,21 +87,22 @@ impl PendingRequest {
 }
 
 impl ServerClient {
-    /// Connects to the first usable address of the URL, and reads its INFO and slot map.
+    /// Connects to the first usable address of the URL, and reads its INFO and slot map. `note` gets a line for the
+    /// operator when retries go on for seconds.
     ///
     /// # Errors
     /// If no address of the URL answers, or it refuses the login.
     pub fn connect(
         url: RedisUrl,
-        options: &ImportTls,
-        reporter: TransferReporter,
-    ) -> Result<ServerClient, TransferError> {
+        options: &ServerTls,
+        note: impl Fn(String) + Send + 'static,
+    ) -> Result<ServerClient, ServerError> {
         let entry = url.addresses[0].clone();
-        let tls = url.tls.then(|| options.config(&entry.host)).transpose()?;
+        let tls = url.tls.then(|| options.config(&url.name)).transpose()?;
         let slots = MastersBySlots::new();
         let connections = BTreeMap::new();
         let mut server = ServerClient {
-            reporter,
+            note: Box::new(note),
             url,
             tls,
             entry,
@@ -134,20 +135,24 @@ impl ServerClient {
     }
 
     /// Makes `address` the entry, or the master that it names if it is a sentinel.
-    fn enter(&mut self, address: ServerAddress, may_be_sentinel: bool) -> Result<(), TransferError> {
-        let failed = |error: &dyn fmt::Display| TransferError::server(&address, error);
+    fn enter(&mut self, address: ServerAddress, may_be_sentinel: bool) -> Result<(), ServerError> {
+        let failed = |error: &dyn fmt::Display| ServerError::failed(&address, error);
         let has_tls = self.tls.is_some();
         let broken = |error: io::Error| failed(&described(&error, has_tls));
         let mut connection = ServerConnection::open(&address, self.tls.as_ref()).map_err(broken)?;
         // A sentinel has its own password, or none.
         let own = self.url.sentinel_password.clone().filter(|_| may_be_sentinel);
+        let has_own_login = own.is_some();
         let login = own.map_or_else(
             || self.url.login.clone(),
             |password| UrlLogin::Both { user: String::new(), password },
         );
-        let refusal = connection.log_in(&login).map_err(broken)?;
+        let mut refusal = connection.log_in(&login).map_err(broken)?;
         let info = connection.call(&[b"INFO", b"server"]).map_err(broken)?;
         if !(may_be_sentinel && info.as_str().is_some_and(|info| info.contains("_mode:sentinel"))) {
+            if has_own_login {
+                refusal = connection.log_in(&self.url.login).map_err(broken)?;
+            }
             if let Some(refusal) = refusal {
                 return Err(failed(&refusal));
             }
@@ -167,7 +172,7 @@ impl ServerClient {
         };
         let [master] = masters.iter().filter(is_wanted).collect::<Vec<_>>()[..] else {
             let names: Vec<&str> = masters.iter().map(|master| text(master, "name")).collect();
-            return Err(TransferError::invalid(format!(
+            return Err(ServerError::invalid(format!(
                 "{address} is a sentinel with the masters [{}]: add ?master=NAME to the URL",
                 names.join(", ")
             )));
@@ -214,15 +219,15 @@ impl ServerClient {
     }
 
     /// An error that names the entry.
-    pub fn failed(&self, error: impl fmt::Display) -> TransferError {
-        TransferError::server(&self.entry, error)
+    pub fn failed<E: From<ServerError>>(&self, error: impl fmt::Display) -> E {
+        ServerError::failed(&self.entry, error).into()
     }
 
     /// The current masters of a cluster.
     ///
     /// # Errors
     /// If the server refuses CLUSTER SLOTS, or a slot has no master.
-    pub fn read_slots(&mut self) -> Result<MastersBySlots, TransferError> {
+    pub fn read_slots(&mut self) -> Result<MastersBySlots, ServerError> {
         let reply = self.call(0, RoutedRequest::at(&self.entry, &[b"CLUSTER", b"SLOTS"]))?;
         let slots = slot_map(&reply, &self.entry);
         slots.ok_or_else(|| {
@@ -231,7 +236,7 @@ impl ServerClient {
     }
 
     /// The reply to one request.
-    pub fn call(&mut self, db: u64, request: RoutedRequest) -> Result<Value, TransferError> {
+    pub fn call(&mut self, db: u64, request: RoutedRequest) -> Result<Value, ServerError> {
         Ok(self.run(db, &[request])?.pop().map_or(Value::Null, |reply| reply.value))
     }
 
@@ -240,7 +245,7 @@ impl ServerClient {
     ///
     /// # Errors
     /// If the server stays unavailable, or gives an error that other requests would get too.
-    pub fn run(&mut self, db: u64, requests: &[RoutedRequest]) -> Result<Vec<TimedReply>, TransferError> {
+    pub fn run(&mut self, db: u64, requests: &[RoutedRequest]) -> Result<Vec<TimedReply>, ServerError> {
         let mut replies: BTreeMap<usize, TimedReply> = BTreeMap::new();
         let mut pending: VecDeque<PendingRequest> =
             (0..requests.len()).map(|index| PendingRequest { index, ask: None, breaks: 0 }).collect();
@@ -271,12 +276,12 @@ impl ServerClient {
                     one.breaks += u32::from(error == CONNECTION_LOST && std::mem::take(&mut is_first_lost));
                     let refusal = ErrorClass::of(error);
                     if refusal == ErrorClass::Fatal {
-                        return Err(TransferError::server(&node, error));
+                        return Err(ServerError::failed(&node, error));
                     }
                     has_moved |= matches!(refusal, ErrorClass::Redirect { is_ask: false, .. })
                         || refusal == ErrorClass::Unavailable && !self.slots.is_empty();
                     if one.is_retried(request, refusal, &node) {
-                        trouble = Some(TransferError::server(&node, error));
+                        trouble = Some(ServerError::failed(&node, error));
                         pending.push_back(one);
                     } else {
                         replies.insert(one.index, reply);
@@ -295,7 +300,7 @@ impl ServerClient {
             if let Some(trouble) = trouble {
                 if progressed.elapsed() > STALL_TIMEOUT && !retry.is_expired() {
                     if !std::mem::replace(&mut is_noted, true) {
-                        (self.reporter)(TransferEvent::Note(format!("{trouble}; retrying")));
+                        (self.note)(format!("{trouble}; retrying"));
                     }
                     self.follow_sentinel();
                 }
@@ -337,7 +342,7 @@ impl ServerClient {
         &mut self,
         node: &ServerAddress,
         db: u64,
-    ) -> Result<Result<ServerConnection, String>, TransferError> {
+    ) -> Result<Result<ServerConnection, String>, ServerError> {
         let known = self.connections.remove(node);
         let prepare = || -> io::Result<Result<ServerConnection, String>> {
             let mut connection = match known {
@@ -361,11 +366,11 @@ impl ServerClient {
         };
         match prepare() {
             Ok(Err(refusal)) if ErrorClass::of(&refusal) == ErrorClass::Final => {
-                Err(TransferError::server(format!("{node}, database {db}"), refusal))
+                Err(ServerError::failed(format!("{node}, database {db}"), refusal))
             }
             Ok(prepared) => Ok(prepared),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                Err(TransferError::server(node, described(&error, true)))
+                Err(ServerError::failed(node, described(&error, true)))
             }
             Err(error) => {
                 self.breaks += 1;
@@ -381,7 +386,7 @@ impl ServerClient {
         db: u64,
         requests: &[RoutedRequest],
         sent: &[PendingRequest],
-    ) -> Result<Vec<TimedReply>, TransferError> {
+    ) -> Result<Vec<TimedReply>, ServerError> {
         let error = |text: &str| TimedReply { value: Value::Error(text.to_owned()), at_ms: 0 };
         let mut connection = match self.take_connection(node, db)? {
             Ok(connection) => connection,
@@ -415,12 +420,6 @@ impl ServerClient {
             replies.resize_with(sent.len(), || error(CONNECTION_LOST));
         }
         Ok(replies)
-    }
-}
-
-impl KeyServer for ServerClient {
-    fn run(&mut self, db: u64, requests: &[RoutedRequest]) -> Result<Vec<TimedReply>, TransferError> {
-        ServerClient::run(self, db, requests)
     }
 }
 

@@ -7,7 +7,7 @@ use std::{fmt, str::FromStr};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
-use crate::TransferError;
+use crate::ServerError;
 
 const URL_FORM: &str = "write redis://user:password@host:port/number, or rediss:// for TLS";
 
@@ -42,7 +42,7 @@ impl fmt::Display for ServerAddress {
 
 /// Credentials. It has no `Debug`, so that no message shows them.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(super) enum UrlLogin {
+pub(crate) enum UrlLogin {
     #[default]
     None,
     /// One word before the `@`: a password for `redis-cli`, a user without a password for other clients.
@@ -54,21 +54,23 @@ pub(super) enum UrlLogin {
 /// A server and how to log in. Parse errors quote no part of the text, which may hold a password.
 #[derive(Clone)]
 pub struct RedisUrl {
-    pub(super) tls: bool,
+    pub(crate) tls: bool,
     /// At least one. Several are nodes of one cluster, or its sentinels.
-    pub(super) addresses: Vec<ServerAddress>,
-    pub(super) login: UrlLogin,
-    pub(super) db: Option<u64>,
+    pub(crate) addresses: Vec<ServerAddress>,
+    /// The first host as it was written. A certificate for it is accepted from every address.
+    pub(crate) name: String,
+    pub(crate) login: UrlLogin,
+    pub(crate) db: Option<u64>,
     /// The name of a master at a sentinel.
-    pub(super) master: Option<String>,
-    pub(super) sentinel_password: Option<String>,
+    pub(crate) master: Option<String>,
+    pub(crate) sentinel_password: Option<String>,
 }
 
 impl FromStr for RedisUrl {
-    type Err = TransferError;
+    type Err = ServerError;
 
-    fn from_str(text: &str) -> Result<RedisUrl, TransferError> {
-        RedisUrl::parse(text).map_err(TransferError::Invalid)
+    fn from_str(text: &str) -> Result<RedisUrl, ServerError> {
+        RedisUrl::parse(text).map_err(ServerError::Invalid)
     }
 }
 
@@ -93,7 +95,7 @@ impl RedisUrl {
     ///
     /// # Errors
     /// If the connection fails.
-    pub async fn log_in(&self, client: &mut meridian_client::RespClient) -> std::io::Result<Option<String>> {
+    pub async fn log_in(&self, client: &mut crate::RespClient) -> std::io::Result<Option<String>> {
         super::connection::log_in(client, &self.login).await
     }
 
@@ -135,7 +137,7 @@ impl RedisUrl {
         let (hosts, path) = place.split_once('/').unwrap_or((place, ""));
         let addresses =
             hosts.split(',').map(|host| ServerAddress::parse(host, if is_sentinel { 26379 } else { 6379 }));
-        let addresses = addresses
+        let addresses: Vec<ServerAddress> = addresses
             .collect::<Option<_>>()
             .ok_or_else(|| format!("the host or port is wrong: {URL_FORM}"))?;
         let mut path = path.split('/').filter(|part| !part.is_empty()).map(decoded);
@@ -146,8 +148,16 @@ impl RedisUrl {
             Some((user, password)) => (decoded(user), Some(decoded(password))),
             None => (decoded(login), None),
         };
-        let mut url =
-            RedisUrl { tls, addresses, login: UrlLogin::None, db: None, master, sentinel_password: None };
+        let name = addresses[0].host.clone();
+        let mut url = RedisUrl {
+            tls,
+            addresses,
+            name,
+            login: UrlLogin::None,
+            db: None,
+            master,
+            sentinel_password: None,
+        };
         for (name, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
             let value = decoded(value);
             match &name.to_ascii_lowercase().replace('_', "")[..] {

@@ -3,12 +3,14 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use meridian_client::{ClientTls, RespClient};
 use meridian_resp::Value;
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::runtime::{Builder, Runtime};
 
-use super::url::{ServerAddress, UrlLogin};
+use crate::{
+    ClientTls, RespClient,
+    url::{ServerAddress, UrlLogin},
+};
 
 /// The timeout for connecting, and the idle timeout until the login is answered.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -18,8 +20,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The TLS settings and credentials for the nodes of one server or cluster.
 #[derive(Clone)]
 pub struct ServerLogin {
-    pub(super) tls: Option<Arc<ClientConfig>>,
-    pub(super) login: UrlLogin,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+    pub(crate) login: UrlLogin,
 }
 
 impl ServerLogin {
@@ -57,11 +59,11 @@ pub struct ServerConnection {
     /// Drives `client` on the calling thread.
     runtime: Runtime,
     /// The numbered database that is selected.
-    pub(super) db: u64,
+    pub(crate) db: u64,
 }
 
 impl ServerConnection {
-    pub(super) fn open(
+    pub(crate) fn open(
         address: &ServerAddress,
         tls: Option<&Arc<ClientConfig>>,
     ) -> io::Result<ServerConnection> {
@@ -70,7 +72,7 @@ impl ServerConnection {
     }
 
     /// Authenticates. Returns the server's refusal, if any.
-    pub(super) fn log_in(&mut self, login: &UrlLogin) -> io::Result<Option<String>> {
+    pub(crate) fn log_in(&mut self, login: &UrlLogin) -> io::Result<Option<String>> {
         self.runtime.block_on(log_in(&mut self.client, login))
     }
 
@@ -112,7 +114,7 @@ async fn connect(address: &ServerAddress, tls: Option<&Arc<ClientConfig>>) -> io
     Ok(RespClient::connect((address.host.as_str(), address.port), tls.transpose()?, CONNECT_TIMEOUT).await?)
 }
 
-pub(super) async fn log_in(client: &mut RespClient, login: &UrlLogin) -> io::Result<Option<String>> {
+pub(crate) async fn log_in(client: &mut RespClient, login: &UrlLogin) -> io::Result<Option<String>> {
     let reply = match login {
         // The reply shows that TLS works; an error in it does not matter.
         UrlLogin::None => client.call(&[b"PING"]).await.map(|_| Value::Null)?,

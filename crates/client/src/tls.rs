@@ -1,4 +1,4 @@
-//! TLS to the source and the target of an import.
+//! The TLS settings of `rediss://` URLs, and the verification of certificates.
 
 use std::{
     io,
@@ -19,7 +19,7 @@ use rustls::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::TransferError;
+use crate::ServerError;
 
 /// The system's authorities on Debian, Red Hat and macOS.
 const SYSTEM_CA_FILES: [&str; 3] =
@@ -27,7 +27,7 @@ const SYSTEM_CA_FILES: [&str; 3] =
 
 /// The TLS settings for `rediss://` URLs. All files are in PEM format.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct ImportTls {
+pub struct ServerTls {
     /// Authorities, or self-signed certificates of servers, that are trusted besides those of the system.
     pub ca: Vec<PathBuf>,
     /// The client certificate.
@@ -38,12 +38,12 @@ pub struct ImportTls {
     pub insecure: bool,
 }
 
-impl ImportTls {
+impl ServerTls {
     /// The TLS configuration for the server at `host`, and for the other nodes of its cluster.
     ///
     /// # Errors
     /// If a file cannot be used.
-    pub fn config(&self, host: &str) -> Result<Arc<ClientConfig>, TransferError> {
+    pub fn config(&self, host: &str) -> Result<Arc<ClientConfig>, ServerError> {
         #[expect(deprecated, reason = "the same library as in the rest of the program")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let pinned =
@@ -61,14 +61,14 @@ impl ImportTls {
                 .build()
                 .ok(),
             pinned,
-            name_in_url: ServerName::try_from(host.to_owned()).map_err(TransferError::invalid)?,
+            name_in_url: ServerName::try_from(host.to_owned()).map_err(ServerError::invalid)?,
             insecure: self.insecure,
             algorithms: provider.signature_verification_algorithms,
         };
         let config =
             ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
         let config = config
-            .map_err(TransferError::invalid)?
+            .map_err(ServerError::invalid)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         let Some(cert) = &self.cert else { return Ok(Arc::new(config.with_no_client_auth())) };
@@ -80,15 +80,15 @@ impl ImportTls {
     }
 }
 
-fn invalid(flag: &str, error: &io::Error) -> TransferError {
-    TransferError::invalid(format!("{flag} {error}"))
+fn invalid(flag: &str, error: &io::Error) -> ServerError {
+    ServerError::invalid(format!("{flag} {error}"))
 }
 
-fn read(flag: &str, file: &Path) -> Result<Vec<u8>, TransferError> {
-    std::fs::read(file).map_err(|error| TransferError::invalid(format!("{flag} {}: {error}", file.display())))
+fn read(flag: &str, file: &Path) -> Result<Vec<u8>, ServerError> {
+    std::fs::read(file).map_err(|error| ServerError::invalid(format!("{flag} {}: {error}", file.display())))
 }
 
-fn certificates(flag: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, TransferError> {
+fn certificates(flag: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, ServerError> {
     pem::certificates(file, &read(flag, file)?).map_err(|error| invalid(flag, &error))
 }
 
@@ -152,7 +152,7 @@ impl ServerCertVerifier for ServerVerifier {
 }
 
 /// The cause and remedy of an error of TLS.
-pub(super) fn explained(error: &Error) -> String {
+pub(crate) fn explained(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(_) => {
             format!(

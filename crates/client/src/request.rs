@@ -4,14 +4,13 @@ use meridian_resp::{Value, write_command};
 use meridian_topology::{Slot, slot_of};
 
 use super::url::ServerAddress;
-use crate::TransferError;
 
 /// The words of a command.
 pub type Words = Vec<Vec<u8>>;
 
 /// The node that gets a request.
 #[derive(Clone, Debug)]
-pub(super) enum RequestRoute {
+pub(crate) enum RequestRoute {
     Slot(Slot),
     Node(ServerAddress),
 }
@@ -19,11 +18,11 @@ pub(super) enum RequestRoute {
 /// One command, or a transaction.
 #[derive(Debug)]
 pub struct RoutedRequest {
-    pub(super) route: RequestRoute,
-    pub(super) bytes: Vec<u8>,
-    pub(super) replies: usize,
+    pub(crate) route: RequestRoute,
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) replies: usize,
     /// It may be retried when its outcome is unknown.
-    pub(super) is_idempotent: bool,
+    pub(crate) is_idempotent: bool,
 }
 
 impl RoutedRequest {
@@ -54,7 +53,7 @@ impl RoutedRequest {
     }
 
     /// Commands on the slot of `key` that are applied together and at most once.
-    pub(super) fn atomic(key: &[u8], commands: &[Words]) -> RoutedRequest {
+    pub fn atomic(key: &[u8], commands: &[Words]) -> RoutedRequest {
         let multi = [vec![b"MULTI".to_vec()]];
         let exec = [vec![b"EXEC".to_vec()]];
         let all: Vec<&Words> = if commands.len() > 1 {
@@ -82,21 +81,12 @@ pub struct TimedReply {
     pub at_ms: u64,
 }
 
-/// A server or a database whose keys can be read.
-pub trait KeyServer {
-    /// The replies to requests in the numbered database `db`, which may be executed in any order.
-    ///
-    /// # Errors
-    /// If it stays unavailable, or gives an error that other requests would get too.
-    fn run(&mut self, db: u64, requests: &[RoutedRequest]) -> Result<Vec<TimedReply>, TransferError>;
-}
-
 /// The error of a request whose connection broke before the reply.
-pub(super) const CONNECTION_LOST: &str = "TIMEOUT the connection broke";
+pub(crate) const CONNECTION_LOST: &str = "TIMEOUT the connection broke";
 
 /// The class of an error reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ErrorClass {
+pub enum ErrorClass {
     /// The slot is at another node, whose host may be empty. `is_ask` means: only for this request.
     Redirect { to: ServerAddress, is_ask: bool },
     /// Nothing was applied, because of a rate limit.
@@ -114,7 +104,8 @@ pub(super) enum ErrorClass {
 }
 
 impl ErrorClass {
-    pub(super) fn of(error: &str) -> ErrorClass {
+    /// The class of the error reply with this text.
+    pub fn of(error: &str) -> ErrorClass {
         let error = error.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(error);
         let has = |texts: &[&str]| texts.iter().any(|text| error.contains(text));
         match error.split(' ').next().unwrap_or_default() {
