@@ -220,7 +220,7 @@ impl Feed {
     }
 
     /// Makes a change in the numbered database `count`, or a higher one, a gap.
-    pub(crate) fn limit_databases(&mut self, count: u8) {
+    pub fn limit_databases(&mut self, count: u8) {
         self.db_count = count;
     }
 

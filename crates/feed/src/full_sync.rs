@@ -48,7 +48,7 @@ impl From<RdbStream> for FullSync {
 
 impl FullSync {
     /// Begins a snapshot, and returns the position that it reflects. `keep` is as for [`FeedHead::find`].
-    pub(crate) async fn begin(
+    pub async fn begin(
         router: &Router,
         database: DatabaseId,
         dialect: Dialect,

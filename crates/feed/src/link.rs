@@ -11,9 +11,9 @@ use tokio::{sync::watch, time::timeout};
 use crate::FeedFailure;
 
 /// How often an idle link carries a PING. A replica gives up after its `repl-timeout`.
-pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
+pub const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a replica may neither read nor acknowledge, like `repl-timeout` in Redis.
-pub(crate) const LINK_TIMEOUT: Duration = Duration::from_secs(60);
+pub const LINK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a replica may take to load a snapshot.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The most bytes that are handed to a sink at once.
@@ -21,8 +21,10 @@ const WRITE_BYTES: usize = 256 << 10;
 /// The longest address that a replica may announce.
 const ADDRESS_BYTES_MAX: usize = 255;
 
-pub(crate) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
-pub(crate) const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
+/// The command that keeps an idle link alive.
+pub const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+/// The command that asks a replica for its offset.
+pub const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 
 /// Why a link has ended.
 #[derive(Debug, thiserror::Error)]
@@ -126,16 +128,17 @@ impl ReplicaConfig {
 }
 
 /// 40 random hexadecimal digits: a replication id, or the mark at the end of a snapshot.
-pub(crate) fn random_id() -> String {
+pub fn random_id() -> String {
     format!("{:032x}{:08x}", random::next_u128(), random::next_u64() as u32)
 }
 
-pub(crate) fn timed_out(activity: &str) -> io::Error {
+/// The error for a replica that has not done `activity` in time.
+pub fn timed_out(activity: &str) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, format!("timed out waiting for the replica to {activity}"))
 }
 
 /// Writes in pieces, each within the link's timeout.
-pub(crate) async fn send(sink: &mut impl ReplicaSink, bytes: &[u8]) -> io::Result<()> {
+pub async fn send(sink: &mut impl ReplicaSink, bytes: &[u8]) -> io::Result<()> {
     for piece in bytes.chunks(WRITE_BYTES) {
         timeout(LINK_TIMEOUT, sink.write(piece)).await.map_err(|_| timed_out("read"))??;
     }
@@ -143,7 +146,7 @@ pub(crate) async fn send(sink: &mut impl ReplicaSink, bytes: &[u8]) -> io::Resul
 }
 
 /// Waits until a replica has loaded its snapshot. It finds the mark only at the end of a read, so nothing may follow earlier.
-pub(crate) async fn loaded(acks: &mut Acks) -> io::Result<()> {
+pub async fn loaded(acks: &mut Acks) -> io::Result<()> {
     let first = timeout(LOAD_TIMEOUT, acks.wait_for(Option::is_some)).await;
     first
         .map_err(|_| timed_out("load the snapshot"))?

@@ -11,7 +11,6 @@ use std::{
 
 use bytes::Bytes;
 use meridian_client::{ServerClient, bytes_of, field_of};
-use meridian_feed::is_bookkeeping_key;
 use meridian_rt::clock::wall_ms;
 use meridian_transfer::server::{Fetched, ValueReader, contents, each_page, libraries};
 use serde::{Deserialize, Serialize};
@@ -21,6 +20,7 @@ use crate::{
     error::{MigrateError, Result},
     source::Source,
     target::{DB_INDEX_COUNT, TargetKeys},
+    way_back::is_bookkeeping_key,
 };
 
 /// Keys in one page of a scan, and in one pipeline.

@@ -4,8 +4,9 @@ use std::{fmt, io, path::Path};
 
 use meridian_admin::AdminError;
 use meridian_client::ServerError;
-use meridian_feed::WayBackError;
 use meridian_transfer::{FollowError, TransferError};
+
+use crate::way_back::WayBackError;
 
 /// Why a step of a migration has failed.
 #[derive(Debug, thiserror::Error)]

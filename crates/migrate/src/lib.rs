@@ -22,6 +22,7 @@ mod settle;
 mod source;
 mod target;
 mod users;
+pub mod way_back;
 mod worker;
 
 use std::sync::Arc;

@@ -14,7 +14,6 @@ use std::{
 use bytes::{Buf, BytesMut};
 use meridian_client::{ServerAddress, bytes_of};
 use meridian_engine::RdbItem;
-use meridian_feed::is_bookkeeping_key;
 use meridian_resp::{decode, reply_length};
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{LiveProgress, all_slots};
@@ -29,6 +28,7 @@ use crate::{
     record::Record,
     source::{PATIENCE, Source},
     target::{DB_INDEX_COUNT, TargetKeys, restore_key},
+    way_back::is_bookkeeping_key,
     worker::{Problem, StopSignal, Workers},
 };
 

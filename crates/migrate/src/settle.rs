@@ -6,7 +6,6 @@
 use std::{io, sync::Arc};
 
 use meridian_client::ServerAddress;
-use meridian_feed::{ClientOptions, ServerKind, WayBack};
 use meridian_topology::LiveStep;
 
 use crate::{
@@ -16,6 +15,7 @@ use crate::{
     freeze::{CutoverPlan, Lifting, SourceFreeze},
     record::{Record, known_servers},
     source::{Source, master_in},
+    way_back::{ClientOptions, ServerKind, WayBack},
 };
 
 /// The means to change both sides. Only the holder of the folder's lock has them.

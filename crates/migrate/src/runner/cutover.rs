@@ -7,7 +7,6 @@
 
 use std::time::{Duration, Instant};
 
-use meridian_feed::WayBack;
 use meridian_topology::LiveStep;
 
 use super::{
@@ -27,6 +26,7 @@ use crate::{
     scan::Scanner,
     source::{PATIENCE, Source, SourceNode, StreamPoint, check_link, master_in},
     target::TargetKeys,
+    way_back::WayBack,
 };
 
 /// The default of [`CutoverOptions::pause_max`] with PSYNC.

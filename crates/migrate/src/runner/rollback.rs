@@ -8,7 +8,6 @@
 use std::time::{Duration, Instant};
 
 use meridian_client::RoutedRequest;
-use meridian_feed::WayBack;
 use meridian_resp::Value;
 use meridian_topology::LiveStep;
 use meridian_transfer::server::replace_keys;
@@ -25,6 +24,7 @@ use crate::{
     error::{MigrateError, Result},
     source::Source,
     target::TargetKeys,
+    way_back::WayBack,
 };
 
 impl Runner {

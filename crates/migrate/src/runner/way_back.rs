@@ -6,7 +6,7 @@ use std::{
 };
 
 use meridian_client::ServerAddress;
-use meridian_feed::{Dialect, MasterOptions, ReplicationPoint, WayBack, WayBackError, WayBackOptions};
+use meridian_feed::{Dialect, ReplicationPoint};
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{LiveProgress, LiveStep};
 use tokio::{net::TcpListener, runtime::Handle, task::JoinHandle};
@@ -17,6 +17,7 @@ use crate::{
     freeze::{CutoverPlan, SourceFreeze},
     settle::{Session, client_options},
     source::{Source, master_in},
+    way_back::{MasterOptions, WayBack, WayBackError, WayBackOptions},
     worker::{Problem, wait_until},
 };
 

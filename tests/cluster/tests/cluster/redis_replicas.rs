@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_feed::is_bookkeeping_key;
+use meridian_migrate::way_back::is_bookkeeping_key;
 use meridian_testkit::{Client, Cluster, RedisServer, Setup, Value, until};
 
 use crate::{

@@ -5,9 +5,9 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use anyhow::{Context, Result, ensure};
 use meridian_admin::ClusterClient;
 use meridian_client::RespClient;
-use meridian_feed::{
-    ClientOptions, Dialect, MasterOptions, ReplicationPoint, ServerKind, WayBack, WayBackError,
-    WayBackOptions,
+use meridian_feed::{Dialect, ReplicationPoint};
+use meridian_migrate::way_back::{
+    ClientOptions, MasterOptions, ServerKind, WayBack, WayBackError, WayBackOptions,
 };
 use meridian_router::{Router, RouterOptions};
 use meridian_rt::net::{Dialer, Pool};

@@ -35,7 +35,7 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use crate::{
+use meridian_feed::{
     Feed, FeedFailure, FeedHead, ReplicationPoint,
     link::{GETACK, PING, PING_INTERVAL, random_id},
 };

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{KEEP, MasterOptions, WayBack, WayBackError, first_state, spool::Cursor};
-use crate::{
+use meridian_feed::{
     Acks, FullSync, LinkError, ReplicaConfig, ReplicaSink, ReplicationPoint,
     link::{LINK_TIMEOUT, loaded, send, timed_out},
 };
@@ -39,9 +39,12 @@ const ACCEPT_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(100));
 const REQUEST_LIMITS: RequestLimits =
     RequestLimits { bulk: 4 << 10, args: 32, line: 4 << 10, authenticated: true };
 
-impl ReplicaSink for OwnedWriteHalf {
+/// The sending half of a replica's connection.
+struct Sink(OwnedWriteHalf);
+
+impl ReplicaSink for Sink {
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.write_all(bytes).await
+        self.0.write_all(bytes).await
     }
 }
 
@@ -270,7 +273,8 @@ async fn begin_full_sync(way: &WayBack) -> Result<FullSync, WayBackError> {
 
 /// Runs the link of a replica. `base` is its offset at the beginning of the spool.
 async fn follow(way: &WayBack, replica: Replica, base: u64, start: Start) -> Result<Infallible, LinkFailure> {
-    let Replica { mut requests, mut sink, mut config, .. } = replica;
+    let Replica { mut requests, sink, mut config, .. } = replica;
+    let mut sink = Sink(sink);
     let (acknowledge, acks) = watch::channel(None);
     let read = async {
         loop {
@@ -291,7 +295,7 @@ async fn follow(way: &WayBack, replica: Replica, base: u64, start: Start) -> Res
 
 async fn write(
     way: &WayBack,
-    sink: &mut OwnedWriteHalf,
+    sink: &mut Sink,
     mut acks: Acks,
     start: Start,
 ) -> Result<Infallible, LinkFailure> {
