@@ -14,7 +14,7 @@ mod url;
 
 pub use connection::{ServerConnection, ServerLogin};
 pub use error::ServerError;
-pub use request::{ErrorClass, RoutedRequest, TimedReply, Words};
+pub use request::{ErrorClass, RoutedRequest, TimedReply, Words, reply_bytes};
 pub use resp::{ClientError, ClientTls, RespClient};
 pub use server::{MastersBySlots, ServerClient, bytes_of, field_of, info_field};
 pub use tls::ServerTls;

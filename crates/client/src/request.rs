@@ -81,6 +81,24 @@ pub struct TimedReply {
     pub at_ms: u64,
 }
 
+impl TimedReply {
+    /// Whether [`ServerClient::run_within`](crate::ServerClient::run_within) has dropped the reply.
+    pub fn is_dropped(&self) -> bool {
+        matches!(&self.value, Value::Error(text) if text == DROPPED)
+    }
+}
+
+/// The bytes of the strings in a reply.
+pub fn reply_bytes(value: &Value) -> usize {
+    match value {
+        Value::Bulk(bytes) | Value::Verbatim(bytes) => bytes.len(),
+        Value::Array(values) => values.iter().map(reply_bytes).sum(),
+        _ => 0,
+    }
+}
+
+/// The error that stands for a reply beyond the limit of bytes.
+pub(crate) const DROPPED: &str = "DROPPED the replies have reached their limit";
 /// The error of a request whose connection broke before the reply.
 pub(crate) const CONNECTION_LOST: &str = "TIMEOUT the connection broke";
 
@@ -104,6 +122,11 @@ pub enum ErrorClass {
 }
 
 impl ErrorClass {
+    /// Whether the error says that a service's quota of commands is used up until it is renewed.
+    pub fn is_exhausted_quota(error: &str) -> bool {
+        ["max daily request limit", "max requests limit"].iter().any(|text| error.contains(text))
+    }
+
     /// The class of the error reply with this text.
     pub fn of(error: &str) -> ErrorClass {
         let error = error.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(error);
@@ -124,7 +147,7 @@ impl ErrorClass {
             }
             "TIMEOUT" => ErrorClass::Unknown,
             "OOM" | "READONLY" | "NOAUTH" | "WRONGPASS" | "MISCONF" | "DENIED" => ErrorClass::Fatal,
-            _ if has(&["max daily request limit", "max requests limit"]) => ErrorClass::Fatal,
+            _ if ErrorClass::is_exhausted_quota(error) => ErrorClass::Fatal,
             _ if has(&["per second exceeded", "rate limit"]) => ErrorClass::Throttled,
             _ if has(&["max concurrent connections", "max number of clients", "max client buffers"]) => {
                 ErrorClass::Unavailable

@@ -14,7 +14,7 @@ use rustls::ClientConfig;
 
 use super::{
     connection::{ServerConnection, ServerLogin},
-    request::{CONNECTION_LOST, ErrorClass, RequestRoute, RoutedRequest, TimedReply},
+    request::{CONNECTION_LOST, DROPPED, ErrorClass, RequestRoute, RoutedRequest, TimedReply, reply_bytes},
     tls::{ServerTls, explained},
     url::{RedisUrl, ServerAddress, UrlLogin},
 };
@@ -50,8 +50,6 @@ pub struct ServerClient {
     connections: BTreeMap<ServerAddress, ServerConnection>,
     /// How often a connection has broken.
     pub breaks: u64,
-    /// Whether it answers PEXPIRETIME, once that was tried.
-    pub has_pexpiretime: Option<bool>,
     /// How long requests are retried while none succeeds, and how long a connection may be silent.
     patience: Duration,
     /// The current pipeline length. It shrinks while the server refuses requests.
@@ -111,7 +109,6 @@ impl ServerClient {
             slots,
             connections,
             breaks: 0,
-            has_pexpiretime: None,
             patience: RETRY_TIMEOUT,
             window: WINDOW_MAX,
         };
@@ -246,6 +243,21 @@ impl ServerClient {
     /// # Errors
     /// If the server stays unavailable, or gives an error that other requests would get too.
     pub fn run(&mut self, db: u64, requests: &[RoutedRequest]) -> Result<Vec<TimedReply>, ServerError> {
+        self.run_within(db, requests, usize::MAX)
+    }
+
+    /// As [`ServerClient::run`], but once the replies have `bytes_max`, further ones with strings are
+    /// [dropped](TimedReply::is_dropped) as they arrive.
+    ///
+    /// # Errors
+    /// As [`ServerClient::run`].
+    pub fn run_within(
+        &mut self,
+        db: u64,
+        requests: &[RoutedRequest],
+        bytes_max: usize,
+    ) -> Result<Vec<TimedReply>, ServerError> {
+        let mut room = bytes_max;
         let mut replies: BTreeMap<usize, TimedReply> = BTreeMap::new();
         let mut pending: VecDeque<PendingRequest> =
             (0..requests.len()).map(|index| PendingRequest { index, ask: None, breaks: 0 }).collect();
@@ -263,7 +275,7 @@ impl ServerClient {
             let before = replies.len();
             let mut trouble = None;
             for (node, sent) in by_node {
-                let answers = self.exchange(&node, db, requests, &sent)?;
+                let answers = self.exchange(&node, db, requests, &sent, &mut room)?;
                 let mut has_moved = false;
                 let mut is_first_lost = true;
                 for (mut one, reply) in sent.into_iter().zip(answers) {
@@ -379,13 +391,14 @@ impl ServerClient {
         }
     }
 
-    /// Sends a pipeline. Returns one reply for each request.
+    /// Sends a pipeline. Returns one reply for each request, and takes their bytes from `room`.
     fn exchange(
         &mut self,
         node: &ServerAddress,
         db: u64,
         requests: &[RoutedRequest],
         sent: &[PendingRequest],
+        room: &mut usize,
     ) -> Result<Vec<TimedReply>, ServerError> {
         let error = |text: &str| TimedReply { value: Value::Error(text.to_owned()), at_ms: 0 };
         let mut connection = match self.take_connection(node, db)? {
@@ -408,7 +421,13 @@ impl ServerClient {
             }
             let at =
                 values.iter().position(|value| matches!(value, Value::Error(_))).unwrap_or(values.len() - 1);
-            Ok(TimedReply { value: values.swap_remove(at), at_ms: wall_ms() })
+            let value = values.swap_remove(at);
+            let bytes = reply_bytes(&value);
+            if bytes > 0 && *room == 0 {
+                return Ok(error(DROPPED));
+            }
+            *room = room.saturating_sub(bytes);
+            Ok(TimedReply { value, at_ms: wall_ms() })
         };
         let mut replies: Vec<TimedReply> = sent.iter().map_while(|one| read(one).ok()).collect();
         is_sound &= replies.len() == sent.len();

@@ -129,7 +129,8 @@ struct RollbackArguments {
     /// Open the database again if writes have paused this long
     #[arg(long, value_name = "DURATION", default_value = "5s")]
     max_pause: DurationSetting,
-    /// Roll back although the comparison has found differences
+    /// Roll back although the comparison has found differences. A source that is written to as a client gets the
+    /// database's keys
     #[arg(long)]
     accept_differences: bool,
     /// Print JSON

@@ -16,10 +16,11 @@ use serde::Serialize;
 use crate::{
     MigrateReporter, SourceAccess, TargetCluster, WayBackKind,
     error::Result,
-    freeze::{AclFreeze, ReplicaFreeze},
-    source::{Source, SourceNode, info_number},
+    freeze::{AclFreeze, BEHIND_BALANCER, ReplicaFreeze},
+    source::{SentinelRisk, Source, SourceNode, info_number},
     target::{DB_INDEX_COUNT, TargetKeys},
     users::SourceUsers,
+    way_back::trial::try_commands,
 };
 use commands::CommandCounts;
 use sample::Sample;
@@ -99,6 +100,9 @@ pub fn assess(
     let sample = Sample::read(&source, method, reporter)?;
     let bytes = data_bytes(&mut nodes)?.unwrap_or_else(|| sample.estimated_bytes());
     let (freeze, way_back, mut warnings) = switch(&source, method, &mut nodes[0])?;
+    if way_back != WayBackKind::None {
+        warnings.extend(try_commands(&mut source.only_master()?.client()?, source.version)?);
+    }
     let mut blocking = blockers(cluster, &listed, &source)?;
     blocking.extend(sample.unsupported());
     let needed_bytes = bytes / 100 * MEMORY_PERCENT;
@@ -199,10 +203,19 @@ fn switch(
     node: &mut SourceNode,
 ) -> Result<(&'static str, WayBackKind, Vec<String>)> {
     let mut warnings = Vec::new();
-    if node.has_sentinels()? {
-        warnings.push("a sentinel monitors the source: stop the sentinels before the cutover".to_owned());
+    match if source.is_cluster || source.is_service { None } else { node.sentinel_risk()? } {
+        Some(SentinelRisk::Monitored) => {
+            warnings.push("a sentinel monitors the source: stop the sentinels before the cutover".to_owned());
+        }
+        unknown => warnings.extend(unknown.map(|risk| risk.to_string())),
     }
     if method != LiveMethod::Scan && ReplicaFreeze::obstacle(source, node)?.is_none() {
+        if source.own_address(node)?.is_none() {
+            warnings.push(BEHIND_BALANCER.to_owned());
+        }
+        if source.has_tls() {
+            warnings.push("as a replica, the source would get all later writes without TLS: cut over with --way-back client".to_owned());
+        }
         return Ok(("replica", WayBackKind::Replica, warnings));
     }
     if AclFreeze::plan(source, node, &mut |line| warnings.push(line))?.is_ok() {

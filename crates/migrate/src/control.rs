@@ -183,6 +183,12 @@ impl Caller {
         }
     }
 
+    /// Shows the progress, and fails as [`Caller::check`] does.
+    pub(crate) fn progress(&self, done: u64, total: u64) -> Result<()> {
+        self.show(done, total);
+        self.check()
+    }
+
     /// A reporter that gives notes to the caller as well.
     pub(crate) fn reporter(&self, own: &MigrateReporter) -> MigrateReporter {
         let socket = Arc::clone(&self.socket);

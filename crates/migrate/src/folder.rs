@@ -3,16 +3,18 @@
 //! The lock on the folder makes a process the only one that may change the source.
 
 use std::{
+    fmt,
     fs::{self, DirBuilder, File, TryLockError},
     io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
+use meridian_cipher::{DataKey, MasterKeys, WrappedKey};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    SourceAccess,
+    SourceAccess, SpoolKey,
     error::{MigrateError, Result},
 };
 
@@ -33,12 +35,37 @@ pub(crate) struct FolderState {
     pub(crate) password: String,
     /// The source's `masterauth` from before the cutover.
     pub(crate) masterauth: Option<String>,
+    /// The key of the spools, wrapped by a master key. `None` if they are not encrypted.
+    #[serde(default)]
+    pub(crate) spool_key: Option<Vec<u8>>,
+}
+
+impl FolderState {
+    /// Gives a new folder a key for its spools.
+    pub(crate) fn create_key(&mut self, masters: &MasterKeys) -> Result<()> {
+        let wrapped = DataKey::generate().and_then(|key| key.wrap(masters, self.id.as_bytes()));
+        self.spool_key = Some(wrapped.map_err(MigrateError::failed)?.0.to_vec());
+        Ok(())
+    }
+
+    /// The key of the spools, if they are encrypted.
+    pub(crate) fn open_key(&self, masters: Option<&MasterKeys>) -> Result<Option<SpoolKey>> {
+        let Some(wrapped) = &self.spool_key else { return Ok(None) };
+        let refused = |reason: &dyn fmt::Display| {
+            MigrateError::invalid(format!("the folder of the migration is encrypted: {reason}"))
+        };
+        let masters = masters.ok_or_else(|| refused(&"give its key with --key-file"))?;
+        let wrapped = WrappedKey(wrapped[..].try_into().map_err(|_| refused(&"its key is damaged"))?);
+        Ok(Some(SpoolKey(wrapped.open(masters, self.id.as_bytes()).map_err(|error| refused(&error))?)))
+    }
 }
 
 /// A folder that this process has locked.
 #[derive(Debug)]
 pub(crate) struct Folder {
     pub(crate) path: PathBuf,
+    /// Only the runner has the key of the spools.
+    pub(crate) key: Option<SpoolKey>,
     _lock: File,
 }
 
@@ -59,7 +86,9 @@ impl Folder {
         }
         let lock = File::create(path.join(LOCK)).map_err(&failed)?;
         match lock.try_lock() {
-            Ok(()) => Ok(Some(Folder { path: path.canonicalize().map_err(&failed)?, _lock: lock })),
+            Ok(()) => {
+                Ok(Some(Folder { path: path.canonicalize().map_err(&failed)?, key: None, _lock: lock }))
+            }
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(failed(error)),
         }
@@ -117,7 +146,7 @@ pub(crate) fn unless_missing(outcome: io::Result<()>) -> io::Result<()> {
 }
 
 /// `None` if there is no such file.
-pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         bytes => Ok(Some(serde_json::from_slice(&bytes?)?)),
@@ -125,7 +154,7 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T
 }
 
 /// Replaces a file atomically and durably. Only its owner can read it.
-pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
+fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
     let new = path.with_added_extension("new");
     let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
     file.write_all(&serde_json::to_vec(value)?)?;

@@ -4,8 +4,14 @@
 //! repeated, also after one that was interrupted.
 
 mod acl;
+mod rights;
+mod watch;
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    net::SocketAddr,
+    time::Duration,
+};
 
 use meridian_client::{ServerAddress, info_field};
 use serde::{Deserialize, Serialize};
@@ -14,13 +20,14 @@ use crate::{
     WayBackKind,
     error::{MigrateError, Result},
     folder::FolderState,
-    source::{Source, SourceNode, StreamPoint, master_in},
+    source::{Source, SourceNode, StreamPoint, info_number, master_in, replicas_in},
 };
 pub(crate) use acl::{AclFreeze, RUNNER_USER, acl_users};
+pub(crate) use watch::{Breach, BreachKind, FreezeWatch};
 
 /// The way in which one cutover freezes the source and feeds it afterwards. It is in the migration's record, so it holds no
 /// secret.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CutoverPlan {
     #[serde(rename = "fence")]
     pub(crate) freeze: SourceFreeze,
@@ -30,7 +37,7 @@ pub(crate) struct CutoverPlan {
 }
 
 /// The means that keeps writes from the source.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum SourceFreeze {
     Replica(ReplicaFreeze),
@@ -40,7 +47,7 @@ pub(crate) enum SourceFreeze {
 }
 
 /// The source is a read-only replica of the runner.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ReplicaFreeze {
     pub(crate) server: ServerAddress,
     run_id: String,
@@ -51,14 +58,41 @@ pub(crate) struct ReplicaFreeze {
     pub(crate) has_password: bool,
     /// Whether it had `replica-read-only no`.
     was_writable: bool,
+    /// The server's own address, if `server` is that of a balancer or a proxy.
+    #[serde(default)]
+    own: Option<ServerAddress>,
+    /// The runner's address before `master`.
+    #[serde(default)]
+    pub(crate) earlier_master: Option<ServerAddress>,
+    /// Its replicas, each with the id of its process. That is empty for one that could not be checked, and is not watched.
+    #[serde(default)]
+    replicas: BTreeMap<String, String>,
+    /// An operator has lifted the freeze, so not even a restart brings it back.
+    #[serde(default)]
+    pub(crate) is_lifted: bool,
+    /// The commands of a master that its process had rejected before it got its current data.
+    #[serde(default)]
+    pub(crate) skipped: u64,
+}
+
+/// The most servers of a source that is no cluster.
+const SERVERS_MAX: usize = 64;
+pub(crate) const BEHIND_BALANCER: &str = "the source's URL leads to a balancer or a proxy, and the server's own address is not reachable: \
+    if that drops a replica, a rollback needs `start` with another URL of the server";
+
+/// How many commands of its masters a server's process has rejected.
+pub(crate) fn skipped_commands(node: &mut SourceNode) -> Result<u64> {
+    Ok(info_number(&node.info("stats")?, "unexpected_error_replies").unwrap_or(0))
 }
 
 impl ReplicaFreeze {
     /// Reads the state of a master. Also returns its `masterauth`, if it allows CONFIG.
     pub(crate) fn plan(
+        source: &Source,
         node: &mut SourceNode,
         listen: SocketAddr,
         master: ServerAddress,
+        warn: &mut dyn FnMut(String),
     ) -> Result<(ReplicaFreeze, Option<String>)> {
         let masterauth = node.setting("masterauth")?;
         let has_password = match &masterauth {
@@ -66,9 +100,72 @@ impl ReplicaFreeze {
             None => false,
         };
         let was_writable = node.setting("replica-read-only")?.is_some_and(|value| value == "no");
-        let server = node.address.clone();
-        let run_id = node.run_id()?;
-        Ok((ReplicaFreeze { server, run_id, listen, master, has_password, was_writable }, masterauth))
+        let own = source.own_address(node)?;
+        if own.is_none() {
+            warn(BEHIND_BALANCER.to_owned());
+        }
+        let mut freeze = ReplicaFreeze {
+            server: node.address.clone(),
+            run_id: node.run_id()?,
+            listen,
+            master,
+            has_password,
+            was_writable,
+            own: own.filter(|own| *own != node.address),
+            earlier_master: None,
+            replicas: BTreeMap::new(),
+            is_lifted: false,
+            skipped: skipped_commands(node)?,
+        };
+        freeze.add_replicas(source, &node.info("replication")?, warn);
+        Ok((freeze, masterauth))
+    }
+
+    /// Adds the new replicas in the text of INFO, and theirs.
+    fn add_replicas(&mut self, source: &Source, info: &str, warn: &mut dyn FnMut(String)) {
+        let mut found = replicas_in(info);
+        while let Some(address) = found.pop().filter(|_| self.replicas.len() < SERVERS_MAX) {
+            let Entry::Vacant(entry) = self.replicas.entry(address.to_string()) else { continue };
+            let read =
+                source.node(&address).and_then(|mut node| Ok((node.run_id()?, node.info("replication")?)));
+            let (run_id, info) = read.unwrap_or_else(|error| {
+                warn(format!("a replica cannot be watched, and takes writes if it is promoted: {error}"));
+                Default::default()
+            });
+            entry.insert(run_id);
+            found.extend(replicas_in(&info));
+        }
+    }
+
+    /// Connects to the frozen process at any address that leads to it, or else to the process that has replaced it.
+    pub(crate) fn connect(&self, source: &Source) -> Result<SourceNode> {
+        let mut addresses: Vec<ServerAddress> =
+            std::iter::once(&self.server).chain(&self.own).cloned().collect();
+        let recorded = addresses.len();
+        let others: Vec<_> =
+            source.addresses().into_iter().filter(|other| !addresses.contains(other)).collect();
+        addresses.extend(others);
+        let mut successor = None;
+        let mut failure = None;
+        for (at, address) in addresses.iter().enumerate() {
+            match source.node(address).and_then(|mut node| Ok((node.run_id()?, node))) {
+                Ok((run_id, node)) if run_id == self.run_id => return Ok(node),
+                // A balancer may lead to a replica that was promoted.
+                Ok((run_id, node)) if at < recorded && !self.replicas.values().any(|id| *id == run_id) => {
+                    successor = Some(node)
+                }
+                Ok(_) => {}
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        successor.ok_or_else(|| {
+            failure.unwrap_or_else(|| MigrateError::server(&self.server, "it leads to another server now"))
+        })
+    }
+
+    /// Whether the runner listens at this address, or has before.
+    pub(crate) fn is_runner(&self, master: &ServerAddress) -> bool {
+        self.master == *master || self.earlier_master.as_ref() == Some(master)
     }
 
     /// Why a master cannot become the runner's replica, if it cannot.
@@ -126,8 +223,8 @@ pub(crate) enum Lifting {
 }
 
 /// Connections to the servers of a freeze. They are opened before the pause, so that it is short.
-pub(crate) struct FrozenServers<'f> {
-    freeze: &'f SourceFreeze,
+pub(crate) struct FrozenServers {
+    freeze: SourceFreeze,
     /// Each with its index among the freeze's servers.
     nodes: Vec<(usize, SourceNode)>,
     /// The replicas that do not answer.
@@ -136,15 +233,24 @@ pub(crate) struct FrozenServers<'f> {
 
 impl SourceFreeze {
     /// Connects to all servers of the freeze.
-    pub(crate) fn connect(&self, source: &Source) -> Result<FrozenServers<'_>> {
-        let nodes =
-            self.servers().into_iter().enumerate().map(|(at, (address, _))| Ok((at, source.node(address)?)));
-        Ok(FrozenServers { freeze: self, nodes: nodes.collect::<Result<_>>()?, unreachable: Vec::new() })
+    pub(crate) fn connect(&self, source: &Source) -> Result<FrozenServers> {
+        let nodes = self.servers().into_iter().enumerate().map(|(at, (address, _))| match self {
+            SourceFreeze::Replica(freeze) => Ok((at, freeze.connect(source)?)),
+            _ => Ok((at, source.node(address)?)),
+        });
+        Ok(FrozenServers {
+            freeze: self.clone(),
+            nodes: nodes.collect::<Result<_>>()?,
+            unreachable: Vec::new(),
+        })
     }
 
     /// Connects to the servers that answer, which must include all current masters.
-    pub(crate) fn connect_available(&self, source: &Source) -> Result<FrozenServers<'_>> {
-        let mut servers = FrozenServers { freeze: self, nodes: Vec::new(), unreachable: Vec::new() };
+    pub(crate) fn connect_available(&self, source: &Source) -> Result<FrozenServers> {
+        if let SourceFreeze::Replica(_) = self {
+            return self.connect(source);
+        }
+        let mut servers = FrozenServers { freeze: self.clone(), nodes: Vec::new(), unreachable: Vec::new() };
         let mut failure = None;
         for (at, (address, _)) in self.servers().into_iter().enumerate() {
             match source.node(address) {
@@ -174,10 +280,15 @@ impl SourceFreeze {
     }
 
     pub(crate) fn addresses(&self) -> impl Iterator<Item = ServerAddress> {
-        self.servers().into_iter().map(|(address, _)| address.clone())
+        let own = if let SourceFreeze::Replica(freeze) = self { freeze.own.clone() } else { None };
+        self.servers().into_iter().map(|(address, _)| address.clone()).chain(own)
     }
 
-    /// The address of each server, and the id of its process at the cutover.
+    pub(crate) fn run_ids(&self) -> Vec<String> {
+        self.servers().into_iter().map(|(_, run_id)| run_id.to_owned()).collect()
+    }
+
+    /// The address of each server, and the id of its process when it was last seen.
     fn servers(&self) -> Vec<(&ServerAddress, &str)> {
         match self {
             SourceFreeze::Replica(freeze) => vec![(&freeze.server, &freeze.run_id)],
@@ -191,28 +302,28 @@ impl SourceFreeze {
     /// The source as the runner reads and writes it during the freeze.
     pub(crate) fn frozen_source(&self, source: &Source, state: &FolderState) -> Result<Source> {
         Ok(match self {
-            SourceFreeze::Replica(freeze) => source.at(&freeze.server),
+            SourceFreeze::Replica(freeze) => source.at(&freeze.connect(source)?.address),
             SourceFreeze::Acl(_) => self.at_master(source)?.with_user(RUNNER_USER, &state.password),
             SourceFreeze::Operator => self.at_master(source)?,
         })
     }
 }
 
-impl FrozenServers<'_> {
+impl FrozenServers {
     fn each(&mut self) -> impl Iterator<Item = &mut SourceNode> {
         self.nodes.iter_mut().map(|(_, node)| node)
     }
 
     /// Makes the changes that no client notices: the credentials of the way back.
     pub(crate) fn prepare(&mut self, state: &FolderState) -> Result<()> {
-        self.nodes.iter_mut().try_for_each(|(_, node)| prepare(self.freeze, node, state))
+        self.nodes.iter_mut().try_for_each(|(_, node)| prepare(&self.freeze, node, state))
     }
 
     /// Holds back writes for at most `time`. Returns whether every server does so.
     pub(crate) fn pause(&mut self, time: Duration) -> Result<bool> {
         let mut is_paused = !self.nodes.is_empty();
         let is_replica =
-            |at: usize| matches!(self.freeze, SourceFreeze::Acl(freeze) if freeze.nodes[at].is_replica);
+            |at: usize| matches!(&self.freeze, SourceFreeze::Acl(freeze) if freeze.nodes[at].is_replica);
         for (_, node) in self.nodes.iter_mut().filter(|(at, _)| !is_replica(*at)) {
             is_paused &= node.try_call(&["CLIENT", "PAUSE", &time.as_millis().to_string(), "WRITE"])?.is_ok();
         }
@@ -227,7 +338,10 @@ impl FrozenServers<'_> {
     /// Makes every server refuse writes. Returns a warning if that will not outlast a restart.
     pub(crate) fn impose(&mut self) -> Result<Option<String>> {
         for (index, node) in &mut self.nodes {
-            impose(self.freeze, *index, node)?;
+            impose(&self.freeze, *index, node)?;
+            if let SourceFreeze::Acl(freeze) = &self.freeze {
+                freeze.nodes[*index].check_users(node)?;
+            }
         }
         let unsaved = self.save()?;
         Ok(unsaved.map(|reason| format!("the source will take writes again if it restarts: {reason}")))
@@ -236,11 +350,11 @@ impl FrozenServers<'_> {
     /// Makes every server take writes again, and removes the credentials of the way back. Returns a warning if that will not
     /// outlast a restart.
     pub(crate) fn lift(&mut self, state: &FolderState, lifting: Lifting) -> Result<Option<String>> {
-        match self.freeze {
+        // This closes the connections of the way back, so no late write of it can replace a client's.
+        self.remove_runner()?;
+        match &self.freeze {
             SourceFreeze::Replica(freeze) => freeze.lift(&mut self.nodes[0].1, state, lifting)?,
             SourceFreeze::Acl(freeze) => {
-                // This closes the connections of the way back, so no late write of it can replace a client's.
-                self.remove_runner()?;
                 if lifting != Lifting::Prepared {
                     self.nodes.iter_mut().try_for_each(|(at, node)| freeze.nodes[*at].lift(node))?;
                 }
@@ -249,7 +363,7 @@ impl FrozenServers<'_> {
         }
         self.unpause()?;
         let unsaved = if lifting == Lifting::Prepared { None } else { self.save()? };
-        if let (Some(address), SourceFreeze::Acl(freeze)) = (self.unreachable.first(), self.freeze) {
+        if let (Some(address), SourceFreeze::Acl(freeze)) = (self.unreachable.first(), &self.freeze) {
             return Ok(Some(format!(
                 "{address} does not answer, and may keep its fence; {}",
                 freeze.instructions()
@@ -281,34 +395,6 @@ impl FrozenServers<'_> {
                 unsaved.or(refusal.map(|refusal| format!("{}: CONFIG REWRITE: {refusal}", node.address)));
         }
         Ok(unsaved)
-    }
-
-    /// Imposes the freeze again at the servers that have lost it in a restart, and returns their addresses.
-    ///
-    /// # Errors
-    /// If somebody has lifted the freeze. That may be an emergency, in which the runner must not interfere.
-    pub(crate) fn restore(&mut self, state: &FolderState) -> Result<Vec<ServerAddress>> {
-        let mut restored = Vec::new();
-        let servers = self.freeze.servers();
-        for (index, node) in &mut self.nodes {
-            let is_frozen = match self.freeze {
-                SourceFreeze::Acl(_) => acl::has_runner(node)?,
-                _ => master_in(&node.info("replication")?).is_some(),
-            };
-            if is_frozen {
-                continue;
-            }
-            if node.run_id()? == servers[*index].1 {
-                return Err(MigrateError::server(
-                    &node.address,
-                    "somebody has lifted its fence, so both sides take writes",
-                ));
-            }
-            prepare(self.freeze, node, state)?;
-            impose(self.freeze, *index, node)?;
-            restored.push(node.address.clone());
-        }
-        Ok(restored)
     }
 }
 

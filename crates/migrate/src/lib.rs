@@ -10,20 +10,22 @@
 mod assess;
 mod compare;
 mod control;
-mod difference;
 mod error;
 mod folder;
 mod freeze;
+mod loss;
 mod psync;
 mod record;
 mod runner;
 mod scan;
 mod settle;
 mod source;
+mod spool;
 mod target;
 mod users;
 pub mod way_back;
 mod worker;
+mod written;
 
 use std::sync::Arc;
 
@@ -34,6 +36,7 @@ pub use error::MigrateError;
 use meridian_topology::{LiveProgress, LiveStep};
 pub use runner::{RunnerEnd, RunnerOptions, run};
 pub use source::SourceAccess;
+pub use spool::SpoolKey;
 pub use target::TargetCluster;
 pub use worker::StopSignal;
 

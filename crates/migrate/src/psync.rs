@@ -19,7 +19,7 @@ use std::{
     time::Instant,
 };
 
-use meridian_client::ServerAddress;
+use meridian_client::{RoutedRequest, ServerAddress};
 use meridian_topology::{LiveProgress, LiveStep, LiveStream, SlotRange};
 use meridian_transfer::{
     FollowTarget, FollowWriter,
@@ -28,6 +28,7 @@ use meridian_transfer::{
 use parking_lot::Mutex;
 
 use crate::{
+    TargetCluster,
     compare::KeySet,
     error::{MigrateError, Result},
     folder::{Folder, remove_folder},
@@ -35,8 +36,10 @@ use crate::{
     source::{Source, SourceServer, StreamPoint, check_link, servers_of},
     target::CORRECTIONS,
     worker::{Problem, Workers, wait_until},
+    written::WrittenKeys,
 };
 use apply::Applier;
+pub(crate) use link::CopyGuard;
 use spool::StreamSpool;
 
 /// The state that the threads of one stream share.
@@ -57,6 +60,10 @@ struct Stream {
     claimed: Mutex<KeySet>,
     /// Set when the server has written outside its slots. The stream has stopped.
     is_displaced: AtomicBool,
+    /// Set while the server waits for its replicas in order to shut down.
+    is_shutting_down: AtomicBool,
+    /// Shared by all streams.
+    written: WrittenKeys,
     link_problem: Problem,
     apply_problem: Problem,
 }
@@ -77,6 +84,7 @@ impl Stream {
 pub(crate) struct Streams {
     streams: Vec<Arc<Stream>>,
     source_keys: Arc<AtomicU64>,
+    pub(crate) written: WrittenKeys,
     pub(crate) workers: Workers,
 }
 
@@ -89,6 +97,7 @@ impl Streams {
         folder: &Folder,
         spool_bytes_max: u64,
         displaced: &[u16],
+        guard: &CopyGuard,
     ) -> Result<Streams> {
         let cluster = &record.cluster;
         let servers = source.servers()?;
@@ -101,8 +110,12 @@ impl Streams {
                     if recorded.len() > before.len() { LiveStep::Copying } else { migration.step };
             })?;
         }
-        let mut streams =
-            Streams { streams: Vec::new(), source_keys: Arc::default(), workers: Workers::default() };
+        let mut streams = Streams {
+            streams: Vec::new(),
+            source_keys: Arc::default(),
+            written: WrittenKeys::default(),
+            workers: Workers::default(),
+        };
         for (index, LiveStream { slots, .. }) in (0..).zip(recorded) {
             let path = folder.stream(index.into());
             let Some(server) = servers.iter().find(|server| server.slots == slots) else {
@@ -112,7 +125,8 @@ impl Streams {
             let target =
                 FollowTarget { database: record.database(), token: record.token(), source: index, slots };
             let writer = cluster.call(FollowWriter::open(&cluster.router, target.clone()))?;
-            let spool = StreamSpool::open(&path, spool_bytes_max / servers.len() as u64, writer.position());
+            let share = spool_bytes_max / servers.len() as u64;
+            let spool = StreamSpool::open(&path, share, folder.key.clone(), writer.position());
             let spool = spool.map_err(MigrateError::file(&path))?;
             let applied = writer.position().and_then(|own| {
                 Some((
@@ -131,21 +145,30 @@ impl Streams {
                 writes: AtomicU64::new(0),
                 claimed: Mutex::default(),
                 is_displaced: AtomicBool::new(false),
+                is_shutting_down: AtomicBool::new(false),
+                written: streams.written.clone(),
                 link_problem: Problem::default(),
                 apply_problem: Problem::default(),
             });
-            let linked = Arc::clone(&stream);
-            let applied = Arc::clone(&stream);
-            let source = source.clone();
-            let cluster = cluster.clone();
-            streams.workers.spawn(move |stop| link::keep(&linked, &source, stop));
-            streams
-                .workers
-                .spawn(move |stop| Applier { stream: &applied, cluster: &cluster, stop }.run(writer));
-            streams.streams.push(stream);
+            streams.spawn(stream, source.clone(), cluster.clone(), guard.clone(), writer);
         }
         streams.streams.sort_by_key(|stream| stream.slots[0].first);
         Ok(streams)
+    }
+
+    fn spawn(
+        &mut self,
+        stream: Arc<Stream>,
+        source: Source,
+        cluster: TargetCluster,
+        guard: CopyGuard,
+        writer: FollowWriter,
+    ) {
+        let linked = Arc::clone(&stream);
+        let applied = Arc::clone(&stream);
+        self.workers.spawn(move |stop| link::keep(&linked, &source, &guard, stop));
+        self.workers.spawn(move |stop| Applier { stream: &applied, cluster: &cluster, stop }.run(writer));
+        self.streams.push(stream);
     }
 
     /// Whether the database has a complete copy of every server.
@@ -204,6 +227,19 @@ impl Streams {
         let mut client = source.client()?;
         self.source_keys.store(contents(&mut client)?.databases.values().sum(), Relaxed);
         check_link(&client)?;
+        let masters = client.masters();
+        for stream in self.streams.iter().filter(|stream| masters.contains(&stream.address.lock())) {
+            let request = RoutedRequest::at(&stream.address.lock(), &[b"INFO", b"server"]);
+            let info = client.call(0, request)?;
+            let is_shutting_down =
+                info.as_str().is_some_and(|info| info.contains("shutdown_in_milliseconds:"));
+            stream.is_shutting_down.store(is_shutting_down, Relaxed);
+        }
+        if client.field("master_failover_state").is_some_and(|state| state != "no-failover") {
+            return Err(client.failed(
+                "it takes no writes while its FAILOVER waits for a replica; FAILOVER ABORT ends that",
+            ));
+        }
         let slots = client.slots.clone();
         check_slots_at_rest(&mut client, &slots)?;
         let servers = servers_of(&client);

@@ -14,11 +14,12 @@ use crate::{
     freeze::CutoverPlan,
 };
 
-/// The names of the record's details: the [id](crate::folder::FolderState::id), the runner's machine and folder, and the
-/// [`CutoverPlan`].
+/// The names of the record's details: the [id](crate::folder::FolderState::id), the runner's machine and folder, the
+/// process that the source's URL led to, and the [`CutoverPlan`].
 pub(crate) const ID: &str = "id";
 pub(crate) const HOST: &str = "host";
 pub(crate) const FOLDER: &str = "folder";
+pub(crate) const RUN_ID: &str = "run-id";
 const PLAN: &str = "cutover";
 /// How long a change is retried while the meta group is unavailable.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -183,4 +184,10 @@ pub(crate) fn known_servers(migration: &LiveMigration) -> Vec<ServerAddress> {
     let streams = migration.streams.iter().filter(|stream| !stream.slots.is_empty());
     let followed = streams.filter_map(|stream| ServerAddress::parse(&stream.address, 0));
     followed.chain(plan_of(migration).iter().flat_map(|plan| plan.freeze.addresses())).collect()
+}
+
+/// The ids of the source's processes that a migration has met.
+pub(crate) fn known_run_ids(migration: &LiveMigration) -> Vec<String> {
+    let frozen = plan_of(migration).map(|plan| plan.freeze.run_ids()).unwrap_or_default();
+    frozen.into_iter().chain(migration.details.get(RUN_ID).cloned()).filter(|id| !id.is_empty()).collect()
 }

@@ -5,6 +5,7 @@ mod begin;
 mod corrections;
 mod cutover;
 mod progress;
+mod repair;
 mod rollback;
 mod way_back;
 
@@ -14,6 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use meridian_cipher::MasterKeys;
 use meridian_client::ServerAddress;
 use meridian_topology::{LiveMethod, LiveMigration, LiveStep};
 
@@ -22,10 +24,11 @@ use crate::{
     compare::Comparison,
     control::{Caller, ControlListener, done_before},
     error::{MigrateError, Result},
-    freeze::SourceFreeze,
-    psync::Streams,
+    freeze::{Breach, BreachKind, FreezeWatch},
+    psync::{CopyGuard, Streams},
     scan::Scanner,
     settle::{Session, check_finish, end},
+    target::TargetKeys,
 };
 use progress::ProgressBoard;
 use way_back::WayBackTask;
@@ -62,6 +65,8 @@ pub struct RunnerOptions {
     pub listen: Option<SocketAddr>,
     /// The address at which the source reaches that listener, if it is another.
     pub advertise: Option<ServerAddress>,
+    /// The master keys under which the spools are encrypted.
+    pub keys: Option<MasterKeys>,
 }
 
 /// Why a runner has ended without an error.
@@ -92,7 +97,9 @@ struct Runner {
     displaced: Vec<u16>,
     /// The last comparison without differences, when it ended, and the number of copies that the streams had made.
     compared: Option<(Comparison, Instant, u64)>,
+    watch: FreezeWatch,
     board: ProgressBoard,
+    stop: StopSignal,
 }
 
 /// Begins or continues the migration of a database, and runs it until it ends or `stop` is raised.
@@ -120,7 +127,9 @@ pub fn run(
         activity: Activity::Idle,
         displaced,
         compared: None,
+        watch: FreezeWatch::default(),
         board,
+        stop: stop.clone(),
     };
     match runner.serve(&control, stop) {
         Err(MigrateError::Interrupted) => Ok(RunnerEnd::Stopped),
@@ -180,7 +189,9 @@ impl Runner {
                 return Ok(Some(RunnerEnd::RolledBack));
             }
             LiveStep::Copying | LiveStep::Following => self.follow(is_due)?,
-            LiveStep::CutOver if is_due => self.keep_way_back()?,
+            LiveStep::CutOver if is_due => {
+                self.keep_way_back()?.first().map_or(Ok(()), |breach| Err(breach.error()))?;
+            }
             _ => {}
         }
         Ok(None)
@@ -228,11 +239,28 @@ impl Runner {
         let source = self.session.source()?;
         if is_due && matches!(self.activity, Activity::Idle) {
             let activity = match record.seen().migration.method {
-                LiveMethod::Scan => Activity::Scanner(Scanner::start(&record, &source, self.options.rescan)?),
+                LiveMethod::Scan => Activity::Scanner(Scanner::start(
+                    &record,
+                    &source,
+                    self.options.rescan,
+                    self.options.resyncs,
+                )?),
                 LiveMethod::Psync | LiveMethod::Cluster => {
                     let folder = &self.session.folder;
                     let limit = self.options.spool_bytes_max;
-                    Activity::Streams(Streams::start(&record, &source, folder, limit, &self.displaced)?)
+                    let guard = CopyGuard {
+                        target: self.target(),
+                        reporter: self.reporter.clone(),
+                        is_asked: self.options.resyncs,
+                    };
+                    Activity::Streams(Streams::start(
+                        &record,
+                        &source,
+                        folder,
+                        limit,
+                        &self.displaced,
+                        &guard,
+                    )?)
                 }
             };
             (self.displaced, self.options.resyncs) = (Vec::new(), false);
@@ -258,26 +286,36 @@ impl Runner {
         Ok(())
     }
 
-    fn keep_way_back(&mut self) -> Result<()> {
+    /// Runs the way back, and checks the freeze. Returns its breaches, the gravest first.
+    fn keep_way_back(&mut self) -> Result<Vec<Breach>> {
         let mut plan = self.session.record.plan()?;
         let source = self.session.source()?;
+        let is_client = plan.way_back == WayBackKind::Client;
         if !matches!(self.activity, Activity::WayBack(_)) {
             self.session.folder.remove_streams()?;
         }
         if plan.way_back != WayBackKind::None && !matches!(self.activity, Activity::WayBack(_)) {
             let task = WayBackTask::resume(&self.session, &source, &mut plan, &self.options)?;
-            self.options.resyncs = false;
+            self.options.resyncs &= is_client;
             self.set_activity(Activity::WayBack(task));
         }
-        if let SourceFreeze::Acl(freeze) = &mut plan.freeze
-            && freeze.extend(&source, &mut |line| self.note(&line))?
-        {
+        let before = plan.freeze.clone();
+        let mut note = |line| (self.reporter)(MigrateEvent::Note(line));
+        let checked = self.watch.check(&mut plan.freeze, &source, &self.session.state, &mut note);
+        if plan.freeze != before {
             self.session.record.set_plan(LiveStep::CutOver, &plan)?;
         }
-        for address in plan.freeze.connect_available(&source)?.restore(&self.session.state)? {
-            self.note(&format!("{address} has started without a fence, and may have taken writes until now"));
+        let breaches = checked?;
+        if let Activity::WayBack(task) = &self.activity {
+            let way = task.way.clone();
+            if is_client && self.options.resyncs {
+                self.resync(&way, &plan.freeze.frozen_source(&source, &self.session.state)?)?;
+                self.options.resyncs = false;
+            }
+            way.hold(breaches.iter().any(|breach| breach.kind == BreachKind::Writable));
+            way.take_notes().iter().for_each(|line| self.note(line));
         }
-        Ok(())
+        Ok(breaches)
     }
 
     fn carry_out(&mut self, request: Request, caller: &Caller) -> Result<Outcome> {
@@ -294,7 +332,7 @@ impl Runner {
         }
         match request {
             Request::Compare if self.session.record.step() == LiveStep::CutOver => {
-                Ok(Outcome::Compared(self.compare_way_back(caller)?.report))
+                Ok(Outcome::Compared(self.compare_way_back(caller, &reporter)?))
             }
             Request::Compare => Ok(Outcome::Compared(self.compare_followed(caller)?)),
             Request::Cutover(options) => self.cutover(options, caller, &reporter),
@@ -312,6 +350,10 @@ impl Runner {
                 Ok(outcome)
             }
         }
+    }
+
+    fn target(&self) -> TargetKeys {
+        TargetKeys::new(&self.session.record.cluster, self.session.record.database())
     }
 
     fn note(&self, line: &str) {

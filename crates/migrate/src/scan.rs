@@ -1,9 +1,10 @@
 //! Follows a source that refuses PSYNC: passes compare all keys, and copy those that differ.
 //!
 //! Keyspace events name keys to copy between the passes. They can be lost, and a flush has none, so only a pass over a source
-//! that takes no writes makes the copy exact.
+//! that takes no writes makes the copy exact. Keys are read at the master, because a replica may lack acknowledged writes.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -12,19 +13,19 @@ use std::{
 };
 
 use bytes::{Buf, BytesMut};
-use meridian_client::{ServerAddress, bytes_of};
+use meridian_client::{ErrorClass, ServerAddress, bytes_of};
 use meridian_engine::RdbItem;
 use meridian_resp::{decode, reply_length};
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{LiveProgress, all_slots};
-use meridian_transfer::{FollowTarget, FollowWriter, server::ValueReader};
+use meridian_transfer::{Difference, FollowTarget, FollowWriter, server::ValueReader};
 use parking_lot::Mutex;
 
 use crate::{
     TargetCluster,
-    compare::{DifferingKey, KeyPair, KeySet, KeyWalk, Sides, each_page_of, key_count},
-    difference::Difference,
+    compare::{DifferingKey, KeyPair, KeySet, KeyWalk, Progress, Sides, each_page_of, key_count},
     error::{MigrateError, Result},
+    loss::{check_no_loss, run_ids},
     record::Record,
     source::{PATIENCE, Source},
     target::{DB_INDEX_COUNT, TargetKeys, restore_key},
@@ -36,6 +37,8 @@ use crate::{
 const HINTS_MAX: usize = 100_000;
 /// How long hints are collected, so that a key which changes all the time is not read all the time.
 const HINT_INTERVAL: Duration = Duration::from_millis(200);
+/// After a key was read, its hints wait for a second for each this many bytes of it.
+const LARGE_BYTES: usize = 100_000;
 const RETRY_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
 
 /// The threads that follow a source by scanning.
@@ -51,6 +54,8 @@ struct Shared {
     /// Held from the read of a key to its write, so that an older value never replaces a newer one.
     copier: Mutex<Copier>,
     hints: Mutex<KeySet>,
+    /// Large keys, each with the time until which its hints wait.
+    resting: Mutex<BTreeMap<(u64, Vec<u8>), Instant>>,
     /// Set while a command makes its own pass.
     is_held: AtomicBool,
     /// When the last complete pass began.
@@ -63,6 +68,31 @@ struct Shared {
 struct Copier {
     sides: Sides,
     writer: FollowWriter,
+    /// The masters' processes that are known to have the data which the database is a copy of.
+    run_ids: BTreeMap<ServerAddress, String>,
+}
+
+impl Copier {
+    /// Checks that no master has lost its data in a restart. Keys may be deleted only afterwards.
+    fn check_source(&mut self) -> Result<()> {
+        let now = run_ids(&mut self.sides.source)?;
+        if now != self.run_ids {
+            let copied = self.sides.target.key_counts()?.iter().sum();
+            check_no_loss(&mut self.sides.source, copied, |master| {
+                now.get(master) != self.run_ids.get(master)
+            })?;
+            self.run_ids = now;
+        }
+        Ok(())
+    }
+}
+
+/// A pass that has begun.
+struct Pass {
+    walk: KeyWalk,
+    begun: Instant,
+    /// The keys that were read.
+    done: u64,
 }
 
 /// Keeps the scanner's own passes from competing with a command's.
@@ -75,8 +105,14 @@ impl Drop for ScanHold<'_> {
 }
 
 impl Scanner {
-    /// Begins the first pass. `interval` is the time between passes, if there are more.
-    pub(crate) fn start(record: &Record, source: &Source, interval: Option<Duration>) -> Result<Scanner> {
+    /// Begins the first pass. `interval` is the time between passes, if there are more. With `resyncs`, the database
+    /// follows even a source that seems to have lost its data.
+    pub(crate) fn start(
+        record: &Record,
+        source: &Source,
+        interval: Option<Duration>,
+        resyncs: bool,
+    ) -> Result<Scanner> {
         let cluster = &record.cluster;
         let database = record.database();
         let target = FollowTarget { database, token: record.token(), source: 0, slots: vec![all_slots()] };
@@ -84,12 +120,17 @@ impl Scanner {
         // A pass repairs any copy, so it needs no position.
         writer.begin_without_copy();
         let target = TargetKeys::new(cluster, database);
+        let mut sides = Sides::open(&source.only_master()?, target.clone())?;
+        let run_ids = if resyncs { run_ids(&mut sides.source)? } else { BTreeMap::new() };
+        let mut copier = Copier { sides, writer, run_ids };
+        copier.check_source()?;
         let shared = Arc::new(Shared {
-            copier: Mutex::new(Copier { sides: Sides::open(source, target.clone())?, writer }),
+            copier: Mutex::new(copier),
             source: source.clone(),
             cluster: cluster.clone(),
             target,
             hints: Mutex::default(),
+            resting: Mutex::default(),
             is_held: AtomicBool::new(false),
             passed: Mutex::new(None),
             read_keys: AtomicU64::new(0),
@@ -142,7 +183,7 @@ impl Scanner {
         progress: &dyn Fn(u64, u64) -> Result<()>,
         check: &dyn Fn() -> Result<()>,
     ) -> Result<u64> {
-        self.shared.pass(progress, check)
+        self.shared.pass(&mut None, progress, check)
     }
 
     /// Returns once no key is written in part, and none will be written any more.
@@ -157,23 +198,26 @@ impl Shared {
         let mut due = Some(Instant::now());
         let check = || if self.is_held.load(Relaxed) { Err(MigrateError::Interrupted) } else { stop.check() };
         let mut retry = Retry::forever(RETRY_BACKOFF);
+        let mut unfinished = None;
         loop {
             let copied = if due.is_some_and(|due| due <= Instant::now()) {
                 let is_first = self.passed.lock().is_none();
-                let passed = self.pass(
-                    &|done, total| {
-                        if is_first {
-                            self.read_keys.store(done, Relaxed);
-                        }
-                        self.source_keys.store(total, Relaxed);
-                        self.copy_hinted(&check)
-                    },
-                    &check,
-                );
+                let progress = |done, total| {
+                    if is_first {
+                        self.read_keys.store(done, Relaxed);
+                    }
+                    self.source_keys.store(total, Relaxed);
+                    self.copy_hinted(&check)
+                };
+                let passed = self.pass(&mut unfinished, &progress, &check);
                 passed.map(|_| due = interval.map(|interval| Instant::now() + interval))
             } else {
                 check().and_then(|()| self.copy_hinted(&check))
             };
+            // A pass may take more commands than a quota has. After any other failure, the servers may have changed.
+            if !copied.as_ref().is_err_and(|error| ErrorClass::is_exhausted_quota(&error.to_string())) {
+                unfinished = None;
+            }
             match copied {
                 Ok(()) => self.problem.clear(),
                 Err(MigrateError::Interrupted) => {}
@@ -187,60 +231,91 @@ impl Shared {
         }
     }
 
-    fn pass(&self, progress: &dyn Fn(u64, u64) -> Result<()>, check: &dyn Fn() -> Result<()>) -> Result<u64> {
+    /// Continues the pass in `unfinished`, or begins one there. Returns the number of keys that changed while they were read.
+    fn pass(
+        &self,
+        unfinished: &mut Option<Pass>,
+        progress: Progress<'_>,
+        check: &dyn Fn() -> Result<()>,
+    ) -> Result<u64> {
         check()?;
-        let begun = Instant::now();
-        let walk = KeyWalk::open(&self.source, self.target.clone())?;
-        // The servers of the source may have changed since the last pass.
-        self.copier.lock().sides = Sides::open(&self.source, self.target.clone())?;
-        let total = walk.total();
-        let mut done = 0;
+        let pass = match unfinished {
+            Some(pass) => pass,
+            None => {
+                let begun = Instant::now();
+                // The master may have changed since the last pass.
+                let master = self.source.only_master()?;
+                self.copier.lock().sides = Sides::open(&master, self.target.clone())?;
+                unfinished.insert(Pass { walk: KeyWalk::open(&master, self.target.clone())?, begun, done: 0 })
+            }
+        };
+        let total = pass.walk.total();
         let mut torn = 0;
-        walk.run(|db, names| {
-            done += names.len() as u64;
-            progress(done, total)?;
+        pass.walk.run(|db, names| {
             torn += self.copy(db, names, check)?;
+            progress(pass.done + names.len() as u64, total)?;
+            pass.done += names.len() as u64;
+            self.problem.clear();
             Ok(())
         })?;
         self.copy_functions(check)?;
-        *self.passed.lock() = Some(begun);
+        *self.passed.lock() = Some(pass.begun);
         Ok(torn)
     }
 
     fn copy_hinted(&self, check: &dyn Fn() -> Result<()>) -> Result<()> {
-        let hints = std::mem::take(&mut *self.hints.lock());
+        let mut hints = std::mem::take(&mut *self.hints.lock());
+        self.resting.lock().retain(|(db, name), until| {
+            if hints
+                .get_mut(db)
+                .is_some_and(|names| names.contains(name) && *until > Instant::now() && names.remove(name))
+            {
+                self.hints.lock().entry(*db).or_default().insert(name.clone());
+            }
+            *until > Instant::now()
+        });
         each_page_of(&hints, |db, names| self.copy(db, names, check).map(drop))
     }
 
     /// Returns the number of keys that changed while they were read.
     fn copy(&self, db: u64, names: &[&[u8]], check: &dyn Fn() -> Result<()>) -> Result<u64> {
-        let Copier { sides, writer } = &mut *self.copier.lock();
+        let copier = &mut *self.copier.lock();
         let mut torn = 0;
-        check()?;
-        // After a failure, the buffer may hold keys, which must arrive before the database is read.
-        self.commit(writer, check)?;
-        for KeyPair { name, source, target } in sides.read(db, names)? {
-            // No time counts as soon, because a lease that is about to expire may be extended after the cutover.
-            match (sides.tolerance.difference(&source, &target, 0), source) {
-                (None, _) => {}
-                (_, Err(reason)) if reason == ValueReader::CHANGED => torn += 1,
-                (_, Err(reason)) => return Err(unreadable(db, &name, reason)),
-                (_, Ok(None)) => {
-                    writer.push(&[b"SELECT", db.to_string().as_bytes()], 0)?;
-                    writer.push(&[b"UNLINK", &name], 0)?;
+        let mut left = names.to_vec();
+        loop {
+            check()?;
+            // After a failure, the buffer may hold keys, which must arrive before the database is read.
+            self.commit(&mut copier.writer, check)?;
+            let Some(pairs) = copier.sides.take(db, &mut left)? else { return Ok(torn) };
+            if pairs.iter().any(|pair| pair.source == Ok(None) && pair.target != Ok(None)) {
+                copier.check_source()?;
+            }
+            for KeyPair { name, source, target } in pairs {
+                let bytes = source.iter().flatten().map(|key| key.payload.len()).sum::<usize>();
+                if bytes >= LARGE_BYTES {
+                    let rest = Duration::from_secs((bytes / LARGE_BYTES) as u64);
+                    self.resting.lock().insert((db, name.clone()), Instant::now() + rest);
                 }
-                (_, Ok(Some(key))) => {
-                    writer.restore(&RdbItem::Database(db))?;
-                    restore_key(key)?.iter().try_for_each(|item| writer.restore(item))?;
+                // No time counts as soon, because a lease that is about to expire may be extended after the cutover.
+                match (copier.sides.tolerance.difference(&source, &target, 0), source) {
+                    (None, _) => {}
+                    (_, Err(reason)) if reason == ValueReader::CHANGED => torn += 1,
+                    (_, Err(reason)) => return Err(unreadable(db, &name, reason)),
+                    (_, Ok(None)) => {
+                        copier.writer.push(&[b"SELECT", db.to_string().as_bytes()], 0)?;
+                        copier.writer.push(&[b"UNLINK", &name], 0)?;
+                    }
+                    (_, Ok(Some(key))) => {
+                        copier.writer.restore(&RdbItem::Database(db))?;
+                        restore_key(key)?.iter().try_for_each(|item| copier.writer.restore(item))?;
+                    }
                 }
             }
         }
-        self.commit(writer, check)?;
-        Ok(torn)
     }
 
     fn copy_functions(&self, check: &dyn Fn() -> Result<()>) -> Result<()> {
-        let Copier { sides, writer } = &mut *self.copier.lock();
+        let Copier { sides, writer, .. } = &mut *self.copier.lock();
         check()?;
         let Some(libraries) = sides.differing_functions()? else { return Ok(()) };
         writer.push(&[b"FUNCTION", b"FLUSH"], 0)?;

@@ -3,19 +3,16 @@
 //! A switch that has not recorded its last step is undone, and one that has is completed. The runner does this after every
 //! failure and at its start. So does another command that finds the runner dead.
 
-use std::{io, sync::Arc};
-
-use meridian_client::ServerAddress;
 use meridian_topology::LiveStep;
 
 use crate::{
     MigrateEvent, MigrateReporter, Outcome, WayBackKind,
     error::{MigrateError, Result},
     folder::{Folder, FolderState},
-    freeze::{CutoverPlan, Lifting, SourceFreeze},
+    freeze::{CutoverPlan, FrozenServers, Lifting, SourceFreeze},
     record::{Record, known_servers},
-    source::{Source, master_in},
-    way_back::{ClientOptions, ServerKind, WayBack},
+    source::Source,
+    way_back::{WayBack, delete_bookkeeping},
 };
 
 /// The means to change both sides. Only the holder of the folder's lock has them.
@@ -25,12 +22,14 @@ pub(crate) struct Session {
     pub(crate) state: FolderState,
     /// Whether a request to open the database may be under way.
     pub(crate) may_open: bool,
+    /// The connections of a cutover that has failed.
+    pub(crate) frozen: Option<FrozenServers>,
     source: Option<Source>,
 }
 
 impl Session {
     pub(crate) fn new(record: Record, folder: Folder, state: FolderState, source: Option<Source>) -> Session {
-        Session { record, folder, state, may_open: true, source }
+        Session { record, folder, state, may_open: true, frozen: None, source }
     }
 
     /// The source, which is contacted only when it is needed: it may be gone by the end of a migration.
@@ -50,6 +49,7 @@ impl Session {
                 settled => settled?,
             }
         }
+        self.frozen = None;
         Ok(())
     }
 
@@ -65,6 +65,17 @@ impl Session {
             self.record.set_step(step)?;
             self.may_open = false;
         }
+        // A balancer may refuse new connections to a server that is a replica.
+        let warning = match self.frozen.take().map(|mut servers| servers.lift(&self.state, lifting)) {
+            Some(Ok(warning)) => warning,
+            None | Some(Err(_)) => self.lift_anew(lifting)?,
+        };
+        warning.into_iter().for_each(|line| reporter(MigrateEvent::Note(line)));
+        self.record.set_step(next)
+    }
+
+    /// Lifts the freeze over new connections. Returns a warning if that will not outlast a restart.
+    fn lift_anew(&mut self, lifting: Lifting) -> Result<Option<String>> {
         let plan = self.record.plan()?;
         let source = self.source()?;
         let mut servers = plan.freeze.connect_available(&source)?;
@@ -72,19 +83,12 @@ impl Session {
             servers.prepare(&self.state)?;
             self.end_way_back(&plan, &source)?;
         }
-        if let Some(warning) = servers.lift(&self.state, lifting)? {
-            reporter(MigrateEvent::Note(warning));
-        }
-        self.record.set_step(next)
+        servers.lift(&self.state, lifting)
     }
 
     fn end_way_back(&self, plan: &CutoverPlan, source: &Source) -> Result<()> {
-        let client = client_options(&plan.freeze.frozen_source(source, &self.state)?)?;
-        Ok(self
-            .record
-            .cluster
-            .runtime
-            .block_on(Box::pin(WayBack::end(&self.folder.way_back(), Some(&client))))?)
+        WayBack::end(&self.folder.way_back())?;
+        delete_bookkeeping(&mut plan.freeze.frozen_source(source, &self.state)?.client()?)
     }
 
     /// Deletes the folder, and the keys and the user that the way back has at the source. The source stays frozen.
@@ -114,42 +118,6 @@ impl Session {
         // A source that cannot save its users has had that warning at the cutover.
         servers.save().map(drop)
     }
-}
-
-/// The connections of a way back that writes as a client.
-pub(crate) fn client_options(source: &Source) -> Result<ClientOptions> {
-    let login = source.login.clone();
-    let client = source.client()?;
-    let seeds: Vec<ServerAddress> = std::iter::once(client.entry).chain(source.addresses()).collect();
-    let is_cluster = source.is_cluster;
-    let connect = move |address: Option<(String, u16)>| {
-        let addresses =
-            address.map_or_else(|| seeds.clone(), |(host, port)| vec![ServerAddress { host, port }]);
-        let login = login.clone();
-        Box::pin(async move {
-            let mut failure = None;
-            for address in &addresses {
-                let connected = async {
-                    let mut client = login.connect(address).await?;
-                    // After a failover, another server takes the writes.
-                    if !is_cluster {
-                        let info = client.call(&[b"INFO", b"replication"]).await?;
-                        if info.as_str().and_then(master_in).is_some() {
-                            return Err(io::Error::other(format!("{address} is a replica")));
-                        }
-                    }
-                    Ok(client)
-                };
-                match connected.await {
-                    Ok(client) => return Ok(client),
-                    Err(error) => failure = failure.or(Some(error)),
-                }
-            }
-            Err(failure.expect("there is an address"))
-        }) as futures_util::future::BoxFuture<'static, _>
-    };
-    let server = ServerKind { is_cluster, is_before_7: source.is_before_7() };
-    Ok(ClientOptions { connect: Arc::new(connect), server })
 }
 
 /// Refuses to end a migration that has no result, unless the operator abandons it.

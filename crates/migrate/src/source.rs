@@ -1,13 +1,21 @@
 //! The source of a migration: its kind, its servers, and connections to them.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{SocketAddr, ToSocketAddrs},
+    sync::Arc,
+    time::Duration,
+};
 
 use meridian_client::{
     RedisUrl, RoutedRequest, ServerAddress, ServerClient, ServerConnection, ServerLogin, ServerTls, bytes_of,
     info_field,
 };
+use meridian_command::{Flags, lookup};
 use meridian_resp::Value;
 use meridian_topology::{LiveMethod, ServerVersion, Slot, SlotRange, all_slots};
+use meridian_transfer::DB_INDEX_COUNT;
 use meridian_transfer::server::ValueReader;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -18,8 +26,6 @@ use crate::error::{MigrateError, Result};
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 /// The longest chain of replicas that is followed to its master.
 const CHAIN_MAX: usize = 8;
-/// The numbered databases of a meridian database.
-const DB_COUNT: u8 = 16;
 /// The oldest version whose replication stream is followed.
 const PSYNC_VERSION_MIN: [u8; 2] = [6, 2];
 
@@ -49,6 +55,10 @@ pub(crate) struct Source {
     pub(crate) login: ServerLogin,
     pub(crate) version: ServerVersion,
     pub(crate) is_cluster: bool,
+    /// Whether it is a hosted service that only resembles Redis. It has no replication id.
+    pub(crate) is_service: bool,
+    /// The id of the process that answered first. Empty if it reports none.
+    pub(crate) run_id: String,
     /// How many of a database's numbered databases it has.
     pub(crate) db_count: u8,
     pub(crate) reader: ValueReader,
@@ -79,6 +89,8 @@ impl Source {
         Ok(Source {
             version: ServerVersion { is_valkey: valkey.is_some(), version, has_json },
             is_cluster: !client.slots.is_empty(),
+            is_service: client.field("master_replid").is_none(),
+            run_id: client.field("run_id").unwrap_or_default().to_owned(),
             db_count: db_count(&client)?,
             reader: ValueReader::of(&mut client)?,
             login: client.login(),
@@ -115,6 +127,18 @@ impl Source {
         Ok(source)
     }
 
+    /// The same source, reached only through the server that takes its writes. A replica may lack acknowledged ones.
+    pub(crate) fn only_master(&self) -> Result<Source> {
+        if self.is_cluster {
+            return Ok(self.clone());
+        }
+        Ok(self.at(&self.master_of(&self.client()?.entry)?.address))
+    }
+
+    pub(crate) fn has_tls(&self) -> bool {
+        self.url.has_tls()
+    }
+
     /// The addresses that a new client tries.
     pub(crate) fn addresses(&self) -> Vec<ServerAddress> {
         self.addresses.lock().clone()
@@ -145,10 +169,43 @@ impl Source {
 
     /// A connection without retries.
     pub(crate) fn node(&self, address: &ServerAddress) -> Result<SourceNode> {
-        let mut connection =
-            self.login.open(address).map_err(|error| MigrateError::server(address, error))?;
+        self.try_node(address).map_err(|error| MigrateError::server(address, error))
+    }
+
+    /// As [`Source::node`]. A refused login has the kind [`io::ErrorKind::PermissionDenied`].
+    pub(crate) fn try_node(&self, address: &ServerAddress) -> io::Result<SourceNode> {
+        let mut connection = self.login.open(address)?;
         connection.set_idle_timeout(PATIENCE);
-        Ok(SourceNode { address: address.clone(), connection })
+        Ok(SourceNode { address: address.clone(), connection, is_broken: false })
+    }
+
+    /// An address at which a server is reached without a balancer or a proxy, which may drop it once it is a replica.
+    /// `None` if there is none.
+    pub(crate) fn own_address(&self, node: &mut SourceNode) -> Result<Option<ServerAddress>> {
+        let used = node.address.clone();
+        let client = node.try_call(&["CLIENT", "INFO"])?.unwrap_or(Value::Null);
+        let mut fields = client.as_str().unwrap_or_default().split(' ');
+        let Some(local) = fields.find_map(|field| field.strip_prefix("laddr=")?.parse::<SocketAddr>().ok())
+        else {
+            let port = info_number(&node.info("server")?, "tcp_port");
+            return Ok((port == Some(used.port.into())).then_some(used));
+        };
+        let resolved = (used.host.as_str(), used.port).to_socket_addrs();
+        let resolved: Vec<SocketAddr> = resolved.map_err(|error| node.broken(&error))?.collect();
+        if resolved.contains(&local) {
+            return Ok(Some(used));
+        }
+        // The loopback address of another machine would lead to a server of this one.
+        if local.ip().is_loopback() && !resolved.iter().any(|one| one.ip().is_loopback()) {
+            return Ok(None);
+        }
+        let own = ServerAddress { host: local.ip().to_string(), port: local.port() };
+        let run_id = node.run_id()?;
+        Ok(self
+            .node(&own)
+            .and_then(|mut other| other.run_id())
+            .is_ok_and(|other| other == run_id)
+            .then_some(own))
     }
 
     /// The server that takes the writes which reach `address`: that one, or the master above it.
@@ -198,7 +255,7 @@ fn parse(url: &str) -> Result<RedisUrl> {
 fn db_count(client: &ServerClient) -> Result<u8> {
     let failed = |error| MigrateError::server(&client.entry, error);
     let mut connection = client.login().open(&client.entry).map_err(failed)?;
-    for number in (1..DB_COUNT).rev() {
+    for number in (1..DB_INDEX_COUNT).rev() {
         let reply = connection.call(&[b"SELECT", number.to_string().as_bytes()]).map_err(failed)?;
         match reply {
             // Other errors are temporary, or concern only this user.
@@ -276,17 +333,35 @@ pub(crate) struct StreamPoint {
     pub(crate) offset: u64,
 }
 
+/// Why a sentinel may promote a replica of the source.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SentinelRisk {
+    #[error(
+        "a sentinel monitors the source, and would promote a replica: stop the sentinels, or send each SENTINEL REMOVE"
+    )]
+    Monitored,
+    #[error("the source does not show whether a sentinel monitors it ({0}): allow its user PUBSUB")]
+    Unknown(String),
+}
+
 /// A connection to one server, for commands that must not be retried or redirected.
 pub(crate) struct SourceNode {
     pub(crate) address: ServerAddress,
     pub(crate) connection: ServerConnection,
+    /// A call has failed, so the next reply could be the one to that call.
+    is_broken: bool,
 }
 
 impl SourceNode {
     /// The reply, or the text of an error reply.
     pub(crate) fn try_call(&mut self, words: &[&str]) -> Result<std::result::Result<Value, String>> {
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-        match self.connection.call(&words).map_err(|error| self.broken(&error))? {
+        if std::mem::replace(&mut self.is_broken, true) {
+            return Err(MigrateError::server(&self.address, "the connection is broken"));
+        }
+        let reply = self.connection.call(&words).map_err(|error| self.broken(&error))?;
+        self.is_broken = false;
+        match reply {
             Value::Error(refusal) => Ok(Err(refusal)),
             reply => Ok(Ok(reply)),
         }
@@ -329,10 +404,40 @@ impl SourceNode {
         Ok(info_field(&self.info("server")?, "run_id").unwrap_or_default().to_owned())
     }
 
-    /// Whether a sentinel monitors the server. Each one subscribes to this channel.
-    pub(crate) fn has_sentinels(&mut self) -> Result<bool> {
-        let counts = self.try_call(&["PUBSUB", "NUMSUB", "__sentinel__:hello"])?.ok();
-        Ok(counts.and_then(|counts| counts.as_array()?.get(1)?.as_integer()).is_some_and(|count| count > 0))
+    /// Why a sentinel may promote a replica of the server, if it may: one monitors it, or that cannot be checked. Each
+    /// sentinel subscribes to this channel.
+    pub(crate) fn sentinel_risk(&mut self) -> Result<Option<SentinelRisk>> {
+        Ok(match self.try_call(&["PUBSUB", "NUMSUB", "__sentinel__:hello"])? {
+            Err(refusal) => Some(SentinelRisk::Unknown(refusal)),
+            Ok(counts) => match counts.as_array().and_then(|counts| counts.get(1)?.as_integer()) {
+                Some(0) => None,
+                Some(_) => Some(SentinelRisk::Monitored),
+                None => Some(SentinelRisk::Unknown("the reply is not understood".to_owned())),
+            },
+        })
+    }
+
+    /// The ids of the clients that wait in a writing command, such as BLPOP; or the server's refusal to list clients.
+    pub(crate) fn blocked_writers(&mut self) -> Result<std::result::Result<Vec<String>, String>> {
+        Ok(self.try_call(&["CLIENT", "LIST"])?.map(|list| {
+            let text = String::from_utf8_lossy(bytes_of(&list).unwrap_or_default());
+            let id_of_writer = |line: &str| {
+                let field = |name| line.split(' ').find_map(|field: &str| field.strip_prefix(name));
+                let spec = lookup(field("cmd=")?.as_bytes())?.spec();
+                let is_writer =
+                    spec.is_write() && spec.flags.contains(Flags::BLOCKING) && field("flags=")?.contains('b');
+                field("id=").filter(|_| is_writer).map(str::to_owned)
+            };
+            text.lines().filter_map(id_of_writer).collect()
+        }))
+    }
+
+    /// How many clients may wait in a writing command. `None` if the server does not count blocked clients.
+    pub(crate) fn count_blocked_writers(&mut self) -> Result<Option<u64>> {
+        Ok(match info_number(&self.info("clients")?, "blocked_clients") {
+            Some(count @ 1..) => Some(self.blocked_writers()?.map_or(count, |ids| ids.len() as u64)),
+            count => count,
+        })
     }
 
     pub(crate) fn broken(&self, error: &io::Error) -> MigrateError {

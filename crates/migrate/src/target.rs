@@ -1,23 +1,17 @@
 //! The database that a migration fills, for blocking threads.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use futures_util::future::join_all;
 use meridian_admin::ClusterClient;
 use meridian_client::{RoutedRequest, TimedReply, Words};
-use meridian_command::{Command, Protocol, resolve, wire::Head};
 use meridian_engine::RdbItem;
-use meridian_resp::{RequestLimits, RequestParser, Value, decode};
-use meridian_router::{
-    Router, RoutingTable, ShardCall,
-    plan::{Plan, plan},
-};
-use meridian_rt::{Backoff, Retry, clock::wall_ms, retry::Expired};
+use meridian_resp::{RequestLimits, RequestParser, Value};
+use meridian_router::Router;
+use meridian_rt::{Backoff, Retry, clock::wall_ms};
 use meridian_topology::{DatabaseId, LiveMigration, all_slots};
 use meridian_transfer::{
-    DumpedKey, FollowError, FollowTarget, FollowWriter, TransferError,
-    server::{KeyServer, ValueReader},
+    DatabaseError, DatabaseHandle, DumpedKey, FollowError, FollowTarget, FollowWriter, TransferError,
+    server::KeyServer,
 };
 use tokio::runtime::Handle;
 
@@ -28,7 +22,7 @@ use crate::{
 };
 
 /// The number of databases that `SELECT` chooses from.
-pub(crate) const DB_INDEX_COUNT: u64 = 16;
+pub(crate) const DB_INDEX_COUNT: u64 = meridian_transfer::DB_INDEX_COUNT as u64;
 /// The index of the stream that corrections are written as. No server gets it.
 pub(crate) const CORRECTIONS: u16 = LiveMigration::STREAMS_MAX as u16 - 1;
 /// A comparison reads as a client, so that shards defer its commands when they would delay other databases.
@@ -120,10 +114,6 @@ pub(crate) struct TargetKeys {
 }
 
 impl TargetKeys {
-    /// How the database's keys are read.
-    pub(crate) const READER: ValueReader =
-        ValueReader { has_dump: true, has_exact_expiry: true, has_field_expiry: true, clock_offset_ms: 0 };
-
     pub(crate) fn new(cluster: &TargetCluster, database: DatabaseId) -> TargetKeys {
         TargetKeys { cluster: cluster.clone(), database, patience: 3 * PATIENCE }
     }
@@ -150,61 +140,33 @@ impl TargetKeys {
         self.cluster.call(writer.commit())
     }
 
+    fn handle(&self) -> DatabaseHandle<'_> {
+        DatabaseHandle::new(&self.cluster.router, self.database).for_client(CLIENT_ID)
+    }
+
     /// The reply to a command without keys.
-    pub(crate) fn call(&mut self, db: u64, words: &[&[u8]]) -> Result<Value> {
-        match self.run(db, &[RoutedRequest::for_key(b"", words)])?.remove(0).value {
-            Value::Error(refusal) => Err(unavailable(refusal).into()),
+    pub(crate) fn call(&self, db: u64, words: &[&[u8]]) -> Result<Value> {
+        match self.wait(self.handle().run(db_index(db)?, &[words.to_vec()], self.patience))?.remove(0) {
+            Value::Error(refusal) => Err(unavailable(&refusal).into()),
             reply => Ok(reply),
         }
     }
 
-    /// Adds a request to the call of its shard. `None` if the database is gone, or the request is no command on one shard.
-    fn add(
-        &self,
-        calls: &mut BTreeMap<usize, (ShardCall, Vec<usize>)>,
-        table: &RoutingTable,
-        db_index: u8,
-        (index, request): (usize, &RoutedRequest),
-    ) -> Option<()> {
-        let mut parser = RequestParser::new();
-        let bytes = request.bytes();
-        parser.parse(bytes, &RequestLimits { bulk: bytes.len(), ..RequestLimits::default() }).ok()?;
-        let words: Vec<&[u8]> = parser.args(bytes).collect();
-        let (Command::Engine(command), name) = resolve(&words).ok()? else { return None };
-        let (link, last_slot) = match plan(command.spec(), &words, name, table, self.database).ok()? {
-            Plan::One(link) => (link, None),
-            Plan::Cursor { link, last_slot } => (link, Some(last_slot.number().to_string())),
-            _ => return None,
-        };
-        let args: Vec<&[u8]> =
-            last_slot.iter().map(String::as_bytes).chain(words[name..].iter().copied()).collect();
-        let (call, indexes) = calls.entry(link).or_insert_with(|| {
-            let version = table.version_on(self.database, table.link(link).shard());
-            (ShardCall::new(self.database).for_client(CLIENT_ID).planned_at(version), Vec::new())
-        });
-        call.push(Head { command, protocol: Protocol::Resp2, db_index }, args.into_iter());
-        indexes.push(index);
-        Some(())
+    /// The estimated memory of each key, in bytes.
+    pub(crate) fn sizes(&self, db: u64, names: &[&[u8]]) -> std::result::Result<Vec<usize>, TransferError> {
+        self.wait(self.handle().sizes(db_index(db)?, names, self.patience))
     }
 
-    async fn attempt(&self, db: u64, requests: &[RoutedRequest]) -> std::result::Result<Vec<Value>, String> {
-        let router = &self.cluster.router;
-        let mut calls = BTreeMap::new();
-        let table = router.table();
-        let db_index = u8::try_from(db).map_err(|error| error.to_string())?;
-        for request in requests.iter().enumerate() {
-            self.add(&mut calls, &table, db_index, request).ok_or("the database is gone")?;
-        }
-        let sent = calls.iter().map(|(link, (call, _))| router.execute(table.link(*link), call.clone()));
-        let mut values = vec![None; requests.len()];
-        for (replies, (_, indexes)) in join_all(sent).await.into_iter().zip(calls.values()) {
-            let replies = replies.map_err(|error| error.text().into_owned())?;
-            for (reply, index) in replies.iter().zip(indexes) {
-                values[*index] =
-                    decode(&Bytes::copy_from_slice(reply)).ok().flatten().map(|(value, _)| value);
-            }
-        }
-        values.into_iter().collect::<Option<_>>().ok_or_else(|| "a reply is missing".to_owned())
+    /// The number of keys in each numbered database.
+    pub(crate) fn key_counts(&self) -> Result<Vec<u64>> {
+        self.cluster.call(async { Ok(self.handle().key_counts().await?.to_vec()) })
+    }
+
+    fn wait<T>(
+        &self,
+        call: impl Future<Output = std::result::Result<T, DatabaseError>>,
+    ) -> std::result::Result<T, TransferError> {
+        self.cluster.runtime.block_on(Box::pin(call)).map_err(|error| unavailable(&error))
     }
 }
 
@@ -213,21 +175,40 @@ impl KeyServer for TargetKeys {
         &mut self,
         db: u64,
         requests: &[RoutedRequest],
+        _: usize,
     ) -> std::result::Result<Vec<TimedReply>, TransferError> {
-        let mut retry = Retry::within(RETRY_BACKOFF, self.patience);
-        loop {
-            match self.cluster.within(retry.remaining(), self.attempt(db, requests)) {
-                Some(Ok(values)) => {
-                    let at_ms = wall_ms();
-                    return Ok(values.into_iter().map(|value| TimedReply { value, at_ms }).collect());
-                }
-                Some(Err(reason)) => retry.wait_blocking().map_err(|Expired| unavailable(reason))?,
-                None => return Err(unavailable("a shard does not answer".to_owned())),
-            }
+        let mut parsers: Vec<RequestParser> = requests.iter().map(|_| RequestParser::new()).collect();
+        let mut commands = Vec::new();
+        for (parser, request) in parsers.iter_mut().zip(requests) {
+            let bytes = request.bytes();
+            let limits = RequestLimits { bulk: bytes.len(), ..RequestLimits::default() };
+            parser.parse(bytes, &limits).map_err(|error| unavailable(&error))?;
+            commands.push(parser.args(bytes).collect());
         }
+        let values = self.wait(self.handle().run(db_index(db)?, &commands, self.patience))?;
+        let at_ms = wall_ms();
+        Ok(values.into_iter().map(|value| TimedReply { value, at_ms }).collect())
+    }
+
+    fn fitting(
+        &mut self,
+        db: u64,
+        names: &[&[u8]],
+        bytes_max: usize,
+    ) -> std::result::Result<usize, TransferError> {
+        let mut bytes = 0;
+        let fitting = self.sizes(db, names)?.into_iter().take_while(|size| {
+            bytes += size;
+            bytes - size < bytes_max
+        });
+        Ok(fitting.count())
     }
 }
 
-fn unavailable(reason: String) -> TransferError {
-    TransferError::Server { address: "meridian".to_owned(), reason }
+fn db_index(db: u64) -> std::result::Result<u8, TransferError> {
+    u8::try_from(db).map_err(|error| unavailable(&error))
+}
+
+fn unavailable(reason: &impl ToString) -> TransferError {
+    TransferError::Server { address: "meridian".to_owned(), reason: reason.to_string() }
 }

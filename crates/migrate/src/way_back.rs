@@ -3,18 +3,23 @@
 //! 1. [`WayBack::begin`], while nobody writes to the database and before it is opened to clients.
 //! 2. [`WayBack::serve_as_master`] or [`WayBack::write_as_client`], for as long as the way back is kept. After a restart
 //!    of the process, [`WayBack::resume`] comes first.
-//! 3. For a rollback: make the database read-only, and await [`WayBack::drain`] while step 2 still runs.
-//! 4. Drop the future of step 2, and call [`WayBack::end`].
+//! 3. For a rollback: make the database read-only, and await [`WayBack::catch_up`] while step 2 still runs.
+//! 4. Drop the future of step 2, await [`WayBack::stopped`], and call [`WayBack::end`] and then
+//!    [`delete_bookkeeping`].
 //!
 //! The commands of the database's feed go to a spool on disk first, together with the feed's position. So each has a lasting
 //! offset, by which both kinds of link resume.
 
+pub(crate) mod bookkeeping;
 mod client;
 mod master;
 mod plan;
+mod screen;
 mod spool;
+pub(crate) mod trial;
 
 use std::{
+    collections::BTreeSet,
     convert::Infallible,
     io,
     path::{Path, PathBuf},
@@ -23,8 +28,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use meridian_client::RespClient;
+use meridian_client::ServerClient;
 use meridian_engine::{Dialect, FeedPosition};
 use meridian_router::Router;
 use meridian_rt::blocking::offload;
@@ -35,12 +39,14 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
+pub use bookkeeping::{delete_bookkeeping, is_bookkeeping_key};
 use meridian_feed::{
     Feed, FeedFailure, FeedHead, ReplicationPoint,
     link::{GETACK, PING, PING_INTERVAL, random_id},
 };
-pub use plan::is_bookkeeping_key;
-use spool::{Cursor, Spool, SpoolState};
+use spool::{CommandSpool, SpoolState};
+
+use crate::{MigrateError, SpoolKey, spool::Cursor, written::WrittenKeys};
 
 /// The extension of the recording, which limits how long the process may be down.
 const KEEP: Duration = Duration::from_secs(8 * 3600);
@@ -54,10 +60,12 @@ pub struct WayBackOptions {
     pub folder: PathBuf,
     /// The kind of the other server.
     pub dialect: Dialect,
-    /// The number of its numbered databases. A change in a higher one is a gap: a replica would apply it to another.
+    /// The number of its numbered databases. It does not get the changes in higher ones.
     pub db_count: u8,
     /// The limit of the spool. When unconfirmed changes fill it, further ones wait in the nodes' backlog.
     pub spool_bytes_max: u64,
+    /// The key with which the spool is encrypted.
+    pub key: Option<SpoolKey>,
 }
 
 /// The settings of [`WayBack::serve_as_master`].
@@ -72,25 +80,15 @@ pub struct MasterOptions {
     pub allows_full_sync: bool,
 }
 
-/// Opens a connection that is logged in: to the server itself for `None`, otherwise to this host and port of its cluster.
-pub type Connect =
-    Arc<dyn Fn(Option<(String, u16)>) -> BoxFuture<'static, io::Result<RespClient>> + Send + Sync>;
+/// Connects to the server that takes the writes, or to its cluster. It may block.
+pub type Connect = Arc<dyn Fn() -> Result<ServerClient, MigrateError> + Send + Sync>;
 
 /// The settings of [`WayBack::write_as_client`].
 #[derive(Clone)]
 pub struct ClientOptions {
-    /// Opens connections. Their user needs EVAL and the writing commands.
+    /// Its user needs scripts and the writing commands.
     pub connect: Connect,
-    /// The server's kind.
-    pub server: ServerKind,
-}
-
-/// The properties of a server that decide which commands it gets.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct ServerKind {
-    /// It is a Redis Cluster.
-    pub is_cluster: bool,
-    /// It is older than Redis 7.0, and so rejects the counters of streams.
+    /// The server is older than Redis 7.0, and so rejects the counters of streams.
     pub is_before_7: bool,
 }
 
@@ -110,15 +108,12 @@ pub struct WayBackStatus {
 /// Why a way back cannot go on. Failures of connections and nodes are retried instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WayBackError {
-    /// The cluster cannot begin a feed now, or [`WayBack::drain`] has timed out. The call may be repeated.
+    /// The cluster cannot begin a feed now, or [`WayBack::catch_up`] has timed out. The call may be repeated.
     #[error("{0}")]
     Unavailable(String),
     /// Changes are lost to the other server. Only a full sync or a new copy helps.
     #[error("the way back has a gap: {0}")]
     Gap(String),
-    /// The other server has rejected a command. Once the cause is removed, the way back can be resumed.
-    #[error("{0}")]
-    Rejected(String),
     /// The spool is missing, damaged, in use or cannot be written.
     #[error("the spool of the way back cannot be used: {0}")]
     Spool(String),
@@ -146,10 +141,23 @@ struct Shared {
     database: DatabaseId,
     options: WayBackOptions,
     /// Its guard moves to the thread that works on the disk, so a dropped future's write ends before the next begins.
-    spool: Arc<Mutex<Spool>>,
+    spool: Arc<Mutex<CommandSpool>>,
     progress: watch::Sender<Progress>,
     /// Asks for a GETACK in the stream.
     wants_ack: Notify,
+    /// Locked by the thread that writes as a client.
+    client_thread: Arc<Mutex<()>>,
+    written: WrittenKeys,
+    notes: parking_lot::Mutex<Notes>,
+}
+
+/// The changes that have not reached the other server.
+#[derive(Default)]
+struct Notes {
+    /// The kinds of them, each of which is noted once.
+    kinds: BTreeSet<String>,
+    lines: Vec<String>,
+    losses: u64,
 }
 
 #[derive(Clone)]
@@ -160,8 +168,8 @@ struct Progress {
     link_problem: Option<String>,
     feed_problem: Option<String>,
     failure: Option<WayBackError>,
-    /// Set while the changes are written as a client.
-    client: Option<ClientOptions>,
+    /// See [`WayBack::hold`].
+    is_held: bool,
 }
 
 /// Marks the other server as connected until it is dropped.
@@ -196,8 +204,8 @@ impl WayBack {
         options: WayBackOptions,
     ) -> Result<WayBack, WayBackError> {
         let state = first_state(FeedHead::find(&router, database, KEEP).await?.position(), false);
-        let WayBackOptions { folder, spool_bytes_max, .. } = options.clone();
-        let spool = offload(move || Spool::create(&folder, spool_bytes_max, state)).await;
+        let own = options.clone();
+        let spool = offload(move || CommandSpool::create(&own, state)).await;
         WayBack::new(router, database, options, spool)
     }
 
@@ -211,8 +219,8 @@ impl WayBack {
         database: DatabaseId,
         options: WayBackOptions,
     ) -> Result<WayBack, WayBackError> {
-        let WayBackOptions { folder, spool_bytes_max, .. } = options.clone();
-        let spool = offload(move || Spool::open(&folder, spool_bytes_max)).await;
+        let own = options.clone();
+        let spool = offload(move || CommandSpool::open(&own)).await;
         WayBack::new(router, database, options, spool)
     }
 
@@ -220,71 +228,110 @@ impl WayBack {
         router: Arc<Router>,
         database: DatabaseId,
         options: WayBackOptions,
-        spool: io::Result<Spool>,
+        spool: io::Result<CommandSpool>,
     ) -> Result<WayBack, WayBackError> {
         let spool = spool.map_err(|error| spool_error(&options.folder, &error))?;
         let progress = watch::Sender::new(Progress {
-            state: spool.state().clone(),
+            state: spool.state(),
             is_connected: false,
             link_problem: None,
             feed_problem: None,
             failure: None,
-            client: None,
+            is_held: false,
         });
         let spool = Arc::new(Mutex::new(spool));
-        Ok(WayBack(Arc::new(Shared { router, database, options, spool, progress, wants_ack: Notify::new() })))
+        Ok(WayBack(Arc::new(Shared {
+            router,
+            database,
+            options,
+            spool,
+            progress,
+            wants_ack: Notify::new(),
+            client_thread: Arc::default(),
+            written: WrittenKeys::default(),
+            notes: parking_lot::Mutex::default(),
+        })))
     }
 
     /// Spools the changes, and serves them to the demoted Redis, which connects to `listener`. Returns only on failure.
     /// Bind the listener before REPLICAOF: the connection waits until this is called.
     #[meridian_rt::boxed]
     pub async fn serve_as_master(&self, listener: &TcpListener, options: MasterOptions) -> WayBackError {
-        self.run(None, Box::pin(master::serve(self, listener, &options))).await
+        self.run(Box::pin(master::serve(self, listener, &options))).await
     }
 
-    /// Spools the changes, and applies each exactly once to a Redis Cluster or a service. Returns only on failure.
+    /// Spools the changes, and applies each at most once to a Redis Cluster or a service. Returns only on failure. It needs
+    /// a runtime with several threads.
     #[meridian_rt::boxed]
     pub async fn write_as_client(&self, options: ClientOptions) -> WayBackError {
-        let work = async {
-            tokio::try_join!(self.fill_spool(false), client::write(self, &options)).map(|(never, _)| never)
+        let write = async {
+            let running = Arc::clone(&self.0.client_thread).lock_owned().await;
+            let (_keeps_running, stop) = watch::channel(());
+            let way = self.clone();
+            let runtime = tokio::runtime::Handle::current();
+            let failure = offload(move || {
+                let failure = client::write(&way, &options, &runtime, stop);
+                drop((way, running));
+                failure
+            });
+            Err::<Infallible, _>(failure.await)
         };
-        self.run(Some(options.clone()), work).await
+        self.run(async { tokio::try_join!(self.fill_spool(false), write).map(|(never, _)| never) }).await
     }
 
-    async fn run(
-        &self,
-        client: Option<ClientOptions>,
-        work: impl Future<Output = Result<Infallible, WayBackError>>,
-    ) -> WayBackError {
+    /// Returns once no more is sent for a [`WayBack::write_as_client`] that was dropped.
+    pub async fn stopped(&self) {
+        drop(self.0.client_thread.lock().await);
+    }
+
+    /// Holds back the writes as a client, or lets them go on. They wait in the spool.
+    pub(crate) fn hold(&self, is_held: bool) {
+        self.update(|progress| progress.is_held = is_held);
+    }
+
+    /// The keys of the changes that are spooled.
+    pub(crate) fn written(&self) -> WrittenKeys {
+        self.0.written.clone()
+    }
+
+    /// The new lines for the operator about changes that the other server lacks. They may name keys.
+    pub fn take_notes(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.notes.lock().lines)
+    }
+
+    /// How often the other server has missed changes whose keys are not marked as stale. Only a comparison finds these.
+    pub(crate) fn losses(&self) -> u64 {
+        self.0.notes.lock().losses
+    }
+
+    fn note_once(&self, kind: &str, line: impl FnOnce() -> String) {
+        let mut notes = self.0.notes.lock();
+        if notes.kinds.insert(kind.to_owned()) {
+            notes.lines.push(line());
+        }
+    }
+
+    fn note_loss(&self, kind: &str, line: impl FnOnce() -> String) {
+        self.0.notes.lock().losses += 1;
+        self.note_once(kind, || format!("{}; `meridian migrate compare` names the keys that differ", line()));
+    }
+
+    async fn run(&self, work: impl Future<Output = Result<Infallible, WayBackError>>) -> WayBackError {
         // A write of an earlier call may still be under way.
-        let state = self.0.spool.lock().await.state().clone();
-        self.update(|progress| (progress.state, progress.client, progress.failure) = (state, client, None));
+        let state = self.0.spool.lock().await.state();
+        self.update(|progress| (progress.state, progress.failure) = (state, None));
         let Err(failure) = work.await;
         self.update(|progress| progress.failure = Some(failure.clone()));
         failure
     }
 
-    /// Waits until the other server has every write that was acknowledged before the call. The database must be read-only,
-    /// because a client's link then copies the keys that expired early at the other server.
+    /// Waits until the other server has got every write that was acknowledged before the call.
     ///
     /// # Errors
     /// [`WayBackError::Unavailable`] after `timeout`, or the failure that has ended the link.
     #[meridian_rt::boxed]
-    pub async fn drain(&self, timeout: Duration) -> Result<(), WayBackError> {
-        self.reach_head(timeout, true).await
-    }
-
-    /// As [`WayBack::drain`], while the database takes writes. It copies no keys.
-    ///
-    /// # Errors
-    /// As [`WayBack::drain`].
-    #[meridian_rt::boxed]
     pub async fn catch_up(&self, timeout: Duration) -> Result<(), WayBackError> {
-        self.reach_head(timeout, false).await
-    }
-
-    async fn reach_head(&self, timeout: Duration, repairs: bool) -> Result<(), WayBackError> {
-        tokio::time::timeout(timeout, self.try_reach_head(repairs)).await.unwrap_or_else(|_| {
+        tokio::time::timeout(timeout, self.reach_head()).await.unwrap_or_else(|_| {
             let WayBackStatus { is_connected, spooled_bytes, confirmed_bytes, problem } = self.status();
             let reason = problem.unwrap_or_else(|| match is_connected {
                 true => format!("it has confirmed {confirmed_bytes} of {spooled_bytes} bytes"),
@@ -296,7 +343,7 @@ impl WayBack {
         })
     }
 
-    async fn try_reach_head(&self, repairs: bool) -> Result<(), WayBackError> {
+    async fn reach_head(&self) -> Result<(), WayBackError> {
         let head = FeedHead::find(&self.0.router, self.0.database, KEEP).await?;
         loop {
             let spooled = self.wait_for(|progress| head.is_reached_at(&progress.state.position)).await?.state;
@@ -304,12 +351,8 @@ impl WayBack {
             let is_replaced = |progress: &Progress| progress.state.id != spooled.id;
             let has_all =
                 |progress: &Progress| progress.is_connected && progress.state.confirmed >= spooled.end;
-            match self.wait_for(|progress| is_replaced(progress) || has_all(progress)).await? {
-                progress if is_replaced(&progress) => {}
-                Progress { client: Some(options), .. } if repairs => {
-                    return client::repair(self, &options).await;
-                }
-                _ => return Ok(()),
+            if !is_replaced(&self.wait_for(|progress| is_replaced(progress) || has_all(progress)).await?) {
+                return Ok(());
             }
         }
     }
@@ -325,19 +368,12 @@ impl WayBack {
         }
     }
 
-    /// Deletes the spool, and with `client` the bookkeeping keys at the other server. It may be repeated.
+    /// Deletes the spool. It blocks, and may be repeated.
     ///
     /// # Errors
-    /// If the spool cannot be deleted, or the other server fails.
-    #[meridian_rt::boxed]
-    pub async fn end(folder: &Path, client: Option<&ClientOptions>) -> Result<(), WayBackError> {
-        // The spool goes first: without the bookkeeping, its commands would be applied again.
-        let owned = folder.to_owned();
-        offload(move || Spool::delete(&owned)).await.map_err(|error| spool_error(folder, &error))?;
-        match client {
-            Some(options) => client::delete_bookkeeping(options).await,
-            None => Ok(()),
-        }
+    /// [`WayBackError::Spool`].
+    pub fn end(folder: &Path) -> Result<(), WayBackError> {
+        CommandSpool::delete(folder).map_err(|error| spool_error(folder, &error))
     }
 
     fn update(&self, change: impl FnOnce(&mut Progress)) {
@@ -366,7 +402,7 @@ impl WayBack {
 
     async fn with_spool<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Spool) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&mut CommandSpool) -> io::Result<T> + Send + 'static,
     ) -> Result<T, WayBackError> {
         let mut spool = Arc::clone(&self.0.spool).lock_owned().await;
         offload(move || work(&mut spool)).await.map_err(|error| spool_error(&self.0.options.folder, &error))
@@ -381,12 +417,22 @@ impl WayBack {
         Ok(read)
     }
 
+    fn screened(&self, commands: Bytes) -> Result<Bytes, WayBackError> {
+        let db_count = self.0.options.db_count;
+        let (commands, has_dropped) = screen::screen(commands, db_count, &self.0.written)?;
+        if has_dropped {
+            self.note_loss("database", || {
+                format!("the source has {db_count} numbered databases, and does not get the writes to others")
+            });
+        }
+        Ok(commands)
+    }
+
     /// Appends the feed's commands to the spool. A replica's link also gets PING and GETACK, which count in its offsets.
     async fn fill_spool(&self, is_for_replica: bool) -> Result<Infallible, WayBackError> {
         let Shared { router, database, options, wants_ack, .. } = &*self.0;
         let mut feed =
             Feed::resume(Arc::clone(router), *database, self.state().position, options.dialect, KEEP);
-        feed.limit_databases(options.db_count);
         let mut ticks = interval(PING_INTERVAL);
         let mut has_room = true;
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -405,14 +451,14 @@ impl WayBack {
                         self.update(|progress| progress.state.position = feed.position().clone());
                         continue;
                     }
-                    commands => commands,
+                    commands => self.screened(commands)?,
                 },
             };
             let position = feed.position().clone();
             let confirmed = self.state().confirmed;
-            let append = move |spool: &mut Spool| {
+            let append = move |spool: &mut CommandSpool| {
                 spool.append(&commands, Some(position), confirmed)?;
-                Ok((spool.state().clone(), spool.has_room()))
+                Ok((spool.state(), spool.has_room()))
             };
             let state;
             (state, has_room) = self.with_spool(append).await?;

@@ -27,7 +27,9 @@ use meridian_router::Router;
 use meridian_rt::random;
 use meridian_topology::{DatabaseId, SlotRange, are_valid_ranges};
 
+use crate::{DatabaseError, DatabaseHandle};
 use shard::ShardWriter;
+pub use translate::changes_nothing;
 use translate::{Translator, db_index_of};
 
 /// [`FollowWriter::is_full`] from this many bytes on. A commit of this size takes some tens of milliseconds.
@@ -62,6 +64,15 @@ pub enum FollowError {
     /// The stream cannot continue from the shards' positions. Begin a new copy.
     #[error("the database does not have the data that the source's stream continues")]
     NeedsCopy,
+}
+
+impl From<DatabaseError> for FollowError {
+    fn from(error: DatabaseError) -> FollowError {
+        match error {
+            DatabaseError::Unavailable(reason) => FollowError::Unavailable(reason),
+            DatabaseError::Gone => FollowError::Gone,
+        }
+    }
 }
 
 impl FollowError {
@@ -322,12 +333,7 @@ pub async fn followed_position(
 /// If a shard is unavailable.
 #[meridian_rt::boxed]
 pub async fn count_keys(router: &Router, database: DatabaseId) -> Result<u64, FollowError> {
-    let table = router.table();
-    let mut keys = 0;
-    for link in table.owners(database) {
-        keys += shard::count_keys(router, table.link(link), database).await?;
-    }
-    Ok(keys)
+    Ok(DatabaseHandle::new(router, database).key_counts().await?.iter().sum())
 }
 
 fn earliest(states: &[FollowState]) -> Result<Option<FollowPosition>, FollowError> {

@@ -3,12 +3,12 @@
 //! The source is read twice: once to write its keys, and once to compare each with the target. Success follows from that
 //! comparison, not from the replies to the writes.
 
-pub(crate) mod compare;
+mod compare;
 pub(crate) mod guard;
-mod pieces;
-mod read_back;
+pub(crate) mod pieces;
 pub(crate) mod scan;
 mod source;
+mod stream_state;
 pub(crate) mod values;
 pub(crate) mod write;
 
@@ -18,13 +18,13 @@ use bytes::Bytes;
 use meridian_client::{MastersBySlots, RedisUrl, RoutedRequest, ServerClient, ServerTls};
 use meridian_resp::Value;
 
-use crate::{DumpedKey, Inventory, Omissions, TransferError, TransferEvent, TransferReporter};
-pub use compare::normalized;
-use compare::{KeyDifference, TargetClock};
+use crate::{Difference, DumpedKey, Inventory, Omissions, TransferError, TransferEvent, TransferReporter};
+use compare::TargetClock;
 use guard::SourceState;
 pub use pieces::commands as building_commands;
 pub use source::ImportSource;
 use source::SourceReader;
+use values::ValueReader;
 use write::{ImportWriter, WriteOutcome};
 
 /// The settings of an import.
@@ -100,6 +100,7 @@ impl Import {
         let imported = contents.databases.iter().filter(|(db, _)| only.is_none_or(|only| only == **db));
         let copier = KeyCopier {
             writer: ImportWriter::new(&target, replace),
+            reader: ValueReader::untried(TargetClock::of(&target).0, true),
             clock: TargetClock::of(&target),
             total: imported.map(|(_, keys)| keys).sum(),
             counts: ImportCounts::default(),
@@ -182,6 +183,7 @@ struct KeyCopier {
     reporter: TransferReporter,
     target: ServerClient,
     writer: ImportWriter,
+    reader: ValueReader,
     replace: bool,
     /// The one numbered database of the source to import, and the one of the target that gets it.
     only: Option<u64>,
@@ -286,24 +288,23 @@ impl KeyCopier {
             (false, true) => "; it was there before or has changed meanwhile, and --replace overwrites it",
             (true, _) => "; it has changed meanwhile",
         };
-        for (key, difference) in
-            live.iter().zip(compare::compare(&mut self.target, db, &live, self.clock, self.writer.piece)?)
-        {
+        compare::compare(&mut self.target, &mut self.reader, db, live, |key, difference| {
             let reason = match difference {
                 None => {
                     self.counts.equal += 1;
-                    continue;
+                    return;
                 }
-                Some(KeyDifference::Missing) => {
+                Some(Difference::Missing) => {
                     "the target lacks it: it is new at the source, or was evicted or deleted".to_owned()
                 }
-                Some(KeyDifference::Value) => format!("the target has another value{cause}"),
-                Some(KeyDifference::Expiry) => format!("the target has another expiry{cause}"),
-                Some(KeyDifference::Unknown(refusal)) => format!("it cannot be compared: {refusal}"),
+                Some(Difference::Value | Difference::GroupState | Difference::Surplus) => {
+                    format!("the target has another value{cause}")
+                }
+                Some(Difference::Expiry) => format!("the target has another expiry{cause}"),
+                Some(Difference::Unreadable(refusal)) => format!("it cannot be compared: {refusal}"),
             };
             omissions.key(key.db, &key.name, reason);
-        }
-        Ok(())
+        })
     }
 
     fn unexpired(&self, keys: &[DumpedKey]) -> Vec<DumpedKey> {

@@ -5,6 +5,8 @@
 //! memory. [`FollowWriter`] applies the replication stream of a Redis. Nothing here prints: progress and notes go to a [`TransferReporter`].
 
 mod bare_engine;
+mod database;
+mod equality;
 mod error;
 mod export;
 mod file;
@@ -16,6 +18,8 @@ mod staging;
 use std::sync::Arc;
 
 pub use bare_engine::{BareCall, BareEngine, BareError};
+pub use database::{DB_INDEX_COUNT, DatabaseError, DatabaseHandle};
+pub use equality::{Difference, Tolerance, normalized};
 pub use error::TransferError;
 pub use export::{ExportFormat, ExportOutput, ExportReport, RdbConsumer};
 pub use file::{
@@ -23,19 +27,20 @@ pub use file::{
     aof::{ReplaySetting, parse_aof_manifest},
     snapshot::{Inventory, VerifiedSnapshot},
 };
-pub use follow::{FollowError, FollowPosition, FollowTarget, FollowWriter, count_keys, followed_position};
+pub use follow::{
+    FollowError, FollowPosition, FollowTarget, FollowWriter, changes_nothing, count_keys, followed_position,
+};
 pub use import::building_commands;
-pub use import::{Import, ImportCounts, ImportOptions, ImportReport, ImportSource, normalized};
+pub use import::{Import, ImportCounts, ImportOptions, ImportReport, ImportSource};
 pub use omissions::Omissions;
 pub use staging::name_in_slot;
 
 /// Reads and writes the keys of running servers. Live migration shares this with import.
 pub mod server {
     pub use crate::import::{
-        compare::is_same_value,
         guard::check_slots_at_rest,
-        scan::{Fetched, KeyCount, KeyServer, contents, each_page, key_counts, libraries},
-        values::ValueReader,
+        scan::{Fetched, KeyCount, KeyServer, PageScan, contents, key_counts, libraries},
+        values::{ReadKey, ValueReader},
         write::replace_keys,
     };
 }

@@ -2,8 +2,10 @@
 
 mod bare;
 pub mod case;
+mod changing;
 pub mod files;
 mod redis;
 
 pub use bare::Bare;
+pub use changing::CHANGING;
 pub use redis::{Client, Redis};

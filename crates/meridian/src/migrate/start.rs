@@ -9,6 +9,7 @@ use std::{
 
 use meridian_client::ServerAddress;
 use meridian_migrate::{MigrateEvent, MigrateReporter, RunnerEnd, RunnerOptions, StopSignal};
+use meridian_security::key_source::KeySource;
 use meridian_topology::{ClusterId, LiveProgress, LiveStep};
 use parking_lot::Mutex;
 
@@ -51,6 +52,9 @@ pub(super) struct StartArguments {
     /// Replace all data of the following side by a new copy: the database's, or after the cutover the source's
     #[arg(long)]
     resync: bool,
+    /// Encrypt the snapshot and the spools in the folder with the first key of this file
+    #[arg(long, value_name = "FILE", env = "MERIDIAN_KEY_FILE", hide_env = true, value_parser = crate::config::path)]
+    key_file: Option<PathBuf>,
     /// Print the progress as a line of JSON every second
     #[arg(long)]
     json: bool,
@@ -66,6 +70,8 @@ pub(super) fn run(arguments: &StartArguments) -> Result<(), Failure> {
     if arguments.spool.0 < SPOOL_BYTES_MIN {
         return Err(Failure::usage("--spool must be at least 1MB"));
     }
+    let key_file = arguments.key_file.clone().filter(|path| !path.as_os_str().is_empty());
+    let keys = key_file.map(|path| KeySource::File(path).load()).transpose()?;
     let ended = with_cluster(&source.target, |cluster, _| {
         let options = RunnerOptions {
             source: source.access()?,
@@ -78,6 +84,7 @@ pub(super) fn run(arguments: &StartArguments) -> Result<(), Failure> {
             rescan: Some(arguments.rescan.0).filter(|time| !time.is_zero()),
             brings_users: arguments.users,
             resyncs: arguments.resync,
+            keys,
             listen: arguments.listen,
             advertise: arguments.advertise.clone(),
         };

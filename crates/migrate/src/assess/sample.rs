@@ -7,7 +7,7 @@ use std::{
 
 use meridian_client::RoutedRequest;
 use meridian_topology::LiveMethod;
-use meridian_transfer::server::{contents, each_page};
+use meridian_transfer::server::{PageScan, contents};
 
 use crate::{
     MigrateEvent, MigrateReporter,
@@ -48,6 +48,7 @@ impl Sample {
     pub(super) fn read(source: &Source, method: LiveMethod, reporter: &MigrateReporter) -> Result<Sample> {
         let mut client = source.client()?;
         let mut scanning = source.client()?;
+        let mut reader = source.reader;
         let inventory = contents(&mut client)?;
         let modules = client
             .info
@@ -65,7 +66,7 @@ impl Sample {
         };
         for db in inventory.databases.into_keys() {
             let enough = sample.read + SAMPLE_KEYS;
-            let scanned = each_page(&mut scanning, db, PAGE_KEYS, |_, names| {
+            let scanned = PageScan::new(&scanning, db, PAGE_KEYS).run(&mut scanning, |_, names| {
                 let requests: Vec<_> =
                     names.iter().map(|name| RoutedRequest::keyed(&[b"TYPE", name])).collect();
                 let mut known = Vec::new();
@@ -77,8 +78,8 @@ impl Sample {
                 reporter(MigrateEvent::Read { done: sample.typed(), total: sample.keys });
                 if sample.read < enough {
                     let begun = Instant::now();
-                    for (name, key) in known.iter().zip(source.reader.fetch(&mut client, db, &known)?) {
-                        sample.add(name, key);
+                    while let Some(batch) = reader.take(&mut client, db, &mut known)? {
+                        batch.into_iter().for_each(|read| sample.add(read.name, read.key));
                     }
                     sample.took += begun.elapsed();
                 }

@@ -3,10 +3,10 @@
 //! Users are not replicated, so replicas are frozen too: one may be promoted.
 
 use meridian_client::ServerAddress;
-use meridian_command::{Flags, lookup};
 use meridian_resp::Value;
 use serde::{Deserialize, Serialize};
 
+use super::{SERVERS_MAX, rights::WriteCommands};
 use crate::{
     error::{MigrateError, Result},
     source::{Source, SourceNode, master_in, replicas_in},
@@ -14,11 +14,9 @@ use crate::{
 
 /// The user of the way back.
 pub(crate) const RUNNER_USER: &str = "meridian-migrate";
-/// The most servers of a source that is no cluster.
-const SERVERS_MAX: usize = 64;
 
 /// The permissions from before the cutover.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AclFreeze {
     pub(super) nodes: Vec<NodeRules>,
     /// The rules that deny all writes: the category, and the commands of modules that are not in it.
@@ -27,14 +25,17 @@ pub(crate) struct AclFreeze {
     hidden: Vec<ServerAddress>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct NodeRules {
     pub(super) address: ServerAddress,
     pub(super) run_id: String,
     /// Whether it was a replica. A pause would stop it from passing its master's writes on.
     pub(super) is_replica: bool,
     /// Each user's name, and its rules for commands with its selectors.
-    users: Vec<(String, Vec<String>)>,
+    pub(super) users: AclUsers,
+    /// An operator has given a user its writing commands back, so no restart brings the freeze back.
+    #[serde(default)]
+    pub(super) is_lifted: bool,
 }
 
 impl AclFreeze {
@@ -68,29 +69,22 @@ impl AclFreeze {
                 Err(refusal) => return Ok(Err(refusal)),
             }
         }
-        let listed = master.try_call(&["COMMAND"])?.unwrap_or(Value::Null);
-        let uncategorized = listed.as_array().unwrap_or_default().iter().filter_map(|command| {
-            let has = |at: usize, word| {
-                Some(command.as_array()?.get(at)?.as_array()?.iter().any(|one| one.as_str() == Some(word)))
-            };
-            (has(2, "write")? && !has(6, "@write")?)
-                .then_some(format!("-{}", command.as_array()?[0].as_str()?))
-        });
-        let writes = std::iter::once("-@write".to_owned()).chain(uncategorized).collect();
+        let writes = match WriteCommands::read(master)? {
+            Ok(commands) => commands.denying_rules(),
+            Err(refusal) => return Ok(Err(refusal)),
+        };
         let mut freeze = AclFreeze { nodes, writes, hidden: Vec::new() };
         freeze.add_servers(source, master, warn)?;
         Ok(Ok(freeze))
     }
 
     /// Adds the servers that have joined or returned since the cutover. They count as restarted, and so are frozen.
-    /// Returns whether the freeze has changed.
-    pub(crate) fn extend(&mut self, source: &Source, warn: &mut dyn FnMut(String)) -> Result<bool> {
+    pub(crate) fn extend(&mut self, source: &Source, warn: &mut dyn FnMut(String)) -> Result<()> {
         let count = self.nodes.len();
-        let hidden = self.hidden.len();
         let entry = source.at_master(self.nodes.iter().map(|node| node.address.clone()))?.client()?.entry;
-        self.add_servers(source, &mut source.node(&entry)?, warn)?;
+        let added = self.add_servers(source, &mut source.node(&entry)?, warn);
         self.nodes[count..].iter_mut().for_each(|node| node.run_id.clear());
-        Ok(self.nodes.len() > count || self.hidden.len() > hidden)
+        added
     }
 
     /// Adds the other nodes of a cluster, or else the replicas of `master` and theirs.
@@ -162,7 +156,7 @@ impl NodeRules {
         let run_id = node.run_id()?;
         Ok(acl_users(node)?.map(|mut users| {
             users.iter_mut().for_each(|(_, rules)| rules.retain(|rule| rule.starts_with(['+', '-', '('])));
-            NodeRules { address: node.address.clone(), run_id, is_replica, users }
+            NodeRules { address: node.address.clone(), run_id, is_replica, users, is_lifted: false }
         }))
     }
 
@@ -171,17 +165,27 @@ impl NodeRules {
             set_user(node, name, &without_writes(rules, writes))?;
         }
         // A client that was blocked before would be served by the way back's writes, without another check.
-        for line in node.text(&["CLIENT", "LIST"])?.lines() {
-            let field = |name| line.split(' ').find_map(|field: &str| field.strip_prefix(name));
-            let spec = field("cmd=").and_then(|name| lookup(name.as_bytes())).map(|command| command.spec());
-            let is_writer = spec.is_some_and(|spec| spec.is_write() && spec.flags.contains(Flags::BLOCKING));
-            if let Some(id) =
-                field("id=").filter(|_| is_writer && field("flags=").is_some_and(|flags| flags.contains('b')))
-            {
-                node.call(&["CLIENT", "KILL", "ID", id])?;
-            }
+        let blocked = node.blocked_writers()?;
+        let blocked =
+            blocked.map_err(|refusal| MigrateError::server(&node.address, format!("CLIENT: {refusal}")))?;
+        blocked.iter().try_for_each(|id| node.call(&["CLIENT", "KILL", "ID", id]).map(drop))
+    }
+
+    pub(super) fn has_user(&self, name: &str) -> bool {
+        self.users.iter().any(|(known, _)| known == name)
+    }
+
+    /// Fails if the server has a user that the freeze does not cover.
+    pub(super) fn check_users(&self, node: &mut SourceNode) -> Result<()> {
+        let names = node.call(&["ACL", "USERS"])?;
+        let mut names = names.as_array().unwrap_or_default().iter().filter_map(Value::as_str);
+        match names.find(|name| *name != RUNNER_USER && !self.has_user(name)) {
+            Some(name) => Err(MigrateError::failed(format!(
+                "the user {name} was created at {} meanwhile",
+                node.address
+            ))),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Restores the commands of the users that still exist. Passwords and key patterns stay as they are now.

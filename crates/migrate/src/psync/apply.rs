@@ -1,8 +1,7 @@
 //! Applies one server's spool to the database.
 
 use std::{
-    fs::File,
-    io::{self, BufReader},
+    io,
     sync::atomic::Ordering::{Relaxed, SeqCst},
     time::Duration,
 };
@@ -21,10 +20,12 @@ use crate::{
     compare::key_count,
     error::{MigrateError, Result},
     source::StreamPoint,
+    spool::FrameReader,
+    way_back::is_bookkeeping_key,
     worker::StopSignal,
 };
 
-/// The bytes of the stream in one commit, at most.
+/// About the most bytes of the stream in one commit.
 const BATCH_BYTES: usize = 1 << 20;
 /// How long a read waits before the thread checks whether it should stop.
 const READ_SLICE: Duration = Duration::from_millis(50);
@@ -93,8 +94,7 @@ impl Applier<'_> {
         loop {
             self.publish(&writer, &reader)?;
             self.stop.check()?;
-            let Some(current) = reader.read(&mut buffer, BATCH_BYTES, READ_SLICE).map_err(self.on_disk())?
-            else {
+            let Some(current) = reader.read(&mut buffer, READ_SLICE).map_err(self.on_disk())? else {
                 return Ok(());
             };
             if current != replication_id {
@@ -123,7 +123,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Tracks the selected database and the streams that groups read. Returns whether a client has sent the command.
+    /// Tracks the selected database, the written keys and the streams that groups read. Returns whether a client has
+    /// sent the command.
     fn observe(&self, words: &[&[u8]], db: &mut u64) -> bool {
         let is = |name: &[u8]| words[0].eq_ignore_ascii_case(name);
         match words {
@@ -138,7 +139,8 @@ impl Applier<'_> {
             }
             _ => {}
         }
-        !OWN_COMMANDS.into_iter().any(is)
+        self.stream.written.add(*db, words);
+        !OWN_COMMANDS.into_iter().any(is) && !words.get(1).is_some_and(|key| is_bookkeeping_key(key))
     }
 
     /// Replaces the server's keys by those of its snapshot. Stops early if the spool is cleared.
@@ -146,7 +148,7 @@ impl Applier<'_> {
         &self,
         writer: &mut FollowWriter,
         point: &StreamPoint,
-        file: File,
+        file: Box<FrameReader>,
         reader: &SpoolReader<'_>,
     ) -> Result<()> {
         let damaged = |error: RdbError| {
@@ -159,7 +161,7 @@ impl Applier<'_> {
         self.stop.check()?;
         self.stream.copied_keys.store(0, Relaxed);
         writer.begin_copy(&point.replication_id, point.offset)?;
-        let mut snapshot = RdbFile::open(BufReader::new(file)).map_err(damaged)?.in_pieces(true);
+        let mut snapshot = RdbFile::open(io::BufReader::new(file)).map_err(damaged)?.in_pieces(true);
         let mut keys = 0;
         while let Some(item) = snapshot.next_item().map_err(damaged)? {
             writer.restore(&item)?;
@@ -200,6 +202,6 @@ impl Applier<'_> {
     }
 
     fn on_disk(&self) -> impl Fn(io::Error) -> MigrateError {
-        MigrateError::file(&self.stream.spool.folder)
+        MigrateError::file(self.stream.spool.folder())
     }
 }

@@ -4,18 +4,23 @@
 //! end it.
 
 use std::{
-    io::{self, Write},
+    io,
+    sync::atomic::Ordering::Relaxed,
     time::{Duration, Instant},
 };
 
 use bytes::{Buf, Bytes, BytesMut};
+use meridian_client::ServerAddress;
 use meridian_resp::write_command;
 use meridian_rt::{Backoff, Retry};
 
 use super::{Stream, spool::StreamSpool};
 use crate::{
+    MigrateEvent, MigrateReporter,
     error::{MigrateError, Result},
+    loss::check_no_loss,
     source::{Source, SourceNode, StreamPoint},
+    target::TargetKeys,
     worker::StopSignal,
 };
 
@@ -32,12 +37,38 @@ const ID_BYTES: usize = 40;
 /// The version whose snapshots can be read. Valkey sends no expiring hash fields to a replica that names none.
 const VALKEY_VERSION: &str = "9.0.0";
 
+/// Decides whether a new copy may replace the keys that the database has.
+#[derive(Clone)]
+pub(crate) struct CopyGuard {
+    pub(crate) target: TargetKeys,
+    pub(crate) reporter: MigrateReporter,
+    /// The operator has asked for the first copy of each stream.
+    pub(crate) is_asked: bool,
+}
+
+impl CopyGuard {
+    fn check(&self, stream: &Stream, source: &Source, server: &ServerAddress) -> Result<()> {
+        let is_first = stream.copies.load(Relaxed) == 0;
+        let copied = self.target.key_counts()?.iter().sum();
+        if copied == 0 || self.is_asked && is_first {
+            return Ok(());
+        }
+        check_no_loss(&mut source.client()?, copied, |master| master == server)?;
+        if stream.applied.lock().is_some() {
+            (self.reporter)(MigrateEvent::Note(format!(
+                "{server} cannot continue its stream: a new copy replaces its keys"
+            )));
+        }
+        Ok(())
+    }
+}
+
 /// Keeps the link up until it is stopped, or the spool fails.
-pub(super) fn keep(stream: &Stream, source: &Source, stop: &StopSignal) -> Result<()> {
+pub(super) fn keep(stream: &Stream, source: &Source, guard: &CopyGuard, stop: &StopSignal) -> Result<()> {
     let mut retry = Retry::forever(RECONNECT_BACKOFF);
     loop {
         let begun = Instant::now();
-        match connect(stream, source).and_then(|node| Link::new(node, stream, stop).run()) {
+        match connect(stream, source).and_then(|node| Link::new(node, stream, stop).run(source, guard)) {
             Ok(()) => {}
             Err(error) if error.is_transient() => stream.link_problem.set(&error),
             Err(error) => return Err(error),
@@ -78,7 +109,7 @@ impl<'l> Link<'l> {
     }
 
     /// Returns `Ok` if the spool was cleared, so that a full sync is needed.
-    fn run(mut self) -> Result<()> {
+    fn run(mut self, source: &Source, guard: &CopyGuard) -> Result<()> {
         let (mut generation, end) = self.spool.end();
         match &end {
             Some(end) => self.send(&["PSYNC", &end.replication_id, &(end.offset + 1).to_string()])?,
@@ -92,6 +123,7 @@ impl<'l> Link<'l> {
             }
             ["+FULLRESYNC", replication_id, offset] if replication_id.len() == ID_BYTES => {
                 let offset = offset.parse().map_err(|_| self.refused(&line))?;
+                guard.check(self.stream, source, &self.node.address)?;
                 self.stream.link_problem.clear();
                 generation = self.spool.clear().map_err(self.on_disk())?;
                 self.receive_snapshot()?;
@@ -110,12 +142,14 @@ impl<'l> Link<'l> {
         if let Some(mark) = line.strip_prefix("$EOF:").filter(|mark| mark.len() == ID_BYTES) {
             // The master sends nothing after the mark until the replica has acknowledged.
             while !self.unread.ends_with(mark.as_bytes()) {
-                let certain = self.unread.split_to(self.unread.len().saturating_sub(ID_BYTES));
-                file.write_all(&certain).map_err(self.on_disk())?;
+                if self.unread.len() > ID_BYTES {
+                    file.append(&self.unread.split_to(self.unread.len() - ID_BYTES))
+                        .map_err(self.on_disk())?;
+                }
                 self.fill()?;
             }
             let rest = self.unread.split();
-            file.write_all(&rest[..rest.len() - ID_BYTES]).map_err(self.on_disk())?;
+            file.append(&rest[..rest.len() - ID_BYTES]).map_err(self.on_disk())?;
         } else {
             let length = line.strip_prefix('$').and_then(|length| length.parse::<usize>().ok());
             let mut left = length.ok_or_else(|| self.refused(&line))?;
@@ -124,11 +158,11 @@ impl<'l> Link<'l> {
                     self.fill()?;
                 }
                 let bytes = self.unread.split_to(self.unread.len().min(left));
-                file.write_all(&bytes).map_err(self.on_disk())?;
+                file.append(&bytes).map_err(self.on_disk())?;
                 left -= bytes.len();
             }
         }
-        file.sync_all().map_err(self.on_disk())
+        file.sync().map_err(self.on_disk())
     }
 
     fn receive_stream(&mut self, generation: u64) -> Result<()> {
@@ -139,7 +173,10 @@ impl<'l> Link<'l> {
                 return Ok(());
             }
             // The link counts for WAIT at the source, so it acknowledges only writes that the database has committed.
-            let applied = self.stream.applied_offset().unwrap_or(0);
+            // FAILOVER would promote a link that has acknowledged the last byte, and WAIT adds bytes after its write. Only a
+            // shutdown waits for the last one.
+            let withheld = u64::from(!self.stream.is_shutting_down.load(Relaxed));
+            let applied = self.stream.applied_offset().unwrap_or(0).saturating_sub(withheld);
             if acknowledged
                 .is_none_or(|(offset, at)| at.elapsed() >= ACK_INTERVALS[usize::from(offset == applied)])
             {
@@ -211,6 +248,6 @@ impl<'l> Link<'l> {
     }
 
     fn on_disk(&self) -> impl Fn(io::Error) -> MigrateError + use<'l> {
-        MigrateError::file(&self.spool.folder)
+        MigrateError::file(self.spool.folder())
     }
 }

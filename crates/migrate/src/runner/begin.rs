@@ -17,7 +17,7 @@ use crate::{
     assess::{blockers, is_empty},
     error::{MigrateError, Result},
     folder::{Folder, FolderState},
-    record::{FOLDER, HOST, ID, Record, known_servers},
+    record::{FOLDER, HOST, ID, RUN_ID, Record, known_run_ids, known_servers},
     settle::Session,
     source::Source,
     users,
@@ -41,7 +41,7 @@ pub(super) fn begin(
     }
     let known = seen.as_ref().map(|seen| known_servers(&seen.migration)).unwrap_or_default();
     let source = Source::open(&options.source, known)?;
-    let folder = lock(options, seen.as_ref())?;
+    let mut folder = lock(options, seen.as_ref())?;
     // Another process may have changed the record while it held the folder.
     let seen = Record::read(cluster, name)?;
     let checked = match &seen {
@@ -54,9 +54,15 @@ pub(super) fn begin(
         folder.remove()?;
     }
     let (method, state) = checked?;
+    folder.key = state.open_key(options.keys.as_ref())?;
+    if options.keys.is_some() && folder.key.is_none() {
+        let line = "the migration has begun without a key, so its folder stays unencrypted";
+        reporter(MigrateEvent::Note(line.to_owned()));
+    }
     let take_over = |migration: &mut LiveMigration| {
         (migration.runner, migration.source) = (Some(runner.clone()), source.name());
-        let details = [(ID, &state.id), (HOST, &options.host), (FOLDER, &folder.path.display().to_string())];
+        let path = folder.path.display().to_string();
+        let details = [(ID, &state.id), (HOST, &options.host), (FOLDER, &path), (RUN_ID, &source.run_id)];
         migration.details.extend(details.map(|(name, value)| (name.to_owned(), value.clone())));
     };
     let record = match seen {
@@ -130,7 +136,10 @@ fn own_state(
             folder.clear()?;
             let id = format!("{:032x}", random::next_u128());
             let source = options.source.clone();
-            FolderState { id, owner, source, password: generate_password(), masterauth: None }
+            let password = generate_password();
+            let mut state = FolderState { id, owner, source, password, masterauth: None, spool_key: None };
+            options.keys.iter().try_for_each(|keys| state.create_key(keys))?;
+            state
         }
     };
     folder.save(&state)?;
@@ -145,7 +154,8 @@ fn check_new(cluster: &TargetCluster, source: &Source, options: &RunnerOptions) 
     if options.scans { Ok(LiveMethod::Scan) } else { source.method() }
 }
 
-/// Checks that the source is the migration's, even if it has another address after a failover.
+/// Checks that the source is the migration's, even if it has another address: its own in place of a balancer's, or that
+/// of a new master.
 fn check_same(
     cluster: &TargetCluster,
     seen: &MigratedDatabase,
@@ -164,7 +174,8 @@ fn check_same(
     let named = Source::open(&options.source, Vec::new())?;
     let known = known_servers(migration);
     let servers = named.servers()?;
-    let mut is_same = servers.iter().any(|server| known.contains(&server.address));
+    let mut is_same = known_run_ids(migration).contains(&named.run_id)
+        || servers.iter().any(|server| known.contains(&server.address));
     if !is_same && migration.method == LiveMethod::Psync {
         let index = migration.streams.len().saturating_sub(1) as u16;
         let position = cluster.call(followed_position(&cluster.router, seen.id, index))?;

@@ -2,10 +2,10 @@
 
 use meridian_client::{RoutedRequest, bytes_of, field_of};
 use meridian_resp::Value;
+use meridian_transfer::Difference;
 
 use crate::{
     compare::{KeyPair, KeySet, Sides, each_page_of},
-    difference::Difference,
     error::Result,
     target::{Correction, restore_key},
 };
@@ -50,12 +50,15 @@ pub(super) fn correct_groups(
                 None => long.push(*name),
             }
         }
-        for pair in sides.read(db, &short)? {
-            if let (Some(Difference::GroupState), Ok(Some(key))) =
-                (sides.difference(&pair.source, &pair.target), pair.source)
-            {
-                corrections.extend(restore_key(key)?.into_iter().map(Correction::Item));
+        while let Some(pairs) = sides.take(db, &mut short)? {
+            for pair in pairs {
+                if let (Some(Difference::GroupState), Ok(Some(key))) =
+                    (sides.difference(&pair.source, &pair.target), pair.source)
+                {
+                    corrections.extend(restore_key(key)?.into_iter().map(Correction::Item));
+                }
             }
+            sides.target.correct(token, db, std::mem::take(&mut corrections))?;
         }
         let requests: Vec<_> =
             long.iter().map(|name| RoutedRequest::for_key(name, &[b"XINFO", b"GROUPS", name])).collect();

@@ -1,13 +1,15 @@
 //! Compares while the database follows, and moves the writes to it.
 //!
-//! 1. Require a comparison without differences, and a lag below a second.
-//! 2. `pausing`: pause the source's writes, wait until the database has them all, and compare the keys that kept changing.
+//! 1. Require a comparison without differences, and a lag below a second. Compare the keys that were written since.
+//! 2. `pausing`: try the way back, pause the source's writes, wait until the database has them all, and compare the keys that
+//!    were written last.
 //! 3. `demoting`: freeze the source, wait for its last writes, and begin the way back.
 //! 4. `cut-over`: open the database. Before this step, any failure gives the source back.
 
 use std::time::{Duration, Instant};
 
 use meridian_topology::LiveStep;
+use meridian_transfer::Difference;
 
 use super::{
     Activity, Runner,
@@ -17,16 +19,17 @@ use super::{
 use crate::{
     ComparisonReport, CutoverOptions, DifferingKey, MigrateEvent, MigrateReporter, Outcome, WayBackKind,
     assess::way_back_obstacle,
-    compare::{Comparison, KeyPair, Sides, compare, each_page_of, key_count},
+    compare::{Comparer, Comparison, KeyPair, KeySet, Sides, compare},
     control::Caller,
-    difference::Difference,
     error::{MigrateError, Result},
     freeze::{AclFreeze, CutoverPlan, FrozenServers, ReplicaFreeze, SourceFreeze},
     psync::Streams,
     scan::Scanner,
-    source::{PATIENCE, Source, SourceNode, StreamPoint, check_link, master_in},
-    target::TargetKeys,
-    way_back::WayBack,
+    source::{PATIENCE, SentinelRisk, Source, SourceNode, StreamPoint, check_link, master_in},
+    way_back::{
+        WayBack,
+        trial::{try_commands, try_reaching, try_writing},
+    },
 };
 
 /// The default of [`CutoverOptions::pause_max`] with PSYNC.
@@ -43,6 +46,9 @@ const COMPARISON_LIFETIME: Duration = Duration::from_secs(3600);
 /// A source that is not frozen must have had no write for this long.
 const QUIET_TIME: Duration = Duration::from_millis(500);
 
+const LISTEN_ADVICE: &str =
+    "see --listen and --advertise of `meridian migrate start`, or use --way-back client";
+
 /// One attempt to cut over.
 struct Switch<'s> {
     options: CutoverOptions,
@@ -54,11 +60,13 @@ struct Switch<'s> {
     reporter: &'s MigrateReporter,
 }
 
-impl Runner {
-    fn target(&self) -> TargetKeys {
-        TargetKeys::new(&self.session.record.cluster, self.session.record.database())
+impl Switch<'_> {
+    fn note(&self, line: Option<String>) {
+        line.into_iter().for_each(|line| (self.reporter)(MigrateEvent::Note(line)));
     }
+}
 
+impl Runner {
     /// Compares all keys, and keeps a clean result for a cutover. A scanned source is copied again first.
     pub(super) fn compare_followed(&mut self, caller: &Caller) -> Result<ComparisonReport> {
         let (comparison, copies) = self.compare_with_source(caller)?;
@@ -70,30 +78,23 @@ impl Runner {
     fn compare_with_source(&mut self, caller: &Caller) -> Result<(Comparison, u64)> {
         let source = self.session.source()?;
         let target = self.target();
-        let token = self.session.record.token();
-        let progress = |done, total| {
-            caller.show(done, total);
-            caller.check()
-        };
+        let progress = |done, total| caller.progress(done, total);
         match &self.activity {
             Activity::Streams(streams) if streams.is_complete() => {
                 let copies = streams.copies();
-                let mut masters = Masters::connect(&source, streams)?;
+                let mut masters = Masters::connect(&source, streams, self.session.record.token())?;
+                streams.written.begin();
                 masters.catch_up(Instant::now() + CATCH_UP_TIMEOUT)?;
-                let mut catch_up = |sides: &Sides, db, pairs: &[&KeyPair]| {
-                    if source.is_before_7() {
-                        correct_expiries(sides, token, db, pairs)?;
-                    }
-                    masters.catch_up(Instant::now() + CATCH_UP_TIMEOUT).map(drop)
-                };
-                let comparison = compare(&source, &target, &mut catch_up, &progress)?;
+                let mut catch_up =
+                    |sides: &Sides, db, pairs: &[&KeyPair]| masters.catch_up_with(sides, db, pairs);
+                let comparison = compare(&source.only_master()?, &target, &mut catch_up, &progress)?;
                 check_no_copy(streams, copies).map(|()| (comparison, copies))
             }
             Activity::Scanner(scanner) if scanner.is_complete() => {
                 let _held = scanner.hold();
                 let mut copy =
                     |_: &Sides, db, pairs: &[&KeyPair]| scanner.copy(db, pairs, &|| caller.check());
-                Ok((compare(&source, &target, &mut copy, &progress)?, 0))
+                Ok((compare(&source.only_master()?, &target, &mut copy, &progress)?, 0))
             }
             _ => Err(MigrateError::failed(
                 "the copy is not complete: wait until `meridian migrate status` shows following",
@@ -108,31 +109,38 @@ impl Runner {
         reporter: &MigrateReporter,
     ) -> Result<Outcome> {
         let source = self.session.source()?;
-        let (plan, listener) = self.plan(&source, options, reporter)?;
         let (comparison, copies) = match (self.compared.take(), &self.activity) {
             // The pass during the freeze compares a scanned source.
             (_, Activity::Scanner(scanner)) if scanner.is_complete() => (Comparison::default(), 0),
             (Some((comparison, at, copies)), Activity::Streams(streams))
                 if at.elapsed() < COMPARISON_LIFETIME
                     && streams.is_complete()
-                    && streams.copies() == copies =>
+                    && streams.copies() == copies
+                    && streams.written.is_collecting() =>
             {
                 (comparison, copies)
             }
-            _ => self.compare_with_source(caller)?,
+            _ => {
+                // A refusal should not wait for the comparison, and the plan must have the state after it.
+                self.plan(&source, options, &mut drop)?;
+                self.compare_with_source(caller)?
+            }
         };
         if !options.accepts_differences {
             refuse_differences(&comparison.report)?;
         }
+        let (plan, listener) = self.plan(&source, options, &mut |line| reporter(MigrateEvent::Note(line)))?;
         if let SourceFreeze::Acl(freeze) = &plan.freeze {
             self.note(&freeze.instructions());
         }
         let way_back = plan.way_back;
+        let mut servers = plan.freeze.connect(&source)?;
         let switch = Switch { options, source, comparison, copies, caller, reporter };
-        let error = match self.switch(&switch, plan, listener) {
+        let error = match self.switch(&switch, plan, listener, &mut servers) {
             Ok(pause) => return Ok(Outcome::CutOver { pause: Some(pause), way_back }),
             Err(error) => error,
         };
+        self.session.frozen = Some(servers);
         let state = match (self.settle(reporter), self.session.record.step()) {
             (Ok(()), LiveStep::CutOver) => {
                 self.session.record.await_mode()?;
@@ -152,13 +160,12 @@ impl Runner {
         &mut self,
         source: &Source,
         options: CutoverOptions,
-        reporter: &MigrateReporter,
+        warn: &mut dyn FnMut(String),
     ) -> Result<(CutoverPlan, Option<MasterListener>)> {
         let mut master = source.master_of(&source.servers()?[0].address)?;
-        if master.has_sentinels()? {
-            return Err(MigrateError::invalid(
-                "a sentinel monitors the source, and would promote a replica: stop the sentinels, or send each SENTINEL REMOVE",
-            ));
+        let risk = if source.is_cluster { None } else { master.sentinel_risk()? };
+        if let Some(risk @ SentinelRisk::Monitored) = risk {
+            return Err(MigrateError::invalid(risk));
         }
         let obstacle = match self.activity {
             Activity::Scanner(_) => Some("it is scanned"),
@@ -168,13 +175,21 @@ impl Runner {
             options.way_back.unwrap_or(obstacle.map_or(WayBackKind::Replica, |_| WayBackKind::Client));
         let refused =
             |reason: &str| MigrateError::invalid(format!("the source cannot follow that way back: {reason}"));
+        match risk {
+            // Without a fence, a promotion changes nothing.
+            Some(risk) if options.writers_stopped && way_back != WayBackKind::Replica => {
+                warn(risk.to_string())
+            }
+            Some(risk) => return Err(MigrateError::invalid(risk)),
+            None => {}
+        }
         match (way_back, obstacle) {
             (WayBackKind::Replica, Some(reason)) => return Err(refused(reason)),
             (WayBackKind::Replica, None) => {
                 let runtime = &self.session.record.cluster.runtime;
                 let listener = MasterListener::bind(runtime, &self.options, &master.address, None)?;
                 let (freeze, masterauth) =
-                    ReplicaFreeze::plan(&mut master, listener.listen, listener.master.clone())?;
+                    ReplicaFreeze::plan(source, &mut master, listener.listen, listener.master.clone(), warn)?;
                 self.session.state.masterauth = masterauth;
                 self.session.folder.save(&self.session.state)?;
                 return Ok((
@@ -184,10 +199,9 @@ impl Runner {
             }
             _ => {}
         }
-        let mut warn = |line| reporter(MigrateEvent::Note(line));
         let freeze = match options.writers_stopped {
-            true => SourceFreeze::Operator,
-            false => SourceFreeze::Acl(AclFreeze::plan(source, &mut master, &mut warn)?.map_err(|refusal| {
+            true => check_no_blocked_writers(source, warn).map(|()| SourceFreeze::Operator)?,
+            false => SourceFreeze::Acl(AclFreeze::plan(source, &mut master, warn)?.map_err(|refusal| {
                 MigrateError::invalid(format!(
                     "the source cannot be made read-only ({refusal}): stop its writers or revoke their tokens, and add --writers-stopped"
                 ))
@@ -207,6 +221,7 @@ impl Runner {
         switch: &Switch<'_>,
         mut plan: CutoverPlan,
         listener: Option<MasterListener>,
+        servers: &mut FrozenServers,
     ) -> Result<Duration> {
         let record = self.session.record.clone();
         let freeze = plan.freeze.clone();
@@ -217,7 +232,9 @@ impl Runner {
                 .runtime
                 .block_on(Box::pin(WayBack::prepare(&record.cluster.router, record.database())))?;
         }
-        let mut servers = freeze.connect(&switch.source)?;
+        if let Some(listener) = &listener {
+            self.try_replica(switch, listener)?;
+        }
         let mut stopper = match &self.activity {
             Activity::Streams(streams) => {
                 Stopper::Streams(Box::new(StreamStopper::ready(self, streams, switch, &freeze)?))
@@ -232,30 +249,33 @@ impl Runner {
         record.change(|migration| migration.restriction = restriction)?;
         record.set_plan(LiveStep::Pausing, &plan)?;
         servers.prepare(&self.session.state)?;
+        if plan.way_back == WayBackKind::Client {
+            let mut client = freeze.frozen_source(&switch.source, &self.session.state)?.client()?;
+            try_writing(&mut client)?;
+            switch.note(try_commands(&mut client, switch.source.version)?);
+        }
 
         let begun = Instant::now();
         let is_scanned = matches!(stopper, Stopper::Scanner(_));
         let deadline =
             begun + switch.options.pause_max.unwrap_or(if is_scanned { UNLIMITED } else { PAUSE_MAX });
-        let mut demote = |servers: &mut FrozenServers<'_>| {
+        let mut demote = |servers: &mut FrozenServers| {
             record.set_step(LiveStep::Demoting)?;
             check_deadline(deadline)?;
-            servers.impose().map(|warning| {
-                warning.into_iter().for_each(|line| (switch.reporter)(MigrateEvent::Note(line)))
-            })
+            servers.impose().map(|warning| switch.note(warning))
         };
         match &mut stopper {
             Stopper::Streams(stopper) => {
-                plan.origin = stopper.stop_writes(&mut servers, &mut demote, deadline)?.pop()
+                plan.origin = stopper.stop_writes(servers, &mut demote, deadline)?.pop()
             }
             Stopper::Scanner(scanner) => {
-                demote(&mut servers)?;
+                demote(servers)?;
                 self.pass_during_freeze(scanner, switch, &freeze, deadline)?;
             }
         }
         let mut task = None;
         if restriction.is_some() {
-            let advice = "the source has not connected to this machine: see --listen and --advertise of `meridian migrate start`, or use --way-back client";
+            let advice = &format!("the source has not connected to this machine: {LISTEN_ADVICE}");
             let begun =
                 WayBackTask::begin(&self.session, &switch.source, &plan, &self.options, listener, false)?;
             task.insert(begun).await_connected(deadline.min(Instant::now() + PATIENCE), advice)?;
@@ -270,6 +290,24 @@ impl Runner {
         self.set_activity(task.map_or(Activity::Idle, Activity::WayBack));
         opened?;
         self.session.folder.remove_streams().map(|()| pause)
+    }
+
+    /// Checks that the source reaches the listener, and has the commands of the way back.
+    fn try_replica(&self, switch: &Switch<'_>, listener: &MasterListener) -> Result<()> {
+        let mut client = switch.source.only_master()?.client()?;
+        let runtime = &self.session.record.cluster.runtime;
+        let refusal = try_reaching(
+            &mut switch.source.node(&client.entry)?,
+            runtime,
+            &listener.listener,
+            &listener.master,
+        )
+        .map_err(|error| MigrateError::failed(format!("{error}: {LISTEN_ADVICE}")))?;
+        switch.note(refusal.map(|refusal| {
+            format!("whether the source reaches this machine shows only once it is fenced, because it refuses SET or MIGRATE: {refusal}")
+        }));
+        switch.note(try_commands(&mut client, switch.source.version)?);
+        Ok(())
     }
 
     /// Makes the copy of a scanned source exact. Without a freeze, a comparison then shows whether the writers have stopped.
@@ -292,7 +330,9 @@ impl Runner {
         if matches!(freeze, SourceFreeze::Operator) {
             // Two readings of a small source may both fall between two writes.
             std::thread::sleep(QUIET_TIME);
-            let report = compare(&switch.source, &self.target(), &mut |_, _, _| Ok(()), &progress)?.report;
+            let report =
+                compare(&switch.source.only_master()?, &self.target(), &mut |_, _, _| Ok(()), &progress)?
+                    .report;
             if let Some(difference) = report.first_difference() {
                 return Err(MigrateError::failed(format!("{}: {difference}", still_written())));
             }
@@ -334,14 +374,25 @@ impl Stopper<'_> {
 struct Masters<'r> {
     streams: &'r Streams,
     nodes: Vec<SourceNode>,
+    is_before_7: bool,
+    /// The token with which keys are corrected.
+    token: u64,
 }
 
 impl<'r> Masters<'r> {
-    fn connect(source: &Source, streams: &'r Streams) -> Result<Masters<'r>> {
+    fn connect(source: &Source, streams: &'r Streams, token: u64) -> Result<Masters<'r>> {
         check_link(&source.client()?)?;
         let nodes =
             streams.addresses().iter().map(|address| source.master_of(address)).collect::<Result<_>>()?;
-        Ok(Masters { streams, nodes })
+        Ok(Masters { streams, nodes, is_before_7: source.is_before_7(), token })
+    }
+
+    /// Catches up for a comparison.
+    fn catch_up_with(&mut self, sides: &Sides, db: u64, pairs: &[&KeyPair]) -> Result<()> {
+        if self.is_before_7 {
+            correct_expiries(sides, self.token, db, pairs)?;
+        }
+        self.catch_up(Instant::now() + CATCH_UP_TIMEOUT).map(drop)
     }
 
     /// Waits until the database has every write that the masters have executed. Returns their points.
@@ -356,40 +407,47 @@ struct StreamStopper<'r> {
     switch: &'r Switch<'r>,
     masters: Masters<'r>,
     sides: Sides,
-    token: u64,
+    /// The streams with [`Difference::GroupState`].
+    drifted: KeySet,
+    /// Whether all keys were known that were written until the last comparison before the pause.
+    was_complete: bool,
     /// Without a freeze: the number of clients' writes, which must not grow.
     quiet_writes: Option<u64>,
 }
 
 impl<'r> StreamStopper<'r> {
-    /// Connects, and waits until the lag is short.
+    /// Connects, waits until the lag is short, and compares the keys that were written since the comparison of all.
     fn ready(
         runner: &Runner,
         streams: &'r Streams,
         switch: &'r Switch<'r>,
         freeze: &SourceFreeze,
     ) -> Result<StreamStopper<'r>> {
-        let mut masters = Masters::connect(&switch.source, streams)?;
-        let source = if switch.source.is_cluster {
-            switch.source.clone()
-        } else {
-            switch.source.at(&masters.nodes[0].address)
-        };
-        let mut sides = Sides::open(&source, runner.target())?;
-        sides.target.patience = switch.options.pause_max.unwrap_or(PAUSE_MAX);
+        let mut masters = Masters::connect(&switch.source, streams, runner.session.record.token())?;
         await_short_lag(|deadline| masters.catch_up(deadline).map(drop))?;
+        let mut catch_up = |sides: &Sides, db, pairs: &[&KeyPair]| masters.catch_up_with(sides, db, pairs);
+        let mut comparer =
+            Comparer::open(&switch.source.only_master()?, &runner.target(), &mut catch_up, None)?;
+        comparer.result.drifted.clone_from(&switch.comparison.drifted);
+        let was_complete =
+            comparer.written(&streams.written, &|done, total| switch.caller.progress(done, total))?;
+        let Comparer { mut sides, result: Comparison { report, drifted }, .. } = comparer;
+        if !switch.options.accepts_differences {
+            refuse_differences(&report)?;
+        }
+        sides.target.patience = switch.options.pause_max.unwrap_or(PAUSE_MAX);
         let quiet_writes = matches!(freeze, SourceFreeze::Operator).then(|| streams.writes());
         if quiet_writes.is_some() {
             std::thread::sleep(QUIET_TIME);
         }
-        Ok(StreamStopper { switch, masters, sides, token: runner.session.record.token(), quiet_writes })
+        Ok(StreamStopper { switch, masters, sides, drifted, was_complete, quiet_writes })
     }
 
     /// Pauses and freezes the source. Returns once the database has all its writes, with the last point of each master.
     fn stop_writes(
         &mut self,
-        servers: &mut FrozenServers<'_>,
-        demote: &mut dyn FnMut(&mut FrozenServers<'_>) -> Result<()>,
+        servers: &mut FrozenServers,
+        demote: &mut dyn FnMut(&mut FrozenServers) -> Result<()>,
         deadline: Instant,
     ) -> Result<Vec<StreamPoint>> {
         let is_paused = servers.pause(deadline.saturating_duration_since(Instant::now()) + PAUSE_MARGIN)?;
@@ -424,20 +482,21 @@ impl<'r> StreamStopper<'r> {
         }
     }
 
-    /// Compares the keys that kept changing, and corrects the state that the source does not replicate.
+    /// Compares the keys that were written since the last comparison, and corrects the state that the source does not replicate.
     fn check_left_keys(&mut self, deadline: Instant) -> Result<()> {
-        let Switch { comparison, options, source, reporter, .. } = self.switch;
-        let mut drifted = comparison.drifted.clone();
-        each_page_of(&comparison.changing, |db, names| {
-            for pair in self.sides.read(db, names)? {
-                match self.sides.difference(&pair.source, &pair.target) {
-                    None => {}
-                    Some(Difference::GroupState) => drop(drifted.entry(db).or_default().insert(pair.name)),
-                    Some(Difference::Expiry) if source.is_before_7() => {
-                        correct_expiries(&self.sides, self.token, db, &[&pair])?
+        let Switch { options, source, .. } = self.switch;
+        let token = self.masters.token;
+        let (written, note) =
+            self.sides.fitting_pause(&self.masters.streams.written.take(), self.was_complete)?;
+        self.sides.each_difference(&written, |sides, db, differing| {
+            for (pair, difference) in differing {
+                match difference {
+                    Difference::GroupState => drop(self.drifted.entry(db).or_default().insert(pair.name)),
+                    Difference::Expiry if source.is_before_7() => {
+                        correct_expiries(sides, token, db, &[&pair])?
                     }
-                    Some(_) if options.accepts_differences => {}
-                    Some(difference) => {
+                    _ if options.accepts_differences => {}
+                    difference => {
                         return Err(MigrateError::failed(format!(
                             "the key {}",
                             DifferingKey::new(db, &pair.name, &difference)
@@ -447,9 +506,9 @@ impl<'r> StreamStopper<'r> {
             }
             check_deadline(deadline)
         })?;
-        note_uncompared(comparison, reporter);
-        self.masters.streams.add_claimed(&mut drifted);
-        correct_groups(&mut self.sides, self.token, &drifted, &|| check_deadline(deadline))
+        self.switch.note(note);
+        self.masters.streams.add_claimed(&mut self.drifted);
+        correct_groups(&mut self.sides, token, &self.drifted, &|| check_deadline(deadline))
     }
 }
 
@@ -473,22 +532,31 @@ pub(super) fn refuse_differences(report: &ComparisonReport) -> Result<()> {
     })
 }
 
-/// Says how many changing keys did not fit into the pause.
-pub(super) fn note_uncompared(comparison: &Comparison, reporter: &MigrateReporter) {
-    let uncompared = comparison.report.changing.saturating_sub(key_count(&comparison.changing) as u64);
-    if uncompared > 0 {
-        reporter(MigrateEvent::Note(format!(
-            "{uncompared} keys that change all the time were not compared, because that would lengthen the pause"
-        )));
-    }
-}
-
 pub(super) fn check_deadline(deadline: Instant) -> Result<()> {
     if Instant::now() < deadline {
         Ok(())
     } else {
         Err(MigrateError::failed("the pause has reached its limit, --max-pause"))
     }
+}
+
+/// Refuses a source without a freeze at which clients wait in commands like BLPOP. The way back would serve them.
+fn check_no_blocked_writers(source: &Source, warn: &mut dyn FnMut(String)) -> Result<()> {
+    for server in source.only_master()?.servers()? {
+        let address = &server.address;
+        match source.node(address)?.count_blocked_writers()? {
+            Some(0) => {}
+            Some(count) => {
+                return Err(MigrateError::invalid(format!(
+                    "{count} clients wait at {address} in commands like BLPOP: stop them too"
+                )));
+            }
+            None => warn(format!(
+                "{address} does not show whether clients wait in commands like BLPOP: make sure that none does"
+            )),
+        }
+    }
+    Ok(())
 }
 
 fn check_no_copy(streams: &Streams, copies: u64) -> Result<()> {

@@ -1,62 +1,137 @@
 //! Compares while the source follows, and moves the writes back to it.
 //!
-//! 1. Compare, because a replica passes over a command that it cannot execute. Require a lag below a second.
-//! 2. `draining`: make the database read-only, wait until the source has all writes, and compare the keys that kept changing.
-//!    Until the next step, any failure opens the database again.
+//! 1. Compare, because the source may have missed a command or taken a client's write, and [repair](super::repair) it. Then
+//!    compare the keys that were written meanwhile. Require a lag below a second.
+//! 2. `draining`: make the database read-only, wait until the source has all writes, and compare the keys that are stale or
+//!    were written last. Until the next step, any failure opens the database again.
 //! 3. `promoting`: stop the way back, and lift the source's freeze.
 
 use std::time::{Duration, Instant};
 
-use meridian_client::RoutedRequest;
-use meridian_resp::Value;
 use meridian_topology::LiveStep;
-use meridian_transfer::server::replace_keys;
+use meridian_transfer::Difference;
 
 use super::{
     Activity, Runner,
-    cutover::{CATCH_UP_TIMEOUT, await_short_lag, check_deadline, note_uncompared, refuse_differences},
+    cutover::{CATCH_UP_TIMEOUT, await_short_lag, check_deadline, refuse_differences},
+    repair::{Consent, Repair, RepairCounts},
 };
 use crate::{
-    DifferingKey, MigrateReporter, Outcome, RollbackOptions, WayBackKind,
-    compare::{Comparison, Sides, compare, each_page_of},
+    ComparisonReport, DifferingKey, MigrateEvent, MigrateReporter, Outcome, RollbackOptions, WayBackKind,
+    compare::{Comparer, KeyPair, Progress, Sides, compare},
     control::Caller,
-    difference::Difference,
     error::{MigrateError, Result},
+    freeze::BreachKind,
     source::Source,
-    target::TargetKeys,
-    way_back::WayBack,
+    way_back::{WayBack, bookkeeping::stale_keys},
 };
 
 impl Runner {
-    /// The way back, and the source as it is reached while it is frozen.
-    fn way_back(&mut self) -> Result<(WayBack, Source)> {
-        let plan = self.session.record.plan()?;
-        if plan.way_back == WayBackKind::None {
+    /// The way back, and the source as it is reached while it is frozen. A way back that is held goes on if no write waits,
+    /// or if the operator `accepts` that.
+    fn way_back(&mut self, accepts: bool, reporter: &MigrateReporter) -> Result<(WayBack, Source)> {
+        if self.session.record.plan()?.way_back == WayBackKind::None {
             return Err(MigrateError::invalid(
                 "the cutover was made without a way back, so the source does not follow",
             ));
         }
-        self.keep_way_back()?;
+        let breaches = self.keep_way_back()?;
         let Activity::WayBack(task) = &self.activity else {
             return Err(MigrateError::failed("the way back is not running"));
         };
-        Ok((task.way.clone(), plan.freeze.frozen_source(&self.session.source()?, &self.session.state)?))
+        let way = task.way.clone();
+        let plan = self.session.record.plan()?;
+        let status = way.status();
+        let is_waiting =
+            plan.way_back == WayBackKind::Client && status.confirmed_bytes < status.spooled_bytes;
+        for breach in breaches {
+            let error = breach.error();
+            let remedy = match breach.kind {
+                BreachKind::Detached => {
+                    "`meridian migrate start --resync` fences it again, and replaces its data"
+                }
+                BreachKind::Writable if is_waiting && !accepts => {
+                    "the waiting writes could replace those of its clients, which `rollback --accept-differences` allows"
+                }
+                _ => {
+                    reporter(MigrateEvent::Note(error.to_string()));
+                    continue;
+                }
+            };
+            return Err(MigrateError::failed(format!("{error}; {remedy}")));
+        }
+        way.hold(false);
+        Ok((way, plan.freeze.frozen_source(&self.session.source()?, &self.session.state)?))
     }
 
-    fn catch_up(&self, way: &WayBack, deadline: Instant) -> Result<()> {
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        Ok(self.session.record.cluster.runtime.block_on(Box::pin(way.catch_up(timeout)))?)
+    /// Returns a function that waits until the source has all writes, up to a deadline.
+    fn catching_up(&self, way: &WayBack) -> impl Fn(Instant) -> Result<()> + use<> {
+        let runtime = self.session.record.cluster.runtime.clone();
+        let way = way.clone();
+        move |deadline| {
+            Ok(runtime
+                .block_on(Box::pin(way.catch_up(deadline.saturating_duration_since(Instant::now()))))?)
+        }
     }
 
-    pub(super) fn compare_way_back(&mut self, caller: &Caller) -> Result<Comparison> {
-        let (way, source) = self.way_back()?;
-        let target = TargetKeys::new(&self.session.record.cluster, self.session.record.database());
-        let catch_up = || self.catch_up(&way, Instant::now() + CATCH_UP_TIMEOUT);
+    pub(super) fn compare_way_back(
+        &mut self,
+        caller: &Caller,
+        reporter: &MigrateReporter,
+    ) -> Result<ComparisonReport> {
+        let (way, source) = self.way_back(false, reporter)?;
+        let until = self.catching_up(&way);
+        let catch_up = || until(Instant::now() + CATCH_UP_TIMEOUT);
         catch_up()?;
-        compare(&source, &target, &mut |_, _, _| catch_up(), &|done, total| {
-            caller.show(done, total);
-            caller.check()
-        })
+        Ok(compare(&source, &self.target(), &mut |_, _, _| catch_up(), &|done, total| {
+            caller.progress(done, total)
+        })?
+        .report)
+    }
+
+    /// Compares all keys, and repairs the source. Returns the clients, and the differences that are left.
+    fn compare_and_repair(
+        &self,
+        source: &Source,
+        repair: &mut Repair<'_>,
+        progress: Progress<'_>,
+    ) -> Result<(Sides, ComparisonReport)> {
+        let catch_up = repair.catch_up;
+        repair.written.begin();
+        catch_up()?;
+        let mut catch_up = |_: &Sides, _, _: &[&KeyPair]| catch_up();
+        let mut resolve = |sides: &mut Sides, db, differing, changing: &[Vec<u8>]| {
+            repair.resolve(sides, db, differing, changing)
+        };
+        let mut comparer = Comparer::open(source, &self.target(), &mut catch_up, Some(&mut resolve))?;
+        comparer.all(source, progress)?;
+        let Comparer { mut sides, result, .. } = comparer;
+        if repair.can_copy && result.report.functions_differ && repair.consent != Consent::Stale {
+            repair.copy_functions(&mut sides)?;
+        }
+        if repair.can_copy && result.report.differing == 0 {
+            repair.unmark_unwritten(&mut sides)?;
+        }
+        Ok((sides, result.report))
+    }
+
+    /// Makes a source that is written to as a client equal to the database, after its way back has begun anew.
+    pub(super) fn resync(&self, way: &WayBack, source: &Source) -> Result<()> {
+        self.board.problem.set(&"--resync is comparing the source with the database");
+        let written = way.written();
+        let until = self.catching_up(way);
+        let mut repair = Repair {
+            consent: Consent::All,
+            can_copy: true,
+            written: &written,
+            catch_up: &|| until(Instant::now() + CATCH_UP_TIMEOUT),
+            reporter: &self.reporter,
+            counts: RepairCounts::default(),
+        };
+        let repaired = self.compare_and_repair(source, &mut repair, &|_, _| self.stop.check());
+        written.end();
+        repair.summarize();
+        repaired.map(|_| self.note("the source is resynchronized"))
     }
 
     pub(super) fn rollback(
@@ -65,35 +140,23 @@ impl Runner {
         caller: &Caller,
         reporter: &MigrateReporter,
     ) -> Result<Outcome> {
-        let mut comparison = self.compare_way_back(caller)?;
+        let (way, source) = self.way_back(options.accepts_differences, reporter)?;
+        let written = way.written();
+        let until = self.catching_up(&way);
+        let mut repair = Repair {
+            consent: if options.accepts_differences { Consent::Named } else { Consent::Stale },
+            can_copy: self.session.record.plan()?.way_back == WayBackKind::Client,
+            written: &written,
+            catch_up: &|| until(Instant::now() + CATCH_UP_TIMEOUT),
+            reporter,
+            counts: RepairCounts::default(),
+        };
+        let drained = self.drain(&way, &source, &mut repair, options, caller);
+        written.end();
+        repair.summarize();
         let record = self.session.record.clone();
-        // A source that is written to as a client expires keys by its own clock. Such keys can be copied to it again.
-        let repairs = record.plan()?.way_back == WayBackKind::Client;
-        if !(options.accepts_differences || repairs && comparison.is_repairable()) {
-            refuse_differences(&comparison.report)?;
-        }
-        note_uncompared(&comparison, reporter);
-        for (db, names) in std::mem::take(&mut comparison.differing).into_iter().filter(|_| repairs) {
-            comparison.changing.entry(db).or_default().extend(names);
-        }
-        let (way, source) = self.way_back()?;
-        let mut sides = Sides::open(&source, TargetKeys::new(&record.cluster, record.database()))?;
-        sides.target.patience = options.pause_max;
-        await_short_lag(|deadline| self.catch_up(&way, deadline))?;
-        caller.check()?;
-
-        let begun = Instant::now();
-        let deadline = begun + options.pause_max;
-        let drained = record.set_step(LiveStep::Draining).and_then(|()| {
-            record
-                .cluster
-                .runtime
-                .block_on(Box::pin(way.drain(deadline.saturating_duration_since(Instant::now()))))?;
-            each_page_of(&comparison.changing, |db, names| {
-                check_keys(&mut sides, db, names, repairs, options.accepts_differences)?;
-                check_deadline(deadline)
-            })?;
-            drop(way);
+        let (begun, drained) = drained?;
+        let promoted = drained.and_then(|()| {
             self.set_activity(Activity::Idle);
             record.set_step(LiveStep::Promoting)
         });
@@ -106,37 +169,68 @@ impl Runner {
                 "possibly neither side takes writes, and `meridian migrate start` keeps trying: {cause}"
             ),
         };
-        Err(MigrateError::failed(drained.err().map_or(state.clone(), |error| format!("{error}; {state}"))))
+        Err(MigrateError::failed(promoted.err().map_or(state.clone(), |error| format!("{error}; {state}"))))
     }
-}
 
-/// Compares keys while neither side takes writes. If `repairs`, those that differ are copied to the source.
-fn check_keys(
-    sides: &mut Sides,
-    db: u64,
-    names: &[&[u8]],
-    repairs: bool,
-    accepts_differences: bool,
-) -> Result<()> {
-    let mut values = Vec::new();
-    let mut deletions = Vec::new();
-    for pair in sides.read(db, names)? {
-        match (sides.difference(&pair.source, &pair.target), pair.target) {
-            (None | Some(Difference::GroupState), _) => {}
-            (_, Ok(Some(key))) if repairs => values.push(key),
-            (_, Ok(None)) if repairs => deletions.push(RoutedRequest::keyed(&[b"DEL", &pair.name])),
-            _ if accepts_differences => {}
-            (Some(difference), _) => {
-                return Err(MigrateError::failed(format!(
-                    "the key {}",
-                    DifferingKey::new(db, &pair.name, &difference)
-                )));
+    /// Makes the source equal to the database. Unless it fails before the pause, it returns the beginning of that, and the
+    /// outcome of the step `draining`.
+    fn drain(
+        &self,
+        way: &WayBack,
+        source: &Source,
+        repair: &mut Repair<'_>,
+        options: RollbackOptions,
+        caller: &Caller,
+    ) -> Result<(Instant, Result<()>)> {
+        let progress = |done, total| caller.progress(done, total);
+        let refuse = |report| if options.accepts_differences { Ok(()) } else { refuse_differences(&report) };
+        let until = self.catching_up(way);
+        let Repair { catch_up, written, reporter, .. } = *repair;
+        catch_up()?;
+        let losses = way.losses();
+        let (mut sides, report) = self.compare_and_repair(source, repair, &progress)?;
+        refuse(report)?;
+        await_short_lag(&until)?;
+        let mut catch_up = |_: &Sides, _, _: &[&KeyPair]| catch_up();
+        let mut resolve = |sides: &mut Sides, db, differing, changing: &[Vec<u8>]| {
+            repair.resolve(sides, db, differing, changing)
+        };
+        let mut comparer = Comparer::open(source, &self.target(), &mut catch_up, Some(&mut resolve))?;
+        let was_complete = comparer.written(written, &progress)?;
+        refuse(comparer.result.report)?;
+        sides.target.patience = options.pause_max;
+        caller.check()?;
+
+        let begun = Instant::now();
+        let deadline = begun + options.pause_max;
+        let drained = self.session.record.set_step(LiveStep::Draining).and_then(|()| {
+            until(deadline)?;
+            let (mut keys, note) = sides.fitting_pause(&written.take(), was_complete)?;
+            note.into_iter().for_each(|line| reporter(MigrateEvent::Note(line)));
+            if repair.can_copy {
+                stale_keys(&mut sides.source)?
+                    .into_iter()
+                    .for_each(|(db, names)| keys.entry(db).or_default().extend(names));
             }
-        }
-    }
-    replace_keys(&mut sides.source, db, &values)?;
-    match sides.source.run(db, &deletions)?.into_iter().find(|reply| matches!(reply.value, Value::Error(_))) {
-        Some(reply) => Err(sides.source.failed(reply.value.as_str().unwrap_or_default())),
-        None => Ok(()),
+            sides.each_difference(&keys, |sides, db, mut differing| {
+                differing.retain(|(_, difference)| *difference != Difference::GroupState);
+                if let Some((pair, difference)) = repair.copy(sides, db, differing)?.1.first() {
+                    return Err(MigrateError::failed(format!(
+                        "the key {}",
+                        DifferingKey::new(db, &pair.name, difference)
+                    )));
+                }
+                check_deadline(deadline)
+            })?;
+            if way.losses() != losses {
+                let line = "the source has missed writes since the comparison began".to_owned();
+                if !options.accepts_differences {
+                    return Err(MigrateError::failed(line));
+                }
+                reporter(MigrateEvent::Note(line));
+            }
+            Ok(())
+        });
+        Ok((begun, drained))
     }
 }

@@ -2,31 +2,29 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket},
-    time::{Duration, Instant},
+    sync::Arc,
+    time::Instant,
 };
 
 use meridian_client::ServerAddress;
 use meridian_feed::{Dialect, ReplicationPoint};
-use meridian_rt::{Backoff, Retry};
 use meridian_topology::{LiveProgress, LiveStep};
 use tokio::{net::TcpListener, runtime::Handle, task::JoinHandle};
 
 use super::RunnerOptions;
 use crate::{
     error::{MigrateError, Result},
-    freeze::{CutoverPlan, SourceFreeze},
-    settle::{Session, client_options},
+    freeze::{CutoverPlan, SourceFreeze, skipped_commands},
+    settle::Session,
     source::{Source, master_in},
-    way_back::{MasterOptions, WayBack, WayBackError, WayBackOptions},
-    worker::{Problem, wait_until},
+    target::TargetKeys,
+    way_back::{ClientOptions, MasterOptions, WayBack, WayBackError, WayBackOptions},
+    worker::wait_until,
 };
-
-/// The wait before a command that the source has rejected is sent again.
-const REJECTED_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(5));
 
 /// The runner's listener for the demoted source.
 pub(super) struct MasterListener {
-    listener: TcpListener,
+    pub(super) listener: TcpListener,
     pub(super) listen: SocketAddr,
     /// The address at which the source reaches it.
     pub(super) master: ServerAddress,
@@ -79,7 +77,6 @@ pub(super) struct WayBackTask {
     runtime: Handle,
     /// `None` once it has ended.
     task: Option<JoinHandle<WayBackError>>,
-    rejection: Problem,
 }
 
 impl WayBackTask {
@@ -96,10 +93,11 @@ impl WayBackTask {
         let database = session.record.database();
         let begin = WayBack::begin(cluster.router.clone(), database, way_options(session, source, options));
         let way = cluster.runtime.block_on(Box::pin(begin))?;
-        WayBackTask::spawn(session, source, plan, way, listener, allows_full_sync)
+        Ok(WayBackTask::spawn(session, source, plan, way, listener, allows_full_sync))
     }
 
-    /// Continues after a restart. With `--resync`, a replica gets a full sync instead.
+    /// Continues after a restart. With `--resync` it begins anew: a replica gets a full sync, and the caller must repair any
+    /// other server. The writes as a client are held back until the caller has checked the freeze.
     pub(super) fn resume(
         session: &Session,
         source: &Source,
@@ -108,33 +106,16 @@ impl WayBackTask {
     ) -> Result<WayBackTask> {
         let cluster = &session.record.cluster;
         let database = session.record.database();
-        let mut listener = None;
-        if let SourceFreeze::Replica(freeze) = &mut plan.freeze {
-            let bound = MasterListener::bind(&cluster.runtime, options, &freeze.server, Some(freeze.listen))?;
-            let current = master_in(&source.node(&freeze.server)?.info("replication")?);
-            (freeze.listen, freeze.master) = (bound.listen, bound.master.clone());
-            if options.resyncs || current.is_some_and(|current| current != bound.master) {
-                // Without its origin, the new spool of a full sync is never taken for the continuation of the old data.
-                plan.origin.take_if(|_| options.resyncs);
-                session.record.set_plan(LiveStep::CutOver, plan)?;
-                let mut servers = plan.freeze.connect(source)?;
-                servers.prepare(&session.state)?;
-                // The cutover has warned of a source that cannot save its role.
-                servers.impose()?;
-            }
-            listener = Some(bound);
-        }
+        let listener = attach_replica(session, source, plan, options)?;
         if options.resyncs {
-            return match listener {
-                Some(_) => WayBackTask::begin(session, source, plan, options, listener, true),
-                None => Err(MigrateError::invalid(
-                    "after a cutover, --resync needs a source that follows as a replica",
-                )),
-            };
+            // The password of the way back is new if the folder is.
+            plan.freeze.connect_available(source)?.prepare(&session.state)?;
+            return WayBackTask::begin(session, source, plan, options, listener, true);
         }
         let resume = WayBack::resume(cluster.router.clone(), database, way_options(session, source, options));
         let way = cluster.runtime.block_on(Box::pin(resume)).map_err(|error| lost(&error))?;
-        WayBackTask::spawn(session, source, plan, way, listener, false)
+        way.hold(true);
+        Ok(WayBackTask::spawn(session, source, plan, way, listener, false))
     }
 
     fn spawn(
@@ -144,11 +125,9 @@ impl WayBackTask {
         way: WayBack,
         listener: Option<MasterListener>,
         allows_full_sync: bool,
-    ) -> Result<WayBackTask> {
+    ) -> WayBackTask {
         let runtime = session.record.cluster.runtime.clone();
-        let rejection = Problem::default();
         let own = way.clone();
-        let problem = rejection.clone();
         let task = if let (SourceFreeze::Replica(freeze), Some(MasterListener { listener, .. })) =
             (&plan.freeze, listener)
         {
@@ -159,20 +138,17 @@ impl WayBackTask {
                 MasterOptions { origin: ReplicationPoint { id, offset }, password, allows_full_sync };
             runtime.spawn(async move { Box::pin(own.serve_as_master(&listener, options)).await })
         } else {
-            let options = client_options(&plan.freeze.frozen_source(source, &session.state)?)?;
+            let is_before_7 = source.is_before_7();
+            let freeze = plan.freeze.clone();
+            let source = source.clone();
+            let state = session.state.clone();
+            // After a failover, another server takes the writes.
+            let connect = Arc::new(move || freeze.frozen_source(&source, &state)?.client());
             runtime.spawn(async move {
-                let mut retry = Retry::forever(REJECTED_BACKOFF);
-                loop {
-                    match Box::pin(own.write_as_client(options.clone())).await {
-                        WayBackError::Rejected(reason) => problem.set(&reason),
-                        failure => return failure,
-                    }
-                    retry.wait().await;
-                    problem.clear();
-                }
+                Box::pin(own.write_as_client(ClientOptions { connect, is_before_7 })).await
             })
         };
-        Ok(WayBackTask { way, runtime, task: Some(task), rejection })
+        WayBackTask { way, runtime, task: Some(task) }
     }
 
     /// Returns the failure that has ended the way back.
@@ -189,9 +165,9 @@ impl WayBackTask {
     pub(super) fn await_connected(&mut self, deadline: Instant, advice: &str) -> Result<()> {
         let is_connected = wait_until(deadline, || {
             self.check()?;
-            Ok(self.way.status().is_connected || self.rejection.get().is_some())
+            Ok(self.way.status().is_connected)
         })?;
-        match self.rejection.get().or(self.way.status().problem) {
+        match self.way.status().problem {
             None if is_connected => Ok(()),
             problem => Err(MigrateError::failed(format!(
                 "the way back does not work: {}",
@@ -203,7 +179,6 @@ impl WayBackTask {
     /// Returns the source of the progress.
     pub(super) fn progress(&self) -> impl FnMut() -> LiveProgress + Send + use<> {
         let way = self.way.clone();
-        let rejection = self.rejection.clone();
         let mut oldest = (0, Instant::now());
         move || {
             let status = way.status();
@@ -211,15 +186,11 @@ impl WayBackTask {
             if status.confirmed_bytes >= oldest.0 || status.spooled_bytes < oldest.0 {
                 oldest = (status.spooled_bytes, Instant::now());
             }
-            // A rejection names a key, which viewers must not see.
-            let rejected = rejection
-                .get()
-                .map(|_| "the source rejects a write: `meridian migrate compare` names it".to_owned());
             let unconnected = (!status.is_connected).then(|| "the source does not follow".to_owned());
             LiveProgress {
                 lag_bytes: status.spooled_bytes.saturating_sub(status.confirmed_bytes),
                 lag_ms: oldest.1.elapsed().as_millis() as u64,
-                error: rejected.or(status.problem).or(unconnected),
+                error: status.problem.or(unconnected),
                 ..LiveProgress::default()
             }
         }
@@ -233,6 +204,7 @@ impl Drop for WayBackTask {
             // Its listener and its connections are closed once this returns.
             drop(self.runtime.block_on(task));
         }
+        self.runtime.block_on(self.way.stopped());
     }
 }
 
@@ -240,11 +212,55 @@ fn way_options(session: &Session, source: &Source, options: &RunnerOptions) -> W
     let dialect = if source.version.is_valkey { Dialect::Valkey } else { Dialect::Redis };
     let folder = session.folder.way_back();
     let spool_bytes_max = options.spool_bytes_max;
-    WayBackOptions { folder, dialect, db_count: source.db_count, spool_bytes_max }
+    WayBackOptions {
+        folder,
+        dialect,
+        db_count: source.db_count,
+        spool_bytes_max,
+        key: session.folder.key.clone(),
+    }
+}
+
+/// Listens for a source that follows as a replica, and points it to the listener if it follows an earlier one. Only
+/// `--resync` takes back a source that an operator has detached.
+fn attach_replica(
+    session: &Session,
+    source: &Source,
+    plan: &mut CutoverPlan,
+    options: &RunnerOptions,
+) -> Result<Option<MasterListener>> {
+    let SourceFreeze::Replica(freeze) = &mut plan.freeze else { return Ok(None) };
+    let cluster = &session.record.cluster;
+    let mut node = freeze.connect(source)?;
+    let bound = MasterListener::bind(&cluster.runtime, options, &node.address, Some(freeze.listen))?;
+    let current = master_in(&node.info("replication")?).filter(|master| freeze.is_runner(master));
+    if options.resyncs {
+        let counts = TargetKeys::new(cluster, session.record.database()).key_counts()?;
+        if let Some(db) = (source.db_count.into()..counts.len()).find(|db| counts[*db] > 0) {
+            return Err(MigrateError::invalid(format!(
+                "the source lacks the numbered database {db}, and would exit at a full sync with its keys: move or delete them"
+            )));
+        }
+        freeze.skipped = skipped_commands(&mut node)?;
+        // Without its origin, the new spool of a full sync is never taken for the continuation of the old data.
+        plan.origin = None;
+    }
+    let is_moved = current.as_ref().is_some_and(|current| *current != bound.master);
+    freeze.earlier_master = current;
+    freeze.listen = bound.listen;
+    freeze.master = bound.master.clone();
+    session.record.set_plan(LiveStep::CutOver, plan)?;
+    if options.resyncs || is_moved {
+        let mut servers = plan.freeze.connect(source)?;
+        servers.prepare(&session.state)?;
+        // The cutover has warned of a source that cannot save its role.
+        servers.impose()?;
+    }
+    Ok(Some(bound))
 }
 
 fn lost(error: &WayBackError) -> MigrateError {
     MigrateError::failed(format!(
-        "{error}; --resync replaces the data of a source that follows as a replica, and `meridian migrate finish` gives up the way back"
+        "{error}; --resync replaces the source's data by the database's, and `meridian migrate finish` gives up the way back"
     ))
 }

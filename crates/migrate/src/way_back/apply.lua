@@ -1,19 +1,24 @@
 -- Applies the commands whose offsets are above the one in KEYS[1], and stores the last one there.
 --
--- ARGV: the spool's id and the least offset that KEYS[1] must have; then for each command its offset, numbered database,
--- the place of a key that must exist (0: none), the number of its words, and the words. Consecutive commands may share an
--- offset. The set KEYS[2] of each numbered database gets the keys that have lost data to this server's own expiry.
+-- ARGV: the spool's id and the least offset that KEYS[1] should have; then for each command its offset, numbered database,
+-- the place of its key (0: none), whether the key must exist, the number of its words, and the words. Consecutive commands
+-- may share an offset. A command with an empty name only marks its key.
+--
+-- The set KEYS[2] of each numbered database gets the stale keys: those whose command fails, or has lost its data to this
+-- server's own expiry. A command without a key that fails ends the script.
+--
+-- The reply: whether KEYS[1] was behind, the offset of the command that has ended the script, and the name and the error
+-- of the last command that has failed.
 local marker, stale, id = KEYS[1], KEYS[2], ARGV[1]
 local owner, done = string.match(redis.call('GET', marker) or '', '^(%x+) (%d+)$')
 if owner ~= id then done = '0' end
 local applied = tonumber(done)
-if applied < tonumber(ARGV[2]) then
-  return redis.error_reply('BEHIND it has lost writes that it had confirmed')
-end
+-- The marker was evicted, or lost in a failover, so these commands may have been applied before.
+local is_behind = applied < tonumber(ARGV[2])
 -- If the marker cannot be written, the script must fail before any command.
 redis.call('SET', marker, id .. ' ' .. done)
 
-local selected, at = '0', 3
+local selected = '0'
 local function use(number)
   if number ~= selected then
     redis.call('SELECT', number)
@@ -21,44 +26,51 @@ local function use(number)
   end
 end
 
-local function apply(first, last, key)
+-- Returns whether the key is stale.
+local function apply(number, first, last, key, must_exist)
   local name = ARGV[first]
-  if key and redis.call('EXISTS', key) == 0 then
-    redis.call('SADD', stale, key)
-    if name == 'RENAME' then
-      redis.call('DEL', ARGV[last])
-      redis.call('SADD', stale, ARGV[last])
-    end
-    return
+  use(number)
+  if name == '' then return true end
+  if must_exist and redis.call('EXISTS', key) == 0 then
+    if name == 'RENAME' then redis.call('DEL', ARGV[last]) end
+    return true
   end
   if name == 'SWAPDB' then
     use('0')
     redis.call('DEL', marker)
   end
   local reply = redis.call(unpack(ARGV, first, last))
-  if name == 'RENAME' and redis.call('SISMEMBER', stale, ARGV[first + 1]) == 1 then
-    redis.call('SADD', stale, ARGV[last])
-  elseif name == 'HPEXPIREAT' or name == 'HPERSIST' then
+  if name == 'RENAME' then return redis.call('SISMEMBER', stale, key) == 1 end
+  if name == 'HPEXPIREAT' or name == 'HPERSIST' then
     for _, code in ipairs(reply) do
-      if code == -2 then redis.call('SADD', stale, ARGV[first + 1]) end
+      if code == -2 then return true end
     end
   end
+  return false
 end
 
-local ok, failure = pcall(function()
-  while at <= #ARGV do
-    local offset, place, first = ARGV[at], tonumber(ARGV[at + 2]), at + 4
-    local following = first + tonumber(ARGV[at + 3])
-    if tonumber(offset) > applied then
-      use(ARGV[at + 1])
-      apply(first, following - 1, place > 0 and ARGV[first + place])
-      if ARGV[following] ~= offset then done = offset end
+local at, ended, failed, reason = 3, '', '', ''
+while at <= #ARGV do
+  local offset, number, place, first = ARGV[at], ARGV[at + 1], tonumber(ARGV[at + 2]), at + 5
+  local following = first + tonumber(ARGV[at + 4])
+  if tonumber(offset) > applied then
+    local key = place > 0 and ARGV[first + place]
+    local ok, result = pcall(apply, number, first, following - 1, key, ARGV[at + 3] == '1')
+    if not ok then
+      failed, reason = ARGV[first], type(result) == 'table' and result.err or tostring(result)
+      if not key then
+        ended = offset
+        break
+      end
     end
-    at = following
+    if key and selected == number and (result or is_behind) then
+      redis.pcall('SADD', stale, key)
+      if ARGV[first] == 'RENAME' then redis.pcall('SADD', stale, ARGV[following - 1]) end
+    end
+    if ARGV[following] ~= offset then done = offset end
   end
-end)
+  at = following
+end
 use('0')
 redis.call('SET', marker, id .. ' ' .. done)
-if ok then return 0 end
-local reason = type(failure) == 'table' and failure.err or tostring(failure)
-return { ARGV[at + 4], string.sub(ARGV[at + 5] or '', 1, 200), reason }
+return { is_behind and 1 or 0, ended, failed, reason }

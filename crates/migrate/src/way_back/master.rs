@@ -24,7 +24,8 @@ use tokio::{
     time::timeout,
 };
 
-use super::{KEEP, MasterOptions, WayBack, WayBackError, first_state, spool::Cursor};
+use super::{KEEP, MasterOptions, WayBack, WayBackError, first_state};
+use crate::spool::Cursor;
 use meridian_feed::{
     Acks, FullSync, LinkError, ReplicaConfig, ReplicaSink, ReplicationPoint,
     link::{LINK_TIMEOUT, loaded, send, timed_out},

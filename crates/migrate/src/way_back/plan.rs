@@ -3,69 +3,123 @@
 //! The script stores the offset of the last command in a marker key, atomically with the commands. A Redis Cluster has a
 //! marker in each slot, since a script cannot span slots. So a call may be repeated, or arrive late from a killed process.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use meridian_command::number::parse_u64;
 use meridian_engine::Plain;
 use meridian_resp::{Value, decode};
-use meridian_topology::{Slot, slot_of};
-use meridian_transfer::{building_commands, name_in_slot};
+use meridian_topology::Slot;
+use meridian_transfer::building_commands;
 
-use super::{ServerKind, WayBackError};
+use super::{WayBackError, bookkeeping};
 
 pub(super) const SCRIPT: &str = include_str!("apply.lua");
 
-const PREFIX: &[u8] = b"meridian:way-back:";
 /// A call ends with the transaction that reaches this many commands or bytes.
 const CALL_COMMANDS: usize = 1000;
 const CALL_BYTES: usize = 256 << 10;
 /// Lua passes fewer than 8000 arguments. This number keeps pairs and triples together.
 const ELEMENTS_MAX: usize = 6000;
+/// A call that marks a key has at most this many bytes of its name.
+const MARKED_BYTES_MAX: usize = 64 << 10;
 
-/// Whether [`WayBack::write_as_client`](super::WayBack::write_as_client) keeps this key at the other server for itself.
-/// Comparisons must skip it.
-pub fn is_bookkeeping_key(key: &[u8]) -> bool {
-    key.starts_with(PREFIX)
-}
-
-/// The slot for whose marker a server that is no cluster keeps one.
-pub(super) fn only_slot() -> Slot {
-    slot_of(b"")
-}
-
-/// The key with the offset up to which a slot's commands are applied.
-pub(super) fn marker_key(slot: Slot) -> Vec<u8> {
-    name_in_slot(&[PREFIX, b"offset:"].concat(), slot)
-}
-
-/// The set of a slot's keys that the other server has expired before it learned of a later expiry.
-pub(super) fn stale_key(slot: Slot) -> Vec<u8> {
-    name_in_slot(&[PREFIX, b"stale:"].concat(), slot)
+/// The properties of a server that decide which commands it gets.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ServerKind {
+    pub(super) is_cluster: bool,
+    /// It is older than Redis 7.0, and so rejects the counters of streams.
+    pub(super) is_before_7: bool,
 }
 
 pub(super) type Words = Vec<Bytes>;
 
+/// One command of the spool.
+#[derive(Debug)]
+pub(super) struct Change {
+    /// The offset after it.
+    pub(super) offset: u64,
+    pub(super) db: u64,
+    /// Its key, and the new name in a RENAME.
+    pub(super) keys: Words,
+    /// The place of the key in each of `commands`; 0 if there is none.
+    place: usize,
+    /// The commands that stand for it, each with whether its key must exist.
+    pub(super) commands: Vec<(bool, Words)>,
+}
+
+impl Change {
+    fn bytes(&self) -> usize {
+        self.commands.iter().flat_map(|(_, words)| words).map(Bytes::len).sum()
+    }
+}
+
 /// One call of the script.
 #[derive(Debug, Default)]
 pub(super) struct Call {
-    /// The offset after its last command.
-    pub(super) end: u64,
-    pub(super) keys: Words,
-    /// The script's arguments after the first two.
-    pub(super) args: Words,
+    /// At least one.
+    pub(super) changes: Vec<Change>,
+    /// It only marks keys as stale.
+    pub(super) is_mark: bool,
     commands: usize,
-    bytes: usize,
+    pub(super) bytes: usize,
     /// The number of the transaction, or lone command, that was added last.
     group: u64,
+}
+
+impl Call {
+    fn of(changes: Vec<Change>) -> Call {
+        Call { bytes: changes.iter().map(Change::bytes).sum(), changes, ..Call::default() }
+    }
+
+    /// The offset after its last command.
+    pub(super) fn end(&self) -> u64 {
+        self.changes.last().map_or(0, |change| change.offset)
+    }
+
+    pub(super) fn keys(&self) -> Words {
+        self.changes.iter().flat_map(|change| &change.keys).cloned().collect()
+    }
+
+    /// The script's arguments after the first two.
+    pub(super) fn args(&self) -> Words {
+        let mut args = Words::new();
+        for Change { offset, db, place, commands, .. } in &self.changes {
+            for (must_exist, words) in commands {
+                let numbers = [*offset, *db, *place as u64, u64::from(*must_exist), words.len() as u64];
+                args.extend(numbers.map(|number| Bytes::from(number.to_string())));
+                args.extend(words.iter().cloned());
+            }
+        }
+        args
+    }
+
+    /// The calls that replace one which the server refuses as a whole: its halves, or for a single change a call that marks
+    /// its keys as stale.
+    pub(super) fn replacements(mut self) -> Vec<Call> {
+        if self.changes.len() > 1 {
+            let second = self.changes.split_off(self.changes.len() / 2);
+            return vec![Call::of(self.changes), Call::of(second)];
+        }
+        for change in &mut self.changes {
+            // The name itself may be the reason for the refusal.
+            let keys = std::mem::take(&mut change.keys)
+                .into_iter()
+                .map(|key| key.slice(..key.len().min(MARKED_BYTES_MAX)));
+            change.commands = keys.map(|key| (false, vec![Bytes::new(), key])).collect();
+            change.place = 1;
+        }
+        vec![Call { is_mark: true, ..Call::of(self.changes) }]
+    }
 }
 
 /// A part of the spool. The next may begin once all of it is applied.
 #[derive(Debug)]
 pub(super) enum Step {
     /// Calls that are in order within each slot.
-    Calls(BTreeMap<Slot, Vec<Call>>),
-    /// Commands for every master, which may be repeated as long as nothing has followed them.
-    Everywhere(Vec<Words>),
+    Calls(BTreeMap<Slot, VecDeque<Call>>),
+    /// Commands for every master, each with its numbered database. They may be repeated as long as nothing has followed them.
+    Everywhere(Vec<(u64, Words)>),
 }
 
 /// Plans the commands of whole frames, which begin at the offset `start`. Returns the steps after `confirmed`, each with the
@@ -86,7 +140,7 @@ pub(super) fn plan(
         (rest, offset) = (rest.slice(length..), offset + length as u64);
         match &words[0][..] {
             b"MULTI" | b"EXEC" => is_in_multi = words[0] == "MULTI",
-            b"SELECT" => planner.db_index = words.get(1).cloned(),
+            b"SELECT" => planner.db = words.get(1).and_then(|number| parse_u64(number)).unwrap_or(0),
             b"PING" | b"REPLCONF" => {}
             _ => {
                 // A feed deletes a key right before a command that creates it.
@@ -115,7 +169,7 @@ fn next_command(bytes: &Bytes) -> Option<(Words, usize)> {
 #[derive(Default)]
 struct Planner {
     server: ServerKind,
-    db_index: Option<Bytes>,
+    db: u64,
     group: u64,
     steps: Vec<(Step, u64)>,
 }
@@ -128,41 +182,30 @@ impl Planner {
             b"XGROUP" => 2,
             _ => 1,
         };
-        let db_index = self.db_index.clone().unwrap_or(Bytes::from_static(b"0"));
-        if self.server.is_cluster && (name == "SWAPDB" || db_index != "0" && (place > 0 || name == "FLUSHDB"))
-        {
-            return Err(WayBackError::Gap(
-                "a Redis Cluster has only the numbered database 0, but another has changed".into(),
-            ));
-        }
         if name == "FUNCTION" || place == 0 && self.server.is_cluster {
             match self.steps.last_mut() {
                 Some((Step::Everywhere(commands), end)) => {
-                    commands.push(words);
+                    commands.push((self.db, words));
                     *end = offset;
                 }
-                _ => self.steps.push((Step::Everywhere(vec![words]), offset)),
+                _ => self.steps.push((Step::Everywhere(vec![(self.db, words)]), offset)),
             }
             return Ok(());
         }
         let key = words.get(place).filter(|_| place > 0).cloned();
-        let slot = key.as_ref().filter(|_| self.server.is_cluster).map_or_else(only_slot, |key| slot_of(key));
+        let slot = bookkeeping::slot_for(self.server.is_cluster, key.as_deref().unwrap_or_default());
         let is_whole = place == 0 || [&b"SET"[..], b"DEL", b"RESTORE"].contains(&&name[..]);
-        let renamed = words.get(2).filter(|_| name == "RENAME").cloned();
+        let is_created = created == key.as_ref();
+        let keys = key.into_iter().chain(words.get(2).filter(|_| name == "RENAME").cloned()).collect();
         let commands = if name == "RESTORE" { rebuilt(&words)? } else { vec![words] };
-        let server = self.server;
+        let commands = commands.into_iter().map(|words| adapted(words, self.server)).flat_map(split);
+        let commands =
+            commands.enumerate().map(|(number, words)| (!is_whole && (number > 0 || !is_created), words));
+        let change = Change { offset, db: self.db, keys, place, commands: commands.collect() };
         let call = self.call(slot, offset);
-        call.keys.extend(key.iter().cloned().chain(renamed));
-        for (number, words) in
-            commands.into_iter().map(|words| adapted(words, server)).flat_map(split).enumerate()
-        {
-            let must_exist = !is_whole && (number > 0 || created != key.as_ref());
-            let numbers = [offset, if must_exist { place as u64 } else { 0 }, words.len() as u64];
-            let [offset, place, count] = numbers.map(|number| Bytes::from(number.to_string()));
-            call.commands += 1;
-            call.bytes += words.iter().map(Bytes::len).sum::<usize>();
-            call.args.extend([offset, db_index.clone(), place, count].into_iter().chain(words));
-        }
+        call.commands += change.commands.len();
+        call.bytes += change.bytes();
+        call.changes.push(change);
         Ok(())
     }
 
@@ -178,11 +221,12 @@ impl Planner {
         let group = self.group;
         let is_full =
             |call: &Call| call.group != group && (call.commands >= CALL_COMMANDS || call.bytes >= CALL_BYTES);
-        if calls.last().is_none_or(is_full) {
-            calls.push(Call::default());
+        if calls.back().is_none_or(is_full) {
+            calls.push_back(Call::default());
         }
-        let call = calls.last_mut().expect("it was just added");
-        (*end, call.end, call.group) = (offset, offset, group);
+        let call = calls.back_mut().expect("it was just added");
+        *end = offset;
+        call.group = group;
         call
     }
 }
@@ -191,24 +235,18 @@ impl Planner {
 fn rebuilt(words: &Words) -> Result<Vec<Words>, WayBackError> {
     let damaged = || WayBackError::Spool("a value is damaged".into());
     let [_, key, expires_at, payload, ..] = &words[..] else { return Err(damaged()) };
-    Ok(replacing_commands(key, Some((Plain::of_payload(payload).ok_or_else(damaged)?, expires_at.clone()))))
-}
-
-/// The commands that give a key a value and an expiry in Unix milliseconds (`0` for none), or delete it.
-pub(super) fn replacing_commands(key: &Bytes, value: Option<(Plain, Bytes)>) -> Vec<Words> {
+    let value = Plain::of_payload(payload).ok_or_else(damaged)?;
     let mut commands = vec![vec![Bytes::from_static(b"DEL"), key.clone()]];
-    if let Some((value, expires_at)) = value {
-        let built = building_commands(key, &value, CALL_BYTES).into_iter();
-        commands.extend(built.map(|words| words.into_iter().map(Bytes::from).collect()));
-        commands.extend(
-            (expires_at != "0").then(|| vec![Bytes::from_static(b"PEXPIREAT"), key.clone(), expires_at]),
-        );
-    }
-    commands
+    let built = building_commands(key, &value, CALL_BYTES).into_iter();
+    commands.extend(built.map(|words| words.into_iter().map(Bytes::from).collect()));
+    commands.extend(
+        (expires_at != "0").then(|| vec![Bytes::from_static(b"PEXPIREAT"), key.clone(), expires_at.clone()]),
+    );
+    Ok(commands)
 }
 
 /// Removes the options that the server lacks. They set only statistics, which it does not keep.
-pub(super) fn adapted(mut words: Words, server: ServerKind) -> Words {
+fn adapted(mut words: Words, server: ServerKind) -> Words {
     if server.is_before_7 && words[0] == "XSETID" {
         words.truncate(3);
     } else if server.is_before_7 && words[0] == "XGROUP" {
@@ -219,7 +257,8 @@ pub(super) fn adapted(mut words: Words, server: ServerKind) -> Words {
     words
 }
 
-/// Splits a command that has too many elements for Lua, if it has the same effect in parts.
+/// Splits a command that has too many elements for Lua, if it has the same effect in parts. Any other fails in the script,
+/// which marks its key as stale.
 fn split(words: Words) -> Vec<Words> {
     let is_option = |word: &&Bytes| {
         ["NX", "XX", "GT", "LT", "CH"].iter().any(|one| word.eq_ignore_ascii_case(one.as_bytes()))
@@ -259,9 +298,11 @@ mod tests {
         assert_eq!(steps.last().map(|(_, end)| end), offsets.last());
         let lines = steps.iter().map(|(step, _)| match step {
             Step::Calls(slots) => {
-                slots.values().flatten().map(|call| show(&call.args)).collect::<Vec<_>>().join(" | ")
+                slots.values().flatten().map(|call| show(&call.args())).collect::<Vec<_>>().join(" | ")
             }
-            Step::Everywhere(commands) => commands.iter().map(show).collect::<Vec<_>>().join(", "),
+            Step::Everywhere(commands) => {
+                commands.iter().map(|(_, words)| show(words)).collect::<Vec<_>>().join(", ")
+            }
         });
         Ok(lines.collect())
     }
@@ -270,15 +311,18 @@ mod tests {
     fn a_cluster_gets_a_call_per_slot_and_a_flush_between_them() {
         let commands =
             ["SELECT 0", "SET a 1", "MULTI", "DEL b", "RPUSH b x", "EXEC", "FLUSHALL", "XGROUP DESTROY a g"];
-        let steps =
-            ["@ 0 0 2 DEL b @ 0 0 3 RPUSH b x | @ 0 0 3 SET a 1", "FLUSHALL", "@ 0 2 4 XGROUP DESTROY a g"];
+        let steps = [
+            "@ 0 1 0 2 DEL b @ 0 1 0 3 RPUSH b x | @ 0 1 0 3 SET a 1",
+            "FLUSHALL",
+            "@ 0 2 1 4 XGROUP DESTROY a g",
+        ];
         assert_eq!(planned(&commands, 0, true).unwrap(), steps);
         assert_eq!(planned(&commands, 7, true).unwrap(), steps[2..]);
         assert_eq!(
             planned(&commands, 4, false).unwrap(),
-            ["@ 0 0 3 RPUSH b x @ 0 0 1 FLUSHALL @ 0 2 4 XGROUP DESTROY a g"]
+            ["@ 0 1 0 3 RPUSH b x @ 0 0 0 1 FLUSHALL @ 0 2 1 4 XGROUP DESTROY a g"]
         );
-        assert!(matches!(planned(&["SELECT 1", "DEL a"], 0, true), Err(WayBackError::Gap(_))));
+        assert_eq!(planned(&["SELECT 1", "DEL a"], 0, true).unwrap(), ["@ 1 1 0 2 DEL a"]);
     }
 
     #[test]
@@ -288,19 +332,19 @@ mod tests {
             "XGROUP SETID s g 2-0",
             "XSETID s 2-0 ENTRIESADDED 2 MAXDELETEDID 0-0",
         ];
-        let sent = "@ 0 2 6 XGROUP CREATE s ENTRIESREAD 1-0 MKSTREAM @ 0 2 5 XGROUP SETID s g 2-0 @ 0 1 3 XSETID s 2-0";
+        let sent = "@ 0 2 1 6 XGROUP CREATE s ENTRIESREAD 1-0 MKSTREAM @ 0 2 1 5 XGROUP SETID s g 2-0 @ 0 1 1 3 XSETID s 2-0";
         assert_eq!(planned(&commands, 0, false).unwrap(), [sent]);
     }
 
     #[test]
     fn a_long_command_is_split_and_a_long_transaction_is_not() {
         let long = format!("ZADD z GT{}", " 1 m".repeat(3001));
-        assert!(planned(&[&long], 0, false).unwrap()[0].ends_with("1 m @ 0 1 5 ZADD z GT 1 m"));
+        assert!(planned(&[&long], 0, false).unwrap()[0].ends_with("1 m @ 0 1 1 5 ZADD z GT 1 m"));
         let commands = [vec!["MULTI"], vec!["DEL a"; 1500], vec!["EXEC", "DEL b"]].concat();
         assert!(
             planned(&commands, 0, false).unwrap()[0]
                 .split_once(" | ")
-                .is_some_and(|(_, last)| last == "@ 0 0 2 DEL b")
+                .is_some_and(|(_, last)| last == "@ 0 1 0 2 DEL b")
         );
     }
 }

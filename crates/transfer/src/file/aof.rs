@@ -23,7 +23,6 @@ const RELATIVE_BELOW_MS: u64 = 1_000_000_000_000;
 /// Bytes that are read, or copied out of the engine, at once.
 const CHUNK_BYTES: usize = 1 << 20;
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
-const DB_INDEX_COUNT: u8 = 16;
 const ADVICE: &str = "nothing was imported: load the file into a Redis, and import from that server";
 
 /// A replicated setting for the engine that replays an append-only file.
@@ -220,12 +219,12 @@ impl AofReplay {
             (b"SELECT", [number]) => {
                 let number = std::str::from_utf8(number).ok().and_then(|number| number.parse().ok());
                 self.db = number
-                    .filter(|number| *number < DB_INDEX_COUNT)
+                    .filter(|number| *number < crate::DB_INDEX_COUNT)
                     .ok_or("meridian has the databases 0 to 15")?;
             }
             (b"MULTI", []) => self.is_in_transaction = true,
             (b"EXEC", []) => self.is_in_transaction = false,
-            (b"PING" | b"PUBLISH" | b"SPUBLISH", _) => {}
+            _ if crate::changes_nothing(words) => {}
             _ => match resolve(words).map_err(|error| error.text().into_owned())? {
                 (Command::Engine(command), name_len) => return self.execute(command, &words[name_len..]),
                 (Command::Proxy(_), _) => return Err("it is not a data command".to_owned()),

@@ -5,13 +5,15 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use meridian_command::{
-    EngineCommand, Protocol, ReplyError,
-    wire::{FollowGroup, FollowHead, FollowPosition, FollowState, Head},
+    EngineCommand, ReplyError,
+    wire::{FollowGroup, FollowHead, FollowPosition, FollowState},
 };
-use meridian_router::{Link, Router, RoutingTable, ShardCall, ShardReplies};
+use meridian_resp::Value;
+use meridian_router::{Link, Router, RoutingTable, ShardCall};
 use meridian_topology::DatabaseId;
 
-use super::{FollowError, FollowTarget, translate::DB_INDEX_COUNT};
+use super::{FollowError, FollowTarget};
+use crate::database::{DatabaseHandle, head};
 
 /// A FOLLOW ends with the group that reaches this many bytes. Between two of them, a shard can turn to other databases.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -143,7 +145,7 @@ impl ShardWriter {
                 let args = [&self.head(chunk.from, &chunk.replication_id)[..], &chunk.groups, &chunk.records];
                 call.push(head(EngineCommand::Follow, 0), args.into_iter());
             }
-            for reply in self.execute(router, call).await?.iter() {
+            for reply in &self.execute(router, call).await? {
                 let applied = integer(reply)?;
                 while let Some(done) = self.chunks.pop_front_if(|chunk| chunk.end() <= applied) {
                     self.bytes -= done.bytes();
@@ -157,14 +159,15 @@ impl ShardWriter {
         FollowHead { source: self.source, session: self.session, from, replication_id }.encode()
     }
 
-    async fn execute(&self, router: &Router, call: ShardCall) -> Result<ShardReplies, FollowError> {
+    async fn execute(&self, router: &Router, call: ShardCall) -> Result<Vec<Value>, FollowError> {
         let table = router.table();
         let owns = table.owners(self.database).any(|link| table.link(link).shard() == self.link.shard());
         if !owns || table.version_on(self.database, self.link.shard()) != self.slot_version {
             return Err(FollowError::Gone);
         }
-        let call = call.for_client(FIRST_CLIENT_ID + u64::from(self.source)).planned_at(self.slot_version);
-        router.execute(&self.link, call.fenced(self.token)).await.map_err(unavailable)
+        let client = FIRST_CLIENT_ID + u64::from(self.source);
+        let handle = DatabaseHandle::new(router, self.database).for_client(client).fenced(self.token);
+        Ok(handle.on_shard(&self.link, call.planned_at(self.slot_version)).await?)
     }
 }
 
@@ -176,53 +179,31 @@ pub(super) async fn state(
     source: u16,
 ) -> Result<FollowState, FollowError> {
     let call = ShardCall::of(database, EngineCommand::FollowState, [&source.to_le_bytes()[..]].into_iter());
-    state_in(&router.execute(link, call).await.map_err(unavailable)?)
+    state_in(&DatabaseHandle::new(router, database).on_shard(link, call).await?)
 }
 
-pub(super) async fn count_keys(
-    router: &Router,
-    link: &Link,
-    database: DatabaseId,
-) -> Result<u64, FollowError> {
-    let mut call = ShardCall::new(database);
-    for db_index in 0..DB_INDEX_COUNT {
-        call.push(head(EngineCommand::Dbsize, db_index), std::iter::empty());
-    }
-    router.execute(link, call).await.map_err(unavailable)?.iter().map(integer).sum()
+fn state_in(replies: &[Value]) -> Result<FollowState, FollowError> {
+    let reply = replies.first().unwrap_or(&Value::Null);
+    let state = if let Value::Bulk(bytes) = reply { FollowState::decode(bytes) } else { None };
+    state.ok_or_else(|| refusal(reply))
 }
 
-pub(super) fn head(command: EngineCommand, db_index: u8) -> Head {
-    Head { command, protocol: Protocol::Resp2, db_index }
-}
-
-fn state_in(replies: &ShardReplies) -> Result<FollowState, FollowError> {
-    let reply = replies.first().map_err(unavailable)?;
-    let bulk = reply.strip_prefix(b"$").and_then(|rest| rest.splitn(2, |byte| *byte == b'\n').nth(1));
-    bulk.and_then(|bulk| FollowState::decode(bulk.strip_suffix(b"\r\n")?)).ok_or_else(|| refusal(reply))
-}
-
-fn integer(reply: &[u8]) -> Result<u64, FollowError> {
-    let number =
-        reply.strip_prefix(b":").and_then(|line| std::str::from_utf8(line).ok()?.trim().parse().ok());
-    number.ok_or_else(|| refusal(reply))
+fn integer(reply: &Value) -> Result<u64, FollowError> {
+    reply.as_integer().and_then(|number| u64::try_from(number).ok()).ok_or_else(|| refusal(reply))
 }
 
 /// The error for a reply that is not the expected one.
-fn refusal(reply: &[u8]) -> FollowError {
-    let line = reply.strip_prefix(b"-").unwrap_or(reply).trim_ascii_end();
-    let text = String::from_utf8_lossy(line).into_owned();
-    if line == ReplyError::FENCED.line() {
+fn refusal(reply: &Value) -> FollowError {
+    let Value::Error(text) = reply else {
+        return FollowError::Unavailable("a shard's reply is not understood".to_owned());
+    };
+    if text.as_bytes() == ReplyError::FENCED.line() {
         FollowError::Superseded
-    } else if line == ReplyError::OUT_OF_MEMORY.line() {
+    } else if text.as_bytes() == ReplyError::OUT_OF_MEMORY.line() {
         FollowError::MemoryFull
     } else if let Some(reason) = text.strip_prefix("ERR ") {
         FollowError::Rejected(reason.to_owned())
     } else {
-        FollowError::Unavailable(text)
+        FollowError::Unavailable(text.clone())
     }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn unavailable(error: ReplyError) -> FollowError {
-    FollowError::Unavailable(error.text().into_owned())
 }

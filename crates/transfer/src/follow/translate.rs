@@ -10,10 +10,9 @@ use meridian_router::{
 };
 use meridian_topology::{Slot, SlotRange, are_all_slots, have_slot, slot_of};
 
-use super::{FollowError, FollowTarget, shard::head};
+use super::{FollowError, FollowTarget};
+use crate::database::{DB_INDEX_COUNT, head};
 
-/// The number of databases that `SELECT` chooses from.
-pub(super) const DB_INDEX_COUNT: u8 = 16;
 /// The maximum size of a group's records for one shard. The rest of a log entry is left for the groups before it.
 const GROUP_BYTES_MAX: usize = PART_BYTES - (1 << 20);
 /// Errors show this many bytes of a command's name and of its key.
@@ -79,7 +78,7 @@ impl Translator {
     /// Adds a command of the stream, name first.
     pub(super) fn command(&mut self, db_index: u8, words: &[&[u8]]) -> Result<(), FollowError> {
         use EngineCommand as C;
-        if words.first().is_none_or(|name| IGNORED.iter().any(|ignored| name.eq_ignore_ascii_case(ignored))) {
+        if changes_nothing(words) {
             return Ok(());
         }
         if let Some(slots) = trimmed_slots(words) {
@@ -179,6 +178,35 @@ impl Translator {
     }
 }
 
+/// Whether a command of a replication stream or an append-only file changes no data.
+pub fn changes_nothing(words: &[&[u8]]) -> bool {
+    let is = |at: usize, word: &[u8]| words.get(at).is_some_and(|own| own.eq_ignore_ascii_case(word));
+    words.is_empty()
+        || IGNORED.iter().any(|name| is(0, name))
+        // It reports on an atomic slot migration, whose keys come as ordinary commands.
+        || is(0, b"CLUSTER") && is(1, b"SYNCSLOTS")
+        || is(0, b"XADD") && is_duplicate(words.get(2..).unwrap_or_default())
+}
+
+/// Whether the arguments of XADD after its key are those of a duplicate. A master replaces the `*` of every entry that it
+/// adds by its id, and passes a duplicate on as it was sent.
+fn is_duplicate(args: &[&[u8]]) -> bool {
+    let mut at = 0;
+    let mut has_producer = false;
+    while let Some(word) = args.get(at) {
+        let is = |names: &[&str]| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
+        has_producer |= is(&["IDMP", "IDMPAUTO"]);
+        at += match args.get(at + 1) {
+            Some(&(b"=" | b"~")) if is(&["MAXLEN", "MINID"]) => 3,
+            _ if is(&["IDMP"]) => 3,
+            _ if is(&["MAXLEN", "MINID", "LIMIT", "IDMPAUTO"]) => 2,
+            _ if is(&["NOMKSTREAM", "KEEPREF", "DELREF", "ACKED"]) => 1,
+            _ => return has_producer && *word == b"*",
+        };
+    }
+    false
+}
+
 /// Parses the argument of SELECT.
 pub(super) fn db_index_of(number: &[u8]) -> Result<u8, FollowError> {
     let db_index = parse_u64(number).and_then(|number| u8::try_from(number).ok());
@@ -221,4 +249,25 @@ fn unsupported(words: &[&[u8]], reason: &str) -> FollowError {
 
 fn shown(word: &[u8]) -> String {
     word[..word.len().min(SHOWN_BYTES)].escape_ascii().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_entry_with_a_producer_and_without_an_id_is_a_duplicate() {
+        for (line, is_skipped) in [
+            ("XADD s IDMP p m * f v", true),
+            ("xadd s NOMKSTREAM minid ~ 5 LIMIT 9 ACKED idmpauto p * f v", true),
+            ("XADD s IDMP * * 1-1 * *", false),
+            ("XADD s IDMPAUTO * 1-1 f v", false),
+            ("XADD IDMP * IDMP p m *", false),
+            ("CLUSTER SYNCSLOTS ACK", true),
+            ("CLUSTER FLUSHSLOT 1", false),
+        ] {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            assert_eq!(changes_nothing(&words), is_skipped, "{line}");
+        }
+    }
 }

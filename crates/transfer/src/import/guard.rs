@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use meridian_client::{MastersBySlots, RoutedRequest, ServerAddress, ServerClient, bytes_of, info_field};
+use meridian_client::{
+    MastersBySlots, RoutedRequest, ServerAddress, ServerClient, bytes_of, field_of, info_field,
+};
 use meridian_resp::Value;
 use meridian_rt::random;
 
@@ -100,8 +102,25 @@ pub fn check_slots_at_rest(source: &mut ServerClient, before: &MastersBySlots) -
                 format!("slot {slot} is being migrated: wait for the end, or run redis-cli --cluster fix"),
             ));
         }
+        if has_atomic_migration(source, &node)? {
+            return Err(TransferError::server(node, "slots are being migrated: wait for the end"));
+        }
     }
     Ok(())
+}
+
+/// Whether a node takes part in an atomic slot migration, which CLUSTER NODES does not show. Redis and Valkey report it
+/// differently, and older versions have none.
+fn has_atomic_migration(source: &mut ServerClient, node: &ServerAddress) -> Result<bool, TransferError> {
+    if source.field("valkey_version").is_some() {
+        let jobs = source.call(0, RoutedRequest::at(node, &[b"CLUSTER", b"GETSLOTMIGRATIONS"]))?;
+        let mut states =
+            jobs.as_array().unwrap_or_default().iter().filter_map(|job| field_of(job, "state")?.as_str());
+        return Ok(states.any(|state| !["success", "failed", "cancelled"].contains(&state)));
+    }
+    let info = source.call(0, RoutedRequest::at(node, &[b"CLUSTER", b"INFO"]))?;
+    let tasks = info.as_str().and_then(|info| info_field(info, "cluster_slot_migration_active_tasks"));
+    Ok(tasks.is_some_and(|tasks| tasks != "0"))
 }
 
 /// Refuses a target that is the source, under whichever address. `from` and `into` are numbered databases.

@@ -1,8 +1,7 @@
-//! Ordinary commands that build a value piece by piece, and that read it back, for keys too large for RESTORE and DUMP.
+//! Ordinary commands that build a value piece by piece, for keys too large for RESTORE.
 
-use meridian_client::{Words, bytes_of};
+use meridian_client::Words;
 use meridian_engine::{Plain, PlainGroup, PlainJson, PlainProducers, PlainStream};
-use meridian_resp::Value;
 
 /// Elements in one command, well below every server's limit of arguments.
 const ELEMENTS_MAX: usize = 5000;
@@ -13,11 +12,7 @@ macro_rules! words {
 pub(super) use words;
 
 /// Splits elements into runs of about `piece` bytes, with at least one element each.
-pub(super) fn runs<T>(
-    mut elements: &[T],
-    piece: usize,
-    size: impl Fn(&T) -> usize,
-) -> impl Iterator<Item = &[T]> {
+fn runs<T>(mut elements: &[T], piece: usize, size: impl Fn(&T) -> usize) -> impl Iterator<Item = &[T]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;
         let fitting = elements.iter().take(ELEMENTS_MAX).take_while(|element| {
@@ -48,7 +43,7 @@ pub(super) fn next_transaction(commands: &[Words], piece: usize, count_max: usiz
 }
 
 /// The id of a stream entry: milliseconds and a sequence number.
-pub(super) type EntryId = (u64, u64);
+pub(crate) type EntryId = (u64, u64);
 
 pub(super) fn id(entry: EntryId) -> String {
     format!("{}-{}", entry.0, entry.1)
@@ -229,35 +224,9 @@ fn group(key: &[u8], group: &PlainGroup) -> Vec<Words> {
     commands
 }
 
-/// A command that reads a part of a key, and the expected elements of its reply.
-pub(super) struct ReadCheck {
-    pub(super) command: Words,
-    wanted: Words,
-}
-
-impl ReadCheck {
-    pub(super) fn holds(&self, reply: &Value) -> bool {
-        let mut texts = Vec::new();
-        flatten(reply, &mut texts);
-        let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<f64>().ok();
-        let is_same = |(one, other): (&Vec<u8>, &Vec<u8>)| {
-            if self.command[0] == b"ZMSCORE" { number(one) == number(other) } else { one == other }
-        };
-        texts.len() == self.wanted.len() && texts.iter().zip(&self.wanted).all(is_same)
-    }
-}
-
-fn flatten(reply: &Value, texts: &mut Words) {
-    match reply {
-        Value::Integer(number) => texts.push(number.to_string().into_bytes()),
-        Value::Array(values) => values.iter().for_each(|value| flatten(value, texts)),
-        other => texts.extend(bytes_of(other).map(<[u8]>::to_vec)),
-    }
-}
-
-/// The check of a value's length. A JSON document has none, and a hash whose fields expire has no fixed one.
-pub(super) fn length_check(key: &[u8], value: &Plain) -> Option<ReadCheck> {
-    let (command, length) = match value {
+/// The command that reads a value's length, and its reply. A JSON document has none, and a hash whose fields expire has no fixed one.
+pub(super) fn length_check(value: &Plain) -> Option<(&'static str, usize)> {
+    Some(match value {
         Plain::Text(text) => ("STRLEN", text.len()),
         Plain::List(elements) => ("LLEN", elements.len()),
         Plain::Set(members) => ("SCARD", members.len()),
@@ -266,73 +235,5 @@ pub(super) fn length_check(key: &[u8], value: &Plain) -> Option<ReadCheck> {
         Plain::Stream(stream) => ("XLEN", stream.entries.len()),
         Plain::Array(array) => ("ARCOUNT", array.elements.len()),
         Plain::Hash(_) | Plain::Json(_) => return None,
-    };
-    Some(ReadCheck { command: words![command, key], wanted: words![length.to_string()] })
-}
-
-/// Checks that together read all elements of a value, about `piece` bytes each, and its length. There are none for a hash:
-/// its fields may expire during the checks, so it is read back and compared as a whole.
-pub(super) fn checks(key: &[u8], value: &Plain, piece: usize) -> Vec<ReadCheck> {
-    let lookups = |command: &str, pairs: Vec<(Vec<u8>, Vec<u8>)>| -> Vec<ReadCheck> {
-        let check = |run: &[(Vec<u8>, Vec<u8>)]| {
-            let (asked, wanted): (Words, Words) = run.iter().cloned().unzip();
-            ReadCheck { command: [words![command, key], asked].concat(), wanted }
-        };
-        runs(&pairs, piece, |(asked, wanted)| asked.len() + wanted.len()).map(check).collect()
-    };
-    let mut start = 0;
-    let mut range = |command: &str, length: usize, wanted: Words| {
-        start += length;
-        ReadCheck {
-            command: words![command, key, (start - length).to_string(), (start - 1).to_string()],
-            wanted,
-        }
-    };
-    let mut checks: Vec<ReadCheck> = match value {
-        Plain::Text(text) => {
-            text.chunks(piece).map(|part| range("GETRANGE", part.len(), words![part])).collect()
-        }
-        Plain::List(elements) => {
-            runs(elements, piece, Vec::len).map(|run| range("LRANGE", run.len(), run.to_vec())).collect()
-        }
-        Plain::Set(members) => {
-            lookups("SMISMEMBER", members.iter().map(|member| (member.clone(), b"1".to_vec())).collect())
-        }
-        Plain::SortedSet(members) => lookups(
-            "ZMSCORE",
-            members
-                .iter()
-                .map(|(member, score)| (member.clone(), format!("{score:e}").into_bytes()))
-                .collect(),
-        ),
-        Plain::Hash(_) => return Vec::new(),
-        Plain::Array(array) => lookups(
-            "ARMGET",
-            array
-                .elements
-                .iter()
-                .map(|(index, text)| (index.to_string().into_bytes(), text.clone()))
-                .collect(),
-        ),
-        Plain::Stream(stream) => runs(&stream.entries, piece, |(_, fields)| size(fields))
-            .map(|run| ReadCheck {
-                command: words!["XRANGE", key, id(run[0].0), id(run[run.len() - 1].0)],
-                wanted: run
-                    .iter()
-                    .flat_map(|(entry, fields)| [words![id(*entry)], fields.clone()].concat())
-                    .collect(),
-            })
-            .collect(),
-        Plain::Json(document) => {
-            vec![ReadCheck { command: words!["JSON.GET", key], wanted: vec![document.text()] }]
-        }
-    };
-    checks.extend(length_check(key, value));
-    // A larger index does not fit in a RESP integer.
-    if let Plain::Array(array) = value
-        && i64::try_from(array.next).is_ok()
-    {
-        checks.push(ReadCheck { command: words!["ARNEXT", key], wanted: words![array.next.to_string()] });
-    }
-    checks
+    })
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use meridian_client::{RoutedRequest, ServerAddress, ServerClient, TimedReply, bytes_of, field_of};
 use meridian_resp::Value;
 
+use super::values::{ReadKey, ValueReader};
 use crate::{DumpedKey, Inventory, TransferError};
 
 /// The COUNT of each SCAN.
@@ -13,16 +14,38 @@ const RESTARTS_MAX: u32 = 10;
 
 /// A server or a database whose keys can be read.
 pub trait KeyServer {
-    /// The replies to requests in the numbered database `db`, which may be executed in any order.
+    /// The replies to requests in the numbered database `db`, which may be executed in any order. Replies beyond
+    /// `bytes_max` may be [dropped](TimedReply::is_dropped).
     ///
     /// # Errors
     /// If it stays unavailable, or gives an error that other requests would get too.
-    fn run(&mut self, db: u64, requests: &[RoutedRequest]) -> Result<Vec<TimedReply>, TransferError>;
+    fn run(
+        &mut self,
+        db: u64,
+        requests: &[RoutedRequest],
+        bytes_max: usize,
+    ) -> Result<Vec<TimedReply>, TransferError>;
+
+    /// How many of the first keys have about `bytes_max` together; at least one. A server that drops replies takes all.
+    ///
+    /// # Errors
+    /// As [`KeyServer::run`].
+    fn fitting(&mut self, db: u64, names: &[&[u8]], bytes_max: usize) -> Result<usize, TransferError>;
 }
 
 impl KeyServer for ServerClient {
-    fn run(&mut self, db: u64, requests: &[RoutedRequest]) -> Result<Vec<TimedReply>, TransferError> {
-        Ok(ServerClient::run(self, db, requests)?)
+    fn run(
+        &mut self,
+        db: u64,
+        requests: &[RoutedRequest],
+        bytes_max: usize,
+    ) -> Result<Vec<TimedReply>, TransferError> {
+        Ok(self.run_within(db, requests, bytes_max)?)
+    }
+
+    // Asking for the sizes would take a command for each key, which a service may bill.
+    fn fitting(&mut self, _: u64, names: &[&[u8]], _: usize) -> Result<usize, TransferError> {
+        Ok(names.len())
     }
 }
 
@@ -111,120 +134,90 @@ pub(super) fn each_key(
     clock_offset_ms: i64,
     each: &mut dyn FnMut(Scanned) -> Result<(), TransferError>,
 ) -> Result<(), TransferError> {
-    each_page(server, db, SCAN_COUNT, |server, names| {
-        for (name, key) in names.iter().zip(fetch(server, db, names, clock_offset_ms)?) {
-            match key {
-                Ok(Some(key)) => each(Ok(key))?,
-                Ok(None) => {}
-                Err(refusal) => each(Err(RefusedKey {
+    let mut reader = ValueReader::untried(clock_offset_ms, false);
+    PageScan::new(server, db, SCAN_COUNT).run(server, |server, names| {
+        let mut left = names.to_vec();
+        while let Some(batch) = reader.take(server, db, &mut left)? {
+            for ReadKey { name, key, .. } in batch {
+                let refused = |refusal| RefusedKey {
                     db,
                     name: name.to_vec(),
                     reason: format!("the source refuses it: {refusal}"),
-                }))?,
+                };
+                key.map_err(refused).transpose().map_or(Ok(()), &mut *each)?;
             }
         }
         Ok(())
     })
 }
 
-/// Calls `each` with about `count` names at a time, for the keys of a numbered database on every master. Some names may
-/// come twice.
-///
-/// # Errors
-/// If a master refuses SCAN or stays unavailable; or the error of `each`.
-pub fn each_page<E: From<TransferError>>(
-    server: &mut ServerClient,
+/// A scan of the keys of one numbered database on every master.
+#[derive(Debug)]
+pub struct PageScan {
     db: u64,
-    count: usize,
-    mut each: impl FnMut(&mut ServerClient, &[&[u8]]) -> Result<(), E>,
-) -> Result<(), E> {
-    let count = count.to_string();
-    for node in server.masters() {
-        let mut cursor = b"0".to_vec();
-        let mut breaks = server.breaks;
-        let mut restarts = 0;
-        loop {
-            let page = server
-                .call(db, RoutedRequest::at(&node, &[b"SCAN", &cursor, b"COUNT", count.as_bytes()]))
-                .map_err(TransferError::from)?;
+    count: String,
+    /// The masters that are left. The last is being scanned.
+    nodes: Vec<ServerAddress>,
+    cursor: Vec<u8>,
+    /// The client's count of broken connections at the last page.
+    breaks: u64,
+    restarts: u32,
+}
+
+impl PageScan {
+    /// A scan with about `count` names in a page.
+    pub fn new(server: &ServerClient, db: u64, count: usize) -> PageScan {
+        let nodes = server.masters().into_iter().rev().collect();
+        PageScan {
+            db,
+            count: count.to_string(),
+            nodes,
+            cursor: b"0".to_vec(),
+            breaks: server.breaks,
+            restarts: 0,
+        }
+    }
+
+    /// Calls `each` for every page. Some names may come twice. After an error, another call with the same client continues
+    /// at the page that has failed.
+    ///
+    /// # Errors
+    /// If a master refuses SCAN or stays unavailable; or the error of `each`.
+    pub fn run<E: From<TransferError>>(
+        &mut self,
+        server: &mut ServerClient,
+        mut each: impl FnMut(&mut ServerClient, &[&[u8]]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        while let Some(node) = self.nodes.last() {
+            let request = RoutedRequest::at(node, &[b"SCAN", &self.cursor, b"COUNT", self.count.as_bytes()]);
+            let page = server.call(self.db, request).map_err(TransferError::from)?;
             // A cursor of Redis means nothing after a restart or a failover.
-            if std::mem::replace(&mut breaks, server.breaks) != server.breaks
-                && cursor != b"0"
-                && !server.is_meridian()
-            {
-                restarts += 1;
-                if restarts > RESTARTS_MAX {
-                    return Err(server.failed::<TransferError>("the connection keeps breaking").into());
+            let has_broken = std::mem::replace(&mut self.breaks, server.breaks) != server.breaks;
+            if has_broken && self.cursor != b"0" && !server.is_meridian() {
+                self.restarts += 1;
+                self.cursor = b"0".to_vec();
+                if self.restarts > RESTARTS_MAX {
+                    return Err(TransferError::server(node, "the connection keeps breaking").into());
                 }
-                cursor = b"0".to_vec();
                 continue;
             }
             let parsed = page.as_array().and_then(|page| {
                 let names: Option<Vec<&[u8]>> = page.get(1)?.as_array()?.iter().map(bytes_of).collect();
                 Some((bytes_of(page.first()?)?, names?))
             });
-            let refused = || {
-                TransferError::server(
-                    &node,
-                    format!("SCAN: {}", page.as_str().unwrap_or("the reply is not understood")),
-                )
-            };
-            let (next, names) = parsed.ok_or_else(refused)?;
+            let refusal = page.as_str().unwrap_or("the reply is not understood");
+            let (next, names) =
+                parsed.ok_or_else(|| TransferError::server(node, format!("SCAN: {refusal}")))?;
             each(server, &names)?;
+            self.cursor = next.to_vec();
             if next == b"0" {
-                break;
+                self.nodes.pop();
+                self.restarts = 0;
             }
-            cursor = next.to_vec();
         }
+        Ok(())
     }
-    Ok(())
 }
 
 /// A key, `None` if it does not exist, or the refusal.
 pub type Fetched = Result<Option<DumpedKey>, String>;
-
-/// The values and expiry times of keys.
-pub(super) fn fetch(
-    server: &mut ServerClient,
-    db: u64,
-    names: &[&[u8]],
-    clock_offset_ms: i64,
-) -> Result<Vec<Fetched>, TransferError> {
-    // PEXPIRETIME is exact; PTTL is older, and is off by the time that its reply takes.
-    if let (None, Some(name)) = (server.has_pexpiretime, names.first()) {
-        server.has_pexpiretime =
-            Some(server.call(db, RoutedRequest::keyed(&[b"PEXPIRETIME", name]))?.as_integer().is_some());
-    }
-    let is_absolute = server.has_pexpiretime == Some(true);
-    dumps(server, db, names, is_absolute, clock_offset_ms)
-}
-
-/// As [`fetch`], with PEXPIRETIME if `is_absolute`, and otherwise with PTTL.
-pub(super) fn dumps(
-    server: &mut dyn KeyServer,
-    db: u64,
-    names: &[&[u8]],
-    is_absolute: bool,
-    clock_offset_ms: i64,
-) -> Result<Vec<Fetched>, TransferError> {
-    let expiry: &[u8] = if is_absolute { b"PEXPIRETIME" } else { b"PTTL" };
-    // The expiry times are requested first, because their replies would be read late behind large values.
-    let requests = [expiry, b"DUMP"]
-        .into_iter()
-        .flat_map(|command| names.iter().map(move |name| RoutedRequest::keyed(&[command, name])));
-    let replies = server.run(db, &requests.collect::<Vec<_>>())?;
-    let (times, dumps) = replies.split_at(names.len());
-    let keys = names.iter().zip(times.iter().zip(dumps)).map(|(name, (time, dump))| {
-        match (&time.value, &dump.value) {
-            (Value::Error(refusal), _) | (_, Value::Error(refusal)) => Err(refusal.clone()),
-            (Value::Integer(-2), _) | (_, Value::Null) => Ok(None),
-            (Value::Integer(left), Value::Bulk(payload)) => {
-                let base = if is_absolute { 0 } else { time.at_ms.saturating_add_signed(clock_offset_ms) };
-                let expires_at = u64::try_from(*left).ok().map(|left| base.saturating_add(left));
-                Ok(Some(DumpedKey { db, name: name.to_vec(), payload: payload.to_vec(), expires_at }))
-            }
-            _ => Err("the reply to PTTL or DUMP is not understood".to_owned()),
-        }
-    });
-    Ok(keys.collect())
-}

@@ -1,44 +1,83 @@
-//! Reads whole keys with DUMP where a server allows that, and otherwise with the commands of each type.
+//! Reads whole keys, in batches of bounded size: with DUMP where a server allows that, and otherwise with the commands of
+//! each type.
 //!
 //! Without DUMP, a large value is read in pages, so a concurrent write can yield a value that the key never had.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_client::{RoutedRequest, ServerClient, Words, bytes_of};
+use meridian_client::{ErrorClass, RoutedRequest, ServerClient, TimedReply, Words, bytes_of, reply_bytes};
 use meridian_engine::{Dialect, Plain, PlainArray, PlainJson, PlainStream};
 use meridian_resp::Value;
 
 use super::{
     compare::TargetClock,
     pieces::{EntryId, id, words},
-    read_back::{KeyReader, ReadBackError, each, entry_id, next_id},
-    scan::{self, Fetched, KeyServer},
+    scan::{Fetched, KeyServer},
+    stream_state::{StreamReadError, StreamReader, each, entry_id, next_id},
 };
 use crate::{DumpedKey, TransferError};
 
-/// Elements in one reply.
+/// Elements in one reply, unless the server refuses that as too large.
 const PAGE_ELEMENTS: usize = 1000;
+/// A string that is too large for one reply is read in parts of this many bytes for each element of a page.
+const TEXT_ELEMENT_BYTES: usize = 2048;
+/// A batch ends with the value that reaches this many bytes.
+const BATCH_BYTES: usize = 8 << 20;
+/// The keys that are requested together: before any size is known, and at most.
+const WINDOW_FIRST: usize = 16;
+const WINDOW_MAX: usize = 500;
 /// The largest index of an array.
 const ARRAY_INDEX_MAX: u64 = u64::MAX - 1;
 /// The key of the commands that find out which of them a server allows.
 const PROBE_KEY: &[u8] = b"meridian-probe";
 
-/// The means by which the keys of one server are read.
+/// A key that was read.
+#[derive(Debug)]
+pub struct ReadKey<'n> {
+    /// Its name.
+    pub name: &'n [u8],
+    /// Its value, or the refusal.
+    pub key: Fetched,
+    /// Whether it was read with DUMP.
+    pub is_dumped: bool,
+}
+
+/// Reads the keys of one server.
 #[derive(Clone, Copy, Debug)]
 pub struct ValueReader {
     /// Whether it allows DUMP.
     pub has_dump: bool,
-    /// Whether it allows PEXPIRETIME. PTTL is off by the time that its reply takes.
-    pub has_exact_expiry: bool,
-    /// Whether it allows HPEXPIRETIME.
-    pub has_field_expiry: bool,
+    /// Whether it allows PEXPIRETIME, once that was tried. PTTL is off by the time that its reply takes.
+    pub has_exact_expiry: Option<bool>,
     /// How far its clock is ahead of this machine's, in milliseconds.
     pub clock_offset_ms: i64,
+    /// Whether it may have HPEXPIRETIME.
+    has_field_expiry: bool,
+    /// Whether a key that it does not DUMP is read with the commands of its type.
+    reads_by_type: bool,
+    /// The keys of the next batch. It follows the sizes of the values, so that the server buffers few that are dropped.
+    window: usize,
 }
 
 impl ValueReader {
     /// The refusal for a key that has changed between two of its pages.
     pub const CHANGED: &str = "it has changed while it was read";
+
+    /// The reader for a [`KeyServer`] that has all commands, and knows the sizes of its keys.
+    pub const DATABASE: ValueReader =
+        ValueReader { has_exact_expiry: Some(true), window: WINDOW_MAX, ..ValueReader::untried(0, true) };
+
+    pub(super) const fn untried(clock_offset_ms: i64, reads_by_type: bool) -> ValueReader {
+        let window = WINDOW_FIRST;
+        ValueReader {
+            has_dump: true,
+            has_exact_expiry: None,
+            clock_offset_ms,
+            has_field_expiry: true,
+            reads_by_type,
+            window,
+        }
+    }
 
     /// Tries the commands on a key of the server, since its user may be limited to some keys.
     ///
@@ -48,53 +87,115 @@ impl ValueReader {
         let page = server.call(0, RoutedRequest::at(&server.entry, &[b"SCAN", b"0"]))?;
         let known = page.as_array().and_then(|page| bytes_of(page.get(1)?.as_array()?.first()?));
         let key = [known.unwrap_or_default(), PROBE_KEY].concat();
-        let mut allows = |words: &[&[u8]]| {
-            Ok::<_, TransferError>(!matches!(server.call(0, RoutedRequest::keyed(words))?, Value::Error(_)))
-        };
+        let untried = ValueReader::untried(TargetClock::of(server).0, true);
+        let mut reply = |words: &[&[u8]]| server.call(0, RoutedRequest::keyed(words));
         Ok(ValueReader {
-            has_dump: allows(&[b"DUMP", &key])?,
-            has_exact_expiry: allows(&[b"PEXPIRETIME", &key])?,
-            has_field_expiry: allows(&[b"HPEXPIRETIME", &key, b"FIELDS", b"1", b"f"])?,
-            clock_offset_ms: TargetClock::of(server).0,
+            has_dump: !matches!(reply(&[b"DUMP", &key])?, Value::Error(_)),
+            has_exact_expiry: Some(reply(&[b"PEXPIRETIME", &key])?.as_integer().is_some()),
+            has_field_expiry: !is_lacking(&reply(&[b"HPEXPIRETIME", &key, b"FIELDS", b"1", b"f"])?),
+            ..untried
         })
     }
 
-    /// The values and expiry times of keys in the numbered database `db`.
+    /// Reads at least one key of the numbered database `db`, and about 8 MB at most, and removes them from `names`.
+    /// `None` if that is empty.
     ///
     /// # Errors
     /// If the server stays unavailable.
-    pub fn fetch(
+    pub fn take<'n>(
+        &mut self,
+        server: &mut dyn KeyServer,
+        db: u64,
+        names: &mut Vec<&'n [u8]>,
+    ) -> Result<Option<Vec<ReadKey<'n>>>, TransferError> {
+        let Some(first) = names.first() else { return Ok(None) };
+        if self.has_exact_expiry.is_none() {
+            let replies = server.run(db, &[RoutedRequest::keyed(&[b"PEXPIRETIME", first])], usize::MAX)?;
+            self.has_exact_expiry = Some(replies.iter().all(|reply| reply.value.as_integer().is_some()));
+        }
+        let count = server.fitting(db, &names[..names.len().min(self.window)], BATCH_BYTES)?;
+        let asked: Vec<&[u8]> = names.drain(..count).collect();
+        let mut batch = Vec::new();
+        let mut undumped = Vec::new();
+        if self.has_dump {
+            for (name, key) in asked.iter().copied().zip(self.dumps(server, db, &asked)?) {
+                match key {
+                    None => names.push(name),
+                    // A value may be too large for one reply.
+                    Some(Err(_)) if self.reads_by_type => undumped.push(name),
+                    Some(key) => batch.push(ReadKey { name, key, is_dumped: true }),
+                }
+            }
+        } else {
+            undumped = asked;
+        }
+        for (name, key) in undumped.iter().copied().zip(self.by_type(server, db, &undumped)?) {
+            match key {
+                None => names.push(name),
+                Some(key) => batch.push(ReadKey { name, key, is_dumped: false }),
+            }
+        }
+        let bytes: usize =
+            batch.iter().flat_map(|read| &read.key).flatten().map(|key| key.payload.len()).sum();
+        let fitting = BATCH_BYTES * batch.len() / bytes.max(1);
+        self.window = self.window.max(2 * count).min(fitting).clamp(1, WINDOW_MAX);
+        Ok(Some(batch))
+    }
+
+    /// Requests the expiry times of keys, and then `command` for each: behind large values, the times would be read late.
+    fn with_expiries(&self, command: &[u8], names: &[&[u8]]) -> Vec<RoutedRequest> {
+        let expiry: &[u8] = if self.has_exact_expiry == Some(true) { b"PEXPIRETIME" } else { b"PTTL" };
+        let on_all = |command| names.iter().map(move |name| RoutedRequest::keyed(&[command, name]));
+        on_all(expiry).chain(on_all(command)).collect()
+    }
+
+    /// The Unix time in milliseconds that a reply to PEXPIRETIME or PTTL stands for.
+    fn expiry_in(&self, time: &TimedReply) -> Option<u64> {
+        let is_absolute = self.has_exact_expiry == Some(true);
+        let base = if is_absolute { 0 } else { time.at_ms.saturating_add_signed(self.clock_offset_ms) };
+        Some(base.saturating_add(u64::try_from(time.value.as_integer()?).ok()?))
+    }
+
+    /// `None` for the keys that do not fit into the batch.
+    fn dumps(
         &self,
         server: &mut dyn KeyServer,
         db: u64,
         names: &[&[u8]],
-    ) -> Result<Vec<Fetched>, TransferError> {
-        if !self.has_dump {
-            return self.by_type(server, db, names);
-        }
-        let mut keys = scan::dumps(server, db, names, self.has_exact_expiry, self.clock_offset_ms)?;
-        // A value may be too large for one reply.
-        for (key, name) in keys.iter_mut().zip(names).filter(|(key, _)| key.is_err()) {
-            *key = self.by_type(server, db, &[name])?.remove(0);
-        }
-        Ok(keys)
+    ) -> Result<Vec<Option<Fetched>>, TransferError> {
+        let mut times = server.run(db, &self.with_expiries(b"DUMP", names), BATCH_BYTES)?;
+        let dumps = times.split_off(names.len());
+        let keys = names.iter().zip(times).zip(dumps).map(|((name, time), dump)| {
+            Some(match (&time.value, &dump.value) {
+                _ if dump.is_dropped() => return None,
+                (Value::Error(refusal), _) | (_, Value::Error(refusal)) => Err(refusal.clone()),
+                (Value::Integer(-2), _) | (_, Value::Null) => Ok(None),
+                (Value::Integer(_), Value::Bulk(payload)) => {
+                    let expires_at = self.expiry_in(&time);
+                    Ok(Some(DumpedKey { db, name: name.to_vec(), payload: payload.to_vec(), expires_at }))
+                }
+                _ => Err("the reply to PTTL or DUMP is not understood".to_owned()),
+            })
+        });
+        Ok(keys.collect())
     }
 
+    /// `None` for the keys that do not fit into the batch.
     fn by_type(
         &self,
         server: &mut dyn KeyServer,
         db: u64,
         names: &[&[u8]],
-    ) -> Result<Vec<Fetched>, TransferError> {
-        let expiry: &[u8] = if self.has_exact_expiry { b"PEXPIRETIME" } else { b"PTTL" };
-        let requests = [expiry, b"TYPE"]
-            .into_iter()
-            .flat_map(|command| names.iter().map(move |name| RoutedRequest::keyed(&[command, name])));
-        let replies = server.run(db, &requests.collect::<Vec<_>>())?;
+    ) -> Result<Vec<Option<Fetched>>, TransferError> {
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
+        let replies = server.run(db, &self.with_expiries(b"TYPE", names), usize::MAX)?;
         let (times, kinds) = replies.split_at(names.len());
-        let mut values: Vec<PagedValue> = kinds.iter().map(|kind| PagedValue::of_type(&kind.value)).collect();
+        let mut values: Vec<(PagedValue, usize)> =
+            kinds.iter().map(|kind| (PagedValue::of_type(&kind.value), PAGE_ELEMENTS)).collect();
         self.read_pages(server, db, names, &mut values)?;
-        let keys = names.iter().zip(times).zip(values).map(|((name, time), value)| {
+        let keys = names.iter().zip(times).zip(values).map(|((name, time), (value, _))| {
             let value = match (value, &time.value) {
                 (_, Value::Error(refusal)) => Err(refusal.clone()),
                 (PagedValue::Done(Ok(Some(_))), Value::Integer(-2)) => Err(ValueReader::CHANGED.to_owned()),
@@ -102,53 +203,68 @@ impl ValueReader {
                     self.with_groups(server, db, name, stream)?.map(Some)
                 }
                 (PagedValue::Done(value), _) => value,
-                _ => unreachable!("all pages are read"),
+                _ => return Ok(None),
             };
-            let base = if self.has_exact_expiry {
-                0
-            } else {
-                time.at_ms.saturating_add_signed(self.clock_offset_ms)
-            };
-            let left = time.value.as_integer().and_then(|left| u64::try_from(left).ok());
             let key = |value: Plain| DumpedKey {
                 db,
                 name: name.to_vec(),
                 payload: value.payload(Dialect::Redis),
-                expires_at: left.map(|left| base.saturating_add(left)),
+                expires_at: self.expiry_in(time),
             };
-            Ok(value.map(|value| value.map(key)))
+            Ok(Some(value.map(|value| value.map(key))))
         });
         keys.collect()
     }
 
-    /// Reads the next page of every unfinished value in one pipeline, until all are done.
+    /// Reads the next page of every unfinished value in one pipeline, until all are done. Once the batch is full, only one
+    /// more is finished. Each value has the number of elements in its pages.
     fn read_pages(
         &self,
         server: &mut dyn KeyServer,
         db: u64,
         names: &[&[u8]],
-        values: &mut [PagedValue],
+        values: &mut [(PagedValue, usize)],
     ) -> Result<(), TransferError> {
+        let mut bytes = 0;
         loop {
             let mut open = Vec::new();
             let mut requests = Vec::new();
-            for (name, value) in names.iter().zip(values.iter_mut()) {
-                let Some(command) = value.next_command(name) else { continue };
+            for (name, (value, count)) in names.iter().zip(values.iter_mut()) {
+                let Some(command) = value.next_command(name, *count) else { continue };
+                if bytes >= BATCH_BYTES && !open.is_empty() {
+                    *value = PagedValue::Deferred;
+                    continue;
+                }
                 requests.push(RoutedRequest::keyed(&command.iter().map(Vec::as_slice).collect::<Vec<_>>()));
-                open.push(value);
+                open.push((value, count));
             }
             if open.is_empty() {
                 return Ok(());
             }
-            for (value, reply) in open.into_iter().zip(server.run(db, &requests)?) {
-                let before = std::mem::replace(value, PagedValue::Done(Ok(None)));
-                *value = match reply.value {
-                    Value::Error(error) if error.starts_with("WRONGTYPE") => {
+            for ((value, count), reply) in open.into_iter().zip(server.run(db, &requests, BATCH_BYTES)?) {
+                bytes += reply_bytes(&reply.value);
+                *value = match (std::mem::replace(value, PagedValue::Deferred), &reply.value) {
+                    _ if reply.is_dropped() => PagedValue::Deferred,
+                    (before, Value::Error(error))
+                        if ErrorClass::of(error) == ErrorClass::TooLarge && *count > 1 =>
+                    {
+                        *count = count.div_ceil(4);
+                        if matches!(before, PagedValue::Text) {
+                            PagedValue::TextParts(Vec::new())
+                        } else {
+                            before
+                        }
+                    }
+                    (PagedValue::FieldExpiries { fields, .. }, refusal) if is_lacking(refusal) => {
+                        let times = vec![-1; fields.len()];
+                        PagedValue::hash(fields, times)
+                    }
+                    (_, Value::Error(error)) if error.starts_with("WRONGTYPE") => {
                         PagedValue::failed(ValueReader::CHANGED)
                     }
-                    Value::Error(refusal) => PagedValue::failed(&refusal),
-                    page => before
-                        .with_page(&page, self.has_field_expiry)
+                    (_, Value::Error(refusal)) => PagedValue::failed(refusal),
+                    (before, page) => before
+                        .with_page(page, *count, self.has_field_expiry)
                         .unwrap_or_else(|| PagedValue::failed("a reply is not understood")),
                 };
             }
@@ -165,22 +281,28 @@ impl ValueReader {
     ) -> Result<Result<Plain, String>, TransferError> {
         let clock = TargetClock(self.clock_offset_ms);
         let changed = || ValueReader::CHANGED.to_owned();
-        match (KeyReader { target, db, key, piece: usize::MAX, clock }).stream_state() {
+        match (StreamReader { target, db, key, clock }).stream_state() {
             Ok(state) => {
                 // Decoding checks that the parts, which were read at different times, fit together.
                 let whole = Plain::Stream(PlainStream { entries: stream.entries, ..state });
                 Ok(Plain::of_payload(&whole.payload(Dialect::Redis)).ok_or_else(changed))
             }
-            Err(ReadBackError::Mismatch) => Ok(Err(changed())),
-            Err(ReadBackError::Refused(refusal)) => Ok(Err(refusal)),
-            Err(ReadBackError::Server(error)) => Err(error),
+            Err(StreamReadError::Mismatch) => Ok(Err(changed())),
+            Err(StreamReadError::Refused(refusal)) => Ok(Err(refusal)),
+            Err(StreamReadError::Server(error)) => Err(error),
         }
     }
+}
+
+/// Whether a reply says that the server lacks the command. One that it has and forbids is a refusal.
+fn is_lacking(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if text.starts_with("ERR") && ErrorClass::of(text) == ErrorClass::Final)
 }
 
 /// A value that is being read. A scan may return an element twice, so sets and maps collect its pages.
 enum PagedValue {
     Text,
+    TextParts(Vec<u8>),
     Json,
     List(Words),
     Set {
@@ -212,6 +334,8 @@ enum PagedValue {
     ArrayNext(Vec<(u64, Vec<u8>)>),
     /// The value, `None` if the key does not exist, or the refusal.
     Done(Result<Option<Plain>, String>),
+    /// It is left for a later batch.
+    Deferred,
 }
 
 impl PagedValue {
@@ -241,19 +365,23 @@ impl PagedValue {
         PagedValue::Done(Ok((!is_empty).then_some(value)))
     }
 
-    fn next_command(&self, key: &[u8]) -> Option<Words> {
-        let count = PAGE_ELEMENTS.to_string();
+    fn next_command(&self, key: &[u8], page_elements: usize) -> Option<Words> {
+        let count = page_elements.to_string();
         Some(match self {
             PagedValue::Text => words!["GET", key],
+            PagedValue::TextParts(read) => {
+                let last = read.len() + page_elements * TEXT_ELEMENT_BYTES - 1;
+                words!["GETRANGE", key, read.len().to_string(), last.to_string()]
+            }
             PagedValue::Json => words!["JSON.GET", key],
             PagedValue::List(read) => {
-                words!["LRANGE", key, read.len().to_string(), (read.len() + PAGE_ELEMENTS - 1).to_string()]
+                words!["LRANGE", key, read.len().to_string(), (read.len() + page_elements - 1).to_string()]
             }
             PagedValue::Set { cursor, .. } => words!["SSCAN", key, cursor, "COUNT", count],
             PagedValue::SortedSet { cursor, .. } => words!["ZSCAN", key, cursor, "COUNT", count],
             PagedValue::Hash { cursor, .. } => words!["HSCAN", key, cursor, "COUNT", count],
             PagedValue::FieldExpiries { fields, times } => {
-                let names = fields[times.len()..].iter().take(PAGE_ELEMENTS).map(|(name, _)| name.clone());
+                let names = fields[times.len()..].iter().take(page_elements).map(|(name, _)| name.clone());
                 let head = words!["HPEXPIRETIME", key, "FIELDS", names.len().to_string()];
                 head.into_iter().chain(names).collect()
             }
@@ -262,19 +390,27 @@ impl PagedValue {
                 words!["ARSCAN", key, from.to_string(), ARRAY_INDEX_MAX.to_string(), "LIMIT", count]
             }
             PagedValue::ArrayNext(_) => words!["ARNEXT", key],
-            PagedValue::Done(_) => return None,
+            PagedValue::Done(_) | PagedValue::Deferred => return None,
         })
     }
 
     /// Adds the reply to [`PagedValue::next_command`]. `None` if it is not understood.
-    fn with_page(self, page: &Value, has_field_expiry: bool) -> Option<PagedValue> {
+    fn with_page(self, page: &Value, page_elements: usize, has_field_expiry: bool) -> Option<PagedValue> {
         Some(match self {
             PagedValue::Text | PagedValue::Json if *page == Value::Null => PagedValue::Done(Ok(None)),
             PagedValue::Text => PagedValue::done(false, Plain::Text(text(page)?)),
+            PagedValue::TextParts(mut read) => {
+                let part = bytes_of(page)?;
+                read.extend_from_slice(part);
+                match part.len() < page_elements * TEXT_ELEMENT_BYTES {
+                    true => PagedValue::done(read.is_empty(), Plain::Text(read)),
+                    false => PagedValue::TextParts(read),
+                }
+            }
             PagedValue::Json => PagedValue::done(false, Plain::Json(PlainJson::parse(bytes_of(page)?)?)),
             PagedValue::List(mut read) => {
                 let elements = each(page, text)?;
-                let is_last = elements.len() < PAGE_ELEMENTS;
+                let is_last = elements.len() < page_elements;
                 read.extend(elements);
                 if is_last {
                     PagedValue::done(read.is_empty(), Plain::List(read))
@@ -291,7 +427,7 @@ impl PagedValue {
                     let [id, fields] = entry.as_array()? else { return None };
                     Some((entry_id(id)?, each(fields, text)?))
                 })?;
-                let from = entries.get(PAGE_ELEMENTS - 1).and_then(|(last, _)| next_id(*last));
+                let from = entries.get(page_elements - 1).and_then(|(last, _)| next_id(*last));
                 stream.entries.extend(entries);
                 match from {
                     Some(from) => PagedValue::Stream { from, stream },
@@ -304,7 +440,7 @@ impl PagedValue {
                     Some((array_index(index)?, text(value)?))
                 })?;
                 let from = found
-                    .get(PAGE_ELEMENTS - 1)
+                    .get(page_elements - 1)
                     .map(|(last, _)| *last)
                     .filter(|last| *last < ARRAY_INDEX_MAX);
                 elements.extend(found);

@@ -34,7 +34,7 @@ pub(super) struct ImportWriter {
     replace: bool,
     dialect: Dialect,
     /// The size of pieces, in bytes.
-    pub(super) piece: usize,
+    piece: usize,
     transaction_commands: usize,
 }
 
@@ -165,9 +165,9 @@ impl ImportWriter {
                 }
             }
         }
-        let Some(check) = pieces::length_check(staging, value) else { return Ok(Ok(())) };
-        let length = target.call(db, RoutedRequest::keyed(&[&check.command[0], staging]))?;
-        Ok(if check.holds(&length) {
+        let Some((command, wanted)) = pieces::length_check(value) else { return Ok(Ok(())) };
+        let length = target.call(db, RoutedRequest::keyed(&[command.as_bytes(), staging]))?;
+        Ok(if length.as_integer() == i64::try_from(wanted).ok() {
             Ok(())
         } else {
             Err("TIMEOUT pieces of it were evicted or flushed".to_owned())
@@ -195,17 +195,20 @@ impl ImportWriter {
     }
 }
 
-/// Writes keys into the numbered database `db` of a server, and replaces those of their names.
+/// Writes keys into the numbered database `db` of a server, and replaces those of their names. Returns the server's refusal
+/// of each, if any.
 ///
 /// # Errors
-/// If the server stays unavailable, or refuses a key.
-pub fn replace_keys(server: &mut ServerClient, db: u64, keys: &[DumpedKey]) -> Result<(), TransferError> {
-    for (key, outcome) in keys.iter().zip(ImportWriter::new(server, true).write(server, db, keys)?) {
-        if let WriteOutcome::Refused(reason) = outcome {
-            return Err(server.failed(format!("the key \"{}\": {reason}", key.name.escape_ascii())));
-        }
-    }
-    Ok(())
+/// If the server stays unavailable.
+pub fn replace_keys(
+    server: &mut ServerClient,
+    db: u64,
+    keys: &[DumpedKey],
+) -> Result<Vec<Option<String>>, TransferError> {
+    let outcomes = ImportWriter::new(server, true).write(server, db, keys)?.into_iter();
+    Ok(outcomes
+        .map(|outcome| if let WriteOutcome::Refused(reason) = outcome { Some(reason) } else { None })
+        .collect())
 }
 
 /// A name in the slot of `key` that begins like it, so that ACL patterns allow it. Every run takes the same one, and so clears

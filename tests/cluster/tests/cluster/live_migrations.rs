@@ -2,10 +2,14 @@
 //! and never do both sides take writes.
 
 mod contents;
+mod fences;
+mod living;
 mod relay;
 mod rig;
 mod sources;
+mod stale;
 mod traffic;
+mod verifying;
 
 use std::{fs, path::Path, process::Command};
 

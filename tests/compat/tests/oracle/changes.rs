@@ -1,8 +1,6 @@
 //! Change records give the same data as the commands that caused them: replayed into an empty engine, and sent to real
 //! servers. The data is compared after every entry.
 
-#[path = "changes/calls.rs"]
-mod calls;
 #[path = "changes/data.rs"]
 pub(crate) mod data;
 #[path = "changes/followed.rs"]
@@ -19,6 +17,7 @@ use meridian_engine::{
     entry::{Builder, Header, SectionHead},
 };
 use meridian_testkit::{RedisServer, seeds};
+use meridian_tests_compat::CHANGING;
 use meridian_topology::{DatabaseId, ShardId, all_slots};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
@@ -29,7 +28,6 @@ use crate::{
     },
     random::{Call, Generator},
 };
-use calls::CHANGING;
 use data::{Data, backup};
 use server::Server;
 

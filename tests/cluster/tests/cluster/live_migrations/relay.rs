@@ -9,9 +9,10 @@ use std::{
 };
 
 use anyhow::Result;
-use meridian_testkit::until;
+use meridian_testkit::{Client, until};
 use parking_lot::Mutex;
 
+use super::rig::info;
 use crate::WITHIN;
 
 /// The first request with this text gets no reply.
@@ -37,6 +38,7 @@ impl Trap {
 struct State {
     armed: Option<Trap>,
     has_sprung: bool,
+    checks_role: bool,
 }
 
 /// It serves until the test's process ends.
@@ -65,7 +67,14 @@ impl Relay {
     }
 
     pub(super) fn arm(&self, trap: Trap) {
-        *self.state.lock() = State { armed: Some(trap), has_sprung: false };
+        let mut state = self.state.lock();
+        state.armed = Some(trap);
+        state.has_sprung = false;
+    }
+
+    /// Closes new connections while the server is a replica, as a balancer with a health check does.
+    pub(super) fn serve_only_masters(&self) {
+        self.state.lock().checks_role = true;
     }
 
     pub(super) fn has_sprung(&self) -> bool {
@@ -78,6 +87,11 @@ impl Relay {
 }
 
 fn serve(client: &TcpStream, server: SocketAddr, state: &Mutex<State>) -> io::Result<()> {
+    let checks_role = state.lock().checks_role;
+    let role = || anyhow::Ok(info(&mut Client::connect(server, WITHIN)?, "role")? == "master");
+    if checks_role && !role().unwrap_or(false) {
+        return Ok(());
+    }
     let server = &TcpStream::connect(server)?;
     let is_held = &Mutex::new(false);
     [client, server].into_iter().try_for_each(|socket| socket.set_nodelay(true))?;

@@ -1,6 +1,6 @@
 //! A source, and the processes of one migration into the database `shop`.
 
-use std::{net::SocketAddr, process::Command};
+use std::{net::SocketAddr, path::PathBuf, process::Command};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use meridian_testkit::{Client, Cluster, Process, RedisServer, binary, until, within};
@@ -23,6 +23,31 @@ pub(super) fn application(address: SocketAddr) -> Result<Client> {
     let mut client = Client::connect(address, WITHIN)?;
     client.call(&["AUTH", "app", "secret"])?;
     Ok(client)
+}
+
+/// Makes a server a replica, and waits until it follows.
+pub(super) fn attach(server: &RedisServer, client: &mut Client, master: SocketAddr) -> Result<()> {
+    client.call(&["CONFIG", "SET", "replica-announce-ip", &server.address().ip().to_string()])?;
+    client.call(&["REPLICAOF", &master.ip().to_string(), &master.port().to_string()])?;
+    until(WITHIN, "the replica", || info(client, "master_link_status").is_ok_and(|link| link == "up"))
+}
+
+/// Restarts a server at its address, without its data and its changed settings. Returns a new client. Its
+/// program must have an absolute path.
+pub(super) fn restart_empty(server: &RedisServer, mut client: Client) -> Result<Client> {
+    let before = info(&mut client, "run_id")?;
+    client.send(&["DEBUG", "RESTART"])?;
+    within(WITHIN, "the restart", || {
+        let mut client = Client::connect(server.address(), WITHIN).ok()?;
+        (info(&mut client, "run_id").ok()? != before).then_some(client)
+    })
+}
+
+/// Waits until a string has a value.
+pub(super) fn await_value(client: &mut Client, key: &str, value: &str) -> Result<()> {
+    until(WITHIN, &format!("{key} = {value}"), || {
+        client.call(&["GET", key]).is_ok_and(|own| own.as_str() == Some(value))
+    })
 }
 
 /// A field of INFO.
@@ -100,6 +125,24 @@ impl Migration {
             output.status
         );
         Ok(said)
+    }
+
+    /// Waits until `status` ends with `code` and prints `text`.
+    pub(super) fn await_status(&self, code: i32, text: &str) -> Result<()> {
+        let waited = until(WITHIN, "the status", || self.expect("status", code, text).is_ok());
+        waited.or_else(|_| self.expect("status", code, text).map(drop))
+    }
+
+    /// Waits until the runner exits with 1 and has printed `text`.
+    pub(super) fn await_failure(&mut self, text: &str) -> Result<()> {
+        let exit = self.runner.wait_exit(WITHIN)?;
+        ensure!(exit.code == Some(1) && exit.log.contains(text), "{}", exit.log);
+        Ok(())
+    }
+
+    /// The runner's folder.
+    pub(super) fn folder(&self) -> Result<PathBuf> {
+        Ok(std::fs::read_dir(self.folder.path().join("meridian"))?.next().context("no folder")??.path())
     }
 
     /// Starts the runner, and waits until it has taken over.

@@ -6,7 +6,7 @@ use meridian_testkit::{Client, RedisServer, Setup, Value, until};
 use super::{
     contents,
     relay::{Relay, Trap},
-    rig::{Migration, Victims, info, old_server},
+    rig::{Migration, Victims, attach, await_value, info, old_server},
     traffic::{TAGS, Traffic},
 };
 use crate::WITHIN;
@@ -145,13 +145,8 @@ fn replicas_are_frozen_with_their_master_and_the_way_back_follows_a_failover() -
     let Some((first, mut old)) = old_server("redis-server", &[])? else { return Ok(()) };
     let Some((second, mut new)) = old_server("redis-server", &[])? else { return Ok(()) };
     let Some((third, mut late)) = old_server("redis-server", &[])? else { return Ok(()) };
-    let [host, port] = [first.address().ip().to_string(), first.address().port().to_string()];
-    let attach = |server: &RedisServer, client: &mut Client| {
-        client.call(&["CONFIG", "SET", "replica-announce-ip", &server.address().ip().to_string()])?;
-        client.call(&["REPLICAOF", &host, &port])?;
-        until(WITHIN, "the replica", || info(client, "master_link_status").is_ok_and(|link| link == "up"))
-    };
-    attach(&second, &mut new)?;
+    let master = first.address();
+    attach(&second, &mut new, master)?;
     Setup::new(1).run(|cluster| {
         let mut migration = Migration::new(cluster, 0, &format!("redis://{}", second.address()), &[])?;
         old.call(&["SET", "count", "1"])?;
@@ -162,11 +157,9 @@ fn replicas_are_frozen_with_their_master_and_the_way_back_follows_a_failover() -
         migration.expect("cutover shop --way-back client --max-pause 1m", 0, "shop takes the writes")?;
         let mut shop = migration.client()?;
         shop.call(&["INCR", "count"])?;
-        until(WITHIN, "the way back", || {
-            new.call(&["GET", "count"]).is_ok_and(|count| count.as_str() == Some("2"))
-        })?;
+        await_value(&mut new, "count", "2")?;
 
-        attach(&third, &mut late)?;
+        attach(&third, &mut late, master)?;
         until(WITHIN, "the fence of a later replica", || {
             late.call(&["INCR", "count"]).is_err_and(|error| error.to_string().starts_with("NOPERM"))
         })?;
@@ -174,6 +167,7 @@ fn replicas_are_frozen_with_their_master_and_the_way_back_follows_a_failover() -
         drop(first);
         ensure!(new.call(&["INCR", "count"]).is_err_and(|error| error.to_string().starts_with("NOPERM")));
         shop.call(&["INCR", "count"])?;
+        migration.expect("compare shop", 0, " 0 differ")?;
         // A write that has got past the freeze is not undone silently.
         new.call(&["ACL", "SETUSER", "default", "+@all"])?;
         new.call(&["SET", "stray", "x"])?;
@@ -187,7 +181,7 @@ fn replicas_are_frozen_with_their_master_and_the_way_back_follows_a_failover() -
 }
 
 #[test]
-fn a_write_to_a_numbered_database_that_the_source_lacks_ends_the_way_back() -> Result<()> {
+fn a_write_to_a_numbered_database_that_the_source_lacks_is_left_out_and_named() -> Result<()> {
     let Some((server, mut source)) = old_server("redis-server", &["--databases", "4"])? else {
         return Ok(());
     };
@@ -195,10 +189,17 @@ fn a_write_to_a_numbered_database_that_the_source_lacks_ends_the_way_back() -> R
         let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
         migration.restart()?;
         migration.expect("cutover shop --max-pause 1m", 0, "shop takes the writes")?;
-        migration.client()?.pipeline(&[vec!["SELECT", "4"], vec!["SET", "stray", "x"]])?;
-        let exit = migration.runner.wait_exit(WITHIN)?;
-        ensure!(exit.code == Some(1) && exit.log.contains("numbered database 4"), "{}", exit.log);
-        ensure!(source.call(&["DBSIZE"])? == Value::Integer(0));
+        let writes =
+            ["SELECT 4", "SET stray x", "SELECT 0", "SET later 1"].map(|line| line.split(' ').collect());
+        migration.client()?.pipeline(&writes)?;
+        await_value(&mut source, "later", "1")?;
+        migration.expect("rollback shop", 1, "\"stray\" of database 4: only meridian has it")?;
+        migration.expect(
+            "rollback shop --accept-differences --max-pause 1m",
+            0,
+            "stays as it is at the source",
+        )?;
+        ensure!(source.call(&["DBSIZE"])? == Value::Integer(1));
         Ok(())
     });
     Ok(())

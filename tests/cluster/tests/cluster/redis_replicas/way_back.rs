@@ -4,10 +4,10 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use meridian_admin::ClusterClient;
-use meridian_client::RespClient;
+use meridian_client::{RedisUrl, ServerClient, ServerTls};
 use meridian_feed::{Dialect, ReplicationPoint};
 use meridian_migrate::way_back::{
-    ClientOptions, MasterOptions, ServerKind, WayBack, WayBackError, WayBackOptions,
+    ClientOptions, MasterOptions, WayBack, WayBackError, WayBackOptions, delete_bookkeeping,
 };
 use meridian_router::{Router, RouterOptions};
 use meridian_rt::net::{Dialer, Pool};
@@ -80,6 +80,7 @@ impl Way {
             dialect,
             db_count: 16,
             spool_bytes_max: 256 << 10,
+            key: None,
         };
         target.runtime.block_on(WayBack::begin(
             Arc::clone(&target.router),
@@ -109,18 +110,9 @@ impl Way {
 
     fn as_client(target: &Target, servers: Vec<Real>) -> Result<Way> {
         let seed = servers[0].server.address();
-        let is_cluster = servers.len() > 1;
-        let connect = Arc::new(
-            move |address: Option<(String, u16)>| -> std::pin::Pin<Box<dyn Future<Output = _> + Send>> {
-                let address = address.unwrap_or_else(|| (seed.ip().to_string(), seed.port()));
-                Box::pin(async move { Ok(RespClient::connect(address, None, WITHIN).await?) })
-            },
-        );
-        Way::begin(
-            target,
-            servers,
-            Link::Client(ClientOptions { connect, server: ServerKind { is_cluster, is_before_7: false } }),
-        )
+        let url: RedisUrl = format!("redis://{seed}").parse()?;
+        let connect = Arc::new(move || Ok(ServerClient::connect(url.clone(), &ServerTls::default(), drop)?));
+        Way::begin(target, servers, Link::Client(ClientOptions { connect, is_before_7: false }))
     }
 
     /// Drops everything but the spool, wherever it is.
@@ -155,7 +147,21 @@ impl Way {
     }
 
     fn drain(&self, target: &Target) -> Result<(), WayBackError> {
-        target.runtime.block_on(self.running.as_ref().expect("it runs").0.drain(WITHIN))
+        target.runtime.block_on(self.running.as_ref().expect("it runs").0.catch_up(WITHIN))
+    }
+
+    /// The keys that the servers have marked as stale.
+    fn stale_keys(&mut self) -> Result<Vec<String>> {
+        let mut stale = Vec::new();
+        for real in &mut self.servers {
+            for set in call(&mut real.client, "KEYS meridian:way-back:stale:*")?.as_array().context("sets")? {
+                let names = real.client.call(&["SMEMBERS", set.as_str().context("a name")?])?;
+                stale.extend(
+                    names.as_array().context("keys")?.iter().filter_map(Value::as_str).map(str::to_owned),
+                );
+            }
+        }
+        Ok(stale)
     }
 
     /// Drains, and compares without a further wait.
@@ -214,6 +220,11 @@ fn the_way_back_applies_every_write_once_through_restarts_a_failover_and_slot_mo
         client.call(&[vec!["RPUSH", "long"], vec!["x"; 9000]].concat())?;
         ways[1..3].iter_mut().try_for_each(|way| way.resume(&target))?;
         writer.finish()?;
+        // A server that is written to as a client expires the lease by its own clock.
+        ways[1].drain(&target)?;
+        ensure!(ways[1].stale_keys()? == ["lease"]);
+        ways[2].check(&target, &mut client)?;
+        call(&mut client, "DEL lease")?;
         for (number, way) in ways.iter_mut().enumerate() {
             way.check(&target, &mut client).with_context(|| format!("way {number}"))?;
         }
@@ -231,18 +242,13 @@ fn a_flush_and_a_rejected_command_are_applied_once(
     client: &mut Client,
     ways: &mut [Way],
 ) -> Result<()> {
-    call(&mut ways[0].servers[0].client, "ACL SETUSER default -sadd")?;
-    for line in ["RPUSH a 1", "FLUSHALL", "RPUSH a 2", "RPUSH a 3", "SADD {a}set x", "RPUSH b 1"] {
+    call(&mut ways[0].servers[0].client, "ACL SETUSER default -hset")?;
+    for line in ["RPUSH a 1", "FLUSHALL", "RPUSH a 2", "RPUSH a 3", "HSET refused f v", "RPUSH b 1"] {
         call(client, line)?;
     }
-    let failure = ways[0].drain(target);
-    ensure!(
-        matches!(&failure, Err(WayBackError::Rejected(why)) if why.contains("SADD \"{a}set\"")),
-        "{failure:?}"
-    );
-    call(&mut ways[0].servers[0].client, "ACL SETUSER default +sadd")?;
-    ways[0].running = None;
-    ways[0].resume(target)?;
+    ways[0].drain(target)?;
+    ensure!(ways[0].stale_keys()? == ["refused"]);
+    call(client, "DEL refused")?;
     for way in ways {
         way.check(target, client)?;
         way.stop(target)?;
@@ -268,7 +274,8 @@ fn a_gap_needs_a_full_sync(target: &Target, client: &mut Client, ways: &mut [Way
                 way.check(target, client)?;
             }
             Link::Client(options) => {
-                target.runtime.block_on(WayBack::end(&way.options.folder, Some(options)))?;
+                WayBack::end(&way.options.folder)?;
+                delete_bookkeeping(&mut (options.connect)()?)?;
                 for real in &mut way.servers {
                     ensure!(call(&mut real.client, "KEYS meridian:*")? == Value::Array(Vec::new()));
                 }

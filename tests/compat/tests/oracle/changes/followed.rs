@@ -14,7 +14,7 @@ use meridian_engine::{Engine, encode_fence};
 use meridian_testkit::{RedisServer, seeds, until};
 use meridian_tests_compat::Client;
 use meridian_topology::{DatabaseMode, Fence, all_slots};
-use meridian_transfer::BareEngine;
+use meridian_transfer::{BareEngine, changes_nothing};
 
 use super::{CHANGING, Call, Data, Pair, Server, backup, record, shown, split, texts};
 
@@ -69,36 +69,74 @@ fn call(client: &mut Client, calls: &[&Call]) -> Vec<u8> {
     client.call_all(&calls.iter().map(Vec::as_slice).collect::<Vec<_>>()).concat()
 }
 
-/// Applies the stream up to the command `end`. The engine's clock is ahead by a day, as if it lagged that much.
-fn follow(link: &mut Link, end: &Call, context: &str) -> Engine {
-    let mut bare = BareEngine { engine: Engine::new(3) };
-    let time_ms = now_ms() + 86_400_000;
-    let mut apply = |record: &[u8]| bare.apply(record, time_ms).expect("it is executed").reply;
-    let head = |from| FollowHead { source: 0, session: 1, from, replication_id: "" }.encode();
-    apply(&wire::record(EngineCommand::SetFence, &[&encode_fence(Fence::new(DatabaseMode::Following, 1))]));
-    apply(&wire::fenced(1, &wire::record(EngineCommand::FollowBegin, &[&head(0)])));
-    let mut db_index = 0;
-    let mut applied = 0;
-    loop {
-        let call = link.command();
-        match &call[0].to_ascii_uppercase()[..] {
-            b"SELECT" => db_index = String::from_utf8_lossy(&call[1]).parse().expect("a number"),
-            b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"MULTI" | b"EXEC" => {}
-            _ => {
-                let known = record(db_index, Protocol::Resp2, &call);
-                let (_, record) = known.unwrap_or_else(|| panic!("{context}: unknown: {}", shown(&call)));
-                let group = FollowGroup { bytes: record.len() as u32, ..FollowGroup::default() }.encode();
-                let follow = wire::record(EngineCommand::Follow, &[&head(applied), &group, &record]);
-                applied += 1;
-                let reply = String::from_utf8_lossy(&apply(&wire::fenced(1, &follow))).into_owned();
-                assert_eq!(reply, format!(":{applied}\r\n"), "{context}: {}", shown(&call));
+/// An engine that applies a master's stream. Its clock is ahead by a day, as if it lagged that much.
+struct Following {
+    link: Link,
+    bare: BareEngine,
+    time_ms: u64,
+    db_index: u8,
+    applied: u64,
+}
+
+fn head(from: u64) -> Vec<u8> {
+    FollowHead { source: 0, session: 1, from, replication_id: "" }.encode()
+}
+
+impl Following {
+    fn begin(link: Link) -> Following {
+        let bare = BareEngine { engine: Engine::new(3) };
+        let mut following = Following { link, bare, time_ms: now_ms() + 86_400_000, db_index: 0, applied: 0 };
+        following.apply(&wire::record(
+            EngineCommand::SetFence,
+            &[&encode_fence(Fence::new(DatabaseMode::Following, 1))],
+        ));
+        following.apply(&wire::fenced(1, &wire::record(EngineCommand::FollowBegin, &[&head(0)])));
+        following
+    }
+
+    fn apply(&mut self, record: &[u8]) -> String {
+        String::from_utf8_lossy(&self.bare.apply(record, self.time_ms).expect("it is executed").reply)
+            .into_owned()
+    }
+
+    /// Applies the stream up to the command `end`.
+    fn follow(&mut self, end: &Call, context: &str) {
+        loop {
+            let call = self.link.command();
+            match &call[0].to_ascii_uppercase()[..] {
+                b"SELECT" => self.db_index = String::from_utf8_lossy(&call[1]).parse().expect("a number"),
+                b"MULTI" | b"EXEC" => {}
+                _ if changes_nothing(&call.iter().map(Vec::as_slice).collect::<Vec<_>>()) => {}
+                _ => {
+                    let known = record(self.db_index, Protocol::Resp2, &call);
+                    let (_, record) = known.unwrap_or_else(|| panic!("{context}: unknown: {}", shown(&call)));
+                    let group = FollowGroup { bytes: record.len() as u32, ..FollowGroup::default() }.encode();
+                    let follow = wire::record(EngineCommand::Follow, &[&head(self.applied), &group, &record]);
+                    self.applied += 1;
+                    let reply = self.apply(&wire::fenced(1, &follow));
+                    assert_eq!(reply, format!(":{}\r\n", self.applied), "{context}: {}", shown(&call));
+                }
+            }
+            if call == *end {
+                return;
             }
         }
-        if call == *end {
-            assert!(applied > CALLS as u64 / 10, "{context}: only {applied} commands were propagated");
-            return bare.engine;
-        }
     }
+}
+
+/// Rounds of calls, after each of which the data is compared: every writing command once, then twice in a row, then with a
+/// last argument too many, and then on the keys that are left, whose types and ids make many fail.
+fn rounds(pair: &mut Pair) -> Vec<Vec<Call>> {
+    let (flushes, lines): (Vec<&str>, Vec<&str>) =
+        CHANGING.lines().chain(REWRITTEN).partition(|line| line.starts_with("FLUSH"));
+    let once: Vec<Call> = lines.into_iter().map(split).collect();
+    let twice = once.iter().flat_map(|call| [call.clone(), call.clone()]);
+    let malformed = once.iter().map(|call| [call.clone(), split("surplus")].concat()).collect();
+    // Redis 8.8 accepts an LSET at the largest index, which is out of range.
+    let overflows =
+        |call: &Call| call[0].eq_ignore_ascii_case(b"LSET") && call.get(2).is_some_and(|at| at.len() > 9);
+    let generated = (0..CALLS).map(|_| pair.any_call()).filter(|call| !overflows(call)).collect();
+    vec![once.clone(), flushes.into_iter().map(split).chain(twice).collect(), malformed, once, generated]
 }
 
 #[test]
@@ -110,7 +148,7 @@ fn an_engine_follows_real_servers_like_their_replicas() {
             let master = RedisServer::of(&program, &settings).expect("the server starts");
             let (Some(master), Some(mut replica)) = (master, Server::start(&program)) else { continue };
             let mut client = Client::connect(master.address()).expect("it listens");
-            let mut link = Link::open(master.address());
+            let link = Link::open(master.address());
             let host = master.address().ip().to_string();
             let port = master.address().port().to_string();
             replica.call(texts(&["REPLICAOF", &host, &port]));
@@ -119,25 +157,25 @@ fn an_engine_follows_real_servers_like_their_replicas() {
                 String::from_utf8_lossy(&info).matches("state=online").count() == 2
             };
             until(TIMEOUT, "two replicas", is_online).expect("the replica connects");
-            let mut pair = Pair::new(seed, None);
-            let calls =
-                CHANGING.lines().chain(REWRITTEN).map(split).chain((0..CALLS).map(|_| pair.any_call()));
-            // Redis 8.8 accepts an LSET at the largest index, which is out of range.
-            let overflows = |call: &Call| {
-                call[0].eq_ignore_ascii_case(b"LSET") && call.get(2).is_some_and(|at| at.len() > 9)
-            };
-            for one in calls.filter(|call| !overflows(call)) {
-                // In a transaction, no command blocks.
-                call(&mut client, &[&split("MULTI"), &one, &split("EXEC")]);
+            let mut following = Following::begin(link);
+            for (round, calls) in rounds(&mut Pair::new(seed, None)).iter().enumerate() {
+                for one in calls {
+                    // In a transaction, no command blocks.
+                    call(&mut client, &[&split("MULTI"), one, &split("EXEC")]);
+                }
+                let end = split(&format!("SET end {round}"));
+                let context = format!("{program}, seed {seed}, round {round}");
+                assert_eq!(call(&mut client, &[&end, &split("WAIT 1 20000")]), b"+OK\r\n:1\r\n");
+                following.follow(&end, &context);
+                let time_ms = now_ms() + MARGIN_MS;
+                let data = Data::of(backup(&mut following.bare.engine), &[all_slots()], time_ms);
+                replica.assert_has(&data, time_ms, &|| context.clone());
             }
-            let end = split("SET end 1");
-            let context = format!("{program}, seed {seed}");
-            assert_eq!(call(&mut client, &[&end, &split("WAIT 1 20000")]), b"+OK\r\n:1\r\n");
-            let mut engine = follow(&mut link, &end, &context);
-            let time_ms = now_ms() + MARGIN_MS;
-            replica.assert_has(&Data::of(backup(&mut engine), &[all_slots()], time_ms), time_ms, &|| {
-                context.clone()
-            });
+            assert!(
+                following.applied > CALLS as u64 / 10,
+                "only {} commands were propagated",
+                following.applied
+            );
         }
     }
 }

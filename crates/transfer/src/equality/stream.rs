@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use meridian_engine::{PlainGroup, PlainProducers, PlainStream};
 
-use super::EXPIRY_TOLERANCE_MS;
 use crate::import::pieces::EntryId;
 
-/// Whether the stream of the target has the state of the source's. `soon` is the target's time plus
-/// [`EXPIRY_TOLERANCE_MS`].
+/// Delivery times count as equal within this many milliseconds, because XPENDING reports them as durations.
+const DELIVERY_TOLERANCE_MS: u64 = 5000;
+
+/// Whether the stream of the target has the state of the source's. `soon` is a Unix time in
+/// milliseconds, up to [`DELIVERY_TOLERANCE_MS`] ahead of the target's.
 ///
 /// Statistics that no command can set are left out: the times of consumers, and the counts of message ids and duplicates.
 pub(super) fn is_equal(mut own: PlainStream, mut arrived: PlainStream, soon: u64) -> bool {
@@ -26,8 +28,8 @@ pub(super) fn is_equal(mut own: PlainStream, mut arrived: PlainStream, soon: u64
     for (own, arrived) in own.groups.iter().zip(&mut arrived.groups) {
         for (own, arrived) in own.pending.iter().zip(&mut arrived.pending) {
             // XCLAIM replaces a time that lies in the target's future by the present.
-            let is_ahead = own.delivered_ms > soon.saturating_sub(EXPIRY_TOLERANCE_MS);
-            if is_ahead || own.delivered_ms.abs_diff(arrived.delivered_ms) <= EXPIRY_TOLERANCE_MS {
+            let is_ahead = own.delivered_ms > soon.saturating_sub(DELIVERY_TOLERANCE_MS);
+            if is_ahead || own.delivered_ms.abs_diff(arrived.delivered_ms) <= DELIVERY_TOLERANCE_MS {
                 arrived.delivered_ms = own.delivered_ms;
             }
         }
@@ -108,7 +110,7 @@ mod tests {
     fn is_equal_after(change: fn(&mut PlainStream)) -> bool {
         let mut arrived = stream();
         change(&mut arrived);
-        is_equal(stream(), arrived, NOW_MS + EXPIRY_TOLERANCE_MS)
+        is_equal(stream(), arrived, NOW_MS + DELIVERY_TOLERANCE_MS)
     }
 
     fn producers(stream: &mut PlainStream) -> &mut PlainProducers {
@@ -127,7 +129,7 @@ mod tests {
 
     #[test]
     fn surplus_message_ids_and_the_order_of_released_entries_count() {
-        let soon = NOW_MS + EXPIRY_TOLERANCE_MS;
+        let soon = NOW_MS + DELIVERY_TOLERANCE_MS;
         assert!(!is_equal(PlainStream { producers: None, ..stream() }, stream(), soon));
         let with_released = |released: [u64; 2]| {
             let mut stream = stream();

@@ -1,9 +1,7 @@
-//! Reads a key of the target with ordinary commands, for the comparison of keys that the target does not DUMP.
-
-use std::collections::BTreeMap;
+//! Reads the counters and the groups of a stream with ordinary commands, for a server that does not DUMP it.
 
 use meridian_client::{RoutedRequest, Words, bytes_of, field_of};
-use meridian_engine::{PlainConsumer, PlainField, PlainGroup, PlainPending, PlainProducers, PlainStream};
+use meridian_engine::{PlainConsumer, PlainGroup, PlainPending, PlainProducers, PlainStream};
 use meridian_resp::Value;
 
 use super::{
@@ -13,41 +11,40 @@ use super::{
 };
 use crate::TransferError;
 
-/// Fields or pending entries in one reply.
+/// Pending entries in one reply.
 const PAGE_ELEMENTS_MAX: usize = 1000;
 
 /// Why a key was not read.
 #[derive(Debug)]
-pub(super) enum ReadBackError {
+pub(super) enum StreamReadError {
     /// The key has another type, or was changed or deleted during the read.
     Mismatch,
-    /// The target refuses a command, or its reply is not understood.
+    /// The server refuses a command, or its reply is not understood.
     Refused(String),
-    /// The import cannot continue.
+    /// The server is unavailable.
     Server(TransferError),
 }
 
-/// Reads one key.
-pub(super) struct KeyReader<'r> {
+/// Reads one stream.
+pub(super) struct StreamReader<'r> {
     pub(super) target: &'r mut dyn KeyServer,
     pub(super) db: u64,
     pub(super) key: &'r [u8],
-    /// The size that requests and replies should keep to, in bytes.
-    pub(super) piece: usize,
     pub(super) clock: TargetClock,
 }
 
-impl KeyReader<'_> {
+impl StreamReader<'_> {
     /// The reply to a read-only command on the key.
-    pub(super) fn call(&mut self, command: &Words) -> Result<Value, ReadBackError> {
+    fn call(&mut self, command: &Words) -> Result<Value, StreamReadError> {
         let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
         let request = RoutedRequest::for_key(self.key, &words);
-        let mut replies = self.target.run(self.db, &[request]).map_err(ReadBackError::Server)?;
+        let mut replies =
+            self.target.run(self.db, &[request], usize::MAX).map_err(StreamReadError::Server)?;
         match replies.pop().map_or(Value::Null, |reply| reply.value) {
             Value::Error(error) => {
                 let is_mismatch =
                     ["WRONGTYPE", "NOGROUP", "ERR no such key"].iter().any(|code| error.starts_with(code));
-                Err(if is_mismatch { ReadBackError::Mismatch } else { ReadBackError::Refused(error) })
+                Err(if is_mismatch { StreamReadError::Mismatch } else { StreamReadError::Refused(error) })
             }
             reply => Ok(reply),
         }
@@ -57,57 +54,12 @@ impl KeyReader<'_> {
         &mut self,
         command: &Words,
         parse: impl FnOnce(&Value) -> Option<T>,
-    ) -> Result<T, ReadBackError> {
+    ) -> Result<T, StreamReadError> {
         parse(&self.call(command)?).ok_or_else(|| not_understood(command))
     }
 
-    /// All fields of a hash, with their expiry times. `field_bytes` is the expected size of a field with its value.
-    pub(super) fn hash_fields(&mut self, field_bytes: usize) -> Result<Vec<PlainField>, ReadBackError> {
-        let count = (self.piece / field_bytes.max(1)).clamp(1, PAGE_ELEMENTS_MAX);
-        // A scan may return a field twice.
-        let mut values = BTreeMap::new();
-        let mut cursor = b"0".to_vec();
-        loop {
-            cursor = self.parsed(&words!["HSCAN", self.key, cursor, "COUNT", count.to_string()], |page| {
-                let [next, pairs] = page.as_array()? else { return None };
-                for pair in pairs.as_array()?.chunks(2) {
-                    values.insert(bytes_of(&pair[0])?.to_vec(), bytes_of(pair.get(1)?)?.to_vec());
-                }
-                bytes_of(next).map(<[u8]>::to_vec)
-            })?;
-            if cursor == b"0" {
-                break;
-            }
-        }
-        let names: Words = values.keys().cloned().collect();
-        let times = self.field_expiries(&names)?;
-        // -2: the field has expired since the scan. -1: it has no expiry.
-        let fields = values.into_iter().zip(times).filter(|(_, time)| *time != -2);
-        Ok(fields.map(|((name, value), time)| (name, value, u64::try_from(time).ok())).collect())
-    }
-
-    /// The reply of HPEXPIRETIME for each field.
-    fn field_expiries(&mut self, names: &[Vec<u8>]) -> Result<Vec<i64>, ReadBackError> {
-        let mut times = Vec::new();
-        for run in super::pieces::runs(names, self.piece, Vec::len) {
-            let command =
-                [words!["HPEXPIRETIME", self.key, "FIELDS", run.len().to_string()], run.to_vec()].concat();
-            let parse =
-                |reply: &Value| each(reply, Value::as_integer).filter(|times| times.len() == run.len());
-            match self.parsed(&command, parse) {
-                Ok(page) => times.extend(page),
-                // Fields cannot expire on a server without the command.
-                Err(ReadBackError::Refused(error)) if error.starts_with("ERR unknown command") => {
-                    return Ok(vec![-1; names.len()]);
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(times)
-    }
-
     /// A stream without its entries, its consumers' times and its producers' message ids.
-    pub(super) fn stream_state(&mut self) -> Result<PlainStream, ReadBackError> {
+    pub(super) fn stream_state(&mut self) -> Result<PlainStream, StreamReadError> {
         let stream = self.parsed(&words!["XINFO", "STREAM", self.key], |info| {
             let settings = count_of(info, "idmp-duration").zip(count_of(info, "idmp-maxsize"));
             Some(PlainStream {
@@ -126,7 +78,7 @@ impl KeyReader<'_> {
         Ok(PlainStream { groups: self.groups()?, ..stream })
     }
 
-    fn groups(&mut self) -> Result<Vec<PlainGroup>, ReadBackError> {
+    fn groups(&mut self) -> Result<Vec<PlainGroup>, StreamReadError> {
         let mut groups = self.parsed(&words!["XINFO", "GROUPS", self.key], |reply| {
             each(reply, |group| {
                 let last_id = entry_id(field_of(group, "last-delivered-id")?)?;
@@ -145,7 +97,7 @@ impl KeyReader<'_> {
     }
 
     /// Adds the pending entries to a group whose consumers are sorted by name.
-    fn read_pending(&mut self, group: &mut PlainGroup) -> Result<(), ReadBackError> {
+    fn read_pending(&mut self, group: &mut PlainGroup) -> Result<(), StreamReadError> {
         let mut start = Some((0, 0));
         while let Some(first) = start {
             let command =
@@ -159,7 +111,7 @@ impl KeyReader<'_> {
                     continue;
                 };
                 let consumer = group.consumers.binary_search_by(|one| one.name.cmp(&name));
-                let consumer = consumer.map_err(|_| ReadBackError::Mismatch)?;
+                let consumer = consumer.map_err(|_| StreamReadError::Mismatch)?;
                 let delivered_ms = now_ms.saturating_sub_signed(idle_ms);
                 group.pending.push(PlainPending { id, delivered_ms, deliveries, consumer });
             }
@@ -217,6 +169,6 @@ pub(super) fn next_id(entry: EntryId) -> Option<EntryId> {
     sequence.checked_add(1).map(|sequence| (ms, sequence)).or_else(|| Some((ms.checked_add(1)?, 0)))
 }
 
-fn not_understood(command: &Words) -> ReadBackError {
-    ReadBackError::Refused(format!("the reply to {} is not understood", command[0].escape_ascii()))
+fn not_understood(command: &Words) -> StreamReadError {
+    StreamReadError::Refused(format!("the reply to {} is not understood", command[0].escape_ascii()))
 }

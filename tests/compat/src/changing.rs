@@ -1,7 +1,8 @@
 //! Calls that change data when they are made in this order, at least one for every writing command with plain
 //! arguments.
 
-pub(super) const CHANGING: &str = r#"SET s1 1
+/// One call in each line, with single spaces between its words.
+pub const CHANGING: &str = r#"SET s1 1
 SET s1 2 PX 90000 GET
 SETNX s2 a
 SETEX s2 100 b

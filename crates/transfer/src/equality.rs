@@ -1,12 +1,12 @@
-//! Decides whether a key is the same on both sides. No I/O.
+//! Decides whether a key is the same in a source and in its copy, for import and migration. No I/O.
+
+mod stream;
 
 use std::fmt;
 
 use meridian_engine::{Plain, PlainGroup};
-use meridian_transfer::{
-    DumpedKey, normalized,
-    server::{Fetched, is_same_value},
-};
+
+use crate::{DumpedKey, server::Fetched};
 
 /// The version and checksum behind a payload.
 const FOOTER_BYTES: usize = 10;
@@ -16,21 +16,26 @@ const CACHED_COUNT: std::ops::Range<usize> = 8..16;
 
 /// The parts of a key that the source cannot report or replicate exactly.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Tolerance {
+pub struct Tolerance {
     /// Expiry times count as equal within this many milliseconds.
-    pub(crate) expiry_ms: u64,
+    pub expiry_ms: u64,
     /// Whether the source has the counters of streams and groups.
-    pub(crate) has_stream_counters: bool,
-    /// Whether the message ids of XADD IDMP can be read.
-    pub(crate) has_message_ids: bool,
+    pub has_stream_counters: bool,
+    /// Whether both keys were read with DUMP. No other command lists the message ids of XADD IDMP, or the order of the
+    /// entries that XNACK has released.
+    pub is_dumped: bool,
 }
 
-/// How a key of the database differs from the source's.
+/// How a key of the copy differs from the source's.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Difference {
+pub enum Difference {
+    /// Only the source has it.
     Missing,
+    /// Only the copy has it.
     Surplus,
+    /// The types or the values differ.
     Value,
+    /// Only the expiry times differ.
     Expiry,
     /// Only the state of a stream's groups differs that some versions of Redis do not replicate: the number of entries read,
     /// consumers without pending entries, and the deliveries of entries that were read again.
@@ -54,7 +59,7 @@ impl fmt::Display for Difference {
 
 impl Tolerance {
     /// `None` if the keys are equal. Keys and fields that expire by `soon_ms`, a Unix time, may be absent.
-    pub(crate) fn difference(self, source: &Fetched, target: &Fetched, soon_ms: u64) -> Option<Difference> {
+    pub fn difference(self, source: &Fetched, target: &Fetched, soon_ms: u64) -> Option<Difference> {
         let is_going = |key: &DumpedKey| {
             key.expires_at.is_some_and(|at| at <= soon_ms)
                 || self.value(key, soon_ms) == Some(Plain::Hash(Vec::new()))
@@ -108,8 +113,9 @@ impl Tolerance {
                     (stream.entries_added, stream.max_deleted_id) = (0, (0, 0));
                     stream.groups.iter_mut().for_each(|group| group.entries_read = None);
                 }
-                if let Some(producers) = stream.producers.as_mut().filter(|_| !self.has_message_ids) {
-                    producers.ids.clear();
+                if !self.is_dumped {
+                    stream.producers.iter_mut().for_each(|producers| producers.ids.clear());
+                    stream.groups.iter_mut().for_each(|group| group.released.sort_unstable());
                 }
             }
             _ => {}
@@ -118,10 +124,27 @@ impl Tolerance {
     }
 }
 
-/// Whether a key or one of its fields has an expiry.
-pub(crate) fn has_expiry(key: &DumpedKey) -> bool {
-    key.expires_at.is_some()
-        || matches!(Plain::of_payload(&key.payload), Some(Plain::Hash(fields)) if fields.iter().any(|(.., at)| at.is_some()))
+/// Whether two [`normalized`] values are equal. Statistics of streams that no command can set are left out.
+fn is_same_value(own: Plain, arrived: Plain, soon: u64) -> bool {
+    match (own, arrived) {
+        (Plain::Stream(own), Plain::Stream(arrived)) => stream::is_equal(own, arrived, soon),
+        (own, arrived) => own == arrived,
+    }
+}
+
+/// A value without the parts in which equal values may differ: the order of members, and fields that expire by `soon`.
+pub fn normalized(mut value: Plain, soon: u64) -> Plain {
+    match &mut value {
+        Plain::Set(members) => members.sort_unstable(),
+        Plain::SortedSet(members) => members.sort_unstable_by(|one, other| one.0.cmp(&other.0)),
+        Plain::Hash(fields) => {
+            fields.retain(|(.., expiry)| expiry.is_none_or(|at| at > soon));
+            fields.sort_unstable();
+        }
+        Plain::Array(array) => array.elements.sort_unstable(),
+        Plain::Stream(_) | Plain::Text(_) | Plain::List(_) | Plain::Json(_) => {}
+    }
+    value
 }
 
 fn body(key: &DumpedKey) -> &[u8] {
@@ -152,7 +175,7 @@ mod tests {
 
     use super::*;
 
-    const EXACT: Tolerance = Tolerance { expiry_ms: 0, has_stream_counters: true, has_message_ids: true };
+    const EXACT: Tolerance = Tolerance { expiry_ms: 0, has_stream_counters: true, is_dumped: true };
 
     fn key(value: &Plain, expires_at: Option<u64>) -> Fetched {
         Ok(Some(DumpedKey { db: 0, name: b"k".to_vec(), payload: value.payload(Dialect::Redis), expires_at }))
@@ -160,6 +183,18 @@ mod tests {
 
     fn set(members: [&str; 2]) -> Plain {
         Plain::Set(members.map(|member| member.as_bytes().to_vec()).into())
+    }
+
+    #[test]
+    fn the_order_of_fields_and_fields_that_are_due_may_differ() {
+        let hash = |fields: &[(&str, Option<u64>)]| {
+            let fields = fields.iter().map(|(name, at)| (name.as_bytes().to_vec(), b"v".to_vec(), *at));
+            key(&Plain::Hash(fields.collect()), None)
+        };
+        let own = hash(&[("a", None), ("b", Some(900)), ("due", Some(5))]);
+        assert_eq!(EXACT.difference(&own, &hash(&[("b", Some(900)), ("a", None)]), 10), None);
+        assert_eq!(EXACT.difference(&own, &hash(&[("a", None), ("b", None)]), 10), Some(Difference::Value));
+        assert_eq!(EXACT.difference(&hash(&[("due", Some(5))]), &Ok(None), 10), None);
     }
 
     #[test]

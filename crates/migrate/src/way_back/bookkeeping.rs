@@ -1,0 +1,98 @@
+//! The keys that a way back keeps for itself at a server which it writes to as a client.
+//!
+//! Each slot has a *marker*, with the offset up to which its commands are applied, and in each numbered database a set of
+//! *stale* keys, which may lack a change. A server that is no cluster has them for one slot.
+
+use meridian_client::{RoutedRequest, ServerClient, TimedReply, bytes_of};
+use meridian_resp::Value;
+use meridian_topology::{Slot, slot_of};
+use meridian_transfer::{name_in_slot, server::contents};
+
+use crate::{compare::KeySet, error::Result};
+
+const PREFIX: &str = "meridian:way-back:";
+
+/// Whether a way back keeps this key at the other server for itself. Comparisons must skip it.
+pub fn is_bookkeeping_key(key: &[u8]) -> bool {
+    key.starts_with(PREFIX.as_bytes())
+}
+
+/// The slot whose bookkeeping covers a key.
+pub(super) fn slot_for(is_cluster: bool, key: &[u8]) -> Slot {
+    slot_of(if is_cluster { key } else { b"" })
+}
+
+pub(super) fn own_key(kind: &str, slot: Slot) -> Vec<u8> {
+    name_in_slot(format!("{PREFIX}{kind}:").as_bytes(), slot)
+}
+
+pub(super) fn marker_key(slot: Slot) -> Vec<u8> {
+    own_key("offset", slot)
+}
+
+pub(super) fn stale_key(slot: Slot) -> Vec<u8> {
+    own_key("stale", slot)
+}
+
+fn checked(server: &ServerClient, replies: Vec<TimedReply>) -> Result<Vec<Value>> {
+    let check = |reply: TimedReply| match reply.value {
+        Value::Error(refusal) => Err(server.failed(format!("the keys {PREFIX}*: {refusal}"))),
+        value => Ok(value),
+    };
+    replies.into_iter().map(check).collect()
+}
+
+/// Sends `command` with the set of each key, and the key.
+fn on_sets(server: &mut ServerClient, db: u64, command: &[u8], names: &[&[u8]]) -> Result<Vec<Value>> {
+    let is_cluster = !server.slots.is_empty();
+    let request =
+        |name: &&[u8]| RoutedRequest::keyed(&[command, &stale_key(slot_for(is_cluster, name)), name]);
+    let replies = server.run(db, &names.iter().map(request).collect::<Vec<_>>())?;
+    checked(server, replies)
+}
+
+/// Whether each key is stale.
+pub(crate) fn are_stale(server: &mut ServerClient, db: u64, names: &[&[u8]]) -> Result<Vec<bool>> {
+    Ok(on_sets(server, db, b"SISMEMBER", names)?.iter().map(|reply| *reply == Value::Integer(1)).collect())
+}
+
+pub(crate) fn set_stale(server: &mut ServerClient, db: u64, names: &[&[u8]], is_stale: bool) -> Result<()> {
+    on_sets(server, db, if is_stale { b"SADD" } else { b"SREM" }, names).map(drop)
+}
+
+/// Sends a request for each slot with bookkeeping, in each numbered database that has keys.
+fn on_slots(
+    server: &mut ServerClient,
+    request: impl Fn(Slot) -> RoutedRequest,
+    mut each: impl FnMut(u64, Vec<Value>),
+) -> Result<()> {
+    let requests: Vec<_> = match server.slots.is_empty() {
+        true => vec![request(slot_for(false, b""))],
+        false => Slot::all().map(request).collect(),
+    };
+    let mut databases = contents(server)?.databases;
+    databases.entry(0).or_default();
+    for db in databases.into_keys() {
+        let replies = server.run(db, &requests)?;
+        each(db, checked(server, replies)?);
+    }
+    Ok(())
+}
+
+pub(crate) fn stale_keys(server: &mut ServerClient) -> Result<KeySet> {
+    let mut stale = KeySet::new();
+    let list = |slot| RoutedRequest::keyed(&[b"SMEMBERS", &stale_key(slot)]);
+    on_slots(server, list, |db, sets| {
+        let names = sets.iter().filter_map(Value::as_array).flatten().filter_map(bytes_of);
+        stale.entry(db).or_default().extend(names.map(<[u8]>::to_vec));
+    })?;
+    Ok(stale)
+}
+
+/// Deletes all markers and sets. The spool must be gone, or its commands would be applied again.
+///
+/// # Errors
+/// If the server is unavailable or refuses.
+pub fn delete_bookkeeping(server: &mut ServerClient) -> Result<()> {
+    on_slots(server, |slot| RoutedRequest::keyed(&[b"DEL", &marker_key(slot), &stale_key(slot)]), |_, _| ())
+}

@@ -1,0 +1,131 @@
+//! The fence of a source is watched: each way around it shows in `status`, and an operator's exit is never undone.
+
+use anyhow::{Result, ensure};
+use meridian_testkit::{Client, RedisServer, Setup, Value, until};
+
+use super::{
+    relay::Relay,
+    rig::{Migration, attach, await_value, info, old_server, restart_empty},
+};
+use crate::WITHIN;
+
+#[test]
+fn a_sentinel_a_promoted_replica_and_a_lifted_fence_are_reported_and_only_a_restart_is_fenced_again()
+-> Result<()> {
+    let Some(program) = RedisServer::programs().into_iter().nth(1) else { return Ok(()) };
+    let mover = ["--user", "mover", "on", ">secret", "~*", "+@all", "-pubsub"];
+    let Some((server, mut source)) = old_server(&program, &mover)? else { return Ok(()) };
+    let Some((second, mut replica)) = old_server(&program, &mover)? else { return Ok(()) };
+    attach(&second, &mut replica, server.address())?;
+    Setup::new(1).run(|cluster| {
+        let mut migration =
+            Migration::new(cluster, 0, &format!("redis://mover:secret@{}", server.address()), &[])?;
+        migration.restart()?;
+        migration.expect("cutover shop", 2, "does not show whether a sentinel monitors it")?;
+        source.call(&["ACL", "SETUSER", "mover", "+pubsub"])?;
+        migration.expect("cutover shop --max-pause 1m", 0, "shop takes the writes")?;
+
+        let mut sentinel = Client::connect(server.address(), WITHIN)?;
+        sentinel.call(&["SUBSCRIBE", "__sentinel__:hello"])?;
+        migration.await_status(1, "a sentinel monitors the source")?;
+        drop(sentinel);
+        replica.call(&["REPLICAOF", "NO", "ONE"])?;
+        migration.await_status(1, "was promoted")?;
+
+        let mut source = restart_empty(&server, source)?;
+        until(WITHIN, "the fence", || info(&mut source, "role").is_ok_and(|role| role == "slave"))?;
+        source.call(&["REPLICAOF", "NO", "ONE"])?;
+        migration.await_status(1, "its fence was lifted")?;
+        let mut source = restart_empty(&server, source)?;
+        migration.runner.kill();
+        migration.start()?;
+        migration.expect("compare shop", 1, "its fence was lifted")?;
+        ensure!(info(&mut source, "role")? == "master");
+        Ok(())
+    });
+    Ok(())
+}
+
+#[test]
+fn the_way_back_waits_while_a_user_of_the_source_can_write() -> Result<()> {
+    let Some((server, mut source)) = old_server("redis-server", &[])? else { return Ok(()) };
+    Setup::new(1).run(|cluster| {
+        let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+        migration.restart()?;
+        migration.expect("cutover shop --way-back client --max-pause 1m", 0, "shop takes the writes")?;
+        source.call(&["ACL", "SETUSER", "rotated", "on", ">new", "(~* +set)"])?;
+        migration.await_status(1, "its user rotated may run set")?;
+        source.call(&["ACL", "SETUSER", "default", "+@all"])?;
+        source.call(&["SET", "k", "old side"])?;
+        migration.client()?.call(&["SET", "k", "new side"])?;
+        until(WITHIN, "the waiting write", || migration.expect("status", 1, "(0B)").is_err())?;
+        migration.expect("rollback shop", 1, "the waiting writes could replace")?;
+        ensure!(source.call(&["GET", "k"])?.as_str() == Some("old side"));
+        source.call(&["ACL", "DELUSER", "rotated"])?;
+        source.call(&["ACL", "SETUSER", "default", "-@write"])?;
+        await_value(&mut source, "k", "new side")?;
+        migration.await_status(0, "cut-over")
+    });
+    Ok(())
+}
+
+#[test]
+fn a_worker_that_waits_at_a_source_without_a_fence_is_noticed() -> Result<()> {
+    let Some((server, mut source)) = old_server("redis-server", &[])? else { return Ok(()) };
+    Setup::new(1).run(|cluster| {
+        let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+        let mut await_blocked = |count: &str| {
+            until(WITHIN, "the blocked clients", || {
+                info(&mut source, "blocked_clients").is_ok_and(|own| own == count)
+            })
+        };
+        let worker = || {
+            let mut worker = Client::connect(server.address(), WITHIN)?;
+            worker.send(&["BLPOP", "jobs", "0"])?;
+            anyhow::Ok(worker)
+        };
+        let cutover = "cutover shop --writers-stopped --way-back client --max-pause 1m";
+        migration.restart()?;
+        let early = worker()?;
+        await_blocked("1")?;
+        migration.expect(cutover, 2, "in commands like BLPOP")?;
+        drop(early);
+        await_blocked("0")?;
+        migration.expect(cutover, 0, "shop takes the writes")?;
+        let _late = worker()?;
+        migration.await_status(1, "in commands like BLPOP")
+    });
+    Ok(())
+}
+
+#[test]
+fn a_source_behind_a_balancer_is_given_back_and_rolled_back() -> Result<()> {
+    let Some((server, mut source)) = old_server("redis-server", &[])? else { return Ok(()) };
+    let balancer = Relay::start(server.address())?;
+    balancer.serve_only_masters();
+    Setup::new(1).run(|cluster| {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
+        let more = ["--listen", "127.0.0.1:0", "--advertise", &silent.local_addr()?.to_string()];
+        let mut migration = Migration::new(cluster, 0, &format!("redis://{}", balancer.address()), &more)?;
+        migration.restart()?;
+        migration.expect("cutover shop", 1, "the source does not reach this machine")?;
+        ensure!(info(&mut source, "master_replid2")?.bytes().all(|digit| digit == b'0'), "it was fenced");
+        // Now it is fenced before the failure, and only the open connection leads to it.
+        source.call(&["ACL", "SETUSER", "default", "-migrate", "-client|info"])?;
+        let said = migration.expect("cutover shop --max-pause 2s", 1, "; the source takes the writes")?;
+        ensure!(said.contains("leads to a balancer"), "{said}");
+        source.call(&["SET", "k", "1"])?;
+
+        source.call(&["ACL", "SETUSER", "default", "+@all"])?;
+        migration.more.clear();
+        migration.restart()?;
+        migration.expect("cutover shop --max-pause 1m", 0, "shop takes the writes")?;
+        migration.client()?.call(&["INCR", "k"])?;
+        migration.runner.kill();
+        migration.start()?;
+        migration.expect("rollback shop --max-pause 1m", 0, "the source takes the writes")?;
+        ensure!(source.call(&["INCR", "k"])? == Value::Integer(3));
+        Ok(())
+    });
+    Ok(())
+}
