@@ -11,7 +11,6 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meridian_command::number::parse_i64;
 use meridian_engine::{ChangeBatch, Dialect, FeedMerger, FeedPosition, FeedWait, ReplayBase};
 use meridian_resp::write_command;
 use meridian_router::{ChangesError, LastChange, RecordedDatabase, Router, ShardChanges};
@@ -138,16 +137,6 @@ async fn renew(
     }
 }
 
-/// The highest numbered database that a command of the feed names.
-fn highest_database(words: &[&[u8]]) -> i64 {
-    match words {
-        [b"SELECT" | b"SWAPDB", numbers @ ..] => {
-            numbers.iter().filter_map(|one| parse_i64(one)).max().unwrap_or(0)
-        }
-        _ => 0,
-    }
-}
-
 /// The outcome of a feed's request to the nodes.
 enum Answer {
     Read(ShardId, Result<ShardChanges, ChangesError>),
@@ -177,8 +166,6 @@ pub struct Feed {
     recorded: RecordedDatabase,
     merger: FeedMerger,
     position: FeedPosition,
-    /// The number of the consumer's numbered databases.
-    db_count: u8,
     /// The commands after `position`.
     held: Vec<u8>,
     readings: BTreeMap<ShardId, Reading>,
@@ -208,7 +195,6 @@ impl Feed {
             recorded,
             merger: FeedMerger::new(position.clone(), dialect),
             position,
-            db_count: u8::MAX,
             held: Vec::new(),
             readings: BTreeMap::new(),
             requests: JoinSet::new(),
@@ -217,11 +203,6 @@ impl Feed {
             missing_since: None,
             _renewal: renewal,
         }
-    }
-
-    /// Makes a change in the numbered database `count`, or a higher one, a gap.
-    pub fn limit_databases(&mut self, count: u8) {
-        self.db_count = count;
     }
 
     /// The position after all commands that [`Feed::next`] has returned.
@@ -254,19 +235,8 @@ impl Feed {
             };
             let bytes = self.take(answer)?;
             let Feed { merger, held, .. } = &mut *self;
-            let mut highest = 0;
-            let mut merge = || {
-                merger.merge(|words| {
-                    highest = highest.max(highest_database(words));
-                    write_command(held, words.iter().copied());
-                })
-            };
+            let mut merge = || merger.merge(|words| write_command(held, words.iter().copied()));
             if bytes > LONG_BYTES { blocking::in_place(merge) } else { merge() }.map_err(gap)?;
-            if highest >= self.db_count.into() {
-                return Err(gap(format!(
-                    "the numbered database {highest} has changed, and the other server lacks it"
-                )));
-            }
             self.check_missing()?;
             match self.merger.position() {
                 Some(position) if *position != self.position => {
