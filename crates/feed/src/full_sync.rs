@@ -74,7 +74,7 @@ impl FullSync {
     }
 
     /// Begins a snapshot, and returns the position that it reflects. `keep` is as for [`FeedHead::find`].
-    pub(crate) async fn begin(
+    pub async fn begin(
         router: &Router,
         database: DatabaseId,
         dialect: Dialect,

@@ -3,8 +3,10 @@
 use std::{fmt, io, path::Path};
 
 use meridian_admin::AdminError;
-use meridian_feed::WayBackError;
+use meridian_client::ServerError;
 use meridian_transfer::{FollowError, TransferError};
+
+use crate::way_back::WayBackError;
 
 /// Why a step of a migration has failed.
 #[derive(Debug, thiserror::Error)]
@@ -30,6 +32,12 @@ pub enum MigrateError {
     /// The database's changes cannot be written to the source.
     #[error(transparent)]
     WayBack(#[from] WayBackError),
+}
+
+impl From<ServerError> for MigrateError {
+    fn from(error: ServerError) -> MigrateError {
+        MigrateError::Server(error.into())
+    }
 }
 
 impl MigrateError {
