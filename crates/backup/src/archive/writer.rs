@@ -119,7 +119,7 @@ impl ArchiveWriter {
         };
         let here = map.databases.iter().filter(|(id, database)| is_here(id, database));
         let here: Descriptions = here
-            .map(|(id, database)| (*id, crate::manifest::without_dependents(map, *id, database)))
+            .map(|(id, database)| (*id, crate::manifest::without_dependents(map, *id, database).into()))
             .collect();
         let owned = cluster.clone();
         let draft = offload(move || SegmentDraft::new(owned, (shard, timeline), run, clock_ahead_ms));

@@ -258,14 +258,14 @@ mod tests {
 
     #[test]
     fn a_command_is_aborted_at_the_charge_that_exceeds_its_budget() {
-        let mut steps = 0;
+        let steps = Cell::new(0);
         let (outcome, _) = run(TERMS, || {
             loop {
                 charge(10);
-                steps += 1;
+                steps.set(steps.get() + 1);
             }
         });
-        assert_eq!((outcome, steps), (Err::<(), _>(Exceeded::Work), 10));
+        assert_eq!((outcome, steps.get()), (Err::<(), _>(Exceeded::Work), 10));
         assert_eq!(run(TERMS, || allocate(1001)).0, Err(Exceeded::Bytes));
         assert_eq!(run(TERMS, || afford(101)).0, Err(Exceeded::Work));
         assert_eq!(run(TERMS, || afford_arguments(|| 2)).0, Err(Exceeded::Work));

@@ -23,7 +23,7 @@ pub(crate) async fn run(mut client: Client) -> Option<()> {
     let [string, result, stream] = ["s", "r", "x"].map(|name| format!("{{{}}}{name}", client.number));
     once(&mut client, call(["SETRANGE", &string, STRING_BYTES, "x"])).await?;
     let mut combine = call(["BITOP", "OR", &result]);
-    combine.extend(std::iter::repeat_n(call([&string]), SOURCES).flatten());
+    combine.extend(std::iter::repeat_n(call([string.as_str()]), SOURCES).flatten());
     let reply = format!("{:?}", once(&mut client, combine).await?);
     if !reply.contains("command-max-work") {
         client.world.demand(Err(Violation::new("a command has a budget", reply)));
