@@ -1,13 +1,16 @@
 //! Runs commands on one database through a router, without a Redis password.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meridian_command::{Command, EngineCommand, Protocol, resolve, wire::Head};
+use meridian_command::{
+    Command, EngineCommand, Protocol, ReplyError, resolve,
+    wire::{Head, Replies, encode, fenced},
+};
 use meridian_resp::{Value, decode};
 use meridian_router::{
-    Link, Router, ShardCall,
+    AllShardsCall, Link, Router, ShardCall,
     plan::{Plan, plan},
 };
 use meridian_rt::{Backoff, Retry, retry::Expired};
@@ -20,12 +23,26 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration:
 /// Why commands have no replies. An error reply is a reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DatabaseError {
-    /// A shard has not answered.
+    /// A shard is unavailable, and has applied nothing. Any call may be repeated.
+    #[error("{0}")]
+    NotApplied(String),
+    /// A shard has not answered, so the outcome is unknown.
     #[error("{0}")]
     Unavailable(String),
     /// The database was dropped, or a command is not one of a single shard.
     #[error("the database is gone")]
     Gone,
+}
+
+impl From<ReplyError> for DatabaseError {
+    fn from(error: ReplyError) -> DatabaseError {
+        let text = error.text().into_owned();
+        if error.is_not_applied() {
+            DatabaseError::NotApplied(text)
+        } else {
+            DatabaseError::Unavailable(text)
+        }
+    }
 }
 
 /// One database, as one client reads and writes it.
@@ -58,7 +75,7 @@ impl<'r> DatabaseHandle<'r> {
     /// Sends a call to one shard, once.
     ///
     /// # Errors
-    /// [`DatabaseError::Unavailable`]; the call may have been applied.
+    /// [`DatabaseError::NotApplied`], or [`DatabaseError::Unavailable`] if the call may have been applied.
     pub async fn on_shard(&self, link: &Link, mut call: ShardCall) -> Result<Vec<Value>, DatabaseError> {
         if let Some(client) = self.client {
             call = call.for_client(client);
@@ -66,9 +83,27 @@ impl<'r> DatabaseHandle<'r> {
         if let Some(token) = self.token {
             call = call.fenced(token);
         }
-        let replies = self.router.execute(link, call).await;
-        let replies = replies.map_err(|error| DatabaseError::Unavailable(error.text().into_owned()))?;
-        replies.iter().map(value_of).collect()
+        self.router.execute(link, call).await?.iter().map(value_of).collect()
+    }
+
+    /// Sends a command to all shards of the database, once and never deferred. `router` is the handle's own, of which the
+    /// call needs a share.
+    ///
+    /// # Errors
+    /// As [`DatabaseHandle::on_shard`].
+    pub async fn on_all_shards(
+        &self,
+        router: Arc<Router>,
+        command: EngineCommand,
+        args: &[&[u8]],
+    ) -> Result<Vec<Value>, DatabaseError> {
+        let mut record = Vec::new();
+        encode(&mut record, head(command, 0), args.iter().copied());
+        let commands = Bytes::from(self.token.map(|token| fenced(token, &record)).unwrap_or(record));
+        let call =
+            AllShardsCall { database: self.database, everywhere: false, client: 0, count: 1, commands };
+        let frames = router.call_all(call).await?;
+        frames.iter().flat_map(|frames| Replies::new(frames)).map(value_of).collect()
     }
 
     /// Routes idempotent commands, each with its name first, and retries them for `patience`. Returns their replies.
@@ -85,7 +120,7 @@ impl<'r> DatabaseHandle<'r> {
         let mut retry = Retry::within(RETRY_BACKOFF, patience);
         loop {
             match tokio::time::timeout(retry.remaining(), self.attempt(db_index, commands)).await {
-                Ok(Err(error @ DatabaseError::Unavailable(_))) => {
+                Ok(Err(error @ (DatabaseError::NotApplied(_) | DatabaseError::Unavailable(_)))) => {
                     retry.wait().await.map_err(|Expired| error)?
                 }
                 Ok(outcome) => return outcome,

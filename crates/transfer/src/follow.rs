@@ -69,7 +69,9 @@ pub enum FollowError {
 impl From<DatabaseError> for FollowError {
     fn from(error: DatabaseError) -> FollowError {
         match error {
-            DatabaseError::Unavailable(reason) => FollowError::Unavailable(reason),
+            DatabaseError::NotApplied(reason) | DatabaseError::Unavailable(reason) => {
+                FollowError::Unavailable(reason)
+            }
             DatabaseError::Gone => FollowError::Gone,
         }
     }

@@ -32,6 +32,7 @@ pub use follow::{
 };
 pub use import::building_commands;
 pub use import::{Import, ImportCounts, ImportOptions, ImportReport, ImportSource};
+pub use meridian_resp::Value as DatabaseReply;
 pub use omissions::Omissions;
 pub use staging::name_in_slot;
 

@@ -6,18 +6,17 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use meridian_admin::ClosedDatabase;
 use meridian_command::{
     EngineCommand, Protocol, ReplyError,
-    wire::{Head, Replies, encode, fenced},
+    wire::{Head, encode},
 };
 use meridian_engine::RdbItem;
-use meridian_router::{AllShardsCall, Link, Router, ShardCall};
+use meridian_router::{Link, Router, ShardCall};
 use meridian_rt::{Backoff, Retry, random, retry::Expired};
 use meridian_topology::{DatabaseId, ShardId, slot_of};
-use meridian_transfer::name_in_slot;
+use meridian_transfer::{DB_INDEX_COUNT, DatabaseError, DatabaseHandle, DatabaseReply, name_in_slot};
 
 use super::clock::ClusterClock;
 use crate::BackupError;
@@ -31,8 +30,6 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const WRITE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_millis(250));
 /// The restore runs as a client, so that shards defer its commands when it would delay other databases.
 const CLIENT_ID: u64 = 1;
-/// The number of databases that `SELECT` chooses from.
-const DB_INDEX_COUNT: u8 = 16;
 
 /// The tally of one database's restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,14 +81,14 @@ struct KeyBatch {
 
 struct StagedKey {
     name: Vec<u8>,
-    /// Its length in decimal, from the reply to the last piece. The next piece fails if the length differs.
-    length: Vec<u8>,
+    /// Its length, from the reply to the last piece. The next piece fails if the length differs.
+    length: i64,
 }
 
 impl StagedKey {
     fn for_key(key: &[u8]) -> StagedKey {
         let prefix = format!("meridian-restore:{:016x}:", random::next_u64());
-        StagedKey { name: name_in_slot(prefix.as_bytes(), slot_of(key)), length: b"0".to_vec() }
+        StagedKey { name: name_in_slot(prefix.as_bytes(), slot_of(key)), length: 0 }
     }
 }
 
@@ -131,9 +128,10 @@ impl<'r> KeyWriter<'r> {
             RdbItem::Library(code) => self.load_library(&code).await,
             RdbItem::Piece { key, payload, expires_at, is_last } => {
                 let mut staged = self.staged.take().unwrap_or_else(|| StagedKey::for_key(&key));
-                let args: [&[u8]; 3] = [&staged.name, &payload, &staged.length];
+                let length = staged.length.to_string();
+                let args: [&[u8]; 3] = [&staged.name, &payload, length.as_bytes()];
                 let reply = self.execute_once(&key, EngineCommand::RestorePiece, &args).await?;
-                staged.length = reply.get(1..).unwrap_or_default().trim_ascii().to_vec();
+                staged.length = reply.as_integer().ok_or_else(|| malformed(&key))?;
                 if is_last {
                     return self.rename_staged(&staged, &key, expires_at).await;
                 }
@@ -205,7 +203,7 @@ impl<'r> KeyWriter<'r> {
         expires_at: Option<u64>,
     ) -> Result<(), BackupError> {
         // The length is 0 if all fields of a hash have expired.
-        if staged.length == b"0" || self.clock.has_passed(expires_at) {
+        if staged.length == 0 || self.clock.has_passed(expires_at) {
             self.counts.expired += 1;
             return self.execute_once(key, EngineCommand::Unlink, &[&staged.name]).await.map(drop);
         }
@@ -219,12 +217,12 @@ impl<'r> KeyWriter<'r> {
         let rename = record(rename, self.db_index, &[&staged.name, key]);
         let all = [expiry, rename, record(EngineCommand::Unlink, self.db_index, &[&staged.name])].concat();
         let reply = self.execute_once(key, EngineCommand::ExecuteAll, &[b"", &all]).await?;
-        if reply.ends_with(b"+OK\r\n:0\r\n") || reply.ends_with(b":1\r\n:0\r\n") {
-            self.counts.keys += 1;
-        } else if reply.ends_with(b":0\r\n:1\r\n") {
-            self.counts.kept += 1;
-        } else {
-            return Err(key_failed(key, "its pieces were removed meanwhile"));
+        match reply.as_array().unwrap_or_default() {
+            [.., DatabaseReply::Simple(_) | DatabaseReply::Integer(1), DatabaseReply::Integer(0)] => {
+                self.counts.keys += 1
+            }
+            [.., DatabaseReply::Integer(0), DatabaseReply::Integer(1)] => self.counts.kept += 1,
+            _ => return Err(key_failed(key, "its pieces were removed meanwhile")),
         }
         Ok(())
     }
@@ -237,14 +235,12 @@ impl<'r> KeyWriter<'r> {
     }
 
     fn call_on(&self, route: KeyRoute) -> ShardCall {
-        ShardCall::new(self.database).for_client(CLIENT_ID).planned_at(route.slot_version)
+        ShardCall::new(self.database).planned_at(route.slot_version)
     }
 
-    fn with_token(&self, call: ShardCall) -> ShardCall {
-        match self.token {
-            Some(token) => call.fenced(token),
-            None => call,
-        }
+    fn handle(&self) -> DatabaseHandle<'r> {
+        let handle = DatabaseHandle::new(self.router, self.database).for_client(CLIENT_ID);
+        self.token.map_or(handle, |token| handle.fenced(token))
     }
 
     /// Executes one command at most once, on the shard of `key`, and returns its reply.
@@ -253,22 +249,23 @@ impl<'r> KeyWriter<'r> {
         key: &[u8],
         command: EngineCommand,
         args: &[&[u8]],
-    ) -> Result<Vec<u8>, BackupError> {
+    ) -> Result<DatabaseReply, BackupError> {
         let mut retry = Retry::within(WRITE_BACKOFF, RETRY_TIMEOUT);
         loop {
             let (link, route) = self.route(key)?;
             let mut call = self.call_on(route);
             call.push(head(command, self.db_index), args.iter().copied());
-            match self.router.execute(&link, self.with_token(call.logged(true))).await {
+            match self.handle().on_shard(&link, call.logged(true)).await {
                 Ok(replies) => {
-                    let reply = replies.first().map_err(|error| key_failed(key, &error.text()))?;
-                    return error_text(reply)
-                        .map_or_else(|| Ok(reply.to_vec()), |error| Err(key_failed(key, &error)));
+                    return match replies.into_iter().next().ok_or_else(|| malformed(key))? {
+                        DatabaseReply::Error(error) => Err(key_failed(key, &error)),
+                        reply => Ok(reply),
+                    };
                 }
-                Err(error) if error.is_not_applied() => {
+                Err(error @ DatabaseError::NotApplied(_)) => {
                     retry.wait().await.map_err(|Expired| unavailable(&error))?
                 }
-                Err(error) => return Err(key_failed(key, &error.text())),
+                Err(error) => return Err(key_failed(key, &error.to_string())),
             }
         }
     }
@@ -276,10 +273,7 @@ impl<'r> KeyWriter<'r> {
     async fn send(&mut self, route: KeyRoute) -> Result<(), BackupError> {
         let Some(batch) = self.batches.remove(&route) else { return Ok(()) };
         self.wait_for_fewer_than(BATCHES_IN_FLIGHT).await?;
-        self.in_flight.push(Box::pin(write_batch(
-            self.router,
-            KeyBatch { call: self.with_token(batch.call), ..batch },
-        )));
+        self.in_flight.push(Box::pin(write_batch(self.handle(), batch)));
         Ok(())
     }
 
@@ -297,34 +291,29 @@ impl<'r> KeyWriter<'r> {
 
     /// Executes an idempotent command on all shards, and returns the errors among their replies.
     async fn call_all(&self, command: EngineCommand, args: &[&[u8]]) -> Result<Vec<String>, BackupError> {
-        let record = record(command, 0, args);
-        let record = Bytes::from(self.token.map(|token| fenced(token, &record)).unwrap_or(record));
         let mut retry = Retry::within(WRITE_BACKOFF, RETRY_TIMEOUT);
-        let frames = loop {
-            let database = self.database;
-            let commands = record.clone();
-            let call = AllShardsCall { database, everywhere: false, client: 0, count: 1, commands };
-            match Arc::clone(self.router).call_all(call).await {
-                Ok(frames) => break frames,
+        let replies = loop {
+            match self.handle().on_all_shards(Arc::clone(self.router), command, args).await {
+                Ok(replies) => break replies,
                 Err(error) => retry.wait().await.map_err(|Expired| unavailable(&error))?,
             }
         };
-        Ok(frames.iter().flat_map(|frames| Replies::new(frames)).filter_map(error_text).collect())
+        Ok(replies.into_iter().filter_map(error_text).collect())
     }
 }
 
 /// Retries a batch until its shard replies. Returns the numbers of keys that were written, and that existed.
-async fn write_batch(router: &Router, batch: KeyBatch) -> Result<(u64, u64), BackupError> {
+async fn write_batch(handle: DatabaseHandle<'_>, batch: KeyBatch) -> Result<(u64, u64), BackupError> {
     let mut retry = Retry::within(WRITE_BACKOFF, RETRY_TIMEOUT);
     let replies = loop {
-        match router.execute(&batch.link, batch.call.clone()).await {
+        match handle.on_shard(&batch.link, batch.call.clone()).await {
             Ok(replies) => break replies,
             Err(error) => retry.wait().await.map_err(|Expired| unavailable(&error))?,
         }
     };
     let mut written = 0;
     let mut kept = 0;
-    for (key, reply) in batch.keys.iter().zip(replies.iter()) {
+    for (key, reply) in batch.keys.iter().zip(replies) {
         match error_text(reply) {
             None => written += 1,
             Some(error) if error == ReplyError::BUSY_KEY.text() => kept += 1,
@@ -345,16 +334,20 @@ fn record(command: EngineCommand, db_index: u8, args: &[&[u8]]) -> Vec<u8> {
 }
 
 /// The text of a reply, if it is an error.
-fn error_text(reply: &[u8]) -> Option<String> {
-    Some(String::from_utf8_lossy(reply.strip_prefix(b"-")?).trim_end().to_owned())
+fn error_text(reply: DatabaseReply) -> Option<String> {
+    if let DatabaseReply::Error(text) = reply { Some(text) } else { None }
+}
+
+fn malformed(key: &[u8]) -> BackupError {
+    key_failed(key, &ReplyError::INTERNAL_MALFORMED.text())
 }
 
 fn key_failed(key: &[u8], reason: &str) -> BackupError {
     BackupError::Key { key: key.to_vec(), reason: reason.to_owned() }
 }
 
-fn unavailable(error: &ReplyError) -> BackupError {
-    BackupError::Shard(error.text().into_owned())
+fn unavailable(error: &DatabaseError) -> BackupError {
+    BackupError::Shard(error.to_string())
 }
 
 /// The number of keys that a closed database has.
@@ -362,21 +355,8 @@ fn unavailable(error: &ReplyError) -> BackupError {
 /// # Errors
 /// If a shard is unavailable, or the database has another fence.
 pub(super) async fn count_closed(router: &Router, closed: &ClosedDatabase) -> Result<u64, BackupError> {
-    let table = router.table();
-    let mut keys = 0;
-    for link in table.owners(closed.id) {
-        let mut call = ShardCall::new(closed.id);
-        (0..DB_INDEX_COUNT)
-            .for_each(|index| call.push(head(EngineCommand::Dbsize, index), std::iter::empty()));
-        let replies = router.execute(table.link(link), call.fenced(closed.token)).await;
-        for reply in replies.map_err(|error| unavailable(&error))?.iter() {
-            let text = String::from_utf8_lossy(reply);
-            let count = text.trim_end().strip_prefix(':').and_then(|count| count.parse::<u64>().ok());
-            keys +=
-                count.ok_or_else(|| BackupError::Shard(text.trim_matches(['-', '\r', '\n']).to_owned()))?;
-        }
-    }
-    Ok(keys)
+    let counts = DatabaseHandle::new(router, closed.id).fenced(closed.token).key_counts().await;
+    Ok(counts.map_err(|error| unavailable(&error))?.iter().sum())
 }
 
 #[cfg(test)]
