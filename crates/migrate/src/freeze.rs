@@ -4,11 +4,12 @@
 //! repeated, also after one that was interrupted.
 
 mod acl;
+mod lineage;
 mod rights;
 mod watch;
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     net::SocketAddr,
     time::Duration,
 };
@@ -23,6 +24,7 @@ use crate::{
     source::{Source, SourceNode, StreamPoint, info_number, master_in, replicas_in},
 };
 pub(crate) use acl::{AclFreeze, RUNNER_USER, acl_users};
+use lineage::Lineage;
 pub(crate) use watch::{Breach, BreachKind, FreezeWatch};
 
 /// The way in which one cutover freezes the source and feeds it afterwards. It is in the migration's record, so it holds no
@@ -73,6 +75,12 @@ pub(crate) struct ReplicaFreeze {
     /// The commands of a master that its process had rejected before it got its current data.
     #[serde(default)]
     pub(crate) skipped: u64,
+    /// The freeze is in its configuration file, so only an operator can have removed it.
+    #[serde(default)]
+    is_saved: bool,
+    /// Its replication ids: its own, and those that the runner has given it.
+    #[serde(default)]
+    lineage: Lineage,
 }
 
 /// The most servers of a source that is no cluster.
@@ -116,7 +124,10 @@ impl ReplicaFreeze {
             replicas: BTreeMap::new(),
             is_lifted: false,
             skipped: skipped_commands(node)?,
+            is_saved: false,
+            lineage: Lineage::default(),
         };
+        freeze.lineage.learn(source, node)?;
         freeze.add_replicas(source, &node.info("replication")?, warn);
         Ok((freeze, masterauth))
     }
@@ -194,6 +205,17 @@ impl ReplicaFreeze {
             ));
         }
         Ok(())
+    }
+
+    /// The replication id with which the frozen server will ask for a sync. A replica without data of a master would send
+    /// none, so it is promoted and demoted in one transaction, which lets no write in.
+    pub(crate) fn identify(&self, node: &mut SourceNode) -> Result<String> {
+        if node.try_call(&["MULTI"])?.is_ok() {
+            node.call(&["REPLICAOF", "NO", "ONE"])?;
+            node.call(&["REPLICAOF", &self.master.host, &self.master.port.to_string()])?;
+            node.call(&["EXEC"])?;
+        }
+        Ok(node.point()?.replication_id)
     }
 
     fn lift(&self, node: &mut SourceNode, state: &FolderState, lifting: Lifting) -> Result<()> {
@@ -275,6 +297,15 @@ impl SourceFreeze {
         Ok(servers)
     }
 
+    /// As [`SourceFreeze::connect_available`], without the unrelated servers that have taken an address of the source.
+    pub(crate) fn connect_own(&self, source: &Source) -> Result<FrozenServers> {
+        let mut servers = self.connect_available(source)?;
+        if let SourceFreeze::Acl(freeze) = self {
+            servers.nodes.retain(|(at, _)| !freeze.nodes[*at].is_foreign);
+        }
+        Ok(servers)
+    }
+
     fn at_master(&self, source: &Source) -> Result<Source> {
         source.at_master(self.addresses())
     }
@@ -303,13 +334,21 @@ impl SourceFreeze {
     pub(crate) fn frozen_source(&self, source: &Source, state: &FolderState) -> Result<Source> {
         Ok(match self {
             SourceFreeze::Replica(freeze) => source.at(&freeze.connect(source)?.address),
-            SourceFreeze::Acl(_) => self.at_master(source)?.with_user(RUNNER_USER, &state.password),
+            // A client that a master refuses would go on to a replica.
+            SourceFreeze::Acl(_) => {
+                self.at_master(source)?.only_master()?.with_user(RUNNER_USER, &state.password)
+            }
             SourceFreeze::Operator => self.at_master(source)?,
         })
     }
 }
 
 impl FrozenServers {
+    /// The freeze, with the knowledge of which servers have saved it.
+    pub(crate) fn freeze(&self) -> SourceFreeze {
+        self.freeze.clone()
+    }
+
     fn each(&mut self) -> impl Iterator<Item = &mut SourceNode> {
         self.nodes.iter_mut().map(|(_, node)| node)
     }
@@ -352,26 +391,37 @@ impl FrozenServers {
     pub(crate) fn lift(&mut self, state: &FolderState, lifting: Lifting) -> Result<Option<String>> {
         // This closes the connections of the way back, so no late write of it can replace a client's.
         self.remove_runner()?;
+        let mut later = BTreeSet::new();
         match &self.freeze {
             SourceFreeze::Replica(freeze) => freeze.lift(&mut self.nodes[0].1, state, lifting)?,
             SourceFreeze::Acl(freeze) => {
                 if lifting != Lifting::Prepared {
-                    self.nodes.iter_mut().try_for_each(|(at, node)| freeze.nodes[*at].lift(node))?;
+                    for (at, node) in &mut self.nodes {
+                        later.extend(freeze.lift(*at, node)?);
+                    }
                 }
             }
             SourceFreeze::Operator => {}
         }
         self.unpause()?;
         let unsaved = if lifting == Lifting::Prepared { None } else { self.save()? };
+        let mut warnings = Vec::new();
+        if !later.is_empty() && lifting == Lifting::Rollback {
+            let names = Vec::from_iter(later).join(", ");
+            warnings
+                .push(format!("check the rules of the users that were created after the cutover: {names}"));
+        }
         if let (Some(address), SourceFreeze::Acl(freeze)) = (self.unreachable.first(), &self.freeze) {
-            return Ok(Some(format!(
+            warnings.push(format!(
                 "{address} does not answer, and may keep its fence; {}",
                 freeze.instructions()
-            )));
+            ));
+        } else if let Some(reason) =
+            unsaved.filter(|reason| !NEVER_SAVED.iter().any(|text| reason.contains(text)))
+        {
+            warnings.push(format!("check the configuration of the source before it restarts: {reason}"));
         }
-        let unsaved = unsaved.filter(|reason| !NEVER_SAVED.iter().any(|text| reason.contains(text)));
-        Ok(unsaved
-            .map(|reason| format!("check the configuration of the source before it restarts: {reason}")))
+        Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
     }
 
     /// Deletes the user with which the way back writes, if there is one.
@@ -385,12 +435,15 @@ impl FrozenServers {
     /// Writes each server's state to its files. Returns the first refusal.
     pub(crate) fn save(&mut self) -> Result<Option<String>> {
         let mut unsaved = None;
-        for (_, node) in &mut self.nodes {
+        for (at, node) in &mut self.nodes {
             let is_acl = matches!(self.freeze, SourceFreeze::Acl(_));
-            if is_acl && node.try_call(&["ACL", "SAVE"])?.is_ok() {
-                continue;
+            let has_acl_file = is_acl && node.try_call(&["ACL", "SAVE"])?.is_ok();
+            let refusal = if has_acl_file { None } else { node.try_call(&["CONFIG", "REWRITE"])?.err() };
+            match &mut self.freeze {
+                SourceFreeze::Replica(freeze) => freeze.is_saved = refusal.is_none(),
+                SourceFreeze::Acl(freeze) => freeze.nodes[*at].is_saved = refusal.is_none(),
+                SourceFreeze::Operator => {}
             }
-            let refusal = node.try_call(&["CONFIG", "REWRITE"])?.err();
             unsaved =
                 unsaved.or(refusal.map(|refusal| format!("{}: CONFIG REWRITE: {refusal}", node.address)));
         }

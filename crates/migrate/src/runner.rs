@@ -301,20 +301,33 @@ impl Runner {
         }
         let before = plan.freeze.clone();
         let mut note = |line| (self.reporter)(MigrateEvent::Note(line));
-        let checked = self.watch.check(&mut plan.freeze, &source, &self.session.state, &mut note);
+        let resyncs = self.options.resyncs;
+        let checked = self.watch.check(&mut plan.freeze, &source, &self.session.state, resyncs, &mut note);
+        let way = if let Activity::WayBack(task) = &self.activity { Some(task.way.clone()) } else { None };
+        let hold = |is_held: bool| way.iter().for_each(|way| way.hold(is_client && is_held));
+        // A check that has failed may have missed any breach.
+        let may_have =
+            |kind| checked.as_ref().map_or(true, |all| all.iter().any(|breach| breach.kind == kind));
+        let is_detached = may_have(BreachKind::Detached);
+        let is_held = is_detached || may_have(BreachKind::Writable);
+        hold(is_held);
         if plan.freeze != before {
             self.session.record.set_plan(LiveStep::CutOver, &plan)?;
         }
         let breaches = checked?;
-        if let Activity::WayBack(task) = &self.activity {
-            let way = task.way.clone();
-            if is_client && self.options.resyncs {
-                self.resync(&way, &plan.freeze.frozen_source(&source, &self.session.state)?)?;
-                self.options.resyncs = false;
+        if resyncs && !is_detached {
+            if let Some(way) = &way {
+                // The password of the way back is new if the folder is.
+                plan.freeze.connect_own(&source)?.prepare(&self.session.state)?;
+                let frozen = plan.freeze.frozen_source(&source, &self.session.state)?;
+                hold(false);
+                let resynced = self.resync(way, &frozen);
+                hold(is_held);
+                resynced?;
             }
-            way.hold(breaches.iter().any(|breach| breach.kind == BreachKind::Writable));
-            way.take_notes().iter().for_each(|line| self.note(line));
+            self.options.resyncs = false;
         }
+        way.iter().flat_map(|way| way.take_notes()).for_each(|line| self.note(&line));
         Ok(breaches)
     }
 

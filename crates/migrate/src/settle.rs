@@ -78,7 +78,7 @@ impl Session {
     fn lift_anew(&mut self, lifting: Lifting) -> Result<Option<String>> {
         let plan = self.record.plan()?;
         let source = self.source()?;
-        let mut servers = plan.freeze.connect_available(&source)?;
+        let mut servers = plan.freeze.connect_own(&source)?;
         if lifting == Lifting::Rollback && plan.way_back == WayBackKind::Client {
             servers.prepare(&self.state)?;
             self.end_way_back(&plan, &source)?;
@@ -109,7 +109,7 @@ impl Session {
             return Ok(());
         }
         let source = self.source()?;
-        let mut servers = plan.freeze.connect_available(&source)?;
+        let mut servers = plan.freeze.connect_own(&source)?;
         if plan.way_back == WayBackKind::Client {
             servers.prepare(&self.state)?;
             self.end_way_back(&plan, &source)?;

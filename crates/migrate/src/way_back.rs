@@ -52,6 +52,8 @@ use crate::{MigrateError, SpoolKey, spool::Cursor, written::WrittenKeys};
 const KEEP: Duration = Duration::from_secs(8 * 3600);
 /// A shard that has not delivered for this long is reported as a problem.
 const PROBLEM_TIMEOUT: Duration = Duration::from_secs(3);
+const HELD: &str = "the way back is held, because the waiting writes could replace those of the source's clients: \
+    restore the fence, or allow that with `meridian migrate rollback --accept-differences`";
 
 /// The settings of a way back.
 #[derive(Clone, Debug)]
@@ -76,8 +78,11 @@ pub struct MasterOptions {
     pub origin: ReplicationPoint,
     /// The `masterauth` that the replica must send. Without one, the replication id is the only credential.
     pub password: Option<String>,
-    /// Whether a replica that cannot continue gets a full sync, which replaces its data.
+    /// Whether a replica that cannot continue gets a full sync, which replaces its data. The first that is completed uses
+    /// this up.
     pub allows_full_sync: bool,
+    /// The replication id by which a replica without a password is recognized for that sync.
+    pub replica_id: Option<String>,
 }
 
 /// Connects to the server that takes the writes, or to its cluster. It may block.
@@ -328,7 +333,8 @@ impl WayBack {
     /// Waits until the other server has got every write that was acknowledged before the call.
     ///
     /// # Errors
-    /// [`WayBackError::Unavailable`] after `timeout`, or the failure that has ended the link.
+    /// [`WayBackError::Unavailable`] after `timeout` or as soon as a write is held back, or the failure that has ended
+    /// the link.
     #[meridian_rt::boxed]
     pub async fn catch_up(&self, timeout: Duration) -> Result<(), WayBackError> {
         tokio::time::timeout(timeout, self.reach_head()).await.unwrap_or_else(|_| {
@@ -351,7 +357,12 @@ impl WayBack {
             let is_replaced = |progress: &Progress| progress.state.id != spooled.id;
             let has_all =
                 |progress: &Progress| progress.is_connected && progress.state.confirmed >= spooled.end;
-            if !is_replaced(&self.wait_for(|progress| is_replaced(progress) || has_all(progress)).await?) {
+            let is_stuck = |progress: &Progress| progress.is_held && progress.state.confirmed < spooled.end;
+            let reached = self.wait_for(|now| is_replaced(now) || has_all(now) || is_stuck(now)).await?;
+            if is_stuck(&reached) {
+                return Err(WayBackError::Unavailable(HELD.to_owned()));
+            }
+            if !is_replaced(&reached) {
                 return Ok(());
             }
         }

@@ -2,11 +2,17 @@
 //!
 //! Users are not replicated, so replicas are frozen too: one may be promoted.
 
+use std::collections::BTreeSet;
+
 use meridian_client::ServerAddress;
 use meridian_resp::Value;
 use serde::{Deserialize, Serialize};
 
-use super::{SERVERS_MAX, rights::WriteCommands};
+use super::{
+    SERVERS_MAX,
+    lineage::{Lineage, descends},
+    rights::WriteCommands,
+};
 use crate::{
     error::{MigrateError, Result},
     source::{Source, SourceNode, master_in, replicas_in},
@@ -14,6 +20,9 @@ use crate::{
 
 /// The user of the way back.
 pub(crate) const RUNNER_USER: &str = "meridian-migrate";
+
+/// The record's room for the users that are created after the cutover, in bytes of their names and rules.
+const LATER_BYTES_MAX: usize = 8 << 10;
 
 /// The permissions from before the cutover.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -23,6 +32,9 @@ pub(crate) struct AclFreeze {
     pub(super) writes: Vec<String>,
     /// The replicas that could not be frozen. A service may hide them, so they are not tried again.
     hidden: Vec<ServerAddress>,
+    /// The users that were created after the cutover, each with the first rules under which it could write.
+    #[serde(default)]
+    later_users: AclUsers,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,6 +48,14 @@ pub(super) struct NodeRules {
     /// An operator has given a user its writing commands back, so no restart brings the freeze back.
     #[serde(default)]
     pub(super) is_lifted: bool,
+    /// The freeze is in its files, so only an operator can have removed it.
+    #[serde(default)]
+    pub(super) is_saved: bool,
+    /// The process at its address cannot be shown to belong to the source, and is not changed.
+    #[serde(default)]
+    pub(super) is_foreign: bool,
+    #[serde(default)]
+    pub(super) lineage: Lineage,
 }
 
 impl AclFreeze {
@@ -64,7 +84,7 @@ impl AclFreeze {
         }
         let mut nodes = Vec::new();
         for address in addresses {
-            match NodeRules::read(&mut source.node(&address)?)? {
+            match NodeRules::read(source, &mut source.node(&address)?)? {
                 Ok(rules) => nodes.push(rules),
                 Err(refusal) => return Ok(Err(refusal)),
             }
@@ -73,18 +93,83 @@ impl AclFreeze {
             Ok(commands) => commands.denying_rules(),
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let mut freeze = AclFreeze { nodes, writes, hidden: Vec::new() };
+        let mut freeze = AclFreeze { nodes, writes, hidden: Vec::new(), later_users: Vec::new() };
         freeze.add_servers(source, master, warn)?;
         Ok(Ok(freeze))
     }
 
-    /// Adds the servers that have joined or returned since the cutover. They count as restarted, and so are frozen.
-    pub(crate) fn extend(&mut self, source: &Source, warn: &mut dyn FnMut(String)) -> Result<()> {
+    /// Adds the servers that have joined or returned since the cutover, unless their master is unrelated to the source.
+    /// They have no id of a process, and so are frozen. Returns the current masters.
+    pub(super) fn extend(
+        &mut self,
+        source: &Source,
+        warn: &mut dyn FnMut(String),
+    ) -> Result<BTreeSet<ServerAddress>> {
         let count = self.nodes.len();
-        let entry = source.at_master(self.nodes.iter().map(|node| node.address.clone()))?.client()?.entry;
-        let added = self.add_servers(source, &mut source.node(&entry)?, warn);
+        let client = source.at_master(self.nodes.iter().map(|node| node.address.clone()))?.client()?;
+        let added = self.add_related(source, &mut source.node(&client.entry)?, warn);
         self.nodes[count..].iter_mut().for_each(|node| node.run_id.clear());
-        added
+        added.map(|()| client.masters())
+    }
+
+    fn add_related(
+        &mut self,
+        source: &Source,
+        master: &mut SourceNode,
+        warn: &mut dyn FnMut(String),
+    ) -> Result<()> {
+        if !self.has_process(&master.run_id()?) {
+            if !self.is_ancestor_of(source, master)? {
+                return Ok(());
+            }
+            if !self.nodes.iter().any(|node| node.address == master.address) {
+                self.add_server(source, &master.address)?;
+            }
+        }
+        self.add_servers(source, master, warn)
+    }
+
+    fn has_process(&self, run_id: &str) -> bool {
+        self.nodes.iter().any(|node| node.run_id == run_id)
+    }
+
+    pub(super) fn is_ancestor_of(&self, source: &Source, node: &mut SourceNode) -> Result<bool> {
+        descends(source, node, self.nodes.iter().map(|node| &node.lineage))
+    }
+
+    /// Whether an address leads to one of the servers.
+    pub(super) fn covers(&self, source: &Source, address: &ServerAddress) -> Result<bool> {
+        match self.nodes.iter().find(|node| node.address == *address) {
+            Some(node) => Ok(!node.is_foreign),
+            None => Ok(self.has_process(&source.node(address)?.run_id()?)),
+        }
+    }
+
+    /// Keeps the rules of a user that can write, if it is new at the server `index`. An operator will take them away.
+    pub(super) fn remember(&mut self, index: usize, name: &str, rules: &[String]) {
+        if self.nodes[index].has_user(name) || self.later_users.iter().any(|(known, _)| known == name) {
+            return;
+        }
+        self.later_users
+            .push((name.to_owned(), rules.iter().filter(|rule| is_for_commands(rule)).cloned().collect()));
+        let words = self.later_users.iter().flat_map(|(name, rules)| std::iter::once(name).chain(rules));
+        if words.map(String::len).sum::<usize>() > LATER_BYTES_MAX {
+            // A rollback still names the user.
+            self.later_users.pop();
+        }
+    }
+
+    /// Restores the commands of the users that the server `index` still has. Passwords and key patterns stay as they are
+    /// now. Returns the names of the users that were created after the cutover.
+    pub(super) fn lift(&self, index: usize, node: &mut SourceNode) -> Result<Vec<String>> {
+        let own = &self.nodes[index];
+        let existing = node.call(&["ACL", "USERS"])?;
+        let later = self.later_users.iter().filter(|(name, _)| !own.has_user(name));
+        for (name, rules) in own.users.iter().chain(later).filter(|(name, _)| has_user(&existing, name)) {
+            set_user(node, name, &restoring(rules))?;
+        }
+        let names = existing.as_array().unwrap_or_default().iter().filter_map(Value::as_str);
+        Ok(names.filter(|name| !own.has_user(name)).map(str::to_owned).collect())
     }
 
     /// Adds the other nodes of a cluster, or else the replicas of `master` and theirs.
@@ -124,8 +209,8 @@ impl AclFreeze {
     fn add_server(&mut self, source: &Source, address: &ServerAddress) -> Result<Vec<ServerAddress>> {
         let mut node = source.node(address)?;
         let mut rules =
-            NodeRules::read(&mut node)?.map_err(|refusal| MigrateError::server(address, refusal))?;
-        if self.nodes.iter().any(|known| known.run_id == rules.run_id) {
+            NodeRules::read(source, &mut node)?.map_err(|refusal| MigrateError::server(address, refusal))?;
+        if self.has_process(&rules.run_id) {
             return Ok(Vec::new());
         }
         // Its users are a copy of frozen ones.
@@ -151,12 +236,23 @@ impl AclFreeze {
 
 impl NodeRules {
     /// Reads a server's users, or its refusal to list them.
-    fn read(node: &mut SourceNode) -> Result<std::result::Result<NodeRules, String>> {
+    fn read(source: &Source, node: &mut SourceNode) -> Result<std::result::Result<NodeRules, String>> {
         let is_replica = master_in(&node.info("replication")?).is_some();
         let run_id = node.run_id()?;
+        let mut lineage = Lineage::default();
+        lineage.learn(source, node)?;
         Ok(acl_users(node)?.map(|mut users| {
-            users.iter_mut().for_each(|(_, rules)| rules.retain(|rule| rule.starts_with(['+', '-', '('])));
-            NodeRules { address: node.address.clone(), run_id, is_replica, users, is_lifted: false }
+            users.iter_mut().for_each(|(_, rules)| rules.retain(|rule| is_for_commands(rule)));
+            NodeRules {
+                address: node.address.clone(),
+                run_id,
+                is_replica,
+                users,
+                is_lifted: false,
+                is_saved: false,
+                is_foreign: false,
+                lineage,
+            }
         }))
     }
 
@@ -187,15 +283,11 @@ impl NodeRules {
             None => Ok(()),
         }
     }
+}
 
-    /// Restores the commands of the users that still exist. Passwords and key patterns stay as they are now.
-    pub(super) fn lift(&self, node: &mut SourceNode) -> Result<()> {
-        let existing = node.call(&["ACL", "USERS"])?;
-        for (name, rules) in self.users.iter().filter(|(name, _)| has_user(&existing, name)) {
-            set_user(node, name, &restoring(rules))?;
-        }
-        Ok(())
-    }
+/// Whether a rule allows or denies commands, or is a selector.
+fn is_for_commands(rule: &str) -> bool {
+    rule.starts_with(['+', '-', '('])
 }
 
 /// The rules that replace a user's commands and selectors by `rules`.

@@ -1,16 +1,19 @@
 //! Checks after a cutover that the source still takes no writes, by the state of its servers.
 //!
-//! Only a freeze that a restart has removed is imposed again. Any other change may be an operator's emergency exit, so it is
-//! reported and never undone. A check that a server refuses is reported too.
+//! A freeze is imposed again only if it was never saved, and a restart of the source has removed it. Any other change may be an
+//! operator's emergency exit, so it is reported and never undone. So is a server that cannot be shown to belong to the source,
+//! and a check that a server refuses.
 
-use std::io;
+use std::{collections::BTreeSet, io};
 
 use meridian_client::{ServerAddress, info_field};
 
 use super::{
     AclFreeze, RUNNER_USER, ReplicaFreeze, SourceFreeze,
     acl::{add_runner, has_runner},
-    acl_users, prepare,
+    acl_users,
+    lineage::{descends, is_empty},
+    prepare,
     rights::WriteCommands,
     skipped_commands,
 };
@@ -20,12 +23,15 @@ use crate::{
     source::{Source, SourceNode, master_in},
 };
 
+const UNKNOWN_PROCESS: &str =
+    "a process that cannot be shown to be the source has started here, and is not fenced";
+
 /// The effect of a breach on the way back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BreachKind {
-    /// The source is no longer the runner's replica.
+    /// The source is no longer the runner's replica, or its master is an unknown server.
     Detached,
-    /// Clients can write where the way back does, so it could overwrite their writes.
+    /// Clients can write where the way back does, or that is unknown, so it could overwrite their writes.
     Writable,
     /// It has none.
     Other,
@@ -64,18 +70,20 @@ struct Check<'c> {
 }
 
 impl FreezeWatch {
-    /// Returns the breaches, the gravest first. `freeze` learns of new processes and servers, also if this fails.
+    /// Returns the breaches, the gravest first. `freeze` learns of new processes and servers, also if this fails. If it
+    /// `adopts`, a master at the address of a frozen server counts as the source.
     pub(crate) fn check(
         &mut self,
         freeze: &mut SourceFreeze,
         source: &Source,
         state: &FolderState,
+        adopts: bool,
         note: &mut dyn FnMut(String),
     ) -> Result<Vec<Breach>> {
         let mut check = Check { source, state, note, breaches: Vec::new() };
         match freeze {
             SourceFreeze::Replica(freeze) => check.replica(freeze)?,
-            SourceFreeze::Acl(freeze) => check.acl(freeze, &mut self.commands)?,
+            SourceFreeze::Acl(freeze) => check.acl(freeze, &mut self.commands, adopts)?,
             SourceFreeze::Operator if self.hides_clients => {}
             SourceFreeze::Operator => {
                 for server in source.only_master()?.servers()? {
@@ -125,13 +133,20 @@ impl Check<'_> {
         let has_restarted = run_id != freeze.run_id;
         let info = node.info("replication")?;
         match master_in(&info) {
-            None if has_restarted && !freeze.is_lifted && !has_got_replicaof(node)? => {
+            None if has_restarted && !freeze.is_lifted && !freeze.is_saved && !has_got_replicaof(node)? => {
+                if !descends(self.source, node, [&freeze.lineage])? && !is_empty(node)? {
+                    self.add(BreachKind::Detached, &node.address, UNKNOWN_PROCESS);
+                    return Ok(());
+                }
                 prepare(&SourceFreeze::Replica(freeze.clone()), node, self.state)?;
                 freeze.impose(node)?;
                 self.note_restart(node);
             }
             Some(master) if freeze.is_runner(&master) => {
                 freeze.is_lifted = false;
+                if info_field(&info, "master_link_status") == Some("up") {
+                    freeze.lineage.add(info_field(&info, "master_replid"));
+                }
                 if info_field(&info, "slave_read_only") != Some("1") {
                     self.add(
                         BreachKind::Writable,
@@ -188,9 +203,22 @@ impl Check<'_> {
         self.add(BreachKind::Other, address, text);
     }
 
-    fn acl(&mut self, freeze: &mut AclFreeze, commands: &mut Option<WriteCommands>) -> Result<()> {
+    fn acl(
+        &mut self,
+        freeze: &mut AclFreeze,
+        commands: &mut Option<WriteCommands>,
+        adopts: bool,
+    ) -> Result<()> {
         let extended = freeze.extend(self.source, self.note);
         for (index, node) in &mut SourceFreeze::Acl(freeze.clone()).connect_available(self.source)?.nodes {
+            let is_adopted = adopts && extended.as_ref().is_ok_and(|masters| masters.contains(&node.address));
+            let is_foreign = !is_adopted && !self.is_own(freeze, *index, node)?;
+            freeze.nodes[*index].is_foreign = is_foreign;
+            if is_foreign {
+                self.add(BreachKind::Other, &node.address, UNKNOWN_PROCESS);
+                continue;
+            }
+            freeze.nodes[*index].lineage.learn(self.source, node)?;
             let table = match commands.take() {
                 Some(table) => Ok(table),
                 None => WriteCommands::read(node)?,
@@ -200,27 +228,52 @@ impl Check<'_> {
                 Ok(read) => read,
                 Err(refusal) => {
                     self.add(
-                        BreachKind::Other,
+                        BreachKind::Writable,
                         &node.address,
                         format!("it does not show whether its users can write: {refusal}"),
                     );
                     continue;
                 }
             };
-            let writers =
-                users.iter().filter_map(|(name, rules)| Some((&name[..], table.first_allowed(rules)?)));
-            self.users(freeze, *index, node, &writers.collect::<Vec<_>>())?;
+            let mut writers = Vec::new();
+            for (name, rules) in &users {
+                if let Some(command) = table.first_allowed(rules) {
+                    freeze.remember(*index, name, rules);
+                    writers.push((&name[..], command));
+                }
+            }
+            self.users(freeze, *index, node, &writers)?;
             self.blocked_clients(node)?;
             if !self.source.is_cluster {
                 self.sentinels(node)?;
             }
         }
-        if let Err(error) = extended {
-            self.add(
-                BreachKind::Other,
-                &freeze.nodes[0].address,
-                format!("its servers cannot all be checked: {error}"),
-            );
+        match extended {
+            Ok(masters) => self.masters(freeze, &masters)?,
+            Err(error) => {
+                let text = format!("its servers cannot all be checked: {error}");
+                self.add(BreachKind::Writable, &freeze.nodes[0].address, text);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the process at the address of the server `index` belongs to the source.
+    fn is_own(&self, freeze: &AclFreeze, index: usize, node: &mut SourceNode) -> Result<bool> {
+        let known = &freeze.nodes[index].run_id;
+        Ok(known.is_empty()
+            || *known == node.run_id()?
+            || has_runner(node)?
+            || freeze.is_ancestor_of(self.source, node)?
+            || is_empty(node)?)
+    }
+
+    fn masters(&mut self, freeze: &AclFreeze, masters: &BTreeSet<ServerAddress>) -> Result<()> {
+        for master in masters {
+            if !freeze.covers(self.source, master)? {
+                let text = "the source has this master now, which cannot be shown to descend from it and is not fenced, so both sides may take writes";
+                self.add(BreachKind::Detached, master, text);
+            }
         }
         Ok(())
     }
@@ -237,7 +290,7 @@ impl Check<'_> {
         let rules = &mut freeze.nodes[index];
         let run_id = node.run_id()?;
         let has_runner = has_runner(node)?;
-        if run_id != rules.run_id && !has_runner && !is_lifted {
+        if run_id != rules.run_id && !has_runner && !is_lifted && !rules.is_saved {
             // The runner's user comes last, because it shows that the rest is done.
             rules.impose(node, &freeze.writes)?;
             add_runner(node, &self.state.password)?;

@@ -273,6 +273,7 @@ impl Runner {
                 self.pass_during_freeze(scanner, switch, &freeze, deadline)?;
             }
         }
+        plan.freeze = servers.freeze();
         let mut task = None;
         if restriction.is_some() {
             let advice = &format!("the source has not connected to this machine: {LISTEN_ADVICE}");

@@ -113,6 +113,7 @@ impl Repair<'_> {
         let mut left = Vec::new();
         let mut values = Vec::new();
         let mut deletions = Vec::new();
+        let (mut replaced, mut deleted) = (Vec::new(), Vec::new());
         for ((pair, difference), is_stale) in differing.into_iter().zip(stale) {
             let named = DifferingKey::new(db, &pair.name, &difference);
             if self.consent == Consent::Stale && !is_stale || pair.target.is_err() {
@@ -132,46 +133,57 @@ impl Repair<'_> {
                     self.counts.evicted += 1;
                     continue;
                 }
-                Some(key) => values.push(key),
-                None => deletions.push(pair.name),
-            }
-            // A client may have written a stale key too, so a rollback names all.
-            self.counts.copied += usize::from(self.consent == Consent::All);
-            if self.counts.copied <= NAMED_MAX {
-                self.note(format!("replaced at the source: {named}"));
+                Some(key) => {
+                    values.push(key);
+                    replaced.push(named);
+                }
+                None => {
+                    deletions.push(pair.name);
+                    deleted.push(named);
+                }
             }
         }
-        self.write(&mut sides.source, db, &values, &deletions)?;
+        self.write(&mut sides.source, db, &values, &deletions, replaced.into_iter().chain(deleted))?;
         Ok((values.into_iter().map(|key| key.name).chain(deletions).collect(), left))
     }
 
+    /// Replaces and deletes keys, and reports the outcome of each. `differences` has those of `values` first.
     fn write(
-        &self,
+        &mut self,
         source: &mut ServerClient,
         db: u64,
         values: &[DumpedKey],
         deletions: &[Vec<u8>],
+        differences: impl Iterator<Item = DifferingKey>,
     ) -> Result<()> {
         let requests: Vec<_> = deletions.iter().map(|name| RoutedRequest::keyed(&[b"DEL", name])).collect();
         let mut refusals = replace_keys(source, db, values)?;
         refusals
             .extend(source.run(db, &requests)?.iter().map(|reply| reply.value.as_str().map(str::to_owned)));
-        for (name, refusal) in values.iter().map(|key| &key.name).chain(deletions).zip(refusals) {
-            let Some(refusal) = refusal else { continue };
-            let line = format!("the source does not take the key {}", DifferingKey::new(db, name, &refusal));
+        let mut failure = None;
+        for (named, refusal) in differences.zip(refusals) {
+            let Some(reason) = refusal else {
+                // A client may have written a stale key too, so a rollback names all.
+                self.counts.copied += usize::from(self.consent == Consent::All);
+                if self.counts.copied <= NAMED_MAX {
+                    self.note(format!("replaced at the source: {named}"));
+                }
+                continue;
+            };
+            let line = format!("the source does not take the key {}", DifferingKey { reason, ..named });
             if self.consent == Consent::Stale {
-                return Err(MigrateError::failed(format!(
-                    "{line}; --accept-differences rolls back without it"
-                )));
+                failure.get_or_insert(format!("{line}; --accept-differences rolls back without it"));
+            } else {
+                self.note(line);
             }
-            self.note(line);
         }
-        Ok(())
+        failure.map_or(Ok(()), |line| Err(MigrateError::failed(line)))
     }
 
     /// Replaces the source's libraries of functions.
     pub(super) fn copy_functions(&self, sides: &mut Sides) -> Result<()> {
         let libraries = sides.own_functions()?;
+        let mut is_replaced = true;
         for master in sides.source.masters() {
             let loads =
                 libraries.iter().map(|code| RoutedRequest::at(&master, &[b"FUNCTION", b"LOAD", code]));
@@ -179,10 +191,13 @@ impl Repair<'_> {
             {
                 if let Value::Error(refusal) = sides.source.call(0, request)? {
                     self.note(format!("{master} does not take a library of functions: {refusal}"));
+                    is_replaced = false;
                 }
             }
         }
-        self.note("replaced at the source: the libraries of functions".to_owned());
+        if is_replaced {
+            self.note("replaced at the source: the libraries of functions".to_owned());
+        }
         Ok(())
     }
 

@@ -22,13 +22,13 @@ use crate::{
     control::Caller,
     error::{MigrateError, Result},
     freeze::BreachKind,
-    source::Source,
+    source::{Source, master_in},
     way_back::{WayBack, bookkeeping::stale_keys},
 };
 
 impl Runner {
-    /// The way back, and the source as it is reached while it is frozen. A way back that is held goes on if no write waits,
-    /// or if the operator `accepts` that.
+    /// The way back, and the source as it is reached while it is frozen. A way back that is held goes on only if the
+    /// operator `accepts` that.
     fn way_back(&mut self, accepts: bool, reporter: &MigrateReporter) -> Result<(WayBack, Source)> {
         if self.session.record.plan()?.way_back == WayBackKind::None {
             return Err(MigrateError::invalid(
@@ -41,26 +41,18 @@ impl Runner {
         };
         let way = task.way.clone();
         let plan = self.session.record.plan()?;
-        let status = way.status();
-        let is_waiting =
-            plan.way_back == WayBackKind::Client && status.confirmed_bytes < status.spooled_bytes;
         for breach in breaches {
             let error = breach.error();
-            let remedy = match breach.kind {
-                BreachKind::Detached => {
-                    "`meridian migrate start --resync` fences it again, and replaces its data"
-                }
-                BreachKind::Writable if is_waiting && !accepts => {
-                    "the waiting writes could replace those of its clients, which `rollback --accept-differences` allows"
-                }
-                _ => {
-                    reporter(MigrateEvent::Note(error.to_string()));
-                    continue;
-                }
-            };
-            return Err(MigrateError::failed(format!("{error}; {remedy}")));
+            if breach.kind == BreachKind::Detached {
+                return Err(MigrateError::failed(format!(
+                    "{error}; if the source is still at its address and follows no other server, `meridian migrate start --resync` fences it again, and replaces its data"
+                )));
+            }
+            reporter(MigrateEvent::Note(error.to_string()));
         }
-        way.hold(false);
+        if accepts {
+            way.hold(false);
+        }
         Ok((way, plan.freeze.frozen_source(&self.session.source()?, &self.session.state)?))
     }
 
@@ -199,6 +191,9 @@ impl Runner {
         let was_complete = comparer.written(written, &progress)?;
         refuse(comparer.result.report)?;
         sides.target.patience = options.pause_max;
+        if repair.can_copy {
+            check_masters(source, &sides)?;
+        }
         caller.check()?;
 
         let begun = Instant::now();
@@ -233,4 +228,16 @@ impl Runner {
         });
         Ok((begun, drained))
     }
+}
+
+/// Fails if the source has had a failover since the comparison began. The last step could then not be completed.
+fn check_masters(source: &Source, sides: &Sides) -> Result<()> {
+    for address in sides.source.masters() {
+        if let Some(master) = master_in(&source.node(&address)?.info("replication")?) {
+            return Err(MigrateError::failed(format!(
+                "nothing was changed, because {address} is a replica of {master} now"
+            )));
+        }
+    }
+    Ok(())
 }

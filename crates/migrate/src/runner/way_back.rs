@@ -28,6 +28,8 @@ pub(super) struct MasterListener {
     pub(super) listen: SocketAddr,
     /// The address at which the source reaches it.
     pub(super) master: ServerAddress,
+    /// See [`MasterOptions::replica_id`].
+    replica_id: Option<String>,
 }
 
 impl MasterListener {
@@ -50,7 +52,7 @@ impl MasterListener {
             let listen = listener.local_addr()?;
             let host = if listen.ip().is_unspecified() { local_ip(server)? } else { listen.ip() }.to_string();
             let master = options.advertise.clone().unwrap_or(ServerAddress { host, port: listen.port() });
-            Ok(MasterListener { listener, listen, master })
+            Ok(MasterListener { listener, listen, master, replica_id: None })
         };
         open().map_err(|error| MigrateError::failed(format!("cannot listen for the source: {error}")))
     }
@@ -93,6 +95,8 @@ impl WayBackTask {
         let database = session.record.database();
         let begin = WayBack::begin(cluster.router.clone(), database, way_options(session, source, options));
         let way = cluster.runtime.block_on(Box::pin(begin))?;
+        // As in `resume`, the freeze is checked first.
+        way.hold(allows_full_sync && listener.is_none());
         Ok(WayBackTask::spawn(session, source, plan, way, listener, allows_full_sync))
     }
 
@@ -108,13 +112,11 @@ impl WayBackTask {
         let database = session.record.database();
         let listener = attach_replica(session, source, plan, options)?;
         if options.resyncs {
-            // The password of the way back is new if the folder is.
-            plan.freeze.connect_available(source)?.prepare(&session.state)?;
             return WayBackTask::begin(session, source, plan, options, listener, true);
         }
         let resume = WayBack::resume(cluster.router.clone(), database, way_options(session, source, options));
         let way = cluster.runtime.block_on(Box::pin(resume)).map_err(|error| lost(&error))?;
-        way.hold(true);
+        way.hold(listener.is_none());
         Ok(WayBackTask::spawn(session, source, plan, way, listener, false))
     }
 
@@ -128,14 +130,18 @@ impl WayBackTask {
     ) -> WayBackTask {
         let runtime = session.record.cluster.runtime.clone();
         let own = way.clone();
-        let task = if let (SourceFreeze::Replica(freeze), Some(MasterListener { listener, .. })) =
+        let task = if let (SourceFreeze::Replica(freeze), Some(MasterListener { listener, replica_id, .. })) =
             (&plan.freeze, listener)
         {
             let (id, offset) =
                 plan.origin.clone().map(|origin| (origin.replication_id, origin.offset)).unwrap_or_default();
             let password = freeze.has_password.then(|| session.state.password.clone());
-            let options =
-                MasterOptions { origin: ReplicationPoint { id, offset }, password, allows_full_sync };
+            let options = MasterOptions {
+                origin: ReplicationPoint { id, offset },
+                password,
+                allows_full_sync,
+                replica_id,
+            };
             runtime.spawn(async move { Box::pin(own.serve_as_master(&listener, options)).await })
         } else {
             let is_before_7 = source.is_before_7();
@@ -232,7 +238,7 @@ fn attach_replica(
     let SourceFreeze::Replica(freeze) = &mut plan.freeze else { return Ok(None) };
     let cluster = &session.record.cluster;
     let mut node = freeze.connect(source)?;
-    let bound = MasterListener::bind(&cluster.runtime, options, &node.address, Some(freeze.listen))?;
+    let mut bound = MasterListener::bind(&cluster.runtime, options, &node.address, Some(freeze.listen))?;
     let current = master_in(&node.info("replication")?).filter(|master| freeze.is_runner(master));
     if options.resyncs {
         let counts = TargetKeys::new(cluster, session.record.database()).key_counts()?;
@@ -255,6 +261,14 @@ fn attach_replica(
         servers.prepare(&session.state)?;
         // The cutover has warned of a source that cannot save its role.
         servers.impose()?;
+        plan.freeze = servers.freeze();
+        session.record.set_plan(LiveStep::CutOver, plan)?;
+    }
+    if let SourceFreeze::Replica(freeze) = &plan.freeze
+        && options.resyncs
+        && !freeze.has_password
+    {
+        bound.replica_id = Some(freeze.identify(&mut node)?);
     }
     Ok(Some(bound))
 }

@@ -3,7 +3,12 @@
 //! The Redis first asks with its own replication id, which holds for exactly the offset of its demotion. `+CONTINUE` gives it
 //! the spool's id, so that no other history of the old id can pass for this one.
 
-use std::{convert::Infallible, io, time::Duration};
+use std::{
+    convert::Infallible,
+    io,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::{Buf, BytesMut};
 use futures_util::{
@@ -123,10 +128,11 @@ async fn handshake(socket: TcpStream, password: Option<&str>) -> io::Result<Repl
 }
 
 /// The way in which a link begins.
-enum Start {
+enum Start<'a> {
     /// At this offset of the spool.
     Continue(u64),
-    Full(Box<FullSync>),
+    /// With the permission that it uses up.
+    Full(Box<FullSync>, &'a AtomicBool),
 }
 
 /// Why a link has ended.
@@ -150,6 +156,9 @@ struct Master<'a> {
     link: BoxFuture<'a, Result<Infallible, LinkFailure>>,
     /// The spool is no longer filled, so only a full sync helps.
     has_gap: bool,
+    /// The permission for a full sync, until one is completed.
+    allows_full_sync: &'a AtomicBool,
+    has_begun_full_sync: bool,
 }
 
 pub(super) async fn serve(
@@ -157,19 +166,22 @@ pub(super) async fn serve(
     listener: &TcpListener,
     options: &MasterOptions,
 ) -> Result<Infallible, WayBackError> {
+    let allows_full_sync = &AtomicBool::new(options.allows_full_sync);
     let mut master = Master {
         way,
         options,
         filling: way.fill_spool(true).boxed(),
         link: pending().boxed(),
         has_gap: false,
+        allows_full_sync,
+        has_begun_full_sync: false,
     };
     let mut handshakes = FuturesUnordered::new();
     let mut retry = Retry::forever(ACCEPT_BACKOFF);
     loop {
         let problem = tokio::select! {
             Err(failure) = &mut master.filling => match failure {
-                WayBackError::Gap(reason) if options.allows_full_sync => {
+                WayBackError::Gap(reason) if allows_full_sync.load(Relaxed) => {
                     master.stop();
                     Some(reason)
                 }
@@ -211,26 +223,31 @@ impl Master<'_> {
     /// Answers a replica's PSYNC. Returns the reason if it is refused.
     async fn admit(&mut self, mut replica: Replica) -> Result<Option<String>, WayBackError> {
         let way = self.way;
-        let MasterOptions { origin, password, allows_full_sync } = self.options;
+        let MasterOptions { origin, password, replica_id, .. } = self.options;
+        let allows_full_sync = self.allows_full_sync;
         let state = way.state();
         let base = if state.is_from_full_sync { 0 } else { origin.offset };
         let known = replica.point.as_ref().filter(|point| point.id == state.id || point.id == origin.id);
         let is_of_spool =
             |point: &&ReplicationPoint| point.id == state.id || *point == origin && !state.is_from_full_sync;
         let offset = known.filter(is_of_spool).and_then(|point| point.offset.checked_sub(base));
-        let is_trusted = known.is_some() || password.is_some();
+        let is_named = replica.point.as_ref().is_some_and(|point| Some(&point.id) == replica_id.as_ref());
+        let is_trusted = known.is_some() || is_named || password.is_some();
         let reason = match offset.filter(|offset| (state.start..=state.end).contains(offset) && !self.has_gap)
         {
             Some(offset) => {
+                // The link may have broken before the replica has acknowledged its snapshot.
+                allows_full_sync.fetch_and(!self.has_begun_full_sync, Relaxed);
                 self.link = follow(way, replica, base, Start::Continue(offset)).boxed();
                 return Ok(None);
             }
-            None if *allows_full_sync && is_trusted && replica.config.takes_mark => {
+            None if allows_full_sync.load(Relaxed) && is_trusted && replica.config.takes_mark => {
                 self.stop();
                 match begin_full_sync(way).await {
                     Ok(snapshot) => {
                         (self.filling, self.has_gap) = (way.fill_spool(true).boxed(), false);
-                        self.link = follow(way, replica, 0, Start::Full(snapshot.into())).boxed();
+                        self.has_begun_full_sync = true;
+                        self.link = follow(way, replica, 0, Start::Full(snapshot.into(), allows_full_sync)).boxed();
                         return Ok(None);
                     }
                     Err(WayBackError::Unavailable(reason)) => reason,
@@ -246,7 +263,7 @@ impl Master<'_> {
                         point.offset, point.id, state.id
                     )));
                 }
-                None => "a replica asks for a full sync, which is not allowed".to_owned(),
+                None => "a replica asks for a full sync, which is not allowed: `meridian migrate start --resync` replaces its data".to_owned(),
             },
         };
         // After any other error, a Redis would try SYNC.
@@ -273,7 +290,12 @@ async fn begin_full_sync(way: &WayBack) -> Result<FullSync, WayBackError> {
 }
 
 /// Runs the link of a replica. `base` is its offset at the beginning of the spool.
-async fn follow(way: &WayBack, replica: Replica, base: u64, start: Start) -> Result<Infallible, LinkFailure> {
+async fn follow(
+    way: &WayBack,
+    replica: Replica,
+    base: u64,
+    start: Start<'_>,
+) -> Result<Infallible, LinkFailure> {
     let Replica { mut requests, sink, mut config, .. } = replica;
     let mut sink = Sink(sink);
     let (acknowledge, acks) = watch::channel(None);
@@ -298,7 +320,7 @@ async fn write(
     way: &WayBack,
     sink: &mut Sink,
     mut acks: Acks,
-    start: Start,
+    start: Start<'_>,
 ) -> Result<Infallible, LinkFailure> {
     let id = way.state().id;
     let offset = match start {
@@ -306,10 +328,11 @@ async fn write(
             send(sink, format!("+CONTINUE {id}\r\n").as_bytes()).await?;
             offset
         }
-        Start::Full(snapshot) => {
+        Start::Full(snapshot, is_allowed) => {
             send(sink, format!("+FULLRESYNC {id} 0\r\n{}", snapshot.head()).as_bytes()).await?;
             snapshot.send(sink).await.map_err(LinkFailure::Link)?;
             loaded(&mut acks).await?;
+            is_allowed.store(false, Relaxed);
             0
         }
     };

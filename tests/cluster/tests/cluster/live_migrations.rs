@@ -3,6 +3,7 @@
 
 mod contents;
 mod fences;
+mod identity;
 mod living;
 mod relay;
 mod rig;

@@ -1,5 +1,7 @@
 //! The fence of a source is watched: each way around it shows in `status`, and an operator's exit is never undone.
 
+use std::{fs, os::unix::fs::PermissionsExt};
+
 use anyhow::{Result, ensure};
 use meridian_testkit::{Client, RedisServer, Setup, Value, until};
 
@@ -57,14 +59,23 @@ fn the_way_back_waits_while_a_user_of_the_source_can_write() -> Result<()> {
         migration.await_status(1, "its user rotated may run set")?;
         source.call(&["ACL", "SETUSER", "default", "+@all"])?;
         source.call(&["SET", "k", "old side"])?;
+        // No write waits yet, and the comparison must not release those that come later.
+        migration.expect("compare shop", 1, "only the source has it")?;
         migration.client()?.call(&["SET", "k", "new side"])?;
         until(WITHIN, "the waiting write", || migration.expect("status", 1, "(0B)").is_err())?;
         migration.expect("rollback shop", 1, "the waiting writes could replace")?;
+        source.call(&["ACL", "SETUSER", "default", "-acl|list"])?;
+        migration.await_status(1, "does not show whether its users can write")?;
+        migration.expect("compare shop", 1, "the waiting writes could replace")?;
         ensure!(source.call(&["GET", "k"])?.as_str() == Some("old side"));
-        source.call(&["ACL", "DELUSER", "rotated"])?;
-        source.call(&["ACL", "SETUSER", "default", "-@write"])?;
+        source.call(&["ACL", "SETUSER", "rotated", "clearselectors"])?;
+        source.call(&["ACL", "SETUSER", "default", "+acl|list", "-@write"])?;
         await_value(&mut source, "k", "new side")?;
-        migration.await_status(0, "cut-over")
+        migration.await_status(0, "cut-over")?;
+        migration.expect("rollback shop --max-pause 1m", 0, "created after the cutover: rotated")?;
+        source.call(&["AUTH", "rotated", "new"])?;
+        source.call(&["SET", "k", "again"])?;
+        Ok(())
     });
     Ok(())
 }
@@ -127,5 +138,43 @@ fn a_source_behind_a_balancer_is_given_back_and_rolled_back() -> Result<()> {
         ensure!(source.call(&["INCR", "k"])? == Value::Integer(3));
         Ok(())
     });
+    Ok(())
+}
+
+#[test]
+fn a_saved_fence_that_an_operator_has_removed_stays_away_after_a_restart() -> Result<()> {
+    let Some(program) = RedisServer::programs().into_iter().nth(1) else { return Ok(()) };
+    // A configuration file must be the first argument.
+    let folder = tempfile::tempdir()?;
+    let [config, script] = ["redis.conf", "server"].map(|name| folder.path().join(name));
+    fs::write(&script, format!("#!/bin/sh\nexec '{program}' '{}' \"$@\"\n", config.display()))?;
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o700))?;
+    for (way_back, exit, breach) in [
+        ("replica", "REPLICAOF NO ONE", "its fence was lifted"),
+        ("client", "ACL SETUSER default +@all", "its user default may run"),
+    ] {
+        fs::write(&config, "")?;
+        let Some((server, mut source)) = old_server(&script.display().to_string(), &[])? else {
+            return Ok(());
+        };
+        Setup::new(1).run(|cluster| {
+            let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+            migration.restart()?;
+            migration.expect(
+                &format!("cutover shop --way-back {way_back} --max-pause 1m"),
+                0,
+                "shop takes",
+            )?;
+            migration.runner.kill();
+            for line in [exit, "ACL DELUSER meridian-migrate", "CONFIG REWRITE"] {
+                source.call(&line.split(' ').collect::<Vec<_>>())?;
+            }
+            let mut source = restart_empty(&server, source)?;
+            migration.start()?;
+            migration.await_status(1, breach)?;
+            source.call(&["SET", "k", "1"])?;
+            Ok(())
+        });
+    }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! No write blocks the way back as a client, and a rollback undoes no write at the source without naming it.
+//! No write blocks the way back, and a rollback undoes no write at the source without naming it.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use meridian_tests_compat::CHANGING;
 
 use super::{
     contents,
-    rig::{Migration, await_value, old_server},
+    rig::{Migration, await_value, info, old_server},
 };
 
 const REPETITIONS: usize = 10_000;
@@ -169,5 +169,40 @@ fn resync_compares_and_copies_after_the_spool_is_lost() -> Result<()> {
         ensure!(source.call(&["EXISTS", "text:1"])? == Value::Integer(0));
         Ok(())
     });
+    Ok(())
+}
+
+#[test]
+fn a_replica_that_rejects_a_command_goes_on_and_resync_mends_it_once() -> Result<()> {
+    // Without CONFIG, the source gets no password for its master.
+    for lacking in ["LINSERT", "CONFIG"] {
+        let limits = ["--rename-command", "LSET", "", "--rename-command", lacking, ""];
+        let Some((server, mut source)) = old_server("redis-server", &limits)? else { return Ok(()) };
+        Setup::new(1).run(|cluster| {
+            let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+            migration.restart()?;
+            migration.expect("cutover shop --way-back replica --max-pause 1m", 0, "shop takes the writes")?;
+            let writes =
+                ["RPUSH list a", "LSET list 0 b", "SET later 1"].map(|line| line.split(' ').collect());
+            migration.client()?.pipeline(&writes)?;
+            await_value(&mut source, "later", "1")?;
+            migration.await_status(1, "it has rejected writes")?;
+            migration.expect("compare shop", 1, "\"list\"")?;
+            migration.expect("rollback shop", 1, "differs: \"list\"")?;
+
+            migration.runner.kill();
+            migration.more.push("--resync".to_owned());
+            migration.start()?;
+            migration.expect("compare shop", 0, "2 keys are equal, 0 differ")?;
+            migration.await_status(0, "cut-over")?;
+
+            let (host, port) = (info(&mut source, "master_host")?, info(&mut source, "master_port")?);
+            source.call(&["REPLICAOF", "NO", "ONE"])?;
+            source.call(&["SET", "emergency", "order"])?;
+            source.call(&["REPLICAOF", &host, &port])?;
+            migration.await_status(1, "asks for a full sync, which is not allowed")?;
+            await_value(&mut source, "emergency", "order")
+        });
+    }
     Ok(())
 }

@@ -104,7 +104,12 @@ impl Way {
         }
         let offset = info(&mut real.client, "master_repl_offset")?.parse()?;
         let origin = ReplicationPoint { id: info(&mut real.client, "master_replid")?, offset };
-        let options = MasterOptions { origin, password: Some("secret".into()), allows_full_sync: false };
+        let options = MasterOptions {
+            origin,
+            password: Some("secret".into()),
+            allows_full_sync: false,
+            replica_id: None,
+        };
         Way::begin(target, vec![real], Link::Master(listener.into(), options))
     }
 

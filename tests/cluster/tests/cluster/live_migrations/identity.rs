@@ -1,0 +1,85 @@
+//! After a cutover, the source is known by its identity: its successors are fenced, and unrelated servers are left alone.
+
+use anyhow::{Result, ensure};
+use meridian_testkit::{Client, RedisServer, Setup, Value, until};
+
+use super::rig::{Migration, attach, await_value, info, old_server, restart_empty};
+use crate::WITHIN;
+
+fn is_fenced(client: &mut Client) -> bool {
+    client.call(&["DEL", "none"]).is_err_and(|error| error.to_string().starts_with("NOPERM"))
+}
+
+#[test]
+fn a_replica_that_was_promoted_unseen_is_fenced_and_rolled_back_to() -> Result<()> {
+    let Some((first, mut old)) = old_server("redis-server", &[])? else { return Ok(()) };
+    let Some((second, mut new)) = old_server("redis-server", &[])? else { return Ok(()) };
+    Setup::new(1).run(|cluster| {
+        let mut migration = Migration::new(cluster, 0, &format!("redis://{}", first.address()), &[])?;
+        migration.restart()?;
+        migration.expect("cutover shop --way-back client --max-pause 1m", 0, "shop takes the writes")?;
+        migration.runner.kill();
+        attach(&second, &mut new, first.address())?;
+        until(WITHIN, "the failover", || old.call(&["FAILOVER"]).is_ok())?;
+        until(WITHIN, "the new master", || info(&mut new, "role").is_ok_and(|role| role == "master"))?;
+        migration.start()?;
+        migration.client()?.call(&["INCR", "k"])?;
+        await_value(&mut new, "k", "1")?;
+        ensure!(is_fenced(&mut new));
+        migration.expect("rollback shop --max-pause 1m", 0, "the source takes the writes")?;
+        ensure!(new.call(&["INCR", "k"])? == Value::Integer(2));
+        Ok(())
+    });
+    Ok(())
+}
+
+#[test]
+fn an_unrelated_master_of_the_old_server_is_reported_and_not_fenced() -> Result<()> {
+    let Some((server, mut source)) = old_server("redis-server", &[])? else { return Ok(()) };
+    let Some((first, mut master)) = old_server("redis-server", &[])? else { return Ok(()) };
+    let Some((second, mut replica)) = old_server("redis-server", &[])? else { return Ok(()) };
+    attach(&second, &mut replica, first.address())?;
+    Setup::new(1).run(|cluster| {
+        let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+        migration.restart()?;
+        migration.expect("cutover shop --way-back client --max-pause 1m", 0, "shop takes the writes")?;
+        attach(&server, &mut source, first.address())?;
+        migration.await_status(1, "cannot be shown to descend")?;
+        migration.expect("rollback shop --accept-differences", 1, "cannot be shown to descend")?;
+        ensure!(!is_fenced(&mut master) && !is_fenced(&mut replica));
+        Ok(())
+    });
+    Ok(())
+}
+
+#[test]
+fn a_process_with_other_data_at_the_sources_address_is_fenced_only_by_resync() -> Result<()> {
+    let Some(program) = RedisServer::programs().into_iter().nth(1) else { return Ok(()) };
+    for way_back in ["replica", "client"] {
+        let Some((server, source)) = old_server(&program, &[])? else { return Ok(()) };
+        Setup::new(1).run(|cluster| {
+            let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+            migration.restart()?;
+            migration.expect(
+                &format!("cutover shop --way-back {way_back} --max-pause 1m"),
+                0,
+                "shop takes",
+            )?;
+            migration.runner.kill();
+            let mut other = restart_empty(&server, source)?;
+            other.call(&["SET", "k", "unrelated"])?;
+            migration.client()?.call(&["SET", "k", "shop"])?;
+            migration.start()?;
+            migration.await_status(1, "cannot be shown to")?;
+            ensure!(other.call(&["APPEND", "k", "!"])? == Value::Integer(10));
+
+            migration.runner.kill();
+            migration.more.push("--resync".to_owned());
+            migration.start()?;
+            await_value(&mut other, "k", "shop")?;
+            ensure!(other.call(&["DEL", "k"]).is_err());
+            Ok(())
+        });
+    }
+    Ok(())
+}
