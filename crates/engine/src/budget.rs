@@ -228,10 +228,8 @@ impl Meter {
         self.is_running.set(true);
         let (outcome, usage) = tally::run(terms, handler);
         self.is_running.set(false);
-        if !matches!(outcome, Err(Exceeded::Work)) {
-            // The charge that ends a command stands for work that was not done.
-            self.add(usage.work);
-        }
+        // The charge that ends a command stands for work that was not done, and may be far beyond the budget.
+        self.add(if outcome.is_ok() { usage.work } else { usage.work.min(terms.work) });
         if usage.grown > 0 {
             // The arguments and the handler have declared a part of the same data in advance.
             self.note_growth(usage.grown.saturating_sub(self.grown.get() - admission.grown));

@@ -8,7 +8,7 @@ use meridian_command::{
     Args, EngineCommand, Flags, ReplyError, ReplyWriter, Route,
     wire::{self, FollowGroup, FollowHead, FollowState, Record as Call, Records},
 };
-use meridian_topology::{DatabaseMode, LiveMigration, Slot, SlotRange, are_all_slots, slot_of};
+use meridian_topology::{DatabaseMode, Feature, LiveMigration, Slot, SlotRange, are_all_slots, slot_of};
 
 use crate::{
     budget::Spent,
@@ -134,6 +134,7 @@ impl FollowRun<'_> {
 
 /// Checks a group before its first command runs.
 fn check(writer: &mut Writer<'_>, records: &[u8]) -> Outcome {
+    let has_lineage = writer.format().has(Feature::Lineage);
     for call in Records::new(records) {
         let call = call.map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
         let command = call.head.command;
@@ -146,7 +147,19 @@ fn check(writer: &mut Writer<'_>, records: &[u8]) -> Outcome {
             return Err(ReplyError::OUT_OF_MEMORY);
         }
         let home = writer.home();
-        if home.lacks_some() && call.find_map_key(|key| home.lacks(slot_of(key)).then_some(())).is_some() {
+        // A flush or a swap would also hit the keys of slots that are arriving, and its record would not name those.
+        let hits_arrivals = has_lineage
+            && !home.hidden().is_empty()
+            && matches!(
+                command,
+                EngineCommand::Flushall
+                    | EngineCommand::Flushdb
+                    | EngineCommand::Swapdb
+                    | EngineCommand::FlushSlots
+            );
+        if hits_arrivals
+            || home.lacks_some() && call.find_map_key(|key| home.lacks(slot_of(key)).then_some(())).is_some()
+        {
             return Err(failure(&call, b"the shard does not serve its slot", false));
         }
     }

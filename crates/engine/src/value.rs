@@ -46,6 +46,16 @@ pub(crate) struct Amount {
 }
 
 impl Amount {
+    /// Adds one element of `bytes`.
+    pub(crate) fn add(&mut self, bytes: usize) {
+        (self.elements, self.bytes) = (self.elements + 1, self.bytes + bytes);
+    }
+
+    /// An upper bound on the bytes of a reply that lists the elements, each with a score or as a formatted integer.
+    pub(crate) fn reply_bytes_at_most(self) -> usize {
+        self.bytes + (self.elements + 1) * 64
+    }
+
     /// Estimates the bytes that the keyspace needs to store the value.
     pub(crate) fn stored_bytes(self) -> usize {
         self.bytes + self.elements * 16

@@ -30,7 +30,7 @@ use crate::{
     scripts::DatabaseScripts,
     settings::EngineSettings,
     slot_move::Change,
-    value::{Collection, StringForm, ValueRef, Variant, stream::Stream},
+    value::{Amount, Collection, StringForm, ValueRef, Variant, stream::Stream},
     verdict::Verdict,
 };
 
@@ -294,6 +294,29 @@ impl<'a> Writer<'a> {
         {
             tally::afford(price(&collection));
         }
+    }
+
+    /// Checks, before a command removes elements, that its reply has `room` bytes for them: that reply is their only copy.
+    /// `removed` gives their amount, and is called only for a collection that would not fit as a whole.
+    ///
+    /// # Errors
+    /// Fails if they may not fit. Before format 6, it never fails.
+    pub(crate) fn check_room<T: Collection>(
+        &mut self,
+        key: Key<'_>,
+        room: usize,
+        removed: impl FnOnce(&T) -> Amount,
+    ) -> Result<(), ReplyError> {
+        if self.meter.is_metering()
+            && self.exists(key)
+            && let Some(record) = self.database.stored(self.db_index, key.place, key.bytes)
+            && let Some(collection) = record.collection::<T>()
+            && collection.amount().reply_bytes_at_most() >= room
+            && removed(&collection).reply_bytes_at_most() >= room
+        {
+            return Err(ReplyError::REPLY_TOO_LONG);
+        }
+        Ok(())
     }
 
     /// Changes a key's collection in place, and removes the key if it becomes empty. Returns `None` if there is no

@@ -25,7 +25,7 @@ use meridian_topology::CopyOnWrite;
 use node::StreamNode;
 pub(crate) use producers::Producers;
 pub(crate) use range::StreamEntry;
-pub(crate) use trim::{References, Removal, Trim, TrimBy};
+pub(crate) use trim::{References, Removal, Trim, TrimBy, Trimmed};
 
 use super::Collection;
 use crate::{
@@ -215,10 +215,10 @@ impl Stream {
             node.forget_behind(last_id);
         }
         if last_id < self.last_id {
-            tally::charge(self.price_of_going_back());
+            tally::charge(self.price_of_going_back(last_id));
             for (name, group) in &mut self.groups {
                 let before = Tally::of(name, group);
-                group.drop_claim_order();
+                group.restore_claim_order(last_id);
                 self.of_groups.replace(before, Tally::of(name, group));
             }
         }
@@ -227,10 +227,15 @@ impl Stream {
         self.max_deleted_id = max_deleted_id.unwrap_or(self.max_deleted_id);
     }
 
-    /// Units of work to lower the last id. Removed entries can then return, so the next claim of each group has to
-    /// order its pending entries again.
-    pub(crate) fn price_of_going_back(&self) -> usize {
-        self.groups().map(|(_, group)| 10 * group.pending_count()).sum()
+    /// Units of work to lower the last id to `id`. The removed entries from there on can then return, so each group puts
+    /// those that are pending back into its claim order.
+    pub(crate) fn price_of_going_back(&self, id: StreamId) -> usize {
+        self.groups().map(|(_, group)| 20 * group.pending_from(id).count()).sum()
+    }
+
+    /// Units of work to look a group up for each of `entries`.
+    pub(crate) fn price_of_lookups(group: &[u8], entries: usize) -> usize {
+        price_of_name(group).saturating_mul(entries)
     }
 
     /// The message ids that idempotent producers have added recently.

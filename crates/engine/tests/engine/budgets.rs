@@ -190,3 +190,89 @@ fn a_claim_passes_over_trimmed_entries_at_the_same_price_on_every_replica() {
     assert_eq!(leader.digest(), follower.digest());
     assert!(run(&mut leader, 2, "XPENDING s g - + 9 d").contains("7-0"));
 }
+
+#[test]
+fn a_json_mset_that_multiplies_its_own_matches_is_applied_whole_or_not_at_all() {
+    let mut engine = engine();
+    run(&mut engine, 1, "JSON.SET k $ []");
+    let line =
+        |bytes| format!("JSON.MSET other $ 1 k $ [{}0] k $[*] \"{}\"", "0,".repeat(999), "x".repeat(bytes));
+    assert!(is_limit(&run(&mut engine, 2, &line(100_000))));
+    assert_eq!([run(&mut engine, 2, "EXISTS other"), run(&mut engine, 2, "JSON.ARRLEN k")], [":0\r\n"; 2]);
+    assert_eq!(run(&mut engine, 2, &line(1)), "+OK\r\n");
+    assert_eq!(run(&mut engine, 2, "JSON.GET k $[999]"), "$5\r\n[\"x\"]\r\n");
+}
+
+#[test]
+fn a_long_group_name_is_afforded_for_each_entry() {
+    let mut engine = engine();
+    let group = "g".repeat(1_000_000);
+    run(&mut engine, 1, &format!("XGROUP CREATE s {group} $ MKSTREAM"));
+    let ids = " 1-1".repeat(1000);
+    for call in [
+        format!("XACKDEL s {group} IDS 1000"),
+        format!("XNACK s {group} FAIL IDS 1000"),
+        format!("XCLAIM s {group} c 0"),
+    ] {
+        assert!(is_limit(&run(&mut engine, 2, &(call.clone() + &ids))), "{call:.9}");
+    }
+}
+
+#[test]
+fn a_trim_is_priced_by_the_entries_that_it_passes_and_so_is_its_record() {
+    let mut engine = engine();
+    let each = |count: u32, call: &str| format!("EVAL 0-16383 for\ti=1,{count}\tdo\tredis.call({call})end 0");
+    run(&mut engine, 1, &each(3000, "'XADD','s',i,'f','v'"));
+    run(&mut engine, 1, &each(3000, "'XADD','s',3000+i,'f',string.rep('v',2100)"));
+    run(&mut engine, 1, &each(500, "'XGROUP','CREATE','s',i,'$'"));
+    assert!(is_limit(&run(&mut engine, 2, "XTRIM s MINID 3001 DELREF")));
+    for line in ["XGROUP CREATE s zz 1", "XREADGROUP GROUP zz c COUNT 2000 STREAMS s >"] {
+        run(&mut engine, 2, line);
+    }
+    assert!(work_of(&mut engine, "XTRIM s MINID 2 ACKED", true) < 20_000);
+    assert_eq!(run(&mut engine, 2, "XLEN s"), ":5999\r\n");
+}
+
+#[test]
+fn aborted_commands_of_a_transaction_share_one_reserve() {
+    let mut engine = engine();
+    run(&mut engine, 1, "XGROUP CREATE s g $ MKSTREAM");
+    run(&mut engine, 1, "EVAL 0-16383 for\ti=1,5000\tdo\tredis.call('XADD','s',i,'f','v')end 0");
+    run(&mut engine, 1, "XREADGROUP GROUP g c STREAMS s >");
+    set(&mut engine, "command-max-work", "1000000");
+    set(&mut engine, "script-max-instructions", "1000000");
+    let claim = call(&words("XAUTOCLAIM s g d 0 0 COUNT 1000000 JUSTID"));
+    let mut work = |count| {
+        let all = meridian_command::wire::record(
+            meridian_command::EngineCommand::ExecuteAll,
+            &[b"", &claim.repeat(count)],
+        );
+        let mut builder = Builder::new(Header { time_ms: 2, seed: 1 });
+        builder.section(SectionHead { count: 1, ..SectionHead::default() }, &all);
+        apply(&mut engine, &builder.finish()).work
+    };
+    let (one, many) = (work(1), work(50));
+    assert!(one + 100_000 < many && many < 1_600_000, "{one} {many}");
+}
+
+#[test]
+fn a_pop_whose_reply_would_be_too_long_removes_nothing() {
+    let mut engine = Engine::new(7);
+    let element = "x".repeat(60 << 20);
+    let fields = " 0 1 2 3 4 5 6 7 8";
+    for (add, pop, count) in [
+        ("RPUSH k #", "RPOP k 9", "LLEN k"),
+        ("SADD k #", "SPOP k 9", "SCARD k"),
+        ("ZADD k 1 #", "ZPOPMAX k 9", "ZCARD k"),
+        ("HSET k % #", &format!("HGETDEL k FIELDS 9{fields}"), "HLEN k"),
+    ] {
+        set(&mut engine, "command-max-work", "1000000000");
+        for number in 0..9 {
+            let line = add.replace('%', &number.to_string()).replace('#', &number.to_string()) + &element;
+            assert!(run(&mut engine, 1, &line).starts_with(':'), "{add}");
+        }
+        assert!(run(&mut engine, 2, pop).contains("the reply is longer"), "{pop}");
+        assert_eq!(run(&mut engine, 2, count), ":9\r\n");
+        run(&mut engine, 2, "DEL k");
+    }
+}

@@ -12,7 +12,7 @@ use crate::{
     effect::EventClass,
     family::Outcome,
     keyspace::{Key, Writer},
-    value::{FieldExpiry, Hash},
+    value::{Amount, FieldExpiry, Hash},
 };
 
 pub(crate) fn hgetdel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -20,6 +20,15 @@ pub(crate) fn hgetdel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     let now_ms = writer.expired_ms();
     exists(writer, key)?;
     let names = fields(args.from(1), ReplyError::FIELD_COUNT_NOT_POSITIVE)?;
+    // Each missing field takes a null.
+    writer.check_room(key, reply.room().saturating_sub(5 * names.len()), |hash: &Hash| {
+        let mut removed = Amount::default();
+        names
+            .iter()
+            .filter_map(|name| hash.get(name, now_ms))
+            .for_each(|field| removed.add(field.value.len()));
+        removed
+    })?;
     let values = writer.change_if(key, |hash: &mut Hash, _| {
         let take = |name: &[u8]| {
             let value = hash.get(name, now_ms)?.value.to_vec();

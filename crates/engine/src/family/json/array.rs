@@ -93,20 +93,29 @@ pub(crate) fn arrpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     // An index that is not an integer is treated as omitted, which means the last element.
     let index = rest.get(1).and_then(|index| integer(index).ok()).unwrap_or(-1);
     let meter = writer.meter();
+    // An out-of-range index is clamped to the nearest end.
+    let position = |length: usize| {
+        let position = if index < 0 { (length as i64).saturating_add(index) } else { index };
+        position.clamp(0, length.saturating_sub(1) as i64) as usize
+    };
+    let room = std::cell::Cell::new(reply.room());
     let popped = change_each(
         writer,
         key,
         &path,
-        |value, _| match value {
-            Json::Array(elements) if index != -1 => meter.spend(elements.len()),
-            _ => Ok(()),
+        |value, _| {
+            let Json::Array(elements) = value else { return Ok(()) };
+            if let Some(element) = elements.get(position(elements.len())).filter(|_| meter.is_metering()) {
+                // The reply is the element's only copy. A byte of its text may need an escape of six.
+                let left = room.get().checked_sub(6 * element.amount().bytes);
+                room.set(left.ok_or(ReplyError::REPLY_TOO_LONG)?);
+            }
+            if index == -1 { Ok(()) } else { meter.spend(elements.len()) }
         },
         |document, location| {
             let Some(Json::Array(elements)) = document.root().at(location) else { return None };
-            // An out-of-range index is clamped to the nearest end.
-            let last = elements.len().saturating_sub(1) as i64;
-            let position = if index < 0 { (elements.len() as i64).saturating_add(index) } else { index };
-            Some(document.pop(location, position.clamp(0, last) as usize))
+            let position = position(elements.len());
+            Some(document.pop(location, position))
         },
     )?;
     if popped.iter().flatten().any(Option::is_some) {

@@ -1,6 +1,9 @@
 //! Commands that set or merge whole JSON values: JSON.SET, JSON.MSET, JSON.MERGE.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use meridian_command::{Args, EngineCommand, ReplyError, ReplyWriter};
+use meridian_topology::Format;
 
 use super::{path, pay_copies, pay_walks, text, value};
 use crate::{
@@ -97,6 +100,19 @@ fn fitting(value: &Json, mut steps: impl Iterator<Item = usize>) -> Outcome {
     if fits { Ok(()) } else { Err(ReplyError::JSON_TOO_DEEP) }
 }
 
+/// Stores a value below the root of a document. Returns whether that has changed it.
+fn put_inside(document: &mut Document, target: &Target, value: &Json) -> bool {
+    match target {
+        Target::Root | Target::Nowhere => false,
+        Target::Values(locations) => {
+            document.each(locations, |document, at| document.replace(at, value.clone())) > 0
+        }
+        Target::Members(parents, name) => {
+            parents.iter().filter(|at| document.set_member(at, name, value.clone())).count() > 0
+        }
+    }
+}
+
 /// Stores a value at its target. Returns false if there is no target.
 fn put(writer: &mut Writer<'_>, key: Key<'_>, target: Target, value: Json) -> Result<bool, ReplyError> {
     let set = match target {
@@ -106,14 +122,9 @@ fn put(writer: &mut Writer<'_>, key: Key<'_>, target: Target, value: Json) -> Re
             writer.put_collection(key, Document::new(value), expiry);
             return Ok(true);
         }
-        Target::Values(locations) => writer.change_if::<Document, _>(key, |document, _| {
-            let done = document.each(&locations, |document, at| document.replace(at, value.clone()));
-            ((), done > 0)
-        })?,
-        Target::Members(parents, name) => writer.change_if::<Document, _>(key, |document, _| {
-            let done = parents.iter().filter(|at| document.set_member(at, &name, value.clone())).count();
-            ((), done > 0)
-        })?,
+        inside => {
+            writer.change_if::<Document, _>(key, |document, _| ((), put_inside(document, &inside, &value)))?
+        }
     };
     Ok(set.is_some())
 }
@@ -147,6 +158,62 @@ pub(crate) fn set(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWrit
     Ok(())
 }
 
+/// A key, a path and a value of JSON.MSET.
+struct Triplet<'a> {
+    key: Key<'a>,
+    path: &'a [u8],
+    text: &'a [u8],
+    value: Json,
+    /// The copies of the value that were charged, for the document as it was before the command.
+    paid: usize,
+}
+
+impl Triplet<'_> {
+    /// The target after the earlier triplets. Fails only for the budget.
+    fn target(&self, meter: &Meter, document: Option<&Document>) -> Result<Target, ReplyError> {
+        match target(meter, document, self.path, &self.value, JsonSetCondition::Always) {
+            Err(error) if meter.left() == 0 => Err(error),
+            target => Ok(target.unwrap_or(Target::Nowhere)),
+        }
+    }
+
+    /// Like [`Triplet::target`], and charges for the copies that are not paid yet.
+    fn pay_target(&self, meter: &Meter, document: Option<&Document>) -> Result<Target, ReplyError> {
+        let target = self.target(meter, document)?;
+        if target.places() > self.paid.max(1) {
+            pay_copies(meter, &self.value, target.places() - self.paid)?;
+        }
+        Ok(target)
+    }
+}
+
+/// Charges the paths whose matches an earlier triplet can multiply, before anything changes. It applies the triplets of their
+/// keys to copies of the documents.
+fn rehearse(writer: &mut Writer<'_>, triplets: &[Triplet<'_>]) -> Outcome {
+    let meter = writer.meter();
+    let mut seen = BTreeSet::new();
+    let mut copies: BTreeMap<&[u8], Option<Document>> = BTreeMap::new();
+    for Triplet { key, path: text, .. } in triplets {
+        let is_dynamic = || path(text).is_ok_and(|path| path.last().is_none());
+        if !seen.insert(key.bytes) && !copies.contains_key(key.bytes) && is_dynamic() {
+            let document = super::document(writer, *key)?;
+            let amount = document.map(|document| document.root().amount()).unwrap_or_default();
+            meter.reserve(amount.stored_bytes())?;
+            meter.spend(amount.elements * 4 + amount.bytes / 128)?;
+            copies.insert(key.bytes, document.cloned());
+        }
+    }
+    for triplet in triplets {
+        let Some(copy) = copies.get_mut(triplet.key.bytes) else { continue };
+        match (triplet.pay_target(meter, copy.as_ref())?, copy) {
+            (Target::Root, copy) => *copy = Some(Document::new(triplet.value.clone())),
+            (inside, Some(document)) => _ = put_inside(document, &inside, &triplet.value),
+            (_, None) => {}
+        }
+    }
+    Ok(())
+}
+
 pub(crate) fn mset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (triplets, rest) = args.as_slice().as_chunks::<3>();
     if !rest.is_empty() {
@@ -161,18 +228,25 @@ pub(crate) fn mset(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         let places =
             target(meter, super::document(writer, key)?, path, &value, JsonSetCondition::Always)?.places();
         pay_copies(meter, &value, places)?;
-        read.push((key, *path, *text, value, places));
+        read.push(Triplet { key, path, text, value, paid: places });
     }
-    for (key, path, text, value, paid) in read {
+    if meter.is_metering() {
+        rehearse(writer, &read)?;
+    }
+    for triplet in read {
         // An earlier triplet may have changed the same key.
-        let target =
-            match target(meter, super::document(writer, key)?, path, &value, JsonSetCondition::Always) {
-                Err(error) if meter.left() == 0 => return Err(error),
-                target => target.unwrap_or(Target::Nowhere),
-            };
-        if target.places() > paid.max(1) {
-            pay_copies(meter, &value, target.places() - paid)?;
-        }
+        let document = super::document(writer, triplet.key)?;
+        let target = match meter.is_metering() {
+            true => {
+                // The command has afforded this evaluation once, and must not fail after its first change.
+                let own = Meter::new(Format::NEWEST, meter.limits(), None);
+                let target = triplet.target(&own, document)?;
+                meter.note(own.work());
+                target
+            }
+            false => triplet.pay_target(meter, document)?,
+        };
+        let Triplet { key, path, text, value, .. } = triplet;
         if put(writer, key, target, value)? {
             writer.record(key, |form| _ = form.command(EngineCommand::JsonSet).arg(path).arg(text));
             writer.event(EventClass::Module, "json.mset", key);

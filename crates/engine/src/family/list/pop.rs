@@ -6,7 +6,7 @@ use super::{end, record_pop, tell_popped};
 use crate::{
     family::{Outcome, Popped, positive},
     keyspace::{Key, Writer},
-    value::{End, List},
+    value::{Amount, End, Item, List},
 };
 
 pub(crate) fn lpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -73,6 +73,15 @@ pub(super) fn pop_many(
     count: usize,
 ) -> Result<bool, ReplyError> {
     writer.afford(key, |list: &List| list.price_of(count));
+    writer.check_room(key, reply.room(), |list: &List| {
+        let count = count.min(list.len());
+        let first = if end == End::Front { 0 } else { list.len() - count };
+        let mut removed = Amount::default();
+        list.walk(first..first + count, |_, item| {
+            removed.add(if let Item::Text(text) = item { text.len() } else { 0 })
+        });
+        removed
+    })?;
     let popped = writer.change(key, |list: &mut List, settings| {
         reply.array(count.min(list.len()));
         list.pop(end, count, |text| reply.bulk(text));

@@ -9,7 +9,7 @@ use crate::{
         sample::{count, sample},
     },
     keyspace::{Reader, Writer},
-    value::Set,
+    value::{Amount, Set},
 };
 
 pub(crate) fn srandmember(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -53,7 +53,8 @@ pub(crate) fn spop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         writer.afford(key, |set: &Set| set.price_of_popping(wanted));
     }
     let random = writer.random();
-    let popped = writer.change_if(key, |set: &mut Set, _| {
+    let room = if writer.meter().is_metering() && wanted.is_some() { reply.room() } else { usize::MAX };
+    let popped = writer.change_if(key, |set: &mut Set, settings| {
         let count = wanted.unwrap_or(1).min(set.len());
         let popped: Vec<Vec<u8>> = (0..count)
             .map_while(|_| {
@@ -62,10 +63,16 @@ pub(crate) fn spop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
                 Some(member)
             })
             .collect();
+        // The reply is the only copy of the members, and their size is known only once they are drawn.
+        let removed = Amount { elements: popped.len(), bytes: popped.iter().map(Vec::len).sum() };
+        if removed.reply_bytes_at_most() >= room {
+            popped.iter().for_each(|member| _ = set.add(member, settings));
+            return (Err(ReplyError::REPLY_TOO_LONG), false);
+        }
         let any = !popped.is_empty();
-        (popped, any)
+        (Ok(popped), any)
     })?;
-    let popped = popped.unwrap_or_default();
+    let popped = popped.transpose()?.unwrap_or_default();
     if !popped.is_empty() {
         writer
             .record(key, |form| _ = form.command(EngineCommand::Srem).args(popped.iter().map(Vec::as_slice)));

@@ -39,7 +39,9 @@ pub(crate) fn xackdel(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     let group = &args[1];
     writer.collection::<Box<Stream>>(key)?;
     let (references, ids) = syntax::counted_ids(args.from(2))?;
-    writer.afford::<Box<Stream>>(key, |stream| stream.price_of_removing(&ids, references));
+    writer.afford::<Box<Stream>>(key, |stream| {
+        stream.price_of_removing(&ids, references) + Stream::price_of_lookups(group, ids.len())
+    });
     let done = writer.change_if(key, |stream: &mut Box<Stream>, _| {
         let done: Vec<_> = ids.iter().map(|id| acknowledge(stream, group, *id, references)).collect();
         let removed = done.iter().any(|(_, removed)| *removed);

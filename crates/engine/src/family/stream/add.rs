@@ -197,7 +197,7 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
             if let Some((producer, message)) = &sent {
                 stream.producers_mut(settings).add(producer, message, id, now_ms);
             }
-            let trimmed = options.trim(settings).map_or(0, |trim| stream.trim(trim));
+            let trimmed = options.trim(settings).map(|trim| stream.trim(trim)).unwrap_or_default();
             (id, trimmed)
         });
         let is_added = added.is_ok();
@@ -209,14 +209,12 @@ pub(crate) fn xadd(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         if let Some((producer, message)) = &sent {
             record_message(form, stream, !had_producers, [producer, message], id);
         }
-        if trimmed > 0 {
-            record_trim(form, stream, options.references.unwrap_or_default());
-        }
+        record_trim(form, stream, options.references.unwrap_or_default(), trimmed);
     });
     let (id, trimmed) = added?;
     reply_id(id, reply);
     writer.event(EventClass::Stream, "xadd", key);
-    if trimmed > 0 {
+    if trimmed.count > 0 {
         writer.event(EventClass::Stream, "xtrim", key);
     }
     Ok(())
@@ -227,15 +225,14 @@ pub(crate) fn xtrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     let key = writer.key(&args[0]);
     options.afford_trim(writer, key);
     let removed = writer.change_if(key, |stream: &mut Box<Stream>, settings| {
-        let removed = options.trim(settings).map_or(0, |trim| stream.trim(trim));
-        (removed, removed > 0)
+        let removed = options.trim(settings).map(|trim| stream.trim(trim)).unwrap_or_default();
+        (removed, removed.count > 0)
     })?;
-    let removed = removed.unwrap_or(0);
+    let removed = removed.unwrap_or_default();
     writer.record_from::<Box<Stream>>(key, |form, stream| {
-        if removed > 0 {
-            record_trim(form, stream, options.references.unwrap_or_default());
-        }
+        record_trim(form, stream, options.references.unwrap_or_default(), removed);
     });
+    let removed = removed.count;
     if removed > 0 {
         writer.event(EventClass::Stream, "xtrim", key);
     }

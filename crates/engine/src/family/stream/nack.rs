@@ -69,9 +69,10 @@ pub(crate) fn xnack(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     let group = &args[1];
     need_group(writer, key, group)?;
     let XnackOptions { count, ids, force } = XnackOptions::read(&args[2], args.from(3).as_slice())?;
-    if force {
-        writer.afford::<Box<Stream>>(key, |stream| stream.price_of_removing(&ids, References::Keep));
-    }
+    writer.afford::<Box<Stream>>(key, |stream| {
+        let looked_up = if force { &ids[..] } else { &[] };
+        stream.price_of_removing(looked_up, References::Keep) + Stream::price_of_lookups(group, ids.len())
+    });
     let released = change_beside(writer, key, |stream| {
         let mut release = |id: &&StreamId| {
             let may_force = force && stream.get(**id).is_some();

@@ -58,13 +58,14 @@ impl Plan {
 
     /// # Errors
     /// Fails if the reply or the added data would exceed the budget. Aborts the command if the work would.
-    fn admit(self, writer: &Writer<'_>, reply: &ReplyWriter<'_>) -> Outcome {
+    fn admit(self, writer: &Writer<'_>, group: &[u8], reply: &ReplyWriter<'_>) -> Outcome {
         if self.reply_bytes >= reply.room() {
             return Err(ReplyError::REPLY_TOO_LONG);
         }
         // A claim looks each entry up twice.
         let walked = usize::try_from(tally::work() - self.work_before).unwrap_or(usize::MAX);
-        tally::afford(walked.saturating_mul(2).saturating_add(self.entries * DELIVERY));
+        let changes = self.entries * DELIVERY + Stream::price_of_lookups(group, 2 * self.entries);
+        tally::afford(walked.saturating_mul(2).saturating_add(changes));
         writer.meter().grow(self.added_bytes)
     }
 }
@@ -129,7 +130,7 @@ pub(super) fn admit_read(
             }
         }
     }
-    plan.admit(writer, reply).map(|()| creates_consumer)
+    plan.admit(writer, group_name, reply).map(|()| creates_consumer)
 }
 
 /// Plans XCLAIM or XAUTOCLAIM. `visit` calls its argument with the id of each entry that the command looks up, and
@@ -140,12 +141,12 @@ pub(super) fn admit_read(
 pub(super) fn admit_claim(
     writer: &mut Writer<'_>,
     key: Key<'_>,
-    [group, consumer]: [&[u8]; 2],
+    [name, consumer]: [&[u8]; 2],
     reply: &ReplyWriter<'_>,
     visit: impl FnOnce(&ConsumerGroup, &mut dyn FnMut(StreamId, bool) -> bool),
 ) -> Outcome {
     let Some(mut plan) = Plan::begin() else { return Ok(()) };
-    let Some((stream, group)) = find(writer, key, group)? else { return Ok(()) };
+    let Some((stream, group)) = find(writer, key, name)? else { return Ok(()) };
     plan.add_consumer(group, consumer);
     visit(group, &mut |id, is_shown| {
         let entry = stream.get(id);
@@ -153,5 +154,5 @@ pub(super) fn admit_claim(
         plan.add(entry.filter(|_| is_shown));
         exists
     });
-    plan.admit(writer, reply)
+    plan.admit(writer, name, reply)
 }

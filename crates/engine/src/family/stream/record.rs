@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use crate::{
     changes::ShortForm,
     keyspace::{Key, Writer},
-    value::stream::{ConsumerId, Owner, References, Stream, StreamId},
+    value::stream::{ConsumerId, Owner, References, Stream, StreamId, Trimmed},
 };
 
 /// The entries whose pending state a command has changed.
@@ -16,21 +16,24 @@ pub(super) type ChangedIds = SmallVec<[StreamId; 8]>;
 /// The largest number that a command accepts as an argument.
 const NUMBER_MAX: u64 = i64::MAX as u64;
 
-/// Records a trim that has removed entries.
-pub(super) fn record_trim(form: &mut ShortForm<'_>, stream: &Stream, references: References) {
+/// Records a trim, if it has removed entries.
+pub(super) fn record_trim(
+    form: &mut ShortForm<'_>,
+    stream: &Stream,
+    references: References,
+    trimmed: Trimmed,
+) {
+    if trimmed.count == 0 {
+        return;
+    }
     form.command(EngineCommand::Xtrim);
-    let all_read = stream.groups().map(|(_, group)| group.last_id).min();
-    match (references, all_read) {
-        (References::Delete, _) => form.arg(b"MAXLEN").number(stream.len()).arg(b"DELREF"),
-        (References::Acked, Some(all_read)) => {
-            // The trim has removed all unneeded entries before the first unneeded one that is left.
-            let mut read = stream.range(StreamId::MIN, all_read).map(|entry| entry.id);
-            match read.find(|id| !stream.is_needed(*id)).or(all_read.next()) {
-                Some(kept) => form.arg(b"MINID").id(kept).arg(b"ACKED"),
-                None => form.arg(b"MAXLEN").arg(b"0").arg(b"ACKED"),
-            }
-        }
-        (References::Keep | References::Acked, _) => form.arg(b"MAXLEN").number(stream.len()),
+    match references {
+        References::Delete => form.arg(b"MAXLEN").number(stream.len()).arg(b"DELREF"),
+        References::Acked if stream.groups().len() > 0 => match trimmed.last.and_then(StreamId::next) {
+            Some(kept) => form.arg(b"MINID").id(kept).arg(b"ACKED"),
+            None => form.arg(b"MAXLEN").arg(b"0").arg(b"ACKED"),
+        },
+        References::Keep | References::Acked => form.arg(b"MAXLEN").number(stream.len()),
     };
 }
 

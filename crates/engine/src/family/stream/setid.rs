@@ -34,7 +34,7 @@ pub(crate) fn xsetid(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let deleted = deleted.filter(|deleted| *deleted != StreamId::MIN);
     writer.afford::<Box<Stream>>(
         key,
-        |stream| if id < stream.last_id() { stream.price_of_going_back() } else { 0 },
+        |stream| if id < stream.last_id() { stream.price_of_going_back(id) } else { 0 },
     );
     change_beside(writer, key, |stream| (stream.set_past(id, added, deleted), true))?;
     writer.event(EventClass::Stream, "xsetid", key);

@@ -7,7 +7,7 @@ use crate::{
     family::{Outcome, Popped, blocking::timeout_ms, positive},
     key_watch::{Awaits, Block, Empty},
     keyspace::{Key, Writer},
-    value::SortedSet,
+    value::{Amount, SortedSet},
 };
 
 /// Popped members with their scores.
@@ -25,21 +25,35 @@ impl Extreme {
         if self == Extreme::Lowest { "zpopmin" } else { "zpopmax" }
     }
 
-    /// Pops up to `count` members. Returns `None` if the key does not exist.
+    /// The ranks of up to `count` members at this end.
+    fn ranks(self, set: &SortedSet, count: usize) -> std::ops::Range<usize> {
+        let count = count.min(set.len());
+        if self == Extreme::Lowest { 0..count } else { set.len() - count..set.len() }
+    }
+
+    /// Pops up to `count` members for a reply with `room` bytes. Returns `None` if the key does not exist.
     fn pop(
         self,
         writer: &mut Writer<'_>,
         key: Key<'_>,
         count: usize,
+        room: usize,
     ) -> Result<Option<PoppedMembers>, ReplyError> {
         if count > 1 {
             writer.afford(key, |set: &SortedSet| set.price_of_removing(count));
+            // ZMPOP names the key too.
+            writer.check_room(key, room.saturating_sub(key.bytes.len()), |set: &SortedSet| {
+                let mut removed = Amount::default();
+                set.visit(self.ranks(set, count), false, |member, _| {
+                    removed.add(member.len());
+                    true
+                });
+                removed
+            })?;
         }
         let popped = writer.change(key, |set: &mut SortedSet, _| {
-            let len = set.len();
-            let count = count.min(len);
-            let range = if self == Extreme::Lowest { 0..count } else { len - count..len };
-            let mut popped = Vec::with_capacity(count);
+            let range = self.ranks(set, count);
+            let mut popped = Vec::with_capacity(range.len());
             set.visit(range.clone(), self == Extreme::Highest, |member, score| {
                 popped.push((member.to_vec(), score));
                 true
@@ -75,7 +89,8 @@ fn pop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, fro
         reply.array(0);
         return Ok(());
     }
-    let popped = from.pop(writer, writer.key(&args[0]), count.unwrap_or(1))?.unwrap_or_default();
+    let popped =
+        from.pop(writer, writer.key(&args[0]), count.unwrap_or(1), reply.room())?.unwrap_or_default();
     let pairs = count.is_some() && reply.protocol() == Protocol::Resp3;
     reply.array(if pairs { popped.len() } else { popped.len() * 2 });
     for (member, score) in popped {
@@ -110,7 +125,7 @@ impl<'a> ZmpopOptions<'a> {
     fn pop(&self, writer: &mut Writer<'_>, reply: &mut ReplyWriter<'_>) -> Result<bool, ReplyError> {
         for name in self.keys {
             let key = writer.key(name);
-            let Some(popped) = self.from.pop(writer, key, self.count)? else { continue };
+            let Some(popped) = self.from.pop(writer, key, self.count, reply.room())? else { continue };
             reply.array(2);
             reply.bulk(name);
             reply.array(popped.len());
@@ -153,7 +168,7 @@ fn pop_or_wait(
     }
     for name in keys {
         let key = writer.key(name);
-        let popped = from.pop(writer, key, 1)?.and_then(|mut popped| popped.pop());
+        let popped = from.pop(writer, key, 1, reply.room())?.and_then(|mut popped| popped.pop());
         if let Some((member, score)) = popped {
             reply.array(3);
             reply.bulk(name);

@@ -296,9 +296,10 @@ impl ConsumerGroup {
         entries.iter().for_each(|(id, pending)| self.note_time(*id, Some(*pending), None));
     }
 
-    /// Makes the next claim build its order anew.
-    pub(super) fn drop_claim_order(&mut self) {
-        self.claim_order = None;
+    /// Puts the pending entries from `first` on back into the claim order.
+    pub(super) fn restore_claim_order(&mut self, first: StreamId) {
+        let Some(order) = &mut self.claim_order else { return };
+        order.extend(self.pending.range(first..).map(|(id, pending)| pending.claim_rank(*id)));
     }
 
     fn note_time(&mut self, id: StreamId, before: Option<Pending>, after: Option<Pending>) {

@@ -76,7 +76,7 @@ proptest! {
                     known.map(|at| model.remove(at));
                 }
                 Step::Trim(trim) => {
-                    let removed = stream.trim(trim);
+                    let removed = stream.trim(trim).count;
                     let most = match trim.by {
                         TrimBy::Length(length) => model.len().saturating_sub(length as usize),
                         TrimBy::Id(id) => model.iter().filter(|(known, _)| *known < id).count(),
@@ -152,11 +152,11 @@ fn acked_trimming_keeps_entries_that_a_group_has_not_acknowledged() {
     let by = TrimBy::Length(5);
     let trim = Trim { by, is_approximate: false, limit: 0, references: References::Acked };
     // Of the 14 oldest entries, 3 and 9 are pending, and 13 to 15 are unread.
-    assert_eq!(stream.trim(trim), 9);
+    assert_eq!(stream.trim(trim).count, 9);
     let left: Vec<u64> = stream.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id.ms).collect();
     assert_eq!(left, [3, 9, 13, 14, 15, 16, 17, 18, 19, 20]);
     let trim = Trim { by: TrimBy::Id(StreamId::new(10, 0)), references: References::Delete, ..trim };
-    assert_eq!(stream.trim(trim), 2);
+    assert_eq!(stream.trim(trim).count, 2);
     assert_eq!(stream.group(b"g").map(ConsumerGroup::pending_count), Some(0));
 }
 

@@ -45,6 +45,14 @@ pub(crate) struct Trim {
     pub(crate) references: References,
 }
 
+/// The outcome of a trim.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Trimmed {
+    pub(crate) count: usize,
+    /// With [`References::Acked`], the last entry that was removed. All earlier ones that are left are needed.
+    pub(crate) last: Option<StreamId>,
+}
+
 impl Stream {
     /// Removes one entry as XDEL does, and updates the largest deleted id.
     ///
@@ -72,8 +80,8 @@ impl Stream {
         Removal::Removed
     }
 
-    /// Removes the oldest entries, and returns how many it removed.
-    pub(crate) fn trim(&mut self, trim: Trim) -> usize {
+    /// Removes the oldest entries.
+    pub(crate) fn trim(&mut self, trim: Trim) -> Trimmed {
         // When trimming by length, the excess is fixed up front. Entries that are kept because a group needs them
         // count as removed.
         let mut excess = match trim.by {
@@ -83,6 +91,7 @@ impl Stream {
             TrimBy::Id(_) => usize::MAX,
         };
         let mut removed = 0;
+        let mut last = None;
         let mut index = 0;
         while let Some(node) = self.nodes.get(index) {
             let live = node.live;
@@ -103,7 +112,7 @@ impl Stream {
                 break;
             }
             let gone = self.trim_node(index, trim, excess);
-            (removed, excess) = (removed + gone, excess.saturating_sub(live));
+            (removed, excess, last) = (removed + gone.count, excess.saturating_sub(live), gone.last.or(last));
             // The node's remaining entries may all have been deleted earlier.
             let is_empty = self.nodes.get(index).is_some_and(|node| node.live == 0);
             if is_empty {
@@ -118,7 +127,7 @@ impl Stream {
             self.length -= removed;
             self.find_first();
         }
-        removed
+        Trimmed { count: removed, last }
     }
 
     /// Estimates the units of work to remove or acknowledge these entries one by one.
@@ -132,7 +141,16 @@ impl Stream {
             TrimBy::Length(length) => {
                 self.length.saturating_sub(usize::try_from(length).unwrap_or(usize::MAX))
             }
-            TrimBy::Id(id) => (self.node_from(id) + 1) * self.length.div_ceil(self.nodes.len().max(1)),
+            TrimBy::Id(id) if trim.references == References::Keep => {
+                (self.node_from(id) + 1) * self.length.div_ceil(self.nodes.len().max(1))
+            }
+            TrimBy::Id(id) => {
+                // Each node has an entry, so a limit on the removed entries also limits the nodes.
+                let is_limited = trim.references == References::Delete && trim.limit > 0;
+                let most = if is_limited { trim.limit as usize } else { usize::MAX };
+                let nodes = self.nodes.iter().take(most.min(self.node_from(id) + 1));
+                nodes.inspect(|_| tally::charge(1)).map(|node| node.live).sum()
+            }
         };
         match trim.references {
             References::Keep => entries / 8,
@@ -155,7 +173,7 @@ impl Stream {
 
     /// Deletes up to `excess` of a node's entries that are beyond the threshold, except those that must be kept for a
     /// group.
-    fn trim_node(&mut self, index: usize, trim: Trim, excess: usize) -> usize {
+    fn trim_node(&mut self, index: usize, trim: Trim, excess: usize) -> Trimmed {
         let below = match trim.by {
             TrimBy::Length(_) => StreamId::MAX,
             TrimBy::Id(id) => id,
@@ -165,11 +183,11 @@ impl Stream {
             let old = live.take_while(|found| found.id < below || matches!(trim.by, TrimBy::Length(_)));
             old.take(excess).map(|found| (found.at, found.id)).collect()
         };
-        let mut removed = 0;
+        let mut removed = Trimmed::default();
         for (at, id) in self.nodes.get(index).map(|node| goes(node)).unwrap_or_default() {
             if self.release(id, trim.references) {
                 self.nodes[index].delete(at);
-                removed += 1;
+                removed = Trimmed { count: removed.count + 1, last: Some(id) };
             }
         }
         removed
