@@ -26,6 +26,8 @@ enum Word {
     Fresh(usize),
     /// A number that falls with every round.
     Falling(usize),
+    /// A number that is one higher in every other round.
+    Swinging(usize),
 }
 
 pub(crate) struct Call {
@@ -44,6 +46,7 @@ impl Call {
             Word::Text(text) => text.clone(),
             Word::Fresh(number) => format!("new{round}:{number}").into_bytes(),
             Word::Falling(first) => first.saturating_sub(round).to_string().into_bytes(),
+            Word::Swinging(low) => (low + round % 2).to_string().into_bytes(),
         };
         self.words.iter().map(text).collect()
     }
@@ -114,6 +117,10 @@ pub(crate) struct Generator {
     /// A payload of the state's main key, or of its libraries.
     payload: Vec<u8>,
     random: u64,
+    /// The number of the plain call that is being made. It decides every choice, in place of `random`.
+    plain: Option<usize>,
+    /// The keys or elements in a call with many.
+    many: usize,
     repeats: Repeats,
     words: Vec<Word>,
     keys: usize,
@@ -129,10 +136,22 @@ impl Generator {
         }
         let seed = spec.name.bytes().chain(state.name.bytes());
         let random = seed.fold(0, |sum: u64, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
-        Generator { spec, payload, random, repeats: Repeats::Once, words: Vec::new(), keys: 0 }
+        Generator {
+            spec,
+            payload,
+            random,
+            plain: None,
+            many: state.many(),
+            repeats: Repeats::Once,
+            words: Vec::new(),
+            keys: 0,
+        }
     }
 
     fn below(&mut self, bound: usize) -> usize {
+        if let Some(number) = self.plain {
+            return number % bound;
+        }
         self.random =
             self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.random >> 33) as usize % bound
@@ -142,9 +161,25 @@ impl Generator {
         pool[self.below(pool.len())].clone()
     }
 
+    /// Calls on the main key without options, one with each value of the longest pool. Random calls may miss those.
+    pub(crate) fn plain_calls(&mut self) -> Vec<Call> {
+        let calls = (0..10).map(|number| {
+            self.plain = Some(number);
+            self.call_with(Repeats::Once)
+        });
+        let calls = calls.collect();
+        self.plain = None;
+        calls
+    }
+
     pub(crate) fn call(&mut self) -> Call {
-        self.repeats =
+        let repeats =
             self.choose(&[Repeats::Once, Repeats::Once, Repeats::Twice, Repeats::Same, Repeats::Different]);
+        self.call_with(repeats)
+    }
+
+    fn call_with(&mut self, repeats: Repeats) -> Call {
+        self.repeats = repeats;
         self.words = self.spec.name.split('|').map(text).collect();
         self.keys = 0;
         self.args(self.spec.docs.args);
@@ -155,13 +190,13 @@ impl Generator {
         match self.repeats {
             Repeats::Once => 1,
             Repeats::Twice => 2,
-            Repeats::Same | Repeats::Different => MANY,
+            Repeats::Same | Repeats::Different => self.many,
         }
     }
 
     fn args(&mut self, args: &[Arg]) {
         for arg in args {
-            if arg.flags.contains(ArgFlags::OPTIONAL) && self.below(2) == 0 {
+            if arg.flags.contains(ArgFlags::OPTIONAL) && (self.plain.is_some() || self.below(2) == 0) {
                 continue;
             }
             self.words.extend(arg.token.map(text));
@@ -177,7 +212,7 @@ impl Generator {
     fn repeat(&mut self, arg: &Arg, first: usize, has_key: bool) {
         let mut once = self.words[first..].to_vec();
         for word in &mut once {
-            if matches!(word, Word::Text(long) if long.len() > 100) && self.times() == MANY {
+            if matches!(word, Word::Text(long) if long.len() > 100) && self.times() >= MANY {
                 *word = text("7");
             }
         }
@@ -221,6 +256,7 @@ impl Generator {
     fn key(&mut self) -> Word {
         self.keys += 1;
         match (self.keys, self.below(8)) {
+            (1, _) if self.plain.is_some() => text("k"),
             (1, 0) => Word::Text(vec![b'k'; LONG_BYTES]),
             (1, 1) | (2.., 0..4) => text("j"),
             _ => text("k"),
@@ -233,9 +269,13 @@ impl Generator {
             "numkeys" | "numfields" | "numids" => text(&self.times().to_string()),
             "bit" | "db" | "destination-db" | "index1" | "index2" => text(self.choose(&["0", "1"])),
             "cursor" | "ttl" => text("0"),
+            "start" if self.plain.is_some() => text("0"),
             _ => {
                 let fixed = ["0", "1", "1", "7", "-1", "1000000", "1000000000000"].map(text);
-                self.choose(&[&fixed[..], &[Word::Falling(ELEMENTS / 2), Word::Falling(58)]].concat())
+                self.choose(
+                    &[&fixed[..], &[Word::Falling(ELEMENTS / 2), Word::Falling(58), Word::Swinging(60)]]
+                        .concat(),
+                )
             }
         }
     }
@@ -276,6 +316,9 @@ impl Generator {
             (_, "value") if is_json => &["7", "\"7\"", "[7]", "{\"m7\":null}"],
             _ => {
                 let known = text(if name.starts_with("consumer") { "c" } else { "7" });
+                if self.plain.is_some() {
+                    return known;
+                }
                 return self.choose(&[
                     known.clone(),
                     known,

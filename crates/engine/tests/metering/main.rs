@@ -34,6 +34,8 @@ const BYTES_PER_UNIT_MAX: f64 = 512.0;
 const PEAK_BYTES_MAX: usize = 256 << 20;
 /// The work of an entry besides its commands.
 const ENTRY_UNITS: f64 = 2000.0;
+/// Random calls of each command and state in the long test, which also makes plain ones.
+const LONG_SAMPLES: usize = 24;
 /// Calls in a script's loop.
 const ROUNDS: usize = 24;
 /// Other work on the machine disturbs some measurements, so a slow call gets this many.
@@ -138,7 +140,10 @@ impl Judge {
             let mut generator = Generator::new(spec, state, &shard);
             // Commands for keys of any type meet every state, so each state gets fewer of their calls.
             let samples = if state.groups.contains(&spec.group) { samples } else { samples / 8 };
-            let calls: BTreeSet<Call> = (0..samples).map(|_| generator.call()).collect();
+            let mut calls: BTreeSet<Call> = (0..samples).map(|_| generator.call()).collect();
+            if samples >= LONG_SAMPLES {
+                calls.extend(generator.plain_calls());
+            }
             let forms = if is_of_engine(spec) { &[Form::Alone, Form::Loop][..] } else { &[Form::Loop] };
             calls.iter().enumerate().all(|(at, call)| {
                 shard.observe(at % 2 == 0);
@@ -196,7 +201,7 @@ fn a_sample_of_calls_is_charged_for_its_time_and_memory() {
 
 #[test]
 fn every_command_is_charged_for_its_time_and_memory() {
-    let judge = judge_all(24);
+    let judge = judge_all(LONG_SAMPLES);
     let names = commands().filter(|spec| is_of_engine(spec)).map(|spec| spec.name);
     let unanswered = names.filter(|name| !judge.answered.contains(name) && !ALWAYS_REFUSED.contains(name));
     let unanswered: Vec<&str> = unanswered.collect();

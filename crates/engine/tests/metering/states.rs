@@ -25,7 +25,16 @@ pub(crate) struct State {
     pub(crate) build: fn() -> Vec<Words>,
 }
 
+/// The state in which clients wait for [`WAITED_KEYS`] keys.
+const BLOCKED: &str = "blocked clients";
+const WAITED_KEYS: usize = 10 * MANY;
+
 impl State {
+    /// The keys or elements in a call with many.
+    pub(crate) fn many(&self) -> usize {
+        if self.name == BLOCKED { WAITED_KEYS } else { MANY }
+    }
+
     pub(crate) fn concerns(&self, spec: &CommandSpec) -> bool {
         self.groups.contains(&spec.group)
             || matches!(spec.group, G::Generic | G::Server) && !spec.keys.is_empty()
@@ -85,7 +94,7 @@ fn pending() -> Vec<Words> {
 fn waiters() -> Vec<Words> {
     let keys =
         |client: usize| (client * MANY..(client + 1) * MANY).map(|n| format!("k{n}")).collect::<Vec<_>>();
-    let wide = each(10, |client| format!("BLPOP {} 0", keys(client).join(" ")));
+    let wide = each(WAITED_KEYS / MANY, |client| format!("BLPOP {} 0", keys(client).join(" ")));
     [lines(&["SET k 1"]), wide, each(MANY, |_| "BZPOPMIN j 0".to_owned())].concat()
 }
 
@@ -171,7 +180,9 @@ pub(crate) static STATES: &[State] = &[
             .concat()
     }),
     state("an array", &[G::Array], || filled("ARINSERT k", ELEMENTS, |n| format!("{n}.000000001"))),
-    state("an array with long elements", &[G::Array], || filled("ARINSERT k", ELEMENTS, mixed)),
+    state("an array with long elements", &[G::Array], || {
+        filled("ARINSERT k", ELEMENTS, |n| if n == 0 { long(n).repeat(4) } else { mixed(n) })
+    }),
     state("an array of long elements", &[G::Array], || {
         filled("ARINSERT k", 60, |n| format!("{}{n}", "x".repeat(100_000)))
     }),
@@ -189,7 +200,7 @@ pub(crate) static STATES: &[State] = &[
         [lines(&["SET k 1"]), looped(ELEMENTS, &format!("'SET', 'k' .. i - 1, 1, 'PXAT', {LATER_MS} + i"))]
             .concat()
     }),
-    state("blocked clients", &[G::String, G::List, G::Generic, G::Server], waiters),
+    state(BLOCKED, &[G::String, G::List, G::Generic, G::Server], waiters),
     state("watched keys", KEYS, || {
         [lines(&["SET k 1"]), filled("WATCH", ELEMENTS, |n| format!("k{n}"))].concat()
     }),
