@@ -98,7 +98,8 @@ impl ClusterMap {
     /// compared, so that the answer holds for every kind of change.
     pub fn grants_beyond(&self, before: &ClusterMap, limit_ms: u64) -> bool {
         let lasts = |token: &Token| !token.has_expired(limit_ms);
-        let (old, new) = (&before.administrators, &self.administrators);
+        let old = &before.administrators;
+        let new = &self.administrators;
         let grants_user = self.databases.iter().any(|(id, database)| {
             let old = |name| before.databases.get(id).and_then(|database| database.users.get(name));
             database.users.iter().any(|(name, user)| lasts(&user.token) && old(name) != Some(user))

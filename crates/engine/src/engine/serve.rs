@@ -123,7 +123,8 @@ fn serve_ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
                 let Some(waiter) = woken.filter(|waiter| !(is_held && waiter.awaits.consumes())) else {
                     continue;
                 };
-                let (origin, record) = (waiter.origin, waiter.record.clone());
+                let origin = waiter.origin;
+                let record = waiter.record.clone();
                 if waiter.awaits.consumes() && !waiters.claims.covers(origin.session) {
                     waiters.claims.hold(origin.session, (database, db_index, key.clone()));
                     is_held = true;

@@ -263,7 +263,8 @@ impl SortedSet {
         match &mut self.0 {
             SortedSetBody::Small(small) => small.remove_range(range),
             SortedSetBody::Large(large) => {
-                let (len, bytes) = (large.len(), large.member_bytes());
+                let len = large.len();
+                let bytes = large.member_bytes();
                 large.remove_range(range);
                 tally::charge((len - large.len()) * RANKED + tally::hashing(bytes - large.member_bytes()));
             }

@@ -251,7 +251,8 @@ fn aborted_commands_of_a_transaction_share_one_reserve() {
         builder.section(SectionHead { count: 1, ..SectionHead::default() }, &all);
         apply(&mut engine, &builder.finish()).work
     };
-    let (one, many) = (work(1), work(50));
+    let one = work(1);
+    let many = work(50);
     assert!(one + 100_000 < many && many < 1_600_000, "{one} {many}");
 }
 

@@ -200,7 +200,8 @@ impl Generator {
                 continue;
             }
             self.words.extend(arg.token.map(text));
-            let (first, keys) = (self.words.len(), self.keys);
+            let first = self.words.len();
+            let keys = self.keys;
             self.value(arg);
             if arg.flags.contains(ArgFlags::MULTIPLE) {
                 self.repeat(arg, first, self.keys > keys);

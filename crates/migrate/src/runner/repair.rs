@@ -113,7 +113,8 @@ impl Repair<'_> {
         let mut left = Vec::new();
         let mut values = Vec::new();
         let mut deletions = Vec::new();
-        let (mut replaced, mut deleted) = (Vec::new(), Vec::new());
+        let mut replaced = Vec::new();
+        let mut deleted = Vec::new();
         for ((pair, difference), is_stale) in differing.into_iter().zip(stale) {
             let named = DifferingKey::new(db, &pair.name, &difference);
             if self.consent == Consent::Stale && !is_stale || pair.target.is_err() {

@@ -369,8 +369,9 @@ mod tests {
         map.administrators.revoked.insert("lost".to_owned(), String::new());
         let open = |authorization: &str, remote: &Remote, now_ms| {
             let is_open = |path: &&&str| {
-                let (remote, authorization, path) =
-                    (remote.clone(), authorization.to_owned(), path.to_string());
+                let remote = remote.clone();
+                let authorization = authorization.to_owned();
+                let path = path.to_string();
                 let shown = CallCredentials { role: None, remote, authorization, path };
                 shown
                     .authenticate(&secrets, &map, None, now_ms)
@@ -380,7 +381,8 @@ mod tests {
             PATHS.iter().filter(is_open).count()
         };
         let secret = Bearer::header_of_secret("secret");
-        let (plain, anonymous) = (Remote::default(), Remote { is_tls: true, ..Remote::default() });
+        let plain = Remote::default();
+        let anonymous = Remote { is_tls: true, ..Remote::default() };
         let by_header = ["", "Bearer view.y", "Bearer view.x", "Bearer backup.x", "Bearer admin.x", &secret];
         assert_eq!(by_header.map(|header| open(header, &plain, 0)), [0, 0, 1, 2, 3, 4]);
         assert_eq!(by_header.map(|header| open(header, &anonymous, 0)), [0, 0, 1, 2, 3, 0]);

@@ -57,7 +57,8 @@ impl SlowLog {
         let mut log = self.entries.lock();
         let id = log.next;
         log.next += 1;
-        let (address, name) = (client.address.to_string(), client.name());
+        let address = client.address.to_string();
+        let name = client.name();
         let bytes = words.iter().map(|word| word.len() + size_of::<Vec<u8>>()).sum::<usize>()
             + address.len()
             + name.len();

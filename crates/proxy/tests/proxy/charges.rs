@@ -109,7 +109,8 @@ async fn the_memory_that_a_command_leaves_allocated_is_charged() {
         (&["AUTH narrow p"], "SUBSCRIBE"),
         (&["HELLO 3", "CLIENT TRACKING ON"], "GET"),
     ]);
-    let (mut faults, mut keeping) = (Vec::new(), Vec::new());
+    let mut faults = Vec::new();
+    let mut keeping = Vec::new();
     for (setup, name) in calls {
         for (number, shape) in shapes.iter().enumerate() {
             let words: Vec<&str> = name.split('|').chain(shape.iter().map(String::as_str)).collect();

@@ -51,7 +51,8 @@ fn blocked_commands_are_charged_and_refused(cluster: &Cluster) -> Result<()> {
 
 fn unread_replies_stay_with_their_database_after_reset(cluster: &Cluster) -> Result<()> {
     let shop = tenant(cluster, "reset", &[])?;
-    let (mut observer, mut client) = (shop.client(cluster, 0)?, shop.client(cluster, 0)?);
+    let mut observer = shop.client(cluster, 0)?;
+    let mut client = shop.client(cluster, 0)?;
     let mut admin = cluster.client(0)?;
     let before = info(&mut admin, "total_net_output_bytes:")?;
     client.call(&["SET", "v", &"v".repeat(MB)])?;
@@ -90,7 +91,8 @@ fn unread_snapshots_are_charged_and_limited(cluster: &Cluster) -> Result<()> {
 fn queued_messages_arrive_in_order(cluster: &Cluster) -> Result<()> {
     const MESSAGES: usize = 20_000;
     let shop = tenant(cluster, "messages", &[])?;
-    let (mut publisher, mut subscriber) = (shop.client(cluster, 0)?, shop.client(cluster, 0)?);
+    let mut publisher = shop.client(cluster, 0)?;
+    let mut subscriber = shop.client(cluster, 0)?;
     subscriber.call(&["PSUBSCRIBE", "user:*"])?;
     let script = "for i=1,ARGV[1] do redis.call('PUBLISH','user:1',i) end";
     publisher.call(&["EVAL", script, "0", &MESSAGES.to_string()])?;
@@ -104,7 +106,8 @@ fn queued_messages_arrive_in_order(cluster: &Cluster) -> Result<()> {
 
 fn hard_patterns_do_not_hold_the_shard(cluster: &Cluster) -> Result<()> {
     let shop = tenant(cluster, "patterns", &[])?;
-    let (mut publisher, mut subscriber) = (shop.client(cluster, 0)?, shop.client(cluster, 0)?);
+    let mut publisher = shop.client(cluster, 0)?;
+    let mut subscriber = shop.client(cluster, 0)?;
     let patterns = (0..10_000).map(|number| format!("*a{number}*"));
     subscriber.call(&["PSUBSCRIBE".to_owned()].into_iter().chain(patterns).collect::<Vec<_>>())?;
     publisher.call(&["EVAL", "for i=1,100000 do redis.call('PUBLISH','user:x','x') end", "0"])?;

@@ -75,7 +75,8 @@ fn a_request_that_has_begun_changes_nothing_after_the_revocation(cluster: &mut C
     client.call(&["CONFIG", "SET", "requirepass", "old"])?;
     client.call(&["AUTH", "old"])?;
     let command = r#"["CONFIG", "SET", "requirepass", "mine"]"#;
-    let (rest, manage) = (begin(address, "old", "/", command)?, begin(address, "old", TOKENS, "{}")?);
+    let rest = begin(address, "old", "/", command)?;
+    let manage = begin(address, "old", TOKENS, "{}")?;
     client.call(&["CONFIG", "SET", "requirepass", "new"])?;
     for reply in [finish(rest, command)?, finish(manage, "{}")?] {
         ensure!(!reply.starts_with("HTTP/1.1 2"), "{reply}");
@@ -154,7 +155,8 @@ fn a_node_that_has_missed_a_revocation_changes_nothing() {
         let mut command =
             with_token(cluster, 2, &token, &["admin", "token", "create", "more", "--role", "admin"])?;
         let (reply, output) = std::thread::scope(|scope| {
-            let (reply, output) = (scope.spawn(|| finish(begun, "{}")), scope.spawn(|| command.output()));
+            let reply = scope.spawn(|| finish(begun, "{}"));
+            let output = scope.spawn(|| command.output());
             // Both requests should be waiting in the sockets when the node resumes. The outcome must be the same otherwise.
             meridian_testkit::lasts(Duration::from_millis(300), "no reply", || !reply.is_finished())?;
             cluster.node(2).resume()?;

@@ -132,7 +132,8 @@ fn roles_hold_under_tls() {
             let token = meridian(cluster, 0, &["admin", "token", "create", role, "--role", role])?;
             anyhow::Ok(vec![authority.clone(), ("MERIDIAN_ADMIN_TOKEN", token.trim().to_owned())])
         };
-        let (viewer, administrator) = (with_token("view")?, with_token("admin")?);
+        let viewer = with_token("view")?;
+        let administrator = with_token("admin")?;
         let address = cluster.nodes()[0].listen().to_string();
         let create = ["db", "create", "team", "--address", &address];
         for credential in [viewer, ours.of_node("watcher", "admin").to_vec()] {

@@ -16,7 +16,8 @@ pub(super) async fn come_and_go(world: Arc<World>, router: Arc<Router>, number: 
     if !router.map().format.has(Feature::Authors) {
         return;
     }
-    let (name, hash) = (format!("leaver{number}"), number.to_string());
+    let name = format!("leaver{number}");
+    let hash = number.to_string();
     let token = Administrator { role: AdminRole::Admin, hash: hash.clone(), token: Token::default() };
     let operator = router.admin();
     let leaver = router.admin().for_author(Author::Administrator { name: name.clone(), hash });

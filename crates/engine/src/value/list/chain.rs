@@ -272,7 +272,9 @@ impl Chain {
             items: Packed::from_bytes(&node.items.bytes()[bytes]),
             count,
         };
-        let (mut start, mut end, mut count) = (0, 0, 0);
+        let mut start = 0;
+        let mut end = 0;
+        let mut count = 0;
         while items.next().is_some() {
             if count > 0 && items.position() - start > NODE_BYTES_MAX * 3 / 4 {
                 parts.push(part(start..end, count));
@@ -317,7 +319,8 @@ impl ChainNode {
     /// Removes the elements for whose index `goes` is true, in one pass. Returns the bytes that they would take in a
     /// Redis listpack.
     fn cut_if(&mut self, mut goes: impl FnMut(usize) -> bool) -> usize {
-        let (mut index, mut bytes) = (0, 0);
+        let mut index = 0;
+        let mut bytes = 0;
         self.items.retain(|items| {
             let gone = items.next().filter(|_| goes(index));
             index += 1;

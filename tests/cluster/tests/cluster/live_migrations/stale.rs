@@ -196,7 +196,8 @@ fn a_replica_that_rejects_a_command_goes_on_and_resync_mends_it_once() -> Result
             migration.expect("compare shop", 0, "2 keys are equal, 0 differ")?;
             migration.await_status(0, "cut-over")?;
 
-            let (host, port) = (info(&mut source, "master_host")?, info(&mut source, "master_port")?);
+            let host = info(&mut source, "master_host")?;
+            let port = info(&mut source, "master_port")?;
             source.call(&["REPLICAOF", "NO", "ONE"])?;
             source.call(&["SET", "emergency", "order"])?;
             source.call(&["REPLICAOF", &host, &port])?;
