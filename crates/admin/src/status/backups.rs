@@ -318,7 +318,7 @@ mod tests {
         let tested = Some(TestedBackup { name: String::new(), taken_ms: 0, test_ms: 1, archive_error: None });
         let record = BackupRecord { tested, is_archived: true, ..BackupRecord::default() };
         let problems = |lag_ms, has_gap| {
-            let archive = ArchiveFacts { lag_ms: Some(lag_ms), resolved_ms: None, has_gap };
+            let archive = ArchiveFacts { lag_ms: Some(lag_ms), has_gap, ..ArchiveFacts::default() };
             DatabaseBackups::new(&database, Some((&record, 24 * HOUR_MS)), archive, HOUR_MS).problems
         };
         assert_eq!(problems(30_000, false), []);
@@ -333,7 +333,8 @@ mod tests {
         let range = |until_ms, is_growing, has_gap| {
             let restorable = Some(RestorableRange { from_ms: 10, until_ms, is_growing });
             let record = BackupRecord { restorable, ..BackupRecord::default() };
-            let archive = ArchiveFacts { lag_ms: Some(0), resolved_ms: Some(30), has_gap };
+            let archive =
+                ArchiveFacts { lag_ms: Some(0), resolved_ms: Some(30), last_open_ms: None, has_gap };
             DatabaseBackups::new(&database, Some((&record, HOUR_MS)), archive, 40).restorable_ms
         };
         assert_eq!(range(9, true, false), Some([10, 30]));

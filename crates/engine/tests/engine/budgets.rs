@@ -194,11 +194,12 @@ fn a_claim_passes_over_trimmed_entries_at_the_same_price_on_every_replica() {
 #[test]
 fn a_json_mset_that_multiplies_its_own_matches_is_applied_whole_or_not_at_all() {
     let mut engine = engine();
-    run(&mut engine, 1, "JSON.SET k $ []");
+    run(&mut engine, 1, "JSON.SET k $ [1]");
     let line =
         |bytes| format!("JSON.MSET other $ 1 k $ [{}0] k $[*] \"{}\"", "0,".repeat(999), "x".repeat(bytes));
     assert!(is_limit(&run(&mut engine, 2, &line(100_000))));
-    assert_eq!([run(&mut engine, 2, "EXISTS other"), run(&mut engine, 2, "JSON.ARRLEN k")], [":0\r\n"; 2]);
+    assert_eq!(run(&mut engine, 2, "EXISTS other"), ":0\r\n");
+    assert_eq!(run(&mut engine, 2, "JSON.ARRLEN k"), ":1\r\n");
     assert_eq!(run(&mut engine, 2, &line(1)), "+OK\r\n");
     assert_eq!(run(&mut engine, 2, "JSON.GET k $[999]"), "$5\r\n[\"x\"]\r\n");
 }
@@ -223,14 +224,14 @@ fn a_trim_is_priced_by_the_entries_that_it_passes_and_so_is_its_record() {
     let mut engine = engine();
     let each = |count: u32, call: &str| format!("EVAL 0-16383 for\ti=1,{count}\tdo\tredis.call({call})end 0");
     run(&mut engine, 1, &each(3000, "'XADD','s',i,'f','v'"));
-    run(&mut engine, 1, &each(3000, "'XADD','s',3000+i,'f',string.rep('v',2100)"));
+    run(&mut engine, 1, &each(1000, "'XADD','s',3000+i,'f',string.rep('v',2100)"));
     run(&mut engine, 1, &each(500, "'XGROUP','CREATE','s',i,'$'"));
     assert!(is_limit(&run(&mut engine, 2, "XTRIM s MINID 3001 DELREF")));
     for line in ["XGROUP CREATE s zz 1", "XREADGROUP GROUP zz c COUNT 2000 STREAMS s >"] {
         run(&mut engine, 2, line);
     }
     assert!(work_of(&mut engine, "XTRIM s MINID 2 ACKED", true) < 20_000);
-    assert_eq!(run(&mut engine, 2, "XLEN s"), ":5999\r\n");
+    assert_eq!(run(&mut engine, 2, "XLEN s"), ":3999\r\n");
 }
 
 #[test]
@@ -243,10 +244,7 @@ fn aborted_commands_of_a_transaction_share_one_reserve() {
     set(&mut engine, "script-max-instructions", "1000000");
     let claim = call(&words("XAUTOCLAIM s g d 0 0 COUNT 1000000 JUSTID"));
     let mut work = |count| {
-        let all = meridian_command::wire::record(
-            meridian_command::EngineCommand::ExecuteAll,
-            &[b"", &claim.repeat(count)],
-        );
+        let all = wire::record(EngineCommand::ExecuteAll, &[b"", &claim.repeat(count)]);
         let mut builder = Builder::new(Header { time_ms: 2, seed: 1 });
         builder.section(SectionHead { count: 1, ..SectionHead::default() }, &all);
         apply(&mut engine, &builder.finish()).work
