@@ -1,4 +1,4 @@
-/* global location, sessionStorage */
+/* global location */
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { button, consoleUrl, field, open, openUrl, pagesOf, row, sees } from "./browser.mjs";
