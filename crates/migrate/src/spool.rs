@@ -1,6 +1,6 @@
 //! Keeps a stream of bytes on disk, by their offsets. Both directions of a migration use it.
 //!
-//! A spool is a series of numbered [files of frames](file). Each frame begins with the owner's whole state, so the last one
+//! A spool is a series of numbered [files of frames](mod@file). Each frame begins with the owner's whole state, so the last one
 //! has the current state. A file has its first frame before its name. All methods block on the disk.
 
 mod file;

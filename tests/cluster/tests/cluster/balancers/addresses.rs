@@ -61,7 +61,9 @@ fn in_login_throttling(site: &Site) -> Result<()> {
     }
     for mut guesser in guessers {
         let reply = guesser.read()?;
-        ensure!(matches!(&reply, Value::Error(text) if text.starts_with("WRONGPASS")), "{reply:?}");
+        // The guesses that find the queue of their address full are refused unchecked.
+        let is_refusal = |text: &str| text.starts_with("WRONGPASS") || text.contains("max failed logins");
+        ensure!(matches!(&reply, Value::Error(text) if is_refusal(text)), "{reply:?}");
     }
     ensure!(began.elapsed() >= THROTTLE_DELAY, "the guesses were not delayed");
 
