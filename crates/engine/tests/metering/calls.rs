@@ -304,6 +304,7 @@ impl Generator {
             (_, "function-code") => &[LIBRARY],
             (_, "library-name") => &["l7"],
             (_, "type") => &["string"],
+            (Group::Bitmap, "operation") => &["AND", "OR", "XOR", "NOT", "DIFF", "ONE"],
             (_, "encoding") => &["u8"],
             (_, "subcommand") => &["GETREG", "DECODE", "TODENSE"],
             (_, "ifdeq-digest" | "ifdne-digest") => &["0123456789abcdef"],

@@ -134,9 +134,8 @@ impl Judge {
 
     /// Tries up to `samples` different calls of every command that works on a state.
     fn try_state(&mut self, state: &'static State, samples: usize) {
-        let only = std::env::var("MERIDIAN_METERING").unwrap_or_default();
         let mut shard = Shard::new(state);
-        for spec in commands().filter(|spec| spec.name.starts_with(&only) && state.concerns(spec)) {
+        for spec in chosen_commands().filter(|spec| state.concerns(spec)) {
             let mut generator = Generator::new(spec, state, &shard);
             // Commands for keys of any type meet every state, so each state gets fewer of their calls.
             let samples = if state.groups.contains(&spec.group) { samples } else { samples / 8 };
@@ -176,6 +175,12 @@ fn commands() -> impl Iterator<Item = &'static CommandSpec> {
     rows().filter(|spec| !spec.is_container() && !spec.is_internal())
 }
 
+/// The commands that `MERIDIAN_METERING` chooses.
+fn chosen_commands() -> impl Iterator<Item = &'static CommandSpec> {
+    let prefix = std::env::var("MERIDIAN_METERING").unwrap_or_default();
+    commands().filter(move |spec| spec.name.starts_with(&prefix))
+}
+
 /// Whether a shard executes the command itself. The others reach it only from scripts.
 fn is_of_engine(spec: &CommandSpec) -> bool {
     EngineCommand::ALL.iter().any(|command| command.spec().name == spec.name)
@@ -202,13 +207,13 @@ fn a_sample_of_calls_is_charged_for_its_time_and_memory() {
 #[test]
 fn every_command_is_charged_for_its_time_and_memory() {
     let judge = judge_all(LONG_SAMPLES);
-    let names = commands().filter(|spec| is_of_engine(spec)).map(|spec| spec.name);
+    let names = chosen_commands().filter(|spec| is_of_engine(spec)).map(|spec| spec.name);
     let unanswered = names.filter(|name| !judge.answered.contains(name) && !ALWAYS_REFUSED.contains(name));
     let unanswered: Vec<&str> = unanswered.collect();
     let refusals = judge.refusals;
     judge.assert_sound();
+    assert!(unanswered.is_empty(), "only ever answered by errors: {unanswered:?}");
     if std::env::var_os("MERIDIAN_METERING").is_none() {
-        assert!(unanswered.is_empty(), "only ever answered by errors: {unanswered:?}");
         assert!(refusals > 0, "no call has reached a budget");
     }
 }
