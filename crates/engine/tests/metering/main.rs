@@ -40,6 +40,8 @@ const LONG_SAMPLES: usize = 24;
 const ROUNDS: usize = 24;
 /// Other work on the machine disturbs some measurements, so a slow call gets this many.
 const TRIES: usize = 4;
+/// The allocator and page faults can add this much to any call, however cheap it is.
+const DISTURBANCE_MAX_NS: f64 = 50e6;
 
 /// Commands that the generator never calls in a way that succeeds.
 const ALWAYS_REFUSED: [&str; 3] = ["SCRIPT|KILL", "FUNCTION|KILL", "PFSELFTEST"];
@@ -93,7 +95,7 @@ impl Judge {
     fn judge(&mut self, shard: &mut Shard, call: &Call, form: Form) -> bool {
         let (mut time, bytes, measured) = self.measure(shard, call, form);
         for _ in 1..TRIES {
-            if (1.0..10.0).contains(&time) {
+            if time >= 1.0 && (time < 10.0 || measured.nanoseconds < DISTURBANCE_MAX_NS) {
                 shard.reset();
                 time = time.min(self.measure(shard, call, form).0);
             }

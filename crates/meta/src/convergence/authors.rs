@@ -218,19 +218,19 @@ fn a_job_that_restores_its_own_author_goes_on_until_another_change_of_that_user(
     let initial = Author::User { database: DatabaseId::DEFAULT, name: b"default".to_vec(), revision: 0 };
     world.apply_for(&initial, world.authored(AuthoredChange::Job)).unwrap();
     world.check_jobs();
-    let change = |revision| {
+    let change = |revision, rule: &str| {
         let user = UserChange {
             name: b"default".to_vec(),
             revision,
-            rules: Some(Vec::new()),
+            rules: Some(vec![rule.into()]),
             token: Token::default(),
         };
         Kind::ChangeUsers(meta::ChangeUsers { database: 0, changes: vec![user.into()], dependent: false })
     };
     let job = Some(world.map().jobs[0].attempt().into());
-    world.state.apply(meta::Command { kind: Some(change(0)), job, ..Default::default() }).unwrap();
+    world.state.apply(meta::Command { kind: Some(change(0, "on")), job, ..Default::default() }).unwrap();
     assert!(world.map().jobs[0].is_active());
-    assert!(world.apply(change(world.map().epoch.0)));
+    assert!(world.apply(change(world.map().epoch.0, "off")));
     assert_eq!(world.map().jobs[0].end.map(|(outcome, _)| outcome), Some(JobOutcome::Cancelled));
 }
 
