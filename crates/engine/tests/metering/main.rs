@@ -77,7 +77,11 @@ impl Judge {
         shard.repair();
         let (measured, credit_ns, credit_bytes) = match form {
             // One command may pass over its data once, to free, index or move it. Building the data has paid for that.
-            Form::Alone => (shard.alone(&call.words(0)), shard.built_ns() / 4.0, 2 * shard.built_bytes()),
+            // A long string takes hardly any time to build, but costs a unit for 8 bytes like all data.
+            Form::Alone => {
+                let paid_ns = (shard.built_bytes() / 8) as f64 * self.unit_ns;
+                (shard.alone(&call.words(0)), paid_ns.max(shard.built_ns() / 4.0), 2 * shard.built_bytes())
+            }
             // The first loop takes those passes.
             Form::Loop => {
                 let rounds = call.rounds(ROUNDS);
