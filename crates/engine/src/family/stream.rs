@@ -27,7 +27,7 @@ use crate::{
 
 /// Writes a stream id in the form `ms-seq`.
 fn reply_id(id: StreamId, reply: &mut ReplyWriter<'_>) {
-    tally::charge(6);
+    tally::charge(12);
     reply.bulk(id.to_string().as_bytes());
 }
 
@@ -61,8 +61,16 @@ fn reply_entries<'a>(
     reply: &mut ReplyWriter<'_>,
 ) {
     reply_counted(reply, |reply| {
-        let entries = entries.take(count);
-        entries.map(|entry| reply_entry(&entry, reply)).count()
+        let mut written = 0;
+        for entry in entries.take(count) {
+            // The bytes beyond the limit are dropped, so they would never be charged.
+            if reply.is_over() {
+                break;
+            }
+            reply_entry(&entry, reply);
+            written += 1;
+        }
+        written
     });
 }
 

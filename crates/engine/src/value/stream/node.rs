@@ -210,7 +210,7 @@ impl StreamNode {
         };
         let same = flags & SAME_FIELDS != 0;
         let left = if same { count } else { usize::try_from(parts.number()?).ok()? };
-        tally::charge(1 + left / 4);
+        tally::charge(2 + left / 2);
         let fields = Fields { names: same.then(|| names.clone()), parts: parts.clone(), left };
         for _ in 0..if same { left } else { left.checked_mul(2)? } {
             parts.part()?;
