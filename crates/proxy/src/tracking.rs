@@ -226,7 +226,7 @@ impl Tracking {
             return None;
         }
         let keeps = !reads.is_empty() || scripts;
-        let number = tracked.begin_flight(reads.clone(), scripts);
+        let number = tracked.begin_flight(reads.clone(), scripts, self.stats.pools.replies.lease());
         // Only after the batch is registered: a thread that marks the client clean after this also sees the batch.
         if keeps {
             tracked.set_clean(false);

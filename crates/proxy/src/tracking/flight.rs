@@ -7,8 +7,10 @@ use bytes::Bytes;
 use meridian_command::ReplyWriter;
 
 use super::{TrackedClient, Tracking, message};
+use crate::BufferLease;
 
-/// Deferred invalidations beyond this many bytes are replaced by an invalidation of everything.
+/// Deferred invalidations beyond this many bytes are replaced by an invalidation of everything. So are those for which
+/// their pool has no room.
 const DEFERRED_BYTES_MAX: usize = 1 << 20;
 
 /// The cached keys that a client must discard.
@@ -39,18 +41,19 @@ pub(super) struct InFlightReads {
     scripts: bool,
     /// The invalidations to send after the replies.
     after: Vec<Invalidation>,
-    /// The memory of all invalidations that were deferred, in bytes.
-    deferred_bytes: usize,
+    /// The memory of `after`; `None` once that invalidates everything.
+    deferred: Option<BufferLease>,
 }
 
 impl InFlightReads {
-    pub(super) fn new(number: u64, reads: Vec<Bytes>, scripts: bool) -> InFlightReads {
+    /// `lease` is empty, and is charged for the deferred invalidations.
+    pub(super) fn new(number: u64, reads: Vec<Bytes>, scripts: bool, lease: BufferLease) -> InFlightReads {
         InFlightReads {
             number,
             reads: reads.into_iter().collect(),
             scripts,
             after: Vec::new(),
-            deferred_bytes: 0,
+            deferred: Some(lease),
         }
     }
 
@@ -78,17 +81,17 @@ impl InFlightReads {
     }
 
     pub(super) fn invalidate_after(&mut self, invalid: Invalidation) {
-        if self.deferred_bytes > DEFERRED_BYTES_MAX || self.after.last() == Some(&invalid) {
+        let Some(lease) = self.deferred.as_mut().filter(|_| self.after.last() != Some(&invalid)) else {
             return;
-        }
-        self.deferred_bytes += size_of::<Invalidation>();
+        };
+        let mut bytes = size_of::<Invalidation>();
         if let Invalidation::Keys(keys) = &invalid {
-            self.deferred_bytes += keys.iter().map(|key| key.len() + size_of::<Bytes>()).sum::<usize>();
+            bytes += keys.iter().map(|key| key.len() + size_of::<Bytes>()).sum::<usize>();
         }
-        if self.deferred_bytes > DEFERRED_BYTES_MAX {
-            self.after = vec![Invalidation::All];
-        } else {
+        if lease.bytes() + bytes <= DEFERRED_BYTES_MAX && lease.grow(bytes).is_ok() {
             self.after.push(invalid);
+        } else {
+            (self.after, self.deferred) = (vec![Invalidation::All], None);
         }
     }
 
@@ -146,6 +149,11 @@ impl Drop for InFlightGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::buffer_pool::BufferPools;
+
+    fn new_flight(reads: Vec<Bytes>, scripts: bool) -> InFlightReads {
+        InFlightReads::new(1, reads, scripts, BufferPools::default().replies.lease())
+    }
 
     fn keys(names: &[&'static str]) -> Vec<Bytes> {
         names.iter().map(|name| Bytes::from_static(name.as_bytes())).collect()
@@ -153,18 +161,18 @@ mod tests {
 
     #[test]
     fn only_keys_read_by_the_batch_are_invalidated_again() {
-        let mut flight = InFlightReads::new(1, keys(&["a", "b"]), false);
+        let mut flight = new_flight(keys(&["a", "b"]), false);
         let invalid = Invalidation::Keys(keys(&["b", "c"]));
         assert_eq!(flight.part_of(&invalid), Some(Invalidation::Keys(keys(&["b"]))));
         assert_eq!(flight.part_of(&Invalidation::Keys(keys(&["c"]))), None);
         assert!(!flight.add_reads(&keys(&["c"])), "no script was called");
         assert_eq!(flight.part_of(&Invalidation::All), Some(Invalidation::All));
-        assert_eq!(InFlightReads::new(1, Vec::new(), false).part_of(&Invalidation::All), None);
+        assert_eq!(new_flight(Vec::new(), false).part_of(&Invalidation::All), None);
     }
 
     #[test]
     fn keys_read_by_scripts_are_added_once_reported() {
-        let mut flight = InFlightReads::new(1, Vec::new(), true);
+        let mut flight = new_flight(Vec::new(), true);
         let invalid = Invalidation::Keys(keys(&["a"]));
         assert_eq!(flight.part_of(&invalid), None);
         assert!(flight.add_reads(&keys(&["a"])));
@@ -173,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_long_wait_defers_a_bounded_amount() {
-        let mut flight = InFlightReads::new(1, Vec::new(), false);
+        let mut flight = new_flight(Vec::new(), false);
         for name in ["a", "b"].into_iter().cycle().take(100_000) {
             flight.invalidate_after(Invalidation::Keys(keys(&[name])));
         }
@@ -181,8 +189,24 @@ mod tests {
     }
 
     #[test]
+    fn the_clients_of_a_database_share_one_bound_for_deferred_invalidations() {
+        let pools = BufferPools::default();
+        pools.bound_by(1, 0);
+        let invalid = Invalidation::Keys(vec![vec![0; DEFERRED_BYTES_MAX / 2].into()]);
+        let defer = |_| {
+            let mut flight = InFlightReads::new(1, Vec::new(), false, pools.replies.lease());
+            flight.invalidate_after(invalid.clone());
+            flight
+        };
+        let flights: Vec<InFlightReads> = (0..200).map(defer).collect();
+        assert_eq!(flights.iter().filter(|flight| flight.after != [Invalidation::All]).count(), 127);
+        drop(flights);
+        assert_eq!(defer(0).into_deferred_invalidations(), std::slice::from_ref(&invalid));
+    }
+
+    #[test]
     fn several_shards_flush_once() {
-        let mut flight = InFlightReads::new(1, Vec::new(), false);
+        let mut flight = new_flight(Vec::new(), false);
         for _ in 0..4 {
             flight.invalidate_after(Invalidation::All);
         }

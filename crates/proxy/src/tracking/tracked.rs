@@ -158,11 +158,11 @@ impl TrackedClient {
         self.clean.swap(clean, Ordering::AcqRel) && !self.mode().contains(TrackingMode::BCAST)
     }
 
-    pub(super) fn begin_flight(&self, reads: Vec<Bytes>, scripts: bool) -> u64 {
+    pub(super) fn begin_flight(&self, reads: Vec<Bytes>, scripts: bool, lease: BufferLease) -> u64 {
         let mut flights = self.flights.lock();
         flights.last += 1;
         let number = flights.last;
-        flights.in_flight.push(InFlightReads::new(number, reads, scripts));
+        flights.in_flight.push(InFlightReads::new(number, reads, scripts, lease));
         number
     }
 
