@@ -194,55 +194,45 @@ fn check<'a>(
     stage: AdmissionStage,
     words: &'a [&'a [u8]],
 ) -> Result<(AdmittedCall<'a>, Option<Slot>), GateRefusal> {
-    let mut call = match stage == AdmissionStage::New && db.limiter.is_on() && session.authenticated() {
-        true => resolve_within_quota(session, db, words)?,
-        false => resolve(session, db, words)?,
+    let is_limited = stage == AdmissionStage::New && db.limiter.is_on() && session.authenticated();
+    let refuse = |refusal| if is_limited { charge_refusal(db, words, refusal) } else { refusal };
+    if is_limited && let Err(error) = db.limiter.check_size(words) {
+        return Err(refuse(over_limit(error, words)));
+    }
+    let mut call = match session.listener().is_sentinel() {
+        true => sentinel_port::admit(session, db, words).map_err(refuse)?,
+        false => gate::admit(session, words).map_err(refuse)?,
     };
     let command = call.command;
+    let spec = command.spec();
+    // Most commands exist in format 1, so the cluster map is rarely consulted.
+    if spec.format != Format::FIRST && !db.process.router.map().format.includes(spec.format) {
+        return Err(refuse(GateRefusal::of(ReplyError::command_too_early(spec), Some(command))));
+    }
+    if is_limited {
+        db.limiter.charge(quota_role(session, command)).map_err(|error| over_limit(error, words))?;
+    }
     let slot = redirect::check(session, db, table, &mut call, words)
         .map_err(|error| GateRefusal::of(error, Some(command)))?;
     Ok((call, slot))
 }
 
-/// The gate and the format.
-#[inline(always)]
-fn resolve<'a>(
-    session: &Session,
-    db: &DatabaseState,
-    words: &'a [&'a [u8]],
-) -> Result<AdmittedCall<'a>, GateRefusal> {
-    let call = match session.listener().is_sentinel() {
-        true => sentinel_port::admit(session, db, words)?,
-        false => gate::admit(session, words)?,
-    };
-    let spec = call.command.spec();
-    // Most commands exist in format 1, so the cluster map is rarely consulted.
-    if spec.format != Format::FIRST && !db.process.router.map().format.includes(spec.format) {
-        return Err(GateRefusal::of(ReplyError::command_too_early(spec), Some(call.command)));
-    }
-    Ok(call)
-}
-
-/// Like [`resolve`], and charges the request whatever the outcome.
-#[inline(never)]
-fn resolve_within_quota<'a>(
-    session: &mut Session,
-    db: &DatabaseState,
-    words: &'a [&'a [u8]],
-) -> Result<AdmittedCall<'a>, GateRefusal> {
-    let over_limit =
-        |error| GateRefusal { is_for_limit: true, ..GateRefusal::of(error, gate::intended_command(words)) };
-    let resolved =
-        db.limiter.check_size(words).map_err(over_limit).and_then(|()| resolve(session, db, words));
-    let role = match resolved.as_ref().map(|call| call.command) {
-        Ok(Command::Proxy(command))
-            if session.listener().is_sentinel() && sentinel_port::is_discovery(command) =>
-        {
+fn quota_role(session: &mut Session, command: Command) -> QuotaRole {
+    match command {
+        Command::Proxy(command) if session.listener().is_sentinel() && sentinel_port::is_discovery(command) => {
             QuotaRole::Setup
         }
-        Ok(command) => QuotaRole::of(command, session.transaction().map(|transaction| &*transaction)),
-        Err(_) => QuotaRole::Alone,
-    };
-    db.limiter.charge(role).map_err(over_limit)?;
-    resolved
+        command => QuotaRole::of(command, session.transaction().map(|transaction| &*transaction)),
+    }
+}
+
+/// Charges a refused call to the quota. Returns the refusal, or that of a limit which the call exceeds.
+#[cold]
+fn charge_refusal(db: &DatabaseState, words: &[&[u8]], refusal: GateRefusal) -> GateRefusal {
+    db.limiter.charge(QuotaRole::Alone).map_or_else(|error| over_limit(error, words), |()| refusal)
+}
+
+#[cold]
+fn over_limit(error: ReplyError, words: &[&[u8]]) -> GateRefusal {
+    GateRefusal { is_for_limit: true, ..GateRefusal::of(error, gate::intended_command(words)) }
 }
