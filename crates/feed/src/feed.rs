@@ -18,6 +18,8 @@ use meridian_rt::{Backoff, Retry, blocking, clock::Instant, retry::Expired};
 use meridian_topology::{DatabaseChange, DatabaseId, NodeId, Recording, ShardId};
 use tokio::{task::JoinSet, time::sleep};
 
+use crate::memory::MemoryPart;
+
 /// The pause before a shard without a current answer is asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a feed waits for a record that must exist, or for an unreachable replica that may have it.
@@ -147,6 +149,16 @@ enum Answer {
     },
 }
 
+impl Answer {
+    /// Charges the answer's batches to `memory`.
+    fn held_in(self, mut memory: MemoryPart) -> (Answer, MemoryPart) {
+        if let Answer::Read(_, Ok(changes)) | Answer::Searched { found: Some((_, changes)), .. } = &self {
+            memory.hold(changes.batches.iter().map(Bytes::len).sum());
+        }
+        (self, memory)
+    }
+}
+
 /// The state of reading one shard.
 #[derive(Default)]
 struct Reading {
@@ -158,6 +170,8 @@ struct Reading {
     /// Since when, and why, no current answer has come.
     failing: Option<(Instant, String)>,
     lacking_since: Option<Instant>,
+    /// The memory of the last answer, while the merger has any of its batches.
+    unmerged: MemoryPart,
 }
 
 /// The changes of a database from a position on, as RESP commands for a Redis.
@@ -168,9 +182,11 @@ pub struct Feed {
     position: FeedPosition,
     /// The commands after `position`.
     held: Vec<u8>,
+    /// The memory of `held`.
+    memory: MemoryPart,
     readings: BTreeMap<ShardId, Reading>,
     /// Tasks, so that an answer is read off the shared connection even while the consumer pauses.
-    requests: JoinSet<Answer>,
+    requests: JoinSet<(Answer, MemoryPart)>,
     is_searching: bool,
     searches: u32,
     /// Since when a record has been missing although all shards are current.
@@ -196,6 +212,7 @@ impl Feed {
             merger: FeedMerger::new(position.clone(), dialect),
             position,
             held: Vec::new(),
+            memory: MemoryPart::default(),
             readings: BTreeMap::new(),
             requests: JoinSet::new(),
             is_searching: false,
@@ -203,6 +220,11 @@ impl Feed {
             missing_since: None,
             _renewal: renewal,
         }
+    }
+
+    /// Charges the changes that are fetched, but not yet returned, to the stream that `memory` is a part of.
+    pub(crate) fn charging(self, memory: &MemoryPart) -> Feed {
+        Feed { memory: memory.another(), ..self }
     }
 
     /// The position after all commands that [`Feed::next`] has returned.
@@ -226,21 +248,26 @@ impl Feed {
         loop {
             self.check_recording()?;
             self.ask();
-            let answer = match self.requests.join_next().await {
+            let (answer, memory) = match self.requests.join_next().await {
                 Some(Ok(answer)) => answer,
                 Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 // The runtime is shutting down.
                 Some(Err(_)) => return std::future::pending().await,
                 None => return Err(gap("all shards wait for a change that none of them has")),
             };
-            let bytes = self.take(answer)?;
+            let bytes = self.take(answer, memory)?;
             let Feed { merger, held, .. } = &mut *self;
             let mut merge = || merger.merge(|words| write_command(held, words.iter().copied()));
             if bytes > LONG_BYTES { blocking::in_place(merge) } else { merge() }.map_err(gap)?;
+            for (shard, _) in self.merger.needs() {
+                self.readings.entry(shard).and_modify(|reading| reading.unmerged.hold(0));
+            }
+            self.memory.hold(self.held.capacity());
             self.check_missing()?;
             match self.merger.position() {
                 Some(position) if *position != self.position => {
                     self.position = position.clone();
+                    self.memory.hold(0);
                     // The consumer counts the bytes that it keeps, and would not see spare capacity.
                     return Ok(std::mem::take(&mut self.held).into_boxed_slice().into());
                 }
@@ -276,11 +303,12 @@ impl Feed {
             let router = Arc::clone(&self.router);
             let node = reading.node;
             let is_behind = reading.is_behind;
+            let memory = self.memory.another();
             self.requests.spawn(async move {
                 if is_behind {
                     sleep(RETRY_DELAY).await;
                 }
-                Answer::Read(shard, router.changes_after(recorded, shard, after, node).await)
+                Answer::Read(shard, router.changes_after(recorded, shard, after, node).await).held_in(memory)
             });
         }
         if let Some(FeedWait::Opening { version, version_min }) = self.merger.wait()
@@ -304,6 +332,7 @@ impl Feed {
                 *shard != ShardId::META && !self.merger.follows(*shard) && (is_wide || used.contains(shard))
             })
             .collect();
+        let memory = self.memory.another();
         self.requests.spawn(async move {
             let asked = candidates
                 .iter()
@@ -311,18 +340,20 @@ impl Feed {
             let mut is_final = true;
             for (shard, answer) in candidates.iter().zip(join_all(asked).await) {
                 match answer {
-                    Ok(changes) => return Answer::Searched { found: Some((*shard, changes)), is_final },
+                    Ok(changes) => {
+                        return Answer::Searched { found: Some((*shard, changes)), is_final }.held_in(memory);
+                    }
                     Err(ChangesError::Unavailable(..)) if used.contains(shard) => is_final = false,
                     Err(_) => {}
                 }
             }
             sleep(RETRY_DELAY).await;
-            Answer::Searched { found: None, is_final }
+            Answer::Searched { found: None, is_final }.held_in(memory)
         });
     }
 
     /// Hands the batches of an answer to the merger, and returns their size.
-    fn take(&mut self, answer: Answer) -> Result<usize, FeedFailure> {
+    fn take(&mut self, answer: Answer, memory: MemoryPart) -> Result<usize, FeedFailure> {
         let (shard, changes) = match answer {
             Answer::Searched { found, is_final } => {
                 self.is_searching = false;
@@ -342,6 +373,7 @@ impl Feed {
         let bytes = changes.batches.iter().map(Bytes::len).sum();
         let batches = changes.batches.into_iter().map(ChangeBatch::decode).collect::<Result<_, _>>();
         self.merger.add(shard, batches.map_err(gap)?, changes.through);
+        self.readings.entry(shard).or_default().unmerged = memory;
         Ok(bytes)
     }
 

@@ -6,10 +6,12 @@
 mod feed;
 mod full_sync;
 pub mod link;
+mod memory;
 mod stream;
 
 pub use feed::{Feed, FeedFailure, FeedHead};
 pub use full_sync::FullSync;
 pub use link::{Acks, LinkError, ReplicaConfig, ReplicaSink, ReplicationPoint};
+pub use memory::StreamMemory;
 pub use meridian_engine::Dialect;
-pub use stream::{ReplicaStream, StreamMemory};
+pub use stream::ReplicaStream;

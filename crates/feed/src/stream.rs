@@ -13,8 +13,9 @@ use meridian_topology::DatabaseId;
 use tokio::time::{MissedTickBehavior, interval, sleep_until};
 
 use crate::{
-    Acks, Feed, FeedFailure, FullSync, LinkError, ReplicaSink, ReplicationPoint,
+    Acks, Feed, FeedFailure, FullSync, LinkError, ReplicaSink, ReplicationPoint, StreamMemory,
     link::{GETACK, LINK_TIMEOUT, PING, PING_INTERVAL, loaded, random_id, send, timed_out},
+    memory::MemoryPart,
 };
 
 /// No further changes are fetched while this many bytes are not acknowledged.
@@ -27,15 +28,6 @@ const KEEP: Duration = Duration::from_secs(20 * 60);
 /// A link ends when a shard has not delivered for this long, so that the replica reports it as down.
 const FEED_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The account that is charged for the memory of a stream, and of the database's other streams.
-pub trait StreamMemory: Send + Sync {
-    /// Records that the stream now keeps `bytes`.
-    fn hold(&mut self, bytes: usize);
-
-    /// Whether the other streams leave room for a large log entry.
-    fn has_room(&self) -> bool;
-}
-
 /// The replication stream of one replica. It outlives the replica's connections.
 pub struct ReplicaStream {
     id: String,
@@ -47,7 +39,7 @@ pub struct ReplicaStream {
     /// The snapshot that the first connection has yet to send, with a feed that extends the recording meanwhile.
     full_sync: Option<(FullSync, Feed)>,
     backlog: Backlog,
-    memory: Box<dyn StreamMemory>,
+    memory: MemoryPart,
 }
 
 /// The bytes of a stream between two offsets.
@@ -99,10 +91,12 @@ impl ReplicaStream {
         router: Arc<Router>,
         database: DatabaseId,
         dialect: Dialect,
-        mut memory: Box<dyn StreamMemory>,
+        memory: Box<dyn StreamMemory>,
     ) -> Result<ReplicaStream, FeedFailure> {
         let (snapshot, position) = FullSync::begin(&router, database, dialect, KEEP).await?;
-        let feed = Feed::resume(Arc::clone(&router), database, position.clone(), dialect, KEEP);
+        let mut memory = MemoryPart::new(memory);
+        let feed =
+            Feed::resume(Arc::clone(&router), database, position.clone(), dialect, KEEP).charging(&memory);
         let id = random_id();
         memory.hold(snapshot.buffer_bytes());
         let full_sync = Some((snapshot, feed));
@@ -127,6 +121,7 @@ impl ReplicaStream {
     /// A feed that continues at the end of the backlog.
     fn resume_feed(&self) -> Feed {
         Feed::resume(Arc::clone(&self.router), self.database, self.position.clone(), self.dialect, KEEP)
+            .charging(&self.memory)
     }
 
     /// The replication id.
