@@ -27,15 +27,20 @@ use meridian_rt::{
     clock::{Instant, wall_ms},
     machine, random,
 };
-use meridian_topology::{DatabaseId, NodeId, slot_of};
+use meridian_topology::{ClusterMap, DatabaseId, NodeId, slot_of};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use call::CommandUsage;
 
-/// Beyond this many keys, or bytes of keys, the least used keys are evicted. The most used ones are kept.
+/// Beyond this many keys, or their database's share of memory, the least used keys are evicted.
 const KEYS_MAX: usize = 16 << 10;
+/// The share is the database's memory limit divided by this number, within the two bounds in bytes.
+const MEMORY_SHARE: u64 = 32;
+const KEY_BYTES_MIN: usize = 64 << 10;
 const KEY_BYTES_MAX: usize = 16 << 20;
+/// Bytes of a key's counters and of its place in the table.
+const KEY_OVERHEAD: usize = 96;
 
 /// A node's hot key counters, by database.
 #[derive(Debug, Default)]
@@ -43,6 +48,8 @@ pub(crate) struct HotKeys {
     /// Whether any database is being tracked. Checked without a lock for every batch of commands.
     counts: AtomicBool,
     databases: Mutex<BTreeMap<DatabaseId, HotKeyCounts>>,
+    /// The source of the databases' memory limits.
+    map: Mutex<Arc<ClusterMap>>,
     pub(crate) sampler: sampler::KeySampler,
 }
 
@@ -58,7 +65,9 @@ struct HotKeyCounts {
     selected: KeyUsage,
     sampled: KeyUsage,
     keys: HashMap<Bytes, KeyUsage>,
+    /// The memory of `keys`, and its limit.
     key_bytes: usize,
+    key_bytes_max: usize,
 }
 
 #[derive(Debug)]
@@ -98,6 +107,29 @@ const MEASURES: [(IsMeasureEnabled, UsageMeasure); 3] = [
 ];
 
 impl HotKeys {
+    /// Adopts a new cluster map, and frees the counters of dropped databases.
+    pub(crate) fn follow(&self, map: &Arc<ClusterMap>) {
+        let before = std::mem::replace(&mut *self.map.lock(), Arc::clone(map));
+        // A proxy with a newer map may have started a database that neither of these maps has.
+        let is_dropped = |id: &DatabaseId| {
+            map.databases.get(id).map_or(before.databases.contains_key(id), |database| database.dropped)
+        };
+        let mut databases = self.databases.lock();
+        databases.retain(|id, _| !is_dropped(id));
+        self.note_counting(&databases);
+    }
+
+    fn note_counting(&self, databases: &BTreeMap<DatabaseId, HotKeyCounts>) {
+        self.counts.store(databases.values().any(|counted| counted.ended.is_none()), Ordering::Relaxed);
+    }
+
+    /// Bytes that the counters of a database may take.
+    fn share_of(&self, database: DatabaseId) -> usize {
+        let limit = self.map.lock().databases.get(&database).map_or(0, |known| known.limits.memory_bytes);
+        let share = usize::try_from(limit / MEMORY_SHARE).ok().filter(|_| limit > 0);
+        share.unwrap_or(usize::MAX).clamp(KEY_BYTES_MIN, KEY_BYTES_MAX)
+    }
+
     /// Executes a `HOTKEYS` subcommand, and returns the report from before it took effect.
     pub(crate) fn order(&self, request: HotKeysRequest) -> HotKeysResponse {
         let database = DatabaseId(request.database);
@@ -110,14 +142,13 @@ impl HotKeys {
         let is_active = report.as_ref().is_some_and(|report| report.active);
         match (order, request.wanted) {
             (HotKeysOrder::Start, Some(wanted)) if !is_active => {
-                databases.insert(database, HotKeyCounts::new(wanted));
+                databases.insert(database, HotKeyCounts::new(wanted, self.share_of(database)));
             }
             (HotKeysOrder::Stop, _) => databases.get_mut(&database).into_iter().for_each(HotKeyCounts::end),
             (HotKeysOrder::Reset, _) if !is_active => drop(databases.remove(&database)),
             _ => {}
         }
-        let counts = databases.values().any(|counted| counted.ended.is_none());
-        self.counts.store(counts, Ordering::Relaxed);
+        self.note_counting(&databases);
         HotKeysResponse { report }
     }
 
@@ -134,7 +165,7 @@ impl HotKeys {
 }
 
 impl HotKeyCounts {
-    fn new(asked: HotKeysWanted) -> HotKeyCounts {
+    fn new(asked: HotKeysWanted, key_bytes_max: usize) -> HotKeyCounts {
         let since = Instant::now();
         let lasts = Some(Duration::from_millis(asked.duration_ms)).filter(|lasts| !lasts.is_zero());
         let slots = asked.slots.iter().copied().collect();
@@ -149,6 +180,7 @@ impl HotKeyCounts {
             sampled: KeyUsage::default(),
             keys: HashMap::new(),
             key_bytes: 0,
+            key_bytes_max,
         }
     }
 
@@ -166,11 +198,15 @@ impl HotKeyCounts {
         if let Some(known) = self.keys.get_mut(key) {
             return known.add(used);
         }
-        if self.keys.len() >= KEYS_MAX || self.key_bytes + key.len() > KEY_BYTES_MAX {
+        let bytes = key.len() + KEY_OVERHEAD;
+        if bytes > self.key_bytes_max {
+            return;
+        }
+        if self.keys.len() >= KEYS_MAX || self.key_bytes + bytes > self.key_bytes_max {
             self.forget_rare();
         }
-        if self.key_bytes + key.len() <= KEY_BYTES_MAX {
-            self.key_bytes += key.len();
+        if self.key_bytes + bytes <= self.key_bytes_max {
+            self.key_bytes += bytes;
             self.keys.insert(Bytes::copy_from_slice(key), used);
         }
     }
@@ -187,7 +223,7 @@ impl HotKeyCounts {
             }
         }
         self.keys.retain(|_, used| ahead.iter().any(|(measure, least)| measure(used) > *least));
-        self.key_bytes = self.keys.keys().map(Bytes::len).sum();
+        self.key_bytes = self.keys.keys().map(|key| key.len() + KEY_OVERHEAD).sum();
     }
 
     fn report(&self) -> HotKeysReport {
@@ -297,6 +333,8 @@ impl Observed for ObservedBatch<'_> {
 
 #[cfg(test)]
 mod tests {
+    use meridian_topology::{Database, ShardId, SlotMap};
+
     use super::*;
 
     fn request(order: HotKeysOrder) -> HotKeysRequest {
@@ -331,6 +369,24 @@ mod tests {
         assert_eq!(hot_keys.wanted(DatabaseId::DEFAULT).map(|_| ()), None);
         assert!(order(HotKeysOrder::Reset).is_some_and(|report| !report.active && report.keys.len() == 1));
         assert_eq!(order(HotKeysOrder::Unspecified), None);
+    }
+
+    #[test]
+    fn the_counters_take_a_share_of_their_databases_memory_and_end_with_it() {
+        let hot_keys = HotKeys::default();
+        let mut database = Database::new("default", SlotMap::spread(&[ShardId(1)]));
+        database.limits.memory_bytes = 32 << 20;
+        let databases = [(DatabaseId::DEFAULT, database.into())].into_iter().collect();
+        hot_keys.follow(&Arc::new(ClusterMap { databases, ..ClusterMap::default() }));
+        hot_keys.order(request(HotKeysOrder::Start));
+        for number in 0..100 {
+            count(&hot_keys, &format!("{number:50000}"), number);
+            let databases = hot_keys.databases.lock();
+            let kept: usize = databases[&DatabaseId::DEFAULT].keys.keys().map(Bytes::len).sum();
+            assert!((1..1 << 20).contains(&kept), "{kept}");
+        }
+        hot_keys.follow(&Arc::default());
+        assert_eq!(hot_keys.order(request(HotKeysOrder::Stop)).report, None);
     }
 
     #[test]

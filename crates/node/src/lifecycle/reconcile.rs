@@ -119,6 +119,7 @@ impl LocalReplicas {
     }
 
     async fn take_over(self: &Arc<Self>, map: &Arc<ClusterMap>, saved: &mut SavedMap) -> bool {
+        self.shards.hot_keys().follow(map);
         let fallback;
         let mut done = true;
         let mut map = map;
