@@ -105,8 +105,7 @@ pub fn make_admin(
     days: u32,
 ) -> Result<Validity, CertError> {
     let mut params = params(name, Vec::new(), days)?;
-    state_role(&mut params, role);
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    make_client(&mut params, role);
     make(params, place, name, "admin")
 }
 
@@ -139,12 +138,15 @@ fn params(name: &str, others: Vec<String>, days: u32) -> Result<CertificateParam
     Ok(params)
 }
 
-fn state_role(params: &mut CertificateParams, role: Option<&str>) {
-    if let Some(role) = role {
-        params
-            .distinguished_name
-            .push(DnType::OrganizationalUnitName, format!("{}{role}", Certificate::ROLE_PREFIX));
-    }
+/// Makes a certificate valid for a client. Versions that would ignore its `role` do not accept it.
+fn make_client(params: &mut CertificateParams, role: Option<&str>) {
+    let Some(role) = role else {
+        return params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+    };
+    params
+        .distinguished_name
+        .push(DnType::OrganizationalUnitName, format!("{}{role}", Certificate::ROLE_PREFIX));
+    params.extended_key_usages.push(ExtendedKeyUsagePurpose::Other(Certificate::ROLE_USAGE.into()));
 }
 
 fn last(params: &mut CertificateParams, days: u32) {
@@ -299,7 +301,6 @@ impl CertAuthority {
         let mut params = params(common.unwrap_or_default(), Vec::new(), days)?;
         let holder =
             Certificate::parse(&pem.contents).ok_or_else(|| wrong(&"cannot parse the certificate"))?;
-        state_role(&mut params, holder.role.as_deref());
         for other in names.iter().flat_map(|names| &names.value.general_names) {
             params.subject_alt_names.push(
                 same(other).ok_or_else(|| wrong(&format!("cannot copy the alternative name {other}")))?,
@@ -309,7 +310,7 @@ impl CertAuthority {
         if uses.is_some_and(|uses| uses.server_auth) {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
-        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+        make_client(&mut params, holder.role.as_deref());
         let key = SubjectPublicKeyInfo::from_der(old.public_key().raw).map_err(|error| wrong(&error))?;
         let (made, validity) = self.sign(&mut params, &key).map_err(|error| wrong(&error))?;
         write(path, &made.pem(), false)?;

@@ -10,6 +10,7 @@ mod p521;
 mod peers;
 pub mod pem;
 mod stream;
+mod verifier;
 
 use std::{
     fmt, fs, io,
@@ -22,7 +23,6 @@ use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     crypto::{CryptoProvider, ring},
     pki_types::CertificateDer,
-    server::WebPkiClientVerifier,
     sign::SingleCertAndKey,
 };
 
@@ -243,11 +243,8 @@ fn server(
     let builder = match clients {
         None => builder.with_no_client_auth(),
         Some(roots) => {
-            let verifier =
-                WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider));
-            let verifier = if accepts_anonymous { verifier.allow_unauthenticated() } else { verifier };
-            let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
-            builder.with_client_cert_verifier(verifier)
+            let verifier = verifier::ClientVerifier::new(provider, roots, accepts_anonymous)?;
+            builder.with_client_cert_verifier(Arc::new(verifier))
         }
     };
     Ok(builder.with_cert_resolver(own))

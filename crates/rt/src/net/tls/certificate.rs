@@ -20,6 +20,8 @@ pub struct Certificate {
 impl Certificate {
     /// An organizational unit (OU) of the subject that begins with this text names a role.
     pub const ROLE_PREFIX: &str = "meridian-role:";
+    /// The object identifier of the extended key usage that replaces client authentication in a certificate with a role.
+    pub const ROLE_USAGE: [u64; 3] = [2, 25, 5_631_484_965_153_241_920];
 
     /// Parses a DER certificate; `None` if it is malformed.
     pub fn parse(der: &[u8]) -> Option<Certificate> {
