@@ -86,7 +86,7 @@ impl CallerRank {
 /// When an administrator's credential is checked again, before the handler gets a part of the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestCheck {
-    /// Never: the call only reports, or the caller may be a process of the cluster.
+    /// Never: the call only reports, or the caller is a process of the cluster.
     None,
     /// Against this node's map.
     Local,
@@ -233,8 +233,6 @@ impl CallCredentials {
         match method_of(&self.path) {
             _ if caller.rank == CallerRank::Node => RequestCheck::None,
             _ if needed(&self.path) == CallerRank::Administrator(AdminRole::View) => RequestCheck::None,
-            // A proxy without a node may present an administrator's certificate, and sends its clients' commands here.
-            ("ExecService" | "PubSubService", _) if self.token().is_none() => RequestCheck::None,
             // The meta group checks the authors of these.
             ("AdminService", "ChangeUsers" | "ChangeDatabase" | "MoveDatabase" | "SetNodeState") => {
                 RequestCheck::Local
