@@ -6,6 +6,7 @@
 mod acl;
 mod lineage;
 mod rights;
+mod unfenced;
 mod watch;
 
 use std::{
@@ -25,6 +26,7 @@ use crate::{
 };
 pub(crate) use acl::{AclFreeze, RUNNER_USER, acl_users};
 use lineage::Lineage;
+pub(crate) use unfenced::UnfencedSource;
 pub(crate) use watch::{Breach, BreachKind, FreezeWatch};
 
 /// The way in which one cutover freezes the source and feeds it afterwards. It is in the migration's record, so it holds no
@@ -36,6 +38,9 @@ pub(crate) struct CutoverPlan {
     pub(crate) way_back: WayBackKind,
     /// The point at which a replica was demoted.
     pub(crate) origin: Option<StreamPoint>,
+    /// The identity of a source that has a way back, but no fence.
+    #[serde(default)]
+    pub(crate) unfenced: UnfencedSource,
 }
 
 /// The means that keeps writes from the source.

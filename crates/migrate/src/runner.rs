@@ -29,6 +29,7 @@ use crate::{
     scan::Scanner,
     settle::{Session, check_finish, end},
     target::TargetKeys,
+    way_back::WayBack,
 };
 use progress::ProgressBoard;
 use way_back::WayBackTask;
@@ -299,11 +300,13 @@ impl Runner {
             self.options.resyncs &= is_client;
             self.set_activity(Activity::WayBack(task));
         }
-        let before = plan.freeze.clone();
+        let before = plan.clone();
         let mut note = |line| (self.reporter)(MigrateEvent::Note(line));
         let resyncs = self.options.resyncs;
-        let checked = self.watch.check(&mut plan.freeze, &source, &self.session.state, resyncs, &mut note);
         let way = if let Activity::WayBack(task) = &self.activity { Some(task.way.clone()) } else { None };
+        let spool_id = way.as_ref().map(WayBack::spool_id);
+        let state = &self.session.state;
+        let checked = self.watch.check(&mut plan, &source, state, spool_id.as_deref(), resyncs, &mut note);
         let hold = |is_held: bool| way.iter().for_each(|way| way.hold(is_client && is_held));
         // A check that has failed may have missed any breach.
         let may_have =
@@ -311,7 +314,7 @@ impl Runner {
         let is_detached = may_have(BreachKind::Detached);
         let is_held = is_detached || may_have(BreachKind::Writable);
         hold(is_held);
-        if plan.freeze != before {
+        if plan != before {
             self.session.record.set_plan(LiveStep::CutOver, &plan)?;
         }
         let breaches = checked?;

@@ -12,6 +12,7 @@
 
 pub(crate) mod bookkeeping;
 mod client;
+mod held;
 mod master;
 mod plan;
 mod screen;
@@ -40,6 +41,7 @@ use tokio::{
 };
 
 pub use bookkeeping::{delete_bookkeeping, is_bookkeeping_key};
+pub(crate) use held::HeldWrites;
 use meridian_feed::{
     Feed, FeedFailure, FeedHead, ReplicationPoint,
     link::{GETACK, PING, PING_INTERVAL, random_id},
@@ -175,6 +177,8 @@ struct Progress {
     failure: Option<WayBackError>,
     /// See [`WayBack::hold`].
     is_held: bool,
+    /// The writes up to this offset go on although the way back is held.
+    released: u64,
 }
 
 /// Marks the other server as connected until it is dropped.
@@ -243,6 +247,7 @@ impl WayBack {
             feed_problem: None,
             failure: None,
             is_held: false,
+            released: 0,
         });
         let spool = Arc::new(Mutex::new(spool));
         Ok(WayBack(Arc::new(Shared {
@@ -294,6 +299,11 @@ impl WayBack {
         self.update(|progress| progress.is_held = is_held);
     }
 
+    /// The id that the markers at the other server have.
+    pub(crate) fn spool_id(&self) -> String {
+        self.state().id
+    }
+
     /// The keys of the changes that are spooled.
     pub(crate) fn written(&self) -> WrittenKeys {
         self.0.written.clone()
@@ -337,7 +347,16 @@ impl WayBack {
     /// the link.
     #[meridian_rt::boxed]
     pub async fn catch_up(&self, timeout: Duration) -> Result<(), WayBackError> {
-        tokio::time::timeout(timeout, self.reach_head()).await.unwrap_or_else(|_| {
+        self.catch_up_past(None, timeout).await
+    }
+
+    /// As [`WayBack::catch_up`]. Writes that are held back are given to `held`, which may release them.
+    pub(crate) async fn catch_up_past(
+        &self,
+        held: Option<&HeldWrites>,
+        timeout: Duration,
+    ) -> Result<(), WayBackError> {
+        tokio::time::timeout(timeout, self.reach_head(held)).await.unwrap_or_else(|_| {
             let WayBackStatus { is_connected, spooled_bytes, confirmed_bytes, problem } = self.status();
             let reason = problem.unwrap_or_else(|| match is_connected {
                 true => format!("it has confirmed {confirmed_bytes} of {spooled_bytes} bytes"),
@@ -349,7 +368,7 @@ impl WayBack {
         })
     }
 
-    async fn reach_head(&self) -> Result<(), WayBackError> {
+    async fn reach_head(&self, held: Option<&HeldWrites>) -> Result<(), WayBackError> {
         let head = FeedHead::find(&self.0.router, self.0.database, KEEP).await?;
         loop {
             let spooled = self.wait_for(|progress| head.is_reached_at(&progress.state.position)).await?.state;
@@ -357,11 +376,19 @@ impl WayBack {
             let is_replaced = |progress: &Progress| progress.state.id != spooled.id;
             let has_all =
                 |progress: &Progress| progress.is_connected && progress.state.confirmed >= spooled.end;
-            let is_stuck = |progress: &Progress| progress.is_held && progress.state.confirmed < spooled.end;
-            let reached = self.wait_for(|now| is_replaced(now) || has_all(now) || is_stuck(now)).await?;
-            if is_stuck(&reached) {
-                return Err(WayBackError::Unavailable(HELD.to_owned()));
-            }
+            let is_stuck = |Progress { state, is_held, released, .. }: &Progress| {
+                *is_held && state.confirmed < spooled.end && *released < state.end
+            };
+            let reached = loop {
+                let reached = self.wait_for(|now| is_replaced(now) || has_all(now) || is_stuck(now)).await?;
+                match held {
+                    _ if !is_stuck(&reached) => break reached,
+                    Some(held) if held.name(self, &reached).await? => {
+                        self.update(|progress| progress.released = reached.state.end);
+                    }
+                    _ => return Err(WayBackError::Unavailable(HELD.to_owned())),
+                }
+            };
             if !is_replaced(&reached) {
                 return Ok(());
             }

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, io};
 use meridian_client::{ServerAddress, info_field};
 
 use super::{
-    AclFreeze, RUNNER_USER, ReplicaFreeze, SourceFreeze,
+    AclFreeze, CutoverPlan, RUNNER_USER, ReplicaFreeze, SourceFreeze, UnfencedSource,
     acl::{add_runner, has_runner},
     acl_users,
     lineage::{descends, is_empty},
@@ -70,18 +70,22 @@ struct Check<'c> {
 }
 
 impl FreezeWatch {
-    /// Returns the breaches, the gravest first. `freeze` learns of new processes and servers, also if this fails. If it
-    /// `adopts`, a master at the address of a frozen server counts as the source.
+    /// Returns the breaches, the gravest first. `plan` learns of new processes and servers, also if this fails. If it
+    /// `adopts`, a master at the address of a frozen server counts as the source. `spool_id` is that of the way back.
     pub(crate) fn check(
         &mut self,
-        freeze: &mut SourceFreeze,
+        plan: &mut CutoverPlan,
         source: &Source,
         state: &FolderState,
+        spool_id: Option<&str>,
         adopts: bool,
         note: &mut dyn FnMut(String),
     ) -> Result<Vec<Breach>> {
         let mut check = Check { source, state, note, breaches: Vec::new() };
-        match freeze {
+        if let (SourceFreeze::Operator, Some(spool_id)) = (&plan.freeze, spool_id) {
+            check.unfenced(&mut plan.unfenced, spool_id, adopts)?;
+        }
+        match &mut plan.freeze {
             SourceFreeze::Replica(freeze) => check.replica(freeze)?,
             SourceFreeze::Acl(freeze) => check.acl(freeze, &mut self.commands, adopts)?,
             SourceFreeze::Operator if self.hides_clients => {}
@@ -125,6 +129,14 @@ impl Check<'_> {
             self.add(BreachKind::Writable, &node.address, text);
         }
         Ok(count.is_some())
+    }
+
+    fn unfenced(&mut self, known: &mut UnfencedSource, spool_id: &str, adopts: bool) -> Result<()> {
+        match known.foreign_master(self.source, spool_id)?.filter(|_| !adopts) {
+            Some(master) => self.add(BreachKind::Detached, &master, UNKNOWN_PROCESS),
+            None => known.learn(self.source)?,
+        }
+        Ok(())
     }
 
     fn replica(&mut self, freeze: &mut ReplicaFreeze) -> Result<()> {

@@ -22,7 +22,7 @@ use crate::{
     compare::{Comparer, Comparison, KeyPair, KeySet, Sides, compare},
     control::Caller,
     error::{MigrateError, Result},
-    freeze::{AclFreeze, CutoverPlan, FrozenServers, ReplicaFreeze, SourceFreeze},
+    freeze::{AclFreeze, CutoverPlan, FrozenServers, ReplicaFreeze, SourceFreeze, UnfencedSource},
     psync::Streams,
     scan::Scanner,
     source::{PATIENCE, SentinelRisk, Source, SourceNode, StreamPoint, check_link, master_in},
@@ -183,6 +183,7 @@ impl Runner {
             Some(risk) => return Err(MigrateError::invalid(risk)),
             None => {}
         }
+        let mut unfenced = UnfencedSource::default();
         match (way_back, obstacle) {
             (WayBackKind::Replica, Some(reason)) => return Err(refused(reason)),
             (WayBackKind::Replica, None) => {
@@ -193,7 +194,7 @@ impl Runner {
                 self.session.state.masterauth = masterauth;
                 self.session.folder.save(&self.session.state)?;
                 return Ok((
-                    CutoverPlan { freeze: SourceFreeze::Replica(freeze), way_back, origin: None },
+                    CutoverPlan { freeze: SourceFreeze::Replica(freeze), way_back, origin: None, unfenced },
                     Some(listener),
                 ));
             }
@@ -207,12 +208,13 @@ impl Runner {
                 ))
             })?),
         };
-        if let (WayBackKind::Client, SourceFreeze::Operator) = (way_back, &freeze)
-            && let Some(reason) = way_back_obstacle(&mut master)?
-        {
-            return Err(refused(&format!("{reason}; --way-back none cuts over without one")));
+        if let (WayBackKind::Client, SourceFreeze::Operator) = (way_back, &freeze) {
+            if let Some(reason) = way_back_obstacle(&mut master)? {
+                return Err(refused(&format!("{reason}; --way-back none cuts over without one")));
+            }
+            unfenced.learn(source)?;
         }
-        Ok((CutoverPlan { freeze, way_back, origin: None }, None))
+        Ok((CutoverPlan { freeze, way_back, origin: None, unfenced }, None))
     }
 
     /// Takes the steps of a cutover. Returns the pause.

@@ -6,7 +6,10 @@
 //!    were written last. Until the next step, any failure opens the database again.
 //! 3. `promoting`: stop the way back, and lift the source's freeze.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use meridian_topology::LiveStep;
 use meridian_transfer::Difference;
@@ -23,13 +26,12 @@ use crate::{
     error::{MigrateError, Result},
     freeze::BreachKind,
     source::{Source, master_in},
-    way_back::{WayBack, bookkeeping::stale_keys},
+    way_back::{HeldWrites, WayBack, bookkeeping::stale_keys},
 };
 
 impl Runner {
-    /// The way back, and the source as it is reached while it is frozen. A way back that is held goes on only if the
-    /// operator `accepts` that.
-    fn way_back(&mut self, accepts: bool, reporter: &MigrateReporter) -> Result<(WayBack, Source)> {
+    /// The way back, and the source as it is reached while it is frozen.
+    fn way_back(&mut self, reporter: &MigrateReporter) -> Result<(WayBack, Source)> {
         if self.session.record.plan()?.way_back == WayBackKind::None {
             return Err(MigrateError::invalid(
                 "the cutover was made without a way back, so the source does not follow",
@@ -50,19 +52,16 @@ impl Runner {
             }
             reporter(MigrateEvent::Note(error.to_string()));
         }
-        if accepts {
-            way.hold(false);
-        }
         Ok((way, plan.freeze.frozen_source(&self.session.source()?, &self.session.state)?))
     }
 
     /// Returns a function that waits until the source has all writes, up to a deadline.
-    fn catching_up(&self, way: &WayBack) -> impl Fn(Instant) -> Result<()> + use<> {
+    fn catching_up(&self, way: &WayBack, held: Option<HeldWrites>) -> impl Fn(Instant) -> Result<()> + use<> {
         let runtime = self.session.record.cluster.runtime.clone();
         let way = way.clone();
         move |deadline| {
-            Ok(runtime
-                .block_on(Box::pin(way.catch_up(deadline.saturating_duration_since(Instant::now()))))?)
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            Ok(runtime.block_on(Box::pin(way.catch_up_past(held.as_ref(), timeout)))?)
         }
     }
 
@@ -71,8 +70,8 @@ impl Runner {
         caller: &Caller,
         reporter: &MigrateReporter,
     ) -> Result<ComparisonReport> {
-        let (way, source) = self.way_back(false, reporter)?;
-        let until = self.catching_up(&way);
+        let (way, source) = self.way_back(reporter)?;
+        let until = self.catching_up(&way, None);
         let catch_up = || until(Instant::now() + CATCH_UP_TIMEOUT);
         catch_up()?;
         Ok(compare(&source, &self.target(), &mut |_, _, _| catch_up(), &|done, total| {
@@ -111,7 +110,7 @@ impl Runner {
     pub(super) fn resync(&self, way: &WayBack, source: &Source) -> Result<()> {
         self.board.problem.set(&"--resync is comparing the source with the database");
         let written = way.written();
-        let until = self.catching_up(way);
+        let until = self.catching_up(way, None);
         let mut repair = Repair {
             consent: Consent::All,
             can_copy: true,
@@ -132,9 +131,10 @@ impl Runner {
         caller: &Caller,
         reporter: &MigrateReporter,
     ) -> Result<Outcome> {
-        let (way, source) = self.way_back(options.accepts_differences, reporter)?;
+        let (way, source) = self.way_back(reporter)?;
         let written = way.written();
-        let until = self.catching_up(&way);
+        let held = HeldWrites::new(options.accepts_differences, Arc::clone(reporter));
+        let until = self.catching_up(&way, Some(held));
         let mut repair = Repair {
             consent: if options.accepts_differences { Consent::Named } else { Consent::Stale },
             can_copy: self.session.record.plan()?.way_back == WayBackKind::Client,
@@ -143,7 +143,7 @@ impl Runner {
             reporter,
             counts: RepairCounts::default(),
         };
-        let drained = self.drain(&way, &source, &mut repair, options, caller);
+        let drained = self.drain(&way, &until, &source, &mut repair, options, caller);
         written.end();
         repair.summarize();
         let record = self.session.record.clone();
@@ -169,6 +169,7 @@ impl Runner {
     fn drain(
         &self,
         way: &WayBack,
+        until: &dyn Fn(Instant) -> Result<()>,
         source: &Source,
         repair: &mut Repair<'_>,
         options: RollbackOptions,
@@ -176,13 +177,12 @@ impl Runner {
     ) -> Result<(Instant, Result<()>)> {
         let progress = |done, total| caller.progress(done, total);
         let refuse = |report| if options.accepts_differences { Ok(()) } else { refuse_differences(&report) };
-        let until = self.catching_up(way);
         let Repair { catch_up, written, reporter, .. } = *repair;
         catch_up()?;
         let losses = way.losses();
         let (mut sides, report) = self.compare_and_repair(source, repair, &progress)?;
         refuse(report)?;
-        await_short_lag(&until)?;
+        await_short_lag(until)?;
         let mut catch_up = |_: &Sides, _, _: &[&KeyPair]| catch_up();
         let mut resolve = |sides: &mut Sides, db, differing, changing: &[Vec<u8>]| {
             repair.resolve(sides, db, differing, changing)

@@ -8,7 +8,7 @@ use meridian_resp::Value;
 use meridian_topology::{Slot, slot_of};
 use meridian_transfer::{name_in_slot, server::contents};
 
-use crate::{compare::KeySet, error::Result};
+use crate::{compare::KeySet, error::Result, source::SourceNode};
 
 const PREFIX: &str = "meridian:way-back:";
 
@@ -32,6 +32,13 @@ pub(super) fn marker_key(slot: Slot) -> Vec<u8> {
 
 pub(super) fn stale_key(slot: Slot) -> Vec<u8> {
     own_key("stale", slot)
+}
+
+/// Whether the spool `spool_id` has been applied to the data of a server that is no cluster.
+pub(crate) fn has_marker(node: &mut SourceNode, spool_id: &str) -> Result<bool> {
+    let key = marker_key(slot_for(false, b""));
+    let marker = node.try_call(&["GET", &String::from_utf8_lossy(&key)])?.unwrap_or(Value::Null);
+    Ok(marker.as_str().and_then(|text| text.split(' ').next()) == Some(spool_id))
 }
 
 fn checked(server: &ServerClient, replies: Vec<TimedReply>) -> Result<Vec<Value>> {

@@ -128,7 +128,7 @@ impl Writer<'_> {
             let confirmed = cursor.offset();
             let (start, commands) = self.wait(way.read_spool(&mut cursor))?;
             for (step, end) in plan(start, commands, confirmed, kind)? {
-                self.wait(way.wait_for(|progress| !progress.is_held))?;
+                self.wait(way.wait_for(|progress| !progress.is_held || progress.released >= end))?;
                 match step {
                     Step::Calls(slots) => {
                         if let Some((change, refusal)) = self.call(server, [&script, &state.id], slots)? {

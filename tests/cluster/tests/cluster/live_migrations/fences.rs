@@ -63,7 +63,8 @@ fn the_way_back_waits_while_a_user_of_the_source_can_write() -> Result<()> {
         migration.expect("compare shop", 1, "only the source has it")?;
         migration.client()?.call(&["SET", "k", "new side"])?;
         until(WITHIN, "the waiting write", || migration.expect("status", 1, "(0B)").is_err())?;
-        migration.expect("rollback shop", 1, "the waiting writes could replace")?;
+        let said = migration.expect("rollback shop", 1, "the waiting writes could replace")?;
+        ensure!(said.contains(r#"would replace any write of a client at the source: "k""#), "{said}");
         source.call(&["ACL", "SETUSER", "default", "-acl|list"])?;
         migration.await_status(1, "does not show whether its users can write")?;
         migration.expect("compare shop", 1, "the waiting writes could replace")?;
@@ -75,6 +76,28 @@ fn the_way_back_waits_while_a_user_of_the_source_can_write() -> Result<()> {
         migration.expect("rollback shop --max-pause 1m", 0, "created after the cutover: rotated")?;
         source.call(&["AUTH", "rotated", "new"])?;
         source.call(&["SET", "k", "again"])?;
+        Ok(())
+    });
+    Ok(())
+}
+
+#[test]
+fn a_rollback_names_the_waiting_writes_that_it_releases() -> Result<()> {
+    let Some((server, mut source)) = old_server("redis-server", &[])? else { return Ok(()) };
+    Setup::new(1).run(|cluster| {
+        let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+        migration.restart()?;
+        migration.expect("cutover shop --way-back client --max-pause 1m", 0, "shop takes the writes")?;
+        source.call(&["ACL", "SETUSER", "default", "+@all"])?;
+        migration.await_status(1, "its user default may run")?;
+        migration
+            .client()?
+            .pipeline(&[["SET", "cart", "first"], ["SET", "cart", "second"]].map(Vec::from))?;
+        source.call(&["SET", "cart", "old side"])?;
+        let named = r#"replaces any write of a client at the source: "cart""#;
+        let said = migration.expect("rollback shop --accept-differences --max-pause 1m", 0, named)?;
+        ensure!(said.matches(named).count() == 1, "{said}");
+        ensure!(source.call(&["GET", "cart"])?.as_str() == Some("second"));
         Ok(())
     });
     Ok(())

@@ -1,6 +1,6 @@
 //! After a cutover, the source is known by its identity: its successors are fenced, and unrelated servers are left alone.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Client, RedisServer, Setup, Value, until};
 
 use super::rig::{Migration, attach, await_value, info, old_server, restart_empty};
@@ -81,5 +81,41 @@ fn a_process_with_other_data_at_the_sources_address_is_fenced_only_by_resync() -
             Ok(())
         });
     }
+    Ok(())
+}
+
+#[test]
+fn the_way_back_to_a_source_without_a_fence_leaves_another_server_at_its_address_alone() -> Result<()> {
+    let Some(program) = RedisServer::programs().into_iter().nth(1) else { return Ok(()) };
+    let Some((server, mut source)) = old_server(&program, &[])? else { return Ok(()) };
+    Setup::new(1).run(|cluster| {
+        let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+        migration.restart()?;
+        migration.expect(
+            "cutover shop --writers-stopped --way-back client --max-pause 1m",
+            0,
+            "shop takes",
+        )?;
+        migration.client()?.call(&["SET", "k", "first"])?;
+        await_value(&mut source, "k", "first")?;
+        let marker = source.call(&["KEYS", "meridian:way-back:offset:*"])?;
+        let marker =
+            marker.as_array().and_then(|keys| keys.first()?.as_str()).context("no marker")?.to_owned();
+        let position = source.call(&["GET", &marker])?.as_str().context("no position")?.to_owned();
+
+        migration.runner.kill();
+        let mut other = restart_empty(&server, source)?;
+        other.call(&["SET", "k", "unrelated"])?;
+        migration.client()?.call(&["SET", "k", "second"])?;
+        migration.start()?;
+        migration.await_status(1, "cannot be shown to be the source")?;
+        migration.expect("rollback shop --accept-differences", 1, "cannot be shown to be the source")?;
+        ensure!(other.call(&["GET", "k"])?.as_str() == Some("unrelated"));
+
+        // A restart from an append-only file keeps no id, but the keys.
+        other.call(&["SET", &marker, &position])?;
+        await_value(&mut other, "k", "second")?;
+        migration.await_status(0, "cut-over")
+    });
     Ok(())
 }
