@@ -105,7 +105,7 @@ pub fn make_admin(
     days: u32,
 ) -> Result<Validity, CertError> {
     let mut params = params(name, Vec::new(), days)?;
-    make_client(&mut params, role);
+    make_client(&mut params, role)?;
     make(params, place, name, "admin")
 }
 
@@ -138,15 +138,18 @@ fn params(name: &str, others: Vec<String>, days: u32) -> Result<CertificateParam
     Ok(params)
 }
 
-/// Makes a certificate valid for a client. Versions that would ignore its `role` do not accept it.
-fn make_client(params: &mut CertificateParams, role: Option<&str>) {
+/// Makes a certificate valid for a client. Versions that would ignore its `role` neither accept it, because of its usage, nor
+/// renew it, because of an alternative name that they cannot copy.
+fn make_client(params: &mut CertificateParams, role: Option<&str>) -> Result<(), CertError> {
     let Some(role) = role else {
-        return params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+        return Ok(());
     };
-    params
-        .distinguished_name
-        .push(DnType::OrganizationalUnitName, format!("{}{role}", Certificate::ROLE_PREFIX));
+    let name = format!("{}{role}", Certificate::ROLE_PREFIX);
+    params.subject_alt_names.push(SanType::URI(name.as_str().try_into().map_err(CertError::Name)?));
+    params.distinguished_name.push(DnType::OrganizationalUnitName, name);
     params.extended_key_usages.push(ExtendedKeyUsagePurpose::Other(Certificate::ROLE_USAGE.into()));
+    Ok(())
 }
 
 fn last(params: &mut CertificateParams, days: u32) {
@@ -301,7 +304,8 @@ impl CertAuthority {
         let mut params = params(common.unwrap_or_default(), Vec::new(), days)?;
         let holder =
             Certificate::parse(&pem.contents).ok_or_else(|| wrong(&"cannot parse the certificate"))?;
-        for other in names.iter().flat_map(|names| &names.value.general_names) {
+        let is_role = |name: &GeneralName<'_>| matches!(name, GeneralName::URI(uri) if uri.starts_with(Certificate::ROLE_PREFIX));
+        for other in names.iter().flat_map(|names| &names.value.general_names).filter(|name| !is_role(name)) {
             params.subject_alt_names.push(
                 same(other).ok_or_else(|| wrong(&format!("cannot copy the alternative name {other}")))?,
             );
@@ -310,7 +314,7 @@ impl CertAuthority {
         if uses.is_some_and(|uses| uses.server_auth) {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
-        make_client(&mut params, holder.role.as_deref());
+        make_client(&mut params, holder.role.as_deref())?;
         let key = SubjectPublicKeyInfo::from_der(old.public_key().raw).map_err(|error| wrong(&error))?;
         let (made, validity) = self.sign(&mut params, &key).map_err(|error| wrong(&error))?;
         write(path, &made.pem(), false)?;
