@@ -107,7 +107,7 @@ const MEASURES: [(IsMeasureEnabled, UsageMeasure); 3] = [
 ];
 
 impl HotKeys {
-    /// Adopts a new cluster map, and frees the counters of dropped databases.
+    /// Adopts a new cluster map, with its memory limits, and frees the counters of dropped databases.
     pub(crate) fn follow(&self, map: &Arc<ClusterMap>) {
         let before = std::mem::replace(&mut *self.map.lock(), Arc::clone(map));
         // A proxy with a newer map may have started a database that neither of these maps has.
@@ -116,6 +116,12 @@ impl HotKeys {
         };
         let mut databases = self.databases.lock();
         databases.retain(|id, _| !is_dropped(id));
+        for (id, counted) in databases.iter_mut() {
+            counted.key_bytes_max = self.share_of(*id);
+            while counted.key_bytes > counted.key_bytes_max {
+                counted.forget_rare();
+            }
+        }
         self.note_counting(&databases);
     }
 
@@ -374,17 +380,22 @@ mod tests {
     #[test]
     fn the_counters_take_a_share_of_their_databases_memory_and_end_with_it() {
         let hot_keys = HotKeys::default();
-        let mut database = Database::new("default", SlotMap::spread(&[ShardId(1)]));
-        database.limits.memory_bytes = 32 << 20;
-        let databases = [(DatabaseId::DEFAULT, database.into())].into_iter().collect();
-        hot_keys.follow(&Arc::new(ClusterMap { databases, ..ClusterMap::default() }));
+        let limit = |memory_bytes| {
+            let mut database = Database::new("default", SlotMap::spread(&[ShardId(1)]));
+            database.limits.memory_bytes = memory_bytes;
+            let databases = [(DatabaseId::DEFAULT, database.into())].into_iter().collect();
+            hot_keys.follow(&Arc::new(ClusterMap { databases, ..ClusterMap::default() }));
+        };
+        let kept =
+            || hot_keys.databases.lock()[&DatabaseId::DEFAULT].keys.keys().map(Bytes::len).sum::<usize>();
+        limit(32 << 20);
         hot_keys.order(request(HotKeysOrder::Start));
         for number in 0..100 {
             count(&hot_keys, &format!("{number:50000}"), number);
-            let databases = hot_keys.databases.lock();
-            let kept: usize = databases[&DatabaseId::DEFAULT].keys.keys().map(Bytes::len).sum();
-            assert!((1..1 << 20).contains(&kept), "{kept}");
+            assert!((1..1 << 20).contains(&kept()), "{}", kept());
         }
+        limit(1 << 20);
+        assert!(kept() <= KEY_BYTES_MIN);
         hot_keys.follow(&Arc::default());
         assert_eq!(hot_keys.order(request(HotKeysOrder::Stop)).report, None);
     }
