@@ -48,6 +48,8 @@ pub struct ServerClient {
     /// Empty unless it is a cluster.
     pub slots: MastersBySlots,
     connections: BTreeMap<ServerAddress, ServerConnection>,
+    /// See [`ServerClient::pin`].
+    pinned: Option<BTreeSet<String>>,
     /// How often a connection has broken.
     pub breaks: u64,
     /// How long requests are retried while none succeeds, and how long a connection may be silent.
@@ -108,6 +110,7 @@ impl ServerClient {
             info_at_ms: 0,
             slots,
             connections,
+            pinned: None,
             breaks: 0,
             patience: RETRY_TIMEOUT,
             window: WINDOW_MAX,
@@ -153,7 +156,9 @@ impl ServerClient {
             if let Some(refusal) = refusal {
                 return Err(failed(&refusal));
             }
-            self.connections.insert(address.clone(), connection);
+            if self.pinned.is_none() {
+                self.connections.insert(address.clone(), connection);
+            }
             self.entry = address;
             return Ok(());
         }
@@ -199,6 +204,12 @@ impl ServerClient {
     /// Sets how long requests are retried while none succeeds, and how long a connection may be silent.
     pub fn set_patience(&mut self, patience: Duration) {
         self.patience = patience;
+    }
+
+    /// From now on, sends requests only to the processes with these `run_id`s. A request for any other fails.
+    pub fn pin(&mut self, run_ids: BTreeSet<String>) {
+        self.connections.clear();
+        self.pinned = Some(run_ids);
     }
 
     /// The settings for further connections to its nodes.
@@ -361,10 +372,17 @@ impl ServerClient {
                 Some(connection) => connection,
                 None => {
                     let mut connection = ServerConnection::open(node, self.tls.as_ref())?;
-                    match connection.log_in(&self.url.login)? {
-                        Some(refusal) => return Ok(Err(refusal)),
-                        None => connection,
+                    if let Some(refusal) = connection.log_in(&self.url.login)? {
+                        return Ok(Err(refusal));
                     }
+                    if let Some(run_ids) = &self.pinned {
+                        let info = connection.call(&[b"INFO", b"server"])?;
+                        let run_id = info.as_str().and_then(|info| info_field(info, "run_id"));
+                        if !run_ids.contains(run_id.unwrap_or_default()) {
+                            return Ok(Err("ERR another process than the expected one answers".to_owned()));
+                        }
+                    }
+                    connection
                 }
             };
             connection.set_idle_timeout(self.patience);

@@ -43,6 +43,14 @@ pub(crate) struct CutoverPlan {
     pub(crate) unfenced: UnfencedSource,
 }
 
+impl CutoverPlan {
+    /// The source as the way back reads and writes it. Its clients reach no unrelated server that takes its place.
+    pub(crate) fn way_back_source(&self, source: &Source, state: &FolderState) -> Result<Source> {
+        let frozen = self.freeze.frozen_source(source, state)?;
+        Ok(if self.freeze == SourceFreeze::Operator { self.unfenced.pin(frozen) } else { frozen })
+    }
+}
+
 /// The means that keeps writes from the source.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -322,7 +322,7 @@ impl Runner {
             if let Some(way) = &way {
                 // The password of the way back is new if the folder is.
                 plan.freeze.connect_own(&source)?.prepare(&self.session.state)?;
-                let frozen = plan.freeze.frozen_source(&source, &self.session.state)?;
+                let frozen = plan.way_back_source(&source, &self.session.state)?;
                 hold(false);
                 let resynced = self.resync(way, &frozen);
                 hold(is_held);

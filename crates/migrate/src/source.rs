@@ -1,7 +1,7 @@
 //! The source of a migration: its kind, its servers, and connections to them.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::{SocketAddr, ToSocketAddrs},
     sync::Arc,
@@ -52,6 +52,8 @@ pub(crate) struct Source {
     tls: ServerTls,
     /// The addresses to try: those of the URL, then the servers that were found through them.
     addresses: Arc<Mutex<Vec<ServerAddress>>>,
+    /// The ids of the only processes to which its clients send requests.
+    pinned: Option<BTreeSet<String>>,
     pub(crate) login: ServerLogin,
     pub(crate) version: ServerVersion,
     pub(crate) is_cluster: bool,
@@ -95,6 +97,7 @@ impl Source {
             reader: ValueReader::of(&mut client)?,
             login: client.login(),
             addresses: Arc::new(Mutex::new(addresses)),
+            pinned: None,
             tls: access.tls.clone(),
             url,
         })
@@ -150,9 +153,17 @@ impl Source {
         Source { url: self.url.clone().with_user(user, password), login, ..self.clone() }
     }
 
+    /// The same source, whose clients [refuse](ServerClient::pin) all other processes than these.
+    pub(crate) fn pinned_to(self, run_ids: BTreeSet<String>) -> Source {
+        Source { pinned: Some(run_ids), ..self }
+    }
+
     /// A new client, which knows the current masters.
     pub(crate) fn client(&self) -> Result<ServerClient> {
-        let client = connect(self.url.clone().with_addresses(self.addresses()), &self.tls)?;
+        let mut client = connect(self.url.clone().with_addresses(self.addresses()), &self.tls)?;
+        if let Some(run_ids) = &self.pinned {
+            client.pin(run_ids.clone());
+        }
         let mut addresses = self.addresses.lock();
         for master in client.masters() {
             if !addresses.contains(&master) {

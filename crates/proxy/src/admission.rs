@@ -219,7 +219,9 @@ fn check<'a>(
 
 fn quota_role(session: &mut Session, command: Command) -> QuotaRole {
     match command {
-        Command::Proxy(command) if session.listener().is_sentinel() && sentinel_port::is_discovery(command) => {
+        Command::Proxy(command)
+            if session.listener().is_sentinel() && sentinel_port::is_discovery(command) =>
+        {
             QuotaRole::Setup
         }
         command => QuotaRole::of(command, session.transaction().map(|transaction| &*transaction)),

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, io};
 use meridian_client::{ServerAddress, info_field};
 
 use super::{
-    AclFreeze, CutoverPlan, RUNNER_USER, ReplicaFreeze, SourceFreeze, UnfencedSource,
+    AclFreeze, CutoverPlan, RUNNER_USER, ReplicaFreeze, SourceFreeze,
     acl::{add_runner, has_runner},
     acl_users,
     lineage::{descends, is_empty},
@@ -82,8 +82,14 @@ impl FreezeWatch {
         note: &mut dyn FnMut(String),
     ) -> Result<Vec<Breach>> {
         let mut check = Check { source, state, note, breaches: Vec::new() };
-        if let (SourceFreeze::Operator, Some(spool_id)) = (&plan.freeze, spool_id) {
-            check.unfenced(&mut plan.unfenced, spool_id, adopts)?;
+        if let (SourceFreeze::Operator, Some(spool_id)) = (&plan.freeze, spool_id)
+            && let Some(master) = plan.unfenced.check(source, spool_id, adopts)?
+        {
+            check.add(
+                BreachKind::Detached,
+                &master,
+                "this master cannot be shown to be the source, so the way back waits",
+            );
         }
         match &mut plan.freeze {
             SourceFreeze::Replica(freeze) => check.replica(freeze)?,
@@ -129,14 +135,6 @@ impl Check<'_> {
             self.add(BreachKind::Writable, &node.address, text);
         }
         Ok(count.is_some())
-    }
-
-    fn unfenced(&mut self, known: &mut UnfencedSource, spool_id: &str, adopts: bool) -> Result<()> {
-        match known.foreign_master(self.source, spool_id)?.filter(|_| !adopts) {
-            Some(master) => self.add(BreachKind::Detached, &master, UNKNOWN_PROCESS),
-            None => known.learn(self.source)?,
-        }
-        Ok(())
     }
 
     fn replica(&mut self, freeze: &mut ReplicaFreeze) -> Result<()> {

@@ -212,7 +212,7 @@ impl Runner {
             if let Some(reason) = way_back_obstacle(&mut master)? {
                 return Err(refused(&format!("{reason}; --way-back none cuts over without one")));
             }
-            unfenced.learn(source)?;
+            unfenced = UnfencedSource::of(source)?;
         }
         Ok((CutoverPlan { freeze, way_back, origin: None, unfenced }, None))
     }

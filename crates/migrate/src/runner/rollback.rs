@@ -52,7 +52,7 @@ impl Runner {
             }
             reporter(MigrateEvent::Note(error.to_string()));
         }
-        Ok((way, plan.freeze.frozen_source(&self.session.source()?, &self.session.state)?))
+        Ok((way, plan.way_back_source(&self.session.source()?, &self.session.state)?))
     }
 
     /// Returns a function that waits until the source has all writes, up to a deadline.

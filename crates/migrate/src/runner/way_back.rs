@@ -145,21 +145,11 @@ impl WayBackTask {
             runtime.spawn(async move { Box::pin(own.serve_as_master(&listener, options)).await })
         } else {
             let is_before_7 = source.is_before_7();
-            let freeze = plan.freeze.clone();
             let source = source.clone();
             let state = session.state.clone();
             let record = session.record.clone();
-            let spool_id = way.spool_id();
             // After a failover, another server takes the writes.
-            let connect = Arc::new(move || {
-                let frozen = freeze.frozen_source(&source, &state)?;
-                let client = frozen.client()?;
-                // A restart after this check empties the cache of scripts, which ends the client.
-                match record.plan()?.unfenced.foreign_master(&frozen, &spool_id)? {
-                    Some(master) => Err(MigrateError::server(&master, "it cannot be shown to be the source")),
-                    None => Ok(client),
-                }
-            });
+            let connect = Arc::new(move || record.plan()?.way_back_source(&source, &state)?.client());
             runtime.spawn(async move {
                 Box::pin(own.write_as_client(ClientOptions { connect, is_before_7 })).await
             })

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::{
     Progress, WayBack, WayBackError,
-    plan::{ServerKind, Step, plan},
+    plan::{Change, ServerKind, Step, plan},
 };
 use crate::{DifferingKey, MigrateEvent, MigrateReporter, spool::Cursor};
 
@@ -37,22 +37,33 @@ impl HeldWrites {
             let after = cursor.offset();
             let (start, commands) = way.read_spool(&mut cursor).await?;
             for (step, _) in plan(start, commands, after, ServerKind::default())? {
-                // Only libraries of functions go to all masters of a server that is no cluster, and they are no keys.
-                let Step::Calls(slots) = step else { continue };
-                for change in slots.values().flatten().flat_map(|call| &call.changes) {
-                    for key in &change.keys {
-                        self.report(
-                            &DifferingKey::new(change.db, key, &"meridian has written it").to_string(),
-                        );
+                match step {
+                    Step::Calls(slots) => {
+                        slots
+                            .values()
+                            .flatten()
+                            .flat_map(|call| &call.changes)
+                            .for_each(|one| self.name_keys(one));
                     }
-                    if let ([], [(_, words), ..]) = (&change.keys[..], &change.commands[..]) {
-                        let name = words[0].escape_ascii();
-                        self.report(&format!("all keys that {name} in database {} affects", change.db));
-                    }
+                    // The plan is that for a single server, which gets all other commands in calls.
+                    Step::Everywhere(_) => self.report("the libraries of functions"),
                 }
             }
         }
         Ok(self.releases)
+    }
+
+    fn name_keys(&self, change: &Change) {
+        for key in &change.keys {
+            self.report(&DifferingKey::new(change.db, key, &"meridian has written it").to_string());
+        }
+        if let ([], [(_, words), ..]) = (&change.keys[..], &change.commands[..]) {
+            self.report(&format!(
+                "all keys that {} in database {} affects",
+                words[0].escape_ascii(),
+                change.db
+            ));
+        }
     }
 
     fn report(&self, subject: &str) {

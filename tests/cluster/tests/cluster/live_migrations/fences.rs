@@ -93,10 +93,11 @@ fn a_rollback_names_the_waiting_writes_that_it_releases() -> Result<()> {
         migration
             .client()?
             .pipeline(&[["SET", "cart", "first"], ["SET", "cart", "second"]].map(Vec::from))?;
+        migration.client()?.call(&["FUNCTION", "FLUSH"])?;
         source.call(&["SET", "cart", "old side"])?;
         let named = r#"replaces any write of a client at the source: "cart""#;
         let said = migration.expect("rollback shop --accept-differences --max-pause 1m", 0, named)?;
-        ensure!(said.matches(named).count() == 1, "{said}");
+        ensure!(said.matches(named).count() == 1 && said.contains("the libraries of functions"), "{said}");
         ensure!(source.call(&["GET", "cart"])?.as_str() == Some("second"));
         Ok(())
     });

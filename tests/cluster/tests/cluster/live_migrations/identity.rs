@@ -1,6 +1,7 @@
 //! After a cutover, the source is known by its identity: its successors are fenced, and unrelated servers are left alone.
 
 use anyhow::{Context, Result, ensure};
+use meridian_client::{RoutedRequest, ServerClient, ServerTls};
 use meridian_testkit::{Client, RedisServer, Setup, Value, until};
 
 use super::rig::{Migration, attach, await_value, info, old_server, restart_empty};
@@ -117,5 +118,46 @@ fn the_way_back_to_a_source_without_a_fence_leaves_another_server_at_its_address
         await_value(&mut other, "k", "second")?;
         migration.await_status(0, "cut-over")
     });
+    Ok(())
+}
+
+#[test]
+fn another_master_of_a_source_without_a_fence_is_adopted_neither_when_empty_nor_by_resync() -> Result<()> {
+    let Some((server, mut source)) = old_server("redis-server", &[])? else { return Ok(()) };
+    let Some((second, mut other)) = old_server("redis-server", &[])? else { return Ok(()) };
+    Setup::new(1).run(|cluster| {
+        let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+        migration.restart()?;
+        migration.expect(
+            "cutover shop --writers-stopped --way-back client --max-pause 1m",
+            0,
+            "shop takes",
+        )?;
+        attach(&server, &mut source, second.address())?;
+        migration.await_status(1, "cannot be shown to be the source")?;
+        other.call(&["SET", "k", "unrelated"])?;
+        migration.runner.kill();
+        migration.more.push("--resync".to_owned());
+        migration.start()?;
+        migration.expect("rollback shop --accept-differences", 1, "cannot be shown to be the source")?;
+        ensure!(other.call(&["GET", "k"])?.as_str() == Some("unrelated"));
+        Ok(())
+    });
+    Ok(())
+}
+
+#[test]
+fn a_pinned_client_sends_nothing_to_a_new_process_at_the_same_address() -> Result<()> {
+    let Some(program) = RedisServer::programs().into_iter().nth(1) else { return Ok(()) };
+    let Some((server, mut first)) = old_server(&program, &[])? else { return Ok(()) };
+    let url = format!("redis://{}", server.address()).parse().map_err(anyhow::Error::msg)?;
+    let mut client = ServerClient::connect(url, &ServerTls::default(), drop)?;
+    client.pin([info(&mut first, "run_id")?].into());
+    let delete = || RoutedRequest::keyed(&[b"DEL", b"k"]);
+    ensure!(client.call(0, delete())?.as_integer() == Some(0));
+    let mut second = restart_empty(&server, first)?;
+    second.call(&["SET", "k", "unrelated"])?;
+    ensure!(client.call(0, delete()).is_err_and(|error| error.to_string().contains("another process")));
+    ensure!(second.call(&["GET", "k"])?.as_str() == Some("unrelated"));
     Ok(())
 }
