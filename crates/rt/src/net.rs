@@ -37,6 +37,19 @@ pub fn os_socket(stream: &TcpStream) -> Option<&TcpStream> {
     Some(stream)
 }
 
+#[cfg(not(feature = "sim"))]
+use register_anew as with_reported_input;
+#[cfg(feature = "sim")]
+use switched::with_reported_input;
+
+/// Makes the first read of an accepted socket wait for the poller, which reports the input together with its end.
+///
+/// Tokio would try that read at once. The socket of a client that gave up in the accept queue would then seem open until the
+/// poller's next turn, and its blocking command would take an element.
+fn register_anew(stream: tokio::net::TcpStream) -> io::Result<tokio::net::TcpStream> {
+    tokio::net::TcpStream::from_std(stream.into_std()?)
+}
+
 /// A gRPC channel whose calls carry the credential of this process.
 pub type Channel = InterceptedService<tonic::transport::Channel, Bearer>;
 

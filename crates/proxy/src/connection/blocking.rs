@@ -343,8 +343,9 @@ impl Connection {
         let until = if is_resent { router.deadline() } else { self.deadline() };
         let takes = blocking.head.command != EngineCommand::Xread;
         if is_resent || takes && router.arrival(self.arrivals.current()).elapsed() > HALF_CLOSE_TIME {
+            // Unconstrained, or a used-up task budget would look like an open connection.
             while self.reads_while_blocked(reader)
-                && let Some(length) = poll_immediate(reader.more()).await
+                && let Some(length) = poll_immediate(tokio::task::unconstrained(reader.more())).await
             {
                 match length {
                     0 if is_resent => {

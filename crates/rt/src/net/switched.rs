@@ -84,6 +84,14 @@ impl std::fmt::Debug for TcpListener {
 #[derive(Debug)]
 pub struct TcpStream(Kind<tokio::net::TcpStream, turmoil::net::TcpStream>);
 
+/// See [`super::register_anew`].
+pub(super) fn with_reported_input(stream: TcpStream) -> io::Result<TcpStream> {
+    match stream.0 {
+        Kind::Real(real) => super::register_anew(real).map(Into::into),
+        simulated @ Kind::Simulated(_) => Ok(TcpStream(simulated)),
+    }
+}
+
 impl From<tokio::net::TcpStream> for TcpStream {
     fn from(stream: tokio::net::TcpStream) -> TcpStream {
         TcpStream(Kind::Real(stream))

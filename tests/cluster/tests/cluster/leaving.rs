@@ -79,16 +79,28 @@ fn a_command_that_has_waited_takes_no_element_for_a_closed_connection() {
         let mut other = cluster.client(0)?;
         other.call(&["RPUSH", "jobs", "job"])?;
         other.call(&["XADD", "stream", "1-1", "field", "value"])?;
-        let mut closed = TcpStream::connect(cluster.nodes()[0].client_listen())?;
-        closed.set_read_timeout(Some(FREEZE))?;
+        let address = cluster.nodes()[0].client_listen();
+        let mut clients = vec![TcpStream::connect(address)?];
         cluster.node(0).pause()?;
-        closed.write_all(b"XREAD BLOCK 0 STREAMS stream 0\r\nBLPOP jobs 0\r\nPING\r\n")?;
-        closed.shutdown(Shutdown::Write)?;
-        ensure!(closed.peek(&mut [0]).is_err(), "a frozen process answers");
-        closed.set_read_timeout(Some(WITHIN))?;
+        // These give up in the accept queue.
+        for _ in 0..20 {
+            clients.push(TcpStream::connect(address)?);
+        }
+        for closed in &mut clients {
+            closed.write_all(b"XREAD BLOCK 0 STREAMS stream 0\r\nBLPOP jobs 0\r\nPING\r\n")?;
+            closed.shutdown(Shutdown::Write)?;
+        }
+        clients[0].set_read_timeout(Some(FREEZE))?;
+        ensure!(clients[0].peek(&mut [0]).is_err(), "a frozen process answers");
         cluster.node(0).resume()?;
-        let replies = read_to_string(closed)?;
-        ensure!(replies.contains("value\r\n-UNBLOCKED ") && replies.ends_with("+PONG\r\n"), "{replies:?}");
+        for closed in clients {
+            closed.set_read_timeout(Some(WITHIN))?;
+            let replies = read_to_string(closed)?;
+            ensure!(
+                replies.contains("value\r\n-UNBLOCKED ") && replies.ends_with("+PONG\r\n"),
+                "{replies:?}"
+            );
+        }
         ensure!(other.call(&["LLEN", "jobs"])? == Value::Integer(1));
         Ok(())
     });

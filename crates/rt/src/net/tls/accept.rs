@@ -10,7 +10,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use super::{Credentials, MaybeTls, peers};
-use crate::net::{TcpListener, TcpStream, proxy_header};
+use crate::net::{TcpListener, TcpStream, proxy_header, with_reported_input};
 
 /// The timeout for a client's TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,7 +70,7 @@ impl SocketListener {
     /// If the operating system fails to accept one, as when file descriptors are exhausted.
     pub async fn accept(&self) -> io::Result<(Accepted, SocketAddr)> {
         let (stream, address) = self.socket.accept().await?;
-        Ok((Accepted { stream, tls: self.tls.clone() }, address))
+        Ok((Accepted { stream: with_reported_input(stream)?, tls: self.tls.clone() }, address))
     }
 }
 
