@@ -178,6 +178,7 @@ fn a_large_change_waits_while_other_replicas_fill_the_pool() {
         replicas.truncate(1);
         await_pool(&mut observer, "exports", |bytes| (33 * MB..34 * MB).contains(&bytes))?;
         drop(replicas);
-        await_pool(&mut observer, "exports", |bytes| bytes == 0)
+        // The stream of a replica that has left while it waited keeps a few pings, so that it can be continued.
+        await_pool(&mut observer, "exports", |bytes| bytes < 1024)
     });
 }

@@ -82,26 +82,28 @@ fn a_cluster_whose_disk_is_rolled_back_begins_a_timeline_and_restores_its_own_hi
         let has = |text: &str| {
             fs::read(&file).is_ok_and(|bytes| bytes.windows(text.len()).any(|part| part == text.as_bytes()))
         };
-        let mut backups = Vec::new();
-        for (life, other) in [("undone", "current"), ("current", "undone")] {
+        for (life, other, count) in [("undone", "current", 1), ("current", "undone", 2)] {
             cluster.start_node(0)?;
             cluster.wait_ready()?;
             // Both lives give it the same id.
             ask(cluster, &["db", "create", "shop"])?;
             backup = backed_up(cluster, 2, &backup)?;
-            backups.push(backup.clone());
             cluster.client(0)?.call(&["SET", life, "1"])?;
             until(UPLOADED_WITHIN, "the write in the archive", || {
                 restore(cluster, "default", &["--at", "latest"]).is_ok_and(|output| output.status.success())
                     && has(life)
+                    && timelines(&vault).is_ok_and(|all| all.len() == count)
             })?;
             ensure!(!has(other));
             cluster.node(0).kill();
             cluster.node(0).set_data(image.clone());
         }
         let said = refused(&restore(cluster, "shop", &["--at", "latest"])?, 2)?;
-        ensure!(said.contains("several clusters or databases") && timelines(&vault)?.len() == 2, "{said}");
-        done(restore(cluster, "shop", &[&backups[1], "--at", "latest"])?).map(drop)
+        ensure!(said.contains("several clusters or databases"), "{said}");
+        // The new timeline may have caused another backup, which has replaced the one that was awaited.
+        let newest =
+            said.rsplit("; ").next().and_then(|listed| listed.split(' ').next()).context("a backup")?;
+        done(restore(cluster, "shop", &[newest, "--at", "latest"])?).map(drop)
     });
     Ok(())
 }
