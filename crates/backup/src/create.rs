@@ -176,7 +176,8 @@ impl DatabaseCopier<'_> {
         let mut attempts = 1;
         loop {
             // The memory usage is an upper bound of the file's size.
-            let mut upload = self.store.create(self.backup, &saved.file, listed.memory_bytes);
+            let mut upload =
+                self.store.create(self.backup, &saved.file, listed.estimated_size().memory_bytes);
             let copied = self.attempt(listed, label, key.as_ref(), &mut upload, &mut saved).await;
             if copied.is_err() {
                 self.abort(upload, &saved.file).await;
@@ -228,7 +229,7 @@ impl DatabaseCopier<'_> {
             store.reporter.report(BackupEvent::Copied {
                 label,
                 keys,
-                total: listed.keys,
+                total: listed.estimated_size().keys,
                 bytes: upload.bytes,
             });
         }

@@ -84,7 +84,7 @@ impl SnapshotSource for BackupCluster {
         {
             return Err(BackupError::Shard(format!("shard {shard} is down")));
         }
-        let retained_bytes_max = RETAINED_BYTES_MAX.max(listed.memory_bytes / 4);
+        let retained_bytes_max = RETAINED_BYTES_MAX.max(listed.estimated_size().memory_bytes / 4);
         let options = ExportOptions { only: None, retained_bytes_max };
         // A shard begins to record a moment after the map asks for it, and an earlier copy would be no base.
         let mut retry = Retry::times(RECORDING_BACKOFF, RECORDING_ATTEMPTS - 1);

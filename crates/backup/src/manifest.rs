@@ -196,6 +196,15 @@ impl SavedUser {
 }
 
 impl Manifest {
+    /// `complete`; `partial` if it lacks a database; `extra` if it has only new ones.
+    pub fn state_name(&self) -> &'static str {
+        match (self.extra, self.missing.is_empty()) {
+            (true, _) => "extra",
+            (false, true) => "complete",
+            (false, false) => "partial",
+        }
+    }
+
     /// A manifest without databases, for a backup of this cluster id that starts now.
     pub fn begin(cluster: String) -> Manifest {
         Manifest {

@@ -119,7 +119,7 @@ impl Attempt<'_> {
         }
         let listed = interruptible(stop, async { Ok(cluster.admin.list_databases(None).await?) }).await?;
         let databases = select_databases(listed, names, |listed| &listed.database.name)?;
-        record.expect_keys(databases.iter().map(|listed| listed.keys).sum());
+        record.expect_keys(databases.iter().map(|listed| listed.estimated_size().keys).sum());
         let mut retry = Retry::times(NAME_BACKOFF, NAME_RETRIES);
         let StoredBackup { manifest, .. } = loop {
             let create =

@@ -106,9 +106,9 @@ pub fn assess(
     let mut blocking = blockers(cluster, &listed, &source)?;
     blocking.extend(sample.unsupported());
     let needed_bytes = bytes / 100 * MEMORY_PERCENT;
-    let limit = listed.database.limits.memory_bytes;
+    let limit = listed.database.memory_limit();
     if limit > 0 && needed_bytes > limit {
-        blocking.push(format!("the data needs more memory than {name} may use: raise it with `meridian db alter {name} --memory`"));
+        blocking.push(format!("the data needs more memory than {name} may use: raise it with `meridian db alter {name} --total-memory`"));
     }
     warnings.extend(counts.lacking());
     if listed.database.slots.shards().len() > 1 && !source.is_cluster {

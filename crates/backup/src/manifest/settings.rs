@@ -57,6 +57,8 @@ struct SavedLimits {
     rpo_seconds: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     rto_seconds: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    total_memory_bytes: Option<u64>,
     #[serde(flatten)]
     unknown: BTreeMap<String, Value>,
 }
@@ -142,6 +144,7 @@ impl SavedSettings {
                 rpo_seconds: Some(limits.rpo_seconds).filter(|seconds| *seconds > 0),
                 rto_seconds: Some(limits.rto_seconds).filter(|seconds| *seconds > 0),
                 archive: limits.is_unarchived.then_some(false),
+                total_memory_bytes: Some(limits.total_memory_bytes).filter(|bytes| *bytes > 0),
                 budget_billionths: Some(limits.budget.0).filter(|budget| *budget > 0),
                 budget_throttle: Some(limits.budget_throttle).filter(|rate| *rate > 0),
                 unknown: BTreeMap::new(),
@@ -218,6 +221,7 @@ impl SavedSettings {
                 rpo_seconds: limits.rpo_seconds.unwrap_or(0),
                 rto_seconds: limits.rto_seconds.unwrap_or(0),
                 is_unarchived: limits.archive == Some(false),
+                total_memory_bytes: limits.total_memory_bytes.unwrap_or(0),
                 project: self.project.clone(),
                 budget: meridian_topology::Money(limits.budget_billionths.unwrap_or(0)),
                 budget_throttle: limits.budget_throttle.unwrap_or(0),
@@ -280,6 +284,7 @@ mod tests {
             connections: 4,
             eviction: String::new(),
             memory_bytes: u64::MAX,
+            total_memory_bytes: 9,
             request_bytes: 6,
             rpo_seconds: 7,
             rto_seconds: 8,

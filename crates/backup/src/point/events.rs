@@ -77,6 +77,18 @@ pub enum EventKind {
     Drop,
 }
 
+impl EventKind {
+    /// The name of this kind, and its numbered databases.
+    pub fn words(self) -> (&'static str, Vec<u8>) {
+        match self {
+            EventKind::FlushAll => ("flushall", Vec::new()),
+            EventKind::FlushDb(db_index) => ("flushdb", vec![db_index]),
+            EventKind::SwapDb(db_indexes) => ("swapdb", db_indexes.to_vec()),
+            EventKind::Drop => ("drop", Vec::new()),
+        }
+    }
+}
+
 /// A command that has taken many keys from a database at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseEvent {

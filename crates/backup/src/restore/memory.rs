@@ -46,11 +46,11 @@ impl Restore<'_> {
         let map = self.cluster.router.map();
         let name = &task.name;
         let Some((id, database)) = map.database_named(name) else { return Ok(()) };
-        let limit = database.limits.memory_bytes;
+        let limit = database.shard_memory_limit();
         let (kept_bytes, node_limit) = match task.existing {
             ExistingKeys::Rewind => (0, self.node_limit(&map).await?),
             ExistingKeys::Keep if limit > 0 && evicts(&database.limits.eviction) => {
-                (self.cluster.admin.database(name).await?.memory_bytes, None)
+                (self.cluster.admin.database(name).await?.estimated_size().memory_bytes, None)
             }
             _ => return Ok(()),
         };
@@ -145,7 +145,8 @@ impl Restore<'_> {
     ) -> Result<u64, BackupError> {
         let listed = self.cluster.admin.list_databases(None).await?;
         let others = listed.iter().filter(|one| one.id != id);
-        let others: Vec<ShardBytes> = others.map(|one| evenly(&one.database, one.memory_bytes)).collect();
+        let others: Vec<ShardBytes> =
+            others.map(|one| evenly(&one.database, one.estimated_size().memory_bytes)).collect();
         let held = |node| {
             others.iter().chain([parts]).map(|parts| bytes_on(map, node, parts)).fold(0, u64::saturating_add)
         };

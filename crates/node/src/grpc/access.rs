@@ -40,6 +40,11 @@ impl Secrets {
         self.accepted.first().filter(|_| !self.is_optional).map_or(0, |hash| fingerprint(hash))
     }
 
+    /// Whether `secret` is among those that are accepted.
+    pub(crate) fn includes(&self, secret: &str) -> bool {
+        self.accepted.contains(&sha256(Bearer::header_of_secret(secret).as_bytes()))
+    }
+
     /// Whether this process has a secret.
     pub(crate) fn is_set(&self) -> bool {
         !self.accepted.is_empty()
@@ -112,6 +117,7 @@ fn needed(path: &str) -> CallerRank {
         | ("AdminService", "Break")
         | ("AdminService", "KeyStatus")
         | ("AdminService", "ShardFence" | "Inspect" | "ListUsage" | "PredictPlacement")
+| ("AdminService", "PredictDrain" | "ListEvents" | "BrowseBackups")
         | ("ExecService", "Statistics") => AdminRole::View,
         // A backup uses `Exec` to find leaders; the handler refuses it everything else.
         ("Copies", "Copy") | ("ExecService", "Exec") => AdminRole::Backup,
@@ -122,7 +128,7 @@ fn needed(path: &str) -> CallerRank {
         | ("AdminService", "TransferLeader" | "Heal" | "RecordRestore" | "ProbeBackups")
         | ("Copies", "Changes" | "LastChange")
         | ("Consistency", "Check")
-        | ("AdminService", "RotateKey" | "ReportUsage")
+        | ("AdminService", "RotateKey" | "ReportUsage" | "ReadAudit")
         | ("ExecService" | "PubSubService", _) => AdminRole::Admin,
         _ => return CallerRank::Node,
     })

@@ -46,7 +46,7 @@ async fn copy(
     let mut snapshot = RdbStream::begin(router, database.id).await?;
     while let Some(piece) = snapshot.next().await? {
         file.write_all(&piece).map_err(no_room)?;
-        reporter(TransferEvent::Copied { done: snapshot.keys, total: database.keys });
+        reporter(TransferEvent::Copied { done: snapshot.keys, total: database.estimated_size().keys });
     }
     Ok(InputFile::on_disk("the copy of the database", file))
 }
